@@ -27,7 +27,8 @@ use std::{
 };
 
 /// A network where messages take 1 to 50 ms, as between data centres on one continent.
-const WIDE_AREA: Conditions = Conditions { lost: 0, garbled: 0, delay: Millis::new(50), queue: usize::MAX };
+const WAN_CONDITIONS: Conditions =
+    Conditions { lost: 0, garbled: 0, delay: Millis::new(50), queue: usize::MAX };
 
 /// Returns the number of sequential commands per measurement. Large committees use fewer, because each
 /// command needs more messages.
@@ -61,7 +62,7 @@ fn measure_commit_latency_and_traffic(
     let mut committee = LocalCommittee::new(protocol, replicas, network, 1)?;
     let size = CommitteeSize::new(usize::from(replicas))?;
     // The faulty replicas include the leader of the first view.
-    let others = if behaviour == LocalReplicaBehaviour::Honest { 0 } else { size.faults() };
+    let others = if behaviour == LocalReplicaBehaviour::Honest { 0 } else { size.max_faults() };
     let faulty: Vec<_> = committee.committee().replicas().skip(1).step_by(2).take(others).collect();
     faulty.iter().for_each(|replica| committee.behave(*replica, behaviour));
     committee.set_timer_adjustment(&TimerAdjustment {
@@ -94,7 +95,7 @@ fn measure_commit_latency_and_traffic(
 /// Prints a table of all protocols, committee sizes and behaviours.
 #[expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 fn compare_protocols() -> Result<(), Box<dyn Error>> {
-    let near = Conditions { delay: Millis::new(1), ..WIDE_AREA };
+    let near = Conditions { delay: Millis::new(1), ..WAN_CONDITIONS };
     for protocol in Protocol::ALL {
         let (silent, _) = measure_commit_latency_and_traffic(
             protocol,
@@ -114,14 +115,14 @@ fn compare_protocols() -> Result<(), Box<dyn Error>> {
                 protocol,
                 replicas,
                 (LocalReplicaBehaviour::Honest, FaultResponse::None),
-                WIDE_AREA,
+                WAN_CONDITIONS,
                 count,
             )?;
             let (silent, _) = measure_commit_latency_and_traffic(
                 protocol,
                 replicas,
                 (LocalReplicaBehaviour::Silent, FaultResponse::None),
-                WIDE_AREA,
+                WAN_CONDITIONS,
                 count,
             )?;
             // With this delay, a late replica's messages take effect just before the first timer of a view
@@ -130,7 +131,7 @@ fn compare_protocols() -> Result<(), Box<dyn Error>> {
                 protocol,
                 replicas,
                 (LocalReplicaBehaviour::Late(Millis::new(700)), FaultResponse::None),
-                WIDE_AREA,
+                WAN_CONDITIONS,
                 count,
             )?;
             let times =
@@ -175,7 +176,7 @@ fn compare_under_attack() -> Result<(), Box<dyn Error>> {
                     protocol,
                     replicas,
                     (*behaviour, response),
-                    WIDE_AREA,
+                    WAN_CONDITIONS,
                     command_count(replicas),
                 )?;
                 worst = worst.max((taken.p50_us / 1_000, taken.p99_us / 1_000));

@@ -22,7 +22,9 @@ pub mod agent {
         };
     }
     pub mod config {
-        pub use quorate_agent::config::{AGENT_EXAMPLE, AgentFile, FileTargets, TargetPattern as Pattern};
+        pub use quorate_agent::config::{
+            AGENT_EXAMPLE, AgentFile, ConfiguredTargets as FileTargets, TargetPattern as Pattern,
+        };
     }
 }
 
@@ -32,9 +34,10 @@ pub mod analyze {
         pub use quorate_analyze::series::{
             Anomaly as Seen, BacklogState as Backlog, BurnRate, CompletionState as Completed,
             DEFAULT_HORIZON as SOON, DetectionMethod as Method, DetectorNotReady as Hindrance,
-            DetectorVerdict as Verdict, Explanation, FINDING_THRESHOLD as FOUND, Holt, Incidents,
-            InvalidObjective as NoObjective, LevelShift, LimitForecast as Limit, MAX_STATE_BYTES, Novelty,
-            Outlier, RangeDetector as Range, SeriesDetector as Detector, SeriesSample as Sample, Stall,
+            DetectorVerdict as Verdict, Explanation, FINDING_THRESHOLD as FOUND, Holt,
+            IncidentDetector as Incidents, InvalidObjective as NoObjective, LevelShift,
+            LimitForecast as Limit, MAX_STATE_BYTES, Novelty, Outlier, RangeDetector as Range,
+            SeriesDetector as Detector, SeriesSample as Sample, Stall,
         };
         pub mod clean {
             pub use quorate_analyze::series::clean::{
@@ -47,22 +50,23 @@ pub mod analyze {
 pub mod backtest {
     pub use quorate_backtest::{
         BacktestEndReason as Ended, BacktestEvent as Event, BacktestPlant as Plant,
-        BacktestResult as Finished, BacktestSettings as Settings, OWNER, PlantFailure, SettingsError,
-        agent_key, run,
+        BacktestResult as Finished, BacktestSettings as Settings, OWNER_NAME as OWNER, PlantFailure,
+        SettingsError, agent_key, run,
     };
     pub mod arrivals {
         pub use quorate_backtest::arrivals::{JobDurationModel as Work, MAX_JOBS, WorkloadJob as Job, parse};
     }
     pub mod baseline {
         pub use quorate_backtest::baseline::{
-            BaselineResult as Measured, BaselineScenario as World, ScalingRule as Rule, TargetTracking,
+            BaselineResult as Measured, BaselineScenario as World, ScalingRule as Rule,
+            TargetTrackingAutoscaler as TargetTracking,
         };
     }
     pub mod protocol {
         pub use quorate_backtest::protocol::{
-            AnswerError, CostAndViolations as Account, MAX_LINE_BYTES, OrderedTargetState as Desired,
-            PlantAnswer, PlantAttribute as Attribute, PlantOrder as Order, PlantSample as Sample,
-            PlantSampleKind as SampleKind, StepRange as Span, VERSION,
+            CostAndViolations as Account, MAX_LINE_BYTES, OrderedTargetState as Desired, PlantAnswer,
+            PlantAnswerError as AnswerError, PlantAttribute as Attribute, PlantOrder as Order,
+            PlantSample as Sample, PlantSampleKind as SampleKind, StepRange as Span, VERSION,
         };
     }
     pub mod queue {
@@ -109,7 +113,7 @@ pub mod bench {
         pub use quorate_bench::fleet::{
             AgentCost, DatabaseGrowth as Growth, FleetBenchConfig as FleetSetting,
             FleetBenchResults as Figures, FleetError, FleetScenario as Row, PlanBurstResults as Burst,
-            ReplicaCost as Cost, measure,
+            ReplicaCost as Cost, run_scenarios as measure,
         };
     }
     #[cfg(feature = "service")]
@@ -122,8 +126,8 @@ pub mod bench {
     pub mod ingest {
         pub use quorate_bench::ingest::{
             DecodeBenchResults as AloneFigures, EndpointAddress as DoorAddress,
-            EndpointBenchResults as DoorFigures, IngestBenchError, POINTS_PER_REQUEST, SERIES,
-            measure_decoding as measure_alone, measure_endpoint as measure_door,
+            EndpointBenchResults as DoorFigures, IngestBenchError, POINTS_PER_REQUEST,
+            SERIES_COUNT as SERIES, measure_decoding as measure_alone, measure_endpoint as measure_door,
             serve_endpoint as serve_door,
         };
     }
@@ -141,9 +145,10 @@ pub mod bench {
 
 pub mod certify {
     pub use quorate_consensus::certify::{
-        Certification, Endorsement, EndorsementCollector as Collector, EndorsementError,
-        EndorsementSubject as Subject, MAX_SUBJECT_NAME_BYTES,
-        MAX_UNMATCHED_PER_PEER as MAX_UNFOUNDED_PER_PEER, SubjectKind, pledge_bytes,
+        CertificationEvent as Certification, Endorsement, EndorsementCollector as Collector,
+        EndorsementError, EndorsementSubject as Subject, MAX_SUBJECT_NAME_BYTES,
+        MAX_UNMATCHED_ENDORSEMENTS as MAX_UNFOUNDED_PER_PEER, SubjectKind,
+        endorsement_signing_bytes as pledge_bytes,
     };
 }
 
@@ -270,8 +275,8 @@ pub mod config {
     }
     pub mod founding {
         pub use quorate_config::bootstrap::{
-            AgentKeys, BootstrapConfig as Founding, BootstrapError as FoundingError, Layout, ReplicaFile,
-            ReplicaLocation as ReplicaPlace, check_parameters, create_cluster as found,
+            AgentKeys, BootstrapConfig as Founding, BootstrapError as FoundingError, ClusterLayout as Layout,
+            ReplicaFile, ReplicaLocation as ReplicaPlace, check_parameters, create_cluster as found,
             create_cluster_with_agent_keys as found_with, write_replica_files,
         };
     }
@@ -285,32 +290,35 @@ pub mod config {
 
 pub(crate) mod consensus {
     pub use quorate_consensus::{
-        ArchiveError, BlockRequest, BlockResponse, BufferUsage as Buffered, CHECKPOINT_RECORD as BASE,
-        CLOSED, CatchUpRequest as Asked, Certificates, Checkpoint, CheckpointCertificate,
-        CheckpointRecord as Base, CheckpointVote, ChunkRequest, Chunks, ClosingStatement as Closing,
-        CommandClass as Share, ConsensusBlockHeader as Header, ConsensusHistory as History,
-        ConsensusRecord as Record, ConsensusVerifyError as CertificateError, ContinuingMembers as Heirs,
-        CoreRecovery as Recovery, EpochEnd, GoneResponse as Gone, HistoryOpenError as HistoryError,
-        HistoryStats as Kept, HotStuffSafety, InputRejection as Rejected, InvalidProposal, NOTE, NewView,
+        APPLICATION_ENTRY_KIND as NOTE, ArchiveError, BlockRequest, BlockResponse, BufferUsage as Buffered,
+        CHECKPOINT_ENTRY_KIND as BASE, CLOSED_EPOCH_VIEW as CLOSED, CONSENSUS_ENTRY_KIND as RECORD,
+        CatchUpRequest as Asked, Checkpoint, CheckpointCertificate, CheckpointRecord as Base, CheckpointVote,
+        ChunkRequest, ChunkResponse as Chunks, ClosingStatement as Closing, CommandClass as Share,
+        ConsensusBlockHeader as Header, ConsensusHistory as History, ConsensusRecord as Record,
+        ConsensusVerifyError as CertificateError, ContinuingMembers as Heirs, CoreRecovery as Recovery,
+        EpochEnd, HighestCertificates as Certificates, HistoryOpenError as HistoryError,
+        HistoryStats as Kept, HotStuffSafety, InputRejection as Rejected, InvalidProposal, NewView,
         PbftMessage, PbftRecord, PbftSafety, PbftStatus as Status, PeerAnswer, PrePrepare,
-        PreparedBlock as Prepared, Proposal, ProtocolSafetyState as RestatedSafety, ProvenChunk, RECORD,
-        RecoveredHistory as Recovered, RecoveryError, SavedConsensusState as Restated, SignedTimeoutView,
-        Slot, SnapshotId, SnapshotTooLarge, StableCheckpoint, StateSnapshot as Snapshot, StoredProposal,
-        Timeout, TimeoutCertificate, TimerAdjustment as Caution, TransferProgress, ViewChange, ViewTimes,
-        Vote, VoteEntry, read_batch,
+        PreparedBlock as Prepared, Proposal, ProtocolSafetyState as RestatedSafety, ProvenChunk,
+        PrunedResponse as Gone, RecoveredHistory as Recovered, RecoveryError,
+        SavedConsensusState as Restated, SignedTimeoutView, Slot, SnapshotId, SnapshotTooLarge,
+        StableCheckpoint, StateSnapshot as Snapshot, StoredProposal, Timeout, TimeoutCertificate,
+        TimerAdjustment as Caution, TransferProgress, ViewChange, ViewTimeouts as ViewTimes, Vote, VoteEntry,
+        read_batch,
     };
     pub mod batches {
         pub use quorate_consensus::batches::{
-            BatchMessage, BatchOutput, Batches, CommandRun as Run,
-            MIN_REFERENCED_BATCH_BYTES as LEAST_NAMED_BYTES, Outline,
+            BatchMessage, BatchOutput, BatchTracker as Batches, CommandRun as Run,
+            MIN_REFERENCED_BATCH_BYTES as LEAST_NAMED_BYTES, ProposalOutline as Outline,
         };
     }
     pub mod hotstuff {}
     pub mod journal {
         pub use quorate_consensus::journal::{
-            EntryLocation, Identity, JOURNAL_MARKER_FILE as BEGUN_FILE, Journal, JournalConfig,
-            JournalDamage as Damage, JournalEntry as Entry, JournalError, JournalOpenError as OpenError,
-            JournalRecovery as Recovery, MAX_ENTRY_BYTES, SEGMENT_BYTES, TornTail,
+            EntryLocation, JOURNAL_MARKER_FILE as BEGUN_FILE, Journal, JournalConfig,
+            JournalDamage as Damage, JournalEntry as Entry, JournalError, JournalIdentity as Identity,
+            JournalOpenError as OpenError, JournalRecovery as Recovery, MAX_ENTRY_BYTES, SEGMENT_BYTES,
+            TornTail,
         };
         pub use quorate_disk::{Disk, DiskError, SALT_BYTES, Salt};
         #[cfg(feature = "service")]
@@ -318,18 +326,20 @@ pub(crate) mod consensus {
     }
     pub mod limits {
         pub use quorate_consensus::limits::{
-            BATCH_BYTES, CHECKPOINT_RESEND_INTERVAL, CHUNK_CREDIT, COMMITTED_BLOCKS_IN_MEMORY,
-            COMMITTED_BYTES_IN_MEMORY, FETCH_ANSWER_BYTES_PER_MS, FETCH_ANSWER_INTERVAL, FETCH_DEADLINE,
-            KEPT_CHECKPOINT_VOTES, MAX_BLOCK_BYTES, MAX_BLOCK_COMMANDS, MAX_CHECKPOINT_RESENDS,
-            MAX_CHECKPOINTS_WHILE_SENT, MAX_COMMAND_BYTES, MAX_FETCH_DOUBLINGS, MAX_FETCHED_BLOCKS,
-            MAX_FETCHED_BYTES, MAX_GOSSIP_BYTES, MAX_GOSSIP_COMMANDS, MAX_KEPT_BYTES, MAX_KEPT_CHECKPOINTS,
-            MAX_OPEN_CHECKPOINTS, MAX_ORDINARY_BYTES, MAX_ORDINARY_COMMANDS, MAX_PENDING_BYTES,
-            MAX_PENDING_COMMANDS, MAX_READ_BLOCKS, MAX_READ_BYTES, MAX_SENT_CHUNKS, MAX_SENT_CHUNKS_BYTES,
+            BATCH_BYTES, CHECKPOINT_RESEND_INTERVAL, CHUNK_BURST_ALLOWANCE as CHUNK_CREDIT,
+            COMMITTED_BLOCKS_IN_MEMORY, COMMITTED_BYTES_IN_MEMORY, DEDUP_WINDOW_BLOCKS as REMEMBERED_BLOCKS,
+            DEDUP_WINDOW_COMMANDS as REMEMBERED_COMMANDS, FETCH_ANSWER_BYTES_PER_MS, FETCH_ANSWER_INTERVAL,
+            FETCH_DEADLINE, KEPT_CHECKPOINT_VOTES, MAX_BLOCK_BYTES, MAX_BLOCK_COMMANDS,
+            MAX_CHECKPOINT_RESENDS, MAX_CHECKPOINTS_DURING_TRANSFER as MAX_CHECKPOINTS_WHILE_SENT,
+            MAX_CHUNKS_PER_RESPONSE as MAX_SENT_CHUNKS, MAX_COMMAND_BYTES, MAX_FETCH_DOUBLINGS,
+            MAX_FETCHED_BLOCKS, MAX_FETCHED_BYTES, MAX_GOSSIP_BYTES, MAX_GOSSIP_COMMANDS, MAX_KEPT_BYTES,
+            MAX_KEPT_CHECKPOINTS, MAX_OPEN_CHECKPOINTS, MAX_ORDINARY_BYTES, MAX_ORDINARY_COMMANDS,
+            MAX_PENDING_BYTES, MAX_PENDING_COMMANDS, MAX_READ_BLOCKS, MAX_READ_BYTES, MAX_SENT_CHUNKS_BYTES,
             MAX_SNAPSHOT_BYTES, MAX_SNAPSHOT_CHUNKS, MAX_TREE_BLOCKS,
             MAX_UNCERTIFIED_SNAPSHOTS as MAX_NAMED_SNAPSHOTS, MAX_URGENT_BYTES, MAX_URGENT_COMMANDS,
             MAX_WAITING_BLOCKS, MAX_WAITING_BYTES, MIN_BLOCK_SIZE_LIMIT as LEAST_BLOCK_ROOM,
-            MIN_CHECKPOINT_INTERVAL as LEAST_CHECKPOINT_INTERVAL, PBFT_WINDOW, REMEMBERED_BLOCKS,
-            REMEMBERED_COMMANDS, SNAPSHOT_CHUNK_BYTES, STALE_ANSWER_INTERVAL, TRANSFER_DEADLINE,
+            MIN_CHECKPOINT_INTERVAL as LEAST_CHECKPOINT_INTERVAL, PBFT_WINDOW, SNAPSHOT_CHUNK_BYTES,
+            STALE_ANSWER_INTERVAL, TRANSFER_DEADLINE,
         };
     }
     pub mod local {
@@ -356,10 +366,12 @@ pub(crate) mod consensus {
     #[cfg(feature = "service")]
     pub mod transport {
         pub use quorate_consensus_io::transport::{
-            FrameError, Greeting, Hello, INCOMING_BYTES, INCOMING_FRAMES, Inbound, LinkFrame as Frame,
-            LinkInbox as Inbox, LinkSender, LinkStatus, LinksConfig, LinksError, LinksStatus,
-            MAX_ENDING_BYTES, MAX_FRAME_BYTES, OUTGOING_BYTES, OUTGOING_FRAMES, PastEpochs as Past,
-            PeerLinks as Links, ProbeError as AskError, ProcessId as Process, SILENCE, SendError,
+            FrameError, Greeting, Hello, InboundFrame as Inbound, LINK_IDLE_TIMEOUT as SILENCE,
+            LinkFrame as Frame, LinkInbox as Inbox, LinkSender, LinkStatus, LinksConfig, LinksError,
+            LinksStatus, MAX_EPOCH_END_PROOF_BYTES as MAX_ENDING_BYTES, MAX_FRAME_BYTES,
+            MAX_INCOMING_BYTES as INCOMING_BYTES, MAX_INCOMING_FRAMES as INCOMING_FRAMES,
+            MAX_OUTGOING_BYTES as OUTGOING_BYTES, MAX_OUTGOING_FRAMES as OUTGOING_FRAMES, PastEpochs as Past,
+            PeerLinks as Links, ProbeError as AskError, ProcessId as Process, SendError,
             SendPriority as Class, fetch_epoch_end_proof as ask_how_it_ended,
         };
     }
@@ -367,9 +379,9 @@ pub(crate) mod consensus {
 
 pub mod cycle {
     pub use quorate_cycle::{
-        Cycle, CycleAlarm as Alarm, CycleConfig, CycleOutput as Output, CycleResult as Decided, EndingError,
-        EpochEndProof as Ending, FoldedBlock as Folded, ReportSchedule as Reporting, SigningRecord as Seal,
-        WithheldEndorsements as Withheld,
+        Cycle, CycleAlarm as Alarm, CycleConfig, CycleOutput as Output, CycleResult as Decided,
+        EpochEndProof as Ending, EpochEndProofError as EndingError, FoldedBlock as Folded,
+        ReportSchedule as Reporting, SigningRecord as Seal, WithheldEndorsements as Withheld,
     };
 }
 
@@ -379,7 +391,7 @@ pub mod dev {
         DatabaseTemplate, DatabaseTemplateError, DevCluster, DevClusterUpdate as Shown, DevConfig,
         DevDatabaseError, DevDirectory as DevFolder, DevDirectoryError as DevFolderError, DevError,
         DevOptions as Asked, DevSettings as DevPlan, DevSettingsError as DevPlanError,
-        PortsInUseError as PortsTaken, ReadyInfo, SpawnError, TakenPort,
+        PortsInUseError as PortsTaken, ReadyInfo, SpawnError, UnavailablePort as TakenPort,
     };
     pub mod plant {
         pub use quorate_dev::plant::{PlantStopHandle as Stopper, ProcessPlant};
@@ -393,7 +405,7 @@ pub mod execute {
     pub mod agent {
         pub use quorate_execute::agent::{
             AcceptedPlan as PlanMark, AgentState, AgentStep as Step, ApplyGoal as Aim,
-            DecisionInputs as Situation, DocumentRefusal, Equivocation, Freshness,
+            DecisionInputs as Situation, DocumentRefusal, Equivocation, HeadFreshnessTracker as Freshness,
             HeadHighWaterMark as HeadMark, HeadRefusal, IdleReason as Idle, PlanAttempt as Attempt,
             PlanProgress as Progress, ReadBackResult as Settlement, ReceiptDetails as Account, StateError,
             TrustConfig as Trust, admit_head, check_high_water_mark as keeps_mark, decide_next_step as judge,
@@ -402,9 +414,9 @@ pub mod execute {
     }
     pub mod feed {
         pub use quorate_execute::feed::{
-            AGENT_HEADER, BUNDLE_BYTES_KEPT, Feed, HEADS_HEADER, MAX_BUNDLES as BUNDLES_KEPT,
-            MAX_PLANS_PER_RESPONSE as PLANS_PER_ANSWER, PLANS_KEPT_PER_TARGET, RestoredDocuments as Recalled,
-            TARGET_HEADER,
+            AGENT_HEADER, Feed, HEADS_HEADER, MAX_BUNDLES as BUNDLES_KEPT,
+            MAX_CACHED_BUNDLE_BYTES as BUNDLE_BYTES_KEPT, MAX_PLANS_PER_RESPONSE as PLANS_PER_ANSWER,
+            PLANS_KEPT_PER_TARGET, RestoredDocuments as Recalled, TARGET_HEADER,
         };
     }
     pub mod offline {
@@ -449,9 +461,9 @@ pub mod http {
     }
     pub mod tokens {
         pub use quorate_api::tokens::{
-            Denial, Guard, GuardCounters, ListedToken, NoRandomness, Token, TokenFileError as ListFileError,
-            TokenName, TokenNameError, TokenScope as Scope, Tokens, add_token, read_tokens, revoke_token,
-            scopes_for,
+            Denial, GuardCounters, ListedToken, RandomnessError as NoRandomness, Token,
+            TokenFileError as ListFileError, TokenGuard as Guard, TokenName, TokenNameError,
+            TokenScope as Scope, Tokens, add_token, read_tokens, required_scopes as scopes_for, revoke_token,
         };
     }
 }
@@ -462,7 +474,8 @@ pub mod knowledge {
     }
     pub mod buckets {
         pub use quorate_documents::observation::buckets::{
-            Buckets, BucketsError, MAX_BUCKETS, MAX_COUNTS, MAX_REPORTED_BUCKETS,
+            Buckets, BucketsError, MAX_BUCKETS, MAX_BUCKETS_PER_DATA_POINT as MAX_COUNTS,
+            MAX_REPORTED_BUCKETS,
         };
     }
     pub mod certified {
@@ -484,16 +497,17 @@ pub mod knowledge {
             ActivePattern as NotedPattern, CASE_TYPE, CaseError, ConductCase as Case, ConductFact as Fact,
             ConductHeader, ConductOverview as Overview, ConductPattern as Pattern,
             ConductResponse as Response, ConductSettings, ConductStatement, Drill, DrillEnd,
-            DrillFault as Trouble, DrillRecord, LONGEST_DELAY, LONGEST_DRILL, LoggedOffence as Offence,
-            MAX_CASE_BYTES, Motion, OpenMotion, Reachability as Reach, ReplicaSummary, SignedConduct,
-            StandbyRootSummary as Standby, Threat, ThreatChange, ThreatLevel, VerifiedCase,
-            comma_separated as listed,
+            DrillFault as Trouble, DrillRecord, LoggedOffence as Offence, MAX_CASE_BYTES,
+            MAX_DRILL_DURATION as LONGEST_DRILL, MAX_INJECTED_DELAY as LONGEST_DELAY, Motion, OpenMotion,
+            Reachability as Reach, ReplicaSummary, SignedConduct, StandbyRootSummary as Standby, Threat,
+            ThreatChange, ThreatLevel, VerifiedCase, comma_separated as listed,
         };
     }
     pub mod evidence {
         pub use quorate_knowledge::evidence::{
-            EVIDENCE_TYPE, EvidenceClaim, EvidenceError, EvidenceKind, MAX_EVIDENCE_DOCUMENT_BYTES,
-            MAX_PROOFS, StatementSlot as Slot, VerifiedEvidence, first_invalid_signature as false_signature,
+            AllegedOffence as EvidenceClaim, EVIDENCE_TYPE, EvidenceError, EvidenceKind,
+            MAX_EVIDENCE_DOCUMENT_BYTES, MAX_PROOFS_PER_KIND as MAX_PROOFS, StatementSlot as Slot,
+            VerifiedEvidence, first_invalid_signature as false_signature,
             is_proposer_entitled as is_entitled, is_supported_by_rules as is_known_to,
         };
     }
@@ -511,27 +525,29 @@ pub mod knowledge {
     pub mod fold {
         pub use quorate_knowledge::fold::{
             AppliedChanges as Applied, ConductState as Conduct, EpochContext as Parties, EvidenceLog,
-            MAX_BOUND_KEYS, MAX_COUNTER_JUMP, MAX_KEYS_EVER_BOUND, MAX_REPORT_BODY_BYTES,
-            NewestOperatorRequest as Newest, OperatorState as Operations, PlanApprovals as Consent,
-            PolicyAdoption as Adoption, PolicySignature, PolicySignatures, Proof, ProvenOffence as Proven,
-            ReplicatedState as State, RestoreError, Stop, TargetControls as Permit,
-            check_root_may_be_ordered as check_ordered, is_standby, owners_needed,
-            requested_change_digest as wanted_digest, verify_next_root as judge_root,
+            EvidenceLogEntry as Proof, MAX_BOUND_KEYS, MAX_COUNTER_JUMP, MAX_KEYS_EVER_BOUND,
+            MAX_REPORT_BODY_BYTES, NewestOperatorRequest as Newest, OperatorState as Operations,
+            OperatorStop as Stop, PlanApprovals as Consent, PolicyAdoption as Adoption, PolicySignature,
+            PolicySignatures, ProvenOffence as Proven, ReplicatedState as State, RestoreError,
+            TargetControls as Permit, check_root_may_be_ordered as check_ordered,
+            contains_standby_root as is_standby, requested_change_digest as wanted_digest,
+            required_owner_count as owners_needed, verify_next_root as judge_root,
         };
         pub mod conduct {
-            pub use quorate_knowledge::fold::{ConductState as Conduct, is_standby};
+            pub use quorate_knowledge::fold::{ConductState as Conduct, contains_standby_root as is_standby};
         }
     }
     pub mod genesis {
         pub use quorate_documents::genesis::{
-            CHECKPOINT_INTERVAL, ChangingTargets as Changing, Genesis, GenesisError, Instances,
-            LONGEST_EXPIRY, MAX_CHOICES as MOST_CHOICES, MAX_CONSERVATION_WINDOWS, MAX_INSTANCES,
-            MAX_OPERATORS, MAX_PLANS_PER_HOUR, MAX_POLICIES, MAX_POLICIES_BYTES, MAX_POLICY_NAME_BYTES,
-            MAX_RETRIED_TASKS as MOST_RETRIES, MAX_SEEN_SERIES, MAX_SOURCES, MAX_TARGETS, MAX_UNIT_BYTES,
-            MAX_WITNESSES, PLAN_HISTORY_RETENTION as REMEMBERED, Parameters, Template, check_capacity,
-            check_detection, check_fallback, check_kind, check_labels, check_over_period as check_over,
-            check_witness, format_truncated_names as some_names, policies_digest,
-            referenced_policy as asked_policy,
+            CHECKPOINT_INTERVAL, ChangingTargets as Changing, Genesis, GenesisError,
+            MAX_CHOICES_PER_TARGET as MOST_CHOICES, MAX_CONSERVATION_WINDOWS, MAX_INSTANCES, MAX_OPERATORS,
+            MAX_PLAN_LIFETIME as LONGEST_EXPIRY, MAX_PLANS_PER_HOUR, MAX_POLICIES, MAX_POLICIES_BYTES,
+            MAX_POLICY_NAME_BYTES, MAX_RETRIED_TASKS as MOST_RETRIES, MAX_SOURCES,
+            MAX_TARGET_STATE_SERIES as MAX_SEEN_SERIES, MAX_TARGETS, MAX_UNIT_BYTES, MAX_WITNESSES,
+            PLAN_HISTORY_RETENTION as REMEMBERED, Parameters, Template, TemplateInstanceIndex as Instances,
+            check_capacity, check_detection, check_event_count_period as check_over, check_fallback,
+            check_labels, check_target_limits as check_kind, check_witness,
+            format_truncated_names as some_names, policies_digest, referenced_policy as asked_policy,
         };
     }
     pub mod head {
@@ -543,13 +559,14 @@ pub mod knowledge {
                 CountedReports, MergeOutcome as Merged, PerReportValues as ByReport, ReportGroup as Weighted,
                 has_enough_reports as says_something,
             },
-            selection::selects,
+            selection::selector_matches as selects,
         };
     }
     pub mod observation {
         pub use quorate_documents::observation::{
-            AttributeValue, Attributes, MissedSamples as Missed, MissedSources, ReportHeader, SeriesKey,
-            SeriesSummary, SignedReport, SignedTick, Tick, UnconfirmedSources as Unheard, WindowSummary,
+            AttributeValue, Attributes, ClockReading as Tick, MissedSamples as Missed, MissedSources,
+            ReportHeader, SeriesKey, SeriesSummary, SignedClockReading as SignedTick, SignedReport,
+            UnconfirmedSources as Unheard, WindowSummary,
         };
     }
     pub mod operator_request {
@@ -574,7 +591,7 @@ pub mod knowledge {
                 ForEach, IfWorse, Indicator, OwnersApproval, Policy, PolicyAction as Action,
                 PolicyControls as Controls, PolicyMode as Mode, Selector, SeriesAggregation as Combine,
                 Statistic, SuccessCriterion as Judged, Target, TargetKind, TargetLabels as Labels,
-                ThresholdSide as Side, TunableDetector as Tunable, instance_name, matches,
+                ThresholdSide as Side, TunableDetector as Tunable, instance_name, matches_glob as matches,
                 notification_name as notice_name, split_instance_name,
             },
         };
@@ -606,7 +623,7 @@ pub mod knowledge {
     }
     pub mod selection {
         pub use quorate_knowledge::windows::selection::{
-            EarlierSelection, SeriesLookup, SeriesSelection, selects,
+            EarlierSelection, SeriesLookup, SeriesSelection, selector_matches as selects,
         };
     }
     pub mod snapshot {
@@ -644,9 +661,9 @@ pub mod knowledge {
 pub mod lineage {
     pub use quorate_lineage::{
         BadBody, BadEvent, Confidence, Dataset, EventInbox as Inbox, EventTimeError as Untimely, Flaw,
-        FlawCount as Flawed, Flaws, Gauge, Hazard, HazardKind, HazardRun as Party, LAG,
-        LineageEvent as Event, LineageMeasurement as Measured, RecordingAnalysis as Examined,
-        TimelineEntry as Moment, Tracker, decode, examine,
+        FlawCount as Flawed, Flaws, Gauge, Hazard, HazardKind, HazardRun as Party, LineageEvent as Event,
+        LineageMeasurement as Measured, PROCESSING_DELAY as LAG, RecordingAnalysis as Examined,
+        TimelineEntry as Moment, Tracker, analyze_recording as examine, decode,
     };
 }
 
@@ -655,11 +672,12 @@ pub mod monitor {
         AlreadyClosed, Amount, Batch, BatchPoint as Point, IngestOutcome as Ingested, IngestTally as Tally,
         MAX_BATCH_BYTES, MAX_DELTAS_PER_SERIES, MAX_IDENTITY_BYTES, MAX_OPEN_WINDOWS, MAX_POINTS,
         MAX_SERIES_PER_SOURCE, MAX_SOURCES, MAX_STREAMS, MAX_SUMMARY_BYTES, MetricKind as Kind, MetricKind,
-        MetricSample as Sample, Monitor, MonitorParameters, OverQuota, OverQuotas, PROCESS_ATTRIBUTES,
-        PartitionLimits as ShareLimits, RefusalCounts as Refused, RefusalExample as Example,
-        RefusalExamples as Examples, RefusalReason as Reason, RefusedBySource, SAMPLES_PER_STREAM,
-        SERIES_IDLE, SampleValue as Measure, SourceCounts, Temporality, UnixNanos, UnseenSources as Unseen,
-        UnselectedSeries, WindowResult as Closed, is_process_attribute as names_a_process,
+        MetricSample as Sample, Monitor, MonitorParameters, OverQuota, PROCESS_ATTRIBUTES,
+        PartitionLimits as ShareLimits, QuotaLossesBySource as OverQuotas, RefusalCounts as Refused,
+        RefusalExample as Example, RefusalExamples as Examples, RefusalReason as Reason, RefusedBySource,
+        SAMPLES_PER_STREAM, SERIES_IDLE_TIMEOUT as SERIES_IDLE, SampleValue as Measure, SourceCounts,
+        Temporality, UnixNanos, UnseenSources as Unseen, UnselectedSeries, WindowResult as Closed,
+        is_process_attribute as names_a_process,
     };
     pub mod body {
         #[cfg(feature = "service")]
@@ -673,14 +691,17 @@ pub mod monitor {
         pub use quorate_ingest::{
             endpoint::{
                 BODY_TIMEOUT, EndpointCounters as DoorCounters, INGEST_RESULT_TIMEOUT as ANSWER_PATIENCE,
-                MAX_BODIES_BYTES, QUICK_BYTES, routes, routes_with_timeout as patient_routes,
+                MAX_SMALL_BODY_BYTES as QUICK_BYTES, MAX_TENANT_BODY_BYTES as MAX_BODIES_BYTES, routes,
+                routes_with_timeout as patient_routes,
             },
             permits::AllowedSources as SpeaksFor,
         };
         pub mod answer {
             pub use quorate_ingest::endpoint::response::{
-                IngestProgress as Told, RETRY_AFTER_SECONDS, RETRY_SOON_SECONDS, overloaded, refusal,
-                status_of, success, unavailable,
+                IngestProgress as Told, NON_OTLP_RETRY_AFTER_SECONDS as RETRY_SOON_SECONDS,
+                OTLP_RETRY_AFTER_SECONDS as RETRY_AFTER_SECONDS, error_response as refusal,
+                http_status_for_error as status_of, overloaded_response as overloaded,
+                success_response as success, unavailable_response as unavailable,
             };
         }
     }
@@ -690,14 +711,14 @@ pub mod monitor {
     }
     #[cfg(feature = "service")]
     pub mod lineage {
-        pub use quorate_ingest::lineage::{Lineage, SavePoint as Saved};
+        pub use quorate_ingest::lineage::{IngestStateAtSave as Saved, SharedLineageState as Lineage};
         pub use quorate_runtime::http::server::LINEAGE_PATHS;
     }
     #[cfg(feature = "service")]
     pub mod otlp {
         pub use quorate_ingest::otlp::{
-            DROPPED_PATHS, METRICS_PATHS, OtlpFormat as Format, Renamer as Rename, decode, decode_within,
-            map_times, rewrite,
+            METRICS_PATHS, OtlpFormat as Format, Renamer as Rename, TRACE_AND_LOG_PATHS as DROPPED_PATHS,
+            decode, decode_with_limit as decode_within, map_times, rewrite,
         };
     }
     #[cfg(feature = "service")]
@@ -708,14 +729,15 @@ pub mod monitor {
     pub mod relays {
         pub use quorate_ingest::relays::{
             CarriedSource, DeliveryConfirmation as Delivered, HEARTBEATS_PATH, Heartbeat, HeartbeatAnswer,
-            MAX_RELAY_BYTES, MAX_RELAYED_SOURCES as MAX_CARRIED, SOURCE_LISTING_TTL as CARRIED,
+            MAX_RELAY_ID_BYTES as MAX_RELAY_BYTES, MAX_RELAYED_SOURCES as MAX_CARRIED,
+            SOURCE_LISTING_TTL as CARRIED,
         };
     }
     #[cfg(feature = "service")]
     pub mod task {
         pub use quorate_ingest::task::{
             CloseError, IngestError, MAX_QUEUED_BATCHES, MAX_QUEUED_BYTES, MonitorCounters, MonitorHandle,
-            PendingClose as Closing, spawn, spawn_with,
+            PendingClose as Closing, spawn, spawn_with_lineage as spawn_with,
         };
     }
     #[cfg(feature = "service")]
@@ -729,15 +751,15 @@ pub mod plan {
         BundleError, ChangeLimit as Limit, CheckContext as Facts, EvidenceBundle, HoldReason as Hold,
         MAX_BUNDLE_BYTES, MAX_CONSECUTIVE_FAILURES as MOST_FAILURES, PlanViolation as Violation,
         PlanningReport, PlanningResult as Planned, PolicyDecision as Decision, PolicyReport, Precedence,
-        QuietReason as Quiet, ShadowReason as Shadow, WitnessError as Unwitnessed, check, check_with,
-        check_witness_independence as witnessed, plan,
+        QuietReason as Quiet, ShadowReason as Shadow, WitnessError as Unwitnessed, check,
+        check_with_context as check_with, check_witness_independence as witnessed, plan,
     };
 }
 
 #[cfg(feature = "service")]
 pub mod process {
     pub mod causes {
-        pub use quorate_runtime::causes::with_causes;
+        pub use quorate_runtime::causes::error_chain as with_causes;
     }
     pub mod clock {
         pub use quorate_runtime::clock::{Stopwatch, wall_clock};
@@ -761,10 +783,11 @@ pub mod process {
     }
     pub mod lifecycle {
         pub use quorate_runtime::lifecycle::{
-            END_WITH_PARENT, ShutdownRequests as Asked, notify_ready as tell_ready, reload_requests,
-            shutdown_requests as end_requests, wait_for_reload_request as asked_to_reload,
-            wait_for_request_count as until, wait_for_shutdown_request as asked_to_end,
-            watch_parent_exit as parent_ended,
+            EXIT_WITH_PARENT_ENV as END_WITH_PARENT, ShutdownRequests as Asked,
+            listen_for_sighup as reload_requests, notify_ready as tell_ready,
+            wait_for_reload_request as asked_to_reload, wait_for_request_count as until,
+            wait_for_shutdown_request as asked_to_end, watch_parent_exit as parent_ended,
+            watch_shutdown_requests as end_requests,
         };
     }
     pub mod secret_file {
@@ -791,10 +814,10 @@ pub mod relay {
     pub mod queue {
         pub use quorate_relay::queue::{
             ClientProgress as SpeakerProgress, DamagedRange as Damage, DeliveryOutcome as Outcome,
-            DroppedBodies as Dropped, LEAST_QUEUE_BYTES, Lag, MAX_QUEUE_CLIENTS as MAX_SPEAKERS,
-            QueueClient as Speaker, QueueConfig, QueueEntry as Taken, QueueOpenError as OpenError,
-            QueueRecovery as Recovery, QueueStatus, QueuedRequest as Kept, RelayQueue as Queue,
-            ReplicaQueueStatus as LaneStatus, TakeLimits as Wanted,
+            DequeueLimits as Wanted, DroppedBodies as Dropped, Lag, MAX_QUEUE_CLIENTS as MAX_SPEAKERS,
+            MIN_QUEUE_BYTES as LEAST_QUEUE_BYTES, QueueClient as Speaker, QueueConfig, QueueEntry as Taken,
+            QueueOpenError as OpenError, QueueRecovery as Recovery, QueueStatus, QueuedRequest as Kept,
+            RelayQueue as Queue, ReplicaQueueStatus as LaneStatus,
         };
     }
 }
@@ -813,8 +836,9 @@ pub mod replica {
         pub use quorate_replica::api::{
             ActivePolicies as InForce, AgentActivity as HeardAgents, AgentApi, ClosedEpoch,
             CommandSubmission as Submission, EpochMembers as Members, KnownSeries, LONGEST_WAIT_SECONDS,
-            OPENAPI, PendingDocuments as Waiting, RefusedDocuments, RejectionStage as Stage, RequestLog,
-            SubmissionKind as DocumentKind, Submissions, Submitter, queues, router,
+            OPENAPI_JSON as OPENAPI, PendingDocuments as Waiting, RefusedDocuments, RejectionStage as Stage,
+            RequestLog, SubmissionKind as DocumentKind, SubmissionReceiver as Submissions, Submitter,
+            create_queues as queues, router,
         };
     }
     pub mod health {
@@ -848,6 +872,6 @@ pub(crate) mod types {
         InvalidShortName, MAX_CERTIFICATES_BYTES, MAX_DOCUMENT_BYTES, MAX_ENVELOPE_BYTES, MAX_REPLICAS,
         MerkleTree, ParseDigestError, ParsedStatement as Statement, ProofTree, Sensitivity, Shard, ShortName,
         SignedStatement, StatementKind, StrictJsonError, Utc, VerifiedPayload as Signed, WindowIndex,
-        format_duration as span_text, from_strict_json, leaf_hash, pae, statement_bytes,
+        encode_pae as pae, format_duration as span_text, from_strict_json, leaf_hash, statement_bytes,
     };
 }

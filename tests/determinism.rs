@@ -32,7 +32,7 @@ use quorate_types::{Digest, Millis, Quantity, SourceId, TargetId};
 
 const WINDOW: Millis = Millis::from_secs(10);
 
-const AIRFLOW: &str = include_str!("determinism/airflow.csv");
+const AIRFLOW_CSV: &str = include_str!("determinism/airflow.csv");
 
 /// A simulated engine (a backtest plant) that replays a recording several times. Each step returns the
 /// samples of the next window.
@@ -165,7 +165,7 @@ fn genesis(policies: Vec<Policy>) -> Genesis {
         kind: TargetKind::Pool { initial: 3, min: 2, max: 12, max_step: 3 },
         cooldown: Millis::from_secs(120),
         plans_per_hour: 6,
-        owner: quorate_backtest::OWNER.to_owned(),
+        owner: quorate_backtest::OWNER_NAME.to_owned(),
         agent,
         seen: Vec::new(),
         labels: Default::default(),
@@ -294,7 +294,7 @@ fn check_backtest(
     let counts: Vec<String> = counts.iter().map(|(symptom, count)| format!("{count} {symptom}")).collect();
     let totals = format!("{} plans; {}", finished.plans, counts.join(", "));
     log.lines.push(totals.clone());
-    transcript::assert_matches(&format!("{name}-rules-{}", rules.number()), &log.lines, &digest);
+    transcript::assert_matches_transcript(&format!("{name}-rules-{}", rules.number()), &log.lines, &digest);
     (totals, digest)
 }
 
@@ -308,7 +308,7 @@ fn a_recorded_incident_leads_to_the_same_bytes_on_every_machine() {
     ];
     for (rules, expected) in pinned {
         let (totals, digest) =
-            check_backtest("airflow", rules, airflow_genesis(), ReplayPlant::from_csv(AIRFLOW, 12), 4);
+            check_backtest("airflow", rules, airflow_genesis(), ReplayPlant::from_csv(AIRFLOW_CSV, 12), 4);
         assert_eq!(totals, "18 plans; 48 absence, 271 burn-rate, 264 threshold", "{rules}");
         assert_eq!(digest, expected, "{rules}");
     }

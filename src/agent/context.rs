@@ -29,7 +29,7 @@ use crate::{
 };
 use quorate_documents::{certified::Certified, head::Head, root::Roots};
 use quorate_execute::agent::{
-    AgentState, Equivocation, Freshness, HeadHighWaterMark, TrustConfig, stale_after,
+    AgentState, Equivocation, HeadFreshnessTracker, HeadHighWaterMark, TrustConfig, effective_stale_timeout,
 };
 use quorate_runtime::{clock::Stopwatch, durable::replace_file};
 use quorate_types::{Envelope, Millis, SecretKey, Shard, TargetId};
@@ -81,7 +81,7 @@ pub(crate) struct ShardView {
     pub(crate) head: Option<Arc<Certified<Head>>>,
     /// The high-water mark: the latest head accepted, including before a restart.
     pub(crate) mark: Arc<HeadHighWaterMark>,
-    pub(crate) freshness: Freshness,
+    pub(crate) freshness: HeadFreshnessTracker,
     pub(crate) roster: ShardRoster,
 }
 
@@ -104,13 +104,13 @@ impl AgentView {
 
 /// The conditions that prevent the agent from starting new work.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct AgentHalt {
+pub(crate) struct AgentHaltState {
     /// Whether the agent is shutting down, on request or after an error.
     pub(crate) is_shutting_down: bool,
     pub(crate) contradiction: Option<Arc<Equivocation>>,
 }
 
-impl AgentHalt {
+impl AgentHaltState {
     pub(crate) const fn is_halted(&self) -> bool {
         self.is_shutting_down || self.contradiction.is_some()
     }
@@ -146,7 +146,7 @@ pub(crate) struct AgentContext {
     pub(crate) paths: StatePaths,
     pub(crate) stopwatch: Stopwatch,
     pub(crate) view: watch::Sender<AgentView>,
-    pub(crate) halt: watch::Sender<AgentHalt>,
+    pub(crate) halt: watch::Sender<AgentHaltState>,
     /// The number of heads that the agent has rejected since it started, counting only those that no honest
     /// replica would send. Each target's next receipt includes them in its count of rejected documents.
     refused_heads: AtomicU64,
@@ -158,7 +158,7 @@ pub(crate) struct AgentContext {
 impl AgentContext {
     pub(crate) fn new(settings: AgentContextSettings, directory: &AgentStateDir) -> Self {
         let roots = directory.roots().clone();
-        settings.replicas.set_committee_size(roots.newest().committee().size());
+        settings.replicas.set_committee_size(roots.newest_root().committee().size());
         Self {
             scope: settings.scope,
             key: settings.key,
@@ -178,7 +178,7 @@ impl AgentContext {
                 revision: 0,
                 stale_after: None,
             }),
-            halt: watch::Sender::new(AgentHalt {
+            halt: watch::Sender::new(AgentHaltState {
                 is_shutting_down: false,
                 contradiction: settings.contradiction.map(Arc::new),
             }),
@@ -203,7 +203,7 @@ impl AgentContext {
     /// Returns the time without a new head after which heads are stale, based on the agent's and the
     /// cluster's `stale_after` settings (rule AGENT-3).
     pub(crate) fn stale_after(&self, view: &AgentView) -> Millis {
-        stale_after(self.explicit_stale_after(), view.stale_after).unwrap_or(self.own_stale_after)
+        effective_stale_timeout(self.explicit_stale_after(), view.stale_after).unwrap_or(self.own_stale_after)
     }
 
     /// Returns the interval at which targets are read and their states reported.
@@ -244,7 +244,11 @@ impl AgentContext {
 
     /// Writes a target's state durably to disk. Do not cancel this future: the write would continue and race
     /// with the next one.
-    pub(crate) async fn save(&self, target: &TargetId, state: &AgentState) -> Result<(), AgentError> {
+    pub(crate) async fn save_target_state(
+        &self,
+        target: &TargetId,
+        state: &AgentState,
+    ) -> Result<(), AgentError> {
         let _write = self.write_permits.acquire().await;
         let (path, bytes) = match self.scope {
             AgentScope::One => (self.paths.single_target_state_path(), state.to_bytes()),
@@ -290,7 +294,7 @@ impl AgentContext {
     }
 
     /// Waits until the halt state satisfies the predicate.
-    pub(crate) async fn wait_for_halt(&self, holds: fn(&AgentHalt) -> bool) {
+    pub(crate) async fn wait_for_halt(&self, holds: fn(&AgentHaltState) -> bool) {
         // This cannot fail, because `self` owns the sender.
         let _ = self.halt.subscribe().wait_for(holds).await;
     }

@@ -1,7 +1,7 @@
 //! Classifies faulty responses from replicas, and counts them per replica.
 //!
 //! Documents are validated by the decision logic, not here. Invariant: text from a replica is truncated to
-//! [`QUOTED_CHARS`] and stripped of control characters before it reaches a terminal or log.
+//! [`MAX_QUOTED_CHARS`] and stripped of control characters before it reaches a terminal or log.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -11,7 +11,7 @@ use quorate_documents::certified::CertificateError;
 use quorate_runtime::http::client::HttpError;
 
 /// The maximum number of characters to quote from a replica's response.
-const QUOTED_CHARS: usize = 200;
+const MAX_QUOTED_CHARS: usize = 200;
 
 /// The kinds of faulty replica response, ranging from no response to conflicting certified documents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -97,7 +97,7 @@ pub(crate) struct ResponseFault {
 
 impl ResponseFault {
     pub(crate) fn new(kind: ResponseFaultKind, why: impl fmt::Display) -> Self {
-        Self { kind, why: sanitize(&why.to_string()) }
+        Self { kind, why: sanitize_untrusted_text(&why.to_string()) }
     }
 
     pub(crate) fn from_http_error(error: &HttpError) -> Self {
@@ -130,10 +130,10 @@ impl ResponseFaultCounts {
 }
 
 /// Truncates untrusted text and replaces its control characters with spaces.
-fn sanitize(words: &str) -> String {
+fn sanitize_untrusted_text(words: &str) -> String {
     let plain = |char: char| if char.is_control() { ' ' } else { char };
-    let mut quoted: String = words.chars().take(QUOTED_CHARS).map(plain).collect();
-    if words.chars().nth(QUOTED_CHARS).is_some() {
+    let mut quoted: String = words.chars().take(MAX_QUOTED_CHARS).map(plain).collect();
+    if words.chars().nth(MAX_QUOTED_CHARS).is_some() {
         quoted.push('…');
     }
     quoted
@@ -141,7 +141,7 @@ fn sanitize(words: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{QUOTED_CHARS, ResponseFault, ResponseFaultCounts, ResponseFaultKind};
+    use super::{MAX_QUOTED_CHARS, ResponseFault, ResponseFaultCounts, ResponseFaultKind};
     use std::sync::Arc;
 
     #[test]
@@ -159,7 +159,7 @@ mod tests {
         let fault =
             ResponseFault::new(ResponseFaultKind::Malformed, format!("\u{1b}[2J\n{}", "x".repeat(10_000)));
         assert!(fault.why.starts_with(" [2J xxx"), "{}", fault.why);
-        assert_eq!(fault.why.chars().count(), QUOTED_CHARS + 1);
+        assert_eq!(fault.why.chars().count(), MAX_QUOTED_CHARS + 1);
         assert_eq!(ResponseFault::new(ResponseFaultKind::Malformed, "short").why, "short");
     }
 }

@@ -112,10 +112,14 @@ impl FleetAgent {
         let directory = AgentStateDir::open(&state_directory, &root)?;
         let settings = AgentContextSettings {
             scope: AgentScope::Many,
-            status: AgentStatusHandle::new(None, replicas.needed(), replicas.breakers().collect()),
+            status: AgentStatusHandle::new(
+                None,
+                replicas.required_responses(),
+                replicas.breakers().collect(),
+            ),
             event_sink: AgentEventSink::ByTarget(events),
-            contradiction: directory.contradiction()?,
-            replicas: replicas.for_many_targets(),
+            contradiction: directory.read_equivocation_proof()?,
+            replicas: replicas.with_separate_breakers(),
             key,
             stale_after,
             clock_tolerance,

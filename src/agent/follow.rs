@@ -21,8 +21,8 @@ use crate::{
 };
 use quorate_documents::{certified::Certified, head::Head, root::VerifiedRoot};
 use quorate_execute::agent::{
-    Equivocation, Freshness, HeadHighWaterMark, HeadRefusal, TrustConfig, admit_head, check_high_water_mark,
-    find_head_entry, newest_head, verify_head,
+    Equivocation, HeadFreshnessTracker, HeadHighWaterMark, HeadRefusal, TrustConfig, admit_head,
+    check_high_water_mark, find_head_entry, newest_head, verify_head,
 };
 use quorate_types::{Envelope, HeadNumber, Shard, TargetId};
 
@@ -83,7 +83,7 @@ impl HeadFollower {
                     update_target_shards(view, &head, context.scope);
                     view.stale_after = view.stale_after.max(head.stale_after);
                 }
-                let freshness = Freshness::start(Some(&mark), context.stopwatch.elapsed());
+                let freshness = HeadFreshnessTracker::start(Some(&mark), context.stopwatch.elapsed());
                 view.shards
                     .insert(mark.shard, ShardView { head: None, mark: Arc::new(mark), freshness, roster });
             }
@@ -98,7 +98,7 @@ impl HeadFollower {
 
     /// For a single-target agent, switches to the shard in which an earlier run found the target. If no run
     /// has found it, marks the configured shard as a guess.
-    pub(crate) fn treat_shard_as_guess(&mut self) {
+    pub(crate) fn restore_or_guess_shard(&mut self) {
         if let HeadSubscription::Target { target, shard, is_guess } = &mut self.subscription {
             let known = self.context.view.borrow().target_shards.get(target).copied();
             (*shard, *is_guess) = (known.unwrap_or(*shard), known.is_none());
@@ -169,7 +169,7 @@ impl HeadFollower {
             },
         );
         let round = round.await;
-        let is_enough = round.answered >= common.replicas.needed();
+        let is_enough = round.answered >= common.replicas.required_responses();
         if signs.has_newer_epoch && !is_enough && self.switch_to_next_root().await? {
             return Ok(true);
         }
@@ -213,7 +213,8 @@ impl HeadFollower {
                 let known = view.shards.get(&mark.shard);
                 let mut roster = known.map(|known| known.roster.clone()).unwrap_or_default();
                 roster.is_current &= !has_other_targets;
-                let mut freshness = known.map_or(Freshness::start(None, now), |known| known.freshness);
+                let mut freshness =
+                    known.map_or(HeadFreshnessTracker::start(None, now), |known| known.freshness);
                 freshness.record_head(&head, now);
                 view.shards
                     .insert(mark.shard, ShardView { head: Some(Arc::new(head)), mark, freshness, roster });
@@ -242,7 +243,7 @@ impl HeadFollower {
 
     /// Switches to the root of the next epoch if one exists, and returns whether it does (rule AGENT-10).
     async fn switch_to_next_root(&mut self) -> Result<bool, AgentError> {
-        let newest = self.state_dir.roots().newest();
+        let newest = self.state_dir.roots().newest_root();
         let next = newest.committee().epoch().next();
         let verified = |envelope: &[u8]| {
             VerifiedRoot::verify_successor(newest.as_predecessor(), envelope)
@@ -252,7 +253,7 @@ impl HeadFollower {
         let Some(envelope) = self.context.replicas.fetch_root(next, verified).await else { return Ok(false) };
         self.state_dir.append_root(&envelope)?;
         let roots = self.state_dir.roots();
-        self.context.replicas.set_committee_size(roots.newest().committee().size());
+        self.context.replicas.set_committee_size(roots.newest_root().committee().size());
         self.context.view.send_modify(|view| view.roots = roots.clone());
         self.context.emit(None, AgentEvent::NextEpoch { epoch: next }).await?;
         Ok(true)
@@ -263,7 +264,7 @@ impl HeadFollower {
         round: &RequestRoundResult<CertifiedHeads>,
     ) -> Result<(), AgentError> {
         self.context.add_rejected_head_count(self.context.emit_faults(round).await?);
-        let (answered, needed) = (round.answered, self.context.replicas.needed());
+        let (answered, needed) = (round.answered, self.context.replicas.required_responses());
         let before = self.answered.replace(answered);
         let (enough, was_enough) = (answered >= needed, before.is_none_or(|reported| reported >= needed));
         if enough != was_enough || (!enough && before != Some(answered)) {

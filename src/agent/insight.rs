@@ -88,12 +88,12 @@ impl AgentStatusHandle {
     }
 
     /// Adds a target with its circuit breaker, which is named after the target's engine.
-    pub(crate) fn add(&self, target: TargetId, dependency: SharedCircuitBreaker) {
+    pub(crate) fn add_target(&self, target: TargetId, dependency: SharedCircuitBreaker) {
         self.lock_targets().insert(target, (AgentTargetStatus::default(), Some(dependency)));
     }
 
     /// Removes a target that is no longer served.
-    pub(crate) fn remove(&self, target: &TargetId) {
+    pub(crate) fn remove_target(&self, target: &TargetId) {
         self.lock_targets().remove(target);
     }
 
@@ -236,7 +236,7 @@ impl Collector for AgentMetricsCollector {
             let gauge = ConstGauge::new(value);
             gauge.encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
         }
-        encode_expiries(&mut encoder, &self.1.expiries())?;
+        encode_expiries(&mut encoder, &self.1.credential_expiries())?;
         encode_dependency_metrics(&mut encoder, &status.edges)
     }
 }

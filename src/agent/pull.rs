@@ -258,7 +258,7 @@ impl AgentReplicaClient {
         let mut checked = Vec::new();
         for address in addresses {
             let trimmed = address.trim_end_matches('/');
-            if client.check(trimmed).is_err() {
+            if client.check_address(trimmed).is_err() {
                 return Err(ReplicasError::Address(address.clone()));
             }
             if !distinct.insert(trimmed) {
@@ -266,7 +266,7 @@ impl AgentReplicaClient {
             }
             checked.push(Arc::from(trimmed));
         }
-        let needed = committee.one_honest();
+        let needed = committee.weak_quorum();
         if checked.len() < needed {
             return Err(ReplicasError::TooFew { got: checked.len(), needed });
         }
@@ -290,7 +290,7 @@ impl AgentReplicaClient {
 
     /// Gives plans and receipts separate circuit breakers, so that a replica that is overloaded with receipts
     /// is still polled for heads and plans.
-    pub(crate) fn for_many_targets(self) -> Self {
+    pub(crate) fn with_separate_breakers(self) -> Self {
         // Allow twice as many requests as permits, because slower replicas are still responding to earlier
         // requests.
         let limits =
@@ -323,14 +323,14 @@ impl AgentReplicaClient {
 
     /// Returns the number of replicas that must respond, f + 1.
     #[must_use]
-    pub fn needed(&self) -> usize {
+    pub fn required_responses(&self) -> usize {
         self.needed.load(Relaxed)
     }
 
     /// Updates the number of required responses for a new committee. The number is capped at the number of
     /// addresses.
     pub(crate) fn set_committee_size(&self, committee: CommitteeSize) {
-        self.needed.store(committee.one_honest().min(self.peers.len()), Relaxed);
+        self.needed.store(committee.weak_quorum().min(self.peers.len()), Relaxed);
     }
 
     /// Fetches the root of an epoch, and returns it once enough replicas have served the same one. `verify`
@@ -341,14 +341,14 @@ impl AgentReplicaClient {
         verify: impl Fn(&[u8]) -> Option<Digest>,
     ) -> Option<Vec<u8>> {
         let bounds = ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_ENVELOPE_BYTES };
-        let mut asked = self.get_from_all(&self.peers, &format!("/v1/roots/{epoch}"), bounds);
+        let mut asked = self.get_from_all_replicas(&self.peers, &format!("/v1/roots/{epoch}"), bounds);
         let mut served: BTreeMap<Digest, usize> = BTreeMap::new();
         while let Some((_, answer)) = next_response(&mut asked).await {
             let Some(answer) = answer.ok().filter(|answer| answer.status == StatusCode::OK) else { continue };
             let Some(root) = verify(&answer.body) else { continue };
             let by = served.entry(root).or_default();
             *by += 1;
-            if *by >= self.needed() {
+            if *by >= self.required_responses() {
                 return Some(answer.body.to_vec());
             }
         }
@@ -376,7 +376,7 @@ impl AgentReplicaClient {
             self.send_head_request(questions, peer, question);
         }
         let mut round = RequestRoundResult::default();
-        while round.answered < self.needed()
+        while round.answered < self.required_responses()
             && let Some(HeadPollResponse { peer, has_recovered, request, response }) = questions.next().await
         {
             if has_recovered {
@@ -448,7 +448,7 @@ impl AgentReplicaClient {
         let path = format!("/v1/plans?target={target}&after={after}&wait={PLAN_WAIT_SECONDS}");
         let timeout = Duration::from_secs(PLAN_WAIT_SECONDS) + RESPONSE_TIMEOUT;
         let _turn = self.plans.permits.acquire().await;
-        let mut asked = self.get_from_all(
+        let mut asked = self.get_from_all_replicas(
             &self.plans.peers,
             &path,
             ResponseLimits { timeout, body_bytes: MAX_PLANS_RESPONSE_BYTES },
@@ -500,7 +500,7 @@ impl AgentReplicaClient {
             });
         }
         let mut round = RequestRoundResult::default();
-        while round.answered < self.needed()
+        while round.answered < self.required_responses()
             && let Some((address, answer)) = next_response(&mut asked).await
         {
             match answer {
@@ -513,7 +513,7 @@ impl AgentReplicaClient {
                 {
                     round.answered += 1;
                 }
-                Ok(answer) => round.faults.push((address, status_fault(&answer))),
+                Ok(answer) => round.faults.push((address, fault_from_http_status(&answer))),
                 Err(fault) => round.faults.push((address, fault)),
             }
         }
@@ -521,7 +521,7 @@ impl AgentReplicaClient {
         round
     }
 
-    fn get_from_all(
+    fn get_from_all_replicas(
         &self,
         peers: &[ReplicaEndpoint],
         path: &str,
@@ -577,13 +577,22 @@ fn parse_response<T: serde::de::DeserializeOwned + Serialize>(
         from_strict_json(&answer.body)
             .map_err(|error| ResponseFault::new(ResponseFaultKind::Malformed, error))
     } else {
-        Err(status_fault(answer))
+        Err(fault_from_http_status(answer))
     }
 }
 
-fn status_fault(answer: &HttpResponse) -> ResponseFault {
+fn fault_from_http_status(answer: &HttpResponse) -> ResponseFault {
     let text = String::from_utf8_lossy(&answer.body);
     ResponseFault::new(ResponseFaultKind::Status, format_args!("{}: {text}", answer.status))
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl AgentReplicaClient {
+    #[must_use]
+    pub fn needed(&self) -> usize {
+        self.required_responses()
+    }
 }
 
 #[cfg(test)]

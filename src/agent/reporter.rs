@@ -21,7 +21,7 @@ use quorate_types::TargetId;
 
 /// The delay before the agent resends all observed target states, after too few replicas accepted a state
 /// report.
-const RETRY_AFTER: Duration = Duration::from_secs(3);
+const REPORT_RETRY_DELAY: Duration = Duration::from_secs(3);
 
 /// The latest observed state of each target that the agent is able to act on.
 #[derive(Debug, Default)]
@@ -83,7 +83,7 @@ pub(crate) async fn report_states(common: &AgentContext) -> ! {
             }
         }
         if !is_taken {
-            all_due = all_due.min(Instant::now() + RETRY_AFTER);
+            all_due = all_due.min(Instant::now() + REPORT_RETRY_DELAY);
         }
     }
 }
@@ -92,7 +92,7 @@ pub(crate) async fn report_states(common: &AgentContext) -> ! {
 /// whose state is new to it. Returns those lists without duplicates, or `None` if too few replicas accepted
 /// the report.
 async fn send_observations(common: &AgentContext, targets: &[TargetId]) -> Option<BTreeSet<Vec<TargetId>>> {
-    let cluster = common.view.borrow().roots.newest().committee().cluster();
+    let cluster = common.view.borrow().roots.newest_root().committee().cluster();
     let newest = |target: &TargetId| Some((target.clone(), *common.observations.lock().all.get(target)?));
     let report =
         StateReport { v: 1, cluster, at: wall_clock(), targets: targets.iter().filter_map(newest).collect() };

@@ -68,13 +68,13 @@ impl<A: Actuator + 'static> Agent<A> {
             envelopes_folder: envelopes_dir,
         } = settings;
         let TrustConfig { roots, target, shard, stale_after, clock_tolerance } = trust;
-        let (file, state) = StateFile::open(&state_directory, roots.newest(), &target)?;
+        let (file, state) = StateFile::open(&state_directory, roots.newest_root(), &target)?;
         let directory = file.into_dir();
         let settings = AgentContextSettings {
             scope: AgentScope::One,
             status: AgentStatusHandle::new(
                 Some(target.clone()),
-                replicas.needed(),
+                replicas.required_responses(),
                 replicas.breakers().collect(),
             ),
             event_sink: AgentEventSink::Plain(events),
@@ -102,7 +102,7 @@ impl<A: Actuator + 'static> Agent<A> {
     /// Treats the configured shard as a guess. If that shard's head does not list the target, the agent
     /// searches all shards.
     pub fn find_shard(&mut self) {
-        self.follower.treat_shard_as_guess();
+        self.follower.restore_or_guess_shard();
     }
 
     /// Makes the agent use the cluster's `stale_after` (the time without a new head after which heads are
@@ -125,7 +125,7 @@ impl<A: Actuator + 'static> Agent<A> {
     pub async fn run(self, stop: impl Future<Output = ()>) -> Result<(), AgentError> {
         let Self { target, follower, worker } = self;
         let common = follower.context();
-        let (replicas, needed) = (common.replicas.len(), common.replicas.needed());
+        let (replicas, needed) = (common.replicas.len(), common.replicas.required_responses());
         common.emit(None, AgentEvent::Started { target, replicas, needed }).await?;
         let mut worker = Some(worker);
         Box::pin(supervise(follower, |_| Ok((Vec::from_iter(worker.take()), Vec::new())), stop)).await

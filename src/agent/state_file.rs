@@ -26,15 +26,15 @@ use quorate_execute::agent::{AgentState, Equivocation, HeadHighWaterMark, StateE
 use quorate_runtime::durable::replace_file;
 use quorate_types::{Digest, Envelope, Shard, TargetId, from_strict_json};
 
-const STATE: &str = "state";
+const STATE_FILE_NAME: &str = "state";
 /// The name of the file that stores the chain of roots, from the first pinned root to the latest. The file
 /// exists only once the chain has more than one root.
-const ROOTS: &str = "roots.json";
-const TARGETS: &str = "targets";
-const HEADS: &str = "heads";
-const STOPPED: &str = "stopped";
-const OWNERS: &str = "owners";
-const LOCK: &str = "lock";
+const ROOTS_FILE_NAME: &str = "roots.json";
+const TARGETS_DIR_NAME: &str = "targets";
+const HEADS_DIR_NAME: &str = "heads";
+const STOPPED_FILE_NAME: &str = "stopped";
+const OWNERS_FILE_NAME: &str = "owners";
+const LOCK_FILE_NAME: &str = "lock";
 
 /// An error from reading or writing the agent's persistent state.
 #[derive(Debug, thiserror::Error)]
@@ -108,7 +108,7 @@ impl StateFile {
         pinned: &VerifiedRoot,
         target: &TargetId,
     ) -> Result<(Self, AgentState), StateFileError> {
-        if directory.join(HEADS).is_dir() && directory.join(TARGETS).is_dir() {
+        if directory.join(HEADS_DIR_NAME).is_dir() && directory.join(TARGETS_DIR_NAME).is_dir() {
             return Err(StateFileError::OtherAgent {
                 path: directory.to_owned(),
                 belongs_to: "with many targets",
@@ -146,14 +146,16 @@ impl AgentStateDir {
     /// # Errors
     /// Returns [`StateFileError`] if the directory is locked by another agent or cannot be used.
     pub fn open(directory: &Path, pinned: &VerifiedRoot) -> Result<Self, StateFileError> {
-        if directory.join(STATE).is_file() {
+        if directory.join(STATE_FILE_NAME).is_file() {
             return Err(StateFileError::OtherAgent {
                 path: directory.to_owned(),
                 belongs_to: "with a single target",
             });
         }
         let locked = Self::lock(directory, pinned)?;
-        let made = [TARGETS, HEADS].iter().try_for_each(|name| fs::create_dir_all(directory.join(name)));
+        let made = [TARGETS_DIR_NAME, HEADS_DIR_NAME]
+            .iter()
+            .try_for_each(|name| fs::create_dir_all(directory.join(name)));
         made.and_then(|()| locked.paths.sync_directory()).map_err(|source| locked.paths.dir_error(source))?;
         Ok(locked)
     }
@@ -161,7 +163,7 @@ impl AgentStateDir {
     fn lock(directory: &Path, pinned: &VerifiedRoot) -> Result<Self, StateFileError> {
         let failed = |source| StateFileError::Folder { path: directory.to_owned(), source };
         fs::create_dir_all(directory).map_err(failed)?;
-        let lock = File::create(directory.join(LOCK)).map_err(failed)?;
+        let lock = File::create(directory.join(LOCK_FILE_NAME)).map_err(failed)?;
         match lock.try_lock() {
             Ok(()) => {}
             Err(fs::TryLockError::WouldBlock) => return Err(StateFileError::Taken(directory.to_owned())),
@@ -184,13 +186,13 @@ impl AgentStateDir {
     /// # Errors
     /// Returns [`StateFileError::Roots`] or [`StateFileError::Write`]. The roots are then unchanged.
     pub(crate) fn append_root(&mut self, envelope: &[u8]) -> Result<(), StateFileError> {
-        let path = self.paths.0.join(ROOTS);
+        let path = self.paths.0.join(ROOTS_FILE_NAME);
         let mut roots = self.roots.clone();
         roots
             .append_successor(envelope)
             .map_err(|error| StateFileError::Roots { path: path.clone(), error: error.to_string() })?;
         let envelopes: Vec<&Envelope> =
-            roots.earlier_roots().iter().chain([roots.newest()]).map(|root| root.envelope()).collect();
+            roots.earlier_roots().iter().chain([roots.newest_root()]).map(|root| root.envelope()).collect();
         let text = serde_json::to_vec(&envelopes).expect("envelopes are valid JSON");
         replace_file(&path, &text).map_err(|source| StateFileError::Write { path, source })?;
         self.roots = roots;
@@ -201,14 +203,14 @@ impl AgentStateDir {
     pub(crate) fn read_high_water_marks(&self) -> Result<Vec<HeadHighWaterMark>, StateFileError> {
         let failed = |source| self.paths.dir_error(source);
         let mut marks: Vec<HeadHighWaterMark> = Vec::new();
-        for entry in fs::read_dir(self.paths.0.join(HEADS)).map_err(failed)? {
+        for entry in fs::read_dir(self.paths.0.join(HEADS_DIR_NAME)).map_err(failed)? {
             let entry = entry.map_err(failed)?;
             // Skip other files, such as those left by a crash during a write.
             if entry.file_name().to_str().is_some_and(|name| name.parse::<u16>().is_ok()) {
                 marks.extend(read_json::<HeadHighWaterMark>(&entry.path())?);
             }
         }
-        let cluster = self.roots.newest().committee().cluster();
+        let cluster = self.roots.newest_root().committee().cluster();
         if marks.iter().filter_map(HeadHighWaterMark::head).any(|head| head.cluster != cluster) {
             return Err(StateFileError::OtherAgent {
                 path: self.paths.0.clone(),
@@ -222,8 +224,8 @@ impl AgentStateDir {
     ///
     /// # Errors
     /// Returns [`StateFileError`] if its file cannot be read.
-    pub fn contradiction(&self) -> Result<Option<Equivocation>, StateFileError> {
-        read_json(&self.paths.0.join(STOPPED))
+    pub fn read_equivocation_proof(&self) -> Result<Option<Equivocation>, StateFileError> {
+        read_json(&self.paths.0.join(STOPPED_FILE_NAME))
     }
 
     /// Deletes the file `stopped`, which records that the quorum signed conflicting documents, so that the
@@ -232,8 +234,9 @@ impl AgentStateDir {
     ///
     /// # Errors
     /// Returns [`StateFileError::Folder`] if the file cannot be removed.
-    pub fn clear(&self) -> Result<(), StateFileError> {
-        let removed = fs::remove_file(self.paths.0.join(STOPPED)).and_then(|()| self.paths.sync_directory());
+    pub fn clear_equivocation_proof(&self) -> Result<(), StateFileError> {
+        let removed =
+            fs::remove_file(self.paths.0.join(STOPPED_FILE_NAME)).and_then(|()| self.paths.sync_directory());
         removed.map_err(|source| self.paths.dir_error(source))
     }
 }
@@ -248,19 +251,19 @@ impl StatePaths {
     }
 
     pub(crate) fn single_target_state_path(&self) -> PathBuf {
-        self.0.join(STATE)
+        self.0.join(STATE_FILE_NAME)
     }
 
     pub(crate) fn target_state_path(&self, target: &TargetId) -> PathBuf {
-        target_file(&self.0, target, STATE)
+        target_file_path(&self.0, target, STATE_FILE_NAME)
     }
 
     pub(crate) fn save_head(&self, mark: &HeadHighWaterMark) -> Result<(), StateFileError> {
-        write_json(&self.0.join(HEADS).join(mark.shard.to_string()), mark)
+        write_json(&self.0.join(HEADS_DIR_NAME).join(mark.shard.to_string()), mark)
     }
 
     fn roster_path(&self, shard: Shard) -> PathBuf {
-        self.0.join(HEADS).join(format!("{shard}.roster"))
+        self.0.join(HEADS_DIR_NAME).join(format!("{shard}.roster"))
     }
 
     /// Saves a shard's roster, which lists its targets with their owners and agent keys. `None` records that
@@ -276,15 +279,15 @@ impl StatePaths {
     }
 
     pub(crate) fn read_owners(&self) -> Result<Option<BTreeSet<String>>, StateFileError> {
-        read_json(&self.0.join(OWNERS))
+        read_json(&self.0.join(OWNERS_FILE_NAME))
     }
 
     pub(crate) fn save_owners(&self, owners: &BTreeSet<String>) -> Result<(), StateFileError> {
-        write_json(&self.0.join(OWNERS), owners)
+        write_json(&self.0.join(OWNERS_FILE_NAME), owners)
     }
 
     pub(crate) fn save_contradiction(&self, proof: &Equivocation) -> Result<(), StateFileError> {
-        write_json(&self.0.join(STOPPED), proof)
+        write_json(&self.0.join(STOPPED_FILE_NAME), proof)
     }
 
     fn sync_directory(&self) -> io::Result<()> {
@@ -297,8 +300,8 @@ impl StatePaths {
 }
 
 /// Returns the path of one of a target's files in the state directory of a fleet agent.
-pub(crate) fn target_file(directory: &Path, target: &TargetId, extension: &str) -> PathBuf {
-    directory.join(TARGETS).join(format!("{}.{extension}", target.file_name()))
+pub(crate) fn target_file_path(directory: &Path, target: &TargetId, extension: &str) -> PathBuf {
+    directory.join(TARGETS_DIR_NAME).join(format!("{}.{extension}", target.file_name()))
 }
 
 /// Reads the state from `path`, or returns a new state if the file does not exist.
@@ -310,7 +313,7 @@ pub(crate) fn read_state(
     match read_checksummed(path)? {
         Some(body) => AgentState::from_bytes(&body, roots, target)
             .map_err(|error| StateFileError::Unusable { path: path.to_owned(), error }),
-        None => Ok(AgentState::new(roots.newest().committee().cluster(), target.clone())),
+        None => Ok(AgentState::new(roots.newest_root().committee().cluster(), target.clone())),
     }
 }
 
@@ -341,7 +344,7 @@ pub(crate) fn write_checksummed(path: &Path, body: &[u8]) -> Result<(), StateFil
 /// Loads the saved chain of roots. The pinned root must either be in the chain, or be a later root of the
 /// same cluster, which is then appended.
 fn load_roots(directory: &Path, pinned: &VerifiedRoot) -> Result<Roots, StateFileError> {
-    let path = directory.join(ROOTS);
+    let path = directory.join(ROOTS_FILE_NAME);
     let refused = |error: String| StateFileError::Roots { path: path.clone(), error };
     let text = match fs::read(&path) {
         Ok(text) => text,
@@ -360,7 +363,7 @@ fn load_roots(directory: &Path, pinned: &VerifiedRoot) -> Result<Roots, StateFil
     if roots.iter().any(is_known) {
         return Ok(roots);
     }
-    let newest = roots.newest().committee();
+    let newest = roots.newest_root().committee();
     if newest.cluster() == pinned.committee().cluster() && newest.epoch() < pinned.committee().epoch() {
         // Keep the earlier roots, so that plans applied in their epochs can still be verified.
         roots.push(pinned.clone());
@@ -373,6 +376,18 @@ fn verify_checksum(bytes: &[u8]) -> Option<&[u8]> {
     let (sum, rest) = bytes.split_at_checked(64)?;
     let body = rest.strip_prefix(b"\n")?;
     (Digest::of(body).to_string().as_bytes() == sum).then_some(body)
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl AgentStateDir {
+    pub fn contradiction(&self) -> Result<Option<Equivocation>, StateFileError> {
+        self.read_equivocation_proof()
+    }
+
+    pub fn clear(&self) -> Result<(), StateFileError> {
+        self.clear_equivocation_proof()
+    }
 }
 
 #[cfg(test)]
@@ -400,7 +415,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let directory = directory.path().join("made/on/demand");
         let (file, mut state) = open(&directory).expect("it is new");
-        state.raise_head(&certified_head(&head(7, Mode::Act)));
+        state.store_head_if_newer(&certified_head(&head(7, Mode::Act)));
         state.start_applying(certified_plan(&plan()), DesiredState::Slots { slots: 3 }, ApplyGoal::Desired);
         file.save(&state).expect("the directory is writable");
         drop(file);

@@ -9,7 +9,7 @@ use tokio::task::{JoinError, JoinSet};
 
 use crate::{
     actuator::Actuator,
-    context::{AgentContext, AgentHalt, AgentScope},
+    context::{AgentContext, AgentHaltState, AgentScope},
     error::AgentError,
     event::TargetEvent,
     follow::HeadFollower,
@@ -96,7 +96,7 @@ async fn run_workers<A: Actuator + 'static>(
         }
         tokio::select! {
             biased;
-            () = common.wait_for_halt(AgentHalt::is_halted) => return Ok(()),
+            () = common.wait_for_halt(AgentHaltState::is_halted) => return Ok(()),
             Some(joined) = workers.join_next() => ended.push(unwrap_join_result(joined)?),
             _ = rounds.wait_for(|view| view.revision != revision) => {}
         }

@@ -66,7 +66,7 @@ impl AgentTrace {
 
     /// Returns whether a plan is being traced whose receipt has not been sent yet.
     #[must_use]
-    pub const fn is_open(&self) -> bool {
+    pub const fn has_active_plan(&self) -> bool {
         self.current_plan.is_some()
     }
 

@@ -18,7 +18,7 @@ pub(crate) use self::grant::TargetAuthorization;
 use self::{apply::ChangeTiming, events::LastEmittedEvents, grant::WorkerPermission, receipts::Backoff};
 use crate::{
     actuator::{Actuator, ActuatorError},
-    context::{AgentContext, AgentHalt, AgentScope, AgentView, MIN_POLL_INTERVAL, ShardView},
+    context::{AgentContext, AgentHaltState, AgentScope, AgentView, MIN_POLL_INTERVAL, ShardView},
     engine::{EngineLimiter, EnginePermit, Priority},
     error::AgentError,
     event::AgentEvent,
@@ -32,11 +32,11 @@ use quorate_documents::{
     state_report::TargetReadResult,
 };
 use quorate_execute::agent::{
-    AgentState, AgentStep, DecisionInputs, Equivocation, Freshness, IdleReason, PlanProgress, TrustConfig,
-    decide_next_step, find_head_entry,
+    AgentState, AgentStep, DecisionInputs, Equivocation, HeadFreshnessTracker, IdleReason, PlanProgress,
+    TrustConfig, decide_next_step, find_head_entry,
 };
 use quorate_runtime::{
-    causes::with_causes, circuit_breaker::CircuitBreakerLimits, clock::wall_clock,
+    causes::error_chain, circuit_breaker::CircuitBreakerLimits, clock::wall_clock,
     dependencies::SharedCircuitBreaker,
 };
 use quorate_types::{CycleNumber, Digest, Millis, Shard, TargetId, UnixMillis};
@@ -47,7 +47,7 @@ use quorate_types::{CycleNumber, Digest, Millis, Shard, TargetId, UnixMillis};
 const STEPS_PER_ROUND: usize = 6;
 /// The backoff for retrying a target that could not be read. A `Retry-After` delay from the engine is honored
 /// for up to one minute.
-const ENGINE_LIMITS: CircuitBreakerLimits = CircuitBreakerLimits {
+const ENGINE_BREAKER_LIMITS: CircuitBreakerLimits = CircuitBreakerLimits {
     at_once: 1,
     first: Millis::new(500),
     longest: Millis::from_secs(5),
@@ -65,7 +65,7 @@ pub(crate) struct TargetWorker<A> {
     trust: TrustConfig,
     state: AgentState,
     head: Option<Arc<Certified<Head>>>,
-    freshness: Freshness,
+    freshness: HeadFreshnessTracker,
     actuator: A,
     engine: EngineLimiter,
     /// The permit to send requests to the target's engine. It is held from the first read of the target to
@@ -114,13 +114,13 @@ impl<A: Actuator> TargetWorker<A> {
             rounds.mark_changed();
         }
         let trust = context.trust_config(&rounds.borrow(), &target, Shard::new(0));
-        let breaker = SharedCircuitBreaker::new(engine.name(), ENGINE_LIMITS);
-        context.status.add(target, breaker.clone());
+        let breaker = SharedCircuitBreaker::new(engine.name(), ENGINE_BREAKER_LIMITS);
+        context.status.add_target(target, breaker.clone());
         let worker = Self {
             rounds,
             trust,
             head: None,
-            freshness: Freshness::start(state.head(), Millis::ZERO),
+            freshness: HeadFreshnessTracker::start(state.head(), Millis::ZERO),
             state,
             actuator,
             engine,
@@ -158,7 +158,7 @@ impl<A: Actuator> TargetWorker<A> {
             let retry_at = self.retry_at.take();
             tokio::select! {
                 biased;
-                () = self.context.wait_for_halt(AgentHalt::is_halted) => break,
+                () = self.context.wait_for_halt(AgentHaltState::is_halted) => break,
                 _ = self.rounds.changed() => {}
                 () = tokio::time::sleep_until(retry_at.unwrap_or_else(Instant::now)), if retry_at.is_some() => {}
             }
@@ -186,7 +186,7 @@ impl<A: Actuator> TargetWorker<A> {
     }
 
     async fn save(&self) -> Result<(), AgentError> {
-        self.context.save(&self.trust.target, &self.state).await
+        self.context.save_target_state(&self.trust.target, &self.state).await
     }
 
     /// Copies the agent's latest accepted roots and head into this target's worker. Returns whether that head
@@ -195,7 +195,7 @@ impl<A: Actuator> TargetWorker<A> {
         let (roots, shard) = {
             let view = self.rounds.borrow();
             self.trust.stale_after = self.context.stale_after(&view);
-            let is_new = !Arc::ptr_eq(view.roots.newest(), self.trust.roots.newest());
+            let is_new = !Arc::ptr_eq(view.roots.newest_root(), self.trust.roots.newest_root());
             (is_new.then(|| view.roots.clone()), view.shard_of(&self.trust.target).cloned())
         };
         if let Some(roots) = roots {
@@ -205,7 +205,7 @@ impl<A: Actuator> TargetWorker<A> {
         let refused = self.context.rejected_head_count();
         self.state.count_refused_documents(refused - std::mem::replace(&mut self.refused_heads, refused));
         let Some(ShardView { head, mark, freshness, .. }) = shard else { return Ok(false) };
-        let has_risen = self.state.raise_shared_head(&mark);
+        let has_risen = self.state.store_shared_head_if_newer(&mark);
         if has_risen && self.context.scope == AgentScope::One {
             self.save().await?;
             // A new head shows that the cluster is up, and one target's receipts add little load, so reset
@@ -224,7 +224,7 @@ impl<A: Actuator> TargetWorker<A> {
     fn decision_inputs(
         &self,
         head: Option<&Certified<Head>>,
-        freshness: Freshness,
+        freshness: HeadFreshnessTracker,
     ) -> (Option<HeadEntry>, bool) {
         let entry = head.and_then(|head| find_head_entry(head.document(), &self.trust.target)).cloned();
         (entry, freshness.is_stale(self.trust.stale_after, self.context.stopwatch.elapsed()))
@@ -283,7 +283,7 @@ impl<A: Actuator> TargetWorker<A> {
                     }
                 }
                 Wait(idle) => {
-                    self.emit_idle(idle).await?;
+                    self.emit_idle_reason(idle).await?;
                     return Box::pin(self.observe_if_due(idle)).await;
                 }
                 Discard(refusal) => {
@@ -293,7 +293,7 @@ impl<A: Actuator> TargetWorker<A> {
                 Stop(proof) => return self.context.halt_on_contradiction(*proof),
                 Apply { plan, before, aim } => return Box::pin(self.apply(*plan, before, aim)).await,
                 AlreadyThere { plan, state } => {
-                    self.emit_verified(&plan).await?;
+                    self.emit_plan_verified(&plan).await?;
                     self.emit(AgentEvent::AlreadyThere { seq: plan.document().seq, state }).await?;
                     return Box::pin(self.finish_plan(*plan, ReceiptOutcome::Noop {}, state, state)).await;
                 }
@@ -326,7 +326,7 @@ impl<A: Actuator> TargetWorker<A> {
                 })
         });
         let mut fetched = tokio::select! {
-            () = self.context.wait_for_halt(AgentHalt::is_halted) => return Ok(None),
+            () = self.context.wait_for_halt(AgentHaltState::is_halted) => return Ok(None),
             fetched = fetched => fetched,
         };
         self.state.count_refused_documents(self.context.emit_faults(&fetched).await?);
@@ -398,7 +398,7 @@ impl<A: Actuator> TargetWorker<A> {
     async fn handle_read_error(&mut self, seq: CycleNumber, error: &ActuatorError) -> Result<(), AgentError> {
         self.engine.apply_retry_after(error);
         self.report_observed_state(TargetReadResult::Unreadable, wall_clock());
-        let error = with_causes(error);
+        let error = error_chain(error);
         if self.last_emitted.error.as_ref() == Some(&error) {
             return Ok(());
         }
@@ -410,7 +410,7 @@ impl<A: Actuator> TargetWorker<A> {
     /// receipts to the replicas.
     async fn stop_on_contradiction(&mut self, proof: &Equivocation) -> Result<(), AgentError> {
         if self.context.scope == AgentScope::One {
-            self.state.stop(proof.clone());
+            self.state.stop_on_equivocation(proof.clone());
             self.save().await?;
             self.context.emit_contradiction(proof).await?;
         }

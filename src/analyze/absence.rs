@@ -49,7 +49,7 @@ impl AbsenceDetector {
 
     /// Returns whether the lack of a finding proves that the series is not silent. Returns false after a
     /// window with uncertain data, until an absence that was already active has been observed again (ANA-A5).
-    pub(crate) fn is_decided(&self, moment: WindowContext, reading: IndicatorReading) -> bool {
+    pub(crate) fn is_conclusive(&self, moment: WindowContext, reading: IndicatorReading) -> bool {
         let is_pending = self.active.is_some() && matches!(reading, IndicatorReading::NoSamples { .. });
         !(is_pending
             && moment.rules.absence_is_proven_again()

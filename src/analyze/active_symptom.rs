@@ -35,6 +35,6 @@ impl ActiveSymptom {
 
     /// Returns the event time at which the symptom started.
     pub(crate) fn started_at(self, moment: WindowContext) -> UnixMillis {
-        self.start_window.close(moment.length)
+        self.start_window.end_time(moment.length)
     }
 }

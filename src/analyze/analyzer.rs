@@ -9,7 +9,7 @@ use std::{
 
 use crate::{
     absence::AbsenceDetector,
-    blindness::BlindnessTimer,
+    blindness::MissingDataTimer,
     budget::{FindingBudget, FindingBudgets},
     capacity::{CapacityDetector, WorkloadReadings as CapacitySide},
     conservation::{BalanceSettings, ConservationDetector},
@@ -65,16 +65,16 @@ struct PolicyAnalyzer {
     detector: ConditionDetector,
     /// The number of series readings that the detector needs besides the reading of the policy's main series.
     extra_readings: u8,
-    events: EventMemory,
+    events: LastEventFinding,
     /// Tracks how long the policy has had no usable readings. Set only if the policy defines a fallback
     /// action for that case.
-    blindness: Option<BlindnessTimer>,
+    blindness: Option<MissingDataTimer>,
 }
 
 /// The newest finding of a policy whose series counts events, kept because past events still matter after
 /// they stop (ANA-W6).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-enum EventMemory {
+enum LastEventFinding {
     /// The policy's series does not count events, so no past finding is kept.
     NotCounted,
     /// The policy's series counts events, so its newest finding is kept.
@@ -214,12 +214,12 @@ impl Analyzer {
             };
             let watch = &mut self.policies[index];
             let finding = match closed.finality {
-                Finality::Confirmed => watch.observe(moment, sight, self.budgets.for_policy(index)),
+                Finality::Confirmed => watch.observe(moment, sight, self.budgets.policy_budget_mut(index)),
                 Finality::Unconfirmed => {
-                    watch.observe_unconfirmed(moment, sight, self.budgets.for_policy(index).clone())
+                    watch.observe_unconfirmed(moment, sight, self.budgets.policy_budget_mut(index).clone())
                 } // ANA-W3
             };
-            if finding.is_none() && !watch.detector.is_decided(moment, sight) {
+            if finding.is_none() && !watch.detector.is_conclusive(moment, sight) {
                 undecided.insert(watch.policy.clone());
             }
             found.extend(finding.map(|finding| (watch.policy.clone(), finding)));
@@ -255,7 +255,7 @@ impl Analyzer {
     /// Skips a run of windows that no replica reported, ending with `last`, at agreed time `now`. Returns the
     /// finding for the gap.
     #[must_use = "the returned finding reports the skipped windows"]
-    pub fn pass_gap(&mut self, last: WindowIndex, now: UnixMillis) -> Finding {
+    pub fn skip_unreported_windows(&mut self, last: WindowIndex, now: UnixMillis) -> Finding {
         // ANA-W5.
         for watch in &mut self.policies {
             watch.detector.handle_gap();
@@ -317,7 +317,7 @@ impl PolicyAnalyzer {
             (
                 Statistic::Increase,
                 Condition::Threshold { .. } | Condition::Absence { .. } | Condition::Inactivity { .. },
-            ) => EventMemory::Counted { newest: None },
+            ) => LastEventFinding::Counted { newest: None },
             // A conservation imbalance is a state, not an event. Capacity and expressions are evaluated
             // separately in each window. A value that is anomalous now may be normal later.
             (
@@ -336,19 +336,19 @@ impl PolicyAnalyzer {
                 | Statistic::P90
                 | Statistic::P99,
                 _,
-            ) => EventMemory::NotCounted,
+            ) => LastEventFinding::NotCounted,
         };
         let further = policy.condition.additional_indicators().len();
         let extra_readings = u8::try_from(further).expect("no condition reads more than eight series");
-        let blindness = fallback_of_policy(policy).map(|fallback| BlindnessTimer::new(fallback.after));
+        let blindness = fallback_of_policy(policy).map(|fallback| MissingDataTimer::new(fallback.after));
         Self { policy: policy.name.clone(), detector, extra_readings, events, blindness }
     }
 
     fn reset(&mut self) {
         self.detector.reset();
         match &mut self.events {
-            EventMemory::Counted { newest } => *newest = None,
-            EventMemory::NotCounted => {}
+            LastEventFinding::Counted { newest } => *newest = None,
+            LastEventFinding::NotCounted => {}
         }
         if let Some(blindness) = &mut self.blindness {
             blindness.reset();
@@ -357,8 +357,8 @@ impl PolicyAnalyzer {
 
     const fn remembered_finding(&self) -> Option<&Finding> {
         match &self.events {
-            EventMemory::Counted { newest } => newest.as_ref(),
-            EventMemory::NotCounted => None,
+            LastEventFinding::Counted { newest } => newest.as_ref(),
+            LastEventFinding::NotCounted => None,
         }
     }
 
@@ -394,7 +394,7 @@ impl PolicyAnalyzer {
             Some(Certainty::Proven | Certainty::Doubtful) => false,
             // Having no samples is normal for an event count.
             None => {
-                self.events == EventMemory::NotCounted
+                self.events == LastEventFinding::NotCounted
                     && self.detector.lacks_samples(sight, usize::from(self.extra_readings))
             }
         };
@@ -427,7 +427,7 @@ impl PolicyAnalyzer {
         let sighting = self.detector.observe(moment, sight, budget);
         let finding = sighting.map(|sighting| self.build_finding(moment, sighting));
         // ANA-W6. A held value only repeats events that were already reported.
-        if let (EventMemory::Counted { newest }, IndicatorReading::Fresh(_), Some(found)) =
+        if let (LastEventFinding::Counted { newest }, IndicatorReading::Fresh(_), Some(found)) =
             (&mut self.events, reading, &finding)
             && found.symptom == Symptom::Threshold
         {
@@ -508,15 +508,15 @@ impl ConditionDetector {
 
     /// Returns whether the detector could determine if its condition holds in this window. If not, the lack
     /// of a finding does not mean that the symptom is absent (ANA-X1).
-    fn is_decided(&self, moment: WindowContext, sight: DetectorInput<'_>) -> bool {
+    fn is_conclusive(&self, moment: WindowContext, sight: DetectorInput<'_>) -> bool {
         let value = sight.own.value().filter(|_| moment.rules.symptoms_follow_the_whole_interval());
         match self {
             Self::Threshold(threshold) => {
                 !value.is_some_and(|value| threshold.straddles_enter_threshold(value))
             }
-            Self::Detection(_) => !value.is_some_and(Interval::is_open),
-            Self::Expression(expression) => expression.is_decided(moment, sight),
-            Self::Absence(absence) => absence.is_decided(moment, sight.own),
+            Self::Detection(_) => !value.is_some_and(Interval::is_unbounded),
+            Self::Expression(expression) => expression.is_conclusive(moment, sight),
+            Self::Absence(absence) => absence.is_conclusive(moment, sight.own),
             Self::Conservation(_) | Self::Capacity(_) => true,
         }
     }
@@ -562,6 +562,11 @@ impl ConditionDetector {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl Analyzer {
+    #[must_use = "the returned finding reports the skipped windows"]
+    pub fn pass_gap(&mut self, last: WindowIndex, now: UnixMillis) -> Finding {
+        self.skip_unreported_windows(last, now)
+    }
+
     pub fn remembered(&self) -> impl Iterator<Item = &Finding> {
         self.remembered_findings()
     }

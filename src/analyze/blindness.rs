@@ -8,12 +8,12 @@ use quorate_types::{Millis, Quantity, UnixMillis};
 
 /// A timer for how long one policy has been without usable readings.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(crate) struct BlindnessTimer {
+pub(crate) struct MissingDataTimer {
     after: Millis,
     active: Option<ActiveSymptom>,
 }
 
-impl BlindnessTimer {
+impl MissingDataTimer {
     pub(crate) const fn new(after: Millis) -> Self {
         Self { after, active: None }
     }

@@ -56,7 +56,7 @@ impl FindingBudgets {
     }
 
     /// Returns the hourly finding budget that applies to the policy with this index.
-    pub(crate) fn for_policy(&mut self, policy: usize) -> &mut FindingBudget {
+    pub(crate) fn policy_budget_mut(&mut self, policy: usize) -> &mut FindingBudget {
         let payer = self.keys.get(policy).cloned().flatten();
         self.spent.entry(payer).or_default()
     }
@@ -131,7 +131,7 @@ mod tests {
         let mut budgets = FindingBudgets::new(Rules::Two, &policies);
         let granted = [0, 1, 2, 3].map(|index| {
             (0..20)
-                .filter(|_| budgets.for_policy(index).try_spend(Symptom::Outlier, UnixMillis::ZERO))
+                .filter(|_| budgets.policy_budget_mut(index).try_spend(Symptom::Outlier, UnixMillis::ZERO))
                 .count()
         });
         assert_eq!(granted, [MAX_FINDINGS_PER_PERIOD, MAX_FINDINGS_PER_PERIOD, MAX_FINDINGS_PER_PERIOD, 0]);

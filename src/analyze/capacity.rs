@@ -25,14 +25,14 @@ use quorate_types::{Millis, Quantity, UnixMillis};
 const MAX_EXPORT_INTERVAL: Millis = Millis::from_secs(90);
 /// The fixed-point scale. Calculations use millionths, so that the product of two values of up to 10^12 fits
 /// in 128 bits.
-const MICROS: i128 = 1_000_000;
+const VALUE_SCALE: i128 = 1_000_000;
 /// The cap on values in the capacity model: 10^12, expressed in millionths.
-const MAX_VALUE: i128 = 1_000_000_000_000 * MICROS;
+const MAX_SCALED_VALUE: i128 = 1_000_000_000_000 * VALUE_SCALE;
 /// The fixed-point scale for rates, which are in billionths of a job per second. Jobs that take an hour have
 /// very low arrival rates.
-const NANOS: i128 = 1_000 * MICROS;
+const RATE_SCALE: i128 = 1_000 * VALUE_SCALE;
 /// The cap on rates: 10^9 jobs per second.
-const MAX_RATE: i128 = 1_000_000_000 * NANOS;
+const MAX_RATE: i128 = 1_000_000_000 * RATE_SCALE;
 /// The extra fixed-point scale factor for the trend of the job arrival rate, so that its small change in each
 /// window is not lost to rounding.
 const TREND_SCALE: i128 = 1_000_000;
@@ -171,8 +171,9 @@ impl CapacityDetector {
         if is_down && moment.rules.partial_values_are_bounds() {
             self.handle_gap();
         }
-        let wanted =
-            self.learn(moment, arrivals, side).or_else(|| initial_recommendation(moment, arrivals, side))?;
+        let wanted = self
+            .update_model(moment, arrivals, side)
+            .or_else(|| initial_recommendation(moment, arrivals, side))?;
         let [low, median, high] = wanted.map(|slots| Quantity::from_nanos(slots * Quantity::ONE.as_nanos()));
         Some(DetectedSymptom {
             symptom: Symptom::Capacity,
@@ -184,7 +185,7 @@ impl CapacityDetector {
 
     /// Updates the capacity model from a window that has job arrival samples. Returns the number of slots
     /// needed, or `None` if another input of the model is unknown.
-    fn learn(
+    fn update_model(
         &mut self,
         moment: WindowContext,
         arrivals: IndicatorReading,
@@ -195,12 +196,12 @@ impl CapacityDetector {
         let is_partial = moment.rules.partial_values_are_bounds()
             && (self.state.last_samples == LastSampledWindow::Unknown
                 || self.is_first_rate_after_long_silence(moment)
-                || readings.iter().filter_map(IndicatorReading::value).any(Interval::is_open));
-        let ends = |reading| fresh_bounds(moment.rules, reading);
+                || readings.iter().filter_map(IndicatorReading::value).any(Interval::is_unbounded));
+        let ends = |reading| new_sample_bounds(moment.rules, reading);
         let arrivals = ends(arrivals)?;
         // The ratio of two lower bounds is neither a lower nor an upper bound.
         let exact = |reading: IndicatorReading| {
-            ends(reading).filter(|_| !is_partial || !reading.value().is_some_and(Interval::is_open))
+            ends(reading).filter(|_| !is_partial || !reading.value().is_some_and(Interval::is_unbounded))
         };
         if let (Some(work), Some(completions)) = (exact(side.work), exact(side.completions)) {
             self.update_job_duration(work, completions);
@@ -293,7 +294,7 @@ impl CapacityDetector {
     /// bound (0), the median (1) or the upper bound (2).
     fn job_duration(&self, end: usize) -> Option<i128> {
         let completions = self.state.completions[2 - end];
-        (completions > 0).then(|| (self.state.work[end] * MICROS / completions).min(MAX_VALUE))
+        (completions > 0).then(|| (self.state.work[end] * VALUE_SCALE / completions).min(MAX_SCALED_VALUE))
     }
 
     /// Returns the number of slots needed to keep up with arriving jobs and to clear the backlog, as lower
@@ -307,12 +308,12 @@ impl CapacityDetector {
             let job = self.job_duration(end)?;
             let rise = if rules.caps_forecast_rise() { rise.min(rate[end]) } else { rise }; // ANA-C3
             let least = i128::from(rules.keeps_a_slot_for_backlog() && backlog[end] > 0); // ANA-C8
-            let working = ((rate[end] + rise).min(MAX_RATE) * job / NANOS).min(MAX_VALUE);
+            let working = ((rate[end] + rise).min(MAX_RATE) * job / RATE_SCALE).min(MAX_SCALED_VALUE);
             let load = working * 1000 / i128::from(self.utilization_milli.max(1)); // ANA-C4
             let drain_ms = i128::from(self.drain.as_millis().max(1));
             // ANA-C5
             let waiting = (multiply_fixed_point(backlog[end], job) * 1000 / drain_ms).min(backlog[end]);
-            wanted[end] = ((load + waiting + MICROS - 1) / MICROS).clamp(least, MAX_SLOTS);
+            wanted[end] = ((load + waiting + VALUE_SCALE - 1) / VALUE_SCALE).clamp(least, MAX_SLOTS);
         }
         Some(wanted)
     }
@@ -339,12 +340,12 @@ fn initial_recommendation(
 
 /// Multiplies two values in millionths, capping the result at 10^12.
 const fn multiply_fixed_point(one: i128, other: i128) -> i128 {
-    let product = one * other / MICROS;
-    if product > MAX_VALUE { MAX_VALUE } else { product }
+    let product = one * other / VALUE_SCALE;
+    if product > MAX_SCALED_VALUE { MAX_SCALED_VALUE } else { product }
 }
 
 /// Returns the bounds of a fresh reading in millionths, or `None` if the reading has no new samples.
-fn fresh_bounds(rules: Rules, reading: IndicatorReading) -> Option<LowMedianHigh> {
+fn new_sample_bounds(rules: Rules, reading: IndicatorReading) -> Option<LowMedianHigh> {
     match reading {
         IndicatorReading::Fresh(value) => Some(interval_bounds(rules, value)),
         IndicatorReading::Held { .. } | IndicatorReading::NoSamples { .. } | IndicatorReading::Unknown => {
@@ -357,9 +358,9 @@ fn fresh_bounds(rules: Rules, reading: IndicatorReading) -> Option<LowMedianHigh
 /// used instead, because an unbounded value would distort the learned state for hours (ANA-C10).
 fn interval_bounds(rules: Rules, value: Interval) -> LowMedianHigh {
     let Interval { low, median, high } = value;
-    let high = if rules.partial_values_are_bounds() && value.is_open_above() { median } else { high };
-    let nanos_per_micro = Quantity::ONE.as_nanos() / MICROS;
-    [low, median, high].map(|value| (value.as_nanos() / nanos_per_micro).clamp(0, MAX_VALUE))
+    let high = if rules.partial_values_are_bounds() && value.is_unbounded_above() { median } else { high };
+    let nanos_per_micro = Quantity::ONE.as_nanos() / VALUE_SCALE;
+    [low, median, high].map(|value| (value.as_nanos() / nanos_per_micro).clamp(0, MAX_SCALED_VALUE))
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use quorate_documents::{
     policy::{Selector, Statistic},
     rules::Rules,
 };
-use quorate_knowledge::windows::merge::selects;
+use quorate_knowledge::windows::merge::selector_matches;
 use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
 
 /// The settings of a check that inflow minus outflow equals the change in a stock, such as a backlog: the
@@ -92,7 +92,7 @@ impl ConservationDetector {
     fn drop_old_windows(&mut self, moment: WindowContext) {
         let now = moment.window_end();
         let over = self.settings.over;
-        let is_old = |point: &WindowBalance| now.since(point.window.close(moment.length)) >= over;
+        let is_old = |point: &WindowBalance| now.since(point.window.end_time(moment.length)) >= over;
         let old = self.windows.iter().take_while(|point| is_old(point)).count();
         self.windows.drain(..old.saturating_sub(1));
     }
@@ -136,7 +136,7 @@ fn sum_selected_series(
     statistic: Statistic,
     merged: &MergedWindowSeries,
 ) -> Option<BalanceTerm> {
-    let values = merged.iter().filter(|(key, _)| selects(rules, selector, key));
+    let values = merged.iter().filter(|(key, _)| selector_matches(rules, selector, key));
     let values = values.filter_map(|(_, statistics)| statistics.get(&statistic));
     let nothing = BalanceTerm { series: 0, sum: ZERO_INTERVAL };
     let term = values.fold(nothing, |term, value| BalanceTerm {

@@ -9,8 +9,8 @@ use crate::{
     budget::FindingBudget,
     detector_io::{DetectedSymptom, WindowContext},
     series::{
-        BacklogState, BurnRate, CompletionState, DetectorNotReady, Explanation, Holt, Incidents, LevelShift,
-        LimitForecast, Outlier, RangeDetector, SeriesDetector, SeriesSample, Stall,
+        BacklogState, BurnRate, CompletionState, DetectorNotReady, Explanation, Holt, IncidentDetector,
+        LevelShift, LimitForecast, Outlier, RangeDetector, SeriesDetector, SeriesSample, Stall,
     },
 };
 use quorate_documents::{
@@ -22,7 +22,8 @@ use quorate_documents::{
 use quorate_types::{Millis, Quantity, Sensitivity, UnixMillis};
 
 /// An event count of zero.
-const NO_EVENTS: Interval = Interval { low: Quantity::ZERO, median: Quantity::ZERO, high: Quantity::ZERO };
+const ZERO_EVENT_COUNT: Interval =
+    Interval { low: Quantity::ZERO, median: Quantity::ZERO, high: Quantity::ZERO };
 
 /// The series detector of one policy, with its current finding.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
@@ -55,7 +56,9 @@ struct DetectorTestPoint {
 impl AnomalyDetector {
     pub(crate) fn new(rules: Rules, wanted: &Wanted, hold: Millis) -> Self {
         let tuned = |unusual, sensitivity| match unusual {
-            TunableDetector::Novelty => SeriesDetector::Incidents(Box::new(Incidents::new(sensitivity))),
+            TunableDetector::Novelty => {
+                SeriesDetector::Incidents(Box::new(IncidentDetector::new(sensitivity)))
+            }
             TunableDetector::Outlier => SeriesDetector::Outlier(Box::new(Outlier::new(sensitivity))),
         };
         let detector = match wanted {
@@ -89,10 +92,10 @@ impl AnomalyDetector {
     ) -> Option<DetectedSymptom> {
         if moment.rules.partial_values_are_bounds() && self.has_unbounded_input(own, beside) {
             self.observe_lower_bound(moment, own);
-            return self.report(moment, moment.measured_until(own), budget);
+            return self.symptom_to_report(moment, moment.last_measured_at(own), budget);
         }
         if self.defer_errors(own, beside) {
-            return self.report(moment, moment.window_end(), budget);
+            return self.symptom_to_report(moment, moment.window_end(), budget);
         }
         let own = self.effective_event_count(own, beside);
         match own {
@@ -106,14 +109,14 @@ impl AnomalyDetector {
             // ANA-U5.
             IndicatorReading::Unknown => self.handle_gap(),
         }
-        self.report(moment, moment.measured_until(own), budget)
+        self.symptom_to_report(moment, moment.last_measured_at(own), budget)
     }
 
     /// Returns whether a reading that the detector would learn from lacks a lower or an upper bound. The
     /// second series `beside` is checked only for the burn rate detector, because the stall detector needs
     /// just a lower bound of the backlog.
     fn has_unbounded_input(&self, own: IndicatorReading, beside: IndicatorReading) -> bool {
-        let is_open = |reading: IndicatorReading| reading.value().is_some_and(Interval::is_open);
+        let is_open = |reading: IndicatorReading| reading.value().is_some_and(Interval::is_unbounded);
         is_open(own) || matches!(self.detector, SeriesDetector::BurnRate(_)) && is_open(beside)
     }
 
@@ -123,7 +126,7 @@ impl AnomalyDetector {
         let is_of_one_value =
             matches!(self.detector, SeriesDetector::Incidents(_) | SeriesDetector::Outlier(_));
         let value = match own {
-            IndicatorReading::Fresh(value) if is_of_one_value && !value.is_open_below() => value,
+            IndicatorReading::Fresh(value) if is_of_one_value && !value.is_unbounded_below() => value,
             IndicatorReading::Held { .. } if is_of_one_value => return,
             IndicatorReading::Fresh(_)
             | IndicatorReading::Held { .. }
@@ -187,12 +190,12 @@ impl AnomalyDetector {
                 SeriesDetector::BurnRate(_),
                 IndicatorReading::Held { .. } | IndicatorReading::NoSamples { since: Some(_), .. },
                 IndicatorReading::Fresh(_),
-            ) => IndicatorReading::Fresh(self.pending_errors.take().unwrap_or(NO_EVENTS)),
+            ) => IndicatorReading::Fresh(self.pending_errors.take().unwrap_or(ZERO_EVENT_COUNT)),
             (
                 SeriesDetector::Stall(_),
                 IndicatorReading::NoSamples { since: Some(_), .. },
                 IndicatorReading::Fresh(_),
-            ) => IndicatorReading::Fresh(NO_EVENTS),
+            ) => IndicatorReading::Fresh(ZERO_EVENT_COUNT),
             (_, own, _) => own,
         }
     }
@@ -281,7 +284,7 @@ impl AnomalyDetector {
         let explanation = found[1].or(found[0]).or(found[2]);
         self.current = explanation.map(|explanation| CurrentAnomaly {
             symptom: DetectedSymptom {
-                symptom: if is_anomalous_throughout(choices, found) {
+                symptom: if is_entire_interval_anomalous(choices, found) {
                     self.symptom()
                 } else {
                     Symptom::Disputed
@@ -297,7 +300,7 @@ impl AnomalyDetector {
 
     /// Returns the symptom to report for this window, after applying the hold time (ANA-U4) and the hourly
     /// limit on findings (ANA-U7). `measured` is the event time at which the newest value was measured.
-    fn report(
+    fn symptom_to_report(
         &mut self,
         moment: WindowContext,
         measured: UnixMillis,
@@ -359,7 +362,7 @@ fn run_detector(
 /// All three must be anomalous, and no completely normal value may lie between them. Each result gives the
 /// distance to the nearest normal value, so two neighbouring values must be closer together than the sum of
 /// their distances.
-fn is_anomalous_throughout(choices: [DetectorTestPoint; 3], found: [Option<Explanation>; 3]) -> bool {
+fn is_entire_interval_anomalous(choices: [DetectorTestPoint; 3], found: [Option<Explanation>; 3]) -> bool {
     /// A safety factor against floating-point rounding. If a normal value lies between two anomalous values,
     /// their distances to it add up to exactly the gap between them. Rounding must not make that gap look
     /// smaller than the sum.

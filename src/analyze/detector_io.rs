@@ -51,10 +51,10 @@ impl DetectorInput<'_> {
     /// Returns whether the predicate `holds` is true for so many replicas' reports that at least one of them
     /// must be honest (ANA-X6). For a series with new samples, the predicate receives the value in that
     /// report. For any other series, it receives the value merged from all reports.
-    pub(crate) fn holds_in_an_honest_report(&self, holds: impl Fn(&[Option<Values>]) -> bool) -> bool {
+    pub(crate) fn matches_an_honest_report(&self, holds: impl Fn(&[Option<Values>]) -> bool) -> bool {
         let Some(PerReportValues { reports, one_honest }) = self.by_report else { return true };
         let own = |(index, values): (usize, &Option<Quantity>)| match self.reading(index) {
-            IndicatorReading::Fresh(_) => values.map(Values::exactly),
+            IndicatorReading::Fresh(_) => values.map(Values::from_exact_value),
             held @ (IndicatorReading::Held { .. }
             | IndicatorReading::NoSamples { .. }
             | IndicatorReading::Unknown) => held.value().map(Values::from),
@@ -97,12 +97,12 @@ pub(crate) struct WindowContext {
 impl WindowContext {
     /// Returns the end of the window, in event time.
     pub(crate) fn window_end(self) -> UnixMillis {
-        self.window.close(self.length)
+        self.window.end_time(self.length)
     }
 
     /// Returns the event time up to which a reading has been measured. Under rules version 1, a value
     /// repeated from an earlier window counts as a new measurement.
-    pub(crate) fn measured_until(self, reading: IndicatorReading) -> UnixMillis {
+    pub(crate) fn last_measured_at(self, reading: IndicatorReading) -> UnixMillis {
         match reading {
             IndicatorReading::Held { since, .. } if self.rules.holds_by_measured_time() => since,
             IndicatorReading::Held { .. }

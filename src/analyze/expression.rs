@@ -38,23 +38,25 @@ impl ExpressionDetector {
         // ANA-X1.
         let readings = self.readings(sight);
         let values: Vec<_> = readings.iter().map(IndicatorReading::value).collect();
-        let medians: Vec<_> =
-            values.iter().map(|value| value.map(|value| ValueRange::exactly(value.median))).collect();
+        let medians: Vec<_> = values
+            .iter()
+            .map(|value| value.map(|value| ValueRange::from_exact_value(value.median)))
+            .collect();
         let ranges: Vec<_> = values.iter().map(|value| value.map(ValueRange::from)).collect();
         let value = |inputs: &[Option<ValueRange>]| {
-            self.expression.value(inputs, |policy| self.symptom_truth(policy, sight))
+            self.expression.evaluate_final_value(inputs, |policy| self.symptom_truth(policy, sight))
         };
         let lasting = ActiveSymptom::start_or_extend(
             self.active,
             moment,
             self.hold,
-            self.measured_until(moment, &readings),
+            self.observation_end_time(moment, &readings),
         );
         let (in_the_middle, everywhere) = (value(&medians), value(&ranges));
         let holds = |inputs: &[Option<ValueRange>]| value(inputs) == StepValue::Condition(Truth::Every);
         // ANA-X6.
         let is_seen =
-            everywhere == StepValue::Condition(Truth::Every) && sight.holds_in_an_honest_report(holds);
+            everywhere == StepValue::Condition(Truth::Every) && sight.matches_an_honest_report(holds);
         // ANA-X3.
         let is_whole = moment.rules.symptoms_follow_the_whole_interval();
         match if is_whole { everywhere } else { in_the_middle } {
@@ -87,10 +89,10 @@ impl ExpressionDetector {
     /// (ANA-X3). This is normally the end of the current window. If one of the series was last measured when
     /// the symptom started, it is that start time instead, because that single measurement may have caused
     /// the symptom.
-    fn measured_until(&self, moment: WindowContext, readings: &[IndicatorReading]) -> UnixMillis {
+    fn observation_end_time(&self, moment: WindowContext, readings: &[IndicatorReading]) -> UnixMillis {
         let began = self.active.map(|lasting| lasting.started_at(moment));
         let is_new =
-            |began: &UnixMillis| readings.iter().any(|reading| moment.measured_until(*reading) == *began);
+            |began: &UnixMillis| readings.iter().any(|reading| moment.last_measured_at(*reading) == *began);
         began.filter(is_new).unwrap_or(moment.window_end())
     }
 
@@ -104,7 +106,7 @@ impl ExpressionDetector {
     }
 
     /// Returns whether the lack of a finding means that the symptom is absent.
-    pub(crate) fn is_decided(&self, moment: WindowContext, sight: DetectorInput<'_>) -> bool {
+    pub(crate) fn is_conclusive(&self, moment: WindowContext, sight: DetectorInput<'_>) -> bool {
         match self.evaluate(sight) {
             StepValue::Unknown(_) => false,
             StepValue::Condition(Truth::Some) => !moment.rules.symptoms_follow_the_whole_interval(),
@@ -115,7 +117,7 @@ impl ExpressionDetector {
     fn evaluate(&self, sight: DetectorInput<'_>) -> StepValue {
         let readings = self.readings(sight);
         let ranges: Vec<_> = readings.iter().map(|reading| reading.value().map(ValueRange::from)).collect();
-        self.expression.value(&ranges, |policy| self.symptom_truth(policy, sight))
+        self.expression.evaluate_final_value(&ranges, |policy| self.symptom_truth(policy, sight))
     }
 
     /// Returns the index of the expression's evaluation step whose missing value leaves the expression

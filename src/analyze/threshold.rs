@@ -36,7 +36,7 @@ impl ThresholdDetector {
     ) -> Option<DetectedSymptom> {
         match reading {
             IndicatorReading::Fresh(value) | IndicatorReading::Held { value, .. } => {
-                self.observe_value(moment, value, moment.measured_until(reading))
+                self.observe_value(moment, value, moment.last_measured_at(reading))
             }
             IndicatorReading::NoSamples { .. } => {
                 // ANA-T4.
@@ -98,7 +98,7 @@ impl ThresholdDetector {
         self.handle_gap();
         // An unbounded interval crosses every threshold, so that alone is no evidence of the symptom.
         let is_notable = self.shows_symptom(false, value.median)
-            || !value.is_open() && self.hold == Millis::ZERO && self.straddles_enter_threshold(value);
+            || !value.is_unbounded() && self.hold == Millis::ZERO && self.straddles_enter_threshold(value);
         (self.active.is_some() || is_notable).then(|| DetectedSymptom {
             symptom: Symptom::Disputed,
             since: self.active.map_or(moment.now, |lasting| lasting.since),

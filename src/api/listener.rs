@@ -14,7 +14,7 @@ use prometheus_client::{
 use serde::{Deserialize, Serialize};
 use tokio::{net::TcpListener, sync::watch};
 
-use crate::tokens::{Denial, Guard, GuardCounters, TokenFileError};
+use crate::tokens::{Denial, GuardCounters, TokenFileError, TokenGuard};
 use quorate_runtime::http::server::{HttpCounters, HttpMetrics, Server, Tls, TlsError, TlsFiles};
 use quorate_types::UnixMillis;
 
@@ -44,7 +44,7 @@ pub struct ListenerFlags {
 impl ListenerFlags {
     /// Returns the certificate and key files, if both flags are set.
     #[must_use]
-    pub fn tls(&self) -> Option<TlsFiles> {
+    pub fn tls_files(&self) -> Option<TlsFiles> {
         let files = self.tls_certificate.clone().zip(self.tls_key.clone());
         files.map(|(certificate, key)| TlsFiles { certificate, key })
     }
@@ -52,7 +52,7 @@ impl ListenerFlags {
     /// Returns the listener configuration that the flags describe.
     #[must_use]
     pub fn config(&self) -> ListenerConfig {
-        ListenerConfig { tls: self.tls(), tokens: self.tokens.clone() }
+        ListenerConfig { tls: self.tls_files(), tokens: self.tokens.clone() }
     }
 }
 
@@ -111,7 +111,7 @@ pub enum ListenerSetupError {
 #[derive(Debug)]
 pub struct ApiListener {
     server: Server,
-    guard: Option<Guard>,
+    guard: Option<TokenGuard>,
     metrics: ListenerMetrics,
 }
 
@@ -125,7 +125,7 @@ impl ApiListener {
         let metrics = ListenerMetrics::default();
         let tls = config.tls.clone().map(Tls::start).transpose()?;
         let tokens = config.tokens.clone();
-        let guard = tokens.map(|file| Guard::start(file, Arc::clone(&metrics.guard))).transpose()?;
+        let guard = tokens.map(|file| TokenGuard::start(file, Arc::clone(&metrics.guard))).transpose()?;
         let metrics = ListenerMetrics { tls: tls.clone(), tokens: guard.clone(), ..metrics };
         let server = Server { tls, counters: Arc::clone(&metrics.http), ..Server::default() };
         Ok(Self { server, guard, metrics })
@@ -146,7 +146,7 @@ impl ApiListener {
     /// Serves HTTP until `stop` is true, then gives the requests in flight a limited time to finish.
     pub async fn serve(self, listener: TcpListener, routes: Router, stop: watch::Receiver<bool>) {
         let routes = match self.guard {
-            Some(guard) => guard.protect(routes),
+            Some(guard) => guard.protect_routes(routes),
             None => routes,
         };
         self.server.serve(listener, routes, stop).await;
@@ -159,7 +159,7 @@ pub struct ListenerMetrics {
     http: Arc<HttpCounters>,
     guard: Arc<GuardCounters>,
     tls: Option<Tls>,
-    tokens: Option<Guard>,
+    tokens: Option<TokenGuard>,
 }
 
 /// The expiry time of a certificate, a token or the root.
@@ -175,10 +175,10 @@ pub struct Expiry {
 impl ListenerMetrics {
     /// Returns the expiry times of the listener's certificate and tokens.
     #[must_use]
-    pub fn expiries(&self) -> Vec<Expiry> {
-        let certificate = self.tls.as_ref().and_then(Tls::expires);
+    pub fn credential_expiries(&self) -> Vec<Expiry> {
+        let certificate = self.tls.as_ref().and_then(Tls::expiry_time);
         let certificate = certificate.map(|at_ms| Expiry { what: "certificate".to_owned(), at_ms });
-        let tokens = self.tokens.iter().flat_map(Guard::expiries);
+        let tokens = self.tokens.iter().flat_map(TokenGuard::token_expiries);
         let tokens = tokens.map(|(name, at_ms)| Expiry { what: format!("token {name}"), at_ms });
         certificate.into_iter().chain(tokens).collect()
     }
@@ -218,6 +218,24 @@ impl Collector for ListenerMetrics {
 impl ListenerConfig {
     pub fn allows(&self, address: SocketAddr) -> Result<(), UnprotectedAddress> {
         self.check_address(address)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ListenerFlags {
+    #[must_use]
+    pub fn tls(&self) -> Option<TlsFiles> {
+        self.tls_files()
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ListenerMetrics {
+    #[must_use]
+    pub fn expiries(&self) -> Vec<Expiry> {
+        self.credential_expiries()
     }
 }
 

@@ -11,10 +11,10 @@ use quorate_types::{Digest, TargetId};
 
 /// The maximum number of targets on one page. A target's status is usually below 1 KB, and 16 KB if every
 /// operator has stopped it.
-pub const PAGE_TARGETS: usize = 256;
+pub const MAX_TARGETS_PER_PAGE: usize = 256;
 
 /// The maximum number of bytes of policy text on one page.
-pub const PAGE_TEXT_BYTES: usize = 1024 * 1024;
+pub const MAX_TEXT_BYTES_PER_PAGE: usize = 1024 * 1024;
 
 /// One page of the targets' status.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,16 +52,16 @@ pub struct RemovedPage {
 }
 
 /// Returns the first page of the items whose names sort after `after`, and the cursor of the next page.
-pub fn page_after<'a, T: Clone + 'a>(
+pub fn page_after_cursor<'a, T: Clone + 'a>(
     items: impl Iterator<Item = &'a T>,
     name: fn(&T) -> &TargetId,
     after: Option<&TargetId>,
 ) -> (Vec<T>, Option<TargetId>) {
     let mut page: Vec<&T> = items.filter(|item| Some(name(item)) > after).collect();
-    let has_more = page.len() > PAGE_TARGETS;
+    let has_more = page.len() > MAX_TARGETS_PER_PAGE;
     // Targets are mostly in order already, and the stable sort is linear then.
     page.sort_by_key(|item| name(item));
-    page.truncate(PAGE_TARGETS);
+    page.truncate(MAX_TARGETS_PER_PAGE);
     let next = page.last().filter(|_| has_more).map(|last| name(last).clone());
     (page.into_iter().cloned().collect(), next)
 }
@@ -71,7 +71,7 @@ pub fn page_after<'a, T: Clone + 'a>(
 #[must_use]
 pub fn text_page(text: &str, offset: usize) -> Option<(&str, Option<usize>)> {
     let rest = text.get(offset..)?;
-    let end = (0..=rest.len().min(PAGE_TEXT_BYTES)).rfind(|end| rest.is_char_boundary(*end))?;
+    let end = (0..=rest.len().min(MAX_TEXT_BYTES_PER_PAGE)).rfind(|end| rest.is_char_boundary(*end))?;
     Some((&rest[..end], (end < rest.len()).then_some(offset + end)))
 }
 
@@ -111,13 +111,13 @@ impl StatusSnapshot {
 
 #[cfg(test)]
 mod tests {
-    use super::{PAGE_TEXT_BYTES, text_page};
+    use super::{MAX_TEXT_BYTES_PER_PAGE, text_page};
 
     #[test]
     fn a_page_of_text_never_splits_a_utf8_character() {
-        let text = "x".repeat(PAGE_TEXT_BYTES - 1) + "äb";
-        assert_eq!(text_page(&text, 0).map(|(_, next)| next), Some(Some(PAGE_TEXT_BYTES - 1)));
-        assert_eq!(text_page(&text, PAGE_TEXT_BYTES - 1), Some(("äb", None)));
-        assert_eq!([PAGE_TEXT_BYTES, usize::MAX].map(|offset| text_page(&text, offset)), [None; 2]);
+        let text = "x".repeat(MAX_TEXT_BYTES_PER_PAGE - 1) + "äb";
+        assert_eq!(text_page(&text, 0).map(|(_, next)| next), Some(Some(MAX_TEXT_BYTES_PER_PAGE - 1)));
+        assert_eq!(text_page(&text, MAX_TEXT_BYTES_PER_PAGE - 1), Some(("äb", None)));
+        assert_eq!([MAX_TEXT_BYTES_PER_PAGE, usize::MAX].map(|offset| text_page(&text, offset)), [None; 2]);
     }
 }

@@ -53,7 +53,7 @@ routes! {
 /// Returns the scopes of the route that serves `path`, or `None` if no listed route does. The slice is empty
 /// if no token is needed.
 #[must_use]
-pub fn scopes(path: &str) -> Option<&'static [TokenScope]> {
+pub fn scopes_for_path(path: &str) -> Option<&'static [TokenScope]> {
     let serves = |route: &str| {
         let mut parts = path.split('/');
         let fits = |part: &str| parts.next().is_some_and(|given| given == part || part.starts_with('{'));

@@ -244,7 +244,7 @@ pub struct PeerStatus {
 }
 
 impl PeerStatus {
-    fn disconnected(index: ReplicaIndex) -> Self {
+    fn new_disconnected(index: ReplicaIndex) -> Self {
         Self { replica: index.to_string(), address: String::new(), connected: false, not_voting: false }
     }
 }
@@ -309,7 +309,7 @@ pub enum StoreState {
 
 impl StoreState {
     /// Returns all states, in order.
-    pub fn all() -> impl Iterator<Item = Self> {
+    pub fn all_states() -> impl Iterator<Item = Self> {
         [Self::Absent, Self::Connecting, Self::Storing]
             .into_iter()
             .chain(StoreFailureKind::ALL.into_iter().map(Self::Trouble))
@@ -337,7 +337,7 @@ impl TryFrom<String> for StoreState {
     type Error = String;
 
     fn try_from(name: String) -> Result<Self, String> {
-        Self::all()
+        Self::all_states()
             .find(|state| state.as_str() == name)
             .ok_or_else(|| format!("unknown store state {name:?}"))
     }
@@ -511,7 +511,7 @@ impl AlarmKind {
 impl StatusSnapshot {
     /// Returns the status of a replica that has not read its journal yet.
     #[must_use]
-    pub fn starting(
+    pub fn new_at_startup(
         committee: &Committee,
         me: ReplicaIndex,
         genesis: &Genesis,
@@ -533,10 +533,10 @@ impl StatusSnapshot {
             cycle: CycleNumber::ZERO,
             windows: WindowStatus::default(),
             findings: Vec::new(),
-            peers: others.map(PeerStatus::disconnected).collect(),
+            peers: others.map(PeerStatus::new_disconnected).collect(),
             store: StoreStatus { lag_max_heights, ..StoreStatus::default() },
             head: None,
-            targets: genesis.targets.iter().map(TargetStatus::without_plan).collect(),
+            targets: genesis.targets.iter().map(TargetStatus::new_without_plan).collect(),
             refused: Vec::new(),
             evidence: Vec::new(),
             policies: PoliciesStatus::default(),
@@ -567,7 +567,7 @@ impl StatusSnapshot {
     }
 
     /// Raises an alarm, or increments its count if it is already raised.
-    pub fn raise(&mut self, kind: AlarmKind, replica: &str, detail: String, now: UnixMillis) {
+    pub fn raise_alarm(&mut self, kind: AlarmKind, replica: &str, detail: String, now: UnixMillis) {
         match self.alarms.iter_mut().find(|alarm| alarm.kind == kind && alarm.replica == replica) {
             Some(alarm) => {
                 alarm.detail = detail;
@@ -604,6 +604,32 @@ impl EvidenceStatus {
     }
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl StoreState {
+    pub fn all() -> impl Iterator<Item = Self> {
+        Self::all_states()
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl StatusSnapshot {
+    #[must_use]
+    pub fn starting(
+        committee: &Committee,
+        me: ReplicaIndex,
+        genesis: &Genesis,
+        lag_max_heights: u64,
+    ) -> Self {
+        Self::new_at_startup(committee, me, genesis, lag_max_heights)
+    }
+
+    pub fn raise(&mut self, kind: AlarmKind, replica: &str, detail: String, now: UnixMillis) {
+        self.raise_alarm(kind, replica, detail, now)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::{AlarmKind, StoreState};
@@ -612,7 +638,7 @@ mod tests {
 
     #[test]
     fn every_store_state_round_trips_through_its_name() {
-        for state in StoreState::all() {
+        for state in StoreState::all_states() {
             let text = serde_json::to_string(&state).expect("a name is JSON");
             assert_eq!(text, format!("{:?}", state.as_str()));
             assert_eq!(serde_json::from_str::<StoreState>(&text).expect("the name parses back"), state);
@@ -629,7 +655,7 @@ mod tests {
             (AlarmKind::OtherPlan, "r2", 30),
             (AlarmKind::BadSignature, "r3", 40),
         ] {
-            status.raise(kind, replica, format!("at {at}"), UnixMillis::new(at));
+            status.raise_alarm(kind, replica, format!("at {at}"), UnixMillis::new(at));
         }
         assert_eq!(status.alarms.len(), 3);
         let first = &status.alarms[0];

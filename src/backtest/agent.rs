@@ -17,7 +17,7 @@ use quorate_documents::{
 };
 use quorate_execute::{
     agent::{
-        AgentState, AgentStep, ApplyGoal, DecisionInputs, Freshness, PlanProgress, ReceiptDetails,
+        AgentState, AgentStep, ApplyGoal, DecisionInputs, HeadFreshnessTracker, PlanProgress, ReceiptDetails,
         TrustConfig, admit_head, decide_next_step, newest_head,
     },
     feed::Feed,
@@ -38,14 +38,14 @@ pub(crate) struct BacktestAgent {
     trust: TrustConfig,
     key: SecretKey,
     memory: AgentState,
-    freshness: Freshness,
+    freshness: HeadFreshnessTracker,
     head: Option<Certified<Head>>,
     state: DesiredState,
 }
 
 impl BacktestAgent {
     /// Creates an agent for each target, in the initial state that the genesis declares.
-    pub(crate) fn for_all_targets(genesis: &Genesis, root: &VerifiedRoot) -> Vec<Self> {
+    pub(crate) fn create_agents(genesis: &Genesis, root: &VerifiedRoot) -> Vec<Self> {
         let of_target = |(index, target): (usize, &Target)| {
             let shard = u16::try_from(index / SHARD_TARGETS).expect("a genesis has at most 2^16 shards");
             Self {
@@ -58,7 +58,7 @@ impl BacktestAgent {
                 },
                 key: agent_key(&target.id),
                 memory: AgentState::new(root.committee().cluster(), target.id.clone()),
-                freshness: Freshness::start(None, Millis::ZERO),
+                freshness: HeadFreshnessTracker::start(None, Millis::ZERO),
                 head: None,
                 state: target.kind.initial_state(),
             }
@@ -94,7 +94,7 @@ impl BacktestAgent {
             .filter_map(|head| admit_head(&self.trust, self.memory.head(), &head.envelope().to_json()).ok());
         if let Ok(Some(head)) = newest_head(admitted.collect()) {
             self.freshness.record_head(&head, since_begin);
-            self.memory.raise_head(&head);
+            self.memory.store_head_if_newer(&head);
             self.head = Some(head);
         }
         let (mut plan, mut observed) = (None, None);

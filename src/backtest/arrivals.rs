@@ -78,7 +78,7 @@ impl ArrivalColumns {
     fn from_table(table: &CsvTable<'_>, work: &JobDurationModel) -> Result<Self, TableError> {
         let wrong = |why| TableError { line: table.header_line(), column: None, why };
         let per = work.per.iter().map(|(name, us)| {
-            let column = table.column(name).filter(|_| table.has_header());
+            let column = table.column_index(name).filter(|_| table.has_header());
             column.map(|column| (column, *us)).ok_or_else(|| {
                 wrong(if table.has_header() {
                     format!("there is no column {name}; the columns are {}", table.column_names().join(", "))
@@ -87,7 +87,7 @@ impl ArrivalColumns {
                 })
             })
         });
-        let (per, count) = (per.collect::<Result<Vec<_>, _>>()?, table.column(COUNT_COLUMN));
+        let (per, count) = (per.collect::<Result<Vec<_>, _>>()?, table.column_index(COUNT_COLUMN));
         let others: Vec<usize> = table.value_columns().collect();
         if let (&[other], true, None) = (others.as_slice(), per.is_empty(), count) {
             let name = &table.column_names()[other];
@@ -112,7 +112,7 @@ impl ArrivalColumns {
             Some(column) if cells.cell(column).is_some() => parse_integer(cells, column)?,
             Some(_) | None => 1,
         };
-        let (_, at) = cells.time()?;
+        let (_, at) = cells.parse_time()?;
         Ok(ArrivalRow { at_ms: at.as_millis(), count, work_ms })
     }
 }
@@ -120,7 +120,7 @@ impl ArrivalColumns {
 /// Parses a cell as an integer. Accepts a fractional part that is all zeros, as in `3.0`, because some
 /// programs write integers that way.
 fn parse_integer(cells: &Cells<'_>, column: usize) -> Result<u64, TableError> {
-    let number = cells.number(column)?.unwrap_or_default();
+    let number = cells.normalized_number(column)?.unwrap_or_default();
     let digits = number.split_once('.').map_or(number.as_str(), |(whole, fraction)| {
         if fraction.bytes().all(|digit| digit == b'0') { whole } else { "" }
     });

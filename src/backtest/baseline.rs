@@ -119,7 +119,7 @@ impl BaselineScenario {
 
     /// Returns the total work in worker-milliseconds, which is a lower bound on the cost of any schedule.
     #[must_use]
-    pub fn work_ms(&self) -> u64 {
+    pub fn total_work_ms(&self) -> u64 {
         self.jobs.iter().map(|job| job.work_ms).sum()
     }
 
@@ -130,8 +130,8 @@ impl BaselineScenario {
     /// `most` workers. Returns the result of the cheapest candidate after its unneeded workers are removed,
     /// or `None` if no candidate meets the service level.
     #[must_use]
-    pub fn measure_foresight(&self, most: u32) -> Option<BaselineResult> {
-        let stride = most.div_ceil(FORESIGHT_INITIAL_SIZES).max(1) as usize;
+    pub fn measure_clairvoyant_schedule(&self, most: u32) -> Option<BaselineResult> {
+        let stride = most.div_ceil(INITIAL_POOL_SIZES_TO_TRY).max(1) as usize;
         let beginnings = (0..=most).step_by(stride).chain([most]);
         let ways = beginnings
             .flat_map(|workers| [(workers, WorkerPreference::Busy), (workers, WorkerPreference::Idle)]);
@@ -177,7 +177,7 @@ impl BaselineScenario {
 
     /// Runs a schedule. Returns `None` if it leaves jobs unfinished or violates the service level.
     fn run_schedule(&self, schedule: &Schedule) -> Option<BaselineResult> {
-        let measured = self.measure(schedule.workers_at(0), &mut schedule.clone());
+        let measured = self.measure(schedule.worker_count_at(0), &mut schedule.clone());
         (measured.is_done && measured.account.violation_minutes == 0).then_some(measured)
     }
 
@@ -204,7 +204,7 @@ const MAX_GREEDY_ATTEMPTS: u64 = 10;
 
 /// The number of initial pool sizes to try when searching for a cheap worker schedule with advance knowledge
 /// of all job arrivals.
-const FORESIGHT_INITIAL_SIZES: u32 = 16;
+const INITIAL_POOL_SIZES_TO_TRY: u32 = 16;
 
 struct FixedPool(u32);
 
@@ -228,7 +228,7 @@ const SCALE_UP_WORKERS: u32 = 4;
 
 /// The target tracking baseline, modelled on the Kubernetes horizontal pod autoscaler (BACKTEST-B2).
 #[derive(Clone, Debug)]
-pub struct TargetTracking {
+pub struct TargetTrackingAutoscaler {
     target_percent: u64,
     bounds: (u32, u32),
     current: u32,
@@ -237,7 +237,7 @@ pub struct TargetTracking {
     recommended: VecDeque<(u64, u32)>,
 }
 
-impl TargetTracking {
+impl TargetTrackingAutoscaler {
     /// Creates a rule with this target utilisation, `current` initial workers, and a minimum and maximum pool
     /// size.
     #[must_use]
@@ -273,7 +273,7 @@ impl TargetTracking {
     }
 }
 
-impl ScalingRule for TargetTracking {
+impl ScalingRule for TargetTrackingAutoscaler {
     fn workers(&mut self, now_ms: u64, queue: &QueuePlant) -> u32 {
         if now_ms < self.next_ms {
             return self.current;
@@ -399,7 +399,7 @@ impl Schedule {
         Self { step_ms, workers: changes.into_iter().map(count).collect() }
     }
 
-    fn workers_at(&self, now_ms: u64) -> u32 {
+    fn worker_count_at(&self, now_ms: u64) -> u32 {
         let index = usize::try_from(now_ms / self.step_ms).unwrap_or(usize::MAX);
         // After the end of the schedule, one worker finishes the remaining jobs.
         self.workers.get(index).copied().unwrap_or(1)
@@ -408,13 +408,18 @@ impl Schedule {
 
 impl ScalingRule for Schedule {
     fn workers(&mut self, now_ms: u64, _: &QueuePlant) -> u32 {
-        self.workers_at(now_ms)
+        self.worker_count_at(now_ms)
     }
 }
 
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl BaselineScenario {
+    #[must_use]
+    pub fn work_ms(&self) -> u64 {
+        self.total_work_ms()
+    }
+
     #[must_use]
     pub fn fixed(&self, workers: u32) -> BaselineResult {
         self.measure_fixed_pool(workers)
@@ -427,6 +432,6 @@ impl BaselineScenario {
 
     #[must_use]
     pub fn foresight(&self, most: u32) -> Option<BaselineResult> {
-        self.measure_foresight(most)
+        self.measure_clairvoyant_schedule(most)
     }
 }

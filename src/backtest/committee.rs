@@ -101,7 +101,7 @@ impl BacktestCommittee {
             })?;
             let mut monitor =
                 Monitor::new(MonitorParameters::from_cluster_parameters(genesis.rules, parameters), begin);
-            monitor.select(Arc::clone(cycle.state().selection()));
+            monitor.set_selection(Arc::clone(cycle.state().selection()));
             Ok(BacktestReplica {
                 cycle,
                 monitor,
@@ -111,7 +111,7 @@ impl BacktestCommittee {
         });
         let mut this = Self {
             replicas: replicas.collect::<Result<_, GenesisError>>()?,
-            one_honest: committee.size().one_honest(),
+            one_honest: committee.size().weak_quorum(),
             tip: QuorumCertificate::genesis(&committee),
             submitted: Vec::new(),
             events: BTreeMap::new(),
@@ -162,7 +162,7 @@ impl BacktestCommittee {
                 {
                     // All replicas are honest here, and a rejected endorsement would only be missing from the
                     // quorum.
-                    let _ = replica.cycle.receive(from, Endorsement::clone(&endorsement));
+                    let _ = replica.cycle.receive_endorsement(from, Endorsement::clone(&endorsement));
                 }
             }
             BacktestCommitteeEvent::Commit => self.commit(),
@@ -192,9 +192,9 @@ impl BacktestCommittee {
         let replica = &mut self.replicas[index];
         while let Some(window) = replica.reporting.take_due_window(now) {
             let closed = replica.monitor.close(window).expect("windows are closed once, in order");
-            replica.cycle.report(window, closed.summary, &closed.unseen, now);
+            replica.cycle.report_window(window, closed.summary, &closed.unseen, now);
         }
-        replica.cycle.tick(now);
+        replica.cycle.run_periodic_work(now);
     }
 
     /// Commits all submitted commands as one block, in submission order (BACKTEST-L3).

@@ -8,7 +8,7 @@ use quorate_documents::{
 };
 use quorate_types::{
     CommitteeSize, CommitteeSizeError, Digest, Envelope, Epoch, Protocol, SecretKey, TargetId, UnixMillis,
-    pae,
+    encode_pae,
 };
 
 /// The root's expiry time, which is later than the end of any backtest.
@@ -31,7 +31,7 @@ impl BacktestKeys {
     }
 
     /// Builds the first root, with these replicas and a single owner.
-    pub(crate) fn root(&self, genesis: &Genesis) -> Result<VerifiedRoot, RootError> {
+    pub(crate) fn build_root(&self, genesis: &Genesis) -> Result<VerifiedRoot, RootError> {
         let raw = |key: &SecretKey| Digest::from_bytes(key.public().to_bytes());
         let body = Root {
             v: 1,
@@ -43,11 +43,11 @@ impl BacktestKeys {
                 .map(|key| RootReplica {
                     keyid: key.public().id(),
                     ed25519: raw(key),
-                    owner: OWNER.to_owned(),
+                    owner: OWNER_NAME.to_owned(),
                     address: None,
                 })
                 .collect(),
-            owners: vec![RootOwner { name: OWNER.to_owned(), ed25519: raw(&self.owner) }],
+            owners: vec![RootOwner { name: OWNER_NAME.to_owned(), ed25519: raw(&self.owner) }],
             operators: Vec::new(),
             owner_threshold: 1,
             genesis: genesis.digest(),
@@ -60,14 +60,14 @@ impl BacktestKeys {
             standby: false,
         }
         .to_bytes();
-        let signature = self.owner.sign(&pae(ROOT_TYPE, &body));
+        let signature = self.owner.sign(&encode_pae(ROOT_TYPE, &body));
         let envelope = Envelope::new(ROOT_TYPE, body, vec![(self.owner.public().id(), signature)]);
         VerifiedRoot::verify_first(&envelope.to_json())
     }
 }
 
 /// The name of the only owner in a backtest.
-pub const OWNER: &str = "owner-0";
+pub const OWNER_NAME: &str = "owner-0";
 
 /// Returns the key of a target's agent in a backtest.
 #[must_use]

@@ -36,7 +36,7 @@ pub mod baseline;
 pub mod protocol;
 pub mod queue;
 
-pub use keys::{OWNER, agent_key};
+pub use keys::{OWNER_NAME, agent_key};
 pub use run::{
     BacktestEndReason, BacktestEvent, BacktestPlant, BacktestResult, BacktestSettings, PlantFailure,
     SettingsError, run,

@@ -142,7 +142,7 @@ pub enum PlantAttribute {
 /// An error in a response from the plant (the simulated system), with its location.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line} of the plant program's output, {place}: {why}")]
-pub struct AnswerError {
+pub struct PlantAnswerError {
     /// The line number in the simulated system's output, starting at 1.
     pub line: u64,
     /// The location of the error: a column number or a field path.
@@ -166,9 +166,9 @@ impl PlantAnswer {
     /// `line` is the line number for error messages.
     ///
     /// # Errors
-    /// Returns an [`AnswerError`] for the first problem, with its line, its column or field, and the allowed
-    /// values.
-    pub fn read(line: u64, bytes: &[u8], span: StepRange) -> Result<Self, AnswerError> {
+    /// Returns an [`PlantAnswerError`] for the first problem, with its line, its column or field, and the
+    /// allowed values.
+    pub fn read(line: u64, bytes: &[u8], span: StepRange) -> Result<Self, PlantAnswerError> {
         let answer: Self = serde_json::from_slice(bytes).map_err(|error| {
             let text = error.to_string();
             // Strip serde's location suffix. The error already starts with the location, and serde's line
@@ -179,9 +179,9 @@ impl PlantAnswer {
             } else {
                 describe_syntax_error(why, bytes, error.column())
             };
-            AnswerError { line, place: format!("column {}", error.column()), why }
+            PlantAnswerError { line, place: format!("column {}", error.column()), why }
         })?;
-        answer.check(span).map_err(|(place, why)| AnswerError { line, place, why })?;
+        answer.check(span).map_err(|(place, why)| PlantAnswerError { line, place, why })?;
         Ok(answer)
     }
 

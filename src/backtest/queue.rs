@@ -274,7 +274,7 @@ impl QueuePlant {
     }
 
     fn metric_samples(&self) -> Vec<PlantSample> {
-        let source = SourceId::new(SOURCE).expect("a valid name");
+        let source = SourceId::new(SOURCE_NAME).expect("a valid name");
         let of = |(name, kind, value): (&str, PlantSampleKind, f64)| PlantSample {
             source: source.clone(),
             name: name.to_owned(),
@@ -301,7 +301,7 @@ impl QueuePlant {
 }
 
 /// The source name of the queue's samples.
-const SOURCE: &str = "queue";
+const SOURCE_NAME: &str = "queue";
 
 #[expect(clippy::cast_precision_loss, reason = "the queue's counts are far below 2^53")]
 const fn count_to_f64(number: u64) -> f64 {

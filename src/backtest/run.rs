@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use crate::{
     agent::BacktestAgent,
     committee::{BacktestCommittee, CommitteeNotification},
-    keys::{BacktestKeys, OWNER, agent_key},
+    keys::{BacktestKeys, OWNER_NAME, agent_key},
     protocol::{CostAndViolations, OrderedTargetState, PlantAnswer, PlantOrder, StepRange, VERSION},
 };
 use quorate_cycle::CycleResult;
@@ -183,7 +183,7 @@ fn with_backtest_keys(genesis: &Genesis) -> Genesis {
     let mut own = genesis.clone();
     for target in &mut own.targets {
         target.agent = agent_key(&target.id).public();
-        OWNER.clone_into(&mut target.owner);
+        OWNER_NAME.clone_into(&mut target.owner);
     }
     own
 }
@@ -202,13 +202,13 @@ struct BacktestCluster {
 impl BacktestCluster {
     fn new(genesis: &Genesis, replicas: usize) -> Result<Self, SettingsError> {
         let keys = BacktestKeys::new(replicas)?;
-        let root = keys.root(genesis)?;
+        let root = keys.build_root(genesis)?;
         let window = genesis.parameters.window;
-        let started_at = WindowIndex::containing(START_TIME, window).start(window);
+        let started_at = WindowIndex::from_time(START_TIME, window).start(window);
         Ok(Self {
             started_at,
             committee: BacktestCommittee::new(genesis, &keys, &root, started_at)?,
-            agents: BacktestAgent::for_all_targets(genesis, &root),
+            agents: BacktestAgent::create_agents(genesis, &root),
             pulls: BTreeMap::new(),
             plans: 0,
             digest: genesis.digest(),

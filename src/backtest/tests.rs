@@ -7,7 +7,7 @@ use super::{
     BacktestEndReason, BacktestEvent, BacktestPlant, BacktestResult, BacktestSettings, PlantFailure,
     SettingsError, agent_key,
     arrivals::WorkloadJob,
-    baseline::{BaselineScenario, TargetTracking},
+    baseline::{BaselineScenario, TargetTrackingAutoscaler},
     committee::BacktestCommittee,
     keys::BacktestKeys,
     protocol::{PlantAnswer, PlantOrder, PlantSample, PlantSampleKind, StepRange},
@@ -49,7 +49,7 @@ fn genesis() -> Genesis {
             kind: TargetKind::Pool { initial: 1, min: 1, max: 20, max_step: 4 },
             cooldown: Millis::from_secs(20),
             plans_per_hour: MAX_PLANS_PER_HOUR,
-            owner: super::OWNER.to_owned(),
+            owner: super::OWNER_NAME.to_owned(),
             agent: agent_key(&target).public(),
             seen: Vec::new(),
             labels: Default::default(),
@@ -98,7 +98,7 @@ fn jobs() -> Arc<[WorkloadJob]> {
 const QUEUE_SETTINGS: QueueSettings =
     QueueSettings { start_up: Millis::from_secs(30), wait_bound: Millis::from_secs(60) };
 
-const SETTINGS: BacktestSettings =
+const BACKTEST_SETTINGS: BacktestSettings =
     BacktestSettings { replicas: 1, step: Millis::from_secs(1), at_most: Millis::from_secs(3600) };
 
 fn run_to_end(
@@ -117,7 +117,8 @@ fn run_to_end(
 
 #[test]
 fn plans_take_effect_with_the_same_delays_as_in_production() {
-    let (finished, plans) = run_to_end(SETTINGS, &mut QueuePlant::new(QUEUE_SETTINGS, target(), jobs(), 1));
+    let (finished, plans) =
+        run_to_end(BACKTEST_SETTINGS, &mut QueuePlant::new(QUEUE_SETTINGS, target(), jobs(), 1));
     assert_eq!(finished.ended, BacktestEndReason::Done);
     // Eleven jobs are waiting after about 15 s. That window closes at 20 s and is reported at 22 s. Its plan
     // is certified and ordered within the next second.
@@ -135,17 +136,19 @@ fn plans_take_effect_with_the_same_delays_as_in_production() {
 
 #[test]
 fn equal_inputs_give_equal_results_and_different_inputs_give_different_digests() {
-    let (one, _) = run_to_end(SETTINGS, &mut QueuePlant::new(QUEUE_SETTINGS, target(), jobs(), 1));
-    let (other, _) = run_to_end(SETTINGS, &mut QueuePlant::new(QUEUE_SETTINGS, target(), jobs(), 1));
+    let (one, _) = run_to_end(BACKTEST_SETTINGS, &mut QueuePlant::new(QUEUE_SETTINGS, target(), jobs(), 1));
+    let (other, _) = run_to_end(BACKTEST_SETTINGS, &mut QueuePlant::new(QUEUE_SETTINGS, target(), jobs(), 1));
     assert_eq!(one, other);
-    let (changed, _) = run_to_end(SETTINGS, &mut QueuePlant::new(QUEUE_SETTINGS, target(), jobs(), 2));
+    let (changed, _) =
+        run_to_end(BACKTEST_SETTINGS, &mut QueuePlant::new(QUEUE_SETTINGS, target(), jobs(), 2));
     assert_ne!(one.digest, changed.digest);
 }
 
 #[test]
 fn four_replicas_log_the_same_plans_as_one_but_slightly_later() {
-    let (_, of_one) = run_to_end(SETTINGS, &mut QueuePlant::new(QUEUE_SETTINGS, target(), jobs(), 1));
-    let settings = BacktestSettings { replicas: 4, ..SETTINGS };
+    let (_, of_one) =
+        run_to_end(BACKTEST_SETTINGS, &mut QueuePlant::new(QUEUE_SETTINGS, target(), jobs(), 1));
+    let settings = BacktestSettings { replicas: 4, ..BACKTEST_SETTINGS };
     let (_, of_four) = run_to_end(settings, &mut QueuePlant::new(QUEUE_SETTINGS, target(), jobs(), 1));
     let states = |plans: &[(Millis, DesiredState)]| plans.iter().map(|(_, state)| *state).collect::<Vec<_>>();
     assert_eq!(states(&of_one), states(&of_four));
@@ -164,8 +167,10 @@ impl BacktestPlant for FailingPlant {
 
 #[test]
 fn a_simulator_failure_ends_the_backtest_and_its_last_response_is_kept() {
-    let (finished, _) =
-        run_to_end(SETTINGS, &mut FailingPlant(QueuePlant::new(QUEUE_SETTINGS, target(), jobs(), 1), 40));
+    let (finished, _) = run_to_end(
+        BACKTEST_SETTINGS,
+        &mut FailingPlant(QueuePlant::new(QUEUE_SETTINGS, target(), jobs(), 1), 40),
+    );
     assert_eq!(finished.ended, BacktestEndReason::Failed(PlantFailure("it is gone".to_owned())));
     assert_eq!(finished.after, Millis::from_secs(40));
     let last = finished.last.expect("the plant answered before it failed");
@@ -175,7 +180,7 @@ fn a_simulator_failure_ends_the_backtest_and_its_last_response_is_kept() {
 
 #[test]
 fn a_simulation_step_that_does_not_divide_the_window_length_is_rejected() {
-    let settings = BacktestSettings { step: Millis::from_secs(3), ..SETTINGS };
+    let settings = BacktestSettings { step: Millis::from_secs(3), ..BACKTEST_SETTINGS };
     let refused =
         run(&genesis(), settings, &mut QueuePlant::new(QUEUE_SETTINGS, target(), jobs(), 1), &mut |_| {});
     assert!(matches!(refused, Err(SettingsError::Step { .. })));
@@ -197,7 +202,7 @@ fn the_smallest_static_pool_has_no_violations_and_a_smaller_one_has_some() {
     let (workers, measured) = world.find_smallest_fixed_pool(100).expect("100 workers are enough");
     assert_eq!(measured.account.violation_minutes, 0);
     assert!(world.measure_fixed_pool(workers - 1).account.violation_minutes > 0);
-    assert_eq!((world.mean_workers(), world.work_ms()), (5, 1_200_000));
+    assert_eq!((world.mean_workers(), world.total_work_ms()), (5, 1_200_000));
     assert!(workers <= 4, "four workers keep up, and the allowed wait of a minute may permit fewer");
 }
 
@@ -205,9 +210,9 @@ fn the_smallest_static_pool_has_no_violations_and_a_smaller_one_has_some() {
 fn a_schedule_built_from_known_arrivals_meets_the_slo_and_costs_no_more_than_a_fixed_pool() {
     let world = scenario();
     let (workers, smallest) = world.find_smallest_fixed_pool(100).expect("100 workers are enough");
-    let foresight = world.measure_foresight(workers).expect("there is a schedule");
+    let foresight = world.measure_clairvoyant_schedule(workers).expect("there is a schedule");
     assert!(foresight.is_done && foresight.account.violation_minutes == 0);
-    assert!(foresight.account.worker_ms >= world.work_ms());
+    assert!(foresight.account.worker_ms >= world.total_work_ms());
     assert!(foresight.account.worker_ms <= smallest.account.worker_ms);
 }
 
@@ -216,11 +221,11 @@ fn the_baseline_autoscaler_doubles_the_pool_at_once_but_delays_scaling_down() {
     // The single worker is always busy. 100% utilisation against a target of 50% recommends two workers,
     // which is within the limit of four more per step.
     let world = scenario();
-    let mut rule = TargetTracking::new(50, 1, (1, 100));
+    let mut rule = TargetTrackingAutoscaler::new(50, 1, (1, 100));
     let measured = world.measure(1, &mut rule);
     assert!(measured.is_done && measured.totals.completed == 300);
     let mut seen = Vec::new();
-    let mut rule = TargetTracking::new(50, 1, (1, 100));
+    let mut rule = TargetTrackingAutoscaler::new(50, 1, (1, 100));
     let mut queue = QueuePlant::new(QUEUE_SETTINGS, target(), jobs(), 1);
     for moment in (1000..=900_000).step_by(1000) {
         queue.advance(moment);
@@ -274,7 +279,7 @@ fn replay_with_protocol(
 #[test]
 fn plans_and_state_are_the_same_under_every_consensus_protocol() {
     let keys = BacktestKeys::new(1).expect("one replica is a valid committee");
-    let root = keys.root(&genesis()).expect("the root is valid");
+    let root = keys.build_root(&genesis()).expect("the root is valid");
     let begin = UnixMillis::new(1_800_000_000_000);
     let mut committee =
         BacktestCommittee::new(&genesis(), &keys, &root, begin).expect("the genesis is valid");

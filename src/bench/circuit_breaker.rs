@@ -10,7 +10,7 @@ use quorate_runtime::{
 };
 use quorate_types::Millis;
 
-const ATTEMPTS: u64 = 2_000_000;
+const ATTEMPT_COUNT: u64 = 2_000_000;
 
 /// The results of the circuit breaker benchmark.
 #[derive(Debug, Serialize)]
@@ -36,13 +36,13 @@ pub fn measure() -> BreakerBenchResults {
     let limits = CircuitBreakerLimits { at_once: 8, first: second, longest: second, longest_asked: second };
     let breaker = SharedCircuitBreaker::new("measured", limits);
     let clock = Stopwatch::start();
-    for _ in 0..ATTEMPTS {
+    for _ in 0..ATTEMPT_COUNT {
         if let Some(attempt) = breaker.try_start() {
             attempt.record_success();
         }
     }
     BreakerBenchResults {
-        attempts: ATTEMPTS,
-        nanoseconds_an_attempt: clock.elapsed().as_millis() * 1_000_000 / ATTEMPTS,
+        attempts: ATTEMPT_COUNT,
+        nanoseconds_an_attempt: clock.elapsed().as_millis() * 1_000_000 / ATTEMPT_COUNT,
     }
 }

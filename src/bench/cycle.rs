@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::{Quantiles, quantiles::Durations};
 use quorate_agent::AgentEvent;
-use quorate_config::{GenesisDefaults, PolicyFile, bootstrap::Layout};
+use quorate_config::{GenesisDefaults, PolicyFile, bootstrap::ClusterLayout};
 use quorate_dev::{DevCluster, DevClusterUpdate, DevConfig, DevDirectory, DevError, DevOptions, ReadyInfo};
 use quorate_replica::ReplicaEvent;
 use quorate_runtime::{
@@ -20,7 +20,7 @@ use quorate_runtime::{
 use quorate_types::{CycleNumber, Millis, UnixMillis, WindowIndex};
 
 /// A policy file with a permanent anomaly, and a target that every cycle may change.
-const POLICY: &str = r#"
+const POLICY_TOML: &str = r#"
 [cycle]
 grace = "2s"
 
@@ -140,7 +140,7 @@ impl From<HttpError> for CycleBenchError {
 pub async fn measure_cycles(setting: &CycleBenchConfig) -> Result<CycleBenchResults, CycleBenchError> {
     let policy = setting.folder.join("bench-policy.toml");
     std::fs::create_dir_all(&setting.folder)
-        .and_then(|()| std::fs::write(&policy, POLICY))
+        .and_then(|()| std::fs::write(&policy, POLICY_TOML))
         .map_err(|error| CycleBenchError::Policy { path: policy.clone(), error })?;
     let directory = DevDirectory::acquire(&setting.folder.join("cluster")).map_err(DevError::from)?;
     let config = DevConfig {
@@ -164,19 +164,19 @@ pub async fn measure_cycles(setting: &CycleBenchConfig) -> Result<CycleBenchResu
     })
     .await?;
     let measured = match ready {
-        Some(info) => measure(setting, &mut cluster, &info).await,
+        Some(info) => measure_on_cluster(setting, &mut cluster, &info).await,
         None => Err(CycleBenchError::Sample("the cluster did not report its addresses".to_owned())),
     };
     cluster.stop(&mut |_| {}).await;
     measured
 }
 
-async fn measure(
+async fn measure_on_cluster(
     setting: &CycleBenchConfig,
     cluster: &mut DevCluster,
     info: &ReadyInfo,
 ) -> Result<CycleBenchResults, CycleBenchError> {
-    let genesis = PolicyFile::read(&Layout::new(setting.folder.join("cluster")).genesis());
+    let genesis = PolicyFile::read(&ClusterLayout::new(setting.folder.join("cluster")).genesis_path());
     let genesis =
         genesis.map_err(DevError::from)?.genesis(&GenesisDefaults::default()).map_err(DevError::from)?;
     let parameters = genesis.parameters;
@@ -184,11 +184,11 @@ async fn measure(
         kill_last_replica(setting, info)?;
     }
     let (client, mut seen) = (HttpClient::new(), CycleEventTimes::default());
-    let first = WindowIndex::containing(clock::wall_clock(), parameters.window).next();
+    let first = WindowIndex::from_time(clock::wall_clock(), parameters.window).next();
     let mut window = first;
     let last = first.index() + WARM_UP_WINDOWS + setting.cycles;
     while window.index() < last {
-        let due = window.close(parameters.window).minus(LAST_SAMPLE_MARGIN);
+        let due = window.end_time(parameters.window).minus(LAST_SAMPLE_MARGIN);
         let wait = Duration::from_millis(due.since(clock::wall_clock()).as_millis());
         record_events_until(cluster, &mut seen, Instant::now() + wait).await;
         if window.index() >= first.index() + WARM_UP_WINDOWS {
@@ -306,7 +306,7 @@ async fn post_sample(client: &HttpClient, relay: &str, time: UnixMillis) -> Resu
 
 #[cfg(test)]
 mod tests {
-    use super::{CycleEventTimes, POLICY};
+    use super::{CycleEventTimes, POLICY_TOML};
     use quorate_config::PolicyFile;
     use quorate_types::{CycleNumber, WindowIndex};
     use std::time::Duration;
@@ -314,7 +314,7 @@ mod tests {
 
     #[test]
     fn the_benchmark_policy_is_valid() {
-        let policies = PolicyFile::parse("the bench's policy", POLICY).expect("it is a policy file");
+        let policies = PolicyFile::parse("the bench's policy", POLICY_TOML).expect("it is a policy file");
         assert_eq!(policies.targets().count(), 1);
     }
 

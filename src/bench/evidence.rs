@@ -11,7 +11,7 @@ use quorate_types::{
     StatementKind, View, statement_bytes,
 };
 
-const REPEATS: u64 = 2_000;
+const ITERATION_COUNT: u64 = 2_000;
 
 /// The results of the evidence benchmark.
 #[derive(Debug, Serialize)]
@@ -96,11 +96,11 @@ impl BenchCommittee {
 
     fn time_verification(&self, evidence: &Evidence, index: Option<u16>) -> u64 {
         let clock = Stopwatch::start();
-        for _ in 0..REPEATS {
+        for _ in 0..ITERATION_COUNT {
             VerifiedEvidence::verify_with_signature_index(evidence.clone(), index, &self.committee)
                 .expect("it proves an offence");
         }
-        clock.elapsed().as_millis() * 1_000 / REPEATS
+        clock.elapsed().as_millis() * 1_000 / ITERATION_COUNT
     }
 }
 
@@ -109,7 +109,7 @@ impl BenchCommittee {
 pub fn measure() -> EvidenceBenchResults {
     let (four, offender) = (BenchCommittee::new(4), ReplicaIndex::new(0));
     let [one, other] = [Digest::ZERO, Digest::of(b"")].map(|block| four.vote(offender, block));
-    let two_statements_us = four.time_verification(&Evidence::contradiction(offender, one, other), None);
+    let two_statements_us = four.time_verification(&Evidence::from_contradiction(offender, one, other), None);
     let false_certificates = [4, 31]
         .map(BenchCommittee::new)
         .map(|members| members.measure_invalid_certificate(members.committee.size()));

@@ -98,7 +98,7 @@ pub async fn measure_fixed_rate(
         next: Arc::default(),
     };
     let clients: Vec<_> = (0..connections)
-        .map(|_| tokio::spawn(post_when_due(endpoint.url.clone(), bodies.clone(), plan.clone())))
+        .map(|_| tokio::spawn(post_on_schedule(endpoint.url.clone(), bodies.clone(), plan.clone())))
         .collect();
     let mut sent = RequestLatencies::default();
     for client in clients {
@@ -152,7 +152,7 @@ struct RequestLatencies {
     failed: u64,
 }
 
-async fn post_when_due(
+async fn post_on_schedule(
     url: String,
     mut bodies: RequestBodies,
     plan: RequestSchedule,

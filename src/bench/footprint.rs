@@ -14,7 +14,7 @@ use crate::{
 use quorate_dev::{DevCluster, DevClusterUpdate, DevConfig, DevDirectory, DevError, DevOptions};
 
 /// The warm-up time before measuring, after which startup is complete and the first windows have closed.
-const WARM_UP: Duration = Duration::from_secs(30);
+const WARM_UP_TIME: Duration = Duration::from_secs(30);
 
 /// The parameters of a footprint benchmark run.
 #[derive(Clone, Debug)]
@@ -91,26 +91,26 @@ pub async fn measure_footprint(setting: &FootprintBenchConfig) -> Result<Vec<Foo
         }
     };
     let measured = tokio::select! {
-        measured = measure(setting.measure, &mut cluster, &processes) => measured,
+        measured = measure_processes(setting.measure, &mut cluster, &processes) => measured,
         failed = posting => failed.map(|never| match never {}).map_err(FootprintError::from),
     };
     cluster.stop(&mut |_| {}).await;
     measured
 }
 
-async fn measure(
+async fn measure_processes(
     measure: Duration,
     cluster: &mut DevCluster,
     processes: &BTreeMap<String, u32>,
 ) -> Result<Vec<Footprint>, FootprintError> {
-    drain_events_for(cluster, WARM_UP).await;
+    drain_events_for(cluster, WARM_UP_TIME).await;
     let began = Instant::now();
     let before =
-        processes.values().map(|id| ProcessUsage::for_process(*id)).collect::<Result<Vec<_>, _>>()?;
+        processes.values().map(|id| ProcessUsage::read_for_process(*id)).collect::<Result<Vec<_>, _>>()?;
     drain_events_for(cluster, measure).await;
     let mut footprints = Vec::new();
     for ((process, id), before) in processes.iter().zip(before) {
-        let usage = ProcessUsage::for_process(*id)?;
+        let usage = ProcessUsage::read_for_process(*id)?;
         let busy = usage.processor.saturating_sub(before.processor);
         footprints.push(Footprint {
             process: process.clone(),

@@ -17,7 +17,7 @@ use tokio::{
 
 use crate::{
     ProcessUsage, UsageError,
-    fleet::load::{FleetShape, HIGH_BACKLOG, backlog_requests},
+    fleet::load::{FleetSize, HIGH_BACKLOG, backlog_requests},
     ingest::{self, RequestBodies},
 };
 use quorate_api::{
@@ -40,15 +40,15 @@ use quorate_runtime::{
     http::client::{HttpClient, HttpError, ResponseLimits},
     telemetry::CycleTracer,
 };
-use quorate_types::{CycleNumber, Digest, Envelope, Millis, SecretKey, TargetId, WindowIndex, pae};
+use quorate_types::{CycleNumber, Digest, Envelope, Millis, SecretKey, TargetId, WindowIndex, encode_pae};
 
-const WINDOW: Millis = Millis::new(500);
+const WINDOW_LENGTH: Millis = Millis::new(500);
 
 /// Settings that are appended to the benchmark's policy file. They turn off the evaluation of each plan's
 /// effect, because the backlog never falls and every plan would be rolled back. Short windows keep the
 /// benchmark fast, and a short deadline limits how many empty windows the replica reports when the benchmark
 /// moves the clock forward.
-const SETTINGS: &str = r#"judged = false
+const EXTRA_POLICY_TOML: &str = r#"judged = false
 
 [cycle]
 window = "500ms"
@@ -67,15 +67,15 @@ const ROUND_INTERVAL: Millis = Millis::from_secs(15 * 60);
 
 /// When the benchmark moves the wall clock forward, it stops this long before the start of a window. The
 /// replica treats the jump as a process suspension, which must not overlap that window.
-const SKIP_MARGIN: Millis = Millis::new(150);
+const CLOCK_JUMP_MARGIN: Millis = Millis::new(150);
 
 /// How long the benchmark waits for plans before it posts the backlog metrics again.
-const REPOST_AFTER: Duration = Duration::from_secs(5);
+const REPOST_DELAY: Duration = Duration::from_secs(5);
 
 const ROUND_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// How many receipts are in flight at once.
-const CONNECTIONS: usize = 32;
+const MAX_RECEIPTS_IN_FLIGHT: usize = 32;
 
 const RESPONSE_LIMITS: ResponseLimits =
     ResponseLimits { timeout: Duration::from_secs(30), body_bytes: 64 * 1024 };
@@ -155,14 +155,14 @@ pub async fn measure(
     let (mut flags, cluster) = prepare_cluster(setting, &agent)?;
     let mut postgres = None;
     if setting.has_database {
-        let server = postgres.insert(PrivatePostgres::temporary().await?);
+        let server = postgres.insert(PrivatePostgres::start_temporary().await?);
         server.ensure_database("history").await?;
         flags.database_url = Some(server.url("history"));
     }
     let config = ReplicaConfig::resolve(flags)?;
     let member = Membership::read(&config)?;
-    let mut replica = Box::pin(Replica::start(&config, member, CycleTracer::off())).await?;
-    let driver = Driver {
+    let mut replica = Box::pin(Replica::start(&config, member, CycleTracer::new_disabled())).await?;
+    let driver = HistoryBenchDriver {
         url: format!("http://{}", config.http),
         client: HttpClient::new(),
         agent: Arc::new(agent),
@@ -176,7 +176,7 @@ pub async fn measure(
     };
     let result = tokio::select! {
         result = Box::pin(driver.run(setting, show)) => result,
-        ended = Box::pin(replica.watch(record, std::future::pending())) => match ended? {
+        ended = Box::pin(replica.forward_events(record, std::future::pending())) => match ended? {
             Some(error) => Err(error.into()),
             None => Err(HistoryBenchError::Incomplete("the replica stopped".to_owned())),
         },
@@ -192,7 +192,8 @@ fn prepare_cluster(
     setting: &HistoryBenchConfig,
     agent: &SecretKey,
 ) -> Result<(ReplicaFlags, Digest), HistoryBenchError> {
-    let policies = FleetShape::with_pools(setting.targets).policy_file(&agent.public()) + SETTINGS;
+    let policies =
+        FleetSize::with_pool_count(setting.targets).policy_file(&agent.public()) + EXTRA_POLICY_TOML;
     let address = |offset| SocketAddr::from(([127, 0, 0, 1], setting.base_port.saturating_add(offset)));
     let (layout, root, _) = create_cluster(&BootstrapConfig {
         folder: setting.directory.clone(),
@@ -201,12 +202,12 @@ fn prepare_cluster(
         replicas: vec![ReplicaLocation { peer: address(0), http: address(1), database_url_file: None }],
         now: wall_clock(),
     })?;
-    let flags = ReplicaFlags { config: Some(layout.replica_config(0)), ..ReplicaFlags::default() };
+    let flags = ReplicaFlags { config: Some(layout.replica_config_path(0)), ..ReplicaFlags::default() };
     Ok((flags, root.committee().cluster()))
 }
 
 /// Simulates the engine and the agent of all targets.
-struct Driver {
+struct HistoryBenchDriver {
     url: String,
     client: HttpClient,
     agent: Arc<SecretKey>,
@@ -242,7 +243,7 @@ impl RoundProgress {
     }
 }
 
-impl Driver {
+impl HistoryBenchDriver {
     async fn run(
         &self,
         setting: &HistoryBenchConfig,
@@ -262,7 +263,7 @@ impl Driver {
                 ))
             })??;
             let ProcessUsage { resident_bytes, peak_bytes, .. } =
-                ProcessUsage::for_process(std::process::id())?;
+                ProcessUsage::read_for_process(std::process::id())?;
             show(HistoryBenchResults {
                 targets,
                 plans,
@@ -271,7 +272,7 @@ impl Driver {
                 elapsed_ms: stopwatch.elapsed().as_millis(),
             });
         }
-        if setting.has_database { self.check_served(setting.plans.into()).await } else { Ok(()) }
+        if setting.has_database { self.check_all_plans_served(setting.plans.into()).await } else { Ok(()) }
     }
 
     async fn run_round(
@@ -283,14 +284,14 @@ impl Driver {
         let (targets, mut round) = (setting.targets, self.round.subscribe());
         loop {
             self.post_backlogs(bodies).await;
-            if timeout(REPOST_AFTER, round.wait_for(|round| round.derived >= targets)).await.is_ok() {
+            if timeout(REPOST_DELAY, round.wait_for(|round| round.derived >= targets)).await.is_ok() {
                 break;
             }
         }
         drop(round.wait_for(|round| round.logged.len() >= targets).await);
         let logged = round.borrow().logged.clone();
         let mut senders = JoinSet::new();
-        for plans in logged.chunks(targets.div_ceil(CONNECTIONS)) {
+        for plans in logged.chunks(targets.div_ceil(MAX_RECEIPTS_IN_FLIGHT)) {
             let receipts = plans.iter().map(|plan| self.receipt(plan, number)).collect();
             let url = format!("{}/v1/receipts", self.url);
             senders.spawn(send_receipts(self.client.clone(), url, Arc::clone(&self.agent), receipts));
@@ -314,7 +315,7 @@ impl Driver {
             while ingest::post(&self.client, &url, probe.body_at(0, wall_clock())).await.is_err() {
                 sleep(Duration::from_millis(10)).await;
             }
-            let start = WindowIndex::containing(wall_clock(), WINDOW).close(WINDOW);
+            let start = WindowIndex::from_time(wall_clock(), WINDOW_LENGTH).end_time(WINDOW_LENGTH);
             sleep(Duration::from_millis(start.since(wall_clock()).as_millis())).await;
             let mut is_accepted = true;
             for request in 0..bodies.request_count() {
@@ -346,9 +347,10 @@ impl Driver {
 
     /// Checks that the replica still serves all plans of one target, so that memory was not saved by losing
     /// them.
-    async fn check_served(&self, plans: usize) -> Result<(), HistoryBenchError> {
+    async fn check_all_plans_served(&self, plans: usize) -> Result<(), HistoryBenchError> {
         let Some((target, ..)) = self.round.borrow().logged.first().cloned() else { return Ok(()) };
-        let history = ReplicaClient::new(self.client.clone(), &self.url).plans(&target, plans + 1).await?;
+        let history =
+            ReplicaClient::new(self.client.clone(), &self.url).fetch_plans(&target, plans + 1).await?;
         if history.plans.len() == plans && history.unavailable.is_none() {
             return Ok(());
         }
@@ -362,8 +364,9 @@ impl Driver {
 #[expect(clippy::disallowed_methods, reason = "this benchmark owns its process")]
 fn skip_to_next_round() {
     let now = wall_clock();
-    let window = WindowIndex::containing(now.plus(ROUND_INTERVAL).plus(SKIP_MARGIN), WINDOW).next();
-    clock::skip_ahead(window.start(WINDOW).minus(SKIP_MARGIN).since(now));
+    let window =
+        WindowIndex::from_time(now.plus(ROUND_INTERVAL).plus(CLOCK_JUMP_MARGIN), WINDOW_LENGTH).next();
+    clock::skip_ahead(window.start(WINDOW_LENGTH).minus(CLOCK_JUMP_MARGIN).since(now));
 }
 
 async fn send_receipts(
@@ -374,7 +377,7 @@ async fn send_receipts(
 ) -> Result<(), HistoryBenchError> {
     for receipt in receipts {
         let body = receipt.to_bytes();
-        let signature = key.sign(&pae(RECEIPT_TYPE, &body));
+        let signature = key.sign(&encode_pae(RECEIPT_TYPE, &body));
         let envelope = Envelope::new(RECEIPT_TYPE, body, vec![(key.public().id(), signature)]).to_json();
         loop {
             let response = client.post(&url, "application/json", envelope.clone(), RESPONSE_LIMITS).await?;

@@ -38,17 +38,17 @@ use quorate_runtime::{
 use quorate_types::{Millis, UnixMillis, WindowIndex};
 
 /// The number of points per request, typical of a collector that batches the output of a fast engine.
-pub const POINTS_PER_REQUEST: usize = METRICS * POINTS_PER_METRIC;
+pub const POINTS_PER_REQUEST: usize = METRICS_PER_REQUEST * POINTS_PER_METRIC;
 
 /// The number of distinct series, which is the maximum for one source.
-pub const SERIES: usize = POINTS_PER_REQUEST * REQUEST_COUNT;
+pub const SERIES_COUNT: usize = POINTS_PER_REQUEST * REQUEST_COUNT;
 
-const METRICS: usize = 20;
+const METRICS_PER_REQUEST: usize = 20;
 const POINTS_PER_METRIC: usize = 100;
 const REQUEST_COUNT: usize = 5;
 
 /// The default window length.
-pub(crate) const WINDOW: Millis = Millis::from_secs(10);
+pub(crate) const WINDOW_LENGTH: Millis = Millis::from_secs(10);
 
 /// The export interval of every series, typical of fast engines.
 const EXPORT_INTERVAL: Millis = Millis::from_secs(1);
@@ -155,7 +155,7 @@ pub enum IngestBenchError {
 pub(crate) struct RequestBodies(Vec<(Vec<u8>, Vec<usize>)>);
 
 impl RequestBodies {
-    /// Builds OTLP requests that each have [`METRICS`] metrics with `points_per_metric` points.
+    /// Builds OTLP requests that each have [`METRICS_PER_REQUEST`] metrics with `points_per_metric` points.
     pub(crate) fn new(points_per_metric: usize) -> Self {
         Self::from_requests(
             (0..REQUEST_COUNT).map(|request| build_metrics_request(request, points_per_metric)),
@@ -235,12 +235,12 @@ fn build_metrics_request(request: usize, points_per_metric: usize) -> ExportMetr
             Data::Sum(Sum { data_points, aggregation_temporality, is_monotonic: true })
         };
         Metric {
-            name: format!("airflow.task.metric_{}", request * METRICS + number),
+            name: format!("airflow.task.metric_{}", request * METRICS_PER_REQUEST + number),
             data: Some(data),
             ..Default::default()
         }
     };
-    build_airflow_request((0..METRICS).map(metric).collect())
+    build_airflow_request((0..METRICS_PER_REQUEST).map(metric).collect())
 }
 
 pub(crate) fn build_airflow_request(metrics: Vec<Metric>) -> ExportMetricsServiceRequest {
@@ -258,7 +258,7 @@ pub(crate) fn build_airflow_request(metrics: Vec<Metric>) -> ExportMetricsServic
 
 fn new_monitor(started_at: UnixMillis) -> Monitor {
     Monitor::new(
-        MonitorParameters::from_cluster_parameters(Rules::NEWEST, &Parameters::for_window(WINDOW)),
+        MonitorParameters::from_cluster_parameters(Rules::NEWEST, &Parameters::for_window(WINDOW_LENGTH)),
         started_at,
     )
 }
@@ -272,8 +272,8 @@ pub fn measure_decoding(measure: Duration) -> Result<DecodeBenchResults, IngestB
     let (mut bodies, process) = (RequestBodies::new(POINTS_PER_METRIC), std::process::id());
     let mut time = clock::wall_clock();
     let mut monitor = new_monitor(time);
-    let mut open = WindowIndex::containing(time, WINDOW);
-    let (began, before) = (Instant::now(), ProcessUsage::for_process(process)?);
+    let mut open = WindowIndex::from_time(time, WINDOW_LENGTH);
+    let (began, before) = (Instant::now(), ProcessUsage::read_for_process(process)?);
     let mut points = 0;
     while began.elapsed() < measure {
         for request in 0..REQUEST_COUNT {
@@ -287,12 +287,12 @@ pub fn measure_decoding(measure: Duration) -> Result<DecodeBenchResults, IngestB
             points += POINTS_PER_REQUEST;
         }
         time = time.plus(EXPORT_INTERVAL);
-        while time >= open.close(WINDOW) {
+        while time >= open.end_time(WINDOW_LENGTH) {
             monitor.close(open).map_err(|error| IngestBenchError::NotCounted(error.to_string()))?;
             open = open.next();
         }
     }
-    let processor = ProcessUsage::for_process(process)?.processor.saturating_sub(before.processor);
+    let processor = ProcessUsage::read_for_process(process)?.processor.saturating_sub(before.processor);
     Ok(DecodeBenchResults {
         what: "decode_and_count",
         points_per_second: points_per_second(points, began.elapsed()),
@@ -331,9 +331,9 @@ pub async fn serve_endpoint<E>(
     let (stop, stopping) = watch::channel(false);
     let server = tokio::spawn(server::serve(listener, router, stopping));
     let close = async move {
-        let mut open = WindowIndex::containing(clock::wall_clock(), WINDOW);
+        let mut open = WindowIndex::from_time(clock::wall_clock(), WINDOW_LENGTH);
         loop {
-            let wait = open.close(WINDOW).since(clock::wall_clock());
+            let wait = open.end_time(WINDOW_LENGTH).since(clock::wall_clock());
             tokio::time::sleep(Duration::from_millis(wait.as_millis())).await;
             // There is no grace period here. A late sample for the closed window is rejected and reported.
             if monitor.close(open).await.is_err() {
@@ -386,7 +386,7 @@ impl EndpointProcess {
     }
 
     pub(crate) fn usage(&self) -> Result<ProcessUsage, IngestBenchError> {
-        Ok(ProcessUsage::for_process(self.id)?)
+        Ok(ProcessUsage::read_for_process(self.id)?)
     }
 
     pub(crate) async fn stop(mut self) -> Result<(), IngestBenchError> {
@@ -449,7 +449,7 @@ pub(crate) async fn post_every_window(url: &str) -> Result<std::convert::Infalli
         for request in 0..REQUEST_COUNT {
             post(&client, url, bodies.body_at(request, clock::wall_clock())).await?;
         }
-        tokio::time::sleep(Duration::from_millis(WINDOW.as_millis())).await;
+        tokio::time::sleep(Duration::from_millis(WINDOW_LENGTH.as_millis())).await;
     }
 }
 
@@ -491,7 +491,7 @@ pub(crate) async fn post(client: &HttpClient, url: &str, body: &[u8]) -> Result<
 #[cfg(test)]
 mod tests {
     use super::{
-        POINTS_PER_METRIC, POINTS_PER_REQUEST, REQUEST_COUNT, RequestBodies, SERIES, new_monitor, otlp,
+        POINTS_PER_METRIC, POINTS_PER_REQUEST, REQUEST_COUNT, RequestBodies, SERIES_COUNT, new_monitor, otlp,
     };
     use quorate_types::{Millis, UnixMillis};
 
@@ -508,6 +508,6 @@ mod tests {
                 assert_eq!(monitor.ingest(&batch, time).accepted, POINTS_PER_REQUEST as u64);
             }
         }
-        assert_eq!(monitor.series_count(), SERIES);
+        assert_eq!(monitor.series_count(), SERIES_COUNT);
     }
 }

@@ -10,21 +10,21 @@ use serde_json::Value;
 use std::{fmt, io, time::Duration};
 use tokio::time::Instant;
 
-use crate::ingest::{EndpointProcess, IngestBenchError, RESPONSE_LIMITS, WINDOW};
-use quorate_lineage::LAG;
+use crate::ingest::{EndpointProcess, IngestBenchError, RESPONSE_LIMITS, WINDOW_LENGTH};
+use quorate_lineage::PROCESSING_DELAY;
 use quorate_runtime::{
     clock::wall_clock,
     http::{client::HttpClient, server::LINEAGE_PATHS},
 };
 
-const RECORDING: &[u8] = include_bytes!("../../examples/lineage/airflow-races.jsonl.gz");
+const RECORDED_EVENTS_GZIP: &[u8] = include_bytes!("../../examples/lineage/airflow-races.jsonl.gz");
 
 /// The number of different database names that are substituted into the recorded OpenLineage events when they
 /// are replayed. The events write to five tables per database.
-const DATABASES: usize = 200;
+const DATABASE_COUNT: usize = 200;
 
 /// The prefix that all run IDs in the recorded OpenLineage events share.
-const RUN_PREFIX: &str = "01a2940";
+const RUN_ID_PREFIX: &str = "01a2940";
 const EVENT_TIME_PLACEHOLDER: &str = "@time";
 
 /// The results of the lineage benchmark.
@@ -56,7 +56,7 @@ fn load_event_templates() -> io::Result<Vec<String>> {
         event["eventTime"] = EVENT_TIME_PLACEHOLDER.into();
         Ok(event.to_string())
     };
-    io::read_to_string(GzDecoder::new(RECORDING))?.lines().map(template).collect()
+    io::read_to_string(GzDecoder::new(RECORDED_EVENTS_GZIP))?.lines().map(template).collect()
 }
 
 /// Posts up to `rate` events per second, and waits until all of them have been processed.
@@ -78,8 +78,8 @@ pub async fn measure(measure: Duration, rate: u32) -> Result<LineageBenchResults
             .map_err(io::Error::other)?;
         let body = template
             .replace(EVENT_TIME_PLACEHOLDER, &now.to_string())
-            .replace(RUN_PREFIX, &format!("{round:07x}"))
-            .replace("warehouse.", &format!("warehouse{}.", round % DATABASES));
+            .replace(RUN_ID_PREFIX, &format!("{round:07x}"))
+            .replace("warehouse.", &format!("warehouse{}.", round % DATABASE_COUNT));
         let answer = client.post(&url, "application/json", body, RESPONSE_LIMITS).await?;
         if !serde_json::from_slice::<Value>(&answer.body).is_ok_and(|reported| reported["accepted"] == 1) {
             return Err(IngestBenchError::NotCounted(format!(
@@ -90,7 +90,10 @@ pub async fn measure(measure: Duration, rate: u32) -> Result<LineageBenchResults
         events += 1;
     }
     let elapsed = began.elapsed();
-    tokio::time::sleep(Duration::from_millis(LAG.plus(WINDOW).as_millis()) + Duration::from_secs(2)).await;
+    tokio::time::sleep(
+        Duration::from_millis(PROCESSING_DELAY.plus(WINDOW_LENGTH).as_millis()) + Duration::from_secs(2),
+    )
+    .await;
     let after = endpoint.usage()?;
     endpoint.stop().await?;
     Ok(LineageBenchResults {

@@ -45,7 +45,7 @@ impl ProcessUsage {
     ///
     /// # Errors
     /// Returns [`UsageError`] if the process has exited.
-    pub fn for_process(process: u32) -> Result<Self, UsageError> {
+    pub fn read_for_process(process: u32) -> Result<Self, UsageError> {
         let stat = read_proc_file(format!("/proc/{process}/stat"))?;
         let status = read_proc_file(format!("/proc/{process}/status"))?;
         Self::parse(&stat.1, &status.1).map_err(|(is_stat, field)| UsageError::Form {
@@ -84,7 +84,7 @@ fn read_proc_file(path: String) -> Result<(String, String), UsageError> {
 #[doc(hidden)]
 impl ProcessUsage {
     pub fn of(process: u32) -> Result<Self, UsageError> {
-        Self::for_process(process)
+        Self::read_for_process(process)
     }
 }
 
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn this_process_has_used_memory() {
-        let usage = ProcessUsage::for_process(std::process::id()).expect("it runs");
+        let usage = ProcessUsage::read_for_process(std::process::id()).expect("it runs");
         assert!(usage.resident_bytes > 0 && usage.peak_bytes >= usage.resident_bytes);
     }
 }

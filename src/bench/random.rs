@@ -19,7 +19,7 @@ impl BenchRng {
         mixed ^ (mixed >> 31)
     }
 
-    pub(crate) fn bytes(&mut self, count: usize) -> Vec<u8> {
+    pub(crate) fn next_bytes(&mut self, count: usize) -> Vec<u8> {
         let words: Vec<_> = (0..count.div_ceil(8)).map(|_| self.next().to_le_bytes()).collect();
         let mut bytes = words.into_flattened();
         bytes.truncate(count);
@@ -36,6 +36,6 @@ mod tests {
         let mut random = BenchRng::new(1_234_567);
         let first = [6_457_827_717_110_365_317, 3_203_168_211_198_807_973];
         assert_eq!([random.next(), random.next()], first);
-        assert_eq!(random.bytes(11).len(), 11);
+        assert_eq!(random.next_bytes(11).len(), 11);
     }
 }

@@ -7,7 +7,7 @@ use std::fmt;
 
 use crate::output::OutputError;
 use quorate_api::client::ReplicaClientError;
-use quorate_runtime::causes::with_causes;
+use quorate_runtime::causes::error_chain;
 
 /// The process's exit code. The numbers are part of the public interface and never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,22 +56,22 @@ impl Failure {
     }
 
     /// Creates a failure for an operation that was attempted and failed (exit code 1).
-    pub fn failed(error: impl Into<anyhow::Error>) -> Self {
+    pub fn operation_error(error: impl Into<anyhow::Error>) -> Self {
         Self::new(ExitCode::Failed, error)
     }
 
     /// Creates a failure for invalid command-line arguments (exit code 2).
-    pub fn usage(error: impl Into<anyhow::Error>) -> Self {
+    pub fn usage_error(error: impl Into<anyhow::Error>) -> Self {
         Self::new(ExitCode::Usage, error)
     }
 
     /// Creates a failure for a failed verification or a denied permission (exit code 4).
-    pub fn refused(error: impl Into<anyhow::Error>) -> Self {
+    pub fn refusal_error(error: impl Into<anyhow::Error>) -> Self {
         Self::new(ExitCode::Refused, error)
     }
 
     /// Creates a failure for an invalid configuration (exit code 78).
-    pub fn configuration(error: impl Into<anyhow::Error>) -> Self {
+    pub fn config_error(error: impl Into<anyhow::Error>) -> Self {
         Self::new(ExitCode::Configuration, error)
     }
 
@@ -99,7 +99,7 @@ impl fmt::Display for Failure {
         match self {
             Self::OutputClosed => f.write_str("standard output is closed"),
             Self::Told { error, next, .. } => {
-                f.write_str(&with_causes(error.as_ref()))?;
+                f.write_str(&error_chain(error.as_ref()))?;
                 next.as_ref().map_or(Ok(()), |next| write!(f, "\n  next: {next}"))
             }
         }
@@ -110,20 +110,36 @@ impl From<OutputError> for Failure {
     fn from(error: OutputError) -> Self {
         match error {
             OutputError::Closed => Self::OutputClosed,
-            OutputError::Failed(_) | OutputError::Unencodable(_) => Self::failed(error),
+            OutputError::Failed(_) | OutputError::Unencodable(_) => Self::operation_error(error),
         }
     }
 }
 
 impl From<ReplicaClientError> for Failure {
     fn from(error: ReplicaClientError) -> Self {
-        Self::failed(error)
+        Self::operation_error(error)
     }
 }
 
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl Failure {
+    pub fn failed(error: impl Into<anyhow::Error>) -> Self {
+        Self::operation_error(error)
+    }
+
+    pub fn usage(error: impl Into<anyhow::Error>) -> Self {
+        Self::usage_error(error)
+    }
+
+    pub fn refused(error: impl Into<anyhow::Error>) -> Self {
+        Self::refusal_error(error)
+    }
+
+    pub fn configuration(error: impl Into<anyhow::Error>) -> Self {
+        Self::config_error(error)
+    }
+
     #[must_use]
     pub fn next(self, advice: impl Into<String>) -> Self {
         self.with_hint(advice)
@@ -139,7 +155,7 @@ mod tests {
     fn a_failure_names_its_causes_and_what_to_do_next() {
         let cause = std::io::Error::from(std::io::ErrorKind::AddrInUse);
         let error = anyhow::Error::new(cause).context("cannot listen on 127.0.0.1:4318");
-        let failure = Failure::failed(error).with_hint("choose another port with --otlp-port");
+        let failure = Failure::operation_error(error).with_hint("choose another port with --otlp-port");
         assert_eq!(
             failure.to_string(),
             "cannot listen on 127.0.0.1:4318: address in use\n  next: choose another port with --otlp-port"
@@ -153,9 +169,9 @@ mod tests {
         #[error("root: {0}")]
         struct WrappingError(#[from] std::io::Error);
         let reported = || WrappingError(std::io::Error::other("it is cut"));
-        assert_eq!(Failure::failed(reported()).to_string(), "root: it is cut");
+        assert_eq!(Failure::operation_error(reported()).to_string(), "root: it is cut");
         let wrapped = anyhow::Error::new(reported()).context("cannot verify root.json");
-        assert_eq!(Failure::failed(wrapped).to_string(), "cannot verify root.json: root: it is cut");
+        assert_eq!(Failure::operation_error(wrapped).to_string(), "cannot verify root.json: root: it is cut");
     }
 
     #[test]

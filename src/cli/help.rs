@@ -9,7 +9,7 @@ use clap_complete::Shell;
 use crate::{ExitCode, Failure, output::CliOutput};
 
 /// The visible commands grouped by task, with the most common group first.
-const GROUPS: [(&str, &[&str]); 6] = [
+const COMMAND_GROUPS: [(&str, &[&str]); 6] = [
     ("Everyday commands", &["status", "plan", "policy", "stop", "resume", "targets"]),
     ("Try it out", &["dev", "backtest", "hazards", "analyze", "replay-otlp", "inspect-otlp"]),
     ("Run services", &["run", "relay", "agent"]),
@@ -18,11 +18,11 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ("Other commands", &["completions", "man", "api", "bench"]),
 ];
 
-/// Replaces the flat list of commands in the top-level help with [`GROUPS`].
+/// Replaces the flat list of commands in the top-level help with [`COMMAND_GROUPS`].
 pub(crate) fn group_commands_in_help(command: Command) -> Command {
     let mut template = "{about}\n\n{usage-heading} {usage}\n\n".to_owned();
     let heading = *command.get_styles().get_header();
-    for (title, names) in GROUPS {
+    for (title, names) in COMMAND_GROUPS {
         let _ = writeln!(template, "{heading}{title}:{heading:#}");
         for name in names {
             let about = command.find_subcommand(name).and_then(Command::get_about);
@@ -84,7 +84,7 @@ pub(crate) fn write_man_pages(ManArgs { out }: &ManArgs, command: Command) -> Re
     fs::create_dir_all(out)
         .and_then(|()| clap_mangen::generate_to(command, out))
         .with_context(|| format!("cannot write the man pages to {}", out.display()))
-        .map_err(Failure::failed)?;
+        .map_err(Failure::operation_error)?;
     Ok(ExitCode::Done)
 }
 
@@ -92,7 +92,7 @@ pub(crate) fn write_man_pages(ManArgs { out }: &ManArgs, command: Command) -> Re
 mod tests {
     use clap::CommandFactory as _;
 
-    use super::GROUPS;
+    use super::COMMAND_GROUPS;
     use crate::CommandLine;
 
     #[test]
@@ -100,7 +100,7 @@ mod tests {
         let command = CommandLine::command();
         let visible = || command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
         let mut names = Vec::from_iter(visible().map(clap::Command::get_name));
-        let mut grouped = GROUPS.map(|(_, names)| names).concat();
+        let mut grouped = COMMAND_GROUPS.map(|(_, names)| names).concat();
         names.sort_unstable();
         grouped.sort_unstable();
         assert_eq!(grouped, names);

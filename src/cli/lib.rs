@@ -28,7 +28,7 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use common::runtime::run_async;
 use output::{CliOutput, OutputFormat};
 
-const EXAMPLES: &str = "\
+const HELP_EXAMPLES: &str = "\
 Examples:
   quorate dev
       run four replicas, a relay and an agent on this machine
@@ -48,7 +48,7 @@ Exit codes:
 
 /// A Byzantine fault-tolerant MAPE-K control loop for workflow engines.
 #[derive(Debug, Parser)]
-#[command(name = "quorate", version, after_help = EXAMPLES, max_term_width = 100)]
+#[command(name = "quorate", version, after_help = HELP_EXAMPLES, max_term_width = 100)]
 struct CommandLine {
     /// Output format: text for people, or JSON Lines for scripts.
     #[arg(short, long, global = true, value_enum, value_name = "FORMAT", default_value = "human")]

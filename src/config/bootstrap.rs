@@ -70,11 +70,11 @@ pub struct ReplicaLocation {
 
 /// The paths of the files in a cluster directory.
 #[derive(Clone, Debug)]
-pub struct Layout {
+pub struct ClusterLayout {
     directory: PathBuf,
 }
 
-impl Layout {
+impl ClusterLayout {
     /// Creates the layout for a cluster directory.
     #[must_use]
     pub const fn new(directory: PathBuf) -> Self {
@@ -83,61 +83,61 @@ impl Layout {
 
     /// Returns the path of the first root.
     #[must_use]
-    pub fn root(&self) -> PathBuf {
+    pub fn root_path(&self) -> PathBuf {
         self.directory.join("root.json")
     }
 
     /// Returns the path of the genesis, which is stored as a policy file.
     #[must_use]
-    pub fn genesis(&self) -> PathBuf {
+    pub fn genesis_path(&self) -> PathBuf {
         self.directory.join("genesis.toml")
     }
 
     /// Returns the directory of the replica with this index.
     #[must_use]
-    pub fn replica(&self, index: usize) -> PathBuf {
+    pub fn replica_dir(&self, index: usize) -> PathBuf {
         self.directory.join("replicas").join(format!("r{index}"))
     }
 
     /// Returns the path of a replica's configuration file.
     #[must_use]
-    pub fn replica_config(&self, index: usize) -> PathBuf {
-        self.replica(index).join("replica.toml")
+    pub fn replica_config_path(&self, index: usize) -> PathBuf {
+        self.replica_dir(index).join("replica.toml")
     }
 
     /// Returns the directory of a target's agent.
     #[must_use]
-    pub fn agent(&self, target: &TargetId) -> PathBuf {
+    pub fn agent_dir(&self, target: &TargetId) -> PathBuf {
         self.directory.join("agents").join(target.as_str().replace(['/', ':'], "_"))
     }
 
     /// Returns the path of the key of a target's agent.
     #[must_use]
-    pub fn agent_key(&self, target: &TargetId) -> PathBuf {
-        self.agent(target).join("agent.key")
+    pub fn agent_key_path(&self, target: &TargetId) -> PathBuf {
+        self.agent_dir(target).join("agent.key")
     }
 
     /// Returns the directory of the shared agent, which serves all targets.
     #[must_use]
-    pub fn shared_agent(&self) -> PathBuf {
+    pub fn shared_agent_dir(&self) -> PathBuf {
         self.directory.join("agent")
     }
 
     /// Returns the path of the shared agent's key.
     #[must_use]
-    pub fn shared_agent_key(&self) -> PathBuf {
-        self.shared_agent().join("agent.key")
+    pub fn shared_agent_key_path(&self) -> PathBuf {
+        self.shared_agent_dir().join("agent.key")
     }
 
     /// Returns the path of the key of the operator who acts for the owner with this index.
     #[must_use]
-    pub fn operator_key(&self, index: usize) -> PathBuf {
+    pub fn operator_key_path(&self, index: usize) -> PathBuf {
         self.directory.join("operators").join(format!("operator-{index}.key"))
     }
 
     /// Returns the path of an owner's key. The key should be moved to offline storage.
     #[must_use]
-    pub fn owner_key(&self, index: usize) -> PathBuf {
+    pub fn owner_key_path(&self, index: usize) -> PathBuf {
         self.directory.join("owners").join(format!("owner-{index}.key"))
     }
 }
@@ -216,7 +216,7 @@ pub fn find_duplicate_address<'a>(mut addresses: impl Iterator<Item = &'a str>) 
 /// root.
 pub fn create_cluster(
     bootstrap: &BootstrapConfig,
-) -> Result<(Layout, VerifiedRoot, Genesis), BootstrapError> {
+) -> Result<(ClusterLayout, VerifiedRoot, Genesis), BootstrapError> {
     create_cluster_with_agent_keys(bootstrap, AgentKeys::Separate)
 }
 
@@ -227,7 +227,7 @@ pub fn create_cluster(
 pub fn create_cluster_with_agent_keys(
     bootstrap: &BootstrapConfig,
     agent_keys: AgentKeys,
-) -> Result<(Layout, VerifiedRoot, Genesis), BootstrapError> {
+) -> Result<(ClusterLayout, VerifiedRoot, Genesis), BootstrapError> {
     create_cluster_with_peers(bootstrap, agent_keys, &listening_addresses(&bootstrap.replicas))
 }
 
@@ -240,37 +240,38 @@ pub fn create_cluster_with_peers(
     bootstrap: &BootstrapConfig,
     agent_keys: AgentKeys,
     peers: &[String],
-) -> Result<(Layout, VerifiedRoot, Genesis), BootstrapError> {
-    let layout = Layout::new(bootstrap.folder.clone());
-    if layout.root().exists() {
-        return Err(BootstrapError::Exists { path: layout.root() });
+) -> Result<(ClusterLayout, VerifiedRoot, Genesis), BootstrapError> {
+    let layout = ClusterLayout::new(bootstrap.folder.clone());
+    if layout.root_path().exists() {
+        return Err(BootstrapError::Exists { path: layout.root_path() });
     }
     let size = CommitteeSize::new(bootstrap.replicas.len())?;
     let indices = 0..bootstrap.replicas.len();
     let replicas: Vec<SecretKey> = indices
         .clone()
-        .map(|index| load_or_generate_key(&layout.replica(index).join("replica.key")))
+        .map(|index| load_or_generate_key(&layout.replica_dir(index).join("replica.key")))
         .collect::<Result<_, _>>()?;
     let owners: Vec<SecretKey> = indices
         .clone()
-        .map(|index| load_or_generate_key(&layout.owner_key(index)))
+        .map(|index| load_or_generate_key(&layout.owner_key_path(index)))
         .collect::<Result<_, _>>()?;
-    let operators: Vec<SecretKey> =
-        indices.map(|index| load_or_generate_key(&layout.operator_key(index))).collect::<Result<_, _>>()?;
+    let operators: Vec<SecretKey> = indices
+        .map(|index| load_or_generate_key(&layout.operator_key_path(index)))
+        .collect::<Result<_, _>>()?;
     let shared = (agent_keys == AgentKeys::Shared)
-        .then(|| load_or_generate_key(&layout.shared_agent_key()))
+        .then(|| load_or_generate_key(&layout.shared_agent_key_path()))
         .transpose()?;
     let mut agents = BTreeMap::new();
     for target in bootstrap.policies.targets_without_agent() {
         let key = match &shared {
             Some(key) => key.public(),
-            None => load_or_generate_key(&layout.agent_key(target))?.public(),
+            None => load_or_generate_key(&layout.agent_key_path(target))?.public(),
         };
         agents.insert(target.clone(), key);
     }
     let completion = GenesisDefaults { agents, owner: Some(owner_name(0)), rules: Rules::NEWEST };
     let genesis = scale_genesis(&bootstrap.policies.genesis(&completion)?, bootstrap.speed);
-    write(&layout.genesis(), &policy_text(&genesis))?;
+    write_text_file(&layout.genesis_path(), &policy_text(&genesis))?;
     let keys = BootstrapKeys { replicas: &replicas, owners: &owners, operators: &operators };
     let root = build_first_root(keys, &genesis, size, bootstrap.now);
     let mut envelope = None;
@@ -283,7 +284,7 @@ pub fn create_cluster_with_peers(
     let envelope = String::from_utf8_lossy(&envelope);
     write_directories(&layout, &bootstrap.replicas, peers, &envelope)?;
     // Write the root last. It marks the cluster as created, and without it the bootstrap can be run again.
-    write(&layout.root(), &envelope)?;
+    write_text_file(&layout.root_path(), &envelope)?;
     Ok((layout, root, genesis))
 }
 
@@ -291,8 +292,11 @@ pub fn create_cluster_with_peers(
 ///
 /// # Errors
 /// Returns [`BootstrapError::Io`] with the path of the file that failed.
-pub fn write_replica_files(layout: &Layout, replicas: &[ReplicaLocation]) -> Result<(), BootstrapError> {
-    write_directories(layout, replicas, &listening_addresses(replicas), &read(layout.root())?)
+pub fn write_replica_files(
+    layout: &ClusterLayout,
+    replicas: &[ReplicaLocation],
+) -> Result<(), BootstrapError> {
+    write_directories(layout, replicas, &listening_addresses(replicas), &read_text_file(layout.root_path())?)
 }
 
 fn listening_addresses(replicas: &[ReplicaLocation]) -> Vec<String> {
@@ -302,16 +306,16 @@ fn listening_addresses(replicas: &[ReplicaLocation]) -> Vec<String> {
 /// Writes the replicas' directories. Each gets a copy of the root and the genesis, so that it can be moved to
 /// another machine.
 fn write_directories(
-    layout: &Layout,
+    layout: &ClusterLayout,
     replicas: &[ReplicaLocation],
     peers: &[String],
     root: &str,
 ) -> Result<(), BootstrapError> {
-    let genesis = read(layout.genesis())?;
+    let genesis = read_text_file(layout.genesis_path())?;
     for (index, replica) in replicas.iter().enumerate() {
-        let own = Layout::new(layout.replica(index));
-        write(&own.root(), root)?;
-        write(&own.genesis(), &genesis)?;
+        let own = ClusterLayout::new(layout.replica_dir(index));
+        write_text_file(&own.root_path(), root)?;
+        write_text_file(&own.genesis_path(), &genesis)?;
         let file = ReplicaFile {
             cluster: "",
             next_root: false,
@@ -320,7 +324,7 @@ fn write_directories(
             http: replica.http,
             database_url_file: replica.database_url_file.as_deref(),
         };
-        file.write(&layout.replica(index))?;
+        file.write(&layout.replica_dir(index))?;
     }
     Ok(())
 }
@@ -422,7 +426,7 @@ impl ReplicaFile<'_> {
         };
         let keys = toml::to_string(&keys).expect("a table of strings is valid TOML");
         let text = format!("# One replica. `quorate config example --replica` explains every key.\n{keys}");
-        write(&directory.join("replica.toml"), &text)
+        write_text_file(&directory.join("replica.toml"), &text)
     }
 }
 
@@ -449,11 +453,11 @@ fn load_or_generate_key(path: &Path) -> Result<SecretKey, BootstrapError> {
     Ok(generate_secret_key(path)?)
 }
 
-fn read(path: PathBuf) -> Result<String, BootstrapError> {
+fn read_text_file(path: PathBuf) -> Result<String, BootstrapError> {
     text_file::read(&path).map_err(|error| BootstrapError::Io { path, error })
 }
 
-fn write(path: &Path, text: &str) -> Result<(), BootstrapError> {
+fn write_text_file(path: &Path, text: &str) -> Result<(), BootstrapError> {
     create_parent_directory(path)?;
     replace_file(path, text.as_bytes()).map_err(|error| BootstrapError::Io { path: path.to_owned(), error })
 }
@@ -465,7 +469,57 @@ fn create_parent_directory(path: &Path) -> Result<(), BootstrapError> {
 
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
-impl Layout {
+impl ClusterLayout {
+    #[must_use]
+    pub fn root(&self) -> PathBuf {
+        self.root_path()
+    }
+
+    #[must_use]
+    pub fn genesis(&self) -> PathBuf {
+        self.genesis_path()
+    }
+
+    #[must_use]
+    pub fn replica(&self, index: usize) -> PathBuf {
+        self.replica_dir(index)
+    }
+
+    #[must_use]
+    pub fn replica_config(&self, index: usize) -> PathBuf {
+        self.replica_config_path(index)
+    }
+
+    #[must_use]
+    pub fn agent(&self, target: &TargetId) -> PathBuf {
+        self.agent_dir(target)
+    }
+
+    #[must_use]
+    pub fn agent_key(&self, target: &TargetId) -> PathBuf {
+        self.agent_key_path(target)
+    }
+
+    #[must_use]
+    pub fn shared_agent(&self) -> PathBuf {
+        self.shared_agent_dir()
+    }
+
+    #[must_use]
+    pub fn shared_agent_key(&self) -> PathBuf {
+        self.shared_agent_key_path()
+    }
+
+    #[must_use]
+    pub fn operator_key(&self, index: usize) -> PathBuf {
+        self.operator_key_path(index)
+    }
+
+    #[must_use]
+    pub fn owner_key(&self, index: usize) -> PathBuf {
+        self.owner_key_path(index)
+    }
+
     #[must_use]
     pub const fn of(directory: PathBuf) -> Self {
         Self::new(directory)

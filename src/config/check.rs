@@ -23,7 +23,7 @@ pub enum ValidatedFile {
 pub fn check_file(path: &Path) -> Result<ValidatedFile, ConfigError> {
     let file = path.display().to_string();
     let text = quorate_runtime::text_file::read(path)
-        .map_err(|error| ConfigError::of_file(&file, format!("cannot be read: {error}")))?;
+        .map_err(|error| ConfigError::for_whole_file(&file, format!("cannot be read: {error}")))?;
     check_text(&file, &text)
 }
 
@@ -31,7 +31,7 @@ fn check_text(file: &str, text: &str) -> Result<ValidatedFile, ConfigError> {
     // If the text is not valid TOML, the parser that is called below reports the error.
     let table: toml::Table = toml::from_str(text).unwrap_or_default();
     let is_policy = ["cycle", "target", "source", "policy"].iter().any(|key| table.contains_key(*key));
-    let looks_like_a_replica = ReplicaConfig::KEYS.iter().any(|key| table.contains_key(*key));
+    let looks_like_a_replica = ReplicaConfig::REPLICA_FILE_KEYS.iter().any(|key| table.contains_key(*key));
     if looks_like_a_replica && !is_policy {
         ReplicaConfig::check_text(file, text).map(|()| ValidatedFile::Replica)
     } else {

@@ -12,7 +12,7 @@ use std::{
 
 use quorate_documents::{
     genesis::{Genesis, Template, format_truncated_names},
-    policy::{ActionKind, PolicyMode, Selector, matches},
+    policy::{ActionKind, PolicyMode, Selector, matches_glob},
 };
 use quorate_types::TargetId;
 
@@ -106,7 +106,8 @@ fn template_warnings(template: &Template, genesis: &Genesis) -> Vec<String> {
     let (name, count, mut doubts) = (&template.policy.name, template.targets.len(), Vec::new());
     let Some(each) = &template.policy.for_each else { return doubts };
     let all: Vec<&TargetId> = genesis.present_targets().map(|(_, target)| &target.id).collect();
-    let matched: BTreeSet<&TargetId> = all.iter().copied().filter(|id| matches(&each.target, id)).collect();
+    let matched: BTreeSet<&TargetId> =
+        all.iter().copied().filter(|id| matches_glob(&each.target, id)).collect();
     if count == 0 {
         let why = match (all.len(), matched.len()) {
             (0, _) => "the file has no targets; `quorate targets discover` finds them".to_owned(),
@@ -125,7 +126,7 @@ fn template_warnings(template: &Template, genesis: &Genesis) -> Vec<String> {
     }
     let is_idle = |pattern: &&String| match TargetId::new(*pattern) {
         Ok(id) => !matched.contains(&id),
-        Err(_) => !matched.iter().any(|id| matches(pattern, id)),
+        Err(_) => !matched.iter().any(|id| matches_glob(pattern, id)),
     };
     let idle = format_truncated_names(each.except.iter().filter(is_idle));
     if !idle.is_empty() {

@@ -52,7 +52,7 @@ pub struct Draft {
     expires: String,
     /// The number of owners that must sign a root. Defaults to a quorum of the owners.
     owners_needed: Option<u32>,
-    /// The rules of the next epoch. Defaults to [`Self::default_rules`].
+    /// The rules of the next epoch. Defaults to [`Self::default_rules_version`].
     rules: Option<u32>,
     /// The consensus protocol of the next epoch. Omit it to keep the current protocol.
     protocol: Option<Protocol>,
@@ -167,7 +167,7 @@ impl Draft {
             }
         };
         let parties = in_force.owners.iter().map(party).collect();
-        let rules = Some(Self::default_rules(in_force.rules));
+        let rules = Some(Self::default_rules_version(in_force.rules));
         let protocol = Some(in_force.protocol);
         // Omit the default threshold, so that it adapts when the number of owners changes.
         let owners_needed =
@@ -180,9 +180,9 @@ impl Draft {
     ///
     /// A first root does not state its rules, so [`Self::from_root`] and [`Self::next_root`] assume the
     /// oldest version. In the first epoch, pass the rules of the genesis to this function and the result to
-    /// [`Self::set_rules`].
+    /// [`Self::set_rules_version`].
     #[must_use]
-    pub fn default_rules(in_force: Option<u32>) -> u32 {
+    pub fn default_rules_version(in_force: Option<u32>) -> u32 {
         let known = (Rules::OLDEST.number()..=Rules::NEWEST.number()).filter_map(Rules::from_number);
         let compatible = known.filter(|rules| !rules.requires_upgraded_agents());
         compatible.map(Rules::number).fold(in_force.unwrap_or_default(), u32::max)
@@ -190,12 +190,12 @@ impl Draft {
 
     /// Returns the rules version that the draft specifies, if any.
     #[must_use]
-    pub const fn rules(&self) -> Option<u32> {
+    pub const fn rules_version(&self) -> Option<u32> {
         self.rules
     }
 
     /// Sets the rules version of the next epoch. [`Self::next_root`] rejects an unknown version.
-    pub const fn set_rules(&mut self, number: u32) {
+    pub const fn set_rules_version(&mut self, number: u32) {
         self.rules = Some(number);
     }
 
@@ -209,17 +209,22 @@ impl Draft {
     ///
     /// # Errors
     /// Returns [`DraftError::Missing`] if the draft does not contain the replica, or an error of
-    /// [`Self::add`].
-    pub fn replace(&mut self, replica: Digest, address: &str, key: &SecretKey) -> Result<(), DraftError> {
-        let party = self.remove(replica)?;
-        self.add(&party, KeyRole::Replica, address, key)
+    /// [`Self::add_key`].
+    pub fn replace_replica(
+        &mut self,
+        replica: Digest,
+        address: &str,
+        key: &SecretKey,
+    ) -> Result<(), DraftError> {
+        let party = self.remove_replica(replica)?;
+        self.add_key(&party, KeyRole::Replica, address, key)
     }
 
     /// Removes a replica and returns the name of its party.
     ///
     /// # Errors
     /// Returns [`DraftError::Missing`] if the draft does not contain the replica.
-    pub fn remove(&mut self, replica: Digest) -> Result<String, DraftError> {
+    pub fn remove_replica(&mut self, replica: Digest) -> Result<String, DraftError> {
         let has = |party: &&mut DraftParty| party.replicas.iter().any(|known| known.key == replica);
         let party = self.parties.iter_mut().find(has);
         let party = party.ok_or_else(|| {
@@ -240,7 +245,7 @@ impl Draft {
         match text_file::read(path) {
             Ok(text) => ConfigText { file: &name, text: &text }.parse().map(Some),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(ConfigError::of_file(&name, format!("cannot be read: {error}"))),
+            Err(error) => Err(ConfigError::for_whole_file(&name, format!("cannot be read: {error}"))),
         }
     }
 
@@ -257,7 +262,13 @@ impl Draft {
     ///
     /// # Errors
     /// Returns [`DraftError::Name`] for an invalid name and [`DraftError::Address`] for an invalid address.
-    pub fn add(&mut self, party: &str, role: KeyRole, name: &str, key: &SecretKey) -> Result<(), DraftError> {
+    pub fn add_key(
+        &mut self,
+        party: &str,
+        role: KeyRole,
+        name: &str,
+        key: &SecretKey,
+    ) -> Result<(), DraftError> {
         check_name(party)?;
         match role {
             KeyRole::Owner => {}
@@ -291,7 +302,7 @@ impl Draft {
 
     /// Adds a replica's signed statement that it has closed the epoch of the root `epoch` after a loss of
     /// quorum, and removes any such statements about other epochs.
-    pub fn close(&mut self, closing: &ClosingStatement, epoch: &VerifiedRoot) {
+    pub fn add_closing_statement(&mut self, closing: &ClosingStatement, epoch: &VerifiedRoot) {
         self.closed.retain(|known| known.can_coexist_with(closing, epoch));
         self.closed.push(ClosingEntry::from_statement(closing));
     }
@@ -317,7 +328,7 @@ impl Draft {
     ///
     /// # Errors
     /// Returns [`DraftError`] if no policy file has been added yet, or if it is invalid.
-    pub fn genesis(&self) -> Result<Genesis, DraftError> {
+    pub fn parse_genesis(&self) -> Result<Genesis, DraftError> {
         let text = self
             .genesis
             .as_ref()
@@ -328,7 +339,7 @@ impl Draft {
     /// Returns whether the draft is for the next root of a running cluster. Such a draft lists the current
     /// members' keys without proofs of possession.
     #[must_use]
-    pub fn is_next(&self) -> bool {
+    pub fn is_for_next_root(&self) -> bool {
         let keys = |party: &'_ DraftParty| {
             let members = party.replicas.iter().chain(&party.operators).chain(&party.owner);
             members.map(|key| key.proof.is_empty()).collect::<Vec<_>>()
@@ -355,6 +366,36 @@ fn check_address(address: &str) -> Result<(), DraftError> {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl Draft {
+    #[must_use]
+    pub const fn rules(&self) -> Option<u32> {
+        self.rules_version()
+    }
+
+    pub fn replace(&mut self, replica: Digest, address: &str, key: &SecretKey) -> Result<(), DraftError> {
+        self.replace_replica(replica, address, key)
+    }
+
+    pub fn remove(&mut self, replica: Digest) -> Result<String, DraftError> {
+        self.remove_replica(replica)
+    }
+
+    pub fn add(&mut self, party: &str, role: KeyRole, name: &str, key: &SecretKey) -> Result<(), DraftError> {
+        self.add_key(party, role, name, key)
+    }
+
+    pub fn close(&mut self, closing: &ClosingStatement, epoch: &VerifiedRoot) {
+        self.add_closing_statement(closing, epoch)
+    }
+
+    pub fn genesis(&self) -> Result<Genesis, DraftError> {
+        self.parse_genesis()
+    }
+
+    #[must_use]
+    pub fn is_next(&self) -> bool {
+        self.is_for_next_root()
+    }
+
     #[must_use]
     pub fn of(in_force: &Root, addresses: &[String], until: UnixMillis) -> Self {
         Self::from_root(in_force, addresses, until)

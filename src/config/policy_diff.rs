@@ -74,7 +74,7 @@ type FlattenedEntries = BTreeMap<(String, String), BTreeMap<String, String>>;
 impl PolicyDiff {
     /// Computes the changes from `before` to `after`.
     #[must_use]
-    pub fn between(before: &Genesis, after: &Genesis) -> Self {
+    pub fn compute(before: &Genesis, after: &Genesis) -> Self {
         let (old, new) = (flatten_entries(before), flatten_entries(after));
         let all: BTreeSet<&(String, String)> = old.keys().chain(new.keys()).collect();
         let differing = all.into_iter().filter_map(|entry| diff_entry(entry, old.get(entry), new.get(entry)));
@@ -158,7 +158,7 @@ fn flatten_entries(genesis: &Genesis) -> FlattenedEntries {
         let items = value.as_array().map_or_else(|| std::slice::from_ref(&value), Vec::as_slice);
         for item in items {
             let mut keys = BTreeMap::new();
-            flatten("", item, &mut keys);
+            flatten_toml_value("", item, &mut keys);
             let name = ["id", "name"].iter().find_map(|key| Some(item.get(key)?.as_str()?.to_owned()));
             entries.insert((table.clone(), name.unwrap_or_default()), keys);
         }
@@ -167,7 +167,7 @@ fn flatten_entries(genesis: &Genesis) -> FlattenedEntries {
 }
 
 /// Inserts each leaf value into `keys` under its dotted path.
-fn flatten(key: &str, value: &toml::Value, keys: &mut BTreeMap<String, String>) {
+fn flatten_toml_value(key: &str, value: &toml::Value, keys: &mut BTreeMap<String, String>) {
     let Some(table) = value.as_table() else {
         let value =
             serde_json::to_string(value).expect("every value of a policy file can be represented in JSON");
@@ -176,7 +176,7 @@ fn flatten(key: &str, value: &toml::Value, keys: &mut BTreeMap<String, String>) 
     };
     for (name, value) in table {
         let key = if key.is_empty() { name.clone() } else { format!("{key}.{name}") };
-        flatten(&key, value, keys);
+        flatten_toml_value(&key, value, keys);
     }
 }
 
@@ -221,6 +221,15 @@ impl fmt::Display for PolicyDiff {
     }
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl PolicyDiff {
+    #[must_use]
+    pub fn between(before: &Genesis, after: &Genesis) -> Self {
+        Self::compute(before, after)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::{DifferenceKind, PolicyDiff};
@@ -238,7 +247,7 @@ mod tests {
 
     #[test]
     fn a_genesis_does_not_differ_from_itself() {
-        assert!(PolicyDiff::between(&example_genesis(), &example_genesis()).is_empty());
+        assert!(PolicyDiff::compute(&example_genesis(), &example_genesis()).is_empty());
     }
 
     #[test]
@@ -251,7 +260,7 @@ mod tests {
             .expect("one policy has an action");
         let (name, action) = (policy.name.clone(), policy.action.as_mut().expect("the policy has an action"));
         action.cooldown = Millis::from_secs(777);
-        let diff = PolicyDiff::between(&before, &after);
+        let diff = PolicyDiff::compute(&before, &after);
         assert!(diff.fixed.is_empty() && diff.order.is_none());
         let [changed] = diff.policies.as_slice() else { panic!("one policy differs: {diff}") };
         assert_eq!((&changed.name, changed.kind), (&name, DifferenceKind::Changed));
@@ -269,7 +278,7 @@ mod tests {
         after.targets[0].plans_per_hour += 1;
         after.parameters.series_limit += 1;
         after.parameters.settle = Millis::from_secs(5);
-        let diff = PolicyDiff::between(&before, &after);
+        let diff = PolicyDiff::compute(&before, &after);
         let is = |name: &str| diff.policies.iter().find(|one| one.name == name).map(|one| one.kind);
         assert_eq!((is(&gone), is("another")), (Some(DifferenceKind::Removed), Some(DifferenceKind::Added)));
         assert_eq!(diff.order.as_ref().map(Vec::len), Some(after.policies.len()));
@@ -277,14 +286,14 @@ mod tests {
         assert!(diff.fixed[0].keys.contains_key("series_limit"), "{diff}");
         assert!(diff.beside[0].keys.contains_key("plans_per_hour"), "{diff}");
         after.parameters.series_limit -= 1;
-        let diff = PolicyDiff::between(&before, &after);
+        let diff = PolicyDiff::compute(&before, &after);
         assert_eq!(
             (diff.fixed.len(), diff.beside.len()),
             (0, 2),
             "timing parameters can change within an epoch"
         );
         let first = |genesis: Genesis| Genesis { rules: Rules::One, ..genesis };
-        let diff = PolicyDiff::between(&first(before), &first(after));
+        let diff = PolicyDiff::compute(&first(before), &first(after));
         assert_eq!(
             (diff.fixed.len(), diff.beside.len()),
             (2, 0),

@@ -12,7 +12,7 @@ use std::{
 };
 use toml::Spanned;
 
-use self::action::check_then;
+use self::action::check_then_clause;
 pub(crate) use self::each::ROW_KEYS;
 use self::expression::ParsedCondition;
 pub use self::proposal::{DiscoveredState, DiscoveryProposal, EngineListing, MetricLabel};
@@ -22,7 +22,7 @@ use crate::values::Decimal;
 use quorate_documents::{
     genesis::{
         Genesis, GenesisError, PLAN_HISTORY_RETENTION, Parameters, check_capacity, check_detection,
-        check_fallback, check_over_period, format_truncated_names,
+        check_event_count_period, check_fallback, format_truncated_names,
     },
     plan::DecimalValue,
     policy::{
@@ -85,7 +85,7 @@ impl PolicyFile {
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
         let file = path.display().to_string();
         let text = quorate_runtime::text_file::read(path)
-            .map_err(|error| ConfigError::of_file(&file, format!("cannot be read: {error}")))?;
+            .map_err(|error| ConfigError::for_whole_file(&file, format!("cannot be read: {error}")))?;
         Self::parse(&file, &text)
     }
 
@@ -95,7 +95,7 @@ impl PolicyFile {
     /// Returns [`ConfigError`] with the problem and its location.
     pub fn parse(file: &str, text: &str) -> Result<Self, ConfigError> {
         let source = ConfigText { file, text };
-        source.parse::<PolicyFileText>()?.check(source)
+        source.parse::<PolicyFileText>()?.into_policy_file(source)
     }
 
     /// Returns the timing parameters and limits of the control cycle.
@@ -112,7 +112,7 @@ impl PolicyFile {
 
     /// Returns the file's genesis, for inspection only. Its owners and agent keys are placeholders.
     #[doc(hidden)]
-    pub const fn outline(&self) -> &Genesis {
+    pub const fn placeholder_genesis(&self) -> &Genesis {
         &self.outline
     }
 
@@ -123,7 +123,7 @@ impl PolicyFile {
 
     /// Returns each target that has a `seen` key, with the selectors in that key. They select the series that
     /// report the target's actual state.
-    pub fn seen_selectors(&self) -> impl Iterator<Item = (&TargetId, &[Selector])> {
+    pub fn state_series_selectors(&self) -> impl Iterator<Item = (&TargetId, &[Selector])> {
         let targets = self.targets.iter().filter(|target| !target.seen.is_empty());
         targets.map(|target| (&target.id, target.seen.as_slice()))
     }
@@ -135,7 +135,7 @@ impl PolicyFile {
 
     /// Returns advisory notes about the file for the operator. They are not errors.
     #[must_use]
-    pub fn notes(&self) -> Vec<String> {
+    pub fn advisory_notes(&self) -> Vec<String> {
         let mut tables: BTreeMap<usize, Vec<&TargetId>> = BTreeMap::new();
         for target in self.targets.iter().filter(|target| target.agent.is_none()) {
             tables.entry(target.table).or_default().push(&target.id);
@@ -232,7 +232,7 @@ impl PolicyFile {
 }
 
 impl PolicyFileText {
-    fn check(self, source: ConfigText<'_>) -> Result<PolicyFile, ConfigError> {
+    fn into_policy_file(self, source: ConfigText<'_>) -> Result<PolicyFile, ConfigError> {
         let rules = self.cycle.as_ref().and_then(|cycle| cycle.get_ref().rules.clone());
         let rules = rules.map(|number| check_rules(&number, source)).transpose()?;
         let times = |rules| check_cycle(self.cycle.as_ref(), rules, source);
@@ -253,7 +253,7 @@ impl PolicyFileText {
             }
             let witness = policy.then.as_ref().and_then(|then| then.get_ref().witness.as_ref());
             witnesses.extend(witness.map(|witness| (policies.len(), witness.span())));
-            let (policy, steps) = policy.check(whole, &targets, &parameters, source)?;
+            let (policy, steps) = policy.into_policy(whole, &targets, &parameters, source)?;
             policies.push(policy);
             step_offsets.push(steps);
         }
@@ -264,7 +264,7 @@ impl PolicyFileText {
                 let message = format!("{} is already the name of a policy or another check", name.get_ref());
                 return Err(source.error(name.span(), message));
             }
-            policies.push(conservation.check(&parameters, source)?);
+            policies.push(conservation.into_policy(&parameters, source)?);
         }
         expression::resolve_policy_references(&mut policies, &step_offsets, source)?;
         for (policy, written) in witnesses {
@@ -281,7 +281,7 @@ impl PolicyFileText {
                 if let GenesisError::Instances { name, .. } = &error {
                     return source.error(names[name].clone(), error.to_string());
                 }
-                ConfigError::of_file(source.file, error.to_string())
+                ConfigError::for_whole_file(source.file, error.to_string())
             })?;
         Ok(PolicyFile { rules, outline, has_cycle_table, rules_1_parameters, targets })
     }
@@ -355,7 +355,7 @@ fn parse_true_flag<T>(
 impl PolicyText {
     /// Validates the policy and returns it with the file offset of each step of its expression. `whole` is
     /// the location of the policy's table.
-    fn check(
+    fn into_policy(
         mut self,
         whole: Range<usize>,
         targets: &[FileTarget],
@@ -370,11 +370,11 @@ impl PolicyText {
         let mut policy =
             Policy { name: name.get_ref().clone(), indicator, condition, action: None, for_each, over };
         policy.action =
-            then.map(|then| check_then(then, &policy, targets, parameters, source)).transpose()?;
+            then.map(|then| check_then_clause(then, &policy, targets, parameters, source)).transpose()?;
         check_capacity(&policy)
             .and_then(|()| check_detection(&policy))
             .and_then(|()| check_fallback(&policy))
-            .and_then(|()| check_over_period(&policy))
+            .and_then(|()| check_event_count_period(&policy))
             .map_err(|why| source.error(name.span(), why))?;
         Ok((policy, offsets))
     }
@@ -400,7 +400,7 @@ impl PolicyText {
             };
             return Ok(ParsedCondition {
                 indicator,
-                condition: check_when(self.when, source)?,
+                condition: check_when_clause(self.when, source)?,
                 offsets: Vec::new(),
             });
         };
@@ -482,10 +482,10 @@ fn check_capacity_model(text: CapacityText, source: ConfigText<'_>) -> Result<Co
     })))
 }
 
-fn check_when(when: Spanned<WhenText>, source: ConfigText<'_>) -> Result<Condition, ConfigError> {
+fn check_when_clause(when: Spanned<WhenText>, source: ConfigText<'_>) -> Result<Condition, ConfigError> {
     let whole = when.span();
     let mut text = when.into_inner();
-    if let Some(condition) = text.take_detection(whole.clone(), source)? {
+    if let Some(condition) = text.take_detector_condition(whole.clone(), source)? {
         return Ok(condition);
     }
     if let (Some(_), Some(inactive)) = (&text.absent, &text.inactive) {
@@ -589,8 +589,17 @@ mod trust;
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl PolicyFile {
+    pub const fn outline(&self) -> &Genesis {
+        self.placeholder_genesis()
+    }
+
+    #[must_use]
+    pub fn notes(&self) -> Vec<String> {
+        self.advisory_notes()
+    }
+
     pub fn seen(&self) -> impl Iterator<Item = (&TargetId, &[Selector])> {
-        self.seen_selectors()
+        self.state_series_selectors()
     }
 
     pub fn genesis_beside(&self, known: &Genesis) -> Result<Genesis, IncompleteTarget> {

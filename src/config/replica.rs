@@ -24,7 +24,7 @@ use quorate_runtime::{
 };
 
 /// The default number of days for which the database retains windows.
-const KEEP_DAYS: NonZeroU32 = NonZeroU32::new(14).expect("it is not zero");
+const DEFAULT_RETENTION_DAYS: NonZeroU32 = NonZeroU32::new(14).expect("it is not zero");
 
 /// The default number of committed blocks by which the database may lag before the replica stops signing
 /// plans.
@@ -181,7 +181,7 @@ struct TlsText {
 
 impl ReplicaConfig {
     /// The top-level keys of a replica file. A replica file has at least one of them.
-    pub(crate) const KEYS: [&str; 17] = [
+    pub(crate) const REPLICA_FILE_KEYS: [&str; 17] = [
         "data_dir",
         "key_file",
         "root_file",
@@ -209,13 +209,13 @@ impl ReplicaConfig {
     pub fn resolve(flags: ReplicaFlags) -> Result<Self, ConfigError> {
         let Some(path) = flags.config.clone() else {
             let source = ConfigText { file: "command line", text: "" };
-            return Self::merge(flags, ReplicaFileText::default(), Path::new(""), source);
+            return Self::merge_flags_and_file(flags, ReplicaFileText::default(), Path::new(""), source);
         };
         let name = path.display().to_string();
         let (text, file) = read_file(&path, &name)?;
         let source = ConfigText { file: &name, text: &text };
         check_file(&file, source)?;
-        Self::merge(flags, file, path.parent().unwrap_or(Path::new("")), source)
+        Self::merge_flags_and_file(flags, file, path.parent().unwrap_or(Path::new("")), source)
     }
 
     /// Reads the root file path and the peer addresses from a replica configuration file. Applies only to a
@@ -238,7 +238,7 @@ impl ReplicaConfig {
 
     /// Returns the replica file keys whose values differ in `other`.
     #[must_use]
-    pub fn differences(&self, other: &Self) -> Vec<&'static str> {
+    pub fn changed_keys(&self, other: &Self) -> Vec<&'static str> {
         let differs = [
             ("data_dir", self.data_dir != other.data_dir),
             ("key_file", self.key_file != other.key_file),
@@ -269,7 +269,7 @@ impl ReplicaConfig {
         check_file(&source.parse()?, source)
     }
 
-    fn merge(
+    fn merge_flags_and_file(
         flags: ReplicaFlags,
         file: ReplicaFileText,
         directory: &Path,
@@ -282,7 +282,7 @@ impl ReplicaConfig {
             let (flag, variable) = (key.replace('_', "-"), key.to_uppercase());
             let message =
                 format!("{key} is not set: set --{flag}, QUORATE_{variable}, or {key} in the replica file");
-            ConfigError::of_file(file_name, message)
+            ConfigError::for_whole_file(file_name, message)
         };
         let path = |flag: Option<PathBuf>, file: Option<PathBuf>, key| {
             flag.or_else(|| in_directory(file)).ok_or_else(|| missing(key))
@@ -292,13 +292,13 @@ impl ReplicaConfig {
         } else {
             flags.peers
         };
-        check_peers(&peers).map_err(|message| ConfigError::of_file(file_name, message))?;
+        check_peers(&peers).map_err(|message| ConfigError::for_whole_file(file_name, message))?;
         let tls = file.tls.map(|TlsText { certificate, key }| TlsFiles {
             certificate: directory.join(certificate),
             key: directory.join(key),
         });
         let listener = ListenerConfig {
-            tls: flags.entrance.tls().or(tls),
+            tls: flags.entrance.tls_files().or(tls),
             tokens: flags.entrance.tokens.or_else(|| in_directory(file.tokens)),
         };
         let (url, database_url_file) = match (flags.database_url, flags.database_url_file) {
@@ -320,7 +320,10 @@ impl ReplicaConfig {
             entrance: listener,
             database,
             database_url_file,
-            database_keep_days: flags.database_keep_days.or(file.database_keep_days).unwrap_or(KEEP_DAYS),
+            database_keep_days: flags
+                .database_keep_days
+                .or(file.database_keep_days)
+                .unwrap_or(DEFAULT_RETENTION_DAYS),
             database_max_gb: flags.database_max_gb.or(file.database_max_gb),
             database_lag_max_blocks: flags
                 .database_lag_max_blocks
@@ -344,7 +347,7 @@ fn http_address(
         (None, None) => Ok(None),
         (Some(address), _) => {
             let allowed = listener.check_address(address);
-            allowed.map_err(|error| ConfigError::of_file("--http", error.to_string()))?;
+            allowed.map_err(|error| ConfigError::for_whole_file("--http", error.to_string()))?;
             Ok(Some(address))
         }
         (None, Some(spanned)) => {
@@ -357,7 +360,7 @@ fn http_address(
 
 fn read_file(path: &Path, name: &str) -> Result<(String, ReplicaFileText), ConfigError> {
     let text = quorate_runtime::text_file::read(path)
-        .map_err(|error| ConfigError::of_file(name, format!("cannot be read: {error}")))?;
+        .map_err(|error| ConfigError::for_whole_file(name, format!("cannot be read: {error}")))?;
     let file = ConfigText { file: name, text: &text }.parse()?;
     Ok((text, file))
 }
@@ -395,7 +398,7 @@ fn read_database(url: Option<String>, file: Option<&Path>) -> Result<Option<Data
         (None, Some(path)) => {
             let name = path.display().to_string();
             let text = quorate_runtime::text_file::read(path)
-                .map_err(|error| ConfigError::of_file(&name, format!("cannot be read: {error}")))?;
+                .map_err(|error| ConfigError::for_whole_file(&name, format!("cannot be read: {error}")))?;
             text.trim().to_owned()
         }
     };
@@ -403,7 +406,16 @@ fn read_database(url: Option<String>, file: Option<&Path>) -> Result<Option<Data
         Ok(Some(DatabaseUrl(url)))
     } else {
         // The URL may contain a password, so the error does not include it.
-        Err(ConfigError::of_file("database_url", "must start with postgres:// or postgresql://"))
+        Err(ConfigError::for_whole_file("database_url", "must start with postgres:// or postgresql://"))
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ReplicaConfig {
+    #[must_use]
+    pub fn differences(&self, other: &Self) -> Vec<&'static str> {
+        self.changed_keys(other)
     }
 }
 

@@ -9,13 +9,13 @@ use quorate_types::Millis;
 
 /// The lower bound on a window's grace period for late samples when a replay scales it down, unless the
 /// scaled window is shorter. Real exporters, relays and disks do not speed up with the replay.
-const MIN_GRACE: Millis = Millis::new(500);
+const MIN_GRACE_PERIOD: Millis = Millis::new(500);
 /// The lower bound on the `settle` time (a wait for more reports) when a replay scales it down. Reports from
 /// a busy machine do not arrive sooner in a replay.
-const MIN_SETTLE: Millis = Millis::new(300);
+const MIN_SETTLE_TIME: Millis = Millis::new(300);
 /// The lower bound on the deadline for a window's reports when a replay scales it down. Consensus does not
 /// order reports faster in a replay. The deadline adds no delay while a quorum reports.
-const MIN_DEADLINE: Millis = Millis::new(3000);
+const MIN_REPORT_DEADLINE: Millis = Millis::new(3000);
 /// The lower bound on `activation_limit` when a replay scales it down. Certificates do not form faster in a
 /// replay.
 const MIN_ACTIVATION_LIMIT: Millis = Millis::new(5000);
@@ -42,7 +42,7 @@ impl ReplaySpeed {
 
     /// Divides a duration by this speed, rounding down. A non-zero duration becomes at least 1 ms.
     #[must_use]
-    pub fn shorten(self, span: Millis) -> Millis {
+    pub fn scale_duration(self, span: Millis) -> Millis {
         if span == Millis::ZERO {
             return span;
         }
@@ -82,46 +82,46 @@ pub fn scale_genesis(genesis: &Genesis, speed: ReplaySpeed) -> Genesis {
     let mut scaled = genesis.clone();
     scaled.parameters = scale_parameters(&genesis.parameters, speed);
     for target in &mut scaled.targets {
-        target.cooldown = speed.shorten(target.cooldown);
+        target.cooldown = speed.scale_duration(target.cooldown);
     }
     let mut policies = genesis.declared_policies();
     for policy in &mut policies {
-        policy.over = policy.over.map(|over| speed.shorten(over));
+        policy.over = policy.over.map(|over| speed.scale_duration(over));
         match &mut policy.condition {
             Condition::Threshold { hold: span, .. }
             | Condition::Conservation { over: span, .. }
             | Condition::Expression { hold: span, .. } => {
-                *span = speed.shorten(*span);
+                *span = speed.scale_duration(*span);
             }
             Condition::Absence { .. } | Condition::Inactivity { .. } => {}
             Condition::Detection { detection, hold } => {
-                *hold = speed.shorten(*hold);
+                *hold = speed.scale_duration(*hold);
                 if let DetectorSpec::Limit { within, .. } = detection.as_mut() {
-                    *within = speed.shorten(*within);
+                    *within = speed.scale_duration(*within);
                 }
             }
             Condition::Capacity(capacity) => {
                 for span in
                     [&mut capacity.drain, &mut capacity.lead, &mut capacity.smooth, &mut capacity.keep]
                 {
-                    *span = speed.shorten(*span);
+                    *span = speed.scale_duration(*span);
                 }
             }
         }
         if let Some(action) = &mut policy.action {
-            action.cooldown = speed.shorten(action.cooldown);
-            action.verify_within = speed.shorten(action.verify_within);
+            action.cooldown = speed.scale_duration(action.cooldown);
+            action.verify_within = speed.scale_duration(action.verify_within);
             if let Some(fallback) = &mut action.controls.fallback {
-                fallback.after = speed.shorten(fallback.after);
+                fallback.after = speed.scale_duration(fallback.after);
             }
             for direction in [&mut action.controls.up, &mut action.controls.down] {
-                direction.after_reversal = speed.shorten(direction.after_reversal);
+                direction.after_reversal = speed.scale_duration(direction.after_reversal);
             }
             // A plan could never be applied if it expired before it can be logged, or before operators can
             // approve it. Operators still work in real time.
             let floor = scaled.parameters.activation_limit.times(2).min(action.expiry);
             let approved = action.controls.approvals.within.plus(scaled.parameters.activation_limit);
-            action.expiry = speed.shorten(action.expiry).max(floor).max(approved);
+            action.expiry = speed.scale_duration(action.expiry).max(floor).max(approved);
         }
     }
     scaled.with_policies(&policies).expect("scaling durations does not change the set of instances")
@@ -129,23 +129,33 @@ pub fn scale_genesis(genesis: &Genesis, speed: ReplaySpeed) -> Genesis {
 
 fn scale_parameters(parameters: &Parameters, speed: ReplaySpeed) -> Parameters {
     // A minimum never makes a duration longer than its unscaled value.
-    let with_floor = |span: Millis, least: Millis| speed.shorten(span).max(least.min(span));
-    let window = speed.shorten(parameters.window);
-    let grace = with_floor(parameters.grace, MIN_GRACE).min(window);
-    let settle = with_floor(parameters.settle, MIN_SETTLE);
-    let head_slot = speed.shorten(parameters.head_slot).max(window);
+    let with_floor = |span: Millis, least: Millis| speed.scale_duration(span).max(least.min(span));
+    let window = speed.scale_duration(parameters.window);
+    let grace = with_floor(parameters.grace, MIN_GRACE_PERIOD).min(window);
+    let settle = with_floor(parameters.settle, MIN_SETTLE_TIME);
+    let head_slot = speed.scale_duration(parameters.head_slot).max(window);
     Parameters {
         window,
         grace,
         settle,
-        deadline: with_floor(parameters.deadline, MIN_DEADLINE).max(grace.plus(settle).plus(window.times(2))),
+        deadline: with_floor(parameters.deadline, MIN_REPORT_DEADLINE)
+            .max(grace.plus(settle).plus(window.times(2))),
         activation_limit: with_floor(parameters.activation_limit, MIN_ACTIVATION_LIMIT).max(window),
         head_slot,
         stale_after: with_floor(parameters.stale_after, MIN_STALE_AFTER).max(head_slot.times(3)),
-        longest_hold: speed.shorten(parameters.longest_hold).max(window),
+        longest_hold: speed.scale_duration(parameters.longest_hold).max(window),
         series_limit: parameters.series_limit,
         checkpoint_interval: parameters.checkpoint_interval,
         changing_milli: parameters.changing_milli,
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ReplaySpeed {
+    #[must_use]
+    pub fn shorten(self, span: Millis) -> Millis {
+        self.scale_duration(span)
     }
 }
 

@@ -32,26 +32,26 @@ use std::{
 
 use quorate_types::{
     Committee, Digest, Envelope, Evidence, KeyId, PublicKey, ReplicaIndex, SecretKey, Signature,
-    SignedStatement, StatementKind, pae, statement_bytes,
+    SignedStatement, StatementKind, encode_pae, statement_bytes,
 };
 
 /// The minimum capacity per document kind. It limits both the documents that are collecting endorsements and
 /// each peer's buffered early endorsements. Large clusters use a higher capacity, see
 /// [`EndorsementCollector::set_documents_per_cycle`].
-const MIN_CAPACITY: usize = 512;
+const MIN_COLLECTOR_CAPACITY: usize = 512;
 
 /// The maximum number of documents per target, shard or policy for which signatures are collected at once. A
 /// small limit is enough, because a plan expires within two or three control cycles and each head supersedes
 /// the previous one.
-const MAX_OPEN_PER_NAME: usize = 16;
+const MAX_OPEN_DOCUMENTS_PER_NAME: usize = 16;
 
 /// The number of endorsements (signatures on documents) remembered per peer that match no document derived by
 /// this replica. They are remembered so that each is reported only once.
-pub const MAX_UNMATCHED_PER_PEER: usize = 256;
+pub const MAX_UNMATCHED_ENDORSEMENTS: usize = 256;
 
 /// The maximum number of documents per peer for which equivocation (endorsing two different digests) is
 /// reported. The first report already proves the misbehaviour.
-const MAX_PROVEN_PER_PEER: usize = 16;
+const MAX_EQUIVOCATIONS_PER_PEER: usize = 16;
 
 /// The maximum length of the name in an [`EndorsementSubject`], which equals the maximum length of a target's
 /// name.
@@ -118,14 +118,14 @@ impl Endorsement {
         (signer, key): (ReplicaIndex, &SecretKey),
     ) -> Self {
         let digest = Digest::of(body);
-        let signature = key.sign(&pae(document_type, body));
-        let pledge = key.sign(&pledge_bytes(committee, &subject, digest));
+        let signature = key.sign(&encode_pae(document_type, body));
+        let pledge = key.sign(&endorsement_signing_bytes(committee, &subject, digest));
         Self { subject, digest, signer, signature, pledge }
     }
 
     /// Returns the endorsement's signature over only its subject and digest, together with the signed bytes.
     fn signed_digest_statement(&self, committee: &Committee) -> SignedStatement {
-        let bytes = pledge_bytes(committee, &self.subject, self.digest);
+        let bytes = endorsement_signing_bytes(committee, &self.subject, self.digest);
         SignedStatement { bytes, signature: self.pledge }
     }
 }
@@ -133,14 +133,18 @@ impl Endorsement {
 /// Returns the bytes that [`Endorsement::pledge`] signs: the document's subject and digest, in a signing
 /// domain that is independent of the consensus protocol.
 #[must_use]
-pub fn pledge_bytes(committee: &Committee, subject: &EndorsementSubject, digest: Digest) -> Vec<u8> {
+pub fn endorsement_signing_bytes(
+    committee: &Committee,
+    subject: &EndorsementSubject,
+    digest: Digest,
+) -> Vec<u8> {
     let body = borsh::to_vec(&(subject, digest)).expect("writing to memory does not fail");
     statement_bytes(StatementKind::Endorsement, &committee.domain(0), &body)
 }
 
 /// An event that the collector produces in response to an input.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Certification {
+pub enum CertificationEvent {
     /// A quorum has endorsed the locally derived document.
     Certified {
         /// The identifier of the certified document.
@@ -193,7 +197,7 @@ pub enum EndorsementError {
 }
 
 #[derive(Debug)]
-struct OpenSubject {
+struct PendingDocument {
     document_type: String,
     body: Vec<u8>,
     digest: Digest,
@@ -205,7 +209,7 @@ struct OpenSubject {
     certified: bool,
 }
 
-impl OpenSubject {
+impl PendingDocument {
     /// Adds this replica's own endorsement.
     fn endorse(&mut self, own: Endorsement) {
         self.signatures.insert(own.signer, own.signature);
@@ -218,7 +222,7 @@ impl OpenSubject {
 pub struct EndorsementCollector {
     committee: Arc<Committee>,
     me: ReplicaIndex,
-    open: BTreeMap<EndorsementSubject, OpenSubject>,
+    open: BTreeMap<EndorsementSubject, PendingDocument>,
     /// The sequence numbers of the documents for which endorsements are being collected, by kind and name.
     numbers: BTreeMap<(SubjectKind, String), BTreeSet<u64>>,
     /// The number of documents of each kind for which endorsements are being collected.
@@ -249,7 +253,7 @@ impl EndorsementCollector {
             open: BTreeMap::new(),
             numbers: BTreeMap::new(),
             open_of_kind: [0; 3],
-            capacity: MIN_CAPACITY,
+            capacity: MIN_COLLECTOR_CAPACITY,
             early: BTreeMap::new(),
             settled_cycle: 0,
             forgotten_cycle: 0,
@@ -261,7 +265,7 @@ impl EndorsementCollector {
     /// Sets the capacity so that the collector can hold the documents of two control cycles, if each cycle
     /// produces `documents` documents of each kind.
     pub fn set_documents_per_cycle(&mut self, documents: usize) {
-        self.capacity = MIN_CAPACITY.max(2 * documents);
+        self.capacity = MIN_COLLECTOR_CAPACITY.max(2 * documents);
     }
 
     /// Returns the maximum number of documents of one kind for which endorsements are collected at once.
@@ -282,7 +286,7 @@ impl EndorsementCollector {
         document_type: &str,
         body: Vec<u8>,
         key: &SecretKey,
-    ) -> Option<(Endorsement, Vec<Certification>)> {
+    ) -> Option<(Endorsement, Vec<CertificationEvent>)> {
         let digest = Digest::of(&body);
         if self.open.get(subject).is_some_and(|open| open.digest != digest) {
             return None;
@@ -291,18 +295,18 @@ impl EndorsementCollector {
         let endorsement =
             Endorsement::sign(subject.clone(), document_type, &body, &self.committee, (me, key));
         self.open_subject(subject, document_type, body).endorse(endorsement.clone());
-        Some((endorsement, self.count_buffered(subject)))
+        Some((endorsement, self.count_early_endorsements(subject)))
     }
 
     /// Starts collecting endorsements of a locally derived document, without endorsing it.
-    pub fn collect(
+    pub fn start_collecting(
         &mut self,
         subject: &EndorsementSubject,
         document_type: &str,
         body: Vec<u8>,
-    ) -> Vec<Certification> {
+    ) -> Vec<CertificationEvent> {
         self.open_subject(subject, document_type, body);
-        self.count_buffered(subject)
+        self.count_early_endorsements(subject)
     }
 
     fn open_subject(
@@ -310,13 +314,13 @@ impl EndorsementCollector {
         subject: &EndorsementSubject,
         document_type: &str,
         body: Vec<u8>,
-    ) -> &mut OpenSubject {
+    ) -> &mut PendingDocument {
         if !self.open.contains_key(subject) {
             self.evict_if_full(subject);
             self.numbers.entry((subject.kind, subject.of.clone())).or_default().insert(subject.number);
             self.open_of_kind[subject.kind as usize] += 1;
         }
-        self.open.entry(subject.clone()).or_insert_with(|| OpenSubject {
+        self.open.entry(subject.clone()).or_insert_with(|| PendingDocument {
             document_type: document_type.to_owned(),
             digest: Digest::of(&body),
             body,
@@ -328,7 +332,7 @@ impl EndorsementCollector {
     }
 
     /// Counts the buffered endorsements that arrived before the document was derived.
-    fn count_buffered(&mut self, subject: &EndorsementSubject) -> Vec<Certification> {
+    fn count_early_endorsements(&mut self, subject: &EndorsementSubject) -> Vec<CertificationEvent> {
         let waiting: Vec<Endorsement> =
             self.early.values_mut().filter_map(|of_peer| of_peer.remove(subject)).collect();
         if subject.kind == SubjectKind::Head {
@@ -356,7 +360,7 @@ impl EndorsementCollector {
         &mut self,
         from: ReplicaIndex,
         endorsement: Endorsement,
-    ) -> Result<Vec<Certification>, EndorsementError> {
+    ) -> Result<Vec<CertificationEvent>, EndorsementError> {
         if endorsement.signer != from {
             return Err(EndorsementError::InAnothersName { from, signer: endorsement.signer });
         }
@@ -376,10 +380,12 @@ impl EndorsementCollector {
             && known.digest != endorsement.digest
         {
             let evidence =
-                Evidence::contradiction(from, known.signed_digest_statement(&self.committee), pledged);
+                Evidence::from_contradiction(from, known.signed_digest_statement(&self.committee), pledged);
             let proven = self.proven.entry(from).or_default();
-            let is_new = proven.len() < MAX_PROVEN_PER_PEER && proven.insert(endorsement.subject.clone());
-            let mut output: Vec<_> = is_new.then_some(Certification::Proven(evidence)).into_iter().collect();
+            let is_new =
+                proven.len() < MAX_EQUIVOCATIONS_PER_PEER && proven.insert(endorsement.subject.clone());
+            let mut output: Vec<_> =
+                is_new.then_some(CertificationEvent::Proven(evidence)).into_iter().collect();
             // The first endorsement is kept. The second is reported like any other that differs from the
             // local document.
             if self.open.contains_key(&endorsement.subject) {
@@ -397,15 +403,15 @@ impl EndorsementCollector {
             return Ok(Vec::new()); // CERT-6
         }
         if self.is_in_completed_cycle(&endorsement.subject) {
-            return Ok(self.report_unmatched(endorsement).into_iter().collect());
+            return Ok(self.report_unmatched_endorsement(endorsement).into_iter().collect());
         }
-        self.buffer_early(endorsement);
+        self.buffer_early_endorsement(endorsement);
         Ok(Vec::new())
     }
 
     /// Buffers an endorsement that arrived before this replica derived its document. If the buffer is full,
     /// drops the endorsement with the highest sequence number (rule CERT-3).
-    fn buffer_early(&mut self, endorsement: Endorsement) {
+    fn buffer_early_endorsement(&mut self, endorsement: Endorsement) {
         let early = self.early.entry((endorsement.signer, endorsement.subject.kind)).or_default();
         early.insert(endorsement.subject.clone(), endorsement);
         if early.len() > self.capacity {
@@ -415,8 +421,8 @@ impl EndorsementCollector {
 
     /// Records that this replica has derived all plans up to `cycle`, including shadow-mode plans.
     /// Endorsements for those cycles that are still buffered match no local document, so they are reported as
-    /// [`Certification::Contradicted`].
-    pub fn mark_plans_derived_through(&mut self, cycle: u64) -> Vec<Certification> {
+    /// [`CertificationEvent::Contradicted`].
+    pub fn mark_plans_derived_through(&mut self, cycle: u64) -> Vec<CertificationEvent> {
         self.settled_cycle = self.settled_cycle.max(cycle);
         self.evict_finished_documents(SubjectKind::Plan);
         self.evict_finished_documents(SubjectKind::Advice);
@@ -428,14 +434,17 @@ impl EndorsementCollector {
             *of_peer = waiting;
             unfounded.extend(settled.into_values());
         }
-        unfounded.into_iter().filter_map(|endorsement| self.report_unmatched(endorsement)).collect()
+        unfounded
+            .into_iter()
+            .filter_map(|endorsement| self.report_unmatched_endorsement(endorsement))
+            .collect()
     }
 
     /// Resets the collector after the replica's state was replaced with a checkpoint of the state at the end
     /// of `cycle` (rule CERT-6).
     pub fn reset_to_cycle(&mut self, cycle: u64) {
         // Past heads are not derived again, and future ones are superseded within a slot.
-        let decided = |(subject, _): &(EndorsementSubject, OpenSubject)| subject.kind.is_per_cycle();
+        let decided = |(subject, _): &(EndorsementSubject, PendingDocument)| subject.kind.is_per_cycle();
         let open = std::mem::take(&mut self.open).into_iter().filter(decided);
         let pledged = open.flat_map(|(_, open)| open.first_endorsements.into_values().map(|boxed| *boxed));
         let reported =
@@ -445,7 +454,7 @@ impl EndorsementCollector {
         self.forget_through_cycle(cycle);
         for endorsement in pledged.chain(reported) {
             if endorsement.signer != self.me && !self.is_forgotten(&endorsement.subject) {
-                self.buffer_early(endorsement);
+                self.buffer_early_endorsement(endorsement);
             }
         }
     }
@@ -481,7 +490,7 @@ impl EndorsementCollector {
         subject.kind.is_per_cycle() && subject.number <= self.settled_cycle
     }
 
-    fn oldest_open_document(&self, kind: SubjectKind) -> Option<(&EndorsementSubject, &OpenSubject)> {
+    fn oldest_open_document(&self, kind: SubjectKind) -> Option<(&EndorsementSubject, &PendingDocument)> {
         let first = EndorsementSubject { kind, number: 0, of: String::new() };
         self.open.range(first..).next().filter(|(subject, _)| subject.kind == kind)
     }
@@ -491,7 +500,7 @@ impl EndorsementCollector {
     fn evict_if_full(&mut self, subject: &EndorsementSubject) {
         let numbers = self.numbers.get(&(subject.kind, subject.of.clone()));
         if let Some(&number) =
-            numbers.filter(|numbers| numbers.len() >= MAX_OPEN_PER_NAME).and_then(BTreeSet::first)
+            numbers.filter(|numbers| numbers.len() >= MAX_OPEN_DOCUMENTS_PER_NAME).and_then(BTreeSet::first)
         {
             self.stop_collecting(EndorsementSubject { number, ..subject.clone() });
         } else if self.open_of_kind[subject.kind as usize] >= self.capacity
@@ -504,10 +513,10 @@ impl EndorsementCollector {
     /// Stops tracking the oldest documents of this kind once they are certified or have expired. This frees
     /// memory after a control cycle with many documents.
     fn evict_finished_documents(&mut self, kind: SubjectKind) {
-        while self.open_of_kind[kind as usize] > MIN_CAPACITY
+        while self.open_of_kind[kind as usize] > MIN_COLLECTOR_CAPACITY
             && let Some((oldest, open)) = self.oldest_open_document(kind)
             && self.settled_cycle.saturating_sub(oldest.number)
-                > if open.certified { 1 } else { MAX_OPEN_PER_NAME as u64 }
+                > if open.certified { 1 } else { MAX_OPEN_DOCUMENTS_PER_NAME as u64 }
         {
             self.stop_collecting(oldest.clone());
         }
@@ -534,17 +543,17 @@ impl EndorsementCollector {
     /// Reports an endorsement that matches no locally derived document, unless it was already reported (rule
     /// CERT-5). The signature cannot be verified without the document, but the endorsement arrived on the
     /// signer's authenticated connection.
-    fn report_unmatched(&mut self, endorsement: Endorsement) -> Option<Certification> {
+    fn report_unmatched_endorsement(&mut self, endorsement: Endorsement) -> Option<CertificationEvent> {
         let Endorsement { subject, signer, digest, .. } = endorsement.clone();
         let reported = self.reported_unmatched.entry(signer).or_default();
         if reported.contains_key(&subject) {
             return None;
         }
         reported.insert(subject.clone(), endorsement);
-        if reported.len() > MAX_UNMATCHED_PER_PEER {
+        if reported.len() > MAX_UNMATCHED_ENDORSEMENTS {
             reported.pop_first();
         }
-        Some(Certification::Contradicted { subject, by: signer, theirs: digest, ours: None })
+        Some(CertificationEvent::Contradicted { subject, by: signer, theirs: digest, ours: None })
     }
 
     /// Returns the number of bytes used by stored documents, names and signatures.
@@ -552,7 +561,7 @@ impl EndorsementCollector {
     pub fn memory_bytes(&self) -> usize {
         let open = self.open.iter().map(|(subject, open)| {
             let signatures = open.signatures.len() * size_of::<Signature>();
-            size_of::<OpenSubject>() + subject.of.len() + open.body.len() + signatures
+            size_of::<PendingDocument>() + subject.of.len() + open.body.len() + signatures
         });
         let early = self.early.values().map(|of_peer| of_peer.len() * size_of::<Endorsement>());
         let reported =
@@ -575,7 +584,7 @@ impl EndorsementCollector {
     /// documents of each kind, and all those from the newest control cycle.
     #[must_use]
     pub fn own_recent_endorsements(&self) -> Vec<Endorsement> {
-        const NEWEST_PER_KIND: usize = 32;
+        const RECENT_DOCUMENTS_PER_KIND: usize = 32;
         let newest = |kind| {
             let of_kind = self.open.iter().rev().filter(move |(subject, _)| subject.kind == kind);
             let is_new = |subject: &EndorsementSubject| {
@@ -583,7 +592,7 @@ impl EndorsementCollector {
             };
             let newest = of_kind
                 .enumerate()
-                .take_while(move |(nth, (subject, _))| *nth < NEWEST_PER_KIND || is_new(subject));
+                .take_while(move |(nth, (subject, _))| *nth < RECENT_DOCUMENTS_PER_KIND || is_new(subject));
             newest.map(|(_, open)| open)
         };
         newest(SubjectKind::Plan)
@@ -596,7 +605,7 @@ impl EndorsementCollector {
     fn count_endorsement(
         &mut self,
         endorsement: Endorsement,
-    ) -> Result<Vec<Certification>, EndorsementError> {
+    ) -> Result<Vec<CertificationEvent>, EndorsementError> {
         let Some(open) = self.open.get_mut(&endorsement.subject) else { return Ok(Vec::new()) };
         let signer = endorsement.signer;
         open.first_endorsements.entry(signer).or_insert_with(|| Box::new(endorsement.clone()));
@@ -604,7 +613,7 @@ impl EndorsementCollector {
             if open.contradicted_by.insert(signer, endorsement.digest).is_some() {
                 return Ok(Vec::new());
             }
-            return Ok(vec![Certification::Contradicted {
+            return Ok(vec![CertificationEvent::Contradicted {
                 subject: endorsement.subject,
                 by: signer,
                 theirs: endorsement.digest,
@@ -614,7 +623,7 @@ impl EndorsementCollector {
         if open.certified || open.signatures.contains_key(&signer) {
             return Ok(Vec::new());
         }
-        let bytes = pae(&open.document_type, &open.body);
+        let bytes = encode_pae(&open.document_type, &open.body);
         let verified = self
             .committee
             .key(signer)
@@ -627,7 +636,7 @@ impl EndorsementCollector {
     }
 
     /// Creates the certificate once a quorum has signed (rule CERT-4).
-    fn certify(&mut self, subject: &EndorsementSubject) -> Option<Certification> {
+    fn certify(&mut self, subject: &EndorsementSubject) -> Option<CertificationEvent> {
         let open = self.open.get_mut(subject)?;
         if open.certified || open.signatures.len() < self.committee.size().quorum() {
             return None;
@@ -639,18 +648,27 @@ impl EndorsementCollector {
             .filter_map(|(signer, signature)| self.committee.key(signer).map(|key| (key.id(), signature)))
             .collect();
         let envelope = Envelope::new(&open.document_type, std::mem::take(&mut open.body), signatures);
-        Some(Certification::Certified { subject: subject.clone(), envelope })
+        Some(CertificationEvent::Certified { subject: subject.clone(), envelope })
     }
 }
 
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl EndorsementCollector {
+    pub fn collect(
+        &mut self,
+        subject: &EndorsementSubject,
+        document_type: &str,
+        body: Vec<u8>,
+    ) -> Vec<CertificationEvent> {
+        self.start_collecting(subject, document_type, body)
+    }
+
     pub fn expect(&mut self, documents: usize) {
         self.set_documents_per_cycle(documents);
     }
 
-    pub fn settle_plans(&mut self, cycle: u64) -> Vec<Certification> {
+    pub fn settle_plans(&mut self, cycle: u64) -> Vec<CertificationEvent> {
         self.mark_plans_derived_through(cycle)
     }
 
@@ -677,8 +695,8 @@ impl EndorsementCollector {
 #[cfg(test)]
 mod tests {
     use super::{
-        Certification, Endorsement, EndorsementCollector, EndorsementError, EndorsementSubject, MIN_CAPACITY,
-        SubjectKind,
+        CertificationEvent, Endorsement, EndorsementCollector, EndorsementError, EndorsementSubject,
+        MIN_COLLECTOR_CAPACITY, SubjectKind,
     };
     use quorate_knowledge::evidence::{EvidenceKind, VerifiedEvidence};
     use quorate_types::{Committee, Digest, Epoch, ReplicaIndex, SecretKey};
@@ -709,8 +727,8 @@ mod tests {
             .0
     }
 
-    fn contains_certificate(output: &[Certification]) -> bool {
-        output.iter().any(|one| matches!(one, Certification::Certified { .. }))
+    fn contains_certificate(output: &[CertificationEvent]) -> bool {
+        output.iter().any(|one| matches!(one, CertificationEvent::Certified { .. }))
     }
 
     #[test]
@@ -727,7 +745,7 @@ mod tests {
         let output = collector
             .receive(ReplicaIndex::new(2), endorsement_of(2, b"plan"))
             .expect("the endorsement is accepted");
-        let [Certification::Certified { envelope, .. }] = output.as_slice() else {
+        let [CertificationEvent::Certified { envelope, .. }] = output.as_slice() else {
             panic!("expected a certificate, got {output:?}")
         };
         let committee = committee();
@@ -746,7 +764,9 @@ mod tests {
         let output = collector
             .receive(ReplicaIndex::new(1), endorsement_of(1, b"forged"))
             .expect("the endorsement is accepted");
-        assert!(matches!(output.as_slice(), [Certification::Contradicted { by, .. }] if by.as_u16() == 1));
+        assert!(
+            matches!(output.as_slice(), [CertificationEvent::Contradicted { by, .. }] if by.as_u16() == 1)
+        );
         let output = collector
             .receive(ReplicaIndex::new(1), endorsement_of(1, b"forged"))
             .expect("the endorsement is accepted");
@@ -808,12 +828,12 @@ mod tests {
                     .is_empty()
             );
         }
-        assert_eq!(collector.max_stored_per_peer(), MIN_CAPACITY);
+        assert_eq!(collector.max_stored_per_peer(), MIN_COLLECTOR_CAPACITY);
         let output = collector
             .receive(ReplicaIndex::new(1), of(next, b"forged"))
             .expect("the endorsement is accepted");
         assert!(
-            matches!(output.as_slice(), [Certification::Proven(_)]),
+            matches!(output.as_slice(), [CertificationEvent::Proven(_)]),
             "the first endorsement should still be buffered: {output:?}"
         );
     }
@@ -834,13 +854,13 @@ mod tests {
             );
         }
         let proven = output.into_iter().filter_map(|one| match one {
-            Certification::Proven(evidence) => {
+            CertificationEvent::Proven(evidence) => {
                 let verified =
                     VerifiedEvidence::verify(evidence, &committee()).expect("the evidence is valid");
                 assert_eq!(verified.kind(), EvidenceKind::DoubleEndorsement);
                 Some(verified.offender())
             }
-            Certification::Certified { .. } | Certification::Contradicted { .. } => None,
+            CertificationEvent::Certified { .. } | CertificationEvent::Contradicted { .. } => None,
         });
         proven.collect()
     }

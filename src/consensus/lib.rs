@@ -195,19 +195,19 @@ pub use chain::{
 };
 pub use checkpoints::{
     checkpoint::{Checkpoint, CheckpointCertificate, CheckpointVote, StableCheckpoint},
-    closing::{CLOSED, ClosingStatement},
+    closing::{CLOSED_EPOCH_VIEW, ClosingStatement},
     continuing_members::{ContinuingMembers, EpochEnd},
     snapshot::{ProvenChunk, SnapshotId, SnapshotTooLarge, StateSnapshot},
 };
 pub use core::{Core, CoreRecovery};
 pub use machine::{
     BufferUsage, Config, Input, InputRejection, InvalidProposal, Output, RecoveryError, TimerAdjustment,
-    ViewTimes,
+    ViewTimeouts,
 };
 pub use mempool::pending::CommandClass;
 pub use message::{
-    BlockRequest, BlockResponse, CatchUpRequest, Certificates, ChunkRequest, Chunks, GoneResponse, Message,
-    Proposal, Timeout,
+    BlockRequest, BlockResponse, CatchUpRequest, ChunkRequest, ChunkResponse, HighestCertificates, Message,
+    Proposal, PrunedResponse, Timeout,
 };
 pub use pbft::{
     NewView, PbftMessage, PbftRecord, PbftSafety, PbftStatus, PrePrepare, PreparedBlock, Suspicion,
@@ -217,7 +217,10 @@ pub use storage::{
     archive::ArchiveError,
     checkpoint_record::{CheckpointRecord, HotStuffSafety, ProtocolSafetyState, SavedConsensusState},
     history::{ConsensusHistory, HistoryOpenError, HistoryStats, PeerAnswer, RecoveredHistory},
-    record::{CHECKPOINT_RECORD, ConsensusRecord, NOTE, RECORD, StoredProposal, VoteEntry},
+    record::{
+        APPLICATION_ENTRY_KIND, CHECKPOINT_ENTRY_KIND, CONSENSUS_ENTRY_KIND, ConsensusRecord, StoredProposal,
+        VoteEntry,
+    },
 };
 pub use sync::transfer::TransferProgress;
 pub use voting::{

@@ -43,11 +43,11 @@ pub const MAX_URGENT_BYTES: usize = 1024 * 1024;
 ///
 /// It covers half a second at peak load, while duplicates arrive within milliseconds. A later duplicate is
 /// ordered twice, and the replicated state machine rejects the second copy.
-pub const REMEMBERED_COMMANDS: usize = 100_000;
+pub const DEDUP_WINDOW_COMMANDS: usize = 100_000;
 
 /// The number of blocks for which a committed command is remembered for deduplication. That is about 15
 /// minutes in an idle cluster, so that an idle replica's memory use does not keep growing for hours.
-pub const REMEMBERED_BLOCKS: u64 = 1_024;
+pub const DEDUP_WINDOW_BLOCKS: u64 = 1_024;
 
 /// The maximum number of committed blocks queued for the application before the replica stops reading peer
 /// messages (rule CONS-L1).
@@ -156,10 +156,10 @@ pub const MAX_KEPT_BYTES: u64 = 4 * 1024 * 1024 * 1024;
 /// state in each interval. At the default interval, that is longer than the largest state takes to transfer.
 /// A peer that is still downloading then restarts from a newer checkpoint, so no peer can make the journal
 /// grow without bound.
-pub const MAX_CHECKPOINTS_WHILE_SENT: usize = 6;
+pub const MAX_CHECKPOINTS_DURING_TRANSFER: usize = 6;
 
 /// The maximum number of chunks in one state transfer response.
-pub const MAX_SENT_CHUNKS: usize = 64;
+pub const MAX_CHUNKS_PER_RESPONSE: usize = 64;
 
 /// The maximum bytes of chunks in one response. The first chunk is always included. A full response delays
 /// votes on the same link by a few milliseconds.
@@ -167,7 +167,7 @@ pub const MAX_SENT_CHUNKS_BYTES: usize = 1024 * 1024;
 
 /// The burst allowance for one peer's snapshot chunk requests, as the time by which the peer may run ahead of
 /// its rate limit. It covers about four responses.
-pub const CHUNK_CREDIT: Millis = Millis::new(64);
+pub const CHUNK_BURST_ALLOWANCE: Millis = Millis::new(64);
 
 /// How long a chunk request waits for a response before it tries the next peer.
 pub const TRANSFER_DEADLINE: Millis = Millis::new(500);

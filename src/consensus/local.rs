@@ -11,7 +11,7 @@ use std::{
 
 use crate::{
     Command, CommittedBlock, Config, Core, CoreRecovery, Input, InputRejection, Message, Output, PeerAnswer,
-    TimerAdjustment, ViewTimes, limits::MAX_FETCHED_BLOCKS,
+    TimerAdjustment, ViewTimeouts, limits::MAX_FETCHED_BLOCKS,
 };
 use quorate_types::{Committee, CommitteeError, Digest, Epoch, Millis, Protocol, ReplicaIndex, SecretKey};
 
@@ -114,7 +114,7 @@ impl LocalCommittee {
         let committee = Committee::new(Digest::of_value(&seed), Epoch::new(1), members)?;
         let committee = Arc::new(committee.with_protocol(protocol));
         let core = |(me, key)| {
-            let (committee, times) = (Arc::clone(&committee), ViewTimes::default());
+            let (committee, times) = (Arc::clone(&committee), ViewTimeouts::default());
             CoreRecovery::new(Config { committee, me, key, times, checkpoint_interval: 0 }).finish()
         };
         let indices = committee.replicas();

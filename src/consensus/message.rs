@@ -15,7 +15,7 @@ use crate::{
         checkpoint::{CheckpointVote, StableCheckpoint},
         snapshot::ProvenChunk,
     },
-    limits::{MAX_FETCHED_BLOCKS, MAX_GOSSIP_COMMANDS, MAX_SENT_CHUNKS},
+    limits::{MAX_CHUNKS_PER_RESPONSE, MAX_FETCHED_BLOCKS, MAX_GOSSIP_COMMANDS},
     pbft::PbftMessage,
     voting::{
         certificate::{
@@ -37,7 +37,7 @@ pub enum Message {
     /// A replica's signed statement that a view timed out without a certificate.
     Timeout(Timeout),
     /// The newest certificates, for a peer that is behind.
-    Certificates(Certificates),
+    Certificates(HighestCertificates),
     /// Commands that are waiting to be ordered.
     Commands(#[borsh(deserialize_with = "read_commands")] Vec<Command>),
     /// A request for the blocks up to a certified one.
@@ -49,11 +49,11 @@ pub enum Message {
     /// A certified checkpoint (rule CONS-K2).
     Checkpoint(StableCheckpoint),
     /// A response that the requested blocks or chunks were deleted (rule CONS-K4).
-    Gone(GoneResponse),
+    Gone(PrunedResponse),
     /// A request for chunks of a checkpoint's snapshot (rule CONS-K4).
     ChunkRequest(ChunkRequest),
     /// A response to a chunk request, with a proof for each chunk.
-    Chunks(Chunks),
+    Chunks(ChunkResponse),
     /// The digests of commands that the recipient sent and that are already committed (rule CONS-D1).
     Committed(#[borsh(deserialize_with = "read_command_digests")] Vec<Digest>),
     /// A PBFT-specific message.
@@ -141,7 +141,7 @@ impl Timeout {
 
 /// The newest certificates of a replica (rule HS-P6).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Certificates {
+pub struct HighestCertificates {
     /// The replica's highest QC.
     pub high_qc: QuorumCertificate,
     /// The replica's highest TC, if it is from a later view than the highest QC.
@@ -180,7 +180,7 @@ pub enum CatchUpRequest {
 
 /// A response that the requested blocks or chunks have been deleted (rule CONS-K4).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct GoneResponse {
+pub struct PrunedResponse {
     /// A copy of the request that this responds to.
     pub asked: CatchUpRequest,
     /// The responder's newest certified checkpoint, whose height is above that of the deleted blocks or
@@ -201,7 +201,7 @@ pub struct ChunkRequest {
 
 /// A response with snapshot chunks, each with its inclusion proof (rule CONS-K4).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Chunks {
+pub struct ChunkResponse {
     /// The checkpoint's height.
     pub height: Height,
     /// The snapshot's Merkle root.
@@ -214,7 +214,7 @@ pub struct Chunks {
 }
 
 fn read_chunks<R: io::Read>(reader: &mut R) -> io::Result<Vec<ProvenChunk>> {
-    read_bounded_list(reader, MAX_SENT_CHUNKS)
+    read_bounded_list(reader, MAX_CHUNKS_PER_RESPONSE)
 }
 
 fn read_commands<R: io::Read>(reader: &mut R) -> io::Result<Vec<Command>> {

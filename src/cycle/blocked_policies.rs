@@ -15,19 +15,19 @@ use quorate_plan::{HoldReason, MAX_CONSECUTIVE_FAILURES, PlanningReport, PolicyR
 
 /// The reason label ([`BlockedPolicy::by`]) for a policy that cannot act because its metric has never had a
 /// value.
-pub const NEVER_SEEN: &str = "never_seen";
+pub const REASON_METRIC_NEVER_SEEN: &str = "never_seen";
 /// The reason label ([`BlockedPolicy::by`]) for a policy whose metric is received, but in a form from which
 /// the policy cannot compute its value.
-pub const UNUSABLE: &str = "unusable_series";
+pub const REASON_UNUSABLE_SERIES: &str = "unusable_series";
 /// The reason label ([`BlockedPolicy::by`]) for a policy whose input value is unknown, or is known only as a
 /// range that is too wide to evaluate.
-pub const UNDECIDED: &str = "undecided";
+pub const REASON_UNDECIDED: &str = "undecided";
 /// The reason label ([`BlockedPolicy::by`]) for a policy whose threshold lies inside a histogram's bucket.
-pub const INSIDE_BUCKET: &str = "threshold_inside_bucket";
+pub const REASON_THRESHOLD_INSIDE_BUCKET: &str = "threshold_inside_bucket";
 
 /// The reason label ([`BlockedPolicy::by`]) for a policy template (a policy with `for_each`) that has halted
 /// and issues no plans, because its plans failed or were undone on several targets (FOLD-S9).
-pub const HALTED: &str = "halted";
+pub const REASON_TEMPLATE_HALTED: &str = "halted";
 
 /// A policy that currently cannot detect its symptom or act on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,8 +42,8 @@ pub struct BlockedPolicy {
 
 /// Returns whether the reason label `by` means that the policy currently cannot detect its symptom.
 #[must_use]
-pub fn prevents_detection(by: &str) -> bool {
-    [UNUSABLE, UNDECIDED].contains(&by)
+pub fn reason_prevents_detection(by: &str) -> bool {
+    [REASON_UNUSABLE_SERIES, REASON_UNDECIDED].contains(&by)
 }
 
 /// Lists all blocked policies after a control cycle.
@@ -62,7 +62,7 @@ pub fn list_blocked_policies(
     });
     let halted = cycle.state().halted_templates().iter().map(|(policy, halt)| BlockedPolicy {
         policy: policy.clone(),
-        by: HALTED,
+        by: REASON_TEMPLATE_HALTED,
         detail: HoldReason::Halted { since: halt.since, targets: halt.targets.clone() }.to_string(),
     });
     let unseen = policies_without_data(report)
@@ -115,7 +115,7 @@ fn explain_missing_series(
 ) -> BlockedPolicy {
     let declaration = genesis
         .declarations()
-        .find(|(declared, _)| status.by == NEVER_SEEN && declared.name == status.policy);
+        .find(|(declared, _)| status.by == REASON_METRIC_NEVER_SEEN && declared.name == status.policy);
     let Some((index, policy)) =
         declaration.and_then(|(_, indices)| Some((indices.start, genesis.policies[indices].first()?)))
     else {
@@ -129,7 +129,7 @@ fn explain_missing_series(
         return status;
     };
     let name = indicator.selector.name.escape_debug();
-    match catalog.explain(indicator) {
+    match catalog.explain_missing_value(indicator) {
         MissingValueDiagnosis::Nothing => {
             status.detail = format!("no samples of its series {name} have been received");
         }
@@ -138,7 +138,7 @@ fn explain_missing_series(
         }
         MissingValueDiagnosis::Pending(detail) => status.detail = detail,
         MissingValueDiagnosis::Unusable(detail) => {
-            (status.by, status.detail) = (UNUSABLE, detail);
+            (status.by, status.detail) = (REASON_UNUSABLE_SERIES, detail);
         }
     }
     status
@@ -161,12 +161,12 @@ fn undecided_policies(
             UndecidedReason::Range(value) => format!("its reading is known only to lie in the range {value}, which is too wide to evaluate the \
                  condition"),
         };
-        status(policy, UNDECIDED, detail)
+        status(policy, REASON_UNDECIDED, detail)
     });
     let always = genesis.declarations().filter_map(|(declared, indices)| {
         let detail =
             catalog.explain_undecidable_threshold(genesis.policies[indices].first()?, genesis.rules)?;
-        Some(status(&declared.name, INSIDE_BUCKET, detail))
+        Some(status(&declared.name, REASON_THRESHOLD_INSIDE_BUCKET, detail))
     });
     now.chain(always).collect()
 }

@@ -30,7 +30,7 @@ impl Cycle {
     /// this before submitting the window's report, so that the counters are already logged when the window
     /// closes.
     pub fn submit_conduct_statement(&mut self, window: WindowIndex, observed: &ConductCounts) {
-        let newest = self.signing_records.newest_conduct();
+        let newest = self.signing_records.newest_conduct_counts();
         let has_peers = self.committee.size().replicas() > 1;
         if self.state.conduct().is_none() || !has_peers || newest.is_some_and(|(newest, _)| window <= *newest)
         {
@@ -52,7 +52,7 @@ impl Cycle {
     pub fn timer_adjustment(&self) -> TimerAdjustment {
         self.state.conduct().map_or_else(TimerAdjustment::default, |conduct| TimerAdjustment {
             distrusted: conduct.replicas_under_response(ConductResponse::LessInfluence),
-            halves_timer: conduct.settings().respond && conduct.threat_level().halves_timer(),
+            halves_timer: conduct.settings().respond && conduct.threat_level().halves_view_timeout(),
         })
     }
 }

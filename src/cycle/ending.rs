@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use crate::{
     Cycle,
-    snapshot::{encode_end_chunk, end_chunk, take_next_root},
+    snapshot::{encode_end_chunk, find_epoch_end_chunk, take_next_root},
 };
 use quorate_consensus::{
     CheckpointRecord, CommittedBlock, ConsensusVerifyError, ContinuingMembers, EpochEnd, ProvenChunk,
@@ -44,7 +44,7 @@ pub enum EpochEndProof {
 
 /// The reason why a proof of an epoch's end was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum EndingError {
+pub enum EpochEndProofError {
     /// The epoch's committee did not certify the final checkpoint.
     #[error("the end of epoch {epoch} is not certified: {error}")]
     NotCertified {
@@ -107,9 +107,9 @@ impl EpochEndProof {
         if base.checkpoint.checkpoint().view == View::ZERO {
             return None;
         }
-        let next = end_chunk(&base.snapshot)?;
+        let next = find_epoch_end_chunk(&base.snapshot)?;
         let leaves: Vec<_> = base.snapshot.chunks().iter().map(|chunk| leaf_hash(chunk)).collect();
-        let proof = InclusionProof::for_leaf(&leaves, 0)?;
+        let proof = InclusionProof::build_for_leaf(&leaves, 0)?;
         let next = ProvenChunk { bytes: Arc::clone(next), proof };
         Some(Self::Certified { last: Box::new(base.checkpoint.clone()), next })
     }
@@ -137,17 +137,17 @@ impl EpochEndProof {
     /// `root` ended.
     ///
     /// # Errors
-    /// Returns [`EndingError`] if this is not a valid proof of the end of that epoch.
-    pub fn verify(&self, root: &VerifiedRoot) -> Result<VerifiedRoot, EndingError> {
+    /// Returns [`EpochEndProofError`] if this is not a valid proof of the end of that epoch.
+    pub fn verify(&self, root: &VerifiedRoot) -> Result<VerifiedRoot, EpochEndProofError> {
         let next = match self {
             Self::Certified { last, next } => verify_certified_end(root, last, next)?,
             Self::Lost { next } => VerifiedRoot::verify_successor(root.as_predecessor(), next)?,
         };
         if matches!(self, Self::Lost { .. }) != next.root().recovery.is_some() {
-            return Err(EndingError::NotAnEnd);
+            return Err(EpochEndProofError::NotAnEnd);
         }
         if let Some(rules) = next.root().rules.filter(|rules| Rules::from_number(*rules).is_none()) {
-            return Err(EndingError::NewerRules { epoch: next.committee().epoch(), rules });
+            return Err(EpochEndProofError::NewerRules { epoch: next.committee().epoch(), rules });
         }
         Ok(next)
     }
@@ -157,18 +157,20 @@ fn verify_certified_end(
     root: &VerifiedRoot,
     last: &StableCheckpoint,
     next: &ProvenChunk,
-) -> Result<VerifiedRoot, EndingError> {
+) -> Result<VerifiedRoot, EpochEndProofError> {
     let committee = root.committee();
-    let not_certified = |error| EndingError::NotCertified { epoch: committee.epoch(), error };
+    let not_certified = |error| EpochEndProofError::NotCertified { epoch: committee.epoch(), error };
     let last = last.clone().verify(committee).map_err(not_certified)?;
     let checkpoint = last.get().checkpoint();
     if !next.is_chunk_of(&checkpoint.state, 0) {
-        return Err(EndingError::NotAnEnd);
+        return Err(EpochEndProofError::NotAnEnd);
     }
-    let next = EpochEndProof::decode_next_root_chunk(&next.bytes).ok_or(EndingError::NotAnEnd)?;
+    let next = EpochEndProof::decode_next_root_chunk(&next.bytes).ok_or(EpochEndProofError::NotAnEnd)?;
     let next = VerifiedRoot::verify_successor(root.as_predecessor(), &next)?;
-    if !ContinuingMembers::from_committees(committee, next.committee()).have_signed(&last.get().certificate) {
-        return Err(EndingError::NoHeirs(committee.epoch()));
+    if !ContinuingMembers::from_committees(committee, next.committee())
+        .have_enough_signatures(&last.get().certificate)
+    {
+        return Err(EpochEndProofError::NoHeirs(committee.epoch()));
     }
     Ok(next.with_origin(checkpoint.state.to_epoch_origin(checkpoint.height)))
 }

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use crate::{CycleConfig, EndingError, EpochEndProof};
+use crate::{CycleConfig, EpochEndProof, EpochEndProofError};
 use quorate_documents::{
     genesis::Genesis,
     root::{EpochParameters, Roots, VerifiedRoot},
@@ -58,7 +58,7 @@ impl EpochChain {
     /// Returns the newest epoch.
     #[must_use]
     pub fn epoch(&self) -> Epoch {
-        self.roots.newest().committee().epoch()
+        self.roots.newest_root().committee().epoch()
     }
 
     /// Returns the encoded [`EpochEndProof`] of each earlier epoch.
@@ -74,14 +74,14 @@ impl EpochChain {
     /// unless the replica's operator has closed the epoch.
     ///
     /// # Errors
-    /// Returns [`EndingError`] if the proof is rejected. The chain is then unchanged.
-    pub fn advance_epoch(&mut self, bytes: &[u8], progress: EpochProgress) -> Result<(), EndingError> {
-        let ending: EpochEndProof = borsh::from_slice(bytes).map_err(|_| EndingError::NotAnEnd)?;
-        let (epoch, next) = (self.epoch(), ending.verify(self.roots.newest())?);
+    /// Returns [`EpochEndProofError`] if the proof is rejected. The chain is then unchanged.
+    pub fn advance_epoch(&mut self, bytes: &[u8], progress: EpochProgress) -> Result<(), EpochEndProofError> {
+        let ending: EpochEndProof = borsh::from_slice(bytes).map_err(|_| EpochEndProofError::NotAnEnd)?;
+        let (epoch, next) = (self.epoch(), ending.verify(self.roots.newest_root())?);
         if let Some(recovery) =
             next.root().recovery.filter(|it| it.height < progress.height && !progress.is_closed)
         {
-            return Err(EndingError::WouldRollBack {
+            return Err(EpochEndProofError::WouldRollBack {
                 epoch,
                 to: recovery.height,
                 committed: progress.height,
@@ -97,7 +97,7 @@ impl EpochChain {
     pub fn role(&self, key: &PublicKey) -> EpochRole {
         let was_member =
             || self.roots.earlier_roots().iter().any(|root| root.committee().index_of(key).is_some());
-        match self.roots.newest().committee().index_of(key) {
+        match self.roots.newest_root().committee().index_of(key) {
             Some(index) => EpochRole::Member(index),
             None if was_member() => EpochRole::Former,
             None => EpochRole::Outsider,
@@ -121,8 +121,8 @@ impl EpochChain {
     /// The number is just large enough to intersect every quorum. Requiring a full quorum could deadlock,
     /// because a new replica may be waiting to take over the departing replica's network address.
     #[must_use]
-    pub fn members_needed_to_leave(&self) -> usize {
-        let size = self.roots.newest().committee().size();
+    pub fn members_required_before_shutdown(&self) -> usize {
+        let size = self.roots.newest_root().committee().size();
         size.replicas() - size.quorum() + 1
     }
 
@@ -130,20 +130,20 @@ impl EpochChain {
     /// replica has run before. If such a replica has no journal, the journal was lost.
     #[must_use]
     pub fn peers_needed_to_prove_journal_loss(&self) -> usize {
-        self.roots.newest().committee().size().one_honest()
+        self.roots.newest_root().committee().size().weak_quorum()
     }
 
     /// Returns the control cycle configuration for `key` in `epoch`, or `None` if the key is not in that
     /// epoch's committee.
     #[must_use]
     pub fn cycle_config(&self, epoch: Epoch, genesis: &Genesis, key: &SecretKey) -> Option<CycleConfig> {
-        let root = self.roots.for_epoch(epoch)?;
+        let root = self.roots.root_for_epoch(epoch)?;
         let me = root.committee().index_of(&key.public())?;
         let before = |other: &&Arc<VerifiedRoot>| other.committee().epoch() < epoch;
         let rules = root.root().rules.and_then(Rules::from_number).unwrap_or(genesis.rules);
         let roots = self.roots.iter().filter(|other| other.committee().epoch() <= epoch);
-        let parameters =
-            roots.fold(EpochParameters::default(), |newer, root| newer.or(root.root().parameters));
+        let parameters = roots
+            .fold(EpochParameters::default(), |newer, root| newer.with_defaults_from(root.root().parameters));
         // A later epoch gets its policies from its initial state. The original policies may not be valid for
         // its window length.
         let genesis =
@@ -162,7 +162,7 @@ impl EpochChain {
 #[cfg(test)]
 mod tests {
     use super::{EpochChain, EpochProgress, EpochRole};
-    use crate::{Cycle, EndingError, EpochEndProof};
+    use crate::{Cycle, EpochEndProof, EpochEndProofError};
     use quorate_documents::{
         fixtures::{
             next_root, owner_keys, policy_without_action, replica_keys, roots, signed_envelope, verified_root,
@@ -225,7 +225,11 @@ mod tests {
             let mut chain = EpochChain::new(verified_root());
             let followed =
                 chain.advance_epoch(&ending, EpochProgress { height: Height::new(height), is_closed });
-            assert_eq!(matches!(followed, Err(EndingError::WouldRollBack { .. })), !follows, "{followed:?}");
+            assert_eq!(
+                matches!(followed, Err(EpochEndProofError::WouldRollBack { .. })),
+                !follows,
+                "{followed:?}"
+            );
             let last = replica_keys().last().expect("four").public();
             assert_eq!(chain.role(&last) == EpochRole::Former, follows, "at height {height}");
         }

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::blocked_policies::{HALTED, prevents_detection};
+use crate::blocked_policies::{REASON_TEMPLATE_HALTED, reason_prevents_detection};
 use quorate_documents::{genesis::Parameters, policy::PolicyMode};
 use quorate_knowledge::{fold::ReplicatedState, log::change::MergedWindow};
 use quorate_types::{CycleNumber, Millis, SourceId, TargetId, UnixMillis, WindowIndex};
@@ -45,7 +45,7 @@ pub struct HealthInputs<'a> {
     pub not_ready: Vec<(&'a str, bool)>,
     /// The agreed time.
     pub now: UnixMillis,
-    /// How far the newest closed window lags behind the current time. See [`WindowProgress::lag`].
+    /// How far the newest closed window lags behind the current time. See [`WindowProgress::window_lag`].
     pub window_lag: Millis,
     /// The time since which all closed windows were empty. See [`WindowProgress::without_series_since`].
     pub without_series_since: Option<UnixMillis>,
@@ -114,7 +114,7 @@ impl TargetFault {
 /// target that is stopped or in shadow mode needs no agent.
 #[must_use]
 pub fn needs_agent(state: &ReplicatedState, index: usize) -> bool {
-    state.operations().target(index).is_some_and(|permit| !permit.is_stopped())
+    state.operator_state().target(index).is_some_and(|permit| !permit.is_stopped())
         && state.genesis().targets.get(index).is_some_and(|target| target.mode == PolicyMode::Act)
 }
 
@@ -180,7 +180,7 @@ impl<'a> HealthInputs<'a> {
         if let more @ 1.. = self.unserved_targets.len().saturating_sub(MAX_NAMED_TARGETS) {
             problems.push(HealthProblem::MoreTargets(more));
         }
-        let halted = self.blocked_policies.iter().filter(|(_, by)| *by == HALTED);
+        let halted = self.blocked_policies.iter().filter(|(_, by)| *by == REASON_TEMPLATE_HALTED);
         let halted: Vec<&str> = halted.map(|(policy, _)| *policy).collect();
         problems.extend((!halted.is_empty()).then_some(HealthProblem::HaltedPolicies(halted)));
         if self.is_settled {
@@ -209,7 +209,7 @@ impl<'a> HealthInputs<'a> {
             by_cause.into_iter().map(|(cause, sources)| HealthProblem::UnknownSources(cause, sources));
         let replicas =
             self.replicas_without_telemetry.iter().copied().map(HealthProblem::ReplicaWithoutTelemetry);
-        let blind = self.blocked_policies.iter().filter(|(_, by)| prevents_detection(by));
+        let blind = self.blocked_policies.iter().filter(|(_, by)| reason_prevents_detection(by));
         let blind: Vec<&str> = blind.map(|(policy, _)| *policy).collect();
         sources.chain(replicas).chain((!blind.is_empty()).then_some(HealthProblem::BlindPolicies(blind)))
     }
@@ -238,7 +238,7 @@ impl WindowProgress {
     pub fn record_window(&mut self, closed: &MergedWindow, parameters: &Parameters) -> Millis {
         let since = self.without_series_since.unwrap_or(closed.closed_at);
         self.without_series_since = closed.series.is_empty().then_some(since);
-        self.closing_lag = closed.closed_at.since(closed.window.close(parameters.window));
+        self.closing_lag = closed.closed_at.since(closed.window.end_time(parameters.window));
         self.closing_lag
     }
 
@@ -258,15 +258,20 @@ impl WindowProgress {
     /// Returns how far the newest closed window lags behind the current time. `now` must come from the
     /// replica's own clock, because the cluster's agreed time stops without a quorum.
     #[must_use]
-    pub fn lag(&self, newest: Option<WindowIndex>, now: UnixMillis, parameters: &Parameters) -> Millis {
+    pub fn window_lag(
+        &self,
+        newest: Option<WindowIndex>,
+        now: UnixMillis,
+        parameters: &Parameters,
+    ) -> Millis {
         let Some(newest) = newest else { return self.closing_lag };
-        let overdue = now.since(newest.next().close(parameters.window));
+        let overdue = now.since(newest.next().end_time(parameters.window));
         if overdue > self.closing_lag.plus(parameters.window) { overdue } else { self.closing_lag }
     }
 
     /// Returns the time since which every closed window has been empty.
     #[must_use]
-    pub const fn without_series_since(&self) -> Option<UnixMillis> {
+    pub const fn empty_windows_since(&self) -> Option<UnixMillis> {
         self.without_series_since
     }
 }

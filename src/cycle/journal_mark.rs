@@ -7,7 +7,7 @@ use quorate_types::{Epoch, Height};
 /// How far a replica's journal has advanced: its epoch, newest signature and newest committed block. It is
 /// used to detect a journal that was restored from an old copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct JournalMark {
+pub struct JournalPosition {
     /// The epoch that the journal belongs to.
     pub epoch: Epoch,
     /// The newest consensus slot (view and height) for which the journal holds a signature. The height is
@@ -17,7 +17,7 @@ pub struct JournalMark {
     pub height: Height,
 }
 
-impl JournalMark {
+impl JournalPosition {
     /// Returns whether this journal is stale: `recorded`, the position stored in the database, has a later
     /// epoch or a later signature.
     ///
@@ -34,7 +34,7 @@ impl JournalMark {
 
 #[cfg(test)]
 mod tests {
-    use super::{Epoch, Height, JournalMark, Slot};
+    use super::{Epoch, Height, JournalPosition, Slot};
     use quorate_types::View;
 
     #[test]
@@ -56,7 +56,7 @@ mod tests {
             ([3, 0, 0, 0], [2, 7, 0, 5], false, "each epoch has its own journal"),
             ([1, 9, 0, 8], [2, 1, 0, 9], true, "a copy from an earlier epoch"),
         ];
-        let mark = |[epoch, view, signed, height]: [u64; 4]| JournalMark {
+        let mark = |[epoch, view, signed, height]: [u64; 4]| JournalPosition {
             epoch: Epoch::new(epoch),
             signed: Slot { view: View::new(view), height: Height::new(signed) },
             height: Height::new(height),

@@ -34,7 +34,8 @@ use quorate_analyze::Analyzer;
 use quorate_consensus::{
     Block,
     certify::{
-        Certification, Endorsement, EndorsementCollector, EndorsementError, EndorsementSubject, SubjectKind,
+        CertificationEvent, Endorsement, EndorsementCollector, EndorsementError, EndorsementSubject,
+        SubjectKind,
     },
 };
 use quorate_documents::{
@@ -43,12 +44,14 @@ use quorate_documents::{
     finding::Finding,
     genesis::{Genesis, GenesisError},
     head::{HEAD_TYPE, Head},
-    observation::{MissedSamples, MissedSources, ReportHeader, Tick, UnconfirmedSources, WindowSummary},
+    observation::{
+        ClockReading, MissedSamples, MissedSources, ReportHeader, UnconfirmedSources, WindowSummary,
+    },
     plan::{PLAN_TYPE, Plan},
     root::{Operators, VerifiedRoot},
 };
 use quorate_knowledge::{
-    evidence::{EvidenceKind, MAX_PROOFS, StatementSlot, VerifiedEvidence, first_invalid_signature},
+    evidence::{EvidenceKind, MAX_PROOFS_PER_KIND, StatementSlot, VerifiedEvidence, first_invalid_signature},
     fold::ReplicatedState,
     log::{
         change::{FoldChange, MergedWindow},
@@ -63,9 +66,9 @@ use quorate_types::{
 };
 
 use conduct::LocalConductCounts;
-pub use ending::{EndingError, EpochEndProof};
+pub use ending::{EpochEndProof, EpochEndProofError};
 pub use epoch_chain::{EpochChain, EpochProgress, EpochRole};
-pub use journal_mark::JournalMark;
+pub use journal_mark::JournalPosition;
 pub use reporting::ReportSchedule;
 use reports::DoubleReportDetector;
 pub use signing_records::SigningRecord;
@@ -258,11 +261,12 @@ impl Cycle {
 
     /// Restores a signing record from the journal after a restart. Restore all records before committing the
     /// first block, so that the replica never signs anything that conflicts with an earlier signature.
-    pub fn restore(&mut self, seal: SigningRecord) {
+    pub fn restore_signing_record(&mut self, seal: SigningRecord) {
         self.signing_records.insert(seal);
     }
 
-    /// Returns all signing records that must survive a restart, in the form that [`Self::restore`] accepts.
+    /// Returns all signing records that must survive a restart, in the form that
+    /// [`Self::restore_signing_record`] accepts.
     #[must_use]
     pub fn signing_records(&self) -> Vec<SigningRecord> {
         self.signing_records.records_to_persist()
@@ -299,7 +303,11 @@ impl Cycle {
     /// # Errors
     /// Returns [`EndorsementError`] if the endorsement is not the peer's own, or refers to an unknown target
     /// or shard. The state is then unchanged.
-    pub fn receive(&mut self, from: ReplicaIndex, endorsement: Endorsement) -> Result<(), EndorsementError> {
+    pub fn receive_endorsement(
+        &mut self,
+        from: ReplicaIndex,
+        endorsement: Endorsement,
+    ) -> Result<(), EndorsementError> {
         let EndorsementSubject { kind, of, .. } = &endorsement.subject;
         let is_known = match kind {
             SubjectKind::Plan => self.state.has_target(of),
@@ -324,7 +332,7 @@ impl Cycle {
 
     /// Signs and submits this replica's report for a window. Does nothing if the window was already reported,
     /// even if the summary differs.
-    pub fn report(
+    pub fn report_window(
         &mut self,
         window: WindowIndex,
         summary: WindowSummary,
@@ -332,7 +340,7 @@ impl Cycle {
         now: UnixMillis,
     ) {
         self.clock = self.clock.max(now);
-        if self.signing_records.newest_report().is_some_and(|newest| window <= newest) {
+        if self.signing_records.newest_reported_window().is_some_and(|newest| window <= newest) {
             return;
         }
         let body = Digest::of_value(&summary);
@@ -352,7 +360,9 @@ impl Cycle {
     /// FOLD-N2).
     pub fn resubmit_report_in_new_epoch(&mut self, before: &SigningRecord, now: UnixMillis) {
         let SigningRecord::Report { window, head, body } = before else { return };
-        if self.signing_records.newest_report().is_some() || self.state.newest_closed() >= Some(*window) {
+        if self.signing_records.newest_reported_window().is_some()
+            || self.state.newest_closed_window() >= Some(*window)
+        {
             return;
         }
         if let Ok(ControlCommand::Report { report, summary }) =
@@ -378,11 +388,11 @@ impl Cycle {
     /// Submits this replica's newest signed report to consensus again, with its original bytes. Also
     /// resubmits evidence of misbehaviour that the replica found in committed commands, unless that evidence
     /// is already logged. Call this after a restart, when it is unknown whether any peer received them.
-    pub fn resubmit(&mut self) {
+    pub fn resubmit_after_restart(&mut self) {
         self.outputs.extend(self.signing_records.newest_report_command().map(CycleOutput::Submit));
         let evidence = self.submitted_evidence.values().flat_map(BTreeMap::values);
         let unknown =
-            evidence.filter(|evidence| self.state.check_evidence_admissible(&evidence.claim()).is_ok());
+            evidence.filter(|evidence| self.state.check_evidence_admissible(&evidence.offence()).is_ok());
         let commands = unknown.map(|evidence| self.evidence_command(evidence)).collect::<Vec<_>>();
         self.outputs.extend(commands.into_iter().map(CycleOutput::Submit));
     }
@@ -390,26 +400,26 @@ impl Cycle {
     /// Runs the periodic work that is due at local time `now`. It submits this replica's signed clock reading
     /// if the cluster's agreed time cannot advance without one. It also submits certified plans to consensus;
     /// replicas take turns at this, to avoid duplicates.
-    pub fn tick(&mut self, now: UnixMillis) {
-        if self.state.should_submit_tick(self.me, self.last_signed_time, now) {
+    pub fn run_periodic_work(&mut self, now: UnixMillis) {
+        if self.state.should_submit_clock_reading(self.me, self.last_signed_time, now) {
             self.last_signed_time = now;
-            let tick = Tick { replica: self.me, signed_at: now };
+            let tick = ClockReading { replica: self.me, signed_at: now };
             let signed = tick.sign(&self.committee.domain(0), &self.key);
             self.outputs.push_back(CycleOutput::Submit(ControlCommand::Tick(signed).encode()));
         }
-        self.tick_without_signing(now);
+        self.run_periodic_work_without_signing(now);
     }
 
-    /// Runs the periodic work like [`Self::tick`], but signs nothing. Use it when the replica's clock is
-    /// skewed or its journal was lost.
-    pub fn tick_without_signing(&mut self, now: UnixMillis) {
+    /// Runs the periodic work like [`Self::run_periodic_work`], but signs nothing. Use it when the replica's
+    /// clock is skewed or its journal was lost.
+    pub fn run_periodic_work_without_signing(&mut self, now: UnixMillis) {
         self.clock = self.clock.max(now);
         self.submit_due_certificates();
     }
 
     /// Sets which kinds of document this replica refuses to sign. The replica still computes those documents
     /// and collects its peers' signatures on them.
-    pub const fn withhold(&mut self, withheld: WithheldEndorsements) {
+    pub const fn set_withheld_endorsements(&mut self, withheld: WithheldEndorsements) {
         self.withheld = withheld;
     }
 
@@ -417,7 +427,7 @@ impl Cycle {
     pub fn submit_evidence(&mut self, evidence: Evidence) {
         let Ok(verified) = self.state.verify_evidence(evidence) else { return };
         let accused = self.submitted_evidence.entry((verified.offender(), verified.kind())).or_default();
-        if accused.len() < MAX_PROOFS && !accused.contains_key(verified.slot()) {
+        if accused.len() < MAX_PROOFS_PER_KIND && !accused.contains_key(verified.slot()) {
             accused.insert(verified.slot().clone(), verified.clone());
             self.outputs.push_back(CycleOutput::Submit(self.evidence_command(&verified)));
         }
@@ -469,17 +479,18 @@ impl Cycle {
 
     /// Returns the newest window that this replica has reported, including before a restart.
     #[must_use]
-    pub const fn newest_report(&self) -> Option<WindowIndex> {
-        self.signing_records.newest_report()
+    pub const fn newest_reported_window(&self) -> Option<WindowIndex> {
+        self.signing_records.newest_reported_window()
     }
 
     fn apply_command(&mut self, head: &[u8], body: &SharedBody<'_>, folded: &mut FoldedBlock) {
         let applied = self.state.apply_in_block(head, body);
-        let closed = self.state.newest_closed();
-        if let Some(evidence) = self.reports.observe(head, &applied.changes, closed, &self.committee) {
+        let closed = self.state.newest_closed_window();
+        if let Some(evidence) = self.reports.inspect_command(head, &applied.changes, closed, &self.committee)
+        {
             self.submit_evidence(evidence);
         }
-        let newest = applied.newest_closed().map(MergedWindow::without_series);
+        let newest = applied.newest_closed_window().map(MergedWindow::without_series);
         let mut findings = Vec::new();
         for change in applied.changes {
             findings = self.process_change(&change, findings, &mut folded.changes);
@@ -508,7 +519,7 @@ impl Cycle {
             }
             FoldChange::Gap { last, cycle, .. } => {
                 let now = self.state.now().unwrap_or_default();
-                let finding = self.analyzer.pass_gap(*last, now);
+                let finding = self.analyzer.skip_unreported_windows(*last, now);
                 changes.push(FoldChange::Found { cycle: *cycle, finding });
                 findings
             }
@@ -530,7 +541,7 @@ impl Cycle {
             FoldChange::EvidenceLogged(_) => {
                 for accused in self.submitted_evidence.values_mut() {
                     accused.retain(|_, evidence| {
-                        self.state.check_evidence_admissible(&evidence.claim()).is_ok()
+                        self.state.check_evidence_admissible(&evidence.offence()).is_ok()
                     });
                 }
                 findings
@@ -610,7 +621,7 @@ impl Cycle {
             WithheldEndorsements::Everything => true,
         };
         if is_withheld {
-            let output = self.collector.collect(subject, document_type, body);
+            let output = self.collector.start_collecting(subject, document_type, body);
             return self.handle_certifications(output);
         }
         let derived = Digest::of(&body);
@@ -618,7 +629,7 @@ impl Cycle {
             SigningStatus::Endorsed(endorsed) if endorsed != derived => {
                 let alarm = CycleAlarm::OwnContradiction { subject: subject.clone(), endorsed, derived };
                 self.outputs.push_back(CycleOutput::Alarm(alarm));
-                let output = self.collector.collect(subject, document_type, body);
+                let output = self.collector.start_collecting(subject, document_type, body);
                 return self.handle_certifications(output);
             }
             SigningStatus::Endorsed(_) => {}
@@ -626,7 +637,7 @@ impl Cycle {
                 self.record_signature(SigningRecord::Endorsed { subject: subject.clone(), digest: derived });
             }
             SigningStatus::Forgotten => {
-                let output = self.collector.collect(subject, document_type, body);
+                let output = self.collector.start_collecting(subject, document_type, body);
                 return self.handle_certifications(output);
             }
         }
@@ -640,7 +651,7 @@ impl Cycle {
         let state = &self.state;
         let present: BTreeSet<&str> =
             state.genesis().present_targets().map(|(_, it)| it.id.as_str()).collect();
-        self.signing_records.drop_removed(state.cycle().number(), |kind, name| match kind {
+        self.signing_records.prune_removed_subjects(state.cycle().number(), |kind, name| match kind {
             SubjectKind::Plan => !present.contains(name),
             SubjectKind::Advice => !state.has_policy(name),
             SubjectKind::Head => false,
@@ -653,17 +664,19 @@ impl Cycle {
     }
 
     #[expect(clippy::disallowed_methods, reason = "the collector has verified each signature")]
-    fn handle_certifications(&mut self, output: Vec<Certification>) {
+    fn handle_certifications(&mut self, output: Vec<CertificationEvent>) {
         for certification in output {
             match certification {
-                Certification::Certified { subject, envelope } => match subject.kind {
+                CertificationEvent::Certified { subject, envelope } => match subject.kind {
                     SubjectKind::Plan => {
                         let mut envelope_json = envelope.to_json();
                         envelope_json.shrink_to_fit();
                         // A peer that reconnects may resend its endorsement of a plan that was logged long
                         // ago.
                         if let Ok(certified) = assume_verified::<Plan>(envelope)
-                            && !self.state.is_logged(&certified.document().target, certified.document().seq)
+                            && !self
+                                .state
+                                .is_plan_logged(&certified.document().target, certified.document().seq)
                         {
                             self.schedule_submission(subject, envelope_json, &certified);
                             self.outputs.push_back(CycleOutput::PlanCertified(Box::new(certified)));
@@ -681,8 +694,8 @@ impl Cycle {
                         }
                     }
                 },
-                Certification::Proven(evidence) => self.submit_evidence(evidence),
-                Certification::Contradicted { subject, by, theirs, ours } => {
+                CertificationEvent::Proven(evidence) => self.submit_evidence(evidence),
+                CertificationEvent::Contradicted { subject, by, theirs, ours } => {
                     self.counts.endorsements.add(by, ConductCounter::OtherEndorsements, 1);
                     self.outputs.push_back(CycleOutput::Alarm(CycleAlarm::Disagreement {
                         subject,
@@ -739,12 +752,47 @@ fn encode_missed_samples(unseen: &UnseenSources, genesis: &Genesis) -> MissedSam
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl Cycle {
+    pub fn restore(&mut self, seal: SigningRecord) {
+        self.restore_signing_record(seal)
+    }
+
+    pub fn receive(&mut self, from: ReplicaIndex, endorsement: Endorsement) -> Result<(), EndorsementError> {
+        self.receive_endorsement(from, endorsement)
+    }
+
+    pub fn report(
+        &mut self,
+        window: WindowIndex,
+        summary: WindowSummary,
+        unseen: &UnseenSources,
+        now: UnixMillis,
+    ) {
+        self.report_window(window, summary, unseen, now)
+    }
+
+    pub fn resubmit(&mut self) {
+        self.resubmit_after_restart()
+    }
+
+    pub fn tick(&mut self, now: UnixMillis) {
+        self.run_periodic_work(now)
+    }
+
+    pub const fn withhold(&mut self, withheld: WithheldEndorsements) {
+        self.set_withheld_endorsements(withheld)
+    }
+
+    #[must_use]
+    pub const fn newest_report(&self) -> Option<WindowIndex> {
+        self.newest_reported_window()
+    }
+
     pub fn report_again(&mut self, before: &SigningRecord, now: UnixMillis) {
         self.resubmit_report_in_new_epoch(before, now);
     }
 
     pub fn pass(&mut self, now: UnixMillis) {
-        self.tick_without_signing(now);
+        self.run_periodic_work_without_signing(now);
     }
 
     pub fn accuse(&mut self, evidence: Evidence) {

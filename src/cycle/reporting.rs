@@ -8,7 +8,7 @@ use quorate_types::{Millis, UnixMillis, WindowIndex};
 
 /// How many times per window a replica checks its clock to see whether a report is due. The resulting
 /// interval is clamped between `MIN_CHECK_INTERVAL_MS` and `MAX_CHECK_INTERVAL_MS`.
-const CHECKS_PER_WINDOW: u64 = 20;
+const CLOCK_CHECKS_PER_WINDOW: u64 = 20;
 const MIN_CHECK_INTERVAL_MS: u64 = 10;
 const MAX_CHECK_INTERVAL_MS: u64 = 200;
 
@@ -24,7 +24,7 @@ impl ReportSchedule {
     /// window.
     #[must_use]
     pub fn resume_after(newest: Option<WindowIndex>, parameters: Parameters, now: UnixMillis) -> Self {
-        let present = WindowIndex::containing(now, parameters.window);
+        let present = WindowIndex::from_time(now, parameters.window);
         Self { parameters, next: newest.map_or(present, |newest| newest.next().max(present)) }
     }
 
@@ -42,7 +42,7 @@ impl ReportSchedule {
     /// Returns the maximum interval between two checks of whether a report is due.
     #[must_use]
     pub fn check_interval(parameters: &Parameters) -> Millis {
-        let beat_ms = parameters.window.as_millis() / CHECKS_PER_WINDOW;
+        let beat_ms = parameters.window.as_millis() / CLOCK_CHECKS_PER_WINDOW;
         Millis::new(beat_ms.clamp(MIN_CHECK_INTERVAL_MS, MAX_CHECK_INTERVAL_MS))
     }
 
@@ -52,10 +52,10 @@ impl ReportSchedule {
         let Parameters { window, grace, deadline, .. } = self.parameters;
         // Skip windows past their deadline, for example after the machine was suspended. Their reports are no
         // longer needed.
-        while now >= self.next.close(window).plus(deadline) {
+        while now >= self.next.end_time(window).plus(deadline) {
             self.next = self.next.next();
         }
-        if now < self.next.close(window).plus(grace) {
+        if now < self.next.end_time(window).plus(grace) {
             return None;
         }
         let due = self.next;

@@ -14,11 +14,11 @@ use quorate_types::{Committee, Evidence, ReplicaIndex, SignedStatement, WindowIn
 /// How many windows before the newest closed one are always remembered, to detect conflicting reports. This
 /// is twice the number of windows that can be open at once, so a report that is committed late is still
 /// compared with the same replica's earlier report.
-const PAST_WINDOWS: u64 = 16;
+const RETAINED_PAST_WINDOWS: u64 = 16;
 
-/// The maximum number of windows for which one replica's report headers are remembered: `PAST_WINDOWS`, the
-/// newest closed window, and as many future windows as past ones.
-const MAX_WINDOWS: usize = 33;
+/// The maximum number of windows for which one replica's report headers are remembered:
+/// `RETAINED_PAST_WINDOWS`, the newest closed window, and as many future windows as past ones.
+const MAX_RETAINED_WINDOWS: usize = 33;
 
 #[derive(Debug, Default)]
 pub(crate) struct DoubleReportDetector {
@@ -28,7 +28,7 @@ pub(crate) struct DoubleReportDetector {
 impl DoubleReportDetector {
     /// Inspects a committed command and the changes that it caused. Returns evidence if it is a second,
     /// conflicting report for a window. `closed` is the newest closed window.
-    pub(crate) fn observe(
+    pub(crate) fn inspect_command(
         &mut self,
         head: &[u8],
         changes: &[FoldChange],
@@ -48,15 +48,16 @@ impl DoubleReportDetector {
         let received = self.by_replica.entry(replica).or_default();
         if let Some(first) = received.get(&window) {
             let signed = |report: &SignedReport| SignedStatement {
-                bytes: report.header.statement(&committee.domain(0)),
+                bytes: report.header.signing_bytes(&committee.domain(0)),
                 signature: report.signature,
             };
             let contradicts = first.header != report.header;
-            return contradicts.then(|| Evidence::contradiction(replica, signed(first), signed(&report)));
+            return contradicts
+                .then(|| Evidence::from_contradiction(replica, signed(first), signed(&report)));
         }
         received.insert(window, report);
-        if received.len() > MAX_WINDOWS {
-            let past = closed.map_or(0, |closed| closed.index().saturating_sub(PAST_WINDOWS));
+        if received.len() > MAX_RETAINED_WINDOWS {
+            let past = closed.map_or(0, |closed| closed.index().saturating_sub(RETAINED_PAST_WINDOWS));
             let is_past = received.first_key_value().is_some_and(|(oldest, _)| oldest.index() < past);
             if is_past {
                 received.pop_first()
@@ -72,7 +73,7 @@ impl DoubleReportDetector {
 mod tests {
     use std::collections::BTreeMap;
 
-    use super::{DoubleReportDetector, MAX_WINDOWS};
+    use super::{DoubleReportDetector, MAX_RETAINED_WINDOWS};
     use quorate_documents::{
         fixtures::{committee, replica_keys},
         observation::{MissedSamples, ReportHeader, WindowSummary},
@@ -101,7 +102,8 @@ mod tests {
         let mut received = DoubleReportDetector::default();
         let refused = |why| [FoldChange::ReportRefused { replica: ReplicaIndex::new(2), why }];
         let mut hear = |closed: u64, head: &[u8], changes: &[FoldChange]| {
-            let evidence = received.observe(head, changes, Some(WindowIndex::new(closed)), &committee())?;
+            let evidence =
+                received.inspect_command(head, changes, Some(WindowIndex::new(closed)), &committee())?;
             let verified = VerifiedEvidence::verify(evidence, &committee()).expect("the evidence is valid");
             Some((verified.offender().as_u16(), verified.kind()))
         };
@@ -119,7 +121,7 @@ mod tests {
             Some((2, EvidenceKind::DoubleReport)),
             "an open window"
         );
-        assert_eq!(received.by_replica.values().map(BTreeMap::len).sum::<usize>(), MAX_WINDOWS);
+        assert_eq!(received.by_replica.values().map(BTreeMap::len).sum::<usize>(), MAX_RETAINED_WINDOWS);
     }
 
     #[test]
@@ -127,7 +129,9 @@ mod tests {
         let mut received = DoubleReportDetector::default();
         let mut hear = |closed: u64, window: u64, signed_at: u64| {
             let closed = Some(WindowIndex::new(closed));
-            received.observe(&encoded_report_header(window, signed_at), &[], closed, &committee()).is_some()
+            received
+                .inspect_command(&encoded_report_header(window, signed_at), &[], closed, &committee())
+                .is_some()
         };
         assert!(!hear(1_000, 1_001, 1));
         for far in (5_000..5_100).chain(0..100) {

@@ -19,7 +19,7 @@ const MAX_SUBJECTS_PER_NAME: usize = 16;
 /// The placeholder name that stands for all removed targets and policies in the signing records. For each
 /// document kind, it holds the highest sequence number signed for any of them. It is empty, so it cannot
 /// clash with a real name.
-const DROPPED_NAMES: &str = "";
+const REMOVED_SUBJECTS_KEY: &str = "";
 
 /// A durable record of one message that this replica signed.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -113,7 +113,7 @@ impl SigningRecords {
             }
             // A checkpoint record repeats an older statement, and may come after a newer one in the journal.
             SigningRecord::Conduct { window, .. }
-                if self.newest_conduct().is_some_and(|(newest, _)| window < *newest) => {}
+                if self.newest_conduct_counts().is_some_and(|(newest, _)| window < *newest) => {}
             SigningRecord::Conduct { window, totals } => self.newest_conduct = Some((window, totals)),
             SigningRecord::Endorsed { subject, digest } => {
                 let EndorsementSubject { kind, number, of } = subject;
@@ -130,7 +130,7 @@ impl SigningRecords {
         let of_name = self.endorsed.get(&(subject.kind, subject.of.clone()));
         match of_name.map_or(SigningStatus::New, |numbers| numbers.status(subject.number)) {
             SigningStatus::New => {
-                let dropped = self.endorsed.get(&(subject.kind, DROPPED_NAMES.to_owned()));
+                let dropped = self.endorsed.get(&(subject.kind, REMOVED_SUBJECTS_KEY.to_owned()));
                 dropped.map_or(SigningStatus::New, |dropped| dropped.status(subject.number))
             }
             known @ (SigningStatus::Endorsed(_) | SigningStatus::Forgotten) => known,
@@ -140,13 +140,17 @@ impl SigningRecords {
     /// Drops the signing records of each removed target or policy whose sequence numbers are all less than
     /// `below`. Only the highest dropped number of each document kind is kept, so that none of those numbers
     /// is signed again, even if a name is reused.
-    pub(crate) fn drop_removed(&mut self, below: u64, is_removed: impl Fn(SubjectKind, &str) -> bool) {
+    pub(crate) fn prune_removed_subjects(
+        &mut self,
+        below: u64,
+        is_removed: impl Fn(SubjectKind, &str) -> bool,
+    ) {
         let is_obsolete = |(kind, name): &(SubjectKind, String), numbers: &mut EndorsementHistory| {
-            name != DROPPED_NAMES && numbers.newest_number() < Some(below) && is_removed(*kind, name)
+            name != REMOVED_SUBJECTS_KEY && numbers.newest_number() < Some(below) && is_removed(*kind, name)
         };
         let dropped: Vec<_> = self.endorsed.extract_if(.., is_obsolete).collect();
         for ((kind, _), numbers) in dropped {
-            let mark = self.endorsed.entry((kind, DROPPED_NAMES.to_owned())).or_default();
+            let mark = self.endorsed.entry((kind, REMOVED_SUBJECTS_KEY.to_owned())).or_default();
             mark.forgotten = mark.forgotten.max(numbers.newest_number());
         }
     }
@@ -171,11 +175,11 @@ impl SigningRecords {
         report.chain(conduct).chain(endorsed).collect()
     }
 
-    pub(crate) const fn newest_conduct(&self) -> Option<&(WindowIndex, ConductCounts)> {
+    pub(crate) const fn newest_conduct_counts(&self) -> Option<&(WindowIndex, ConductCounts)> {
         self.newest_conduct.as_ref()
     }
 
-    pub(crate) const fn newest_report(&self) -> Option<WindowIndex> {
+    pub(crate) const fn newest_reported_window(&self) -> Option<WindowIndex> {
         match &self.newest_report {
             Some((window, _)) => Some(*window),
             None => None,
@@ -218,7 +222,7 @@ mod tests {
             again.insert(seal);
         }
         for seals in [&seals, &again] {
-            assert_eq!(seals.newest_report(), Some(WindowIndex::new(7)));
+            assert_eq!(seals.newest_reported_window(), Some(WindowIndex::new(7)));
             let known = |of, number| seals.signing_status(&plan_subject(of, number));
             let endorsed = |number: u64| SigningStatus::Endorsed(Digest::of(&number.to_le_bytes()));
             let newest = 10 * (most + 1);
@@ -245,7 +249,7 @@ mod tests {
         let mut seals = SigningRecords::default();
         (1..=100).for_each(|number| seals.insert(endorsement_record(&format!("removed-{number}"), number)));
         seals.insert(endorsement_record("pool", 5));
-        seals.drop_removed(100, |_, name| name != "pool");
+        seals.prune_removed_subjects(100, |_, name| name != "pool");
         assert_eq!(
             seals.records_to_persist().len(),
             3,

@@ -176,7 +176,7 @@ fn split_into_chunks(end: &[u8], state: &[u8]) -> Result<StateSnapshot, Snapshot
 
 /// Returns the snapshot's first chunk if it holds the next root, which is the case only in an epoch's final
 /// snapshot.
-pub(crate) fn end_chunk(snapshot: &StateSnapshot) -> Option<&Arc<[u8]>> {
+pub(crate) fn find_epoch_end_chunk(snapshot: &StateSnapshot) -> Option<&Arc<[u8]>> {
     snapshot.chunks().first().filter(|chunk| chunk.starts_with(&EPOCH_END_MARKER))
 }
 

@@ -11,21 +11,21 @@ use quorate_types::{CycleNumber, Millis, TargetId, UnixMillis};
 
 /// The base delay between replicas that submit the same certified plan to consensus. Each waits this much
 /// longer than the previous one, so usually only the first has to submit it.
-const STAGGER: Millis = Millis::new(400);
+const BASE_SUBMISSION_DELAY: Millis = Millis::new(400);
 
-/// The amount added to `STAGGER`, the delay between replicas that submit the same certified plan, for each
-/// additional plan in the control cycle. It is the time that logging one plan takes.
-const STAGGER_PER_PLAN: Millis = Millis::new(1);
+/// The amount added to `BASE_SUBMISSION_DELAY`, the delay between replicas that submit the same certified
+/// plan, for each additional plan in the control cycle. It is the time that logging one plan takes.
+const SUBMISSION_DELAY_PER_PLAN: Millis = Millis::new(1);
 
 /// The maximum number of waiting certified plans that are submitted to consensus one by one. If more are
-/// waiting, the next call of [`Cycle::tick`] submits them together, because every block that logs a plan
-/// requires signing a new head.
-const MAX_SUBMITTED_SINGLY: usize = 16;
+/// waiting, the next call of [`Cycle::run_periodic_work`] submits them together, because every block that
+/// logs a plan requires signing a new head.
+const MAX_UNBATCHED_PLANS: usize = 16;
 
-/// The debounce delay for a control cycle with more than `MAX_SUBMITTED_SINGLY` plans. Its certified plans
-/// are submitted together once no further plan has been certified for this long. The delay is longer than the
-/// interval between calls of [`Cycle::tick`]. Submitting earlier would need more blocks, and take CPU time
-/// away from certifying the remaining plans.
+/// The debounce delay for a control cycle with more than `MAX_UNBATCHED_PLANS` plans. Its certified plans are
+/// submitted together once no further plan has been certified for this long. The delay is longer than the
+/// interval between calls of [`Cycle::run_periodic_work`]. Submitting earlier would need more blocks, and
+/// take CPU time away from certifying the remaining plans.
 const BATCH_QUIET_PERIOD: Millis = Millis::new(300);
 
 /// The maximum time that a certified plan waits to be submitted in a batch (see `BATCH_QUIET_PERIOD`). If a
@@ -51,7 +51,7 @@ impl Cycle {
     /// plan.
     pub(crate) fn drop_logged_submissions(&mut self) {
         let state = &self.state;
-        self.submissions.retain(|_, submission| !state.is_logged(&submission.target, submission.seq));
+        self.submissions.retain(|_, submission| !state.is_plan_logged(&submission.target, submission.seq));
     }
 
     pub(crate) fn schedule_submission(
@@ -67,8 +67,9 @@ impl Cycle {
         // allowed for logging them.
         let longest =
             Millis::new(self.state.genesis().parameters.activation_limit.as_millis() / (2 * replicas));
-        let longer = STAGGER_PER_PLAN.times(self.planned_count.saturating_sub(1) as u64).min(longest);
-        let wait = STAGGER.plus(longer).times(turn);
+        let longer =
+            SUBMISSION_DELAY_PER_PLAN.times(self.planned_count.saturating_sub(1) as u64).min(longest);
+        let wait = BASE_SUBMISSION_DELAY.plus(longer).times(turn);
         let Plan { target, seq, issued_at, .. } = certified.document();
         let submission = PlanSubmission {
             target: target.clone(),
@@ -83,7 +84,7 @@ impl Cycle {
         if self.submissions.len() > self.collector.capacity() {
             self.submissions.pop_first();
         }
-        if self.submissions.len() <= MAX_SUBMITTED_SINGLY {
+        if self.submissions.len() <= MAX_UNBATCHED_PLANS {
             self.submit_due_certificates();
         }
     }
@@ -95,7 +96,7 @@ impl Cycle {
         // While this replica is still certifying a cycle's plans, the replica whose turn it is may be just as
         // busy. Duplicate submissions would slow every replica down.
         let ((cycle, last), now) = (self.last_certified, self.clock);
-        let is_gathering = self.planned_count > MAX_SUBMITTED_SINGLY && now.since(last) < BATCH_QUIET_PERIOD;
+        let is_gathering = self.planned_count > MAX_UNBATCHED_PLANS && now.since(last) < BATCH_QUIET_PERIOD;
         let due = self.submissions.values_mut().filter(|submission| {
             let since = if submission.seq == cycle { last } else { submission.certified_at };
             since.plus(submission.wait) <= now

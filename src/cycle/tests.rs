@@ -23,7 +23,7 @@ use base64::Engine as _;
 use super::{Cycle, CycleAlarm, CycleConfig, CycleOutput, SigningRecord};
 use quorate_consensus::{
     Block, Command, Payload, QuorumCertificate,
-    certify::{Endorsement, pledge_bytes},
+    certify::{Endorsement, endorsement_signing_bytes},
 };
 use quorate_documents::{
     advice::Advice,
@@ -189,11 +189,11 @@ impl CycleTestCluster {
     }
 
     /// Makes every replica report this window, and commits all reports in one block.
-    fn report(&mut self, window: u64, of: impl Fn(usize) -> WindowSummary) {
+    fn commit_reports(&mut self, window: u64, of: impl Fn(usize) -> WindowSummary) {
         let window = WindowIndex::new(window);
-        let now = window.close(WINDOW).plus(Millis::from_secs(2));
+        let now = window.end_time(WINDOW).plus(Millis::from_secs(2));
         for index in 0..4 {
-            self.cycles[index].report(window, of(index), &UnseenSources::default(), now);
+            self.cycles[index].report_window(window, of(index), &UnseenSources::default(), now);
             self.collect_outputs(index);
         }
         self.commit_submitted_commands();
@@ -231,7 +231,7 @@ impl CycleTestCluster {
                 for endorsement in endorsements.clone() {
                     let from = ReplicaIndex::new(u16::try_from(sender).expect("four"));
                     self.cycles[receiver]
-                        .receive(from, endorsement)
+                        .receive_endorsement(from, endorsement)
                         .expect("honest endorsements are accepted");
                 }
                 self.collect_outputs(receiver);
@@ -245,11 +245,11 @@ impl CycleTestCluster {
         for output in &mut self.outputs {
             output.plans.clear();
         }
-        self.report(index, |_| summary.clone());
+        self.commit_reports(index, |_| summary.clone());
         self.deliver_endorsements(&[0, 1, 2, 3]);
         let late = UnixMillis::new((index + 1) * WINDOW.as_millis() + 4_000);
         for position in 0..4 {
-            self.cycles[position].tick(late);
+            self.cycles[position].run_periodic_work(late);
             self.collect_outputs(position);
         }
         self.commit_submitted_commands();
@@ -283,7 +283,7 @@ impl CycleTestCluster {
     }
 }
 
-fn cycle(committee: &Arc<Committee>, index: u16) -> Cycle {
+fn new_cycle(committee: &Arc<Committee>, index: u16) -> Cycle {
     cycle_for_genesis(&genesis(), committee, index)
 }
 
@@ -304,8 +304,8 @@ const FIRST_WINDOW: u64 = 1000;
 #[test]
 fn a_backlog_leads_to_one_logged_plan_that_every_replica_derived_independently() {
     let mut cluster = CycleTestCluster::new();
-    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
-    cluster.report(FIRST_WINDOW + 1, |_| summary_with_backlog(37));
+    cluster.commit_reports(FIRST_WINDOW, |_| summary_with_backlog(2));
+    cluster.commit_reports(FIRST_WINDOW + 1, |_| summary_with_backlog(37));
     for output in &cluster.outputs {
         let [plan] = output.plans.as_slice() else { panic!("one plan, not {:?}", output.plans) };
         assert_eq!(plan.desired, DesiredState::Slots { slots: 6 });
@@ -315,7 +315,7 @@ fn a_backlog_leads_to_one_logged_plan_that_every_replica_derived_independently()
     assert!(cluster.outputs.iter().all(|output| output.certified_plans.len() == 1));
     let late = UnixMillis::new((FIRST_WINDOW + 2) * WINDOW.as_millis() + 4_000);
     for index in 0..4 {
-        cluster.cycles[index].tick(late);
+        cluster.cycles[index].run_periodic_work(late);
         cluster.collect_outputs(index);
     }
     cluster.commit_submitted_commands();
@@ -331,12 +331,12 @@ fn a_backlog_leads_to_one_logged_plan_that_every_replica_derived_independently()
 #[test]
 fn a_replica_submits_one_clock_reading_per_window_while_nothing_commits() {
     let mut cluster = CycleTestCluster::new();
-    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
+    cluster.commit_reports(FIRST_WINDOW, |_| summary_with_backlog(2));
     for window in [FIRST_WINDOW + 1, FIRST_WINDOW + 2] {
         let window = WindowIndex::new(window);
-        let close = window.close(WINDOW);
+        let close = window.end_time(WINDOW);
         for index in 0..3 {
-            cluster.cycles[index].report(
+            cluster.cycles[index].report_window(
                 window,
                 summary_with_backlog(2),
                 &UnseenSources::default(),
@@ -347,7 +347,7 @@ fn a_replica_submits_one_clock_reading_per_window_while_nothing_commits() {
         cluster.commit_submitted_commands();
         // Nothing is committed for a minute, while the replica keeps ticking.
         for seconds in 0..60 {
-            cluster.cycles[0].tick(close.plus(Millis::from_secs(seconds)));
+            cluster.cycles[0].run_periodic_work(close.plus(Millis::from_secs(seconds)));
             cluster.collect_outputs(0);
         }
         assert_eq!(cluster.outputs[0].submitted.len(), 1, "window {window}");
@@ -358,8 +358,8 @@ fn a_replica_submits_one_clock_reading_per_window_while_nothing_commits() {
 #[test]
 fn no_message_sent_before_certification_contains_the_plan_bytes() {
     let mut cluster = CycleTestCluster::new();
-    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
-    cluster.report(FIRST_WINDOW + 1, |_| summary_with_backlog(37));
+    cluster.commit_reports(FIRST_WINDOW, |_| summary_with_backlog(2));
+    cluster.commit_reports(FIRST_WINDOW + 1, |_| summary_with_backlog(37));
     for output in &cluster.outputs {
         let [plan] = output.plans.as_slice() else { panic!("one plan, not {:?}", output.plans) };
         let body = plan.to_bytes();
@@ -382,11 +382,11 @@ fn no_message_sent_before_certification_contains_the_plan_bytes() {
 #[test]
 fn three_reports_that_disagree_are_disputed_and_lead_to_no_plan() {
     let mut cluster = CycleTestCluster::new();
-    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
+    cluster.commit_reports(FIRST_WINDOW, |_| summary_with_backlog(2));
     let window = WindowIndex::new(FIRST_WINDOW + 1);
-    let after = |secs| window.close(WINDOW).plus(Millis::from_secs(secs));
+    let after = |secs| window.end_time(WINDOW).plus(Millis::from_secs(secs));
     for (index, length) in [2, 37, 37].into_iter().enumerate() {
-        cluster.cycles[index].report(
+        cluster.cycles[index].report_window(
             window,
             summary_with_backlog(length),
             &UnseenSources::default(),
@@ -396,7 +396,7 @@ fn three_reports_that_disagree_are_disputed_and_lead_to_no_plan() {
     }
     cluster.commit_submitted_commands();
     for index in 0..3 {
-        cluster.cycles[index].tick(after(9));
+        cluster.cycles[index].run_periodic_work(after(9));
         cluster.collect_outputs(index);
     }
     cluster.commit_submitted_commands();
@@ -413,20 +413,22 @@ fn three_reports_that_disagree_are_disputed_and_lead_to_no_plan() {
 #[test]
 fn a_lying_replica_changes_no_plan_and_its_conflicting_endorsement_raises_an_alarm() {
     let mut cluster = CycleTestCluster::new();
-    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
-    cluster.report(FIRST_WINDOW + 1, |index| summary_with_backlog(if index == 3 { 1_000_000 } else { 2 }));
+    cluster.commit_reports(FIRST_WINDOW, |_| summary_with_backlog(2));
+    cluster.commit_reports(FIRST_WINDOW + 1, |index| {
+        summary_with_backlog(if index == 3 { 1_000_000 } else { 2 })
+    });
     assert!(
         cluster.outputs.iter().all(|output| output.plans.is_empty()),
         "one lying replica cannot trigger a plan"
     );
-    cluster.report(FIRST_WINDOW + 2, |index| summary_with_backlog(if index == 3 { 0 } else { 40 }));
+    cluster.commit_reports(FIRST_WINDOW + 2, |index| summary_with_backlog(if index == 3 { 0 } else { 40 }));
     assert!(
         cluster.outputs.iter().all(|output| output.plans.len() == 1),
         "one lying replica cannot suppress a plan"
     );
     for endorsement in &mut cluster.outputs[3].endorsements {
         endorsement.digest = Digest::of(b"forged");
-        let pledge = pledge_bytes(&cluster.committee, &endorsement.subject, endorsement.digest);
+        let pledge = endorsement_signing_bytes(&cluster.committee, &endorsement.subject, endorsement.digest);
         endorsement.pledge = replica_keys()[3].sign(&pledge);
     }
     cluster.deliver_endorsements(&[0, 1, 2, 3]);
@@ -441,21 +443,21 @@ fn a_lying_replica_changes_no_plan_and_its_conflicting_endorsement_raises_an_ala
 #[test]
 fn a_restarted_replica_resends_the_report_that_it_signed_before() {
     let mut cluster = CycleTestCluster::new();
-    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
-    let mut again = cycle(&cluster.committee, 0);
+    cluster.commit_reports(FIRST_WINDOW, |_| summary_with_backlog(2));
+    let mut again = new_cycle(&cluster.committee, 0);
     for seal in cluster.outputs[0].signing_records.clone() {
-        again.restore(seal);
+        again.restore_signing_record(seal);
     }
-    assert_eq!(again.newest_report(), Some(WindowIndex::new(FIRST_WINDOW)));
+    assert_eq!(again.newest_reported_window(), Some(WindowIndex::new(FIRST_WINDOW)));
     let anything = UnseenSources::all_sources();
-    again.report(
+    again.report_window(
         WindowIndex::new(FIRST_WINDOW),
         summary_with_backlog(99),
         &anything,
         UnixMillis::new(99_999_999),
     );
     assert!(again.poll_output().is_none(), "a window is reported once, even if the summary differs");
-    again.resubmit();
+    again.resubmit_after_restart();
     let Some(CycleOutput::Submit(command)) = again.poll_output() else {
         panic!("the recorded bytes are sent again")
     };
@@ -470,7 +472,7 @@ fn a_restarted_replica_resends_the_report_that_it_signed_before() {
 fn heads_are_certified_periodically_with_increasing_numbers() {
     let mut cluster = CycleTestCluster::new();
     for window in FIRST_WINDOW..FIRST_WINDOW + 4 {
-        cluster.report(window, |_| summary_with_backlog(2));
+        cluster.commit_reports(window, |_| summary_with_backlog(2));
         cluster.deliver_endorsements(&[0, 1, 2, 3]);
     }
     for output in &cluster.outputs {
@@ -483,9 +485,9 @@ fn heads_are_certified_periodically_with_increasing_numbers() {
 #[test]
 fn a_replica_that_withholds_endorsements_raises_no_alarm_and_still_gets_the_certificate() {
     let mut cluster = CycleTestCluster::new();
-    cluster.cycles[0].withhold(super::WithheldEndorsements::Plans);
-    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
-    cluster.report(FIRST_WINDOW + 1, |_| summary_with_backlog(37));
+    cluster.cycles[0].set_withheld_endorsements(super::WithheldEndorsements::Plans);
+    cluster.commit_reports(FIRST_WINDOW, |_| summary_with_backlog(2));
+    cluster.commit_reports(FIRST_WINDOW + 1, |_| summary_with_backlog(37));
     let plans = |output: &CollectedOutputs| {
         output.endorsements.iter().filter(|one| one.subject.kind == super::SubjectKind::Plan).count()
     };
@@ -497,7 +499,7 @@ fn a_replica_that_withholds_endorsements_raises_no_alarm_and_still_gets_the_cert
 
 /// Creates a fresh replica and installs another replica's snapshot in it.
 fn restored_from_snapshot(cluster: &CycleTestCluster, index: u16, snapshot: &[u8]) -> Cycle {
-    let mut joined = cycle(&cluster.committee, index);
+    let mut joined = new_cycle(&cluster.committee, index);
     joined.install(snapshot).expect("the snapshot is this cluster's");
     joined
 }
@@ -505,17 +507,17 @@ fn restored_from_snapshot(cluster: &CycleTestCluster, index: u16, snapshot: &[u8
 #[test]
 fn a_replica_restored_from_a_snapshot_behaves_like_its_peers() {
     let mut cluster = CycleTestCluster::new();
-    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
-    cluster.report(FIRST_WINDOW + 1, |_| summary_with_backlog(2));
+    cluster.commit_reports(FIRST_WINDOW, |_| summary_with_backlog(2));
+    cluster.commit_reports(FIRST_WINDOW + 1, |_| summary_with_backlog(2));
     let snapshot = cluster.cycles[1].snapshot();
     cluster.cycles[0] = restored_from_snapshot(&cluster, 0, &snapshot);
     cluster.outputs[0] = CollectedOutputs::default();
-    cluster.report(FIRST_WINDOW + 2, |_| summary_with_backlog(37));
+    cluster.commit_reports(FIRST_WINDOW + 2, |_| summary_with_backlog(37));
     assert_eq!(cluster.outputs[0].plans, cluster.outputs[1].plans, "it derives the same plan");
     cluster.deliver_endorsements(&[0, 1, 2, 3]);
     let late = UnixMillis::new((FIRST_WINDOW + 3) * WINDOW.as_millis() + 4_000);
     for index in 0..4 {
-        cluster.cycles[index].tick(late);
+        cluster.cycles[index].run_periodic_work(late);
         cluster.collect_outputs(index);
     }
     cluster.commit_submitted_commands();
@@ -530,23 +532,25 @@ fn a_replica_restored_from_a_snapshot_behaves_like_its_peers() {
 #[test]
 fn endorsements_from_before_a_snapshot_raise_no_alarm() {
     let mut cluster = CycleTestCluster::new();
-    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
-    cluster.report(FIRST_WINDOW + 1, |_| summary_with_backlog(37));
+    cluster.commit_reports(FIRST_WINDOW, |_| summary_with_backlog(2));
+    cluster.commit_reports(FIRST_WINDOW + 1, |_| summary_with_backlog(37));
     let endorsements = cluster.cycles[1].endorsements();
     let snapshot = cluster.cycles[1].snapshot();
     let mut joined = restored_from_snapshot(&cluster, 0, &snapshot);
     for endorsement in endorsements {
-        joined.receive(ReplicaIndex::new(1), endorsement).expect("honest endorsements are accepted");
+        joined
+            .receive_endorsement(ReplicaIndex::new(1), endorsement)
+            .expect("honest endorsements are accepted");
     }
     cluster.cycles[0] = joined;
-    cluster.report(FIRST_WINDOW + 2, |_| summary_with_backlog(37));
+    cluster.commit_reports(FIRST_WINDOW + 2, |_| summary_with_backlog(37));
     assert!(cluster.outputs[0].alarms.is_empty(), "{:?}", cluster.outputs[0].alarms);
 }
 
 #[test]
 fn installing_a_snapshot_discards_derived_documents_and_reuses_peer_endorsements() {
     let mut cluster = CycleTestCluster::new();
-    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
+    cluster.commit_reports(FIRST_WINDOW, |_| summary_with_backlog(2));
     cluster.deliver_endorsements(&[0, 1, 2, 3]);
     let (certified, tip) = (cluster.cycles[1].snapshot(), cluster.tip.clone());
     // Replica 0 diverges: it applies a block that was never committed, with reports that the real cluster
@@ -556,7 +560,7 @@ fn installing_a_snapshot_discards_derived_documents_and_reuses_peer_endorsements
     for index in 1..4 {
         wrong.cycles[index].install(&certified).expect("the snapshot is this cluster's");
     }
-    wrong.report(FIRST_WINDOW + 1, |_| summary_with_backlog(60));
+    wrong.commit_reports(FIRST_WINDOW + 1, |_| summary_with_backlog(60));
     let plan_of = |output: &CollectedOutputs| {
         output.endorsements.iter().find(|one| one.subject.kind == super::SubjectKind::Plan).cloned()
     };
@@ -565,15 +569,17 @@ fn installing_a_snapshot_discards_derived_documents_and_reuses_peer_endorsements
     cluster.tip = tip;
 
     // The others continue without it. Their endorsements contradict what it derived.
-    let mut absent = cycle(&cluster.committee, 0);
+    let mut absent = new_cycle(&cluster.committee, 0);
     std::mem::swap(&mut absent, &mut cluster.cycles[0]);
-    cluster.report(FIRST_WINDOW + 1, |_| summary_with_backlog(37));
+    cluster.commit_reports(FIRST_WINDOW + 1, |_| summary_with_backlog(37));
     let others: Vec<_> = (1..4).filter_map(|index| plan_of(&cluster.outputs[index])).collect();
     std::mem::swap(&mut absent, &mut cluster.cycles[0]);
     assert!(others.iter().all(|other| other.subject == own.subject && other.digest != own.digest));
     cluster.outputs[0] = CollectedOutputs::default();
     for other in &others {
-        cluster.cycles[0].receive(other.signer, other.clone()).expect("honest endorsements are accepted");
+        cluster.cycles[0]
+            .receive_endorsement(other.signer, other.clone())
+            .expect("honest endorsements are accepted");
     }
     cluster.collect_outputs(0);
     assert_eq!(
@@ -609,8 +615,8 @@ fn each_snapshot_format_has_a_distinct_version() {
     ];
     for (rules, pinned_version, digest) in pinned {
         let mut cluster = CycleTestCluster::from_genesis(&Genesis { rules, ..genesis() });
-        cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
-        cluster.report(FIRST_WINDOW + 1, |_| summary_with_backlog(37));
+        cluster.commit_reports(FIRST_WINDOW, |_| summary_with_backlog(2));
+        cluster.commit_reports(FIRST_WINDOW + 1, |_| summary_with_backlog(37));
         cluster.deliver_endorsements(&[0, 1, 2, 3]);
         let cycle = &cluster.cycles[0];
         let snapshot = cycle.snapshot();
@@ -620,7 +626,7 @@ fn each_snapshot_format_has_a_distinct_version() {
         assert!(snapshot.ends_with(&analysis));
         let form = (version, Digest::of(&analysis).to_string());
         let mut lines = vec![format!("version {version}, {} bytes", analysis.len())];
-        lines.extend(outline::outline(&cycle.analyzer));
+        lines.extend(outline::compact_debug_lines(&cycle.analyzer));
         transcript::assert_matches(&format!("snapshot-rules-{}", rules.number()), &lines, &form.1);
         assert_eq!(
             form,
@@ -634,24 +640,24 @@ fn each_snapshot_format_has_a_distinct_version() {
 #[test]
 fn signing_records_survive_a_snapshot_install_and_a_restore() {
     let mut cluster = CycleTestCluster::new();
-    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
-    cluster.report(FIRST_WINDOW + 1, |_| summary_with_backlog(37));
+    cluster.commit_reports(FIRST_WINDOW, |_| summary_with_backlog(2));
+    cluster.commit_reports(FIRST_WINDOW + 1, |_| summary_with_backlog(37));
     let snapshot = cluster.cycles[1].snapshot();
     let before = cluster.cycles[0].signing_records();
     cluster.cycles[0].install(&snapshot).expect("the snapshot is this cluster's");
     assert_eq!(cluster.cycles[0].signing_records(), before);
     let mut again = restored_from_snapshot(&cluster, 0, &snapshot);
-    before.iter().for_each(|seal| again.restore(seal.clone()));
+    before.iter().for_each(|seal| again.restore_signing_record(seal.clone()));
     assert_eq!(again.signing_records(), before);
-    assert_eq!(again.newest_report(), Some(WindowIndex::new(FIRST_WINDOW + 1)));
+    assert_eq!(again.newest_reported_window(), Some(WindowIndex::new(FIRST_WINDOW + 1)));
 }
 
 #[test]
 fn a_snapshot_that_is_refused_changes_nothing() {
     let mut cluster = CycleTestCluster::new();
-    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
+    cluster.commit_reports(FIRST_WINDOW, |_| summary_with_backlog(2));
     let sound = cluster.cycles[1].snapshot();
-    cluster.report(FIRST_WINDOW + 1, |_| summary_with_backlog(37));
+    cluster.commit_reports(FIRST_WINDOW + 1, |_| summary_with_backlog(37));
     let root = cluster.cycles[0].snapshot_root_digest();
     let longer = [sound.as_slice(), &[0]].concat();
     for refused in [&sound[..sound.len() - 1], &sound[1..], &longer, &[]] {
@@ -664,14 +670,16 @@ fn a_snapshot_that_is_refused_changes_nothing() {
 fn replica_memory_does_not_grow_with_the_number_of_windows() {
     let mut cluster = CycleTestCluster::new();
     // The last replica acts like the store's follower: it derives everything and endorses nothing.
-    cluster.cycles[3].withhold(super::WithheldEndorsements::Everything);
+    cluster.cycles[3].set_withheld_endorsements(super::WithheldEndorsements::Everything);
     let mut kept = Vec::new();
     for window in 0..96 {
-        cluster.report(FIRST_WINDOW + window, |_| summary_with_backlog(if window % 12 < 6 { 40 } else { 2 }));
+        cluster.commit_reports(FIRST_WINDOW + window, |_| {
+            summary_with_backlog(if window % 12 < 6 { 40 } else { 2 })
+        });
         cluster.deliver_endorsements(&[0, 1, 2]);
         let now = UnixMillis::new((FIRST_WINDOW + window + 1) * WINDOW.as_millis() + 4_000);
         for index in 0..4 {
-            cluster.cycles[index].tick(now);
+            cluster.cycles[index].run_periodic_work(now);
             cluster.collect_outputs(index);
             cluster.outputs[index].signing_records.clear();
         }
@@ -695,9 +703,9 @@ fn replica_memory_does_not_grow_with_the_number_of_windows() {
 #[test]
 fn an_endorsement_for_a_target_that_is_not_known_yet_is_not_an_error() {
     let mut cluster = CycleTestCluster::new();
-    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(37));
+    cluster.commit_reports(FIRST_WINDOW, |_| summary_with_backlog(37));
     let endorsements = &cluster.outputs[1].endorsements;
     let mut ahead = endorsements.first().expect("it derived a plan").clone();
     ahead.subject.of = "airflow/added".into();
-    assert_eq!(cluster.cycles[0].receive(ahead.signer, ahead.clone()), Ok(()));
+    assert_eq!(cluster.cycles[0].receive_endorsement(ahead.signer, ahead.clone()), Ok(()));
 }

@@ -20,7 +20,7 @@ use quorate_types::{ReplicaIndex, SourceId, UnixMillis};
 
 /// The number of windows in which a telemetry problem must appear before the status shows it. A restart
 /// usually causes such problems in up to two windows.
-const MIN_WINDOWS_TO_REPORT: u32 = 3;
+const MIN_WINDOWS_BEFORE_WARNING: u32 = 3;
 
 /// The maximum number of tracked differences between the telemetry that replicas receive. A limit is needed
 /// because a faulty replica can invent new sources in every window.
@@ -49,7 +49,7 @@ pub struct TelemetryProblemTracker {
 
 impl TelemetryProblemTracker {
     /// Updates the tracked telemetry problems from a newly closed window.
-    pub fn observe(&mut self, closed: &MergedWindow, genesis: &Genesis) {
+    pub fn record_window(&mut self, closed: &MergedWindow, genesis: &Genesis) {
         let shown: BTreeSet<&UnevenTelemetry> = closed.uneven.iter().collect();
         self.uneven.retain(|uneven, (_, last)| {
             let has_reported = closed.reporters.iter().any(|(replica, _)| *replica == uneven.replica);
@@ -89,16 +89,14 @@ impl TelemetryProblemTracker {
     /// Returns the replicas whose telemetry has differed from their peers' in the given way for several
     /// windows, each with the affected sources.
     #[must_use]
-    pub fn replicas_with_difference(
+    pub fn replicas_with_uneven_telemetry(
         &self,
         difference: TelemetryDifference,
     ) -> BTreeMap<ReplicaIndex, BTreeSet<SourceId>> {
         let mut replicas: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-        for (uneven, _) in self
-            .uneven
-            .iter()
-            .filter(|(it, (windows, _))| it.difference == difference && *windows >= MIN_WINDOWS_TO_REPORT)
-        {
+        for (uneven, _) in self.uneven.iter().filter(|(it, (windows, _))| {
+            it.difference == difference && *windows >= MIN_WINDOWS_BEFORE_WARNING
+        }) {
             replicas.entry(uneven.replica).or_default().insert(uneven.source.clone());
         }
         replicas
@@ -107,7 +105,8 @@ impl TelemetryProblemTracker {
     /// Returns the policies that could not determine whether their condition holds for several windows in a
     /// row, each with the reason.
     pub fn undecided_policies(&self) -> impl Iterator<Item = (&str, UndecidedReason)> {
-        let lasting = self.undecided.iter().filter(|(_, (windows, _))| *windows >= MIN_WINDOWS_TO_REPORT);
+        let lasting =
+            self.undecided.iter().filter(|(_, (windows, _))| *windows >= MIN_WINDOWS_BEFORE_WARNING);
         lasting.map(|(policy, (_, why))| (policy.as_str(), *why))
     }
 }
@@ -119,8 +118,8 @@ fn undecided_reason(policy: &Policy, reading: IndicatorReading) -> Option<Undeci
     let is_too_wide = match &policy.condition {
         // A lower bound can never prove that the value is below a threshold.
         Condition::Threshold { side: ThresholdSide::Below, .. }
-            if value.is_open()
-                && !value.is_open_below()
+            if value.is_unbounded()
+                && !value.is_unbounded_below()
                 && policy.indicator.statistic.quantile().is_none() =>
         {
             true
@@ -131,7 +130,7 @@ fn undecided_reason(policy: &Policy, reading: IndicatorReading) -> Option<Undeci
             policy.over.is_none() && value.low < *enter && *enter < value.high
         }
         Condition::Capacity(_) | Condition::Detection { .. } | Condition::Expression { .. } => {
-            value.is_open() && policy.indicator.statistic.quantile().is_none()
+            value.is_unbounded() && policy.indicator.statistic.quantile().is_none()
         }
         Condition::Absence { .. } | Condition::Inactivity { .. } | Condition::Conservation { .. } => false,
     };

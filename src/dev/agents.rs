@@ -9,14 +9,14 @@ use std::{collections::BTreeMap, path::PathBuf};
 use crate::error::DevError;
 use quorate_config::{
     PolicyFile,
-    bootstrap::{AgentKeys, Layout},
+    bootstrap::{AgentKeys, ClusterLayout},
     key_file::read_secret_key,
 };
 use quorate_documents::{
     genesis::Genesis,
     policy::{Target, TargetKind},
 };
-use quorate_runtime::{causes::with_causes, durable::replace_file};
+use quorate_runtime::{causes::error_chain, durable::replace_file};
 use quorate_types::TargetId;
 
 /// The prefix of agent process names.
@@ -48,30 +48,34 @@ pub(crate) struct DevAgent {
 }
 
 /// Returns the agents to start. Their worker pools export metrics to `otlp`.
-pub(crate) fn agents(layout: &Layout, genesis: &Genesis, otlp: &str) -> Result<Vec<DevAgent>, DevError> {
-    let path = layout.shared_agent_key();
+pub(crate) fn agents_to_start(
+    layout: &ClusterLayout,
+    genesis: &Genesis,
+    otlp: &str,
+) -> Result<Vec<DevAgent>, DevError> {
+    let path = layout.shared_agent_key_path();
     if path.exists() {
         let key = read_secret_key(&path)
-            .map_err(|error| DevError::NotAsFounded { path, why: with_causes(&error) })?
+            .map_err(|error| DevError::NotAsFounded { path, why: error_chain(&error) })?
             .public();
         let targets: Vec<&Target> = genesis.targets.iter().filter(|target| target.agent == key).collect();
         if !targets.is_empty() {
             return Ok(vec![shared_agent(layout, genesis, &targets, otlp)?]);
         }
     }
-    let with_key = genesis.targets.iter().filter(|target| layout.agent_key(&target.id).exists());
+    let with_key = genesis.targets.iter().filter(|target| layout.agent_key_path(&target.id).exists());
     Ok(with_key.map(|target| separate_agent(layout, target, otlp)).collect())
 }
 
-fn separate_agent(layout: &Layout, target: &Target, otlp: &str) -> DevAgent {
-    let (id, own) = (&target.id, layout.agent(&target.id));
+fn separate_agent(layout: &ClusterLayout, target: &Target, otlp: &str) -> DevAgent {
+    let (id, own) = (&target.id, layout.agent_dir(&target.id));
     DevAgent {
         name: format!("{AGENT_NAME_PREFIX}-{}", id.as_str().replace(['/', ':'], "_")),
         serves: format!("{id} with a worker pool"),
         flags: vec![
             ("--actuator", "worker-pool".to_owned()),
             ("--target", id.to_string()),
-            ("--key", layout.agent_key(id).display().to_string()),
+            ("--key", layout.agent_key_path(id).display().to_string()),
             ("--state-dir", own.join("state").display().to_string()),
             ("--envelopes", own.join("envelopes").display().to_string()),
             ("--slots", initial_slots(target).to_string()),
@@ -83,7 +87,7 @@ fn separate_agent(layout: &Layout, target: &Target, otlp: &str) -> DevAgent {
 }
 
 fn shared_agent(
-    layout: &Layout,
+    layout: &ClusterLayout,
     genesis: &Genesis,
     targets: &[&Target],
     otlp: &str,
@@ -108,7 +112,7 @@ fn shared_agent(
         text += &format!("\n[[engine.target]]\nid = {ids:#?}\nworker_pool = {{ slots = {slots} }}\n");
     }
     let (path, envelopes) =
-        (layout.shared_agent().join("agent.toml"), layout.shared_agent().join("envelopes"));
+        (layout.shared_agent_dir().join("agent.toml"), layout.shared_agent_dir().join("envelopes"));
     replace_file(&path, text.as_bytes()).map_err(|error| DevError::Write { path: path.clone(), error })?;
     Ok(DevAgent {
         name: AGENT_NAME_PREFIX.to_owned(),

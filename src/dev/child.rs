@@ -15,8 +15,8 @@ use tokio::{
     sync::mpsc,
 };
 
-use crate::{directory::open_log, leftovers::DIRECTORY_VARIABLE};
-use quorate_runtime::lifecycle::END_WITH_PARENT;
+use crate::{directory::open_log, leftovers::DATA_DIR_ENV_VAR};
+use quorate_runtime::lifecycle::EXIT_WITH_PARENT_ENV;
 
 const LOG_TARGET: &str = "quorate::dev::child";
 
@@ -26,7 +26,7 @@ const LOG_TARGET: &str = "quorate::dev::child";
 const ENV_PREFIX: &str = "QUORATE_";
 
 /// The only `QUORATE_` variable that children inherit, because all processes can use the same log filter.
-const SHARED_VARIABLE: &str = "QUORATE_LOG_FILTER";
+const INHERITED_ENV_VAR: &str = "QUORATE_LOG_FILTER";
 
 /// How long a child may take to exit after it is asked to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(8);
@@ -84,14 +84,14 @@ impl Child {
         let mut command = Command::new(program);
         for (variable, _) in std::env::vars_os() {
             let text = variable.to_string_lossy();
-            if text.starts_with(ENV_PREFIX) && text != SHARED_VARIABLE {
+            if text.starts_with(ENV_PREFIX) && text != INHERITED_ENV_VAR {
                 command.env_remove(&variable);
             }
         }
         let mut process = command
             .args(arguments)
-            .env(END_WITH_PARENT, "1")
-            .env(DIRECTORY_VARIABLE, directory)
+            .env(EXIT_WITH_PARENT_ENV, "1")
+            .env(DATA_DIR_ENV_VAR, directory)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(errors)

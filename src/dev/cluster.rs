@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use crate::{
-    agents::{AGENT_NAME_PREFIX, agent_keys_for, agents},
+    agents::{AGENT_NAME_PREFIX, agent_keys_for, agents_to_start},
     child::{Child, ChildEvent},
     database::{DatabaseTemplate, ReplicaDatabase},
     directory::DevDirectory,
@@ -27,14 +27,14 @@ use crate::{
 use quorate_config::{
     GenesisDefaults, PolicyFile, ReplaySpeed,
     bootstrap::{
-        BootstrapConfig, Layout, ReplicaLocation, check_parameters, create_cluster_with_agent_keys,
+        BootstrapConfig, ClusterLayout, ReplicaLocation, check_parameters, create_cluster_with_agent_keys,
         write_replica_files,
     },
     key_file::read_secret_key,
     scale_genesis,
 };
 use quorate_documents::{genesis::Genesis, root::VerifiedRoot};
-use quorate_runtime::{causes::with_causes, clock, durable::replace_private_file, text_file};
+use quorate_runtime::{causes::error_chain, clock, durable::replace_private_file, text_file};
 use quorate_types::{Digest, ReplicaIndex, TargetId};
 
 const LOG_TARGET: &str = "quorate::dev::cluster";
@@ -77,7 +77,7 @@ const RELAY_READY_PREFIX: &str = "relay: http";
 const EVENT_QUEUE_CAPACITY: usize = 1_024;
 
 /// How often to check whether the private Postgres is still running.
-const POSTGRES_POLL: Duration = Duration::from_secs(1);
+const POSTGRES_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The file in a replica's directory that stores its database URL.
 const DATABASE_URL_FILE: &str = "database.url";
@@ -132,7 +132,7 @@ pub struct ReadyInfo {
 #[derive(Debug)]
 pub struct DevCluster {
     directory: DevDirectory,
-    layout: Layout,
+    layout: ClusterLayout,
     plan: DevSettings,
     config: DevConfig,
     postgres: Option<PrivatePostgres>,
@@ -152,7 +152,7 @@ impl DevCluster {
         interrupted: watch::Receiver<bool>,
         show: &mut impl FnMut(DevClusterUpdate),
     ) -> Result<Self, DevError> {
-        let layout = Layout::new(directory.path().to_owned());
+        let layout = ClusterLayout::new(directory.path().to_owned());
         let ResolvedDevSettings { plan, is_created } = DevSettings::resolve(directory.path(), &config.asked)?;
         let policies = if is_created { None } else { Some(read_policies(plan.policy.as_deref())?) };
         let cluster = if is_created { Some(check_existing_cluster(&layout, &plan)?) } else { None };
@@ -162,7 +162,7 @@ impl DevCluster {
                 "killed {killed} processes from an earlier run that did not exit"
             )));
         }
-        ports::check_free(plan.addresses(), plan.base_port, plan.otlp_port)?;
+        ports::check_ports_free(plan.addresses(), plan.base_port, plan.otlp_port)?;
         let (event_sender, event_receiver) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         let mut started = Self {
             directory,
@@ -208,13 +208,13 @@ impl DevCluster {
         let replicas = pluralize(self.plan.replicas.into(), "replica");
         show(DevClusterUpdate::Step(format!("starting {replicas}")));
         let names = self.start_replicas()?;
-        self.await_output(&event_marker("ready"), names, &mut interrupted, show).await?;
+        self.await_output(&event_json_fragment("ready"), names, &mut interrupted, show).await?;
         let apis: Vec<String> = (0..self.plan.replicas)
             .map(|index| format!("http://{}", self.plan.replica_addresses(index).1))
             .collect();
         show(DevClusterUpdate::Step("starting the relay".to_owned()));
         self.start_relay(&apis)?;
-        let relay = BTreeSet::from([RELAY.to_owned()]);
+        let relay = BTreeSet::from([RELAY_PROCESS_NAME.to_owned()]);
         self.await_output(RELAY_READY_PREFIX, relay, &mut interrupted, show).await?;
         let envelopes = self.start_agents(&apis, &genesis, &mut interrupted, show).await?;
         let status = apis.first().map(|api| format!("{api}/v1/status"));
@@ -226,7 +226,7 @@ impl DevCluster {
             otlp: format!("http://{}", self.plan.otlp_address()),
             replicas: apis,
             processes,
-            root: self.layout.root(),
+            root: self.layout.root_path(),
             envelopes,
             logs: self.log_directory(),
             databases: if self.postgres.is_some() { urls } else { Vec::new() },
@@ -250,7 +250,7 @@ impl DevCluster {
                 }
                 (None, Some(template)) => DatabaseTemplate::url(template, index),
                 (None, None) => {
-                    let path = self.layout.replica(index.into()).join(DATABASE_URL_FILE);
+                    let path = self.layout.replica_dir(index.into()).join(DATABASE_URL_FILE);
                     std::fs::read_to_string(&path).map(|text| text.trim_end().to_owned()).map_err(
                         |error| DevError::NotAsFounded {
                             path,
@@ -276,8 +276,8 @@ impl DevCluster {
         let Self { plan, layout, .. } = self;
         plan.save(self.directory.path())?;
         for (index, url) in urls.iter().enumerate() {
-            let path = layout.replica(index).join(DATABASE_URL_FILE);
-            std::fs::create_dir_all(layout.replica(index))
+            let path = layout.replica_dir(index).join(DATABASE_URL_FILE);
+            std::fs::create_dir_all(layout.replica_dir(index))
                 .and_then(|()| replace_private_file(&path, format!("{url}\n").as_bytes()))
                 .map_err(|error| DevError::Write { path, error })?;
         }
@@ -289,7 +289,7 @@ impl DevCluster {
             .collect();
         let Some(policies) = policies else {
             write_replica_files(layout, &replicas)?;
-            let genesis = PolicyFile::read(&layout.genesis())?.genesis(&GenesisDefaults::default())?;
+            let genesis = PolicyFile::read(&layout.genesis_path())?.genesis(&GenesisDefaults::default())?;
             if let Some(path) = &plan.policy
                 && let Some(reported) = policy_change_warning(path, &genesis, plan.speed.parse()?)
             {
@@ -307,7 +307,7 @@ impl DevCluster {
             "created a cluster of {}: quorum is {}, {} can fail without stopping the cluster",
             pluralize(size.replicas(), "replica"),
             size.quorum(),
-            match size.faults() {
+            match size.max_faults() {
                 0 => "none".to_owned(),
                 faults => faults.to_string(),
             }
@@ -334,7 +334,7 @@ impl DevCluster {
         for index in 0..self.plan.replicas {
             let name = ReplicaIndex::new(index).to_string();
             let mut arguments = to_strings(["-o", "jsonl", "run", "--config"]);
-            arguments.push(self.layout.replica_config(index.into()).display().to_string());
+            arguments.push(self.layout.replica_config_path(index.into()).display().to_string());
             arguments.extend(self.trace_arguments());
             self.start_child(&name, &arguments)?;
             names.insert(name);
@@ -348,7 +348,7 @@ impl DevCluster {
         arguments.extend(["--queue".to_owned(), self.directory.path().join("relay").display().to_string()]);
         let named = apis.iter().enumerate().map(|(index, api)| format!("r{index}={api}"));
         arguments.extend(named.flat_map(|replica| ["--to".to_owned(), replica]));
-        self.start_child(RELAY, &arguments)
+        self.start_child(RELAY_PROCESS_NAME, &arguments)
     }
 
     /// Starts the agents and waits until they are ready. Returns the directory of each target's signed
@@ -364,10 +364,11 @@ impl DevCluster {
         if !self.config.agents {
             return Ok(envelopes);
         }
-        for agent in agents(&self.layout, genesis, &format!("http://{}", self.plan.otlp_address()))? {
+        for agent in agents_to_start(&self.layout, genesis, &format!("http://{}", self.plan.otlp_address()))?
+        {
             show(DevClusterUpdate::Step(format!("starting the agent for {}", agent.serves)));
             let mut arguments = to_strings(["-o", "jsonl", "agent", "run", "--root"]);
-            arguments.push(self.layout.root().display().to_string());
+            arguments.push(self.layout.root_path().display().to_string());
             arguments.extend(apis.iter().flat_map(|api| ["--replica".to_owned(), api.clone()]));
             arguments.extend(agent.flags.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]));
             arguments.extend(self.trace_arguments());
@@ -387,7 +388,7 @@ impl DevCluster {
                 "{first} {have} in the policy file; `quorate dev` does not start external agents"
             )));
         }
-        self.await_output(&event_marker(ready), names, interrupted, show).await?;
+        self.await_output(&event_json_fragment(ready), names, interrupted, show).await?;
         Ok(envelopes)
     }
 
@@ -451,7 +452,7 @@ impl DevCluster {
                          cannot write to it; to restart Postgres, restart `quorate dev`"
                 ));
             }
-            let received = tokio::time::timeout(POSTGRES_POLL, self.event_receiver.recv()).await;
+            let received = tokio::time::timeout(POSTGRES_POLL_INTERVAL, self.event_receiver.recv()).await;
             match received {
                 Ok(Some(ChildEvent::Line { name, line })) => {
                     return DevClusterUpdate::Event { name, json: line };
@@ -467,7 +468,7 @@ impl DevCluster {
     fn exit_message(&mut self, name: &str) -> String {
         let config = (0..self.plan.replicas)
             .find(|index| ReplicaIndex::new(*index).to_string() == name)
-            .map(|index| self.layout.replica_config(index.into()));
+            .map(|index| self.layout.replica_config_path(index.into()));
         let child = self.children.iter_mut().find(|child| child.name == name);
         let how =
             child.and_then(Child::exit_status).unwrap_or_else(|| "its standard output is closed".to_owned());
@@ -493,7 +494,8 @@ impl DevCluster {
         let (agents, rest): (Vec<_>, Vec<_>) = std::mem::take(&mut self.children)
             .into_iter()
             .partition(|child| child.name.starts_with(AGENT_NAME_PREFIX));
-        let (relay, replicas): (Vec<_>, Vec<_>) = rest.into_iter().partition(|child| child.name == RELAY);
+        let (relay, replicas): (Vec<_>, Vec<_>) =
+            rest.into_iter().partition(|child| child.name == RELAY_PROCESS_NAME);
         for (what, children) in [("agents", agents), ("the relay", relay), ("replicas", replicas)] {
             if children.is_empty() {
                 continue;
@@ -515,7 +517,7 @@ impl DevCluster {
 }
 
 /// The process name of the relay.
-const RELAY: &str = "relay";
+const RELAY_PROCESS_NAME: &str = "relay";
 
 /// Formats a count with its noun, such as "1 replica" or "4 replicas".
 fn pluralize(count: usize, what: &str) -> String {
@@ -538,9 +540,9 @@ fn read_policies(path: Option<&Path>) -> Result<PolicyFile, DevError> {
 
 /// Verifies the root, genesis and replica keys of an existing cluster before any process is started. Returns
 /// the cluster ID.
-fn check_existing_cluster(layout: &Layout, plan: &DevSettings) -> Result<Digest, DevError> {
+fn check_existing_cluster(layout: &ClusterLayout, plan: &DevSettings) -> Result<Digest, DevError> {
     let refused = |path: PathBuf, why: String| DevError::NotAsFounded { path, why };
-    let path = layout.root();
+    let path = layout.root_path();
     let bytes = std::fs::read(&path).map_err(|error: io::Error| refused(path.clone(), error.to_string()))?;
     let root = VerifiedRoot::verify_first(&text_file::to_utf8(bytes))
         .map_err(|error| refused(path.clone(), error.to_string()))?;
@@ -553,14 +555,14 @@ fn check_existing_cluster(layout: &Layout, plan: &DevSettings) -> Result<Digest,
         );
         return Err(refused(path, why));
     }
-    let path = layout.genesis();
+    let path = layout.genesis_path();
     let genesis = PolicyFile::read(&path)?.genesis(&GenesisDefaults::default())?;
     if genesis.digest() != root.root().genesis {
         return Err(refused(path, "does not match the genesis digest in root.json".to_owned()));
     }
     for index in 0..plan.replicas {
-        let path = layout.replica(index.into()).join("replica.key");
-        let key = read_secret_key(&path).map_err(|error| refused(path.clone(), with_causes(&error)))?;
+        let path = layout.replica_dir(index.into()).join("replica.key");
+        let key = read_secret_key(&path).map_err(|error| refused(path.clone(), error_chain(&error)))?;
         match committee.index_of(&key.public()) {
             Some(found) if found.as_u16() == index => {}
             Some(found) => {
@@ -578,7 +580,7 @@ fn check_existing_cluster(layout: &Layout, plan: &DevSettings) -> Result<Digest,
 }
 
 /// Returns the JSON fragment that identifies the event `name` in a child's output.
-fn event_marker(name: &str) -> String {
+fn event_json_fragment(name: &str) -> String {
     format!(r#""event":"{name}""#)
 }
 

@@ -10,7 +10,7 @@ use quorate_store::connect_options;
 use quorate_types::{Digest, ReplicaIndex};
 
 /// The placeholder in a URL template that is replaced by a replica's name (r0, r1, ...).
-const PLACEHOLDER: &str = "{replica}";
+const REPLICA_PLACEHOLDER: &str = "{replica}";
 
 /// The timeout for connecting to the server.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -58,7 +58,7 @@ pub enum DatabaseTemplateError {
 impl DatabaseTemplate {
     /// Returns the database URL of the replica with this index.
     pub(crate) fn url(&self, index: u16) -> String {
-        self.0.replace(PLACEHOLDER, &ReplicaIndex::new(index).to_string())
+        self.0.replace(REPLICA_PLACEHOLDER, &ReplicaIndex::new(index).to_string())
     }
 }
 
@@ -69,7 +69,7 @@ impl FromStr for DatabaseTemplate {
         if !text.starts_with("postgres://") && !text.starts_with("postgresql://") {
             return Err(DatabaseTemplateError::Scheme);
         }
-        if !text.contains(PLACEHOLDER) {
+        if !text.contains(REPLICA_PLACEHOLDER) {
             return Err(DatabaseTemplateError::NoPlaceholder);
         }
         let template = Self(text.to_owned());
@@ -178,7 +178,7 @@ impl ReplicaDatabase {
     pub(crate) async fn ensure_usable(&self, cluster: Option<Digest>) -> Result<(), DevDatabaseError> {
         let mut connection = match connect(&self.options).await {
             Ok(connection) => connection,
-            Err(error) if is_missing(&error) => self.create().await?,
+            Err(error) if is_missing_database_error(&error) => self.create().await?,
             Err(error) => return Err(self.connect_error(&error)),
         };
         let owner = query_database_owner(&mut connection).await;
@@ -255,7 +255,7 @@ async fn connect(options: &PgConnectOptions) -> Result<PgConnection, sqlx::Error
 }
 
 /// Returns whether the error means that the database does not exist (`invalid_catalog_name`).
-fn is_missing(error: &sqlx::Error) -> bool {
+fn is_missing_database_error(error: &sqlx::Error) -> bool {
     error.as_database_error().is_some_and(|error| error.code().as_deref() == Some("3D000"))
 }
 

@@ -9,14 +9,14 @@ use std::{fs, os::unix::ffi::OsStrExt as _, path::Path, time::Duration};
 
 /// The environment variable that holds the cluster directory in every child process. The next `quorate dev`
 /// uses it to find orphaned processes.
-pub(crate) const DIRECTORY_VARIABLE: &str = "QUORATE_DEV_DATA_DIR";
+pub(crate) const DATA_DIR_ENV_VAR: &str = "QUORATE_DEV_DATA_DIR";
 
 /// How long to wait for processes left by an earlier `quorate dev` to exit. It is longer than their own
 /// shutdown timeout.
 const ORPHAN_EXIT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The interval between checks for processes left by an earlier `quorate dev`.
-const POLL: Duration = Duration::from_millis(50);
+const ORPHAN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Waits until all processes that an earlier `quorate dev` started in `directory` have exited, and returns
 /// how many had to be killed. A process is killed if it does not exit in time, for example because it is
@@ -35,7 +35,7 @@ async fn wait_for_orphans_within(directory: &Path, patience: Duration) -> usize 
         if tokio::time::Instant::now() >= until {
             return kill_orphans(directory).await;
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(ORPHAN_POLL_INTERVAL).await;
     }
 }
 
@@ -43,7 +43,7 @@ async fn kill_orphans(directory: &Path) -> usize {
     let mut killed = 0;
     // A process that is blocked on disk I/O cannot be killed. Later checks then report the ports and locks
     // that it holds.
-    for _ in 0..ORPHAN_EXIT_TIMEOUT.as_millis() / POLL.as_millis() {
+    for _ in 0..ORPHAN_EXIT_TIMEOUT.as_millis() / ORPHAN_POLL_INTERVAL.as_millis() {
         let left = find_processes(directory);
         if left.is_empty() {
             break;
@@ -53,13 +53,13 @@ async fn kill_orphans(directory: &Path) -> usize {
             // An error means that the process has already exited.
             let _ = kill_process(pid, Signal::KILL);
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(ORPHAN_POLL_INTERVAL).await;
     }
     killed
 }
 
 fn find_processes(directory: &Path) -> Vec<Pid> {
-    let mark = [DIRECTORY_VARIABLE.as_bytes(), b"=", directory.as_os_str().as_bytes()].concat();
+    let mark = [DATA_DIR_ENV_VAR.as_bytes(), b"=", directory.as_os_str().as_bytes()].concat();
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let numbered =
         entries.filter_map(|entry| Some((entry.file_name().to_str()?.parse().ok()?, entry.path())));
@@ -84,7 +84,9 @@ fn is_alive(process: &Path) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{DIRECTORY_VARIABLE, POLL, find_processes, wait_for_orphans, wait_for_orphans_within};
+    use super::{
+        DATA_DIR_ENV_VAR, ORPHAN_POLL_INTERVAL, find_processes, wait_for_orphans, wait_for_orphans_within,
+    };
     use std::{
         path::Path,
         process::{Child, Command, Stdio},
@@ -93,12 +95,12 @@ mod tests {
 
     fn spawn_sleep(directory: &Path, seconds: &str) -> Child {
         let mut command = Command::new("sleep");
-        command.arg(seconds).env(DIRECTORY_VARIABLE, directory).stdin(Stdio::null());
+        command.arg(seconds).env(DATA_DIR_ENV_VAR, directory).stdin(Stdio::null());
         let child = command.spawn().expect("`sleep` is installed");
         // `spawn` returns while the kernel is still replacing the program: its environment reads as empty
         // until then.
         while find_processes(directory).is_empty() {
-            std::thread::sleep(POLL);
+            std::thread::sleep(ORPHAN_POLL_INTERVAL);
         }
         child
     }

@@ -22,5 +22,5 @@ pub use cluster::{DevCluster, DevClusterUpdate, DevConfig, ReadyInfo};
 pub use database::{DatabaseTemplate, DatabaseTemplateError, DevDatabaseError};
 pub use directory::{DevDirectory, DevDirectoryError};
 pub use error::DevError;
-pub use ports::{PortsInUseError, TakenPort};
+pub use ports::{PortsInUseError, UnavailablePort};
 pub use settings::{DevOptions, DevSettings, DevSettingsError};

@@ -12,11 +12,11 @@ use std::{
 
 /// The distance between the values of `--base-port` that are tried when searching for a free port range to
 /// suggest.
-const SUGGESTION_STEP: u16 = 100;
+const BASE_PORT_SEARCH_STEP: u16 = 100;
 
 /// A socket address that cannot be bound, with the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TakenPort {
+pub struct UnavailablePort {
     /// The address that cannot be bound.
     pub address: SocketAddr,
     /// The flag that changes the port.
@@ -30,7 +30,7 @@ pub struct TakenPort {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PortsInUseError {
     /// The addresses that cannot be bound. Never empty.
-    pub taken: Vec<TakenPort>,
+    pub taken: Vec<UnavailablePort>,
     /// Suggested flags with which all ports would be free.
     pub instead: Option<String>,
 }
@@ -39,7 +39,7 @@ impl fmt::Display for PortsInUseError {
     /// Formats the error. Adjacent ports with the same reason, usually the two ports of a replica, are listed
     /// together.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let together = |one: &TakenPort, next: &TakenPort| one.why == next.why;
+        let together = |one: &UnavailablePort, next: &UnavailablePort| one.why == next.why;
         for (index, group) in self.taken.chunk_by(together).enumerate() {
             let ports: Vec<_> = group.iter().map(|taken| taken.address.to_string()).collect();
             let separator = if index == 0 { "" } else { ", " };
@@ -59,7 +59,7 @@ impl fmt::Display for PortsInUseError {
 impl std::error::Error for PortsInUseError {}
 
 /// Checks that every address is free: the replicas' ports from `base_port` upwards, and the relay's port.
-pub(crate) fn check_free(
+pub(crate) fn check_ports_free(
     addresses: impl Iterator<Item = (SocketAddr, &'static str)>,
     base_port: u16,
     otlp_port: u16,
@@ -69,7 +69,7 @@ pub(crate) fn check_free(
     for (address, flag) in addresses {
         count = count.saturating_add(u16::from(flag == "--base-port"));
         if let Err(error) = TcpListener::bind(address) {
-            taken.push(TakenPort { address, flag, why: describe_bind_error(address, &error) });
+            taken.push(UnavailablePort { address, flag, why: describe_bind_error(address, &error) });
         }
     }
     if taken.is_empty() {
@@ -82,7 +82,7 @@ pub(crate) fn check_free(
     let base = base.filter(|base| relay || !(*base..base.saturating_add(count)).contains(&otlp_port));
     let otlp = base.and_then(|base| {
         let clear = |port: &u16| !(base..base.saturating_add(count)).contains(port);
-        (otlp_port..=u16::MAX).skip(1).filter(clear).find(|port| is_free(host, *port))
+        (otlp_port..=u16::MAX).skip(1).filter(clear).find(|port| is_port_free(host, *port))
     });
     let mut instead = Vec::new();
     instead.extend(base.filter(|_| replicas).map(|base| format!("--base-port {base}")));
@@ -90,7 +90,7 @@ pub(crate) fn check_free(
     Err(PortsInUseError { taken, instead: Some(instead.join(" ")).filter(|instead| !instead.is_empty()) })
 }
 
-fn is_free(host: IpAddr, port: u16) -> bool {
+fn is_port_free(host: IpAddr, port: u16) -> bool {
     TcpListener::bind((host, port)).is_ok()
 }
 
@@ -98,9 +98,9 @@ fn is_free(host: IpAddr, port: u16) -> bool {
 fn next_free_base_port(host: IpAddr, base_port: u16, count: u16) -> Option<u16> {
     let mut base = base_port;
     loop {
-        base = base.checked_add(SUGGESTION_STEP)?;
+        base = base.checked_add(BASE_PORT_SEARCH_STEP)?;
         let last = base.checked_add(count)?;
-        if (base..last).all(|port| is_free(host, port)) {
+        if (base..last).all(|port| is_port_free(host, port)) {
             return Some(base);
         }
     }
@@ -149,7 +149,7 @@ fn listening_inode(line: &str, port: u16) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
-    use super::check_free;
+    use super::check_ports_free;
     use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
     #[test]
@@ -173,7 +173,7 @@ mod tests {
             ]
             .into_iter()
         };
-        let taken = check_free(addresses(), base, base + 2).expect_err("two are taken");
+        let taken = check_ports_free(addresses(), base, base + 2).expect_err("two are taken");
         let reported = taken.to_string();
         let me = std::process::id();
         let line = format!("127.0.0.1:{base} and 127.0.0.1:{} are taken by ", base + 1);
@@ -184,6 +184,6 @@ mod tests {
         );
         assert!(reported.contains("currently free: --base-port "), "{reported}");
         drop((one, two));
-        assert_eq!(check_free(addresses(), base, base + 2), Ok(()));
+        assert_eq!(check_ports_free(addresses(), base, base + 2), Ok(()));
     }
 }

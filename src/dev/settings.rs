@@ -11,12 +11,12 @@ use std::{
 };
 
 use crate::database::DatabaseTemplate;
-use quorate_config::bootstrap::Layout;
+use quorate_config::bootstrap::ClusterLayout;
 use quorate_runtime::durable::replace_file;
 
 /// The format version of a development cluster's directory. It covers the layout and the formats of all files
 /// in it.
-const VERSION: u32 = 2;
+const DIRECTORY_FORMAT_VERSION: u32 = 2;
 
 /// The options from the command line. An omitted option takes the saved value or the default.
 #[derive(Clone, Debug, Default)]
@@ -101,7 +101,7 @@ pub enum DevSettingsError {
     /// The directory has a format version that this version of quorate cannot read.
     #[error(
         "{}: created by quorate {made_by} (directory format {made}); this is quorate {}, which reads \
-         only format {VERSION}; choose another --data-dir, or delete this one if its data is not needed",
+         only format {DIRECTORY_FORMAT_VERSION}; choose another --data-dir, or delete this one if its data is not needed",
         folder.display(), env!("CARGO_PKG_VERSION")
     )]
     OtherVersion {
@@ -186,8 +186,8 @@ impl DevSettings {
         directory: &Path,
         asked: &DevOptions,
     ) -> Result<ResolvedDevSettings, DevSettingsError> {
-        let layout = Layout::new(directory.to_owned());
-        let is_created = layout.root().exists();
+        let layout = ClusterLayout::new(directory.to_owned());
+        let is_created = layout.root_path().exists();
         let made = Self::read(directory)?;
         if is_created && made.is_none() {
             return Err(DevSettingsError::NotOurs { folder: directory.to_owned() });
@@ -217,7 +217,7 @@ impl DevSettings {
             why: error.to_string(),
         };
         let any: DevVersionHeader = serde_json::from_str(&text).map_err(damaged)?;
-        if any.version != VERSION {
+        if any.version != DIRECTORY_FORMAT_VERSION {
             return Err(DevSettingsError::OtherVersion {
                 folder: directory.to_owned(),
                 made: any.version,
@@ -254,7 +254,7 @@ impl DevSettings {
 
     fn merge_with_options(made: Option<Self>, asked: &DevOptions) -> Self {
         let made = made.unwrap_or_else(|| Self {
-            version: VERSION,
+            version: DIRECTORY_FORMAT_VERSION,
             made_by: env!("CARGO_PKG_VERSION").to_owned(),
             replicas: 4,
             base_port: 7100,
@@ -323,8 +323,8 @@ impl DevSettings {
     }
 }
 
-fn existing_replica_directory(layout: &Layout, index: u16) -> Option<PathBuf> {
-    Some(layout.replica(usize::from(index))).filter(|directory| directory.exists())
+fn existing_replica_directory(layout: &ClusterLayout, index: u16) -> Option<PathBuf> {
+    Some(layout.replica_dir(usize::from(index))).filter(|directory| directory.exists())
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "it is called on an iterator of owned paths")]

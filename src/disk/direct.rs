@@ -1,9 +1,9 @@
 //! [I/O] Direct I/O for large appends, which bypasses the page cache.
 //!
 //! A block is synced immediately and rarely read again, and a direct write takes a tenth of the CPU time of a
-//! cached one. It requires a buffer whose address is aligned with its file offset (see [`ALIGNMENT`]). Other
-//! buffers go through the cache. Invariant: the file's contents are the same either way, and only whole,
-//! previously unwritten sectors are written directly.
+//! cached one. It requires a buffer whose address is aligned with its file offset (see
+//! [`DIRECT_IO_ALIGNMENT`]). Other buffers go through the cache. Invariant: the file's contents are the same
+//! either way, and only whole, previously unwritten sectors are written directly.
 
 use rustix::{fs::OFlags, io::Errno};
 use std::{
@@ -13,7 +13,7 @@ use std::{
     path::Path,
 };
 
-use crate::ALIGNMENT;
+use crate::DIRECT_IO_ALIGNMENT;
 
 /// The minimum size of a direct write. A smaller one is not worth the extra round trip to the disk.
 const MIN_DIRECT_WRITE_BYTES: usize = 128 * 1024;
@@ -41,18 +41,18 @@ impl Appender {
 
     /// Appends `bytes` and returns how many of them bypassed the page cache.
     pub(crate) fn append(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let head = bytes.as_ptr().addr().wrapping_neg() % ALIGNMENT;
+        let head = bytes.as_ptr().addr().wrapping_neg() % DIRECT_IO_ALIGNMENT;
         let (mut cached, mut written) = (bytes, 0);
         if let Some(direct) = &self.direct
             && bytes.len() >= MIN_DIRECT_WRITE_BYTES
-            && (self.file.metadata()?.len() + head as u64).is_multiple_of(ALIGNMENT as u64)
+            && (self.file.metadata()?.len() + head as u64).is_multiple_of(DIRECT_IO_ALIGNMENT as u64)
         {
             let (head, rest) = bytes.split_at(head);
             self.file.write_all(head)?;
-            match rustix::io::write(direct, &rest[..rest.len() - rest.len() % ALIGNMENT]) {
+            match rustix::io::write(direct, &rest[..rest.len() - rest.len() % DIRECT_IO_ALIGNMENT]) {
                 Ok(count) => written = count,
                 Err(Errno::INTR) => {}
-                // The disk's sectors are larger than `ALIGNMENT`, so stop using direct I/O.
+                // The disk's sectors are larger than `DIRECT_IO_ALIGNMENT`, so stop using direct I/O.
                 Err(Errno::INVAL) => self.direct = None,
                 Err(error) => return Err(error.into()),
             }
@@ -66,7 +66,7 @@ impl Appender {
 mod tests {
     use std::fs::{self, OpenOptions};
 
-    use super::{ALIGNMENT, Appender, MIN_DIRECT_WRITE_BYTES};
+    use super::{Appender, DIRECT_IO_ALIGNMENT, MIN_DIRECT_WRITE_BYTES};
 
     #[test]
     fn the_file_contents_do_not_depend_on_buffer_alignment() {
@@ -78,11 +78,11 @@ mod tests {
         let mut expected = Vec::new();
         let lengths = [MIN_DIRECT_WRITE_BYTES, 1, MIN_DIRECT_WRITE_BYTES - 1, MIN_DIRECT_WRITE_BYTES + 5_000];
         for (length, offset) in [0, 1].into_iter().flat_map(|offset| lengths.map(|length| (length, offset))) {
-            let start = expected.len().wrapping_sub(memory.as_ptr().addr()) % ALIGNMENT + offset;
+            let start = expected.len().wrapping_sub(memory.as_ptr().addr()) % DIRECT_IO_ALIGNMENT + offset;
             let bytes = &memory[start..start + length];
             let cached = length - appender.append(bytes).unwrap();
             if appender.direct.is_some() && offset == 0 && length >= MIN_DIRECT_WRITE_BYTES {
-                assert!(cached < 2 * ALIGNMENT, "{cached} of {length}");
+                assert!(cached < 2 * DIRECT_IO_ALIGNMENT, "{cached} of {length}");
             } else {
                 assert_eq!(cached, length);
             }

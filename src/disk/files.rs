@@ -98,12 +98,12 @@ impl FileDisk {
     fn appender_for(&mut self, name: &str) -> Result<&mut Appender, DiskError> {
         let appending = match self.appending.take().filter(|(kept, _)| kept == name) {
             Some(kept) => kept,
-            None => self.open_with(&mut OpenOptions::new(), name)?,
+            None => self.open_appender(&mut OpenOptions::new(), name)?,
         };
         Ok(&mut self.appending.insert(appending).1)
     }
 
-    fn open_with(&self, options: &mut OpenOptions, name: &str) -> Result<(String, Appender), DiskError> {
+    fn open_appender(&self, options: &mut OpenOptions, name: &str) -> Result<(String, Appender), DiskError> {
         let path = self.path.join(name);
         let file = options.append(true).open(&path).map_err(to_disk_error(name))?;
         Ok((name.to_owned(), Appender::new(file, &path)))
@@ -128,7 +128,7 @@ impl Disk for FileDisk {
             // advice, so a failure is harmless.
             let _ = fadvise(finished.file(), 0, None, Advice::DontNeed);
         }
-        self.appending = Some(self.open_with(OpenOptions::new().create_new(true).mode(0o600), name)?);
+        self.appending = Some(self.open_appender(OpenOptions::new().create_new(true).mode(0o600), name)?);
         Ok(())
     }
 

@@ -18,7 +18,7 @@ pub use header::{HeaderError, SALT_BYTES, Salt, decode_header, encode_header};
 
 /// The alignment for zero-copy writes: the largest sector size of common disks. A buffer can be written
 /// without a copy if its memory address and its file offset are equal modulo this value.
-pub const ALIGNMENT: usize = 4096;
+pub const DIRECT_IO_ALIGNMENT: usize = 4096;
 
 /// Append-only files in one flat directory.
 ///

@@ -9,7 +9,7 @@ use quorate_types::{CycleNumber, Digest, Quantity, TargetId, UnixMillis, WindowI
 
 /// The value that marks an open end of an interval (since rules version 3): 10^20. It exceeds every
 /// threshold, but is small enough for expressions to compute with.
-pub const UNBOUNDED: Quantity = Quantity::from_nanos(10_i128.pow(29));
+pub const UNBOUNDED_SENTINEL: Quantity = Quantity::from_nanos(10_i128.pow(29));
 
 /// The range of possible values of a metric, merged from the replicas' reports. If at most f reports are
 /// wrong or missing, both ends lie within the range of values that honest replicas reported (MERGE-6).
@@ -33,9 +33,9 @@ impl Interval {
     /// Returns the interval between two ends. Its median is the midpoint. If one end is unbounded, the median
     /// is the other end.
     #[must_use]
-    pub fn between(low: Quantity, high: Quantity) -> Self {
+    pub fn from_bounds(low: Quantity, high: Quantity) -> Self {
         let ends = Self { low, median: low, high };
-        let median = match (ends.is_open_below(), ends.is_open_above()) {
+        let median = match (ends.is_unbounded_below(), ends.is_unbounded_above()) {
             (false, true) => low,
             (true, false) => high,
             (true, true) | (false, false) => Quantity::from_nanos(low.as_nanos().midpoint(high.as_nanos())),
@@ -45,33 +45,33 @@ impl Interval {
 
     /// Returns whether the value has no known upper bound.
     #[must_use]
-    pub fn is_open_above(self) -> bool {
-        self.high >= UNBOUNDED && self.low < self.high
+    pub fn is_unbounded_above(self) -> bool {
+        self.high >= UNBOUNDED_SENTINEL && self.low < self.high
     }
 
     /// Returns whether the value has no known lower bound.
     #[must_use]
-    pub fn is_open_below(self) -> bool {
+    pub fn is_unbounded_below(self) -> bool {
         // An exclusive bound is one step higher.
-        self.low.plus(UNBOUNDED) < Quantity::ONE && self.low < self.high
+        self.low.plus(UNBOUNDED_SENTINEL) < Quantity::ONE && self.low < self.high
     }
 
     /// Returns whether either end is open.
     #[must_use]
-    pub fn is_open(self) -> bool {
-        self.is_open_above() || self.is_open_below()
+    pub fn is_unbounded(self) -> bool {
+        self.is_unbounded_above() || self.is_unbounded_below()
     }
 
     /// Removes the upper bound.
     #[must_use]
     pub fn without_upper_bound(self) -> Self {
-        Self { high: self.high.max(UNBOUNDED), ..self }
+        Self { high: self.high.max(UNBOUNDED_SENTINEL), ..self }
     }
 
     /// Removes the lower bound.
     #[must_use]
     pub fn without_lower_bound(self) -> Self {
-        Self { low: self.low.min(Quantity::ZERO.minus(UNBOUNDED)), ..self }
+        Self { low: self.low.min(Quantity::ZERO.minus(UNBOUNDED_SENTINEL)), ..self }
     }
 
     /// Adds two intervals. The result contains every sum of one value from each.
@@ -93,7 +93,7 @@ impl fmt::Display for Interval {
         // A bucket starts one billionth above its exclusive lower bound. Display the bound itself.
         let is_exclusive = self.low.as_nanos().rem_euclid(1_000) == 1;
         let low = self.low.minus(Quantity::from_nanos(is_exclusive.into()));
-        match (self.is_open_below(), self.is_open_above()) {
+        match (self.is_unbounded_below(), self.is_unbounded_above()) {
             (false, false) => write!(f, "{low}..{}", self.high),
             (false, true) if is_exclusive => write!(f, "more than {low}"),
             (false, true) => write!(f, "at least {low}"),
@@ -291,5 +291,14 @@ impl fmt::Display for Finding {
             | Symptom::Contradicted
             | Symptom::Withheld => write!(f, " {seen}, compared with {against}"),
         }
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Interval {
+    #[must_use]
+    pub fn between(low: Quantity, high: Quantity) -> Self {
+        Self::from_bounds(low, high)
     }
 }

@@ -19,7 +19,7 @@ use crate::{
 };
 use quorate_types::{
     Committee, CycleNumber, Digest, Envelope, Epoch, Evidence, HeadNumber, Protocol, PublicKey, ReplicaIndex,
-    SecretKey, Shard, SignedStatement, TargetId, UnixMillis, WindowIndex, pae,
+    SecretKey, Shard, SignedStatement, TargetId, UnixMillis, WindowIndex, encode_pae,
 };
 
 /// The agreed time at which the fixture plan is issued.
@@ -65,15 +65,15 @@ pub fn double_report(index: u16) -> Evidence {
     let signed = |missed| {
         let (signed_at, body) = (UnixMillis::ZERO, Digest::ZERO);
         let header = ReportHeader { replica, window, selection: None, missed, signed_at, body };
-        let bytes = header.statement(&committee().domain(0));
+        let bytes = header.signing_bytes(&committee().domain(0));
         SignedStatement { signature: replica_keys()[replica.as_usize()].sign(&bytes), bytes }
     };
-    Evidence::contradiction(replica, signed(MissedSamples::Nothing), signed(MissedSamples::Anything))
+    Evidence::from_contradiction(replica, signed(MissedSamples::Nothing), signed(MissedSamples::Anything))
 }
 
 /// Signs a body with each of `signers` and returns the envelope as JSON.
 pub fn signed_envelope(document_type: &str, body: Vec<u8>, signers: &[SecretKey]) -> Vec<u8> {
-    let bytes = pae(document_type, &body);
+    let bytes = encode_pae(document_type, &body);
     let signatures = signers.iter().map(|key| (key.public().id(), key.sign(&bytes))).collect();
     Envelope::new(document_type, body, signatures).to_json()
 }

@@ -16,9 +16,9 @@ mod instances;
 mod policies;
 
 pub use blast_radius::ChangingTargets;
-pub use instances::{Instances, MAX_INSTANCES, Template, format_truncated_names};
+pub use instances::{MAX_INSTANCES, Template, TemplateInstanceIndex, format_truncated_names};
 pub use policies::{
-    MAX_WITNESSES, check_capacity, check_detection, check_fallback, check_over_period, check_witness,
+    MAX_WITNESSES, check_capacity, check_detection, check_event_count_period, check_fallback, check_witness,
     referenced_policy,
 };
 
@@ -52,7 +52,7 @@ pub const MAX_PLANS_PER_HOUR: u32 = 3600;
 pub const MAX_RETRIED_TASKS: u32 = 100;
 /// The maximum number of series in a target's `seen` list, which names the series that measure the target's
 /// state. A workflow engine reports a pool's slots in about four series, one per slot state.
-pub const MAX_SEEN_SERIES: usize = 8;
+pub const MAX_TARGET_STATE_SERIES: usize = 8;
 /// The maximum number of labels on a target. Labels are used to select the target's series, and a few are
 /// enough for that.
 const MAX_LABELS: usize = 8;
@@ -69,11 +69,11 @@ pub const CHECKPOINT_INTERVAL: u64 = 256;
 const MAX_CHECKPOINT_INTERVAL: u64 = 65_536;
 /// The maximum number of values of a choice target (one that is set to one of several named values). Every
 /// plan for the target lists all of them.
-pub const MAX_CHOICES: usize = 32;
+pub const MAX_CHOICES_PER_TARGET: usize = 32;
 /// The maximum length of a number target's unit, in bytes. It fits a few words.
 pub const MAX_UNIT_BYTES: usize = 64;
 /// The maximum lifetime of a plan. After a day, the observations behind a plan are out of date.
-pub const LONGEST_EXPIRY: Millis = Millis::from_secs(24 * 60 * 60);
+pub const MAX_PLAN_LIFETIME: Millis = Millis::from_secs(24 * 60 * 60);
 /// How long the plan history is kept. A cooldown cannot be longer, because the plan that started it would
 /// already be dropped.
 pub const PLAN_HISTORY_RETENTION: Millis = Millis::from_secs(3600);
@@ -95,7 +95,7 @@ pub struct Genesis {
     pub policies: Vec<Policy>,
     /// The policies with `for_each`, from which the per-target entries in `policies` were generated.
     /// [`Self::with_policies`] sets both fields.
-    pub instances: Instances,
+    pub instances: TemplateInstanceIndex,
 }
 
 impl BorshSerialize for Genesis {
@@ -124,7 +124,14 @@ impl Genesis {
         targets: Vec<Target>,
         sources: Vec<BoundSource>,
     ) -> Self {
-        Self { rules, parameters, targets, sources, policies: Vec::new(), instances: Instances::default() }
+        Self {
+            rules,
+            parameters,
+            targets,
+            sources,
+            policies: Vec::new(),
+            instances: TemplateInstanceIndex::default(),
+        }
     }
 
     /// Returns the digest that the first root commits to.
@@ -284,7 +291,7 @@ fn check_targets(targets: &[Target], rules: Rules) -> Result<(), GenesisError> {
     if targets.len() > MAX_TARGETS {
         return Err(GenesisError::TooMany { what: "targets", got: targets.len(), most: MAX_TARGETS });
     }
-    check_order(targets, rules)?;
+    check_target_order(targets, rules)?;
     for shard in targets.chunks(SHARD_TARGETS) {
         let bytes: usize = shard.iter().map(|target| target.id.as_str().len() + HEAD_ENTRY_BYTES).sum();
         if bytes + HEAD_OVERHEAD_BYTES > MAX_DOCUMENT_BYTES
@@ -306,7 +313,7 @@ fn check_targets(targets: &[Target], rules: Rules) -> Result<(), GenesisError> {
         {
             return Err(refused("target labels and `mode` need rules 2, but this cluster uses rules 1"));
         }
-        check_kind(&target.kind).map_err(refused)?;
+        check_target_limits(&target.kind).map_err(refused)?;
         check_labels(&target.labels).map_err(refused)?;
         if !(1..=MAX_PLANS_PER_HOUR).contains(&target.plans_per_hour) {
             return Err(refused("plans_per_hour must be 1 to 3600"));
@@ -322,7 +329,7 @@ fn check_targets(targets: &[Target], rules: Rules) -> Result<(), GenesisError> {
         {
             return Err(refused("only pool and number targets can list series that measure their value"));
         }
-        if target.seen.len() > MAX_SEEN_SERIES {
+        if target.seen.len() > MAX_TARGET_STATE_SERIES {
             return Err(refused("at most 8 series may measure a target's value"));
         }
     }
@@ -331,7 +338,7 @@ fn check_targets(targets: &[Target], rules: Rules) -> Result<(), GenesisError> {
 
 /// Checks that target names are unique. Under rules 1 they must also be sorted; from rules 2 on, added
 /// targets are appended.
-fn check_order(targets: &[Target], rules: Rules) -> Result<(), GenesisError> {
+fn check_target_order(targets: &[Target], rules: Rules) -> Result<(), GenesisError> {
     let pair = targets.windows(2).find_map(|pair| match pair {
         [earlier, later] if earlier.id >= later.id => Some((earlier.id.clone(), later.id.clone())),
         _ => None,
@@ -365,7 +372,7 @@ pub fn check_labels(labels: &TargetLabels) -> Result<(), &'static str> {
 ///
 /// # Errors
 /// Returns a message that states the violated requirement.
-pub fn check_kind(kind: &TargetKind) -> Result<(), &'static str> {
+pub fn check_target_limits(kind: &TargetKind) -> Result<(), &'static str> {
     match kind {
         TargetKind::Pool { initial, min, max, .. } | TargetKind::Number { initial, min, max, .. }
             if !(min..=max).contains(&initial) =>
@@ -386,7 +393,7 @@ pub fn check_kind(kind: &TargetKind) -> Result<(), &'static str> {
             Err("`most` must be from 1 to 100 (the number of tasks that one plan may retry), and `within` \
                  must be more than 0 (the maximum age of a failure to retry)")
         }
-        TargetKind::Choice { values, .. } if !(2..=MAX_CHOICES).contains(&values.len()) => {
+        TargetKind::Choice { values, .. } if !(2..=MAX_CHOICES_PER_TARGET).contains(&values.len()) => {
             Err("`values` must list 2 to 32 names")
         }
         TargetKind::Choice { values, .. }
@@ -441,7 +448,7 @@ pub struct Parameters {
 
 /// The default wait for late samples from rules 2 on. By default, Prometheus sends a sample within 5 s of
 /// scraping it.
-const GRACE: Millis = Millis::from_secs(6);
+const DEFAULT_GRACE_PERIOD: Millis = Millis::from_secs(6);
 
 /// The maximum clock skew between a replica and its peers, from rules 2 on. A clock that is ahead shortens
 /// the replica's wait for late samples by the same amount.
@@ -455,7 +462,7 @@ impl Parameters {
         if !rules.has_fixed_default_grace() {
             return first;
         }
-        let grace = GRACE.min(window);
+        let grace = DEFAULT_GRACE_PERIOD.min(window);
         let deadline = first.deadline.max(grace.plus(first.settle).plus(window.times(2)));
         Self { grace, deadline, ..first }
     }

@@ -278,7 +278,7 @@ impl PendingSeries {
 impl SeriesSummary {
     /// Returns whether the series had no sample in the window.
     #[must_use]
-    pub const fn is_awaited(&self) -> bool {
+    pub const fn is_awaiting_sample(&self) -> bool {
         matches!(self, Self::Awaited(_))
     }
 
@@ -305,7 +305,7 @@ impl WindowSummary {
     pub fn is_valid_under(&self, rules: Rules) -> bool {
         let is_exact = |summary: &SeriesSummary| matches!(summary, SeriesSummary::Distribution { buckets, .. } if buckets.is_exact());
         (rules.quantiles_are_intervals() || !self.series.values().any(is_exact))
-            && (rules.reports_await_series() || !self.series.values().any(SeriesSummary::is_awaited))
+            && (rules.reports_await_series() || !self.series.values().any(SeriesSummary::is_awaiting_sample))
     }
 }
 
@@ -355,7 +355,7 @@ pub enum UnconfirmedSources {
         /// The digest of the sources that the genesis and its policies name.
         named: Digest,
         /// One bit for each source that the genesis or its policies name, in sorted order, least significant
-        /// bit first.
+        /// bit first. A set bit means that samples of that source may be missing.
         bits: Vec<u8>,
     },
 }
@@ -552,7 +552,7 @@ impl ReportHeader {
     /// # Panics
     /// Never panics, because writing to memory cannot fail.
     #[must_use]
-    pub fn statement(&self, domain: &Domain) -> Vec<u8> {
+    pub fn signing_bytes(&self, domain: &Domain) -> Vec<u8> {
         let body = borsh::to_vec(self).expect("writing to memory does not fail");
         statement_bytes(StatementKind::Report, domain, &body)
     }
@@ -560,7 +560,7 @@ impl ReportHeader {
     /// Signs the header and returns it with the signature.
     #[must_use]
     pub fn sign(self, domain: &Domain, key: &SecretKey) -> SignedReport {
-        let signature = key.sign(&self.statement(domain));
+        let signature = key.sign(&self.signing_bytes(domain));
         SignedReport { header: self, signature }
     }
 }
@@ -568,7 +568,7 @@ impl ReportHeader {
 /// A replica's clock reading, sent without a report. It advances the cluster's agreed time when open windows
 /// cannot close until that time has passed.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Tick {
+pub struct ClockReading {
     /// The replica that sends this clock reading.
     pub replica: ReplicaIndex,
     /// The time of signing, by the replica's clock.
@@ -577,29 +577,29 @@ pub struct Tick {
 
 /// A replica's clock reading with its signature.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct SignedTick {
+pub struct SignedClockReading {
     /// The clock reading that was signed.
-    pub tick: Tick,
+    pub tick: ClockReading,
     /// The replica's signature over the clock reading, as a statement of kind `Tick`.
     pub signature: Signature,
 }
 
-impl Tick {
+impl ClockReading {
     /// Returns the bytes that the replica signs.
     ///
     /// # Panics
     /// Never panics, because writing to memory cannot fail.
     #[must_use]
-    pub fn statement(&self, domain: &Domain) -> Vec<u8> {
+    pub fn signing_bytes(&self, domain: &Domain) -> Vec<u8> {
         let body = borsh::to_vec(self).expect("writing to memory does not fail");
         statement_bytes(StatementKind::Tick, domain, &body)
     }
 
     /// Signs this clock reading and returns it with the signature.
     #[must_use]
-    pub fn sign(self, domain: &Domain, key: &SecretKey) -> SignedTick {
-        let signature = key.sign(&self.statement(domain));
-        SignedTick { tick: self, signature }
+    pub fn sign(self, domain: &Domain, key: &SecretKey) -> SignedClockReading {
+        let signature = key.sign(&self.signing_bytes(domain));
+        SignedClockReading { tick: self, signature }
     }
 }
 
@@ -630,6 +630,11 @@ impl MissedSamples {
 #[doc(hidden)]
 impl ReportHeader {
     #[must_use]
+    pub fn statement(&self, domain: &Domain) -> Vec<u8> {
+        self.signing_bytes(domain)
+    }
+
+    #[must_use]
     pub fn is_of(&self, rules: Rules) -> bool {
         self.is_valid_under(rules)
     }
@@ -650,5 +655,14 @@ impl UnconfirmedSources {
     #[must_use]
     pub fn of(sources: BTreeSet<SourceId>, named: &BTreeSet<&SourceId>, rules: Rules) -> Self {
         Self::from_sources(sources, named, rules)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ClockReading {
+    #[must_use]
+    pub fn statement(&self, domain: &Domain) -> Vec<u8> {
+        self.signing_bytes(domain)
     }
 }

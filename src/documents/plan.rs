@@ -72,7 +72,7 @@ impl DesiredState {
     /// Returns whether a target remains in this kind of state, so that an agent can observe it without a
     /// plan. It is false for a retry or a notification, which are one-time events.
     #[must_use]
-    pub const fn is_lasting(self) -> bool {
+    pub const fn is_persistent(self) -> bool {
         match self {
             Self::Slots { .. }
             | Self::Number { .. }
@@ -85,7 +85,7 @@ impl DesiredState {
 
     /// Returns a pool's slot count or a number's value, or `None` for a state that is not numeric.
     #[must_use]
-    pub const fn amount(self) -> Option<u32> {
+    pub const fn numeric_value(self) -> Option<u32> {
         match self {
             Self::Slots { slots: amount } | Self::Number { value: amount } => Some(amount),
             Self::Paused {}
@@ -390,6 +390,15 @@ impl DecimalValue {
     #[must_use]
     pub fn exactly(value: Quantity, unit: &str) -> Option<Self> {
         Self::from_quantity_exact(value, unit)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl DesiredState {
+    #[must_use]
+    pub const fn amount(self) -> Option<u32> {
+        self.numeric_value()
     }
 }
 

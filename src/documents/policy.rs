@@ -21,7 +21,9 @@ use quorate_types::{Millis, PublicKey, Quantity, Sensitivity, ShortName, SourceI
 mod encoding;
 mod template;
 
-pub use template::{ForEach, TargetLabels, instance_name, matches, notification_name, split_instance_name};
+pub use template::{
+    ForEach, TargetLabels, instance_name, matches_glob, notification_name, split_instance_name,
+};
 
 /// A filter that selects series by source, metric name and attributes. A series must match every field.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]

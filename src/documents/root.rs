@@ -17,7 +17,7 @@ use crate::{
 };
 use quorate_types::{
     Committee, CommitteeError, Digest, Envelope, EnvelopeError, Epoch, EpochOrigin, KeyError, KeyId,
-    Protocol, PublicKey, ReplicaIndex, SecretKey, TargetId, UnixMillis, from_strict_json, on_off, pae,
+    Protocol, PublicKey, ReplicaIndex, SecretKey, TargetId, UnixMillis, encode_pae, from_strict_json, on_off,
 };
 
 pub use chain::{PredecessorRoot, Roots, is_address};
@@ -155,13 +155,13 @@ impl Root {
             signatures
                 .extend(earlier.signatures().iter().filter(|(signer, _)| *signer != public.id()).copied());
         }
-        signatures.push((public.id(), key.sign(&pae(ROOT_TYPE, &body))));
+        signatures.push((public.id(), key.sign(&encode_pae(ROOT_TYPE, &body))));
         Ok(Envelope::new(ROOT_TYPE, body, signatures))
     }
 
     /// Returns the names of the owners with a valid signature in this envelope, in the root's order.
     pub fn signing_owners<'a>(&'a self, envelope: &'a Envelope) -> impl Iterator<Item = &'a str> {
-        let signed = pae(ROOT_TYPE, envelope.unverified_body());
+        let signed = encode_pae(ROOT_TYPE, envelope.unverified_body());
         let has_signed = move |owner: &&RootOwner| {
             let key = PublicKey::from_bytes(owner.ed25519.as_bytes());
             key.is_ok_and(|key| {
@@ -327,7 +327,7 @@ impl Operators {
     /// Returns how many different owners must each have an operator sign a configuration change, such as a
     /// change of the policies.
     #[must_use]
-    pub const fn owners_needed(&self) -> usize {
+    pub const fn required_owner_count(&self) -> usize {
         self.owners_needed
     }
 
@@ -364,7 +364,7 @@ impl Operators {
 
     /// Returns the operator with this key ID.
     #[must_use]
-    pub fn by_key(&self, key: KeyId) -> Option<&Operator> {
+    pub fn find_by_key(&self, key: KeyId) -> Option<&Operator> {
         self.operators.get(&key)
     }
 
@@ -376,7 +376,7 @@ impl Operators {
     /// Returns whether the key belongs to an operator or an owner.
     #[must_use]
     pub fn is_operator_or_owner(&self, key: &PublicKey) -> bool {
-        self.by_key(key.id()).is_some() || self.is_owner(key.id())
+        self.find_by_key(key.id()).is_some() || self.is_owner(key.id())
     }
 
     /// Returns whether the key belongs to an owner, and so may sign roots.
@@ -672,6 +672,16 @@ impl Root {
 #[doc(hidden)]
 impl Operators {
     #[must_use]
+    pub const fn owners_needed(&self) -> usize {
+        self.required_owner_count()
+    }
+
+    #[must_use]
+    pub fn by_key(&self, key: KeyId) -> Option<&Operator> {
+        self.find_by_key(key)
+    }
+
+    #[must_use]
     pub fn with_replicas_of(self, owners: impl IntoIterator<Item = String>) -> Self {
         self.with_replica_owners(owners)
     }
@@ -700,7 +710,8 @@ mod tests {
         assert_eq!(verified.committee().size().replicas(), 4);
         assert_eq!(verified.root(), &root());
         let key = operator_keys()[1].public();
-        let operator = verified.operators().by_key(key.id()).expect("the operator is listed in the root");
+        let operator =
+            verified.operators().find_by_key(key.id()).expect("the operator is listed in the root");
         assert_eq!((operator.name.as_str(), operator.owner.as_str(), operator.key), ("bea", "owner-1", key));
     }
 

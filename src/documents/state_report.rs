@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use crate::{plan::DesiredState, receipt::ReceiptError};
 use quorate_types::{
-    CycleNumber, Digest, Envelope, KeyId, Millis, PublicKey, SecretKey, TargetId, UnixMillis,
-    from_strict_json, pae,
+    CycleNumber, Digest, Envelope, KeyId, Millis, PublicKey, SecretKey, TargetId, UnixMillis, encode_pae,
+    from_strict_json,
 };
 
 /// The DSSE type of a state report.
@@ -68,7 +68,7 @@ impl StateReport {
     #[must_use]
     pub fn sign(&self, key: &SecretKey) -> Envelope {
         let body = serde_json::to_vec(self).expect("integers and strings are valid JSON");
-        let signature = key.sign(&pae(STATE_REPORT_TYPE, &body));
+        let signature = key.sign(&encode_pae(STATE_REPORT_TYPE, &body));
         Envelope::new(STATE_REPORT_TYPE, body, vec![(key.public().id(), signature)])
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! Invariant: the feed contains only verified documents and this replica's own evidence bundles. A shard's
 //! head and a target's newest plan are never replaced by older ones. History is evicted to stay within
-//! [`FEED_BYTES`].
+//! [`MEMORY_BUDGET_BYTES`].
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -47,16 +47,17 @@ pub const RULES_HEADER: &str = "quorate-rules";
 ///
 /// Older plans are evicted first, then older bundles. Heads, the plans that they name, shadow-mode plans and
 /// the newest bundle count towards the budget but are never evicted.
-pub const FEED_BYTES: usize = 16 * 1024 * 1024;
+pub const MEMORY_BUDGET_BYTES: usize = 16 * 1024 * 1024;
 
 /// The number of cycles whose evidence bundles are kept in memory. Older bundles are in the database.
 pub const MAX_BUNDLES: usize = 64;
 
 /// The size limit for the evidence bundles in memory. The newest bundle is kept even if it exceeds the limit.
 /// A bundle for 100 targets and policies is about 100 KiB.
-pub const BUNDLE_BYTES_KEPT: usize = 8 * 1024 * 1024;
+pub const MAX_CACHED_BUNDLE_BYTES: usize = 8 * 1024 * 1024;
 
-/// The maximum number of plans per target in the feed, so that a busy target cannot use up [`FEED_BYTES`].
+/// The maximum number of plans per target in the feed, so that a busy target cannot use up
+/// [`MEMORY_BUDGET_BYTES`].
 pub const PLANS_KEPT_PER_TARGET: usize = 64;
 
 /// The maximum number of plans in one response. It keeps a response under 2 MiB even with the largest plans.
@@ -109,7 +110,7 @@ impl Feed {
             advice: BTreeMap::new(),
             bundles: VecDeque::new(),
             bytes: 0,
-            budget_bytes: FEED_BYTES,
+            budget_bytes: MEMORY_BUDGET_BYTES,
         }
     }
 
@@ -132,13 +133,13 @@ impl Feed {
     }
 
     /// Adds a cycle's evidence bundle, under the digest by which its plans refer to it.
-    pub fn keep_bundle(&mut self, bundle: Arc<[u8]>) {
+    pub fn insert_bundle(&mut self, bundle: Arc<[u8]>) {
         let digest = Digest::of(&bundle);
         self.bytes -= self.bundle_bytes();
         self.bundles.retain(|(kept, _)| *kept != digest);
         self.bundles.push_back((digest, bundle));
         while self.bundles.len() > 1
-            && (self.bundles.len() > MAX_BUNDLES || self.bundle_bytes() > BUNDLE_BYTES_KEPT)
+            && (self.bundles.len() > MAX_BUNDLES || self.bundle_bytes() > MAX_CACHED_BUNDLE_BYTES)
         {
             self.bundles.pop_front();
         }
@@ -214,7 +215,7 @@ impl Feed {
     /// Adds the plans and evidence bundles that the replica served before it restarted, oldest first. The
     /// newest plans, which were already restored from the replicated state, are kept.
     pub fn restore(&mut self, documents: RestoredDocuments) {
-        documents.bundles.into_iter().for_each(|bundle| self.keep_bundle(bundle));
+        documents.bundles.into_iter().for_each(|bundle| self.insert_bundle(bundle));
         documents.plans.into_iter().for_each(|plan| self.insert_plan(Arc::new(plan)));
     }
 
@@ -270,13 +271,13 @@ impl Feed {
     /// Returns the root in force.
     #[must_use]
     pub const fn newest_root(&self) -> &Arc<VerifiedRoot> {
-        self.roots.newest()
+        self.roots.newest_root()
     }
 
     /// Returns the root that started this epoch.
     #[must_use]
     pub fn root(&self, epoch: Epoch) -> Option<&Arc<VerifiedRoot>> {
-        self.roots.for_epoch(epoch)
+        self.roots.root_for_epoch(epoch)
     }
 
     /// Returns the newest head of a shard.
@@ -366,6 +367,10 @@ fn estimate_bytes<T: QuorumDocument>(document: &Certified<T>) -> usize {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl Feed {
+    pub fn keep_bundle(&mut self, bundle: Arc<[u8]>) {
+        self.insert_bundle(bundle)
+    }
+
     #[must_use]
     pub fn of(roots: Roots, targets: impl IntoIterator<Item = TargetId>) -> Self {
         Self::with_roots(roots, targets)
@@ -393,7 +398,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::{
-        BUNDLE_BYTES_KEPT, Feed, MAX_BUNDLES, MAX_PLANS_PER_RESPONSE, PLANS_KEPT_PER_TARGET,
+        Feed, MAX_BUNDLES, MAX_CACHED_BUNDLE_BYTES, MAX_PLANS_PER_RESPONSE, PLANS_KEPT_PER_TARGET,
         RestoredDocuments, estimate_bytes,
     };
     use quorate_documents::{
@@ -430,11 +435,11 @@ mod tests {
             bundle.resize(bytes, 0);
             bundle
         };
-        let cases = [(3, 100, 3), (MAX_BUNDLES + 9, 100, MAX_BUNDLES), (9, BUNDLE_BYTES_KEPT / 2, 2)];
-        for (count, bytes, expected) in cases.into_iter().chain([(3, BUNDLE_BYTES_KEPT + 1, 1)]) {
+        let cases = [(3, 100, 3), (MAX_BUNDLES + 9, 100, MAX_BUNDLES), (9, MAX_CACHED_BUNDLE_BYTES / 2, 2)];
+        for (count, bytes, expected) in cases.into_iter().chain([(3, MAX_CACHED_BUNDLE_BYTES + 1, 1)]) {
             let mut feed = feed();
             for number in (0..count).chain([count - 1]) {
-                feed.keep_bundle(bundle(number, bytes).into());
+                feed.insert_bundle(bundle(number, bytes).into());
             }
             let kept = (0..count).filter(|number| {
                 let bundle = bundle(*number, bytes);
@@ -480,7 +485,7 @@ mod tests {
             feed.log_plan(certified_plan(&plan_for_target(&a, seq)));
         }
         let bundles = [1, 2].map(|byte| vec![byte; feed.budget_bytes + 1]);
-        bundles.iter().for_each(|bundle| feed.keep_bundle(bundle.as_slice().into()));
+        bundles.iter().for_each(|bundle| feed.insert_bundle(bundle.as_slice().into()));
         assert_eq!(stored_plan_numbers(&feed, &a), [11]);
         assert_eq!(bundles.map(|bundle| feed.bundle(Digest::of(&bundle)).is_some()), [false, true]);
     }

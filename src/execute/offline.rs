@@ -74,7 +74,7 @@ pub fn verify_by(
 ) -> Result<VerifiedDocuments, DocumentsRefusal> {
     let plan = Certified::<Plan>::verify_with_any_committee(plan, roots.committees())
         .map_err(DocumentsRefusal::Plan)?;
-    let root = roots.for_epoch(plan.document().epoch).unwrap_or_else(|| roots.newest());
+    let root = roots.root_for_epoch(plan.document().epoch).unwrap_or_else(|| roots.newest_root());
     let document = plan.document();
     check_time_order(document).map_err(DocumentsRefusal::PlanFields)?;
     if !is_within_limits(document) {

@@ -42,9 +42,9 @@ pub const MAX_EVIDENCE_DOCUMENT_BYTES: usize = MAX_CERTIFICATES_BYTES / 3 * 4 + 
 
 /// How many pieces of evidence of each kind are kept per replica. More would prove nothing new, and the limit
 /// stops a replica that violates the protocol in every view from filling the log or the replicated state.
-pub const MAX_PROOFS: usize = 4;
+pub const MAX_PROOFS_PER_KIND: usize = 4;
 
-const NO_PROTOCOL: u8 = 0;
+const NON_CONSENSUS_PROTOCOL_ID: u8 = 0;
 
 /// The kind of offence that evidence proves.
 #[derive(
@@ -234,7 +234,7 @@ impl VerifiedEvidence {
         index: Option<u16>,
         committee: &Committee,
     ) -> Result<Self, EvidenceError> {
-        let EvidenceClaim { offender, kind, slot } = EvidenceClaim::from_evidence(&evidence, committee)?;
+        let AllegedOffence { offender, kind, slot } = AllegedOffence::from_evidence(&evidence, committee)?;
         let key = committee.key(offender).ok_or(EvidenceError::Stranger(offender))?;
         let check = |signed: &SignedStatement| {
             let verified = key.verify(&signed.bytes, &signed.signature);
@@ -263,8 +263,8 @@ impl VerifiedEvidence {
     /// Returns what the evidence proves: the offender, the kind of offence, and the view, window or document
     /// that the offence concerns.
     #[must_use]
-    pub fn claim(&self) -> EvidenceClaim {
-        EvidenceClaim { offender: self.offender(), kind: self.kind, slot: self.slot.clone() }
+    pub fn offence(&self) -> AllegedOffence {
+        AllegedOffence { offender: self.offender(), kind: self.kind, slot: self.slot.clone() }
     }
 
     /// Returns the underlying evidence.
@@ -436,7 +436,7 @@ impl EvidenceDocument {
 /// The offence that evidence claims to prove. It is read from the statements without verifying any signature
 /// or certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct EvidenceClaim {
+pub struct AllegedOffence {
     /// The replica whose key allegedly signed the statements.
     pub offender: ReplicaIndex,
     /// The alleged kind of offence.
@@ -445,7 +445,7 @@ pub struct EvidenceClaim {
     pub slot: StatementSlot,
 }
 
-impl EvidenceClaim {
+impl AllegedOffence {
     /// Extracts the alleged offender, kind of offence and subject from evidence, without verifying it. This
     /// is cheap, and the result is correct if the evidence verifies.
     ///
@@ -530,8 +530,10 @@ fn classify_statement(
         StatementKind::Proposal | StatementKind::NewView => (EvidenceKind::DoubleProposal, consensus),
         StatementKind::Timeout | StatementKind::ViewChange => (EvidenceKind::DoubleTimeout, consensus),
         StatementKind::Checkpoint => (EvidenceKind::DoubleCheckpoint, consensus),
-        StatementKind::Report | StatementKind::Conduct => (EvidenceKind::DoubleReport, NO_PROTOCOL),
-        StatementKind::Endorsement => (EvidenceKind::DoubleEndorsement, NO_PROTOCOL),
+        StatementKind::Report | StatementKind::Conduct => {
+            (EvidenceKind::DoubleReport, NON_CONSENSUS_PROTOCOL_ID)
+        }
+        StatementKind::Endorsement => (EvidenceKind::DoubleEndorsement, NON_CONSENSUS_PROTOCOL_ID),
         // A replica may sign any number of ticks.
         StatementKind::Tick => return Err(EvidenceError::NoContradiction),
     };
@@ -833,6 +835,11 @@ fn decode_base64(field: &str, text: &str) -> Result<Vec<u8>, EvidenceError> {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl VerifiedEvidence {
+    #[must_use]
+    pub fn claim(&self) -> AllegedOffence {
+        self.offence()
+    }
+
     pub fn verify_at(
         evidence: Evidence,
         index: Option<u16>,
@@ -844,7 +851,7 @@ impl VerifiedEvidence {
 
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
-impl EvidenceClaim {
+impl AllegedOffence {
     pub fn of(evidence: &Evidence, committee: &Committee) -> Result<Self, EvidenceError> {
         Self::from_evidence(evidence, committee)
     }

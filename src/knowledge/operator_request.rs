@@ -29,7 +29,8 @@ use quorate_documents::{
     rules::Rules,
 };
 use quorate_types::{
-    Digest, Envelope, EnvelopeError, Epoch, KeyId, SecretKey, TargetId, UnixMillis, from_strict_json, pae,
+    Digest, Envelope, EnvelopeError, Epoch, KeyId, SecretKey, TargetId, UnixMillis, encode_pae,
+    from_strict_json,
 };
 
 /// The DSSE payload type of an operator request.
@@ -225,7 +226,7 @@ impl OperatorRequest {
     #[must_use]
     pub fn sign(&self, key: &SecretKey) -> Envelope {
         let body = self.to_bytes();
-        let signature = key.sign(&pae(OPERATOR_REQUEST_TYPE, &body));
+        let signature = key.sign(&encode_pae(OPERATOR_REQUEST_TYPE, &body));
         Envelope::new(OPERATOR_REQUEST_TYPE, body, vec![(key.public().id(), signature)])
     }
 }
@@ -323,7 +324,7 @@ impl VerifiedOperatorRequest {
         let [signer] = signed.signers.as_slice() else {
             return Err(OperatorRequestError::Signatures(signed.signers.len()));
         };
-        let operator = operators.by_key(*signer).ok_or(EnvelopeError::UnknownKey(*signer))?;
+        let operator = operators.find_by_key(*signer).ok_or(EnvelopeError::UnknownKey(*signer))?;
         let request = parse(&signed.body)?;
         if request.cluster != cluster {
             return Err(OperatorRequestError::WrongCluster { got: request.cluster, expected: cluster });
@@ -420,7 +421,7 @@ impl fmt::Display for OperatorAction {
                 unbind.iter().try_for_each(|keyid| write!(f, ", unbind keyid {keyid}"))
             }
             Self::ChangePolicies { policies, targets, sources, times, .. } => {
-                let (kept, new) = policies.counts();
+                let (kept, new) = policies.count_unchanged_and_changed();
                 write!(f, "change the policies: {kept} unchanged, {new} new or changed")?;
                 if let Some(TargetChange { targets, .. }) = targets {
                     let names = format_truncated_names(targets.iter().map(|target| &target.id));
@@ -492,7 +493,7 @@ mod tests {
     }
 
     /// Builds a request to resume targets that the test operators Ana and Bea have stopped.
-    fn resume() -> OperatorAction {
+    fn resume_action() -> OperatorAction {
         let seen =
             operator_keys().into_iter().zip([7, u64::MAX]).map(|(key, counter)| (key.public().id(), counter));
         OperatorAction::Resume { targets: TargetSelection::All(AllTargets::All), seen: seen.collect() }
@@ -515,7 +516,7 @@ mod tests {
         for request in [
             stop_request().request,
             OperatorAction::Stop { targets: TargetSelection::All(AllTargets::All), mode: StopMode::Revoked },
-            resume(),
+            resume_action(),
             bind(None),
             bind(Some(keyid)),
             OperatorAction::UnbindAgent { target: target(), keyid },
@@ -610,7 +611,7 @@ mod tests {
 
     #[test]
     fn a_resume_request_with_a_malformed_list_of_stops_is_refused_even_if_signed() {
-        let request = OperatorRequest { request: resume(), ..stop_request() };
+        let request = OperatorRequest { request: resume_action(), ..stop_request() };
         let body = String::from_utf8(request.to_bytes()).expect("JSON is UTF-8");
         let start = body.find(r#","seen":"#).expect("the body has a seen field");
         let (before, seen) = body.split_at(start);

@@ -12,7 +12,7 @@ use crate::{
     order::RunOrder,
     rows::{NameHash, RowSet},
     run::{LineageRun, Runs},
-    sql::{SqlEffects, TableEffect, Write},
+    sql::{SqlEffects, TableEffect, WriteKind},
     statements,
 };
 use quorate_types::UnixMillis;
@@ -23,7 +23,7 @@ use quorate_types::UnixMillis;
 const MAX_EARLIER_ACCESSES: usize = 16;
 
 /// The end time used for an access that has not ended.
-pub(crate) const NOT_ENDED: UnixMillis = UnixMillis::new(u64::MAX);
+pub(crate) const OPEN_ACCESS_END_TIME: UnixMillis = UnixMillis::new(u64::MAX);
 
 pub(crate) struct DatasetAccess<'a> {
     pub(crate) run: &'a LineageRun,
@@ -67,14 +67,14 @@ impl<'a> DatasetAccess<'a> {
             let mut by_spelling: BTreeMap<Option<NameHash>, Vec<RowSet>> = BTreeMap::new();
             for it in side {
                 let named = by_spelling.entry(runs.uses_rules_3().then_some(it.spelling)).or_default();
-                named.extend((!it.rows.is_all()).then(|| it.rows.clone()));
+                named.extend((!it.rows.is_all_rows()).then(|| it.rows.clone()));
             }
-            let any = |all: Vec<RowSet>| all.into_iter().reduce(RowSet::or).unwrap_or_default();
+            let any = |all: Vec<RowSet>| all.into_iter().reduce(RowSet::union).unwrap_or_default();
             any(by_spelling.into_values().map(any).collect())
         };
         let declared = outputs.iter().filter_map(|output| output.write).max();
         let mut names = mentions.iter().flat_map(|it| it.symlinks.iter().chain([&it.dataset]));
-        let by_sql = script.and_then(|script| names.find_map(|it| script.effect(&it.name)));
+        let by_sql = script.and_then(|script| names.find_map(|it| script.effect_on_table(&it.name)));
         let mut effect = match by_sql {
             Some(effect) if effect.write.is_some() || declared.is_none() => effect.clone(),
             Some(_) | None => TableEffect {
@@ -83,18 +83,18 @@ impl<'a> DatasetAccess<'a> {
                 ..TableEffect::default()
             },
         };
-        effect.read = effect.read.map(|read| read.and(rows(&inputs)));
-        effect.write = effect.write.map(|(how, written)| (how, written.and(rows(&outputs))));
+        effect.read = effect.read.map(|read| read.intersection(rows(&inputs)));
+        effect.write = effect.write.map(|(how, written)| (how, written.intersection(rows(&outputs))));
         let read = inputs.iter().filter_map(|input| input.version.as_ref()).min();
         let written =
             outputs.iter().filter_map(|it| it.version.as_ref()).find(|(at, _)| *at == RunPhase::Complete);
-        let is_unknown = matches!(effect.write, Some((Write::Unknown, _)));
+        let is_unknown = matches!(effect.write, Some((WriteKind::Unknown, _)));
         Some(Self {
             awaits_sql: is_unknown && statements::awaits_sql(runs, run, script.is_some()),
             run,
             spelling: mentions.iter().map(|mention| mention.spelling).min()?,
             from: run.observed_range()?.0,
-            to: run.end().map_or(NOT_ENDED, |(at, _)| at),
+            to: run.end_time_and_outcome().map_or(OPEN_ACCESS_END_TIME, |(at, _)| at),
             effect,
             read_version: read.map(|(_, version)| version.as_str()),
             written_version: written.map(|(_, version)| version.as_str()),
@@ -103,7 +103,7 @@ impl<'a> DatasetAccess<'a> {
         })
     }
 
-    pub(crate) fn write_kind(&self) -> Option<Write> {
+    pub(crate) fn write_kind(&self) -> Option<WriteKind> {
         self.effect.write.as_ref().map(|(how, _)| *how)
     }
 
@@ -117,10 +117,12 @@ impl<'a> DatasetAccess<'a> {
         let (how, rows) = later.effect.write.clone()?;
         let mut together = TableEffect { is_locked: false, is_atomic: false, ..self.effect.clone() };
         match (self.write_kind(), how) {
-            (None, Write::Change | Write::Replace) => {
+            (None, WriteKind::Change | WriteKind::Replace) => {
                 together = TableEffect { read: together.read, is_locked: false, ..later.effect.clone() }
             }
-            (Some(Write::Delete), Write::Append | Write::Unknown) => together.add_write(Write::Append, rows),
+            (Some(WriteKind::Delete), WriteKind::Append | WriteKind::Unknown) => {
+                together.add_write(WriteKind::Append, rows)
+            }
             _ => return None,
         }
         Some(UpstreamAccess { run: self.run, from: self.from, own: self.effect.clone(), together })
@@ -157,7 +159,8 @@ pub(crate) fn accesses_by_dataset<'a>(
         // access is dropped.
         let writers = accesses.iter().filter(|access| access.write_kind().is_some());
         let wrappers: BTreeSet<NameHash> = writers.flat_map(|access| order.ancestors(access.run)).collect();
-        accesses.retain(|it| it.write_kind() != Some(Write::Unknown) || !wrappers.contains(&it.run.name.key));
+        accesses
+            .retain(|it| it.write_kind() != Some(WriteKind::Unknown) || !wrappers.contains(&it.run.name.key));
         accesses.sort_by_key(|access| access.from);
         if runs.uses_rules_3() {
             statements::remove_nested_spark_accesses(accesses);
@@ -193,7 +196,7 @@ fn record_naming_problems(
     let folded: BTreeMap<_, _> = spellings.keys().map(|it| (key(it, &it.name), *it)).collect();
     for (dataset, spellings) in spellings {
         if spellings.len() > 1 {
-            flaws.note(Flaw::TwoSpellings, dataset);
+            flaws.record(Flaw::TwoSpellings, dataset);
         }
         // Try the full name, then the name without its database, then without its schema.
         let shorter =
@@ -201,7 +204,7 @@ fn record_naming_problems(
         let directories = names::parent_directories(dataset).filter(|_| uses_rules_3);
         let mut similar = shorter.chain(directories).filter_map(|name| folded.get(&key(dataset, name)));
         if let Some(other) = similar.find(|other| *other != dataset) {
-            flaws.note(Flaw::SimilarNames, format_args!("{} and {other}", dataset.name));
+            flaws.record(Flaw::SimilarNames, format_args!("{} and {other}", dataset.name));
         }
     }
 }

@@ -37,7 +37,7 @@ pub(crate) fn sensor_runs(runs: &Runs) -> Vec<&LineageRun> {
 }
 
 /// Returns a job's name, followed by the names of its enclosing task groups and workflow.
-fn enclosing_names(job: &str) -> impl Iterator<Item = &str> {
+fn job_and_ancestor_names(job: &str) -> impl Iterator<Item = &str> {
     std::iter::successors(Some(job), |name| Some(name.rsplit_once('.')?.0))
 }
 
@@ -79,8 +79,8 @@ fn build_wait_graph<'a>(
     sensors: &[&'a LineageRun],
 ) -> Vec<WaitNode<'a>> {
     let is_running = |run: &&LineageRun| {
-        run.start().is_some_and(|start| start <= asked.at())
-            && run.end().is_none_or(|(end, _)| end > asked.at())
+        run.start_time().is_some_and(|start| start <= asked.timestamp())
+            && run.end_time_and_outcome().is_none_or(|(end, _)| end > asked.timestamp())
     };
     let running =
         sensors.iter().copied().filter(is_running).filter(|run| run.name.namespace == asked.run.namespace);
@@ -105,7 +105,7 @@ fn build_wait_graph<'a>(
     let mut holding_up: BTreeMap<&str, BTreeSet<usize>> =
         awaited.map(|job| (job.as_str(), BTreeSet::new())).collect();
     for (index, WaitNode { claim, .. }) in nodes.iter().enumerate() {
-        for name in claim.downstream.iter().chain([&claim.job]).flat_map(|job| enclosing_names(job)) {
+        for name in claim.downstream.iter().chain([&claim.job]).flat_map(|job| job_and_ancestor_names(job)) {
             if let Some(indices) = holding_up.get_mut(name) {
                 indices.insert(index);
             }
@@ -169,10 +169,10 @@ fn build_hazard(
                 claim.slots,
                 awaited_jobs(sensor).join(", ")
             );
-            hazard.add_timeline_entry(sensor.start().unwrap_or(asked.at()), &sensor.name, what);
+            hazard.add_timeline_entry(sensor.start_time().unwrap_or(asked.timestamp()), &sensor.name, what);
         } else {
             hazard.add_timeline_entry(
-                asked.at(),
+                asked.timestamp(),
                 HazardRun { job: claim.job.clone(), run_id: None },
                 format!("waits for a slot in pool {name}"),
             );
@@ -185,27 +185,29 @@ fn build_hazard(
 pub(crate) fn infer_deadlocks_from_timing(runs: &Runs, sensors: &[&LineageRun]) -> Vec<Hazard> {
     let mut gave_up: BTreeMap<(&str, &str, UnixMillis), Vec<&LineageRun>> = BTreeMap::new();
     for sensor in sensors {
-        if let Some((at, RunEnding::Failed)) = sensor.end() {
+        if let Some((at, RunEnding::Failed)) = sensor.end_time_and_outcome() {
             for job in awaited_jobs(sensor) {
                 gave_up.entry((&sensor.name.namespace, job, at)).or_default().push(sensor);
             }
         }
     }
-    let ends: BTreeSet<(NameHash, UnixMillis)> =
-        runs.valid_runs().filter_map(|run| Some((run.facts.parent?, run.end()?.0))).collect();
+    let ends: BTreeSet<(NameHash, UnixMillis)> = runs
+        .valid_runs()
+        .filter_map(|run| Some((run.facts.parent?, run.end_time_and_outcome()?.0)))
+        .collect();
     let hazard = |task: &LineageRun| {
-        let (start, workflow) = (task.start()?, runs.parent(task)?);
-        let (key, began) = (workflow.name.key, workflow.start().filter(|began| *began < start)?);
+        let (start, workflow) = (task.start_time()?, runs.parent(task)?);
+        let (key, began) = (workflow.name.key, workflow.start_time().filter(|began| *began < start)?);
         let ready = ends.range((key, began)..=(key, start)).next_back().map_or(began, |(_, at)| *at);
         let namespace = task.name.namespace.as_str();
         let lately =
             |job| gave_up.range((namespace, job, start.minus(SLOT_HANDOVER_TIME))..=(namespace, job, start));
         let held_up = |sensor: &&LineageRun| {
-            sensor.start().is_some_and(|since| since.max(ready).plus(WORKFLOW_END_GRACE) <= start)
+            sensor.start_time().is_some_and(|since| since.max(ready).plus(WORKFLOW_END_GRACE) <= start)
                 && sensor.facts.pool == task.facts.pool
         };
         let sensors =
-            enclosing_names(&task.name.job).flat_map(lately).flat_map(|(_, sensors)| sensors).copied();
+            job_and_ancestor_names(&task.name.job).flat_map(lately).flat_map(|(_, sensors)| sensors).copied();
         let sensors: Vec<&LineageRun> = sensors.filter(held_up).take(MAX_TRACE_TASKS).collect();
         sensors.first()?;
         let name = task.facts.pool.clone().unwrap_or_else(|| format!("the pool of {}", task.name.job));
@@ -214,11 +216,15 @@ pub(crate) fn infer_deadlocks_from_timing(runs: &Runs, sensors: &[&LineageRun]) 
         let mut hazard = Hazard::new(HazardKind::WaitingCircle, Confidence::Observed, pool, remedy);
         for sensor in sensors {
             hazard.add_timeline_entry(
-                sensor.start()?,
+                sensor.start_time()?,
                 &sensor.name,
                 format!("starts, and waits for {}", awaited_jobs(sensor).join(", ")),
             );
-            hazard.add_timeline_entry(sensor.end()?.0, &sensor.name, "fails, which frees its slot");
+            hazard.add_timeline_entry(
+                sensor.end_time_and_outcome()?.0,
+                &sensor.name,
+                "fails, which frees its slot",
+            );
         }
         hazard.add_timeline_entry(ready, &task.name, "is ready");
         hazard.add_timeline_entry(start, &task.name, "starts");

@@ -6,9 +6,9 @@ use jiff::{Timestamp, civil::DateTime, tz::Offset};
 use std::collections::BTreeMap;
 
 use crate::{
-    Version,
+    RulesVersion,
     event::{
-        AirflowTask, Dataset, DatasetMention, EventContent, Exclusion, LineageEvent, MAX_LISTED,
+        AirflowTask, Dataset, DatasetMention, EventContent, ExclusionReason, LineageEvent, MAX_LIST_LENGTH,
         NANOS_PER_MILLI, PoolSlotUsage, PoolSnapshot, RunMetadata, RunName, RunPhase, StepOperation,
         encoded_size,
     },
@@ -16,8 +16,8 @@ use crate::{
     lost::placeholder_content,
     names::{self, CanonicalName},
     rows::NameHash,
-    run::MAX_DELAY,
-    sql::{SqlEffects, Write},
+    run::MAX_DELIVERY_DELAY,
+    sql::{SqlEffects, WriteKind},
     subset,
 };
 
@@ -68,7 +68,7 @@ pub enum BadEvent {
     #[error("it needs {0} of 1 to {MAX_NAME_BYTES} bytes")]
     Name(&'static str),
     /// The named list has too many items.
-    #[error("it has more than {MAX_LISTED} {0}")]
+    #[error("it has more than {MAX_LIST_LENGTH} {0}")]
     List(&'static str),
 }
 
@@ -100,7 +100,7 @@ pub struct Rejection {
 /// # Errors
 /// Returns [`BadBody`] if the body as a whole cannot be decoded.
 pub fn decode(body: &[u8]) -> Result<Vec<Result<Option<LineageEvent>, BadEvent>>, BadBody> {
-    let mut decoder = Decoder { version: Version::default(), sql_left: usize::MAX };
+    let mut decoder = Decoder { version: RulesVersion::default(), sql_left: usize::MAX };
     decode_each_event(
         body,
         |fields| decoder.decode_event(fields),
@@ -113,11 +113,11 @@ pub fn decode(body: &[u8]) -> Result<Vec<Result<Option<LineageEvent>, BadEvent>>
 ///
 /// # Errors
 /// Returns the same errors as [`decode`].
-pub fn decode_by(
+pub fn decode_with_version(
     body: &[u8],
-    version: Version,
+    version: RulesVersion,
 ) -> Result<Vec<Result<Option<LineageEvent>, Rejection>>, BadBody> {
-    let sql_left = if version >= Version::Three { MAX_REQUEST_SQL_BYTES } else { usize::MAX };
+    let sql_left = if version >= RulesVersion::Three { MAX_REQUEST_SQL_BYTES } else { usize::MAX };
     let mut decoder = Decoder { version, sql_left };
     let decode = |fields: EventFields<'_>| {
         let rejection =
@@ -143,7 +143,8 @@ fn decode_each_event<T>(
 ) -> Result<Vec<T>, BadBody> {
     let text = std::str::from_utf8(body).map_err(|_| BadBody::NotText)?.trim_start_matches('\u{feff}');
     let json = Json::parse(text).map_err(|error| BadBody::NotJson(error.line(), error.column()))?;
-    let events = if json.is_list() { json.items(MAX_EVENTS).ok_or(BadBody::TooMany)? } else { vec![json] };
+    let events =
+        if json.is_list() { json.list_items(MAX_EVENTS).ok_or(BadBody::TooMany)? } else { vec![json] };
     let mut bytes_left = MAX_DECODED_BYTES.max(body.len());
     let within_limit = |event: T| {
         bytes_left = bytes_left.checked_sub(bytes(&event)).ok_or(BadBody::TooMany)?;
@@ -188,35 +189,37 @@ impl<'a> EventFields<'a> {
 }
 
 /// Builds a placeholder for a rejected event, from the valid parts of its run and data sets.
-fn build_placeholder(fields: EventFields<'_>, version: Version) -> Option<LineageEvent> {
+fn build_placeholder(fields: EventFields<'_>, version: RulesVersion) -> Option<LineageEvent> {
     let kind = fields.kind.uppercase_text();
-    if version < Version::Three || !fields.run.is_object() && kind.is_empty() {
+    if version < RulesVersion::Three || !fields.run.is_object() && kind.is_empty() {
         return None;
     }
     let [id, facets] = fields.run.fields(["runId", "facets"]);
     let [namespace, job] = fields.job.fields(["namespace", "name"]).map(|json| decode_name(json, "").ok());
     let mut named = BTreeMap::new();
-    for (side, write) in [(fields.inputs, None), (fields.outputs, Some(Write::Unknown))] {
-        let Some(items) = side.items(MAX_EVENTS) else { return Some(LineageEvent::gap()) };
+    for (side, write) in [(fields.inputs, None), (fields.outputs, Some(WriteKind::Unknown))] {
+        let Some(items) = side.list_items(MAX_EVENTS) else {
+            return Some(LineageEvent::unreadable_request_placeholder());
+        };
         let valid = items
             .into_iter()
             .filter_map(|json| decode_dataset_mentions(json, write, RunPhase::Running, version).ok());
         named.extend(valid.flatten().map(|mention| (mention.dataset.clone(), mention)));
     }
-    if named.len() > 2 * MAX_LISTED {
-        return Some(LineageEvent::gap());
+    if named.len() > 2 * MAX_LIST_LENGTH {
+        return Some(LineageEvent::unreadable_request_placeholder());
     }
     let mut mentions = Vec::from_iter(named.into_values());
     let subject =
         |json| Some(DatasetMention::for_resource_or_pool(namespace.as_ref()?, &decode_name(json, "").ok()?));
-    let pools = facets.field("quorate_pools").field("pools").items(MAX_LISTED).unwrap_or_default();
+    let pools = facets.field("quorate_pools").field("pools").list_items(MAX_LIST_LENGTH).unwrap_or_default();
     let Some(id) = decode_name(id, "").ok().filter(|_| pools.is_empty()) else {
         mentions.extend(
             pools.into_iter().map(|pool| pool.field("name")).chain([fields.resource]).filter_map(subject),
         );
         return (!mentions.is_empty()).then(|| LineageEvent::placeholder_for_datasets(mentions));
     };
-    let unknown = RunName::unknown();
+    let unknown = RunName::unknown_run();
     let (namespace, job) = (namespace.unwrap_or(unknown.namespace), job.unwrap_or(unknown.job));
     let phase =
         if ["COMPLETE", "FAIL", "ABORT"].contains(&kind.as_str()) { RunPhase::Fail } else { RunPhase::Other };
@@ -227,13 +230,13 @@ fn build_placeholder(fields: EventFields<'_>, version: Version) -> Option<Lineag
         Err(_) => placeholder_content(phase, facts),
     };
     Some(LineageEvent::placeholder(
-        RunName { key: NameHash::case_sensitive(&id), id, namespace, job },
+        RunName { key: NameHash::hash_case_sensitive(&id), id, namespace, job },
         content,
     ))
 }
 
 struct Decoder {
-    version: Version,
+    version: RulesVersion,
     /// The remaining SQL parsing budget in bytes. The statement that reaches the limit is still parsed in
     /// full.
     sql_left: usize,
@@ -276,14 +279,14 @@ impl Decoder {
         }?;
         let at = nanos / NANOS_PER_MILLI;
         let exclusion = match received.integer_part().map_or(at, |seconds| seconds.saturating_mul(1_000)) {
-            received if received.abs_diff(at) <= MAX_DELAY.as_millis() => Exclusion::None,
-            received if received > at && self.version >= Version::Three => Exclusion::Late,
-            _ => Exclusion::ClockOff,
+            received if received.abs_diff(at) <= MAX_DELIVERY_DELAY.as_millis() => ExclusionReason::None,
+            received if received > at && self.version >= RulesVersion::Three => ExclusionReason::Late,
+            _ => ExclusionReason::ClockOff,
         };
         Ok(Some(LineageEvent {
             nanos,
             sequence: sequence.integer_part().unwrap_or(0),
-            run: RunName { key: NameHash::case_sensitive(&id), id, namespace, job },
+            run: RunName { key: NameHash::hash_case_sensitive(&id), id, namespace, job },
             content,
             exclusion,
             is_from_dbt: job_type.field("integration").uppercase_text() == "DBT",
@@ -297,13 +300,13 @@ impl Decoder {
     ) -> Result<(Vec<DatasetMention>, Option<SqlEffects>), BadEvent> {
         let version = self.version;
         let write = if job_type.field("processingType").uppercase_text() == "STREAMING" {
-            Write::Append
+            WriteKind::Append
         } else {
-            Write::Unknown
+            WriteKind::Unknown
         };
         // dbt names an audit table as the output of every test. Only the test's SQL can show that it is
         // written.
-        let is_test = version >= Version::Three && job_type.field("jobType").uppercase_text() == "TEST";
+        let is_test = version >= RulesVersion::Three && job_type.field("jobType").uppercase_text() == "TEST";
         let outputs =
             decode_list(outputs, "outputs")?.into_iter().map(|json| (json, (!is_test).then_some(write)));
         let all = outputs.chain(decode_list(inputs, "inputs")?.into_iter().map(|json| (json, None)));
@@ -346,14 +349,14 @@ fn decode_name(json: Json<'_>, what: &'static str) -> Result<String, BadEvent> {
 }
 
 fn decode_list<'a>(json: Json<'a>, what: &'static str) -> Result<Vec<Json<'a>>, BadEvent> {
-    json.items(MAX_LISTED).ok_or(BadEvent::List(what))
+    json.list_items(MAX_LIST_LENGTH).ok_or(BadEvent::List(what))
 }
 
 fn decode_task_graph_facets(facets: Json<'_>) -> Result<RunMetadata, BadEvent> {
     let [parent, old_parent, dependencies, airflow] =
         facets.fields(["parent", "parentRun", "jobDependencies", "airflow"]);
     let run_of =
-        |json: Json<'_>| json.field("run").field("runId").text().map(|id| NameHash::case_sensitive(&id));
+        |json: Json<'_>| json.field("run").field("runId").text().map(|id| NameHash::hash_case_sensitive(&id));
     let ordered = |json| -> Result<Vec<NameHash>, BadEvent> {
         let waits = |it: &Json<'_>| {
             ["", "FINISH_TO_START"].contains(&it.field("sequence_trigger_rule").uppercase_text().as_str())
@@ -390,8 +393,8 @@ fn decode_task_graph_facets(facets: Json<'_>) -> Result<RunMetadata, BadEvent> {
     });
     let upstream = if waits_for_all_upstream_tasks(rule) { task_ids(upstream) } else { Vec::new() };
     facts.task = id.text().map(|id| AirflowTask {
-        id: NameHash::case_sensitive(&id),
-        upstream: upstream.iter().map(|id| NameHash::case_sensitive(id)).collect(),
+        id: NameHash::hash_case_sensitive(&id),
+        upstream: upstream.iter().map(|id| NameHash::hash_case_sensitive(id)).collect(),
         map_index: map_index.integer_part(),
         attempt: attempt.integer_part(),
         awaits: awaits.unwrap_or_default(),
@@ -408,11 +411,19 @@ fn waits_for_all_upstream_tasks(rule: Json<'_>) -> bool {
 
 /// Parses a list of task IDs. Airflow may write it as a Python literal: `"['a', 'b']"`.
 fn task_ids(json: Json<'_>) -> Vec<String> {
-    let items =
-        || json.items(MAX_LISTED).unwrap_or_default().into_iter().filter_map(Json::text).collect::<Vec<_>>();
+    let items = || {
+        json.list_items(MAX_LIST_LENGTH)
+            .unwrap_or_default()
+            .into_iter()
+            .filter_map(Json::text)
+            .collect::<Vec<_>>()
+    };
     let text = json.text().unwrap_or_else(|| items().join(","));
     let ids = text.split(|c: char| !c.is_alphanumeric() && !"_.-".contains(c));
-    ids.filter(|id| (1..=MAX_NAME_BYTES).contains(&id.len())).take(MAX_LISTED).map(str::to_owned).collect()
+    ids.filter(|id| (1..=MAX_NAME_BYTES).contains(&id.len()))
+        .take(MAX_LIST_LENGTH)
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Decodes one input or output of an OpenLineage event. If it is a partition of a directory, and a `symlinks`
@@ -420,9 +431,9 @@ fn task_ids(json: Json<'_>) -> Vec<String> {
 /// directory.
 fn decode_dataset_mentions(
     json: Json<'_>,
-    write: Option<Write>,
+    write: Option<WriteKind>,
     phase: RunPhase,
-    rules: Version,
+    rules: RulesVersion,
 ) -> Result<Vec<DatasetMention>, BadEvent> {
     let (own, condition) =
         if write.is_some() { ("outputFacets", "outputCondition") } else { ("inputFacets", "inputCondition") };
@@ -434,8 +445,8 @@ fn decode_dataset_mentions(
     let (is_partition, CanonicalName { dataset, rows, .. }) = (own_name.is_partition(), own_name);
     let subset = own.field("subset").field(condition);
     let rows = match rules {
-        Version::Two => subset::partition_rows(subset),
-        Version::Three => rows.and(subset::condition_rows(subset, &dataset)),
+        RulesVersion::Two => subset::partition_rows(subset),
+        RulesVersion::Three => rows.intersection(subset::condition_rows(subset, &dataset)),
     };
     // A stream would add a version with every event.
     let version =
@@ -445,8 +456,8 @@ fn decode_dataset_mentions(
         spelling,
         symlinks,
         write: write.map(|write| match lifecycle.field("lifecycleStateChange").uppercase_text().as_str() {
-            "OVERWRITE" | "CREATE" => Write::Replace,
-            "TRUNCATE" | "DROP" => Write::Delete,
+            "OVERWRITE" | "CREATE" => WriteKind::Replace,
+            "TRUNCATE" | "DROP" => WriteKind::Delete,
             _ => write,
         }),
         version: version.map(|version| (phase, version)),
@@ -459,30 +470,30 @@ fn decode_dataset_mentions(
     // both.
     let Some((table, others)) = mention.symlinks.split_first() else { return Ok(vec![mention]) };
     let table = DatasetMention { dataset: table.clone(), symlinks: others.to_vec(), ..mention.clone() };
-    let symlinks = mention.symlinks.iter().map(|link| Dataset::sql_name(&link.name)).collect();
+    let symlinks = mention.symlinks.iter().map(|link| Dataset::from_sql_name(&link.name)).collect();
     Ok(vec![table, DatasetMention { symlinks, ..mention }])
 }
 
-fn decode_symlink(json: Json<'_>, version: Version) -> Option<Vec<Dataset>> {
+fn decode_symlink(json: Json<'_>, version: RulesVersion) -> Option<Vec<Dataset>> {
     let [namespace, name] = json.fields(["namespace", "name"]);
     let dataset = decode_canonical_name([namespace, name], version).ok()?.0.into_symlink_target();
     // Without a metastore, Spark names a table within the directory of its warehouse, and SQL uses the bare
     // name.
-    let has_bare_name = version >= Version::Three && names::is_path(&dataset);
+    let has_bare_name = version >= RulesVersion::Three && names::is_path(&dataset);
     let bare = decode_name(name, "").ok().filter(|name| has_bare_name && !name.contains('/'));
-    Some([dataset].into_iter().chain(bare.as_deref().map(Dataset::sql_name)).collect())
+    Some([dataset].into_iter().chain(bare.as_deref().map(Dataset::from_sql_name)).collect())
 }
 
 /// Returns the canonical name of a data set and the hash of its original spelling.
 fn decode_canonical_name(
     [namespace, table]: [Json<'_>; 2],
-    version: Version,
+    version: RulesVersion,
 ) -> Result<(CanonicalName, NameHash), BadEvent> {
     let (namespace, table) =
         (decode_name(namespace, "a data set's namespace")?, decode_name(table, "a data set's name")?);
     Ok((
         names::canonicalize_name(&namespace, &table, version),
-        NameHash::case_sensitive(&format!("{namespace} {table}")),
+        NameHash::hash_case_sensitive(&format!("{namespace} {table}")),
     ))
 }
 
@@ -506,7 +517,7 @@ fn decode_pools(json: Json<'_>) -> Result<Vec<PoolSnapshot>, BadEvent> {
         let [pool, slots, running, waiting] = pool.fields(["name", "slots", "running", "waiting"]);
         let (running, waiting) = (claims(running)?, claims(waiting)?);
         claimed += running.len() + waiting.len();
-        if claimed > MAX_LISTED {
+        if claimed > MAX_LIST_LENGTH {
             return Err(BadEvent::List(POOL_JOBS_LABEL));
         }
         // Airflow writes -1 for a pool without a limit.

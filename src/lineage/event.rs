@@ -7,14 +7,14 @@ use std::fmt;
 
 use crate::{
     rows::{NameHash, RowSet},
-    sql::{SqlEffects, Write},
+    sql::{SqlEffects, WriteKind},
 };
 use quorate_types::UnixMillis;
 
 pub(crate) const NANOS_PER_MILLI: u64 = 1_000_000;
 
 /// The maximum length of a list in an event: inputs, outputs, upstream tasks, or tasks in pools.
-pub(crate) const MAX_LISTED: usize = 1_024;
+pub(crate) const MAX_LIST_LENGTH: usize = 1_024;
 
 /// An OpenLineage event, reduced to the fields that the detection rules use.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
@@ -26,7 +26,7 @@ pub struct LineageEvent {
     pub(crate) sequence: u64,
     pub(crate) run: RunName,
     pub(crate) content: EventContent,
-    pub(crate) exclusion: Exclusion,
+    pub(crate) exclusion: ExclusionReason,
     /// Whether dbt sent this event. The flag is only read when the event arrives and is buffered.
     #[borsh(skip)]
     pub(crate) is_from_dbt: bool,
@@ -35,7 +35,7 @@ pub struct LineageEvent {
 /// The reason why an event's run is excluded from hazard detection. The variants `None` and `ClockOff` are
 /// encoded like `false` and `true`, because replicas save a boolean here under rules 2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(crate) enum Exclusion {
+pub(crate) enum ExclusionReason {
     None,
     /// The event's time is far from the time at which it arrived.
     ClockOff,
@@ -51,7 +51,7 @@ pub(crate) enum Exclusion {
 impl LineageEvent {
     /// Returns the event time.
     #[must_use]
-    pub const fn at(&self) -> UnixMillis {
+    pub const fn timestamp(&self) -> UnixMillis {
         UnixMillis::new(self.nanos / NANOS_PER_MILLI)
     }
 }
@@ -137,7 +137,7 @@ fn merge_sorted<T: Ord>(list: &mut Vec<T>, more: Vec<T>) {
     list.sort();
     list.dedup();
     // Allow for inputs and outputs, each described once by the start event and once by the end event.
-    list.truncate(4 * MAX_LISTED);
+    list.truncate(4 * MAX_LIST_LENGTH);
     list.shrink_to_fit();
 }
 
@@ -165,7 +165,7 @@ pub struct Dataset {
 impl Dataset {
     /// Returns an alias that is used only to match a table name in SQL to a data set. Sharing such an alias
     /// does not make two data sets the same. The alias has an empty namespace, unlike any real data set.
-    pub(crate) fn sql_name(name: &str) -> Self {
+    pub(crate) fn from_sql_name(name: &str) -> Self {
         Self { namespace: String::new(), name: name.to_owned() }
     }
 
@@ -188,7 +188,7 @@ pub(crate) struct DatasetMention {
     pub(crate) spelling: NameHash,
     pub(crate) symlinks: Vec<Dataset>,
     /// The kind of write, or `None` for an input.
-    pub(crate) write: Option<Write>,
+    pub(crate) write: Option<WriteKind>,
     pub(crate) version: Option<(RunPhase, String)>,
     pub(crate) rows: RowSet,
 }
@@ -209,4 +209,13 @@ pub(crate) struct PoolSlotUsage {
     pub(crate) slots: u32,
     /// The jobs that cannot start until this job has ended.
     pub(crate) downstream: Vec<String>,
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl LineageEvent {
+    #[must_use]
+    pub const fn at(&self) -> UnixMillis {
+        self.timestamp()
+    }
 }

@@ -70,7 +70,7 @@ pub struct Flaws(BTreeMap<Flaw, FlawCount>);
 
 impl Flaws {
     /// Records one occurrence of a flaw.
-    pub fn note(&mut self, flaw: Flaw, example: impl fmt::Display) {
+    pub fn record(&mut self, flaw: Flaw, example: impl fmt::Display) {
         self.0
             .entry(flaw)
             .or_insert_with(|| FlawCount { flaw, count: 0, example: example.to_string() })
@@ -86,5 +86,13 @@ impl Flaws {
     /// Returns the flaws that occurred at least once.
     pub fn iter(&self) -> impl Iterator<Item = &FlawCount> {
         self.0.values()
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Flaws {
+    pub fn note(&mut self, flaw: Flaw, example: impl fmt::Display) {
+        self.record(flaw, example)
     }
 }

@@ -4,10 +4,10 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    event::{EventContent, Exclusion, LineageEvent, NANOS_PER_MILLI, RunPhase, encoded_size},
-    live::{LAG, MAX_IDLE_TIME, Tracker},
+    event::{EventContent, ExclusionReason, LineageEvent, NANOS_PER_MILLI, RunPhase, encoded_size},
+    live::{MAX_IDLE_TIME, PROCESSING_DELAY, Tracker},
     rows::NameHash,
-    run::{MAX_DELAY, WORKFLOW_END_GRACE},
+    run::{MAX_DELIVERY_DELAY, WORKFLOW_END_GRACE},
 };
 use quorate_types::{Millis, UnixMillis};
 
@@ -64,7 +64,9 @@ impl EventInbox {
         self.current = tracker.uses_rules_3().then(|| {
             let mut current = run_start_times(self.events.iter());
             current.extend(
-                tracker.current_runs().map(|run| (run.name.key, run.start().unwrap_or(UnixMillis::ZERO))),
+                tracker
+                    .current_runs()
+                    .map(|run| (run.name.key, run.start_time().unwrap_or(UnixMillis::ZERO))),
             );
             current
         });
@@ -73,12 +75,12 @@ impl EventInbox {
     /// Returns the events remembered for duplicate detection. They are saved separately, because the inbox's
     /// own encoding must stay compatible with rules 2.
     #[must_use]
-    pub const fn seen(&self) -> &SeenEvents {
+    pub const fn seen_events(&self) -> &SeenEvents {
         &self.seen
     }
 
     /// Restores the saved [`Self::seen`].
-    pub fn restore_seen(&mut self, seen: SeenEvents) {
+    pub fn restore_seen_events(&mut self, seen: SeenEvents) {
         self.seen = seen;
     }
 
@@ -92,7 +94,7 @@ impl EventInbox {
     /// Returns why [`Self::add`] would reject an event that arrives now.
     #[must_use]
     pub fn check_time(&self, event: &LineageEvent, now: UnixMillis) -> Option<EventTimeError> {
-        let (age, lead) = (now.since(event.at()), event.at().since(now));
+        let (age, lead) = (now.since(event.timestamp()), event.timestamp().since(now));
         if lead > WORKFLOW_END_GRACE {
             return Some(EventTimeError::Future(lead.as_millis() / 1_000));
         }
@@ -100,9 +102,9 @@ impl EventInbox {
             event.is_placeholder()
                 || event.is_from_dbt && matches!(event.content, EventContent::Run(..))
                 || is_late_delivery(current, event)
-                || self.seen.0.contains(&(event.at(), NameHash::hash_value(event)))
+                || self.seen.0.contains(&(event.timestamp(), NameHash::hash_value(event)))
         };
-        (age > MAX_DELAY && !self.current.as_ref().is_some_and(is_explained))
+        (age > MAX_DELIVERY_DELAY && !self.current.as_ref().is_some_and(is_explained))
             .then_some(EventTimeError::Late(age.as_millis() / 1_000))
     }
 
@@ -118,25 +120,25 @@ impl EventInbox {
                 let EventContent::Run(..) = event.content else { return Err(untimely) };
                 let nanos = now.as_millis().saturating_mul(NANOS_PER_MILLI);
                 let content = EventContent::Run(RunPhase::Other, Box::default());
-                event = LineageEvent { nanos, content, exclusion: Exclusion::ClockOff, ..event };
+                event = LineageEvent { nanos, content, exclusion: ExclusionReason::ClockOff, ..event };
             }
             (Some(_), Some(_)) => event = event.into_skewed_placeholder().with_time(now),
             (None, Some(_)) if event.is_placeholder() => event = event.with_time(now),
             (None, Some(current)) => {
-                if !self.seen.0.insert((event.at(), NameHash::hash_value(&event))) {
+                if !self.seen.0.insert((event.timestamp(), NameHash::hash_value(&event))) {
                     return Ok(());
                 }
-                let age = now.since(event.at());
-                let is_unexplained = age > MAX_DELAY && !is_late_delivery(current, &event);
+                let age = now.since(event.timestamp());
+                let is_unexplained = age > MAX_DELIVERY_DELAY && !is_late_delivery(current, &event);
                 if is_unexplained {
                     // dbt may send even its own START at its end, so the event that explains this one is
                     // still to come.
-                    event.exclusion = event.exclusion.max(Exclusion::Late);
+                    event.exclusion = event.exclusion.max(ExclusionReason::Late);
                 } else {
                     let start = current.entry(event.run.key).or_insert(earliest_start(&event));
-                    *start = event.at().min(*start);
+                    *start = event.timestamp().min(*start);
                 }
-                let parent = non_airflow_parent_run(&event).filter(|_| age > LAG);
+                let parent = non_airflow_parent_run(&event).filter(|_| age > PROCESSING_DELAY);
                 for run in parent.into_iter().chain(is_unexplained.then_some(event.run.key)) {
                     self.bursts.entry(run).or_insert((now, now)).1 = now;
                 }
@@ -154,17 +156,19 @@ impl EventInbox {
     pub fn take_before(&mut self, time: UnixMillis) -> Vec<LineageEvent> {
         self.bursts.retain(|_, (first, last)| *last >= time && time.since(*first) < MAX_WAIT_FOR_END_EVENT);
         self.accept_delayed_events();
-        let ends =
-            self.events.iter().filter(|event| is_end_event(event) && event.exclusion != Exclusion::Late);
+        let ends = self
+            .events
+            .iter()
+            .filter(|event| is_end_event(event) && event.exclusion != ExclusionReason::Late);
         let ended: BTreeSet<NameHash> = ends.map(|event| event.run.key).collect();
         // LIVE-8
         let awaits_end = |event: &LineageEvent| {
-            let own = (event.exclusion == Exclusion::Late).then_some(event.run.key);
+            let own = (event.exclusion == ExclusionReason::Late).then_some(event.run.key);
             non_airflow_parent_run(event).into_iter().chain(own).any(|run| self.bursts.contains_key(&run))
                 && !ended.contains(&event.run.key)
         };
         let due: Vec<LineageEvent> =
-            self.events.extract_if(.., |event| event.at() < time && !awaits_end(event)).collect();
+            self.events.extract_if(.., |event| event.timestamp() < time && !awaits_end(event)).collect();
         self.bytes = self.bytes.saturating_sub(due.iter().map(encoded_size).sum());
         let seen = &mut self.seen.0;
         while seen.len() > MAX_DEDUPLICATED_EVENTS
@@ -179,11 +183,12 @@ impl EventInbox {
     /// parent run was in progress at their timestamp.
     fn accept_delayed_events(&mut self) {
         let Some(current) = &self.current else { return };
-        let is_explained =
-            |event: &LineageEvent| event.exclusion == Exclusion::Late && is_late_delivery(current, event);
+        let is_explained = |event: &LineageEvent| {
+            event.exclusion == ExclusionReason::Late && is_late_delivery(current, event)
+        };
         for event in Vec::from_iter(self.events.extract_if(.., is_explained)) {
             let bytes = encoded_size(&event);
-            if !self.events.insert(LineageEvent { exclusion: Exclusion::None, ..event }) {
+            if !self.events.insert(LineageEvent { exclusion: ExclusionReason::None, ..event }) {
                 self.bytes = self.bytes.saturating_sub(bytes);
             }
         }
@@ -206,7 +211,7 @@ fn non_airflow_parent_run(event: &LineageEvent) -> Option<NameHash> {
 /// Returns the start time of each run, ignoring events that are excluded from detection. The events must be
 /// sorted.
 fn run_start_times<'a>(events: impl DoubleEndedIterator<Item = &'a LineageEvent>) -> RunStartTimes {
-    let timely = events.filter(|event| event.exclusion == Exclusion::None);
+    let timely = events.filter(|event| event.exclusion == ExclusionReason::None);
     // For duplicate keys, the last entry wins.
     timely.rev().map(|event| (event.run.key, earliest_start(event))).collect()
 }
@@ -218,14 +223,14 @@ const fn is_end_event(event: &LineageEvent) -> bool {
 /// Returns the earliest time at which a run can have started, given its first event. Returns zero for an end
 /// event, which gives no lower bound.
 const fn earliest_start(event: &LineageEvent) -> UnixMillis {
-    if is_end_event(event) { UnixMillis::ZERO } else { event.at() }
+    if is_end_event(event) { UnixMillis::ZERO } else { event.timestamp() }
 }
 
 /// Returns whether an old event is explained by late delivery rather than a wrong clock (LIVE-6).
 fn is_late_delivery(current: &RunStartTimes, event: &LineageEvent) -> bool {
     let EventContent::Run(_, facts) = &event.content else { return false };
     let mut starts = facts.parent.iter().chain([&event.run.key]).filter_map(|run| current.get(run));
-    starts.any(|start| *start <= event.at().plus(WORKFLOW_END_GRACE))
+    starts.any(|start| *start <= event.timestamp().plus(WORKFLOW_END_GRACE))
 }
 
 /// Accepts the old events of a recording that were merely delivered late (LIVE-6). The recording must include
@@ -233,8 +238,8 @@ fn is_late_delivery(current: &RunStartTimes, event: &LineageEvent) -> bool {
 pub(crate) fn accept_late_events(events: &mut [LineageEvent]) {
     let timely = run_start_times(events.iter());
     for event in events {
-        if event.exclusion == Exclusion::Late && is_late_delivery(&timely, event) {
-            event.exclusion = Exclusion::None;
+        if event.exclusion == ExclusionReason::Late && is_late_delivery(&timely, event) {
+            event.exclusion = ExclusionReason::None;
         }
     }
 }
@@ -242,6 +247,11 @@ pub(crate) fn accept_late_events(events: &mut [LineageEvent]) {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl EventInbox {
+    #[must_use]
+    pub const fn seen(&self) -> &SeenEvents {
+        self.seen_events()
+    }
+
     pub fn follow(&mut self, tracker: &Tracker) {
         self.sync_with_tracker(tracker);
     }

@@ -47,7 +47,7 @@ impl<'a> Json<'a> {
     }
 
     /// Returns the items of a list, or `None` if there are more than `most`.
-    pub(crate) fn items(self, most: usize) -> Option<Vec<Self>> {
+    pub(crate) fn list_items(self, most: usize) -> Option<Vec<Self>> {
         let mut items = Vec::new();
         if self.is_list() {
             self.for_each_member(&mut |_, item| {

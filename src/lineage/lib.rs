@@ -45,20 +45,20 @@ pub mod testing;
 mod tests;
 mod unknown;
 
-pub use decode::{BadBody, BadEvent, Rejection, RejectionCause, decode, decode_by};
+pub use decode::{BadBody, BadEvent, Rejection, RejectionCause, decode, decode_with_version};
 pub use event::{Dataset, LineageEvent};
 pub use flaws::{Flaw, FlawCount, Flaws};
 pub use hazard::{Confidence, Hazard, HazardKind, HazardRun, TimelineEntry};
 pub use inbox::{EventInbox, EventTimeError, SeenEvents};
-pub use live::{Gauge, LAG, LineageMeasurement, Tracker, TrackerHistory, UNKNOWN_METRIC};
+pub use live::{Gauge, LineageMeasurement, PROCESSING_DELAY, Tracker, TrackerHistory, UNKNOWN_METRIC};
 pub use lost::LossSummary;
-pub use names::copy_gauges_to_spellings;
-pub use offline::{RecordingAnalysis, examine};
+pub use names::copy_gauges_to_alternate_names;
+pub use offline::{RecordingAnalysis, analyze_recording};
 
 /// The version of the cluster's rules, which determines the names and values of series. All replicas must use
 /// the same version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Version {
+pub enum RulesVersion {
     /// Rules version 2.
     Two,
     /// Rules version 3. Offline analysis of recordings uses this version.

@@ -1,12 +1,12 @@
 //! Detects hazards in a stream of events and reports them as gauges for each window.
 //!
-//! - **LIVE-1** An event is buffered in the [`Inbox`](crate::Inbox) and processed [`LAG`] after its event
-//!   time. An event that arrives later is processed in the next window.
+//! - **LIVE-1** An event is buffered in the [`Inbox`](crate::Inbox) and processed [`PROCESSING_DELAY`] after
+//!   its event time. An event that arrives later is processed in the next window.
 //! - **LIVE-2** A race counts in every window that its overlap touches, and in the window in which it is
 //!   detected.
 //! - **LIVE-3** Runs are closed and evicted by event time alone, oldest first.
 //! - **LIVE-4** After events were missed, gauges are partial until the runs that were open at the time have
-//!   ended or reported again. A missed event may have been such an end, so after [`MAX_PARTIAL_DURATION`]
+//!   ended or reported again. A missed event may have been such an end, so after [`MAX_INCOMPLETE_DURATION`]
 //!   these runs are dropped, or under rules 3 excluded.
 //! - **LIVE-5** An event with a skewed clock is rejected and its run is excluded, because the rejected event
 //!   may have been the run's end.
@@ -21,7 +21,8 @@
 //!   parent arrive. dbt sends all STARTs before the first end, so its models would otherwise appear to run
 //!   concurrently.
 //!
-//! Invariant: trackers that receive the same events within [`LAG`], in any order, produce the same gauges.
+//! Invariant: trackers that receive the same events within [`PROCESSING_DELAY`], in any order, produce the
+//! same gauges.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{
@@ -31,16 +32,16 @@ use std::{
 use strum::VariantArray as _;
 
 use crate::{
-    Version, deadlocks,
-    event::{Dataset, EventContent, Exclusion, LineageEvent, RunPhase, StepOperation, encoded_size},
+    RulesVersion, deadlocks,
+    event::{Dataset, EventContent, ExclusionReason, LineageEvent, RunPhase, StepOperation, encoded_size},
     flaws::{Flaw, Flaws},
     hazard::{Confidence, Hazard, HazardKind},
     links::DatasetLinks,
     locks,
     races::{self, Race, RaceSearchOptions, RaceSide},
     rows::NameHash,
-    run::{LineageRun, MAX_DELAY, Runs},
-    sql::Write,
+    run::{LineageRun, MAX_DELIVERY_DELAY, Runs},
+    sql::WriteKind,
     statements,
     unknown::{self, UncertaintyCheck},
 };
@@ -48,7 +49,7 @@ use quorate_types::{Millis, UnixMillis};
 
 /// The delay between a lineage event's timestamp and its processing, which lets late events arrive. Airflow
 /// posts a START event about 3 s late.
-pub const LAG: Millis = Millis::from_secs(10);
+pub const PROCESSING_DELAY: Millis = Millis::from_secs(10);
 
 /// The maximum number of open runs. [`MAX_RETAINED_BYTES`] limits their total size. Ended runs, program
 /// steps, pool snapshots and known names each have the same limits.
@@ -68,7 +69,7 @@ pub(crate) const MAX_IDLE_TIME: Millis = Millis::from_secs(25 * 3_600);
 const ENDED_RUN_RETENTION: Millis = Millis::from_secs(3 * 3_600);
 
 /// The maximum time for which gauges are marked as incomplete after events were missed.
-pub(crate) const MAX_PARTIAL_DURATION: Millis = Millis::from_secs(3_600);
+pub(crate) const MAX_INCOMPLETE_DURATION: Millis = Millis::from_secs(3_600);
 
 /// How long a snapshot of an engine's pools stays valid.
 const POOL_SNAPSHOT_TTL: Millis = Millis::from_secs(60);
@@ -209,7 +210,7 @@ impl Tracker {
     }
 
     /// Sets the rules version used from now on.
-    pub fn use_rules(&mut self, version: Version) {
+    pub fn set_rules_version(&mut self, version: RulesVersion) {
         // Open runs keep their old data set names, so races between them and new runs may be missed.
         if self.runs.1.version < version && self.has_events {
             self.record_missed_events(self.now);
@@ -226,7 +227,7 @@ impl Tracker {
 
     /// Restores the saved [`Self::history`] and the rules version that it implies.
     pub fn restore_history(&mut self, history: Option<TrackerHistory>) {
-        self.runs.1.version = if history.is_some() { Version::Three } else { Version::Two };
+        self.runs.1.version = if history.is_some() { RulesVersion::Three } else { RulesVersion::Two };
         self.runs.1.history = history.unwrap_or_default();
     }
 
@@ -238,7 +239,7 @@ impl Tracker {
     pub(crate) fn current_runs(&self) -> impl Iterator<Item = &LineageRun> {
         let has_just_ended = |run: &LineageRun| {
             run.timestamp_problem().is_none()
-                && run.end().is_some_and(|(at, _)| self.now.since(at) < MAX_DELAY)
+                && run.end_time_and_outcome().is_some_and(|(at, _)| self.now.since(at) < MAX_DELIVERY_DELAY)
         };
         let is_current =
             move |run: &&LineageRun| run.is_open(self.now) || self.runs.uses_rules_3() && has_just_ended(run);
@@ -273,14 +274,16 @@ impl Tracker {
                 self.record_missed_events(since);
             }
         }
-        let mut measured =
-            LineageMeasurement { is_partial: self.is_partial(since), ..LineageMeasurement::default() };
+        let mut measured = LineageMeasurement {
+            is_partial: self.check_window_incomplete(since),
+            ..LineageMeasurement::default()
+        };
         if !self.has_events {
             return measured;
         }
         if self.uses_rules_3() {
             // This must follow `is_partial`, which may exclude runs.
-            window.unknown.extend(self.uncertainty_check(&window.updated_runs).datasets());
+            window.unknown.extend(self.uncertainty_check(&window.updated_runs).uncertain_datasets());
         }
         self.runs.record_data_problems(Some(self.now), &mut measured.flaws);
         self.count_races(&mut window, &mut measured);
@@ -332,14 +335,14 @@ impl Tracker {
         let may_have_ended =
             !run.has_reported_end() && self.missed_at.is_some_and(|at| run.last_event_at <= at);
         let may_lack_sql = side.access.from <= last_loss
-            && side.access.write_kind() == Some(Write::Unknown)
+            && side.access.write_kind() == Some(WriteKind::Unknown)
             && run.facts.script.is_none()
             && statements::is_dbt_writer(run);
         self.uses_rules_3() && (may_have_ended || may_lack_sql)
     }
 
     fn add(&mut self, mut event: LineageEvent, window: &mut WindowAccumulator) {
-        let (key, at) = (event.run.key, event.at());
+        let (key, at) = (event.run.key, event.timestamp());
         match &event.content {
             EventContent::Run(phase, facts) => {
                 let known = self.runs.0.get(&key);
@@ -352,10 +355,10 @@ impl Tracker {
                         return;
                     }
                     // The inbox has removed duplicates, so this run may have overlapped the forgotten ones.
-                    event.exclusion = event.exclusion.max(Exclusion::Late);
+                    event.exclusion = event.exclusion.max(ExclusionReason::Late);
                 }
-                let is_heartbeat =
-                    *phase == RunPhase::Running && known.is_some_and(|run| run.end().is_none());
+                let is_heartbeat = *phase == RunPhase::Running
+                    && known.is_some_and(|run| run.end_time_and_outcome().is_none());
                 if self.runs.add(event) || self.uses_rules_3() && !is_heartbeat {
                     window.updated_runs.insert(key);
                 }
@@ -378,18 +381,18 @@ impl Tracker {
 
     /// Returns whether this window's gauges are incomplete because events were missed. Also expires open runs
     /// that have been silent for too long since the loss (LIVE-4).
-    fn is_partial(&mut self, since: UnixMillis) -> bool {
+    fn check_window_incomplete(&mut self, since: UnixMillis) -> bool {
         let (Some(missed_at), now) = (self.missed_at, self.now) else { return false };
         if since <= missed_at {
             // A missing acquire would make later accesses look unprotected.
-            self.steps.retain(|step| step.at() > missed_at);
+            self.steps.retain(|step| step.timestamp() > missed_at);
             return true;
         }
-        if now.since(missed_at) > MAX_PARTIAL_DURATION && self.uses_rules_3() {
+        if now.since(missed_at) > MAX_INCOMPLETE_DURATION && self.uses_rules_3() {
             let silent =
                 self.runs.0.values_mut().filter(|run| run.is_open(now) && run.last_event_at <= missed_at);
-            silent.for_each(|run| run.exclude(Exclusion::Unconfirmed));
-        } else if now.since(missed_at) > MAX_PARTIAL_DURATION {
+            silent.for_each(|run| run.exclude(ExclusionReason::Unconfirmed));
+        } else if now.since(missed_at) > MAX_INCOMPLETE_DURATION {
             self.runs.0.retain(|_, run| !run.is_open(now) || run.last_event_at > missed_at);
         }
         let is_partial = self.runs.0.values().any(|run| run.is_open(now) && run.last_event_at <= missed_at);
@@ -413,7 +416,7 @@ impl Tracker {
             }
             // Any run can reveal a race between two others. But evicting a run can make a race appear
             // falsely, and so can a full history.
-            let is_recent = race.sides.iter().any(|side| side.from() > self.forgotten_until);
+            let is_recent = race.sides.iter().any(|side| side.start_time() > self.forgotten_until);
             !before.contains(&id) && (has_news || is_recent && before.len() < MAX_REMEMBERED_RACES)
         };
         let search = RaceSearchOptions { least: Confidence::Observed, is_live: true };
@@ -439,7 +442,7 @@ impl Tracker {
                 writers.add(race, |_| is_write);
                 unpooled.add(race, |_| is_write && race.shared_pool().is_none());
                 stale.add(race, |_| race.kind == HazardKind::LostUpdate);
-                readers.add(race, |side| side.effect().write.is_none());
+                readers.add(race, |side| side.table_effect().write.is_none());
             }
             // Of the updates that overwrite each other, one survives.
             let counts = [
@@ -488,7 +491,8 @@ impl Tracker {
         measured: &mut LineageMeasurement,
     ) {
         let mut capacity = RetentionBudget::default();
-        self.pools.retain(|_, asked| since < asked.at().plus(POOL_SNAPSHOT_TTL) && capacity.admit(asked));
+        self.pools
+            .retain(|_, asked| since < asked.timestamp().plus(POOL_SNAPSHOT_TTL) && capacity.admit(asked));
         let sensors = deadlocks::sensor_runs(&self.runs);
         for (namespace, asked) in &self.pools {
             let EventContent::Pools(pools) = &asked.content else { continue };
@@ -552,11 +556,12 @@ impl Tracker {
         let now = self.now;
         let mut capacity = RetentionBudget::default();
         let steps = std::mem::take(&mut self.steps).into_iter().rev();
-        self.steps =
-            steps.take_while(|step| now.since(step.at()) < MAX_DELAY && capacity.admit(step)).collect();
+        self.steps = steps
+            .take_while(|step| now.since(step.timestamp()) < MAX_DELIVERY_DELAY && capacity.admit(step))
+            .collect();
 
         // A run may name its outputs only when it ends, so the runs that overlap it are kept until then.
-        let retention = if self.uses_rules_3() { ENDED_RUN_RETENTION } else { MAX_DELAY };
+        let retention = if self.uses_rules_3() { ENDED_RUN_RETENTION } else { MAX_DELIVERY_DELAY };
         let starts = self.current_runs().filter_map(|run| Some(run.observed_range()?.0));
         let needed_from = starts.fold(now.minus(retention), UnixMillis::min);
         let mut capacity = RetentionBudget::default();
@@ -617,7 +622,7 @@ impl Tracker {
 
 /// Returns the time of a run's last event or of its presumed end, whichever is later.
 fn last_activity(run: &LineageRun) -> UnixMillis {
-    run.end().map_or(run.last_event_at, |(end, _)| end.max(run.last_event_at))
+    run.end_time_and_outcome().map_or(run.last_event_at, |(end, _)| end.max(run.last_event_at))
 }
 
 /// The runs involved in races, each with the start and end of its access.
@@ -627,7 +632,7 @@ struct RacingRuns(BTreeMap<NameHash, (UnixMillis, UnixMillis)>);
 impl RacingRuns {
     fn add(&mut self, race: &Race<'_>, counts: impl Fn(&RaceSide<'_>) -> bool) {
         let sides = race.sides.iter().filter(|side| counts(side));
-        self.0.extend(sides.map(|side| (side.access.run.name.key, (side.from(), side.access.to))));
+        self.0.extend(sides.map(|side| (side.access.run.name.key, (side.start_time(), side.access.to))));
     }
 
     /// Returns the peak number of concurrent runs. The result is at least two if any run races, because data

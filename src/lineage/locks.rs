@@ -17,7 +17,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    event::{Dataset, EventContent, Exclusion, LineageEvent, StepOperation},
+    event::{Dataset, EventContent, ExclusionReason, LineageEvent, StepOperation},
     flaws::{Flaw, Flaws},
     hazard::{Confidence, Hazard, HazardKind},
     rows::NameHash,
@@ -33,10 +33,10 @@ const MAX_HELD_LOCKS: usize = 16;
 
 /// The number of runs that are remembered for each pair of locks that were held at the same time. These runs
 /// are searched for lock-order cycles. [`MAX_CYCLE_LENGTH`] limits the runs in one cycle, and
-/// [`MAX_SEARCHED`] limits the lock pairs visited per search.
+/// [`MAX_SEARCHED_LOCK_PAIRS`] limits the lock pairs visited per search.
 const MAX_RUNS_PER_LOCK_PAIR: usize = 4;
 const MAX_CYCLE_LENGTH: usize = 8;
-const MAX_SEARCHED: usize = 128;
+const MAX_SEARCHED_LOCK_PAIRS: usize = 128;
 
 /// The maximum number of hazards reported per kind and resource.
 const MAX_REPORTED_HAZARDS: usize = 16;
@@ -159,7 +159,7 @@ pub(crate) fn find_lock_hazards(
     for (index, step) in steps.iter().enumerate() {
         let mut free_capacity = |clocks: &mut Clocks<'_>, run| {
             if clocks.runs.len() >= MAX_RUNS && !clocks.runs.contains_key(&run) {
-                flaws.note(Flaw::TooManyAtOnce, &step.event.run);
+                flaws.record(Flaw::TooManyAtOnce, &step.event.run);
                 *clocks = Clocks::default();
             }
         };
@@ -192,10 +192,20 @@ fn forks_and_joins(
         let Some((run, parent)) = runs.0.get(&key).and_then(|run| Some((run, run.facts.parent?))) else {
             continue;
         };
-        let start = run.start().unwrap_or(steps[first].event.at());
-        edges.insert((steps.partition_point(|it| it.event.at() <= start).min(first), start, parent, key));
-        if let Some((end, _)) = run.end() {
-            edges.insert((steps.partition_point(|it| it.event.at() < end).max(last + 1), end, key, parent));
+        let start = run.start_time().unwrap_or(steps[first].event.timestamp());
+        edges.insert((
+            steps.partition_point(|it| it.event.timestamp() <= start).min(first),
+            start,
+            parent,
+            key,
+        ));
+        if let Some((end, _)) = run.end_time_and_outcome() {
+            edges.insert((
+                steps.partition_point(|it| it.event.timestamp() < end).max(last + 1),
+                end,
+                key,
+                parent,
+            ));
         }
     }
     edges
@@ -209,13 +219,13 @@ fn find_ambiguous_runs<'a>(
     let mut unclear = BTreeMap::new();
     let mut holders: BTreeMap<ResourceName<'_>, (&LineageEvent, usize)> = BTreeMap::new();
     let mut mark = |event: &LineageEvent, until: Option<&'a LineageEvent>| {
-        flaws.note(Flaw::UnclearSteps, &event.run);
+        flaws.record(Flaw::UnclearSteps, &event.run);
         let known = unclear.entry(event.run.key).or_insert(until);
         *known = known.and(until);
     };
     let instant = |step: &ProgramStep<'_>| (step.event.nanos, step.event.sequence, step.run);
     for (index, step) in steps.iter().enumerate() {
-        if step.event.exclusion != Exclusion::None
+        if step.event.exclusion != ExclusionReason::None
             || (index > 0 && instant(&steps[index - 1]) == instant(step))
         {
             mark(step.event, None);
@@ -298,19 +308,21 @@ impl<'a> HappensBeforeChecker<'a> {
     /// runs, without considering locks (LOCK-1).
     fn is_ordered_by_lifetime(&self, earlier: &ProgramStep<'_>, later: &ProgramStep<'_>) -> bool {
         let (first, second) = (self.runs.0.get(&earlier.run), self.runs.0.get(&later.run));
-        let (end, start) =
-            (first.and_then(|run| Some(run.end()?.0)), second.and_then(|run| Some(run.observed_range()?.0)));
+        let (end, start) = (
+            first.and_then(|run| Some(run.end_time_and_outcome()?.0)),
+            second.and_then(|run| Some(run.observed_range()?.0)),
+        );
         let is_forked = second.is_some_and(|run| run.facts.parent == Some(earlier.run))
-            && start >= Some(earlier.event.at());
+            && start >= Some(earlier.event.timestamp());
         let is_child = first.is_some_and(|run| run.facts.parent == Some(later.run));
-        let is_first = |end| start.is_some_and(|start| end <= start && start <= later.event.at());
-        is_forked || end.is_some_and(|end| is_first(end) || (is_child && end <= later.event.at()))
+        let is_first = |end| start.is_some_and(|start| end <= start && start <= later.event.timestamp());
+        is_forked || end.is_some_and(|end| is_first(end) || (is_child && end <= later.event.timestamp()))
     }
 
     /// Records a nested acquire and checks it for a lock order cycle (LOCK-4).
     fn record_nested_acquire(&mut self, done: &ClockedStep<'a>) {
-        let (mut path, mut budget) = (vec![done], MAX_SEARCHED);
-        if done.step.event.at() >= self.since && self.find_cycle(&mut path, &mut budget) {
+        let (mut path, mut budget) = (vec![done], MAX_SEARCHED_LOCK_PAIRS);
+        if done.step.event.timestamp() >= self.since && self.find_cycle(&mut path, &mut budget) {
             let circle: Vec<ClockedStep<'a>> = path.into_iter().rev().cloned().collect();
             self.record_hazard(HazardKind::LockOrder, &circle.iter().collect::<Vec<_>>());
         }
@@ -354,7 +366,7 @@ impl<'a> HappensBeforeChecker<'a> {
     /// Records a hazard. `witness` lists the lock and access events that show it, ending with the event that
     /// is being processed.
     fn record_hazard(&mut self, kind: HazardKind, witness: &[&ClockedStep<'a>]) {
-        if witness.last().is_none_or(|last| last.step.event.at() < self.since) {
+        if witness.last().is_none_or(|last| last.step.event.timestamp() < self.since) {
             return;
         }
         let Some(resource) = witness.iter().map(|done| done.step.resource).min() else { return };
@@ -386,7 +398,7 @@ impl<'a> HappensBeforeChecker<'a> {
                 StepOperation::Write => "writes",
                 StepOperation::Release => "releases",
             };
-            hazard.add_timeline_entry(event.at(), &event.run, format!("{verb} {}", step.resource.1));
+            hazard.add_timeline_entry(event.timestamp(), &event.run, format!("{verb} {}", step.resource.1));
         }
         if let Some(done) = unclear {
             hazard.add_run_note(

@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, fmt};
 
 use crate::{
     event::{
-        Dataset, DatasetMention, EventContent, Exclusion, LineageEvent, NANOS_PER_MILLI, RunMetadata,
+        Dataset, DatasetMention, EventContent, ExclusionReason, LineageEvent, NANOS_PER_MILLI, RunMetadata,
         RunName, RunPhase, StepOperation,
     },
     rows::{NameHash, RowSet},
@@ -22,24 +22,24 @@ impl LineageEvent {
     /// Returns a placeholder event for a request that could not be read. It marks the hazard gauges of all
     /// data sets as incomplete.
     #[must_use]
-    pub fn gap() -> Self {
-        Self::placeholder(RunName::unknown(), EventContent::Gap)
+    pub fn unreadable_request_placeholder() -> Self {
+        Self::placeholder(RunName::unknown_run(), EventContent::Gap)
     }
 
     /// Returns whether this is the placeholder of a rejected event.
     #[must_use]
     pub fn is_placeholder(&self) -> bool {
-        self.exclusion == Exclusion::Rejected
+        self.exclusion == ExclusionReason::Rejected
     }
 
     pub(crate) const fn placeholder(run: RunName, content: EventContent) -> Self {
-        Self { nanos: 0, sequence: 0, run, content, exclusion: Exclusion::Rejected, is_from_dbt: false }
+        Self { nanos: 0, sequence: 0, run, content, exclusion: ExclusionReason::Rejected, is_from_dbt: false }
     }
 
     /// Returns a placeholder for a lost event of which only the data sets are known. It uses a synthetic run
     /// that ends immediately.
     pub(crate) fn placeholder_for_datasets(mentions: Vec<DatasetMention>) -> Self {
-        let run = RunName { key: NameHash::hash_value(&mentions), ..RunName::unknown() };
+        let run = RunName { key: NameHash::hash_value(&mentions), ..RunName::unknown_run() };
         Self::placeholder(
             run,
             EventContent::Run(RunPhase::Fail, Box::new(RunMetadata { mentions, ..RunMetadata::default() })),
@@ -60,7 +60,7 @@ impl LineageEvent {
                 Self::placeholder_for_datasets(self.mentioned_datasets())
             }
         };
-        Self { exclusion: Exclusion::ClockOff, ..placeholder }
+        Self { exclusion: ExclusionReason::ClockOff, ..placeholder }
     }
 
     /// Sets the event time, rounded up to whole seconds so that the placeholders of retried requests are
@@ -92,9 +92,9 @@ pub(crate) fn placeholder_content(phase: RunPhase, facts: RunMetadata) -> EventC
 }
 
 impl RunName {
-    pub(crate) fn unknown() -> Self {
+    pub(crate) fn unknown_run() -> Self {
         let unknown = || "?".to_owned();
-        Self { key: NameHash::case_sensitive(""), id: unknown(), namespace: unknown(), job: unknown() }
+        Self { key: NameHash::hash_case_sensitive(""), id: unknown(), namespace: unknown(), job: unknown() }
     }
 }
 
@@ -146,5 +146,14 @@ impl fmt::Display for LossSummary {
         }
         let named = Vec::from_iter(self.named.iter().map(String::as_str)).join(", ");
         write!(f, "hazards are now unknown for {named}{}", if self.has_more { " and others" } else { "" })
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl LineageEvent {
+    #[must_use]
+    pub fn gap() -> Self {
+        Self::unreadable_request_placeholder()
     }
 }

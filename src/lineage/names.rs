@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{Gauge, Version, event::Dataset, rows::RowSet, subset};
+use crate::{Gauge, RulesVersion, event::Dataset, rows::RowSet, subset};
 
 /// A data set's canonical name. If the name as written in the event pointed to a partition, this also holds
 /// the rows in that partition.
@@ -103,7 +103,7 @@ pub(crate) fn strip_port(namespace: &str) -> &str {
     namespace.rsplit_once(':').filter(|(_, port)| is_port(port)).map_or(namespace, |(server, _)| server)
 }
 
-pub(crate) fn canonicalize_name(namespace: &str, name: &str, version: Version) -> CanonicalName {
+pub(crate) fn canonicalize_name(namespace: &str, name: &str, version: RulesVersion) -> CanonicalName {
     let name = name.strip_suffix('/').filter(|rest| !rest.is_empty()).unwrap_or(name);
     let address = namespace.split_once("://").map(|(scheme, rest)| {
         // Remove credentials that include a password. Azure puts a container name in the same position,
@@ -120,18 +120,21 @@ pub(crate) fn canonicalize_name(namespace: &str, name: &str, version: Version) -
     };
     let Some((written, host, mut path)) = address else {
         return match version {
-            Version::Two => whole(namespace.to_owned(), name.replace(QUOTES, "")),
-            Version::Three => {
+            RulesVersion::Two => whole(namespace.to_owned(), name.replace(QUOTE_CHARACTERS, "")),
+            RulesVersion::Three => {
                 normalize_name(namespace.strip_suffix(':').unwrap_or(namespace).to_owned(), name)
             }
         };
     };
     let with_port = |host: &str, port| format!("{host}{}", if host.contains(':') { "" } else { port });
     let (scheme, port, _) = scheme_conventions(&written);
-    if version == Version::Two {
+    if version == RulesVersion::Two {
         let is_known = ["postgres", "mysql", "s3", "gs"].contains(&scheme);
         let (scheme, port) = if is_known { (scheme, port) } else { (&*written, "") };
-        return whole(format!("{scheme}://{}{path}", with_port(&host, port)), name.replace(QUOTES, ""));
+        return whole(
+            format!("{scheme}://{}{path}", with_port(&host, port)),
+            name.replace(QUOTE_CHARACTERS, ""),
+        );
     }
     let mut name = name.to_owned();
     if ["s3", "gs", "abfss", "hdfs", "file"].contains(&scheme) {
@@ -151,7 +154,7 @@ pub(crate) fn canonicalize_name(namespace: &str, name: &str, version: Version) -
     )
 }
 
-const QUOTES: [char; 2] = ['"', '`'];
+const QUOTE_CHARACTERS: [char; 2] = ['"', '`'];
 
 fn normalize_host(scheme: &str, host: &str, default_port: &str) -> String {
     let host = if default_port.is_empty() { host.trim_end_matches(":443") } else { host };
@@ -208,14 +211,17 @@ fn normalize_name(namespace: String, name: &str) -> CanonicalName {
             let is_absolute = style == NamingStyle::Path && (scheme != "file" || name.starts_with('/'));
             format!("{}{}", if is_absolute || parts.is_empty() { "/" } else { "" }, parts[..end].join("/"))
         }
-        NamingStyle::Stream | NamingStyle::Other => name.replace(QUOTES, ""),
+        NamingStyle::Stream | NamingStyle::Other => name.replace(QUOTE_CHARACTERS, ""),
     };
     CanonicalName { dataset: Dataset { namespace, name }, rows, partition }
 }
 
 /// Copies each data set's gauges under the alternative spellings of its name that policies use. Each entry of
 /// `wanted` is the namespace and the name that a policy selects, and either may be absent.
-pub fn copy_gauges_to_spellings(gauges: &mut Vec<Gauge>, wanted: &BTreeSet<(Option<&str>, Option<&str>)>) {
+pub fn copy_gauges_to_alternate_names(
+    gauges: &mut Vec<Gauge>,
+    wanted: &BTreeSet<(Option<&str>, Option<&str>)>,
+) {
     fn namespace_and_name(gauge: &Gauge) -> Option<(&str, &str)> {
         let [("dataset", name), ("namespace", namespace)] = &gauge.attributes[..] else { return None };
         Some((namespace, name))
@@ -226,7 +232,8 @@ pub fn copy_gauges_to_spellings(gauges: &mut Vec<Gauge>, wanted: &BTreeSet<(Opti
     {
         for (namespace, name) in wanted {
             let meant =
-                canonicalize_name(namespace.unwrap_or(own), name.unwrap_or_default(), Version::Three).dataset;
+                canonicalize_name(namespace.unwrap_or(own), name.unwrap_or_default(), RulesVersion::Three)
+                    .dataset;
             if meant.namespace == own {
                 spellings.entry((own, name.map(|_| meant.name))).or_default().push((*namespace, *name));
             }

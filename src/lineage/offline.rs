@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     deadlocks,
-    event::{Dataset, EventContent, Exclusion, LineageEvent},
+    event::{Dataset, EventContent, ExclusionReason, LineageEvent},
     flaws::{Flaw, Flaws},
     hazard::{Confidence, Hazard},
     inbox, locks,
@@ -29,18 +29,18 @@ pub struct RecordingAnalysis {
 
 /// Analyzes a recording and returns the hazards with a confidence of at least `least`.
 #[must_use]
-pub fn examine(events: Vec<LineageEvent>, least: Confidence) -> RecordingAnalysis {
-    examine_with_options(events, RaceSearchOptions { least, is_live: false })
+pub fn analyze_recording(events: Vec<LineageEvent>, least: Confidence) -> RecordingAnalysis {
+    analyze_with_options(events, RaceSearchOptions { least, is_live: false })
 }
 
-pub(crate) fn examine_with_options(
+pub(crate) fn analyze_with_options(
     mut events: Vec<LineageEvent>,
     search: RaceSearchOptions,
 ) -> RecordingAnalysis {
     let mut flaws = Flaws::default();
     events.sort_unstable();
     for pair in events.windows(2).filter(|pair| pair[0] == pair[1]) {
-        flaws.note(Flaw::Repeated, &pair[0].run);
+        flaws.record(Flaw::Repeated, &pair[0].run);
     }
     events.dedup();
     inbox::accept_late_events(&mut events);
@@ -72,7 +72,7 @@ fn find_deadlocks(runs: &Runs, pools: &[LineageEvent]) -> Vec<Hazard> {
     let mut sensors = deadlocks::sensor_runs(runs);
     let mut hazards = Vec::new();
     let mut lasting: BTreeMap<&str, BTreeSet<Dataset>> = BTreeMap::new();
-    for asked in pools.iter().filter(|asked| asked.exclusion == Exclusion::None) {
+    for asked in pools.iter().filter(|asked| asked.exclusion == ExclusionReason::None) {
         let found = deadlocks::find_deadlocks_in_pools(asked, &sensors);
         let stuck = found.iter().map(|hazard| hazard.dataset.clone()).collect();
         let before = lasting.insert(&asked.run.namespace, stuck).unwrap_or_default();

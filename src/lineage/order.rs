@@ -61,7 +61,8 @@ impl<'a> RunOrder<'a> {
     /// Returns whether the task graph orders two runs, so that they cannot race. Once the limit on graph
     /// edges to search is reached, it returns true for any run with dependencies.
     pub(crate) fn rules_out_race(&self, one: &LineageRun, other: &LineageRun) -> bool {
-        let (one, other) = (self.nodes(one.name.key), self.nodes(other.name.key));
+        let (one, other) =
+            (self.run_and_ancestor_nodes(one.name.key), self.run_and_ancestor_nodes(other.name.key));
         one.contains(&other[0])
             || other.contains(&one[0])
             || self.has_dependency_path(&one, &other) != Some(false)
@@ -69,7 +70,10 @@ impl<'a> RunOrder<'a> {
     }
 
     pub(crate) fn is_before(&self, earlier: &LineageRun, later: &LineageRun) -> bool {
-        self.has_dependency_path(&self.nodes(later.name.key), &self.nodes(earlier.name.key)) == Some(true)
+        self.has_dependency_path(
+            &self.run_and_ancestor_nodes(later.name.key),
+            &self.run_and_ancestor_nodes(earlier.name.key),
+        ) == Some(true)
     }
 
     pub(crate) const fn is_search_budget_exhausted(&self) -> bool {
@@ -77,7 +81,7 @@ impl<'a> RunOrder<'a> {
     }
 
     /// Returns the graph nodes of a run and of all tasks and runs that contain it.
-    fn nodes(&self, mut key: NameHash) -> Vec<OrderNode> {
+    fn run_and_ancestor_nodes(&self, mut key: NameHash) -> Vec<OrderNode> {
         let mut nodes = vec![OrderNode::Run(key)];
         for _ in 0..MAX_ANCESTORS {
             let Some(LineageRun { facts, .. }) = self.runs.0.get(&key) else { break };
@@ -99,7 +103,7 @@ impl<'a> RunOrder<'a> {
                 }
                 if seen.insert(*before) {
                     match before {
-                        OrderNode::Run(key) => next.extend(self.nodes(*key)),
+                        OrderNode::Run(key) => next.extend(self.run_and_ancestor_nodes(*key)),
                         OrderNode::Task(..) => next.push(*before),
                     }
                 }

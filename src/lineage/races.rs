@@ -20,7 +20,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    access::{DatasetAccess, NOT_ENDED, UpstreamAccess, accesses_by_dataset},
+    access::{DatasetAccess, OPEN_ACCESS_END_TIME, UpstreamAccess, accesses_by_dataset},
     event::Dataset,
     flaws::{Flaw, Flaws},
     hazard::{
@@ -30,7 +30,7 @@ use crate::{
     names,
     order::RunOrder,
     run::{RunEnding, Runs},
-    sql::{TableEffect, Write},
+    sql::{TableEffect, WriteKind},
 };
 use quorate_types::UnixMillis;
 
@@ -57,11 +57,11 @@ pub(crate) struct RaceSide<'a> {
 }
 
 impl<'a> RaceSide<'a> {
-    pub(crate) fn from(self) -> UnixMillis {
+    pub(crate) fn start_time(self) -> UnixMillis {
         self.opening.map_or(self.access.from, |opening| opening.from)
     }
 
-    pub(crate) fn effect(self) -> &'a TableEffect {
+    pub(crate) fn table_effect(self) -> &'a TableEffect {
         self.opening.map_or(&self.access.effect, |opening| &opening.together)
     }
 }
@@ -92,10 +92,11 @@ pub(crate) fn visit_races(
     for (dataset, accesses) in &mut accesses_by_dataset(runs, &order, flaws) {
         // RACE-7: later overlaps of an abandoned run are only possible races, so only a search for those
         // needs them.
-        let is_abandoned =
-            |access: &&mut DatasetAccess<'_>| matches!(access.run.end(), Some((_, RunEnding::Abandoned)));
+        let is_abandoned = |access: &&mut DatasetAccess<'_>| {
+            matches!(access.run.end_time_and_outcome(), Some((_, RunEnding::Abandoned)))
+        };
         if search.least == Possible {
-            accesses.iter_mut().filter(is_abandoned).for_each(|access| access.to = NOT_ENDED);
+            accesses.iter_mut().filter(is_abandoned).for_each(|access| access.to = OPEN_ACCESS_END_TIME);
         }
         if accesses.iter().any(|access| access.write_kind().is_some()) {
             if runs.uses_rules_3() && names::is_stream(dataset) {
@@ -105,7 +106,7 @@ pub(crate) fn visit_races(
             let (races, is_cut) = find_races_among(accesses, &order, search);
             let is_cut = is_cut || order.is_search_budget_exhausted();
             if is_cut {
-                flaws.note(Flaw::TooManyAtOnce, dataset);
+                flaws.record(Flaw::TooManyAtOnce, dataset);
             }
             visit(dataset, &races, is_cut);
         }
@@ -126,7 +127,7 @@ fn find_races_among<'a>(
     for access in accesses {
         let own = match access.write_kind() {
             None => 0,
-            Some(Write::Append) if access.effect.read.is_none() && access.opening.is_none() => 1,
+            Some(WriteKind::Append) if access.effect.read.is_none() && access.opening.is_none() => 1,
             Some(_) => 2,
         };
         let race =
@@ -155,14 +156,14 @@ fn find_races_among<'a>(
 }
 
 fn creates_dataset_version(access: &DatasetAccess<'_>) -> bool {
-    let has_completed = matches!(access.run.end(), Some((_, RunEnding::Completed)));
+    let has_completed = matches!(access.run.end_time_and_outcome(), Some((_, RunEnding::Completed)));
     has_completed && access.write_kind().is_some() && access.written_version != access.read_version
 }
 
 /// Classifies the conflict between two accesses, if any (RACE-2 to RACE-5).
 fn classify_conflict([one, other]: [RaceSide<'_>; 2]) -> Option<(HazardKind, Confidence)> {
-    use Write::{Append, Replace, Unknown};
-    let (a, b) = (one.effect(), other.effect());
+    use WriteKind::{Append, Replace, Unknown};
+    let (a, b) = (one.table_effect(), other.table_effect());
     let observed_if = |is_harmful| if is_harmful { Observed } else { Possible };
     match (&a.write, &b.write) {
         (None, None) => None,
@@ -213,17 +214,21 @@ impl<'a> Race<'a> {
             return Some(Self { kind: HazardKind::LostUpdate, confidence: Proven, sides });
         }
         // RACE-1
-        if sides[0].from() >= other.to || sides[1].from() >= one.to {
+        if sides[0].start_time() >= other.to || sides[1].start_time() >= one.to {
             return None;
         }
         // RACE-7
-        let began = sides[0].from().max(sides[1].from());
-        let is_doubtful = |side: &RaceSide<'_>| match side.access.run.end() {
+        let began = sides[0].start_time().max(sides[1].start_time());
+        let is_doubtful = |side: &RaceSide<'_>| match side.access.run.end_time_and_outcome() {
             None if side.access.awaits_sql => true,
             None => !search.is_live && side.access.run.observed_range().is_some_and(|(_, last)| last < began),
             Some((at, RunEnding::Abandoned)) if at <= began => true,
-            Some((_, RunEnding::Failed)) if !side.effect().is_stepwise || side.effect().is_atomic => true,
-            Some((at, _)) => side.access.run.start().is_none() && at == side.access.from,
+            Some((_, RunEnding::Failed))
+                if !side.table_effect().is_stepwise || side.table_effect().is_atomic =>
+            {
+                true
+            }
+            Some((at, _)) => side.access.run.start_time().is_none() && at == side.access.from,
         };
         // The second writer started from the version that the first one wrote.
         let follows = |a: &DatasetAccess<'_>, b: &DatasetAccess<'_>| {
@@ -272,13 +277,13 @@ fn add_to_timeline(access: &DatasetAccess<'_>, hazard: &mut Hazard) {
     let run = access.run;
     let version =
         |word, version: Option<&str>| version.map(|it| format!(" {word} version {it}")).unwrap_or_default();
-    let starts = if run.start().is_some() { "starts" } else { "is first seen" };
+    let starts = if run.start_time().is_some() { "starts" } else { "is first seen" };
     hazard.add_timeline_entry(
         access.from,
         &run.name,
         format!("{starts}{}: {}", version("from", access.read_version), describe_effect(&access.effect)),
     );
-    if let Some((at, ending)) = run.end() {
+    if let Some((at, ending)) = run.end_time_and_outcome() {
         let what = match ending {
             RunEnding::Completed => "completes",
             RunEnding::Failed => "fails",
@@ -292,7 +297,7 @@ fn add_to_timeline(access: &DatasetAccess<'_>, hazard: &mut Hazard) {
             format!("{what}{}", version("with", access.written_version)),
         );
     }
-    if run.end().is_none() {
+    if run.end_time_and_outcome().is_none() {
         hazard.add_run_note(&run.name, "has not reported its end, so it may still be running");
     }
     match (&run.facts.script, access.write_kind()) {
@@ -302,13 +307,13 @@ fn add_to_timeline(access: &DatasetAccess<'_>, hazard: &mut Hazard) {
                 "has SQL that cannot be parsed, so it is unknown whether this race is harmful",
             );
         }
-        (Some(_), Some(Write::Unknown)) => {
+        (Some(_), Some(WriteKind::Unknown)) => {
             hazard.add_run_note(
                 &run.name,
                 "has SQL that does not show how it writes, so it is unknown whether this race is harmful",
             );
         }
-        (None, Some(Write::Unknown)) => {
+        (None, Some(WriteKind::Unknown)) => {
             hazard.add_run_note(&run.name, "reports no SQL, so it is unknown whether this race is harmful");
         }
         _ => {}
@@ -317,14 +322,14 @@ fn add_to_timeline(access: &DatasetAccess<'_>, hazard: &mut Hazard) {
 
 fn describe_effect(effect: &TableEffect) -> String {
     let Some((how, rows)) = &effect.write else { return "reads it".to_owned() };
-    let rows = if rows.is_all() { "rows" } else { "some rows" };
+    let rows = if rows.is_all_rows() { "rows" } else { "some rows" };
     let write = match how {
-        Write::Unknown => "writes it".to_owned(),
-        Write::Append => "appends rows".to_owned(),
-        Write::Change if effect.is_stepwise => format!("changes {rows} in several steps"),
-        Write::Change => format!("changes {rows}"),
-        Write::Delete => format!("deletes {rows}"),
-        Write::Replace => format!("replaces {rows}"),
+        WriteKind::Unknown => "writes it".to_owned(),
+        WriteKind::Append => "appends rows".to_owned(),
+        WriteKind::Change if effect.is_stepwise => format!("changes {rows} in several steps"),
+        WriteKind::Change => format!("changes {rows}"),
+        WriteKind::Delete => format!("deletes {rows}"),
+        WriteKind::Replace => format!("replaces {rows}"),
     };
     if effect.read.is_some() { format!("reads it, then {write}") } else { write }
 }

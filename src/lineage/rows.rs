@@ -20,7 +20,7 @@ const MAX_COLUMNS: usize = 16;
 pub(crate) struct NameHash(i128);
 
 impl NameHash {
-    pub(crate) fn case_sensitive(name: &str) -> Self {
+    pub(crate) fn hash_case_sensitive(name: &str) -> Self {
         Self::hash_bytes(name.as_bytes())
     }
 
@@ -33,8 +33,8 @@ impl NameHash {
         Self(i128::from_le_bytes(*digest.as_bytes().first_chunk().expect("a digest has 32 bytes")))
     }
 
-    pub(crate) fn case_insensitive(name: &str) -> Self {
-        Self::case_sensitive(&name.to_lowercase())
+    pub(crate) fn hash_case_insensitive(name: &str) -> Self {
+        Self::hash_case_sensitive(&name.to_lowercase())
     }
 }
 
@@ -64,7 +64,7 @@ fn encode_constant(constant: &str) -> Option<(ConstantType, i128)> {
             Offset::UTC.to_timestamp(time).map_or(Timestamp::MAX.as_nanosecond(), Timestamp::as_nanosecond);
         Some((ConstantType::LocalTime, 2 * nanos))
     } else {
-        Some((ConstantType::Text, NameHash::case_insensitive(constant).0))
+        Some((ConstantType::Text, NameHash::hash_case_insensitive(constant).0))
     }
 }
 
@@ -101,17 +101,17 @@ impl Column {
 }
 
 impl RowSet {
-    pub(crate) fn where_equal(name: NameHash, constant: &str) -> Self {
+    pub(crate) fn rows_equal_to(name: NameHash, constant: &str) -> Self {
         let column =
             encode_constant(constant).map(|(scale, at)| Column { name, scale, ranges: vec![(at, at)] });
         Self(column.into_iter().collect())
     }
 
-    pub(crate) fn where_above(name: NameHash, low: Bound<&str>) -> Self {
+    pub(crate) fn rows_above(name: NameHash, low: Bound<&str>) -> Self {
         Self::from_bound(name, low, |at, gap| (at + gap, i128::MAX))
     }
 
-    pub(crate) fn where_below(name: NameHash, high: Bound<&str>) -> Self {
+    pub(crate) fn rows_below(name: NameHash, high: Bound<&str>) -> Self {
         Self::from_bound(name, high, |at, gap| (i128::MIN, at - gap))
     }
 
@@ -130,11 +130,11 @@ impl RowSet {
         )
     }
 
-    pub(crate) const fn is_all(&self) -> bool {
+    pub(crate) const fn is_all_rows(&self) -> bool {
         self.0.is_empty()
     }
 
-    pub(crate) fn and(mut self, other: Self) -> Self {
+    pub(crate) fn intersection(mut self, other: Self) -> Self {
         for column in other.0 {
             if let Some(own) = self.0.iter_mut().find(|own| own.has_same_name_and_type(&column)) {
                 own.set_ranges(own.intersect_ranges(&column).collect());
@@ -145,7 +145,7 @@ impl RowSet {
         self
     }
 
-    pub(crate) fn or(mut self, other: Self) -> Self {
+    pub(crate) fn union(mut self, other: Self) -> Self {
         self.0.retain(|own| other.0.iter().any(|column| own.has_same_name_and_type(column)));
         self.with_reinserted_rows(other)
     }

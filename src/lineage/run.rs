@@ -7,8 +7,8 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeMap;
 
 use crate::{
-    Version,
-    event::{Dataset, EventContent, Exclusion, LineageEvent, RunMetadata, RunName, RunPhase},
+    RulesVersion,
+    event::{Dataset, EventContent, ExclusionReason, LineageEvent, RunMetadata, RunName, RunPhase},
     flaws::{Flaw, Flaws},
     live::TrackerHistory,
     order::MAX_ANCESTORS,
@@ -23,7 +23,7 @@ pub(crate) const WORKFLOW_END_GRACE: Millis = Millis::from_secs(30);
 
 /// The maximum delivery delay of an event, equal to the relay's default `--max-age`. A larger delay indicates
 /// a wrong clock.
-pub(crate) const MAX_DELAY: Millis = Millis::from_secs(600);
+pub(crate) const MAX_DELIVERY_DELAY: Millis = Millis::from_secs(600);
 
 /// How a run ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
@@ -54,7 +54,7 @@ pub(crate) struct LineageRun {
     /// The end inferred from other runs, if this run reported none.
     presumed: Option<(UnixMillis, RunEnding)>,
     has_two_jobs: bool,
-    exclusion: Exclusion,
+    exclusion: ExclusionReason,
     is_outside_workflow: bool,
 }
 
@@ -65,7 +65,7 @@ fn extend_time_range(span: &mut Option<EventTimeRange>, at: UnixMillis) {
 }
 
 impl LineageRun {
-    pub(crate) fn start(&self) -> Option<UnixMillis> {
+    pub(crate) fn start_time(&self) -> Option<UnixMillis> {
         self.starts.map(|(first, _)| first)
     }
 
@@ -74,12 +74,12 @@ impl LineageRun {
         Some((self.starts.or(self.runs).or(self.ends)?.0, self.ends.or(self.runs).or(self.starts)?.1))
     }
 
-    pub(crate) fn end(&self) -> Option<(UnixMillis, RunEnding)> {
+    pub(crate) fn end_time_and_outcome(&self) -> Option<(UnixMillis, RunEnding)> {
         let ending = if self.has_failed { RunEnding::Failed } else { RunEnding::Completed };
         self.ends.map(|(_, last)| (last, ending)).or(self.presumed)
     }
 
-    pub(crate) fn exclude(&mut self, reason: Exclusion) {
+    pub(crate) fn exclude(&mut self, reason: ExclusionReason) {
         self.exclusion = self.exclusion.max(reason);
     }
 
@@ -94,15 +94,15 @@ impl LineageRun {
         };
         self.observed_range().is_some()
             && self.timestamp_problem().is_none()
-            && self.end().is_none_or(may_report)
+            && self.end_time_and_outcome().is_none_or(may_report)
     }
 
     /// Returns the data quality problem that makes the run's timestamps unusable, if any.
     pub(crate) fn timestamp_problem(&self) -> Option<Flaw> {
         let both = self.starts.zip(self.ends);
-        if self.exclusion == Exclusion::Rejected {
+        if self.exclusion == ExclusionReason::Rejected {
             Some(Flaw::BadEvent)
-        } else if self.exclusion == Exclusion::Unconfirmed {
+        } else if self.exclusion == ExclusionReason::Unconfirmed {
             Some(Flaw::NoEnd)
         } else if self.has_two_jobs {
             Some(Flaw::ReusedRunId)
@@ -111,7 +111,7 @@ impl LineageRun {
         } else if both.is_some_and(|(starts, ends)| starts.1 > ends.0.plus(WORKFLOW_END_GRACE)) {
             Some(Flaw::ReusedRunId)
         } else {
-            (self.exclusion != Exclusion::None || self.is_outside_workflow).then_some(Flaw::ClockOff)
+            (self.exclusion != ExclusionReason::None || self.is_outside_workflow).then_some(Flaw::ClockOff)
         }
     }
 
@@ -132,13 +132,13 @@ pub(crate) struct Runs(pub(crate) BTreeMap<NameHash, LineageRun>, #[borsh(skip)]
 /// detector keeps between windows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RunContext {
-    pub(crate) version: Version,
+    pub(crate) version: RulesVersion,
     pub(crate) history: TrackerHistory,
 }
 
 impl Runs {
     pub(crate) fn uses_rules_3(&self) -> bool {
-        self.1.version >= Version::Three
+        self.1.version >= RulesVersion::Three
     }
 
     /// Maps each name that a `symlinks` facet links to the single name chosen to represent its data set. The
@@ -151,7 +151,7 @@ impl Runs {
     /// Adds an event to its run. Returns whether the event may reveal a previously unknown overlap in the
     /// past.
     pub(crate) fn add(&mut self, event: LineageEvent) -> bool {
-        let at = event.at();
+        let at = event.timestamp();
         let EventContent::Run(phase, facts) = event.content else { return false };
         if self.uses_rules_3() {
             self.1.history.links.add(&facts.mentions, at);
@@ -166,15 +166,15 @@ impl Runs {
             has_failed: false,
             presumed: None,
             has_two_jobs: false,
-            exclusion: Exclusion::None,
+            exclusion: ExclusionReason::None,
             is_outside_workflow: false,
         });
         let news = |run: &LineageRun| {
-            (run.start(), run.facts.mentions.len(), run.presumed.filter(|_| run.ends.is_none()))
+            (run.start_time(), run.facts.mentions.len(), run.presumed.filter(|_| run.ends.is_none()))
         };
         let before = news(run);
         run.has_two_jobs |= run.name != event.run;
-        if event.run < run.name && event.exclusion != Exclusion::Rejected {
+        if event.run < run.name && event.exclusion != ExclusionReason::Rejected {
             run.name = event.run;
         }
         run.exclude(event.exclusion);
@@ -194,7 +194,7 @@ impl Runs {
     /// end that it never reported. An inferred end is kept even after those related runs are evicted.
     pub(crate) fn infer_from_related_runs(&mut self) {
         if self.uses_rules_3() {
-            let lost = self.0.values().filter(|run| run.exclusion != Exclusion::None);
+            let lost = self.0.values().filter(|run| run.exclusion != ExclusionReason::None);
             // If one of a run's statements is lost, the run's effect is unknown.
             let owners = lost
                 .filter_map(|run| Some((statements::statement_parent(self, run)?.name.key, run.exclusion)));
@@ -210,7 +210,7 @@ impl Runs {
     fn infer_missing_ends(&mut self) {
         let mut attempts: BTreeMap<_, BTreeMap<UnixMillis, Option<u64>>> = BTreeMap::new();
         for run in self.valid_runs() {
-            if let Some((instance, start)) = run.task_instance_key().zip(run.start()) {
+            if let Some((instance, start)) = run.task_instance_key().zip(run.start_time()) {
                 attempts.entry(instance).or_default().insert(start, run.attempt());
             }
         }
@@ -222,15 +222,16 @@ impl Runs {
                 .filter(|parent| parent.facts.task.is_none() && parent.timestamp_problem().is_none());
             let ended = workflow.and_then(|workflow| workflow.ends).map(|(_, at)| at);
             let is_early = workflow
-                .and_then(LineageRun::start)
+                .and_then(LineageRun::start_time)
                 .is_some_and(|start| first.plus(WORKFLOW_END_GRACE) < start);
             // A detached job outlives its parent, but a task does not outlive its workflow.
             let may_outlive = self.uses_rules_3() && run.facts.task.is_none();
-            let is_outside = is_early || !may_outlive && ended.is_some_and(|at| last > at.plus(MAX_DELAY));
+            let is_outside =
+                is_early || !may_outlive && ended.is_some_and(|at| last > at.plus(MAX_DELIVERY_DELAY));
             let ancestors =
                 std::iter::successors(self.parent(run), |run| self.parent(run)).take(MAX_ANCESTORS);
             let failures = ancestors
-                .filter_map(LineageRun::end)
+                .filter_map(LineageRun::end_time_and_outcome)
                 .filter(|(_, ending)| matches!(ending, RunEnding::Failed | RunEnding::Retried));
             let failed = failures.map(|(at, _)| at).min().filter(|_| may_outlive);
             let unreported = if may_outlive { RunEnding::Abandoned } else { RunEnding::Orphaned };
@@ -285,7 +286,7 @@ impl Runs {
                 true => (script.has_writes() && lacks_outputs).then_some(Flaw::NoOutputs),
             });
             for flaw in run.timestamp_problem().or(no_start).or(no_end).into_iter().chain(of_sql) {
-                flaws.note(flaw, &run.name);
+                flaws.record(flaw, &run.name);
             }
         }
     }

@@ -26,7 +26,7 @@ pub(crate) fn is_dbt_writer(run: &LineageRun) -> bool {
 /// by one of its child runs.
 pub(crate) fn awaits_sql(runs: &Runs, run: &LineageRun, has_statements: bool) -> bool {
     runs.uses_rules_3()
-        && run.end().is_none()
+        && run.end_time_and_outcome().is_none()
         && run.facts.script.is_none()
         && run.facts.task.is_none()
         && (has_statements || is_dbt_writer(run))

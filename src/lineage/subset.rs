@@ -4,7 +4,7 @@
 use std::ops::Bound::{Excluded, Included};
 
 use crate::{
-    event::{Dataset, MAX_LISTED},
+    event::{Dataset, MAX_LIST_LENGTH},
     json::Json,
     rows::{NameHash, RowSet},
 };
@@ -23,8 +23,8 @@ fn rows_with_depth_limit(condition: Json<'_>, dataset: &Dataset, depth: usize) -
         condition.fields(["locations", "left", "right", "operator", "comparison"]);
     let side = |json| rows_with_depth_limit(json, dataset, depth);
     match operator.uppercase_text().as_str() {
-        "AND" => side(left).and(side(right)),
-        "OR" => side(left).or(side(right)),
+        "AND" => side(left).intersection(side(right)),
+        "OR" => side(left).union(side(right)),
         _ if locations.is_list() => union_of_rows(locations, |json| rows_at_location(&json.text()?, dataset)),
         _ if left.is_object() => {
             comparison_rows(left, &comparison.uppercase_text(), right).unwrap_or_default()
@@ -34,8 +34,8 @@ fn rows_with_depth_limit(condition: Json<'_>, dataset: &Dataset, depth: usize) -
 }
 
 fn union_of_rows<'a>(list: Json<'a>, rows: impl Fn(Json<'a>) -> Option<RowSet>) -> RowSet {
-    let items = list.items(MAX_LISTED).unwrap_or_default();
-    items.into_iter().map(|item| rows(item).unwrap_or_default()).reduce(RowSet::or).unwrap_or_default()
+    let items = list.list_items(MAX_LIST_LENGTH).unwrap_or_default();
+    items.into_iter().map(|item| rows(item).unwrap_or_default()).reduce(RowSet::union).unwrap_or_default()
 }
 
 pub(crate) fn partition_rows(condition: Json<'_>) -> RowSet {
@@ -44,7 +44,7 @@ pub(crate) fn partition_rows(condition: Json<'_>) -> RowSet {
         partition.field("dimensions").for_each_member(&mut |column, value| {
             if let Some(value) = value.text() {
                 rows = std::mem::take(&mut rows)
-                    .and(RowSet::where_equal(NameHash::case_insensitive(column), &value));
+                    .intersection(RowSet::rows_equal_to(NameHash::hash_case_insensitive(column), &value));
             }
         });
         Some(rows)
@@ -57,9 +57,9 @@ fn comparison_rows(left: Json<'_>, comparison: &str, right: Json<'_>) -> Option<
     let plain = pair(left, right);
     let is_mirrored = plain.is_none();
     let (column, value) = plain.or_else(|| pair(right, left))?;
-    let column = NameHash::case_insensitive(&column);
+    let column = NameHash::hash_case_insensitive(&column);
     let (is_greater, bound) = match comparison {
-        "EQUAL" => return Some(RowSet::where_equal(column, &value)),
+        "EQUAL" => return Some(RowSet::rows_equal_to(column, &value)),
         "GREATER_THAN" => (true, Excluded(&*value)),
         "GREATER_EQUAL_THAN" => (true, Included(&*value)),
         "LESS_THAN" => (false, Excluded(&*value)),
@@ -67,9 +67,9 @@ fn comparison_rows(left: Json<'_>, comparison: &str, right: Json<'_>) -> Option<
         _ => return None,
     };
     Some(if is_greater == is_mirrored {
-        RowSet::where_below(column, bound)
+        RowSet::rows_below(column, bound)
     } else {
-        RowSet::where_above(column, bound)
+        RowSet::rows_above(column, bound)
     })
 }
 
@@ -90,13 +90,13 @@ pub(crate) fn rows_under_path(path: &str) -> RowSet {
     // A glob pattern or an escape sequence cannot be compared literally.
     let is_literal = |part: &&str| !part.contains(['*', '?', '{', '[', '%']) && !part.starts_with('.');
     let column = |(position, part): (usize, &str)| match part.split_once('=') {
-        Some((column, value)) => RowSet::where_equal(NameHash::case_insensitive(column), value),
-        None => RowSet::where_equal(NameHash::case_sensitive(&format!("/{position}")), part),
+        Some((column, value)) => RowSet::rows_equal_to(NameHash::hash_case_insensitive(column), value),
+        None => RowSet::rows_equal_to(NameHash::hash_case_sensitive(&format!("/{position}")), part),
     };
     path.split('/')
         .filter(|part| !part.is_empty())
         .take_while(is_literal)
         .enumerate()
         .map(column)
-        .fold(RowSet::default(), RowSet::and)
+        .fold(RowSet::default(), RowSet::intersection)
 }

@@ -13,14 +13,14 @@ mod races;
 use serde_json::Value;
 
 use super::{
-    Confidence, LineageEvent, RecordingAnalysis, decode, examine,
-    testing::{Edit, REBUILD, at, end, event, start},
+    Confidence, LineageEvent, RecordingAnalysis, analyze_recording, decode,
+    testing::{Edit, REBUILD_SQL, complete_event, run_event, start_event, time_at_second},
 };
 
-const READ_THEN_UPDATE: &str =
+const READ_THEN_UPDATE_SQL: &str =
     "CREATE TEMP TABLE seen AS SELECT n FROM t; UPDATE t SET n = seen.n - 1 FROM seen";
-const APPEND: &str = "INSERT INTO t SELECT * FROM u";
-const READ: &str = "SELECT * FROM t";
+const APPEND_SQL: &str = "INSERT INTO t SELECT * FROM u";
+const READ_SQL: &str = "SELECT * FROM t";
 
 fn decode_events(events: &[Value]) -> Vec<LineageEvent> {
     let events = decode(&serde_json::to_vec(events).expect("it is JSON")).expect("it is a list");
@@ -30,8 +30,9 @@ fn decode_events(events: &[Value]) -> Vec<LineageEvent> {
 /// Analyzes the events, and checks that reversing and duplicating them gives the same hazards.
 fn analyze_events(events: &[Value]) -> RecordingAnalysis {
     let events = decode_events(events);
-    let again = examine(events.iter().rev().chain(&events).cloned().collect(), Confidence::Possible);
-    let examined = examine(events, Confidence::Possible);
+    let again =
+        analyze_recording(events.iter().rev().chain(&events).cloned().collect(), Confidence::Possible);
+    let examined = analyze_recording(events, Confidence::Possible);
     assert_eq!(examined.hazards, again.hazards);
     examined
 }

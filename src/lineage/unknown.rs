@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    access::NOT_ENDED,
-    event::{Dataset, EventContent, Exclusion, LineageEvent},
-    live::MAX_PARTIAL_DURATION,
+    access::OPEN_ACCESS_END_TIME,
+    event::{Dataset, EventContent, ExclusionReason, LineageEvent},
+    live::MAX_INCOMPLETE_DURATION,
     rows::NameHash,
     run::{LineageRun, Runs},
 };
@@ -23,7 +23,7 @@ pub(crate) struct UncertaintyCheck<'a> {
 
 impl<'a> UncertaintyCheck<'a> {
     /// Returns the data sets on which a hazard may have been missed, possibly with duplicates.
-    pub(crate) fn datasets(&self) -> impl Iterator<Item = Dataset> + use<'a> {
+    pub(crate) fn uncertain_datasets(&self) -> impl Iterator<Item = Dataset> + use<'a> {
         // A run without data sets may be a statement that works on its parent's.
         let owner = |run: &'a LineageRun| {
             self.runs.parent(run).filter(|_| run.facts.mentions.is_empty()).unwrap_or(run)
@@ -42,7 +42,7 @@ impl<'a> UncertaintyCheck<'a> {
             let facts = &run.facts;
             let is_statement = facts.script.is_some() && facts.mentions.is_empty() && facts.task.is_none();
             let is_lost = run.timestamp_problem().is_some()
-                || run.start().is_some_and(|start| start < self.forgotten_until);
+                || run.start_time().is_some_and(|start| start < self.forgotten_until);
             is_statement && is_lost && facts.parent.is_some() && self.runs.parent(run).is_none()
         })
     }
@@ -51,7 +51,7 @@ impl<'a> UncertaintyCheck<'a> {
         let has_news = self.updated_runs.contains(&run.name.key);
         if run.timestamp_problem().is_some() {
             return has_news
-                || !run.has_reported_end() && self.now.since(run.last_event_at) <= MAX_PARTIAL_DURATION;
+                || !run.has_reported_end() && self.now.since(run.last_event_at) <= MAX_INCOMPLETE_DURATION;
         }
         // The run's change may have started in an upstream task. The runs that overlapped that task are only
         // retained if the workflow is valid.
@@ -59,7 +59,7 @@ impl<'a> UncertaintyCheck<'a> {
             run.facts.task.as_ref().is_some_and(|task| !task.upstream.is_empty())
                 && self.runs.parent(run).is_some_and(|workflow| workflow.timestamp_problem().is_some())
         };
-        let lacks_past = run.start().is_none_or(|start| start < self.forgotten_until);
+        let lacks_past = run.start_time().is_none_or(|start| start < self.forgotten_until);
         has_news && run.observed_range().is_some() && (lacks_past || lacks_workflow())
     }
 
@@ -74,7 +74,7 @@ impl<'a> UncertaintyCheck<'a> {
         // The latest end of the excluded runs, by data set and by whether they write it.
         let mut ends: BTreeMap<(&Dataset, bool), UnixMillis> = BTreeMap::new();
         for run in left_out {
-            let end = if run.has_reported_end() { run.last_event_at } else { NOT_ENDED };
+            let end = if run.has_reported_end() { run.last_event_at } else { OPEN_ACCESS_END_TIME };
             for mention in &run.facts.mentions {
                 let latest = ends.entry((usual(&mention.dataset), mention.write.is_some())).or_insert(end);
                 *latest = end.max(*latest);
@@ -87,7 +87,7 @@ impl<'a> UncertaintyCheck<'a> {
             for mention in &run.facts.mentions {
                 let dataset = usual(&mention.dataset);
                 let overlaps =
-                    |writes| ends.get(&(dataset, writes)).is_some_and(|end| run.start() <= Some(*end));
+                    |writes| ends.get(&(dataset, writes)).is_some_and(|end| run.start_time() <= Some(*end));
                 shared.extend(
                     (overlaps(true) || mention.write.is_some() && overlaps(false)).then_some(dataset),
                 );
@@ -99,7 +99,7 @@ impl<'a> UncertaintyCheck<'a> {
 
 /// Returns the resources used by programs for which a step (a lock or access event) was lost.
 pub(crate) fn resources_with_lost_steps(steps: &BTreeSet<LineageEvent>) -> impl Iterator<Item = Dataset> {
-    let lost = steps.iter().filter(|step| step.exclusion != Exclusion::None);
+    let lost = steps.iter().filter(|step| step.exclusion != ExclusionReason::None);
     let runs: BTreeSet<NameHash> = lost.map(|step| step.run.key).collect();
     steps.iter().filter(move |step| runs.contains(&step.run.key)).filter_map(|step| {
         let EventContent::Step(_, name) = &step.content else { return None };

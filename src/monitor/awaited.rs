@@ -83,7 +83,7 @@ impl SeriesExportState {
     ///
     /// While the series' own export interval is unknown, a sample is expected for up to `limit` after the
     /// last one, because the series may export less often than other series of its metric.
-    fn pending_entry(
+    fn to_pending_series(
         &self,
         kind: MetricKind,
         of_metric: Option<Millis>,
@@ -167,7 +167,7 @@ impl ExportTracker {
     /// Loads the export intervals and series selectors that were persisted in `origins` before a restart, and
     /// writes later changes back to it.
     pub(crate) fn sync_with_origins(&mut self, origins: &mut Origins) {
-        self.inherited.get_or_insert_with(|| origins.intervals().clone());
+        self.inherited.get_or_insert_with(|| origins.export_intervals().clone());
         self.measured.take().into_iter().for_each(|measured| origins.record_intervals(measured));
         let Some(selection) = &self.selection else {
             self.selection = origins.warmed_up_selectors().map(|saved| Arc::new(SeriesSelection::new(saved)));
@@ -198,7 +198,7 @@ impl ExportTracker {
 
     /// Records which sources may have lost samples in a closed window.
     pub(crate) fn record_data_losses(&mut self, unseen: &UnseenSources, window: WindowIndex, length: Millis) {
-        let end = window.close(length);
+        let end = window.end_time(length);
         if unseen.anything {
             self.all = end;
         }
@@ -224,7 +224,7 @@ impl ExportTracker {
         window: WindowIndex,
         length: Millis,
     ) -> SummariesByKind {
-        let (start, end) = (window.start(length), window.close(length));
+        let (start, end) = (window.start(length), window.end_time(length));
         let (mut metrics, mut awaited) =
             (BTreeMap::<(&SourceId, &str), MetricSeries<'_>>::new(), SummariesByKind::new());
         for (entry, cadence) in entries.filter_map(|entry| Some((entry, entry.cadence.as_deref()?))) {
@@ -267,7 +267,7 @@ impl ExportTracker {
                 interval = interval
                     .max(cadence.shortest_interval().or(may_be_slow.then(|| longest_interval(length))));
                 if let Some(state) =
-                    cadence.pending_entry(entry.kind, metric.interval, longest_interval(length), end)
+                    cadence.to_pending_series(entry.kind, metric.interval, longest_interval(length), end)
                 {
                     awaited.insert(((*entry.key).clone(), entry.kind), SeriesSummary::Awaited(state));
                 }

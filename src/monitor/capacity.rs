@@ -52,7 +52,7 @@ impl ReportCapacity {
     /// Returns the sort key that decides which series fit into a report. `needed` is the capacity that the
     /// series and all earlier series of its source need together. Rules 1 consider only bytes, so many small
     /// series can displace a large one.
-    fn rank(self, needed: Self, rules: Rules) -> u128 {
+    fn allocation_sort_key(self, needed: Self, rules: Rules) -> u128 {
         let of = |needed: usize, limit: usize| needed as u128 * limit as u128;
         if rules.report_quotas_count_series() {
             of(needed.bytes, self.series).max(of(needed.series, self.bytes))
@@ -82,7 +82,13 @@ impl ReportCapacity {
             let earlier = before.map_or(Self::default(), |_| needed);
             needed = Self { series: earlier.series + 1, bytes: earlier.bytes + bytes };
             let is_other = before.map_or_else(|| !first.contains(&key.source), |before| before.is_other);
-            line.push(CandidateSeries { is_other, rank: self.rank(needed, rules), bytes, key, summary });
+            line.push(CandidateSeries {
+                is_other,
+                rank: self.allocation_sort_key(needed, rules),
+                bytes,
+                key,
+                summary,
+            });
         }
         line.sort_by_key(|waiting| (waiting.is_other, waiting.rank));
         let named = line.partition_point(|waiting| !waiting.is_other);
@@ -122,7 +128,7 @@ mod tests {
     use crate::MetricKind;
     use quorate_types::Quantity;
 
-    fn source(name: &str) -> SourceId {
+    fn source_id(name: &str) -> SourceId {
         SourceId::new(name).expect("it is a valid name")
     }
 
@@ -131,7 +137,7 @@ mod tests {
         count: usize,
     ) -> impl Iterator<Item = ((SeriesKey, MetricKind), SeriesSummary)> {
         let key = move |n| SeriesKey {
-            source: source(of),
+            source: source_id(of),
             name: format!("m{n:04}"),
             attributes: Default::default(),
             resource: Default::default(),
@@ -158,9 +164,13 @@ mod tests {
             ReportCapacity { series: usize::MAX, bytes: 70 * one },
         ] {
             let (summary, left_out) = capacity.allocate(kinds(), &BTreeSet::new(), Rules::NEWEST);
-            let of = |name: &str| summary.series.keys().filter(|key| key.source == source(name)).count();
+            let of = |name: &str| summary.series.keys().filter(|key| key.source == source_id(name)).count();
             assert_eq!([of("a"), of("b"), of("c")], [30, 10, 30], "{capacity:?}");
-            assert_eq!(left_out, BTreeMap::from([(source("a"), 70), (source("c"), 30)]), "{capacity:?}");
+            assert_eq!(
+                left_out,
+                BTreeMap::from([(source_id("a"), 70), (source_id("c"), 30)]),
+                "{capacity:?}"
+            );
         }
         let (summary, left_out) = ReportCapacity { series: 170, bytes: 170 * one }.allocate(
             kinds(),
@@ -175,10 +185,10 @@ mod tests {
         let names: Vec<String> = (0..50).map(|n| format!("invented-{n:02}")).collect();
         let invented = names.iter().flat_map(|name| series_of_source(name, 100));
         let capacity = ReportCapacity { series: 100, bytes: usize::MAX };
-        let first = BTreeSet::from([source("named")]);
+        let first = BTreeSet::from([source_id("named")]);
         let (summary, left_out) =
             capacity.allocate(invented.chain(series_of_source("named", 60)).collect(), &first, Rules::NEWEST);
-        assert!(!left_out.contains_key(&source("named")), "{left_out:?}");
+        assert!(!left_out.contains_key(&source_id("named")), "{left_out:?}");
         assert_eq!(summary.series.len(), 100, "the other sources fill the remaining capacity");
     }
 
@@ -193,7 +203,7 @@ mod tests {
             let kinds =
                 series_of_source("large", 5).map(large).chain(series_of_source("small", 20)).collect();
             let (summary, _) = capacity.allocate(kinds, &BTreeSet::new(), rules);
-            summary.series.keys().filter(|key| key.source == source("large")).count()
+            summary.series.keys().filter(|key| key.source == source_id("large")).count()
         };
         assert_eq!((kept(Rules::Two), kept(Rules::One)), (5, 3));
     }
@@ -201,11 +211,11 @@ mod tests {
     #[test]
     fn a_source_that_policies_name_cannot_use_the_capacity_reserved_for_other_sources() {
         let capacity = ReportCapacity { series: 80, bytes: usize::MAX };
-        let first = BTreeSet::from([source("named")]);
+        let first = BTreeSet::from([source_id("named")]);
         for (others, expected) in [(3, 3), (10, 10), (60, 10)] {
             let kinds = series_of_source("named", 100).chain(series_of_source("other", others)).collect();
             let (summary, _) = capacity.allocate(kinds, &first, Rules::NEWEST);
-            let found = summary.series.keys().filter(|key| key.source == source("other")).count();
+            let found = summary.series.keys().filter(|key| key.source == source_id("other")).count();
             assert_eq!((found, summary.series.len()), (expected, 80), "of {others}");
         }
     }

@@ -13,17 +13,17 @@ use quorate_documents::{
 use quorate_types::{Quantity, SourceId};
 
 /// The memory limit for one source's metrics, enough for about 3,000 metrics.
-const MAX_BYTES: usize = 512 * 1_024;
+const MAX_BYTES_PER_SOURCE: usize = 512 * 1_024;
 
 /// The memory limit for one source's catalog entries when a policy names both the metric and the source. It
 /// is higher than the usual limit, because a policy template can read one metric per target.
-const MAX_POLICY_METRIC_BYTES: usize = 16 * MAX_BYTES;
+const MAX_POLICY_METRIC_BYTES: usize = 16 * MAX_BYTES_PER_SOURCE;
 
 /// The size of an entry, excluding its name and bucket bounds.
-const ENTRY_BYTES: usize = 128;
+const ENTRY_OVERHEAD_BYTES: usize = 128;
 
 /// The maximum number of bucket bounds stored per histogram.
-const MAX_BOUNDS: usize = 256;
+const MAX_BUCKET_BOUNDS: usize = 256;
 
 /// The catalog entry for one metric name.
 #[derive(Clone, Debug, Default)]
@@ -69,10 +69,10 @@ impl Catalog {
         }
         let Some(source) = self.sources.get_mut(id) else { return };
         if !source.metrics.contains_key(name)
-            && source.bytes < if is_read { MAX_POLICY_METRIC_BYTES } else { MAX_BYTES }
+            && source.bytes < if is_read { MAX_POLICY_METRIC_BYTES } else { MAX_BYTES_PER_SOURCE }
         {
             source.metrics.insert(name.to_owned(), CatalogMetric { is_read, ..CatalogMetric::default() });
-            source.bytes += ENTRY_BYTES + name.len();
+            source.bytes += ENTRY_OVERHEAD_BYTES + name.len();
         }
         let Some(metric) = source.metrics.get_mut(name) else { return };
         let before = (metric.kind, metric.refused);
@@ -103,10 +103,12 @@ impl Catalog {
     pub(crate) fn set_bounds(&mut self, source: &str, name: &str, bounds: &[f64]) {
         let Some(CatalogSource { metrics, bytes }) = self.sources.get_mut(source) else { return };
         let Some(metric) = metrics.get_mut(name) else { return };
-        let bounds = &bounds[..bounds.len().min(MAX_BOUNDS)];
+        let bounds = &bounds[..bounds.len().min(MAX_BUCKET_BOUNDS)];
         let is_same = metric.bounds.iter().map(|it| it.to_bits()).eq(bounds.iter().map(|it| it.to_bits()));
         // Allow twice the limit, so that the entries that reached it can still store their bounds.
-        if !is_same && *bytes < 2 * if metric.is_read { MAX_POLICY_METRIC_BYTES } else { MAX_BYTES } {
+        if !is_same
+            && *bytes < 2 * if metric.is_read { MAX_POLICY_METRIC_BYTES } else { MAX_BYTES_PER_SOURCE }
+        {
             *bytes = *bytes + size_of_val(bounds) - size_of_val(&metric.bounds[..]);
             metric.bounds = bounds.to_vec();
             self.version += 1;
@@ -137,7 +139,7 @@ impl Catalog {
 
     /// Explains why an indicator has never had a value, based on what did arrive.
     #[must_use]
-    pub fn explain(&self, indicator: &Indicator) -> MissingValueDiagnosis {
+    pub fn explain_missing_value(&self, indicator: &Indicator) -> MissingValueDiagnosis {
         let (name, statistic) = (indicator.selector.name.escape_debug(), indicator.statistic.as_str());
         let Some(metric) = self.find_metric_for(indicator) else {
             return match (
@@ -158,7 +160,7 @@ impl Catalog {
                 "{name} arrives, but its points are refused{cause}"
             ));
         };
-        if !kind.statistics().contains(&indicator.statistic) {
+        if !kind.supported_statistics().contains(&indicator.statistic) {
             return MissingValueDiagnosis::Unusable(format!(
                 "{name} arrives as {}, which has no `{statistic}` statistic",
                 kind.describe()
@@ -243,7 +245,7 @@ pub fn explain_undecidable_threshold(policy: &Policy, rules: Rules, bounds: &[f6
 impl MetricKind {
     /// Returns the statistics that a policy can read from a metric of this kind.
     #[must_use]
-    pub const fn statistics(self) -> &'static [Statistic] {
+    pub const fn supported_statistics(self) -> &'static [Statistic] {
         use Statistic::{Increase, Last, Max, Mean, Min, P50, P90, P99};
         match self {
             Self::Gauge | Self::Sum => &[Last, Min, Max, Mean],

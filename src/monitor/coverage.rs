@@ -91,7 +91,7 @@ impl CoverageTracker {
     /// Records a loss in every window that overlaps the range from `from` to `to`.
     pub(crate) fn record(&mut self, scope: LossScope, loss: LossCause, from: UnixMillis, to: UnixMillis) {
         // Round to whole windows, so that all losses in one window form a single gap.
-        let [from, to] = [from, to].map(|time| WindowIndex::containing(time, self.window).start(self.window));
+        let [from, to] = [from, to].map(|time| WindowIndex::from_time(time, self.window).start(self.window));
         self.losses.entry(scope).or_default().entry(loss).or_default().record(from, to);
     }
 
@@ -115,7 +115,7 @@ impl CoverageTracker {
         window: WindowIndex,
         has_quota: impl Fn(&SourceId) -> bool,
     ) -> UnseenSources {
-        let (start, close) = (window.start(self.window), window.close(self.window));
+        let (start, close) = (window.start(self.window), window.end_time(self.window));
         if self.listening_since > start {
             self.record(LossScope::All, LossCause::NotListening, start, start);
         }

@@ -173,7 +173,7 @@ impl<S: Default + Ord> DeliveryTracker<S> {
     /// Returns the relay's next heartbeat, which tells a replica up to what time all requests were delivered.
     /// `durable` is the sequence number of the newest request body on disk, and must cover every body that
     /// arrived before `at`.
-    pub fn heartbeat(
+    pub fn build_heartbeat(
         &mut self,
         relay: &str,
         at: UnixMillis,
@@ -209,7 +209,10 @@ impl<S: Default + Ord> DeliveryTracker<S> {
         };
         let of = |source: &RelayedSourceState<S>| CarriedSource {
             carried_ms: at.since(source.carried_at).as_millis(),
-            delivered: delivered(begun.max(source.missed_at), &mut self.periods(source).into_iter()),
+            delivered: delivered(
+                begun.max(source.missed_at),
+                &mut self.delivered_periods(source).into_iter(),
+            ),
         };
         let is_known = |sender| carried.sources.values().any(|source| source.senders.contains(sender));
         let mut others =
@@ -224,7 +227,7 @@ impl<S: Default + Ord> DeliveryTracker<S> {
     /// Returns, for each client that sends this source, the period in which all its requests were delivered.
     /// If the source's clients are unknown or too many to track, returns the periods of all the relay's
     /// clients, because its requests may be queued under any of them.
-    fn periods<'a>(&'a self, source: &'a RelayedSourceState<S>) -> Vec<&'a SenderPeriod> {
+    fn delivered_periods<'a>(&'a self, source: &'a RelayedSourceState<S>) -> Vec<&'a SenderPeriod> {
         if source.senders.is_empty() || source.senders.len() >= MAX_SENDERS {
             return self.senders.values().collect();
         }

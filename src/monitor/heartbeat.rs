@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-use crate::quota::OverQuotas;
+use crate::quota::QuotaLossesBySource;
 use quorate_types::{Millis, SourceId};
 
 /// How long a relay keeps listing a source in its heartbeats after the source's last request.
@@ -14,7 +14,7 @@ pub const SOURCE_LISTING_TTL: Millis = Millis::from_secs(3_600);
 pub const MAX_RELAYED_SOURCES: usize = 1_024;
 
 /// The maximum length of a relay's identifier, in bytes.
-pub const MAX_RELAY_BYTES: usize = 64;
+pub const MAX_RELAY_ID_BYTES: usize = 64;
 
 /// A relay's heartbeat. All times are relative to when it was sent, so the relay's clock offset does not
 /// matter.
@@ -60,5 +60,5 @@ pub struct HeartbeatAnswer {
     /// The relay's sources that recently reached a quota on this replica. The relay forwards this warning to
     /// the clients that export those sources.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub over_quota: OverQuotas,
+    pub over_quota: QuotaLossesBySource,
 }

@@ -19,7 +19,7 @@ use crate::{
     origins::Origins,
     partition::{SourcePartition, SummariesByKind},
     point::{ANY_METRIC, Batch, BatchPoint, RefusalCounts, RefusalExample, RefusalExamples},
-    quota::{OverQuotas, Quotas},
+    quota::{QuotaLossesBySource, Quotas},
     reason::{RefusalReason, describe_refusals},
     selection_tracker::SelectionTracker,
     tally::IngestTally,
@@ -48,7 +48,7 @@ pub const MAX_SUMMARY_BYTES: usize = MAX_REPORT_BODY_BYTES - 4_096;
 
 /// The maximum expected age of a healthy relay's newest delivery confirmation. It allows for the heartbeat
 /// interval, the heartbeat timeout and request bodies in flight.
-const HEARTBEAT_AGE: Millis = Millis::from_secs(2);
+const MAX_HEARTBEAT_AGE: Millis = Millis::from_secs(2);
 
 /// The lower limit of the stall threshold, which is normally half a window. If the process is paused for
 /// longer than the threshold, it might have missed telemetry requests. A shorter pause only delays those
@@ -102,18 +102,18 @@ pub struct IngestOutcome {
     pub examples: RefusalExamples,
     /// The batch's sources that recently reached a quota. The ingest endpoint sets this field even if it
     /// responds before the monitor has processed the batch.
-    pub over_quota: OverQuotas,
+    pub over_quota: QuotaLossesBySource,
 }
 
 impl IngestOutcome {
     /// Returns the result of decoding alone, before the monitor has ingested the batch.
     #[must_use]
-    pub fn as_decoded(batch: &Batch) -> Self {
+    pub fn from_decoded_batch(batch: &Batch) -> Self {
         Self {
             accepted: batch.len() as u64,
-            rejected: batch.refused().clone(),
-            examples: batch.examples().clone(),
-            over_quota: OverQuotas::new(),
+            rejected: batch.refusal_counts().clone(),
+            examples: batch.refusal_examples().clone(),
+            over_quota: QuotaLossesBySource::new(),
         }
     }
 
@@ -242,7 +242,7 @@ impl Monitor {
     pub const fn new(parameters: MonitorParameters, started_at: UnixMillis) -> Self {
         Self {
             parameters,
-            oldest_open: WindowIndex::containing(started_at, parameters.window),
+            oldest_open: WindowIndex::from_time(started_at, parameters.window),
             running_at: None,
             dedicated: BTreeMap::new(),
             others: SourcePartition::new_shared(parameters.rules, parameters.share, started_at),
@@ -280,7 +280,7 @@ impl Monitor {
 
     /// Sets which series the reports include. Before the first call, reports include all series. Under rules
     /// 1, they always include all series.
-    pub fn select(&mut self, selection: Arc<SeriesSelection>) {
+    pub fn set_selection(&mut self, selection: Arc<SeriesSelection>) {
         if self.parameters.rules.reports_carry_a_selection() && self.selecting.set_current(selection) {
             self.dedicated
                 .values_mut()
@@ -305,7 +305,7 @@ impl Monitor {
     /// with several parts, such as a summary with its quantiles, is counted as accepted only if all of its
     /// parts are.
     pub fn ingest(&mut self, batch: &Batch, now: UnixMillis) -> IngestOutcome {
-        let mut ingested = IngestOutcome { accepted: 0, ..IngestOutcome::as_decoded(batch) };
+        let mut ingested = IngestOutcome { accepted: 0, ..IngestOutcome::from_decoded_batch(batch) };
         for (source, refused) in batch.refused_by_source() {
             for (reason, points) in refused {
                 self.count_refused(source.as_ref(), *reason, *points);
@@ -436,7 +436,7 @@ impl Monitor {
         now: UnixMillis,
     ) -> Result<(), RefusalReason> {
         let time = point.sample.time.to_millis();
-        let window = WindowIndex::containing(time, self.parameters.window);
+        let window = WindowIndex::from_time(time, self.parameters.window);
         if window < self.oldest_open {
             return Err(RefusalReason::Late);
         }
@@ -523,10 +523,10 @@ impl Monitor {
         now: UnixMillis,
     ) {
         self.rounds.sync_with_origins(origins);
-        let (start, close) = (window.start(self.parameters.window), window.close(self.parameters.window));
+        let (start, close) = (window.start(self.parameters.window), window.end_time(self.parameters.window));
         // A window's samples still reach a relay during the grace period, so the relay must not have failed
         // then either. The second half of a long grace period is exempt, to allow for slow relays.
-        let age = HEARTBEAT_AGE.max(Millis::new(now.since(close).as_millis() / 2));
+        let age = MAX_HEARTBEAT_AGE.max(Millis::new(now.since(close).as_millis() / 2));
         let until = now.minus(age).clamp(close, close.plus(self.parameters.window));
         for (source, relay) in origins.unconfirmed_sources(start, until) {
             self.record_loss(&source, LossCause::RelayUnconfirmed, start, start);
@@ -565,7 +565,7 @@ impl Monitor {
         if let Some(selection) = &selection {
             // A series that only another window selects has incomplete samples here, and they differ between
             // replicas.
-            kinds.retain(|(key, _), _| selection.has(key));
+            kinds.retain(|(key, _), _| selection.includes_series(key));
             heartbeats.extend(
                 kinds.extract_if(.., |(key, _), _| is_heartbeat(key) && !selection.is_read_by_selector(key)),
             );
@@ -574,14 +574,14 @@ impl Monitor {
             awaited = self.rounds.awaited_series(
                 entries,
                 |source| self.dedicated.contains_key(source),
-                |name| selection.names_metric_of_any_source(name),
+                |name| selection.selects_metric_from_any_source(name),
                 window,
                 self.parameters.window,
             );
             awaited.retain(|(key, _), summary| {
                 let is_metric = *summary == SeriesSummary::Awaited(PendingSeries::Unseen);
                 if is_metric {
-                    selection.names_metric(&key.source, &key.name)
+                    selection.selects_metric(&key.source, &key.name)
                 } else {
                     selection.is_read_by_selector(key)
                 }
@@ -688,7 +688,7 @@ impl Monitor {
     }
 
     fn update_source_statistics(&mut self, window: WindowIndex, unseen: &UnseenSources) {
-        self.quotas.close(window.close(self.parameters.window));
+        self.quotas.close(window.end_time(self.parameters.window));
         let is_read =
             |source: &&SourceId| self.dedicated.contains_key(*source) || self.selecting.reads_any_source();
         for source in unseen.unheard.union(&unseen.sources).filter(is_read) {
@@ -714,7 +714,7 @@ impl Monitor {
     /// Returns [`AlreadyClosed`] if the window is already closed or ended before the monitor started.
     pub fn close_by_kind(&mut self, window: WindowIndex) -> Result<SummariesByKind, AlreadyClosed> {
         let kinds = self.close_partitions(window)?;
-        self.coverage.drop_losses_before(window.close(self.parameters.window));
+        self.coverage.drop_losses_before(window.end_time(self.parameters.window));
         Ok(kinds)
     }
 
@@ -755,30 +755,30 @@ impl Monitor {
 
     /// Returns the length of a window.
     #[must_use]
-    pub const fn window(&self) -> Millis {
+    pub const fn window_length(&self) -> Millis {
         self.parameters.window
     }
 
     /// Returns the oldest window that is still open.
     #[must_use]
-    pub const fn oldest_open(&self) -> WindowIndex {
+    pub const fn oldest_open_window(&self) -> WindowIndex {
         self.oldest_open
     }
 
     /// Returns the ingest statistics of each source. The series counts are as of the newest closed window.
     #[must_use]
-    pub const fn sources(&self) -> &IngestTally {
+    pub const fn counts_by_source(&self) -> &IngestTally {
         &self.tally
     }
 
     /// Returns the sources that recently reached a quota.
     #[must_use]
-    pub fn over_quota(&self) -> OverQuotas {
+    pub fn sources_over_quota(&self) -> QuotaLossesBySource {
         self.quotas.sources_over_quota()
     }
 
     /// Returns the series received in the last hour that no policy or target selects.
-    pub fn unselected(&self) -> impl Iterator<Item = &UnselectedSeries> {
+    pub fn unselected_series(&self) -> impl Iterator<Item = &UnselectedSeries> {
         self.partitions().flat_map(|share| share.unselected.iter())
     }
 
@@ -824,6 +824,11 @@ impl MonitorParameters {
 #[doc(hidden)]
 impl IngestOutcome {
     #[must_use]
+    pub fn as_decoded(batch: &Batch) -> Self {
+        Self::from_decoded_batch(batch)
+    }
+
+    #[must_use]
     pub fn is_misnamed(&self) -> bool {
         self.has_only_naming_errors()
     }
@@ -846,6 +851,34 @@ impl UnseenSources {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl Monitor {
+    pub fn select(&mut self, selection: Arc<SeriesSelection>) {
+        self.set_selection(selection)
+    }
+
+    #[must_use]
+    pub const fn window(&self) -> Millis {
+        self.window_length()
+    }
+
+    #[must_use]
+    pub const fn oldest_open(&self) -> WindowIndex {
+        self.oldest_open_window()
+    }
+
+    #[must_use]
+    pub const fn sources(&self) -> &IngestTally {
+        self.counts_by_source()
+    }
+
+    #[must_use]
+    pub fn over_quota(&self) -> QuotaLossesBySource {
+        self.sources_over_quota()
+    }
+
+    pub fn unselected(&self) -> impl Iterator<Item = &UnselectedSeries> {
+        self.unselected_series()
+    }
+
     pub fn note_gap(&mut self, from: UnixMillis, to: UnixMillis) {
         self.record_overload(from, to);
     }

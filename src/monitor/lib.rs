@@ -55,10 +55,10 @@ pub use point::{
     Amount, Batch, BatchPoint, LINEAGE_SOURCE, MAX_BATCH_BYTES, MAX_POINTS, MetricKind, MetricSample,
     RefusalCounts, RefusalExample, RefusalExamples, RefusedBySource, SampleValue, Temporality, UnixNanos,
 };
-pub use quota::{OverQuota, OverQuotas};
+pub use quota::{OverQuota, QuotaLossesBySource};
 pub use reason::RefusalReason;
 pub use series::{
-    MAX_IDENTITY_BYTES, MAX_SERIES_PER_SOURCE, MAX_SOURCES, PROCESS_ATTRIBUTES, SERIES_IDLE,
+    MAX_IDENTITY_BYTES, MAX_SERIES_PER_SOURCE, MAX_SOURCES, PROCESS_ATTRIBUTES, SERIES_IDLE_TIMEOUT,
     is_process_attribute,
 };
 pub use streams::MAX_STREAMS;

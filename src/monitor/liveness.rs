@@ -11,7 +11,7 @@ use quorate_documents::observation::{Attributes, SeriesKey, SeriesSummary, Windo
 use quorate_types::{Quantity, SourceId, WindowIndex};
 
 /// The name of the synthetic heartbeat series, a gauge with the value 1.
-const HEARTBEAT: &str = "quorate.heartbeat";
+const HEARTBEAT_METRIC_NAME: &str = "quorate.heartbeat";
 
 #[derive(Clone, Debug)]
 pub(crate) struct ActiveSources(BTreeMap<WindowIndex, BTreeSet<SourceId>>);
@@ -44,7 +44,7 @@ impl ActiveSources {
         for source in sources {
             let key = SeriesKey {
                 source,
-                name: HEARTBEAT.to_owned(),
+                name: HEARTBEAT_METRIC_NAME.to_owned(),
                 attributes: Attributes::new(),
                 resource: Attributes::new(),
             };

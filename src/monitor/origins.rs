@@ -18,11 +18,11 @@ use quorate_types::{Digest, Millis, SourceId, UnixMillis};
 const MAGIC: &[u8] = b"quorate origins 1\n";
 
 /// The route name for requests that did not pass through a relay.
-const DIRECT: &str = "";
+const DIRECT_ROUTE_NAME: &str = "";
 
 /// The placeholder name for relays whose identity the replica could not store. Delivery through this
 /// placeholder is never confirmed.
-const UNKNOWN_RELAY: &str = "unknown";
+const UNKNOWN_RELAY_NAME: &str = "unknown";
 
 /// The maximum number of delivery routes tracked per source. A route is either direct delivery or one
 /// particular relay.
@@ -33,17 +33,17 @@ const MAX_CLIENT_SOURCES: usize = 16_384;
 
 /// How long a source may use both its old route and a new one (direct delivery or a relay) while it switches
 /// over. Routes that overlap for longer are assumed to carry different parts of the source's data.
-const OVERLAP: Millis = Millis::from_secs(60);
+const MAX_ROUTE_OVERLAP: Millis = Millis::from_secs(60);
 
 /// How long a relay's in-flight requests can still arrive after its last heartbeat.
-const IN_FLIGHT: Millis = Millis::from_secs(5);
+const IN_FLIGHT_GRACE_PERIOD: Millis = Millis::from_secs(5);
 
 /// How long a source that has no relay is tracked after its last request.
-const IDLE: Millis = Millis::from_secs(300);
+const SOURCE_IDLE_TIMEOUT: Millis = Millis::from_secs(300);
 
 /// The interval at which updated timestamps are saved to disk, and so the most by which the saved timestamps
 /// lag behind.
-const SAVE_EVERY_MS: u64 = 30_000;
+const SAVE_INTERVAL_MS: u64 = 30_000;
 
 /// The sender of a request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
@@ -83,9 +83,11 @@ struct Route {
 impl Route {
     /// Returns whether the source had moved from this route to `other` by the time `start`.
     fn is_replaced_by(&self, name: &str, other: &Self, start: UnixMillis) -> bool {
-        let is_new =
-            self.others.get(name).is_some_and(|first| *first <= start && first.plus(OVERLAP) >= self.last);
-        is_new && other.last > self.seen.plus(IN_FLIGHT)
+        let is_new = self
+            .others
+            .get(name)
+            .is_some_and(|first| *first <= start && first.plus(MAX_ROUTE_OVERLAP) >= self.last);
+        is_new && other.last > self.seen.plus(IN_FLIGHT_GRACE_PERIOD)
     }
 }
 
@@ -125,13 +127,13 @@ impl Origins {
     /// Returns the state to use when the saved state cannot be read. See [`Self::register_named_source`] for
     /// the effect.
     #[must_use]
-    pub fn after_corruption() -> Self {
+    pub fn new_after_corruption() -> Self {
         Self { is_damaged: true, ..Self::default() }
     }
 
     /// Returns whether something has changed since [`Self::save`].
     #[must_use]
-    pub const fn is_unsaved(&self) -> bool {
+    pub const fn has_unsaved_changes(&self) -> bool {
         self.is_unsaved
     }
 
@@ -145,7 +147,7 @@ impl Origins {
         [MAGIC, Digest::of(&body).as_bytes(), &body].concat()
     }
 
-    pub(crate) const fn intervals(&self) -> &ExportIntervals {
+    pub(crate) const fn export_intervals(&self) -> &ExportIntervals {
         &self.intervals
     }
 
@@ -183,7 +185,7 @@ impl Origins {
     /// unknown, so its delivery counts as unconfirmed until its data arrives.
     pub fn register_named_source(&mut self, source: &SourceId) {
         if self.is_damaged && !self.routes.contains_key(source) {
-            self.routes.insert(source.clone(), [(UNKNOWN_RELAY.to_owned(), Route::default())].into());
+            self.routes.insert(source.clone(), [(UNKNOWN_RELAY_NAME.to_owned(), Route::default())].into());
             self.is_unsaved = true;
         }
     }
@@ -200,7 +202,7 @@ impl Origins {
     pub fn record_route(&mut self, client: &RequestOrigin, source: &str, is_named: bool, now: UnixMillis) {
         let route = match client {
             RequestOrigin::Relay(relay) => relay,
-            RequestOrigin::Direct(_) => DIRECT,
+            RequestOrigin::Direct(_) => DIRECT_ROUTE_NAME,
         };
         self.record_route_use(source, route, is_named, now, now);
     }
@@ -229,7 +231,7 @@ impl Origins {
 
     /// Returns the sources for which a client has sent data.
     #[must_use]
-    pub fn sources_of(&self, client: &RequestOrigin) -> BTreeSet<SourceId> {
+    pub fn sources_of_client(&self, client: &RequestOrigin) -> BTreeSet<SourceId> {
         self.clients.get(client).map(|sent| sent.sources.clone()).unwrap_or_default()
     }
 
@@ -242,7 +244,7 @@ impl Origins {
         client: &RequestOrigin,
         permitted: Option<&BTreeSet<SourceId>>,
     ) -> BTreeSet<SourceId> {
-        permitted.cloned().unwrap_or_else(|| self.sources_of(client))
+        permitted.cloned().unwrap_or_else(|| self.sources_of_client(client))
     }
 
     fn record_route_use(
@@ -257,10 +259,13 @@ impl Origins {
             self.routes.extend(SourceId::new(source).map(|source| (source, BTreeMap::new())));
         }
         let Some(routes) = self.routes.get_mut(source) else { return };
-        let has_space = routes.len() < MAX_ROUTES || name == DIRECT || routes.contains_key(name);
-        let name = if has_space { name } else { UNKNOWN_RELAY };
-        for (_, other) in routes.iter_mut().filter(|(other, _)| ![name, DIRECT].contains(&other.as_str())) {
-            let is_handover = used <= other.first.plus(OVERLAP) && used <= other.seen.plus(IN_FLIGHT);
+        let has_space = routes.len() < MAX_ROUTES || name == DIRECT_ROUTE_NAME || routes.contains_key(name);
+        let name = if has_space { name } else { UNKNOWN_RELAY_NAME };
+        for (_, other) in
+            routes.iter_mut().filter(|(other, _)| ![name, DIRECT_ROUTE_NAME].contains(&other.as_str()))
+        {
+            let is_handover = used <= other.first.plus(MAX_ROUTE_OVERLAP)
+                && used <= other.seen.plus(IN_FLIGHT_GRACE_PERIOD);
             if !is_handover && !other.others.contains_key(name) && other.others.len() < MAX_ROUTES {
                 other.others.insert(name.to_owned(), used);
                 self.is_unsaved = true;
@@ -273,7 +278,7 @@ impl Origins {
         if route.last == UnixMillis::ZERO {
             (route.first, self.is_unsaved) = (used, true);
         }
-        self.is_unsaved |= used.as_millis() / SAVE_EVERY_MS > route.last.as_millis() / SAVE_EVERY_MS;
+        self.is_unsaved |= used.as_millis() / SAVE_INTERVAL_MS > route.last.as_millis() / SAVE_INTERVAL_MS;
         (route.last, route.seen) = (route.last.max(used), now);
     }
 
@@ -319,7 +324,7 @@ impl Origins {
     /// relay.
     #[must_use]
     pub fn confirmed_period(&self, source: &SourceId) -> Option<(UnixMillis, UnixMillis)> {
-        let relays = self.routes.get(source)?.iter().filter(|(name, _)| *name != DIRECT);
+        let relays = self.routes.get(source)?.iter().filter(|(name, _)| *name != DIRECT_ROUTE_NAME);
         relays.map(|(_, route)| route.confirmed).reduce(|all, one| (all.0.max(one.0), all.1.min(one.1)))
     }
 
@@ -338,7 +343,8 @@ impl Origins {
         let mut unconfirmed = BTreeMap::new();
         for (source, routes) in &mut self.routes {
             let is_confirmed = |route: &Route| route.confirmed.0 <= start && route.confirmed.1 >= close;
-            let waiting = routes.iter().filter(|(name, route)| *name != DIRECT && !is_confirmed(route));
+            let waiting =
+                routes.iter().filter(|(name, route)| *name != DIRECT_ROUTE_NAME && !is_confirmed(route));
             let waiting: Vec<(String, Route)> =
                 waiting.map(|(name, route)| (name.clone(), route.clone())).collect();
             for (name, route) in waiting {
@@ -354,7 +360,9 @@ impl Origins {
         }
         // Evict idle sources that have only ever arrived directly.
         self.routes.retain(|_, routes| {
-            routes.iter().any(|(name, route)| name != DIRECT || close.since(route.last) <= IDLE)
+            routes.iter().any(|(name, route)| {
+                name != DIRECT_ROUTE_NAME || close.since(route.last) <= SOURCE_IDLE_TIMEOUT
+            })
         });
         unconfirmed
     }

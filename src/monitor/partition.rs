@@ -11,7 +11,7 @@ use crate::{
     point::{BatchPoint, MetricKind, UnixNanos},
     reason::RefusalReason,
     selection_tracker::SelectionTracker,
-    series::{SERIES_IDLE, SeriesEntry, SeriesId, SeriesIndex},
+    series::{SERIES_IDLE_TIMEOUT, SeriesEntry, SeriesId, SeriesIndex},
     streams::Streams,
     unselected::{UnselectedList, UnselectedSeries},
     windows::{PartitionLimits, PartitionSummary, PartitionWindows},
@@ -145,9 +145,9 @@ impl SourcePartition {
         kinds: &mut Vec<((SeriesKey, MetricKind), SeriesSummary)>,
         without_baseline: &mut BTreeSet<SourceId>,
     ) -> BTreeMap<SourceId, u64> {
-        while let Some(oldest) = self.windows.oldest().filter(|oldest| *oldest < window) {
+        while let Some(oldest) = self.windows.oldest_window().filter(|oldest| *oldest < window) {
             let PartitionSummary { ended, .. } = self.close_window(oldest, length);
-            self.drop_ended(&ended);
+            self.drop_ended_gauges(&ended);
         }
         let closed = self.close_window(window, length);
         let entries = closed.without_baseline.iter().filter_map(|series| self.index.entry(*series));
@@ -166,8 +166,8 @@ impl SourcePartition {
                 std::mem::replace(summary, SeriesSummary::Awaited(PendingSeries::Unseen)),
             )
         }));
-        self.drop_ended(&ended);
-        self.evict(window.start(length).minus(SERIES_IDLE))
+        self.drop_ended_gauges(&ended);
+        self.evict(window.start(length).minus(SERIES_IDLE_TIMEOUT))
     }
 
     fn close_window(&mut self, window: WindowIndex, length: Millis) -> PartitionSummary {
@@ -187,7 +187,7 @@ impl SourcePartition {
 
     /// Immediately drops the gauges that received an end marker and no later sample. Counters and histograms
     /// are kept, because they might receive more samples.
-    fn drop_ended(&mut self, ended: &BTreeMap<SeriesId, UnixNanos>) {
+    fn drop_ended_gauges(&mut self, ended: &BTreeMap<SeriesId, UnixNanos>) {
         for (series, time) in ended {
             let gone = |entry: &SeriesEntry| {
                 matches!(entry.kind, MetricKind::Gauge | MetricKind::Sum)

@@ -130,7 +130,7 @@ impl Amount {
     #[must_use]
     pub fn plus(&self, other: &Self) -> Self {
         let buckets = match (&self.buckets, &other.buckets) {
-            (Some(one), Some(other)) => Some(Arc::new(one.plus(other))),
+            (Some(one), Some(other)) => Some(Arc::new(one.merge(other))),
             (one, other) => one.clone().or_else(|| other.clone()),
         };
         Self { value: self.value.plus(other.value), sum: self.sum.plus(other.sum), buckets }
@@ -155,7 +155,7 @@ impl Amount {
     }
 
     /// Returns a copy whose histogram buckets are in the representation that the given rules version uses.
-    pub(crate) fn for_rules(&self, rules: Rules) -> Self {
+    pub(crate) fn convert_buckets_for_rules(&self, rules: Rules) -> Self {
         let buckets = match &self.buckets {
             Some(buckets) if buckets.is_exact() && !rules.quantiles_are_intervals() => {
                 Some(buckets.round_to_exponential()).filter(|rounded| !rounded.is_empty()).map(Arc::new)
@@ -316,7 +316,7 @@ impl Batch {
     /// Creates an empty batch with capacity for a request body of `bytes` bytes. An identity is about as
     /// large as its encoded point, and a counter point is about 150 bytes.
     #[doc(hidden)]
-    pub fn for_body(bytes: usize) -> Self {
+    pub fn with_capacity_for_body(bytes: usize) -> Self {
         let points = bytes / 128;
         Self { identities: Vec::with_capacity(bytes), entries: Vec::with_capacity(points), ..Self::default() }
     }
@@ -497,7 +497,7 @@ impl Batch {
 
     /// Returns the number of points that the decoder refused, by reason.
     #[must_use]
-    pub const fn refused(&self) -> &RefusalCounts {
+    pub const fn refusal_counts(&self) -> &RefusalCounts {
         &self.refused
     }
 
@@ -521,7 +521,7 @@ impl Batch {
 
     /// Returns the first refused point for each reason.
     #[must_use]
-    pub const fn examples(&self) -> &RefusalExamples {
+    pub const fn refusal_examples(&self) -> &RefusalExamples {
         &self.examples
     }
 
@@ -568,6 +568,16 @@ impl Amount {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl Batch {
+    #[must_use]
+    pub const fn refused(&self) -> &RefusalCounts {
+        self.refusal_counts()
+    }
+
+    #[must_use]
+    pub const fn examples(&self) -> &RefusalExamples {
+        self.refusal_examples()
+    }
+
     #[must_use]
     pub fn other_source(&self, than: &BTreeSet<SourceId>) -> Option<&str> {
         self.first_source_not_in(than)

@@ -17,7 +17,7 @@ use quorate_types::{Millis, SourceId, UnixMillis};
 
 /// How long data loss caused by a quota keeps being reported in responses. This exceeds any usual export
 /// interval, so the exporter sees the warning in the response to its next request.
-const REPORT_DURATION: Millis = Millis::from_secs(300);
+const QUOTA_WARNING_DURATION: Millis = Millis::from_secs(300);
 
 /// The data that a source lost in the newest window in which it reached a quota.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,14 +65,14 @@ impl fmt::Display for OverQuota {
 }
 
 /// The sources that recently reached a quota, with what each lost.
-pub type OverQuotas = BTreeMap<SourceId, OverQuota>;
+pub type QuotaLossesBySource = BTreeMap<SourceId, OverQuota>;
 
 impl Batch {
     /// Returns the entries of `all` whose sources have points in this batch.
     #[must_use]
-    pub fn over_quota(&self, all: &OverQuotas) -> OverQuotas {
+    pub fn filter_quota_losses(&self, all: &QuotaLossesBySource) -> QuotaLossesBySource {
         if all.is_empty() {
-            return OverQuotas::new();
+            return QuotaLossesBySource::new();
         }
         let own = self.sources_without_repeats().filter_map(|source| all.get_key_value(source));
         own.map(|(source, over)| (source.clone(), *over)).collect()
@@ -82,7 +82,7 @@ impl Batch {
 #[derive(Clone, Debug)]
 pub(crate) struct Quotas {
     /// The data that each source has lost to quotas since the newest window closed.
-    lost: OverQuotas,
+    lost: QuotaLossesBySource,
     /// Each source's most recent quota losses, with the end time of their window.
     reached: BTreeMap<SourceId, (OverQuota, UnixMillis)>,
 }
@@ -110,10 +110,19 @@ impl Quotas {
         let lost =
             std::mem::take(&mut self.lost).into_iter().filter(|(_, lost)| *lost != OverQuota::default());
         self.reached.extend(lost.map(|(source, lost)| (source, (lost, close))));
-        self.reached.retain(|_, (_, at)| close.since(*at) < REPORT_DURATION);
+        self.reached.retain(|_, (_, at)| close.since(*at) < QUOTA_WARNING_DURATION);
     }
 
-    pub(crate) fn sources_over_quota(&self) -> OverQuotas {
+    pub(crate) fn sources_over_quota(&self) -> QuotaLossesBySource {
         self.reached.iter().map(|(source, (over, _))| (source.clone(), *over)).collect()
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Batch {
+    #[must_use]
+    pub fn over_quota(&self, all: &QuotaLossesBySource) -> QuotaLossesBySource {
+        self.filter_quota_losses(all)
     }
 }

@@ -70,7 +70,7 @@ impl<V: Clone + Ord + MemoryWeight> SampleSet<V> {
         gained - oldest
     }
 
-    pub(crate) const fn all(&self) -> &VecDeque<(UnixNanos, V)> {
+    pub(crate) const fn retained_samples(&self) -> &VecDeque<(UnixNanos, V)> {
         &self.newest
     }
 }
@@ -106,7 +106,7 @@ mod tests {
             for time in order.into_iter().chain(order) {
                 weight += samples.add(UnixNanos::new(time), time, 3);
             }
-            let values: Vec<u64> = samples.all().iter().map(|(_, value)| *value).collect();
+            let values: Vec<u64> = samples.retained_samples().iter().map(|(_, value)| *value).collect();
             assert_eq!((values, weight), (vec![3, 4, 5], 12), "{order:?}");
         }
     }

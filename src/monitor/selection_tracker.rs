@@ -48,7 +48,7 @@ impl SelectionTracker {
     }
 
     pub(crate) fn should_store(&self, key: &SeriesKey) -> bool {
-        self.any_selection_matches(|selection| selection.has(key))
+        self.any_selection_matches(|selection| selection.includes_series(key))
     }
 
     fn any_selection_matches(&self, holds: impl Fn(&SeriesSelection) -> bool) -> bool {
@@ -63,7 +63,7 @@ impl SelectionTracker {
 
     /// Returns whether a policy or target reads this metric in some open window.
     pub(crate) fn is_metric_selected(&self, source: &SourceId, name: &str) -> bool {
-        self.any_selection_matches(|selection| selection.names_metric(source, name))
+        self.any_selection_matches(|selection| selection.selects_metric(source, name))
     }
 
     /// Returns whether a policy or target names no source, and so reads all of them.

@@ -29,11 +29,11 @@ pub const MAX_IDENTITY_BYTES: usize = 4 * 1_024;
 
 /// The maximum total size of all series identities (encoded names and attributes) in a partition. A single
 /// source cannot reach it, so it limits only the partition that several sources share.
-const MAX_IDENTITIES_BYTES: usize = MAX_SERIES_PER_SOURCE * MAX_IDENTITY_BYTES;
+const MAX_TOTAL_IDENTITY_BYTES: usize = MAX_SERIES_PER_SOURCE * MAX_IDENTITY_BYTES;
 
 /// How long a series may have no samples before it is evicted. This exceeds any export interval in practical
 /// use.
-pub const SERIES_IDLE: Millis = Millis::from_secs(3600);
+pub const SERIES_IDLE_TIMEOUT: Millis = Millis::from_secs(3600);
 
 /// Resource attributes that identify a process, a container or a run, and are therefore excluded from a
 /// series' identity. A name that ends with a dot is a prefix.
@@ -159,7 +159,7 @@ impl SeriesIndex {
 
     /// Adds the point's series to the index and returns its ID.
     pub(crate) fn add(&mut self, point: &BatchPoint<'_>, key: SeriesKey) -> Result<SeriesId, RefusalReason> {
-        if self.identities + point.identity.len() > MAX_IDENTITIES_BYTES {
+        if self.identities + point.identity.len() > MAX_TOTAL_IDENTITY_BYTES {
             return Err(RefusalReason::TooManySources);
         }
         let (sources, heartbeats) = (self.sources.len(), usize::from(is_heartbeat(&key)));

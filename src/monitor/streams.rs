@@ -33,8 +33,9 @@ use quorate_documents::rules::Rules;
 use quorate_types::{Quantity, SourceId, UnixMillis};
 
 /// The maximum number of cumulative streams per partition whose last value is stored. Above it, the streams
-/// that have been idle longest are evicted. Streams idle for [`crate::SERIES_IDLE`] are always evicted. With
-/// one process per task, 10 streams per process and 20 tasks per second, the limit is reached in 8 minutes.
+/// that have been idle longest are evicted. Streams idle for [`crate::SERIES_IDLE_TIMEOUT`] are always
+/// evicted. With one process per task, 10 streams per process and 20 tasks per second, the limit is reached
+/// in 8 minutes.
 pub const MAX_STREAMS: usize = 100_000;
 
 /// The number of histogram buckets that may be stored for each stream in the stream quota, 32 MB in total.

@@ -66,23 +66,25 @@ fn batch(samples: &[(&str, MetricSample)]) -> Batch {
     batch
 }
 
-fn window(offset: u64) -> WindowIndex {
-    WindowIndex::containing(STARTED_AT.plus(WINDOW.times(offset)), WINDOW)
+fn window_at_offset(offset: u64) -> WindowIndex {
+    WindowIndex::from_time(STARTED_AT.plus(WINDOW.times(offset)), WINDOW)
 }
 
 /// Ingests the samples at a time when none is too far in the future, then closes `windows` windows.
 fn ingest_and_close(samples: &[(&str, MetricSample)], windows: u64) -> Vec<WindowResult> {
     let mut monitor = Monitor::new(parameters(), STARTED_AT);
     monitor.ingest(&batch(samples), STARTED_AT.plus(WINDOW.times(8)));
-    (0..windows).map(|offset| monitor.close(window(offset)).expect("windows close in order")).collect()
+    (0..windows)
+        .map(|offset| monitor.close(window_at_offset(offset)).expect("windows close in order"))
+        .collect()
 }
 
 fn increases_per_window(samples: &[(&str, MetricSample)], windows: u64) -> Vec<Option<i64>> {
-    ingest_and_close(samples, windows).iter().map(increase_of).collect()
+    ingest_and_close(samples, windows).iter().map(counter_increase).collect()
 }
 
 /// Returns the increase of the series `m`. A lower bound of zero is treated as unknown.
-fn increase_of(closed: &WindowResult) -> Option<i64> {
+fn counter_increase(closed: &WindowResult) -> Option<i64> {
     match closed.summary.series.get(&series_key("m")) {
         Some(SeriesSummary::Increase { increase: Quantity::ZERO, samples: 0 }) => None,
         Some(SeriesSummary::Increase { increase, .. }) => increase.to_i64(),
@@ -192,7 +194,7 @@ fn resent_samples_are_counted_only_once() {
 fn late_and_future_samples_are_refused_and_counted() {
     let mut monitor = Monitor::new(parameters(), STARTED_AT);
     let now = STARTED_AT.plus(Millis::from_secs(11));
-    monitor.close(window(0)).expect("the window is open");
+    monitor.close(window_at_offset(0)).expect("the window is open");
     let table = [
         (9_999, Some(RefusalReason::Late)),
         (10_000, None),
@@ -204,7 +206,7 @@ fn late_and_future_samples_are_refused_and_counted() {
         assert_eq!(ingested.rejected.keys().next().copied(), reason, "{time_ms}");
         assert_eq!(ingested.accepted, u64::from(reason.is_none()), "{time_ms}");
     }
-    assert!(monitor.close(window(0)).is_err(), "a window closes once");
+    assert!(monitor.close(window_at_offset(0)).is_err(), "a window closes once");
 }
 
 #[test]
@@ -212,7 +214,8 @@ fn a_window_is_partial_if_the_monitor_started_during_it_or_lost_samples() {
     let mut monitor = Monitor::new(parameters(), STARTED_AT.plus(Millis::new(1)));
     let second = STARTED_AT.plus(Millis::from_secs(25));
     monitor.record_overload(second, second);
-    let partial = (0..4).map(|offset| monitor.close(window(offset)).map(|closed| closed.unseen.anything));
+    let partial =
+        (0..4).map(|offset| monitor.close(window_at_offset(offset)).map(|closed| closed.unseen.anything));
     assert_eq!(partial.collect::<Result<Vec<_>, _>>(), Ok(vec![true, false, true, false]));
 }
 
@@ -237,10 +240,10 @@ fn a_summary_always_fits_into_a_consensus_command() {
         many.push(&series_key(&name), gauge_sample(1_000, 1));
     }
     assert_eq!(monitor.ingest(&many, STARTED_AT).accepted, 5_000);
-    let closed = monitor.close(window(0)).expect("the window is open");
+    let closed = monitor.close(window_at_offset(0)).expect("the window is open");
     let bytes = borsh::object_length(&closed.summary).expect("the summary is serializable");
     assert!((MAX_REPORT_BODY_BYTES / 10 * 9..MAX_REPORT_BODY_BYTES).contains(&bytes), "{bytes}");
-    let counts = monitor.sources().by_source.values().next().expect("one source");
+    let counts = monitor.counts_by_source().by_source.values().next().expect("one source");
     assert_eq!((closed.left_out, counts.left_out), (5_000 - closed.summary.series.len(), closed.left_out));
 }
 
@@ -248,16 +251,16 @@ fn a_summary_always_fits_into_a_consensus_command() {
 fn a_series_idle_for_an_hour_is_evicted_and_not_counted_twice() {
     let mut monitor = Monitor::new(parameters(), STARTED_AT);
     monitor.ingest(&batch(&[("m", cumulative_sample(time_after_start(1), 1_000, 5))]), STARTED_AT);
-    monitor.close(window(0)).expect("the window is open");
+    monitor.close(window_at_offset(0)).expect("the window is open");
     assert_eq!((monitor.series_count(), monitor.stream_count()), (1, 1));
-    monitor.close(window(361)).expect("the window is open");
+    monitor.close(window_at_offset(361)).expect("the window is open");
     assert_eq!((monitor.series_count(), monitor.stream_count()), (0, 0));
     // The engine was disconnected in the meantime and now resumes.
     for (offset, value, rise) in [(362, 900, None), (363, 903, Some(3))] {
         let sample = cumulative_sample(time_after_start(1), offset * 10_000 + 1_000, value);
         monitor.ingest(&batch(&[("m", sample)]), STARTED_AT.plus(WINDOW.times(offset)));
-        let closed = monitor.close(window(offset)).expect("the window is open");
-        assert_eq!(increase_of(&closed), rise);
+        let closed = monitor.close(window_at_offset(offset)).expect("the window is open");
+        assert_eq!(counter_increase(&closed), rise);
     }
 }
 
@@ -267,8 +270,8 @@ fn streams_of_finished_tasks_are_evicted_after_an_hour_and_not_counted_again() {
     let hour = 360;
     let mut close = |offset: u64, samples: &[(&str, MetricSample)]| {
         monitor.ingest(&batch(samples), STARTED_AT.plus(WINDOW.times(offset)));
-        let closed = monitor.close(window(offset)).expect("windows close in order");
-        (increase_of(&closed), monitor.stream_count())
+        let closed = monitor.close(window_at_offset(offset)).expect("windows close in order");
+        (counter_increase(&closed), monitor.stream_count())
     };
     let task =
         |offset: u64| ("m", cumulative_sample(time_after_start(offset * 10_000), offset * 10_000 + 1_000, 1));
@@ -309,15 +312,15 @@ fn an_ended_gauge_has_no_value_and_is_evicted_unless_it_resumes() {
         let samples: Vec<_> = samples.iter().map(|sample| ("m", sample.clone())).collect();
         let ingested = monitor.ingest(&batch(&samples), STARTED_AT);
         assert_eq!((ingested.accepted, ingested.rejected.len()), (samples.len() as u64, 0));
-        let closed = monitor.close(window(0)).expect("the window is open");
+        let closed = monitor.close(window_at_offset(0)).expect("the window is open");
         assert_eq!(closed.summary.series.len(), usize::from(lives), "{samples:?}");
         assert_eq!(monitor.series_count(), usize::from(lives), "{samples:?}");
     }
     // A gauge that resumes in the next window stays in the index.
     let mut monitor = Monitor::new(parameters(), STARTED_AT);
     monitor.ingest(&batch(&[("m", end_marker(2_000)), ("m", gauge_sample(12_000, 5))]), STARTED_AT);
-    assert_eq!(monitor.close(window(0)).expect("the window is open").summary.series.len(), 0);
-    assert_eq!(monitor.close(window(1)).expect("the window is open").summary.series.len(), 1);
+    assert_eq!(monitor.close(window_at_offset(0)).expect("the window is open").summary.series.len(), 0);
+    assert_eq!(monitor.close(window_at_offset(1)).expect("the window is open").summary.series.len(), 1);
 }
 
 fn histogram(time_ms: u64, scale: i64, offset: i64, counts: &[u64]) -> MetricSample {
@@ -364,7 +367,7 @@ fn a_downscaled_histogram_reports_only_the_new_observations_in_the_right_buckets
 
 /// Generates samples of a few series and streams over five windows, including duplicates and decreasing
 /// values.
-fn any_samples() -> impl Strategy<Value = Vec<(&'static str, MetricSample)>> {
+fn arbitrary_samples() -> impl Strategy<Value = Vec<(&'static str, MetricSample)>> {
     let name = prop_oneof![Just("m"), Just("other")];
     let start = prop_oneof![Just(UnixNanos::ZERO), Just(time_after_start(0)), Just(time_after_start(7_000))];
     let kind = prop_oneof![
@@ -395,13 +398,13 @@ fn ingest_batches_and_close(batches: &[Vec<(&str, MetricSample)>], limit: usize)
         let ingested = monitor.ingest(&batch(samples), STARTED_AT.plus(WINDOW.times(8)));
         assert_eq!(ingested.rejected, BTreeMap::new());
     }
-    (0..5).map(|offset| monitor.close(window(offset)).expect("windows close in order")).collect()
+    (0..5).map(|offset| monitor.close(window_at_offset(offset)).expect("windows close in order")).collect()
 }
 
 proptest! {
     #[test]
     fn the_same_samples_in_any_order_and_batching_give_the_same_bytes(
-        shuffled in any_samples().prop_flat_map(|samples| (Just(samples.clone()), Just(samples).prop_shuffle())),
+        shuffled in arbitrary_samples().prop_flat_map(|samples| (Just(samples.clone()), Just(samples).prop_shuffle())),
         batch_size in 1_usize..20,
         limit in 1_usize..8,
         resends in 0_usize..20,

@@ -21,7 +21,7 @@ const MAX_LIST_BYTES: usize = 64 * 1024 * 1024;
 
 /// The memory use of one entry in the list of unselected series, excluding the series' encoded name and
 /// attributes.
-const ENTRY_BYTES: usize = 128;
+const ENTRY_OVERHEAD_BYTES: usize = 128;
 
 /// A series that is received but not included in reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,8 +63,8 @@ impl UnselectedSeries {
         }
     }
 
-    fn bytes(&self) -> usize {
-        self.identity.len() + ENTRY_BYTES
+    fn memory_bytes(&self) -> usize {
+        self.identity.len() + ENTRY_OVERHEAD_BYTES
     }
 }
 
@@ -89,7 +89,7 @@ impl UnselectedList {
     /// Moves a source's series into a new list.
     pub(crate) fn split(&mut self, source: &SourceId) -> Self {
         let mut own = Self { listed: self.listed.remove_entry(source).into_iter().collect(), ..*self };
-        own.bytes = own.iter().map(UnselectedSeries::bytes).sum();
+        own.bytes = own.iter().map(UnselectedSeries::memory_bytes).sum();
         self.bytes -= own.bytes;
         own
     }
@@ -116,12 +116,12 @@ impl UnselectedList {
 
     /// Records a series that no policy or target selects.
     pub(crate) fn add(&mut self, source: SourceId, fingerprint: u64, series: UnselectedSeries) {
-        let has_capacity = self.bytes + series.bytes() <= MAX_LIST_BYTES
+        let has_capacity = self.bytes + series.memory_bytes() <= MAX_LIST_BYTES
             && (self.listed.len() < MAX_SOURCES || self.listed.contains_key(&source));
         match self.listed.get_mut(&source).and_then(|listed| listed.get_mut(&fingerprint)) {
             Some(known) if known.matches(&series.identity, series.kind) => known.record_sample(series.last),
             None if has_capacity => {
-                self.bytes += series.bytes();
+                self.bytes += series.memory_bytes();
                 self.listed.entry(source).or_default().insert(fingerprint, series);
             }
             Some(_) | None => self.unlisted = self.unlisted.max(Some(series.last)),
@@ -139,7 +139,7 @@ impl UnselectedList {
         else {
             return self.unlisted_before;
         };
-        self.bytes -= series.bytes();
+        self.bytes -= series.memory_bytes();
         Some(series.last)
     }
 
@@ -148,7 +148,7 @@ impl UnselectedList {
         for (_, idle) in
             self.listed.values_mut().flat_map(|listed| listed.extract_if(.., |_, series| series.last < since))
         {
-            self.bytes -= idle.bytes();
+            self.bytes -= idle.memory_bytes();
             self.unlisted = self.unlisted.max(Some(idle.last));
             if !idle.is_checked {
                 self.unlisted_before = self.unlisted_before.max(Some(idle.last));

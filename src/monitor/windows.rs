@@ -172,15 +172,19 @@ impl PartitionWindows {
                 let stream = window.cumulative.entry(key).or_default();
                 stream.restarts |= *reported == Temporality::Restarting;
                 first_sample_overhead(&stream.samples)
-                    + stream.samples.add(time, amount.for_rules(self.rules), per_stream)
+                    + stream.samples.add(time, amount.convert_buckets_for_rules(self.rules), per_stream)
             }
             SampleValue::Growth(Temporality::Delta, amount) => {
                 let deltas = window.deltas.entry(series).or_default();
-                if deltas.all().len() >= MAX_DELTAS_PER_SERIES {
+                if deltas.retained_samples().len() >= MAX_DELTAS_PER_SERIES {
                     return Err(RefusalReason::TooManySamples);
                 }
                 first_sample_overhead(deltas)
-                    + deltas.add(time, (sample.start, amount.for_rules(self.rules)), MAX_DELTAS_PER_SERIES)
+                    + deltas.add(
+                        time,
+                        (sample.start, amount.convert_buckets_for_rules(self.rules)),
+                        MAX_DELTAS_PER_SERIES,
+                    )
             }
             SampleValue::Ended => {
                 let before = window.ended.insert(series, time);
@@ -213,7 +217,7 @@ impl PartitionWindows {
     }
 
     /// Returns the oldest window that has samples.
-    pub(crate) fn oldest(&self) -> Option<WindowIndex> {
+    pub(crate) fn oldest_window(&self) -> Option<WindowIndex> {
         self.open.keys().next().copied()
     }
 
@@ -230,7 +234,7 @@ impl PartitionWindows {
         };
         self.held -= window.held;
         let lives = |series: &SeriesId, samples: &SampleSet<Quantity>| {
-            let last = samples.all().back().map(|(time, _)| *time);
+            let last = samples.retained_samples().back().map(|(time, _)| *time);
             window.ended.get(series).is_none_or(|ended| Some(*ended) < last)
         };
         let levels = window.levels.iter().filter(|(series, samples)| lives(series, samples));
@@ -252,7 +256,7 @@ impl PartitionWindows {
             }
         }
         for (series, samples) in &window.deltas {
-            for (_, (_, amount)) in samples.all() {
+            for (_, (_, amount)) in samples.retained_samples() {
                 grow(*series, amount.clone(), 1);
             }
         }
@@ -296,7 +300,7 @@ impl WindowSamples {
             series: SeriesId,
             samples: &SampleSet<V>,
         ) -> Option<(SeriesId, UnixNanos)> {
-            Some((series, samples.all().back()?.0))
+            Some((series, samples.retained_samples().back()?.0))
         }
         let levels = self.levels.iter().filter_map(|(series, samples)| newest_time_of(*series, samples));
         let cumulative = self
@@ -313,7 +317,7 @@ impl WindowSamples {
     /// Recomputes the window's memory weight.
     fn weight(&self) -> usize {
         fn weight_of<V: Clone + Ord + MemoryWeight>(samples: &SampleSet<V>) -> usize {
-            let samples = samples.all();
+            let samples = samples.retained_samples();
             ENTRY_OVERHEAD.unsigned_abs() + samples.iter().map(|(_, value)| value.weight()).sum::<usize>()
         }
         let cumulative = self.cumulative.values().map(|stream| weight_of(&stream.samples));
@@ -338,11 +342,11 @@ fn extract_rekeyed_entries<K: Ord, V>(
 
 /// Returns the memory overhead of adding the first sample to a set, or 0 if the set is not empty.
 fn first_sample_overhead<V: Clone + Ord + MemoryWeight>(samples: &SampleSet<V>) -> isize {
-    if samples.all().is_empty() { ENTRY_OVERHEAD } else { 0 }
+    if samples.retained_samples().is_empty() { ENTRY_OVERHEAD } else { 0 }
 }
 
 fn summarize_gauge(samples: &SampleSet<Quantity>) -> Option<SeriesSummary> {
-    let samples = samples.all();
+    let samples = samples.retained_samples();
     let (_, last) = samples.back()?;
     let values = || samples.iter().map(|(_, value)| *value);
     Some(SeriesSummary::Level {

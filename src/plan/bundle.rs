@@ -21,7 +21,7 @@ use quorate_documents::{
     rules::Rules,
 };
 use quorate_knowledge::windows::{
-    restraints::Restraints,
+    restraints::PlanningBlockers,
     snapshot::{Finality, Snapshot, TargetState},
 };
 use quorate_types::{CycleNumber, Digest, Epoch, ReplicaIndex, TargetId, UnixMillis, WindowIndex};
@@ -34,7 +34,7 @@ pub const MAX_BUNDLE_BYTES: usize = 32 * 1024 * 1024;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EvidenceBundle {
     inputs: BundleInputs,
-    restraints: Restraints,
+    restraints: PlanningBlockers,
     findings: Vec<Finding>,
 }
 
@@ -96,7 +96,7 @@ impl EvidenceBundle {
         let mut unread = bytes;
         let (rules, mut reader) = Rules::read(&mut unread).map_err(malformed)?;
         let inputs = BundleInputs::deserialize_reader(&mut reader).map_err(malformed)?;
-        let restraints = rules.observes_targets().then(|| Restraints::deserialize_reader(&mut reader));
+        let restraints = rules.observes_targets().then(|| PlanningBlockers::deserialize_reader(&mut reader));
         let restraints = restraints.transpose().map_err(malformed)?.unwrap_or_default();
         let findings = Vec::<Finding>::try_from_reader(&mut reader).map_err(malformed)?;
         if rules != inputs.genesis.rules {

@@ -73,7 +73,7 @@ use std::collections::BTreeMap;
 
 use quorate_documents::{
     finding::{Finding, Symptom},
-    genesis::LONGEST_EXPIRY,
+    genesis::MAX_PLAN_LIFETIME,
     plan::{DesiredState, Limits, Plan, PlanReason},
     policy::{
         ActionKind, Condition, DirectionLimits, DirectionState, IfWorse, Policy, PolicyAction,
@@ -81,7 +81,7 @@ use quorate_documents::{
     },
 };
 use quorate_knowledge::windows::{
-    restraints::Restraints,
+    restraints::PlanningBlockers,
     snapshot::{Finality, Snapshot, TargetState},
 };
 use quorate_types::{Digest, MAX_DOCUMENT_BYTES, Millis, TargetId};
@@ -226,7 +226,7 @@ pub enum PlanViolation {
 /// # Errors
 /// Returns all invariants that the plan violates, in order.
 pub fn check(plan: &Plan, snapshot: &Snapshot<'_>, findings: &[Finding]) -> Result<(), Vec<PlanViolation>> {
-    check_with(plan, &CheckContext::from_snapshot(snapshot, findings))
+    check_with_context(plan, &CheckContext::from_snapshot(snapshot, findings))
 }
 
 /// The snapshot and findings that one cycle's plans are checked against, indexed once for all plans.
@@ -260,12 +260,12 @@ impl<'a> CheckContext<'a> {
             by_digest: policies().map(|policy| (Digest::of_value(policy), policy)).collect(),
             by_name: policies().map(|policy| (policy.name.as_str(), policy)).collect(),
             findings,
-            template_counts: count_changing_per_template(snapshot),
+            template_counts: count_changing_targets_per_template(snapshot),
             changing: snapshot.targets.values().filter(|state| state.changing_until.is_some()).count() as u64,
         }
     }
 
-    fn findings_of(&self, policy: &str) -> impl Iterator<Item = &Finding> {
+    fn findings_for_policy(&self, policy: &str) -> impl Iterator<Item = &Finding> {
         self.findings.get(policy).into_iter().flatten().copied()
     }
 }
@@ -276,7 +276,7 @@ impl<'a> CheckContext<'a> {
 /// # Errors
 /// Returns all invariants that the plan violates, in order.
 #[expect(clippy::too_many_lines, reason = "one row for each invariant")]
-pub fn check_with(plan: &Plan, facts: &CheckContext<'_>) -> Result<(), Vec<PlanViolation>> {
+pub fn check_with_context(plan: &Plan, facts: &CheckContext<'_>) -> Result<(), Vec<PlanViolation>> {
     let snapshot = facts.snapshot;
     let target = snapshot.genesis.target(&plan.target);
     let state = snapshot.targets.get(&plan.target);
@@ -371,8 +371,7 @@ pub fn check_with(plan: &Plan, facts: &CheckContext<'_>) -> Result<(), Vec<PlanV
         ),
         (
             PlanViolation::Restrained,
-            takes_back
-                || named.is_none_or(|policy| is_free_of_planning_restraints(plan, policy, target, snapshot)),
+            takes_back || named.is_none_or(|policy| has_no_planning_blockers(plan, policy, target, snapshot)),
         ),
     ];
     let broken: Vec<PlanViolation> =
@@ -500,7 +499,7 @@ fn count_plans_in_last_hour(state: &TargetState, policy: Option<&str>, snapshot:
 fn has_valid_expiry(plan: &Plan) -> bool {
     plan.not_before == plan.issued_at
         && plan.expires_at > plan.not_before
-        && plan.expires_at.since(plan.issued_at) <= LONGEST_EXPIRY
+        && plan.expires_at.since(plan.issued_at) <= MAX_PLAN_LIFETIME
 }
 
 fn limits_match_target(plan: &Plan, target: &Target) -> bool {
@@ -570,7 +569,7 @@ fn source_owners<'a>(policy: &Policy, facts: &CheckContext<'a>) -> Option<Vec<&'
     Some(owners)
 }
 
-const fn is_proven(symptom: Symptom) -> bool {
+const fn is_proven_symptom(symptom: Symptom) -> bool {
     match symptom {
         Symptom::Threshold
         | Symptom::Absence
@@ -594,20 +593,21 @@ const fn is_proven(symptom: Symptom) -> bool {
 }
 
 fn has_supporting_finding(plan: &Plan, policy: &Policy, facts: &CheckContext<'_>) -> bool {
-    facts.findings_of(&policy.name).any(|finding| {
+    facts.findings_for_policy(&policy.name).any(|finding| {
         let is_new = finding.window == facts.snapshot.window;
         match (plan.reason, plan.desired) {
             (PlanReason::Fallback, _) => is_new && finding.symptom == Symptom::Blind,
-            (_, DesiredState::Retried { .. }) => is_proven(finding.symptom),
-            (_, _) => is_new && is_proven(finding.symptom),
+            (_, DesiredState::Retried { .. }) => is_proven_symptom(finding.symptom),
+            (_, _) => is_new && is_proven_symptom(finding.symptom),
         }
     })
 }
 
 fn all_witnesses_have_findings(policy: &Policy, facts: &CheckContext<'_>) -> bool {
-    let is_proof = |finding: &Finding| is_proven(finding.symptom) && finding.window == facts.snapshot.window;
+    let is_proof =
+        |finding: &Finding| is_proven_symptom(finding.symptom) && finding.window == facts.snapshot.window;
     let mut witnesses = policy.action.iter().flat_map(|action| &action.witnesses);
-    witnesses.all(|witness| facts.findings_of(witness).any(is_proof))
+    witnesses.all(|witness| facts.findings_for_policy(witness).any(is_proof))
 }
 
 fn meets_approval_requirements(
@@ -647,13 +647,8 @@ fn cooldown_with_backoff(policy: &Policy, action: &PolicyAction, state: &TargetS
     if rest < hour { rest } else { hour }
 }
 
-fn is_free_of_planning_restraints(
-    plan: &Plan,
-    policy: &Policy,
-    target: &Target,
-    snapshot: &Snapshot<'_>,
-) -> bool {
-    let Restraints { targets, halts, answered } = &snapshot.restraints;
+fn has_no_planning_blockers(plan: &Plan, policy: &Policy, target: &Target, snapshot: &Snapshot<'_>) -> bool {
+    let PlanningBlockers { targets, halts, answered } = &snapshot.restraints;
     let is_halted = policy.name.split_once('@').is_some_and(|(template, _)| halts.contains_key(template));
     let is_fallback = plan.reason == PlanReason::Fallback;
     let overrules_people =
@@ -743,7 +738,7 @@ fn may_reverse_direction(
     })
 }
 
-fn count_changing_per_template<'a>(snapshot: &Snapshot<'a>) -> BTreeMap<&'a str, (u64, u64)> {
+fn count_changing_targets_per_template<'a>(snapshot: &Snapshot<'a>) -> BTreeMap<&'a str, (u64, u64)> {
     let mut sets = BTreeMap::new();
     for template in
         snapshot.genesis.templates().iter().filter(|template| template.policy.acts_on_each_target())

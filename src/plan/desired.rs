@@ -60,16 +60,16 @@ pub(crate) fn desired_state(
             TargetKind::Switch { .. },
             DesiredState::Paused {} | DesiredState::Running {},
             ActionKind::Pause,
-        ) => require_change(present, DesiredState::Paused {}),
+        ) => reject_noop_change(present, DesiredState::Paused {}),
         (
             TargetKind::Switch { .. },
             DesiredState::Paused {} | DesiredState::Running {},
             ActionKind::Resume | ActionKind::ResumeManualPause,
-        ) => require_change(present, DesiredState::Running {}),
+        ) => reject_noop_change(present, DesiredState::Running {}),
         (TargetKind::Tasks { within, .. }, DesiredState::Retried { until, .. }, ActionKind::Retry) => {
             // Each failure is retried once, so the period starts after the one that the previous plan
             // covered.
-            require_change(
+            reject_noop_change(
                 present,
                 DesiredState::Retried { after: until.max(now.minus(*within)), until: now },
             )
@@ -80,7 +80,7 @@ pub(crate) fn desired_state(
             ActionKind::Choose(choice),
         ) => {
             if values.contains(&before) {
-                require_change(present, DesiredState::Chosen { choice })
+                reject_noop_change(present, DesiredState::Chosen { choice })
             } else {
                 Err(HoldReason::OutOfBounds) // PLAN-5
             }
@@ -138,12 +138,12 @@ fn notification_state(start: ChangeContext<'_>) -> Result<(DesiredState, Option<
         return Err(HoldReason::Told);
     }
     let policy = notification_name(start.policy).ok_or(HoldReason::WrongKind)?;
-    require_change(start.target.state, DesiredState::Told { policy, since })
+    reject_noop_change(start.target.state, DesiredState::Told { policy, since })
 }
 
 /// Returns `desired` unless it equals the current state (PLAN-6). Used for changes that have no size for a
 /// limit to reduce, such as a pause.
-fn require_change(
+fn reject_noop_change(
     present: DesiredState,
     desired: DesiredState,
 ) -> Result<(DesiredState, Option<ChangeLimit>), HoldReason> {
@@ -190,7 +190,7 @@ enum ChangeDirection {
 impl ChangeDirection {
     /// Returns how far a logged plan moved its target in this direction.
     const fn distance_moved(self, plan: &RecentPlan) -> u32 {
-        let (Some(from), Some(to)) = (plan.from.amount(), plan.to.amount()) else { return 0 };
+        let (Some(from), Some(to)) = (plan.from.numeric_value(), plan.to.numeric_value()) else { return 0 };
         match self {
             Self::Up => to.saturating_sub(from),
             Self::Down => from.saturating_sub(to),

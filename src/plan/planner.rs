@@ -10,7 +10,7 @@ use std::{
 
 use crate::{
     bundle::{EvidenceBundle, MAX_BUNDLE_BYTES},
-    check::{CheckContext, PlanViolation, check_with},
+    check::{CheckContext, PlanViolation, check_with_context},
     cooldown::check_cooldowns,
     desired::{ChangeContext, desired_state, fallback_state},
     report::{
@@ -144,7 +144,7 @@ impl<'a> CyclePlanner<'a> {
         }
     }
 
-    fn findings_of(&self, policy: &str) -> impl Iterator<Item = &'a Finding> {
+    fn findings_for_policy(&self, policy: &str) -> impl Iterator<Item = &'a Finding> {
         self.by_policy.get(policy).into_iter().flatten().copied()
     }
 
@@ -157,7 +157,10 @@ impl<'a> CyclePlanner<'a> {
     }
 
     fn check(&self, plan: &Plan) -> Result<(), Vec<PlanViolation>> {
-        check_with(plan, self.facts.get_or_init(|| CheckContext::from_snapshot(self.snapshot, self.findings)))
+        check_with_context(
+            plan,
+            self.facts.get_or_init(|| CheckContext::from_snapshot(self.snapshot, self.findings)),
+        )
     }
 
     /// Records that the target has its plan for this cycle (PLAN-1 and PLAN-22).
@@ -166,7 +169,7 @@ impl<'a> CyclePlanner<'a> {
         let changed =
             self.snapshot.targets.get_key_value(target).filter(|(_, state)| !is_notification_target(state));
         if let Some(index) = changed.and_then(|(target, _)| self.snapshot.genesis.target_index(target)) {
-            self.changing.set(self.snapshot.genesis, index, true);
+            self.changing.set_changing(self.snapshot.genesis, index, true);
         }
     }
 
@@ -222,7 +225,7 @@ impl<'a> CyclePlanner<'a> {
         }
         let state = self.snapshot.targets.get(&action.target)?;
         let failed = state.failed.as_ref().filter(|failed| failed.policy == Digest::of_value(policy))?;
-        (failed.back.is_lasting() && state.state == failed.made && failed.back != failed.made)
+        (failed.back.is_persistent() && state.state == failed.made && failed.back != failed.made)
             .then_some(failed)
     }
 
@@ -246,7 +249,7 @@ impl<'a> CyclePlanner<'a> {
         failed: &FailedPlan,
     ) -> Result<(PolicyOutput, PolicyDecision), Box<PolicyDecision>> {
         let action = policy.action.as_ref().ok_or(PolicyDecision::Found)?;
-        let (target, state) = self.target(action)?;
+        let (target, state) = self.find_actionable_target(action)?;
         match self.snapshot.finality {
             Finality::Confirmed => {}
             Finality::Unconfirmed => return Err(HoldReason::Unconfirmed.into()),
@@ -270,7 +273,7 @@ impl<'a> CyclePlanner<'a> {
         let (reason, finding) = self.actionable_finding(index, policy)?;
         let action = policy.action.as_ref().ok_or(PolicyDecision::Found)?; // PLAN-3
         self.check_witness_findings(action)?;
-        let (target, state) = self.target(action)?;
+        let (target, state) = self.find_actionable_target(action)?;
         // PLAN-29: a plan that needs approval waits for pending approvals and evaluations.
         if let Some(until) = self.snapshot.awaiting.get(&target.id)
             && action.controls.approvals.needed > 0
@@ -345,7 +348,7 @@ impl<'a> CyclePlanner<'a> {
     /// window (PLAN-27).
     fn check_witness_findings(&self, action: &PolicyAction) -> Result<(), HoldReason> {
         let sees = |witness: &String| {
-            self.findings_of(witness).any(|finding| {
+            self.findings_for_policy(witness).any(|finding| {
                 finding.window == self.snapshot.window && finding.symptom.certainty() == Certainty::Proven
             })
         };
@@ -363,7 +366,7 @@ impl<'a> CyclePlanner<'a> {
         let genesis = self.snapshot.genesis;
         let too_many = genesis
             .target_index(&action.target)
-            .and_then(|index| self.changing.exceeded_limit(genesis, policy, index));
+            .and_then(|index| self.changing.exceeded_concurrency_limit(genesis, policy, index));
         too_many.map_or(Ok(()), |(others, most)| Err(HoldReason::TooManyChanging { others, most }))
     }
 
@@ -374,12 +377,13 @@ impl<'a> CyclePlanner<'a> {
         index: usize,
         policy: &Policy,
     ) -> Result<(PlanReason, &Finding), Box<PolicyDecision>> {
-        let (own, earlier): (Vec<&Finding>, Vec<&Finding>) =
-            self.findings_of(&policy.name).partition(|finding| finding.window == self.snapshot.window);
+        let (own, earlier): (Vec<&Finding>, Vec<&Finding>) = self
+            .findings_for_policy(&policy.name)
+            .partition(|finding| finding.window == self.snapshot.window);
         // An outstanding retry takes priority over an inconclusive finding in this window.
         let chosen = own
             .iter()
-            .find(|finding| may_act(finding.symptom))
+            .find(|finding| is_actionable_symptom(finding.symptom))
             .or_else(|| earlier.first())
             .or_else(|| own.first())
             .copied();
@@ -444,9 +448,11 @@ impl<'a> CyclePlanner<'a> {
         let readings = self.snapshot.genesis.readings_for_policy(index, &self.snapshot.readings);
         let inputs: Vec<_> = readings.iter().map(|reading| reading.value().map(Into::into)).collect();
         let found = |name: &str| {
-            Truth::from_finding(self.findings_of(name).find(|finding| finding.window == self.snapshot.window))
+            Truth::from_finding(
+                self.findings_for_policy(name).find(|finding| finding.window == self.snapshot.window),
+            )
         };
-        match expression.value(&inputs, found) {
+        match expression.evaluate_final_value(&inputs, found) {
             StepValue::Unknown(step) => {
                 let part = expression
                     .format_subexpressions(|input| expression.names()[input].clone())
@@ -469,7 +475,10 @@ impl<'a> CyclePlanner<'a> {
 
     /// Returns the action's target and its state, unless the target is stopped (PLAN-9) or the metrics
     /// contradict its state (PLAN-26).
-    fn target(&self, action: &PolicyAction) -> Result<(&'a Target, &'a TargetState), HoldReason> {
+    fn find_actionable_target(
+        &self,
+        action: &PolicyAction,
+    ) -> Result<(&'a Target, &'a TargetState), HoldReason> {
         let snapshot = self.snapshot;
         let target = snapshot.genesis.target(&action.target);
         let known = target.zip(snapshot.targets.get(&action.target)).ok_or(HoldReason::UnknownTarget)?;
@@ -556,7 +565,7 @@ fn matches_pending_shadow_plan(standing: &PendingAdvice, from: DesiredState, to:
 /// Returns whether a policy is allowed to act on this symptom (PLAN-2). That is the case if the symptom holds
 /// for every value in the measured range, or if the symptom is `Blind` (no data), which triggers the policy's
 /// fallback.
-fn may_act(symptom: Symptom) -> bool {
+fn is_actionable_symptom(symptom: Symptom) -> bool {
     symptom.certainty() == Certainty::Proven || symptom == Symptom::Blind
 }
 
@@ -575,7 +584,7 @@ fn needs_retry(finding: &Finding, policy: &Policy, snapshot: &Snapshot<'_>) -> b
     else {
         return false;
     };
-    let close = finding.window.close(genesis.parameters.window);
+    let close = finding.window.end_time(genesis.parameters.window);
     let is_earlier = finding.window < snapshot.window;
     let can_act = finding.symptom == Symptom::Threshold;
     is_earlier && can_act && close > until && snapshot.now.since(close) < *within

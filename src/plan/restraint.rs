@@ -6,10 +6,10 @@ use quorate_documents::{
     plan::{DesiredState, PlanReason},
     policy::{ActionKind, Policy, PolicyAction, Target},
 };
-use quorate_knowledge::windows::{restraints::TargetRestraints, snapshot::Snapshot};
+use quorate_knowledge::windows::{restraints::TargetBlockers, snapshot::Snapshot};
 
 /// Returns the restraints (conditions that block planning) on the action's target.
-pub(crate) fn restraints_for_action(snapshot: &Snapshot<'_>, action: &PolicyAction) -> TargetRestraints {
+pub(crate) fn restraints_for_action(snapshot: &Snapshot<'_>, action: &PolicyAction) -> TargetBlockers {
     snapshot.restraints.targets.get(&action.target).copied().unwrap_or_default()
 }
 
@@ -23,11 +23,11 @@ pub(crate) fn check_restraints(
 ) -> Result<(), HoldReason> {
     let (restraints, now) = (restraints_for_action(snapshot, action), snapshot.now);
     let halts = &snapshot.restraints.halts;
-    let template = (!halts.is_empty()).then(|| snapshot.genesis.template_for(policy)).flatten();
+    let template = (!halts.is_empty()).then(|| snapshot.genesis.template_for_policy(policy)).flatten();
     if let Some(halt) = template.and_then(|template| halts.get(&template.policy.name)) {
         return Err(HoldReason::Halted { since: halt.since, targets: halt.targets.clone() }); // PLAN-30
     }
-    if restraints.is_contested() {
+    if restraints.has_too_many_undone_plans() {
         return Err(HoldReason::Contested { times: restraints.resets }); // PLAN-31
     }
     let may_resume = action.change == ActionKind::ResumeManualPause && reason != PlanReason::Fallback;

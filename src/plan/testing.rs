@@ -24,13 +24,13 @@ use quorate_types::{
 
 pub(crate) const NOW: UnixMillis = UnixMillis::new(1_800_000_000_000);
 
-pub(crate) fn id(name: &str) -> TargetId {
+pub(crate) fn target_id(name: &str) -> TargetId {
     TargetId::new(name).expect("a valid name")
 }
 
 pub(crate) fn target(name: &str, kind: TargetKind) -> Target {
     Target {
-        id: id(name),
+        id: target_id(name),
         kind,
         cooldown: Millis::from_secs(60),
         plans_per_hour: 3,
@@ -49,19 +49,19 @@ pub(crate) fn number_target_kind() -> TargetKind {
     TargetKind::Number { unit: "runs at once".to_owned(), initial: 3, min: 2, max: 10, max_step: 4 }
 }
 
-pub(crate) fn name(name: &str) -> ShortName {
+pub(crate) fn short_name(name: &str) -> ShortName {
     ShortName::new(name).expect("a valid name")
 }
 
 /// Returns a choice target with two versions.
 pub(crate) fn version_choice_kind() -> TargetKind {
-    TargetKind::Choice { initial: name("v12"), values: vec![name("v12"), name("v11")] }
+    TargetKind::Choice { initial: short_name("v12"), values: vec![short_name("v12"), short_name("v11")] }
 }
 
 pub(crate) const SWITCH: TargetKind = TargetKind::Switch { initially_paused: false };
 
 /// A target that retries at most 20 tasks that failed within the last ten minutes.
-pub(crate) const TASKS: TargetKind = TargetKind::Tasks { most: 20, within: Millis::from_secs(600) };
+pub(crate) const TASKS_KIND: TargetKind = TargetKind::Tasks { most: 20, within: Millis::from_secs(600) };
 
 pub(crate) fn policy(name: &str, target: &str, change: ActionKind) -> Policy {
     Policy {
@@ -82,7 +82,7 @@ pub(crate) fn policy(name: &str, target: &str, change: ActionKind) -> Policy {
             hold: Millis::ZERO,
         },
         action: Some(PolicyAction {
-            target: id(target),
+            target: target_id(target),
             change,
             cooldown: Millis::from_secs(300),
             expiry: Millis::from_secs(900),

@@ -139,8 +139,8 @@ mod tests {
         let any = |policy: &str| Err(WitnessError::AnySource { policy: policy.to_owned() });
         let unbound =
             |policy: &str| Err(WitnessError::Unbound { policy: policy.to_owned(), source_id: source("d") });
-        type Row<'a> = (Option<&'a str>, &'a [Option<&'a str>], Result<(), WitnessError>);
-        let rows: [Row<'_>; 10] = [
+        type WitnessCase<'a> = (Option<&'a str>, &'a [Option<&'a str>], Result<(), WitnessError>);
+        let rows: [WitnessCase<'_>; 10] = [
             (Some("a"), &[], Err(WitnessError::NoWitness)),
             (Some("a"), &[Some("c")], Ok(())),
             (Some("c"), &[Some("b")], Ok(())),

@@ -33,12 +33,15 @@ use quorate_ingest::{
         decoding::{DecodeFailure, DecoderPool, EncodedBody},
         drain_and_acknowledge, read_error_response,
         reading::{self, BodyReadError},
-        response::{IngestProgress, events_response, overloaded, refusal, status_of, success, unavailable},
+        response::{
+            IngestProgress, error_response, events_response, http_status_for_error, overloaded_response,
+            success_response, unavailable_response,
+        },
     },
     form::{BodyFormat, IngestProtocol},
     lineage::{self, EventsOutcome},
     origins::{LossGuard, SharedOrigins, direct_client},
-    otlp::DROPPED_PATHS,
+    otlp::TRACE_AND_LOG_PATHS,
     permits::PermitPool,
     task::LogThrottle,
 };
@@ -49,7 +52,7 @@ const LOG_TARGET: &str = "quorate::relay::door";
 
 /// The maximum bytes of bodies from one tenant (the clients whose tokens permit the same sources) that are
 /// being read, decoded or written at once: 16 bodies of the maximum size.
-const MAX_BODIES_BYTES: usize = 16 * MAX_BODY_BYTES;
+const MAX_TENANT_IN_FLIGHT_BYTES: usize = 16 * MAX_BODY_BYTES;
 
 #[derive(Debug, Default)]
 struct Counters {
@@ -74,7 +77,7 @@ pub(crate) struct RelayEndpoint {
 
 impl RelayEndpoint {
     pub(crate) fn new(writer: QueueWriter, carried: SharedDeliveryState, origins: SharedOrigins) -> Self {
-        Self { origins, ..Self::with_capacity(writer, carried, MAX_BODIES_BYTES) }
+        Self { origins, ..Self::with_capacity(writer, carried, MAX_TENANT_IN_FLIGHT_BYTES) }
     }
 
     /// Creates an endpoint that holds at most `bytes` bytes of request bodies in memory per tenant, and twice
@@ -112,7 +115,7 @@ impl RelayEndpoint {
                         lost.disarm();
                     }
                     RelayResponse::Refused(_, _, why) if lineage::may_hold_events(protocol, by.get()) => {
-                        lineage::explain_unreadable(why);
+                        lineage::append_data_loss_warning(why);
                         drop(lost);
                     }
                     RelayResponse::Refused(..) | RelayResponse::Overloaded(_) => drop(lost),
@@ -121,8 +124,9 @@ impl RelayEndpoint {
             };
             routes = protocol.paths().iter().fold(routes, |all, path| all.route(path, post(take)));
         }
-        let all =
-            DROPPED_PATHS.iter().fold(routes, |all, path| all.route(path, post(discard_logs_or_traces)));
+        let all = TRACE_AND_LOG_PATHS
+            .iter()
+            .fold(routes, |all, path| all.route(path, post(discard_logs_or_traces)));
         all.with_state(self.clone())
     }
 
@@ -150,12 +154,14 @@ impl RelayEndpoint {
         body: Body,
     ) -> RelayResponse {
         let encoding = content_encoding(headers);
-        let form = protocol.form(content_type(headers));
+        let form = protocol.body_format(content_type(headers));
         let tenant = by.get();
         let read = reading::read(body, Some(&self.memory_permits.quota_for(tenant))).await;
         let form = match form {
             Ok(form) => form,
-            Err(error) => return RelayResponse::Refused(None, status_of(&error), error.to_string()),
+            Err(error) => {
+                return RelayResponse::Refused(None, http_status_for_error(&error), error.to_string());
+            }
         };
         let refused = |status, why| RelayResponse::Refused(Some(form), status, why);
         // The memory permit is held while the body is in memory, even after the request has timed out.
@@ -173,9 +179,11 @@ impl RelayEndpoint {
         let batch = match self.decoding.decode(encoded, tenant).await {
             Ok(batch) => batch,
             Err(DecodeFailure::Overloaded) => return RelayResponse::Overloaded(form),
-            Err(DecodeFailure::Refused(error)) => return refused(status_of(&error), error.to_string()),
+            Err(DecodeFailure::Refused(error)) => {
+                return refused(http_status_for_error(&error), error.to_string());
+            }
         };
-        if let Err((status, why)) = AllowedSources::check(by, &batch) {
+        if let Err((status, why)) = AllowedSources::check_sources_allowed(by, &batch) {
             return refused(status, why);
         }
         if encoding.is_some_and(|encoding| encoding.len() > MAX_HEADER_BYTES) {
@@ -184,7 +192,7 @@ impl RelayEndpoint {
         let tenant = client_name_of(by, &batch);
         let now = wall_clock();
         self.delivery.with_sources(|carried| carried.record_batch(&batch, &tenant, now));
-        self.origins.with(|origins| {
+        self.origins.with_locked_origins(|origins| {
             batch.sources_without_repeats().for_each(|source| origins.record_client(client, source, now));
         });
         if batch.has_unattributed_loss() {
@@ -199,9 +207,9 @@ impl RelayEndpoint {
         };
         let ingested = IngestOutcome {
             over_quota: self.delivery.sources_over_quota(&batch),
-            ..IngestOutcome::as_decoded(&batch)
+            ..IngestOutcome::from_decoded_batch(&batch)
         };
-        let events = (form == BodyFormat::Lineage).then(|| EventsOutcome::as_decoded(&batch));
+        let events = (form == BodyFormat::Lineage).then(|| EventsOutcome::from_decoded_batch(&batch));
         drop(batch);
         let kept = self.writer.commit(kept, capacity).await;
         if kept.is_err() {
@@ -210,7 +218,7 @@ impl RelayEndpoint {
         match kept {
             // An invalid event is forwarded too, so that the replicas mark its data sets as unknown.
             Ok(()) => events.map_or(RelayResponse::Taken(form, ingested), |outcome| {
-                RelayResponse::Events(outcome, self.delivery.notices.take(&tenant))
+                RelayResponse::Events(outcome, self.delivery.notices.take_loss_message(&tenant))
             }),
             Err(QueueWriterError::Overloaded) => RelayResponse::Overloaded(form),
             Err(
@@ -223,10 +231,11 @@ impl RelayEndpoint {
     /// to replicas that it delivered all their data.
     fn record_lost_request(&self, protocol: IngestProtocol, client: &RequestOrigin, by: &Extensions) {
         if lineage::may_hold_events(protocol, by.get()) {
-            self.delivery
-                .with_sources(|carried| carried.record_loss_for_source(&lineage::source(), wall_clock()));
+            self.delivery.with_sources(|carried| {
+                carried.record_loss_for_source(&lineage::lineage_source_id(), wall_clock())
+            });
         } else if protocol != IngestProtocol::Lineage {
-            let sent = self.origins.with(|origins| origins.sources_of(client));
+            let sent = self.origins.with_locked_origins(|origins| origins.sources_of_client(client));
             let permitted = by.get().map(|AllowedSources(sources)| &**sources);
             self.delivery
                 .with_sources(|carried| carried.record_loss_for_sources(&sent, permitted, wall_clock()));
@@ -237,15 +246,17 @@ impl RelayEndpoint {
         let counters = &self.counters;
         let (counter, response) = match answer {
             RelayResponse::Taken(form, ingested) => {
-                (&counters.taken, success(form, &IngestProgress::Queued(ingested)))
+                (&counters.taken, success_response(form, &IngestProgress::Queued(ingested)))
             }
             RelayResponse::Events(outcome, earlier_losses) => {
                 let counter = if outcome.invalid.is_some() { &counters.refused } else { &counters.taken };
                 (counter, events_response(&outcome, earlier_losses))
             }
-            RelayResponse::Refused(form, status, why) => (&counters.refused, refusal(form, status, &why)),
-            RelayResponse::Overloaded(form) => (&counters.overloaded, overloaded(form)),
-            RelayResponse::Unwritable(form, why) => (&counters.unwritable, unavailable(form, &why)),
+            RelayResponse::Refused(form, status, why) => {
+                (&counters.refused, error_response(form, status, &why))
+            }
+            RelayResponse::Overloaded(form) => (&counters.overloaded, overloaded_response(form)),
+            RelayResponse::Unwritable(form, why) => (&counters.unwritable, unavailable_response(form, &why)),
         };
         counter.fetch_add(1, Relaxed);
         response
@@ -257,7 +268,7 @@ impl RelayEndpoint {
 /// count as separate clients.
 fn client_name_of(by: &Extensions, batch: &Batch) -> QueueClient {
     let token = by.get().map(TokenName::as_str);
-    token.or_else(|| batch.sources().next()).map_or_else(QueueClient::default, QueueClient::named)
+    token.or_else(|| batch.sources().next()).map_or_else(QueueClient::default, QueueClient::from_name)
 }
 
 enum RelayResponse {
@@ -292,9 +303,9 @@ mod tests {
         let samples = br#"{"source":"etl","samples":[{"name":"m","at_ms":5,"value":1,"kind":"gauge"}]}"#;
         let batch = BodyFormat::Samples.decode(samples, None, samples.len()).expect("it is valid");
         let mut by = Extensions::new();
-        assert_eq!(client_name_of(&by, &batch), QueueClient::named("etl"));
+        assert_eq!(client_name_of(&by, &batch), QueueClient::from_name("etl"));
         assert_eq!(client_name_of(&by, &Batch::default()), QueueClient::default());
         by.insert("airflow".parse::<TokenName>().expect("a valid name"));
-        assert_eq!(client_name_of(&by, &batch), QueueClient::named("airflow"));
+        assert_eq!(client_name_of(&by, &batch), QueueClient::from_name("airflow"));
     }
 }

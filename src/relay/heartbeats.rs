@@ -20,7 +20,7 @@ use crate::{
 };
 use quorate_ingest::relays::HeartbeatAnswer;
 use quorate_monitor::{
-    Batch, OverQuotas,
+    Batch, QuotaLossesBySource,
     delivery::{self, DeliveryTracker, SenderProgress},
 };
 use quorate_runtime::{
@@ -53,7 +53,7 @@ pub(crate) struct SharedDeliveryState {
 struct DeliveryStateInner {
     sources: delivery::RelayedSources<QueueClient>,
     /// The exceeded quotas in each replica's latest heartbeat response, by replica index.
-    over_quota: BTreeMap<usize, OverQuotas>,
+    over_quota: BTreeMap<usize, QuotaLossesBySource>,
 }
 
 impl SharedDeliveryState {
@@ -67,9 +67,9 @@ impl SharedDeliveryState {
 
     /// Returns the sources of a batch that reached a quota at any replica. This is only a warning, so one
     /// replica's report is enough.
-    pub(crate) fn sources_over_quota(&self, batch: &Batch) -> OverQuotas {
-        let all = self.lock().over_quota.values().flat_map(OverQuotas::clone).collect();
-        batch.over_quota(&all)
+    pub(crate) fn sources_over_quota(&self, batch: &Batch) -> QuotaLossesBySource {
+        let all = self.lock().over_quota.values().flat_map(QuotaLossesBySource::clone).collect();
+        batch.filter_quota_losses(&all)
     }
 
     fn lock(&self) -> MutexGuard<'_, DeliveryStateInner> {
@@ -80,7 +80,7 @@ impl SharedDeliveryState {
 
 /// The inputs of one replica's heartbeat task.
 #[derive(Debug)]
-pub(crate) struct HeartbeatParts {
+pub(crate) struct HeartbeatTaskInputs {
     /// The ID by which replicas identify the relay.
     pub(crate) relay: String,
     pub(crate) replica_index: usize,
@@ -93,9 +93,16 @@ pub(crate) struct HeartbeatParts {
 }
 
 /// Sends heartbeats to one replica until the relay stops.
-pub(crate) async fn run(parts: HeartbeatParts) {
-    let HeartbeatParts { relay, replica_index, address, writer, client, delivery: carried, mut shutdown } =
-        parts;
+pub(crate) async fn run(parts: HeartbeatTaskInputs) {
+    let HeartbeatTaskInputs {
+        relay,
+        replica_index,
+        address,
+        writer,
+        client,
+        delivery: carried,
+        mut shutdown,
+    } = parts;
     let mut delivery = DeliveryTracker::new(wall_clock());
     let mut lost_before = BTreeMap::new();
     loop {
@@ -113,9 +120,9 @@ pub(crate) async fn run(parts: HeartbeatParts) {
             |ClientProgress { speaker: tenant, next, lost }| SenderProgress { sender: tenant, next, lost };
         let progress = clients.into_iter().map(convert).collect();
         let heartbeat =
-            carried.with_sources(|sources| delivery.heartbeat(&relay, at, durable, progress, sources));
+            carried.with_sources(|sources| delivery.build_heartbeat(&relay, at, durable, progress, sources));
         let body = serde_json::to_vec(&heartbeat).expect("a heartbeat is valid JSON");
-        let mut reached = OverQuotas::new();
+        let mut reached = QuotaLossesBySource::new();
         let pause = match client.post(&address, "application/json", body, HEARTBEAT_LIMITS).await {
             Ok(answer)
                 if [StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED].contains(&answer.status) =>

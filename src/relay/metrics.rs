@@ -61,7 +61,7 @@ struct CommonMetrics(ListenerMetrics, RelayStatusSource);
 
 impl Collector for CommonMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        encode_expiries(&mut encoder, &self.0.expiries())?;
+        encode_expiries(&mut encoder, &self.0.credential_expiries())?;
         encode_dependency_metrics(&mut encoder, &self.1.dependencies())
     }
 }

@@ -16,7 +16,7 @@ const MAX_MESSAGES: usize = 8;
 
 /// The maximum number of requests per client that the relay remembers in order not to report their lost
 /// events twice.
-const MAX_REPORTED: usize = 1_024;
+const MAX_REPORTED_REQUESTS: usize = 1_024;
 
 /// The lost lineage events that the relay has not yet reported to each client. Clones share the same data.
 #[derive(Clone, Debug, Default)]
@@ -52,7 +52,7 @@ impl UnreportedLosses {
                     _ => format!("a replica rejected events of an earlier request: {message}"),
                 });
             }
-            if notice.reported.len() > MAX_REPORTED {
+            if notice.reported.len() > MAX_REPORTED_REQUESTS {
                 notice.reported.pop_first();
             }
         });
@@ -64,7 +64,7 @@ impl UnreportedLosses {
     }
 
     /// Returns and clears a client's unreported losses.
-    pub(crate) fn take(&self, client: &QueueClient) -> Option<String> {
+    pub(crate) fn take_loss_message(&self, client: &QueueClient) -> Option<String> {
         let mut notices = self.lock();
         let notice = notices.get_mut(client)?;
         let mut messages = std::mem::take(&mut notice.messages);

@@ -15,10 +15,10 @@ use tokio::{
 
 use crate::{
     endpoint::RelayEndpoint,
-    heartbeats::{self, HeartbeatParts, SharedDeliveryState},
+    heartbeats::{self, HeartbeatTaskInputs, SharedDeliveryState},
     metrics,
     queue::{QueueConfig, QueueOpenError, QueueRecovery, RelayQueue, ReplicaQueueStatus},
-    sender::{self, LIMITS, SenderParts, SharedSenderState, sibling_url},
+    sender::{self, SEND_BREAKER_LIMITS, SenderTaskInputs, SharedSenderState, sibling_url},
     status::{QueueHealth, RelayStatus, ReplicaStatus},
     writer::{QueueWriter, QueueWriterThread},
 };
@@ -50,7 +50,7 @@ pub struct RelayDestination {
 impl RelayDestination {
     /// Returns the URL of `path` on this replica.
     #[must_use]
-    pub fn address_of(&self, path: &str) -> String {
+    pub fn url_for_path(&self, path: &str) -> String {
         sibling_url(&self.address, path)
     }
 }
@@ -142,18 +142,18 @@ impl Relay {
         let carried = SharedDeliveryState::default();
         for (replica_index, replica) in config.replicas.iter().cloned().enumerate() {
             let state = SharedSenderState::default();
-            let breaker = SharedCircuitBreaker::new(&*replica.name, LIMITS);
+            let breaker = SharedCircuitBreaker::new(&*replica.name, SEND_BREAKER_LIMITS);
             windows.push((state.clone(), breaker.clone()));
-            senders.spawn(heartbeats::run(HeartbeatParts {
+            senders.spawn(heartbeats::run(HeartbeatTaskInputs {
                 relay: id.clone(),
                 replica_index,
-                address: replica.address_of(HEARTBEATS_PATH),
+                address: replica.url_for_path(HEARTBEATS_PATH),
                 writer: writer.clone(),
                 client: client.clone(),
                 delivery: carried.clone(),
                 shutdown: ended.clone(),
             }));
-            senders.spawn(sender::run(SenderParts {
+            senders.spawn(sender::run(SenderTaskInputs {
                 relay: id.clone(),
                 replica_index,
                 replica,
@@ -168,7 +168,7 @@ impl Relay {
         }
         let origins = SharedOrigins::load(&config.folder);
         let ticks = tokio::spawn({
-            let (writer, saving) = (writer.clone(), origins.clone().keep_saved(config.folder.clone()));
+            let (writer, saving) = (writer.clone(), origins.clone().save_on_change(config.folder.clone()));
             let ticking = async move {
                 let mut tick = tokio::time::interval(MAINTENANCE_INTERVAL);
                 loop {

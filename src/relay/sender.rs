@@ -28,14 +28,14 @@ use tokio::{sync::watch, task::JoinSet, time::Instant};
 
 use crate::{
     notices::UnreportedLosses,
-    queue::{DeliveryOutcome, MAX_QUEUE_CLIENTS, QueueClient, QueueEntry, QueuedRequest, TakeLimits},
+    queue::{DeliveryOutcome, DequeueLimits, MAX_QUEUE_CLIENTS, QueueClient, QueueEntry, QueuedRequest},
     run::RelayDestination,
     status::ReplicaReachability,
     writer::{QueueWriter, QueueWriterError},
 };
 use quorate_ingest::{form::IngestProtocol, relays::RELAY_HEADER};
 use quorate_runtime::{
-    causes::with_causes,
+    causes::error_chain,
     circuit_breaker::CircuitBreakerLimits,
     clock::{Stopwatch, wall_clock},
     dependencies::{InFlightAttempt, SharedCircuitBreaker},
@@ -50,7 +50,7 @@ const LOG_TARGET: &str = "quorate::relay::lane";
 /// `Retry-After` is capped at 1 s. Replicas deliberately request a long delay so that exporters give up and
 /// resume work. The relay cannot give up: it has already acknowledged its bodies, and they must arrive before
 /// their window closes.
-pub(crate) const LIMITS: CircuitBreakerLimits = CircuitBreakerLimits {
+pub(crate) const SEND_BREAKER_LIMITS: CircuitBreakerLimits = CircuitBreakerLimits {
     at_once: 8,
     first: Millis::new(100),
     longest: Millis::from_secs(5),
@@ -106,7 +106,7 @@ impl SharedSenderState {
 
 /// The inputs of a sender task.
 #[derive(Debug)]
-pub(crate) struct SenderParts {
+pub(crate) struct SenderTaskInputs {
     /// The ID by which replicas identify the relay.
     pub(crate) relay: String,
     /// The replica's index in the queue's list of replicas.
@@ -124,7 +124,7 @@ pub(crate) struct SenderParts {
 }
 
 /// Runs a sender until the relay stops or the task is dropped.
-pub(crate) async fn run(parts: SenderParts) {
+pub(crate) async fn run(parts: SenderTaskInputs) {
     let durable = parts.writer.watch_durable_sequence();
     let ending = parts.shutdown.clone();
     let sender = ReplicaSender {
@@ -151,7 +151,7 @@ enum SendResult {
 
 #[derive(Debug)]
 struct ReplicaSender {
-    parts: SenderParts,
+    parts: SenderTaskInputs,
     held: VecDeque<QueueEntry>,
     sends: JoinSet<(QueueEntry, SendResult, InFlightAttempt)>,
     postponed: BTreeMap<QueueClient, ClientBackoff>,
@@ -197,7 +197,7 @@ impl ReplicaSender {
             }
             let is_due = self.postponed.values().any(ClientBackoff::is_probe_due);
             if (may_have_more || is_due) && self.has_capacity() && Instant::now() >= self.next_read {
-                match self.take().await {
+                match self.refill_buffer().await {
                     Ok(has_taken) => may_have_more = has_taken,
                     Err(QueueWriterError::Ended) => return,
                     Err(error) => {
@@ -237,12 +237,12 @@ impl ReplicaSender {
 
     /// Takes more bodies from the queue, and returns whether there were any. Takes at most one body per
     /// client in backoff.
-    async fn take(&mut self) -> Result<bool, QueueWriterError> {
+    async fn refill_buffer(&mut self) -> Result<bool, QueueWriterError> {
         let most =
             |(client, it): (&QueueClient, &ClientBackoff)| (client.clone(), usize::from(it.is_probe_due()));
         let of: BTreeMap<QueueClient, usize> = self.postponed.iter().map(most).collect();
-        let wanted = TakeLimits { bodies: MAX_BUFFERED_BODIES, bytes: MAX_BUFFERED_BYTES, of: of.clone() };
-        let taken = self.parts.writer.take(self.parts.replica_index, wanted).await?;
+        let wanted = DequeueLimits { bodies: MAX_BUFFERED_BODIES, bytes: MAX_BUFFERED_BYTES, of: of.clone() };
+        let taken = self.parts.writer.dequeue(self.parts.replica_index, wanted).await?;
         for body in &taken {
             if let Some(postponed) = self.postponed.get_mut(&body.kept.speaker) {
                 postponed.probe = Some(body.sequence);
@@ -382,7 +382,7 @@ impl ReplicaSender {
             let asked = Millis::new(u64::try_from(asked.as_millis()).unwrap_or(u64::MAX));
             // Without randomness, the backoff only loses its jitter.
             let random = getrandom::u64().unwrap_or_default();
-            let pause = LIMITS.backoff(postponed.failures, Some(asked), random);
+            let pause = SEND_BREAKER_LIMITS.backoff(postponed.failures, Some(asked), random);
             postponed.next_try = Instant::now() + Duration::from_millis(pause.as_millis());
             postponed.probe = None;
         }
@@ -427,7 +427,7 @@ async fn send_body(
 ) -> SendResult {
     let again = |why: String, asked| SendResult::Retry { why, asked };
     let body = Bytes::copy_from_slice(&kept.body);
-    let address = address_for(address, kept.protocol);
+    let address = url_for_protocol(address, kept.protocol);
     match client.forward(&address, headers, body, RESPONSE_LIMITS).await {
         Ok(HttpResponse { status, body, .. }) if status.is_success() => {
             SendResult::Settled(DeliveryOutcome::Sent, status, body.into())
@@ -452,12 +452,12 @@ async fn send_body(
             again(format!("it answered {status}"), retry_after)
         }
         Ok(HttpResponse { status, .. }) => SendResult::Settled(DeliveryOutcome::Refused, status, Vec::new()),
-        Err(error) => again(with_causes(&error), None),
+        Err(error) => again(error_chain(&error), None),
     }
 }
 
 /// Returns the replica's URL for a protocol, given its OTLP URL.
-fn address_for(endpoint: &str, protocol: IngestProtocol) -> String {
+fn url_for_protocol(endpoint: &str, protocol: IngestProtocol) -> String {
     match protocol {
         IngestProtocol::Otlp => endpoint.to_owned(),
         IngestProtocol::RemoteWrite | IngestProtocol::Samples | IngestProtocol::Lineage => {
@@ -510,7 +510,7 @@ mod tests {
 
     use axum::http::{Extensions, StatusCode};
 
-    use super::{address_for, is_retryable};
+    use super::{is_retryable, url_for_protocol};
     use quorate_documents::observation::SeriesKey;
     use quorate_ingest::{endpoint::AllowedSources, form::IngestProtocol};
     use quorate_monitor::{Batch, MetricKind, MetricSample, SampleValue, UnixNanos};
@@ -530,7 +530,8 @@ mod tests {
         batch.push(&key, MetricSample { kind: MetricKind::Gauge, start, time, measure });
         let mut by = Extensions::new();
         by.insert(AllowedSources(Arc::default()));
-        let (status, _) = AllowedSources::check(&by, &batch).expect_err("the token permits no source");
+        let (status, _) =
+            AllowedSources::check_sources_allowed(&by, &batch).expect_err("the token permits no source");
         assert!(!is_retryable(status), "{status}");
     }
 
@@ -541,9 +542,12 @@ mod tests {
             ("https://gate/r0/v1/metrics/", "https://gate/r0"),
             ("https://gate/r0", "https://gate/r0"),
         ] {
-            assert_eq!(address_for(endpoint, IngestProtocol::Otlp), endpoint);
-            assert_eq!(address_for(endpoint, IngestProtocol::RemoteWrite), format!("{base}/api/v1/write"));
-            assert_eq!(address_for(endpoint, IngestProtocol::Samples), format!("{base}/v1/samples"));
+            assert_eq!(url_for_protocol(endpoint, IngestProtocol::Otlp), endpoint);
+            assert_eq!(
+                url_for_protocol(endpoint, IngestProtocol::RemoteWrite),
+                format!("{base}/api/v1/write")
+            );
+            assert_eq!(url_for_protocol(endpoint, IngestProtocol::Samples), format!("{base}/v1/samples"));
         }
     }
 }

@@ -117,7 +117,7 @@ async fn post_json(endpoint: &str, body: &'static str) -> StatusCode {
     answer.expect("it answers").status
 }
 
-async fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
+async fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {
     let wait = async {
         while !is_so() {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -128,7 +128,7 @@ async fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
 
 async fn wait_until_all_delivered(relay: &Relay) {
     let waiting = || relay.status().replicas.iter().any(|replica| replica.lag.bodies > 0);
-    eventually("settled", || !waiting()).await;
+    wait_until("settled", || !waiting()).await;
 }
 
 async fn get(endpoint: &str, path: &str) -> (StatusCode, String) {
@@ -262,8 +262,8 @@ async fn a_down_replica_does_not_delay_the_others_and_catches_up_after_a_restart
     for _ in 0..3 {
         assert_eq!(post_json(&first_endpoint, "{}").await, StatusCode::OK);
     }
-    eventually("sent to the other", || relay.status().replicas[1].sent == 3).await;
-    eventually("marked as down", || relay.status().replicas[0].reach == ReplicaReachability::Away).await;
+    wait_until("sent to the other", || relay.status().replicas[1].sent == 3).await;
+    wait_until("marked as down", || relay.status().replicas[0].reach == ReplicaReachability::Away).await;
     assert_eq!(seen.lock().expect("the lock is not poisoned").len(), 3);
     assert_eq!(relay.status().replicas[0].lag.bodies, 3);
     let (code, metrics) = get(&first_endpoint, "/metrics").await;
@@ -359,34 +359,34 @@ async fn post_sample(endpoint: &str, source: &str, number: usize) {
 #[tokio::test]
 async fn a_throttled_source_does_not_block_others_and_loses_nothing() {
     // More bodies than a sender buffers.
-    const FLOOD: usize = 150;
+    const FLOOD_REQUEST_COUNT: usize = 150;
     let (directory, has_capacity) = (temp_directory(), Arc::new(AtomicBool::new(false)));
     let (busy, taken) = throttling_replica(Arc::clone(&has_capacity)).await;
     let relay = start(config(directory.path(), [busy.clone()])).expect("it starts");
     let first_endpoint = serve_relay(&relay).await;
-    for number in 0..FLOOD {
+    for number in 0..FLOOD_REQUEST_COUNT {
         post_sample(&first_endpoint, "loud", number).await;
     }
-    eventually("postponed", || relay.status().replicas[0].postponed == 1).await;
+    wait_until("postponed", || relay.status().replicas[0].postponed == 1).await;
     for number in 0..20 {
         post_sample(&first_endpoint, "quiet", number).await;
-        eventually("taken", || taken.lock().expect("the lock is not poisoned").len() == number + 1).await;
+        wait_until("taken", || taken.lock().expect("the lock is not poisoned").len() == number + 1).await;
     }
-    eventually("settled", || relay.status().replicas[0].sent == 20).await;
+    wait_until("settled", || relay.status().replicas[0].sent == 20).await;
     let status = relay.status().replicas[0].clone();
     assert_eq!(
         (status.reach, status.lag.bodies, status.postponed),
-        (ReplicaReachability::Up, FLOOD as u64, 1)
+        (ReplicaReachability::Up, FLOOD_REQUEST_COUNT as u64, 1)
     );
     assert!(taken.lock().expect("the lock is not poisoned").iter().all(|source| source == "quiet"));
     relay.stop().await;
 
     let relay = start(config(directory.path(), [busy])).expect("the directory is free again");
-    assert_eq!(relay.recovery().waiting, FLOOD as u64, "what the other source sent is settled");
+    assert_eq!(relay.recovery().waiting, FLOOD_REQUEST_COUNT as u64, "what the other source sent is settled");
     has_capacity.store(true, Relaxed);
     wait_until_all_delivered(&relay).await;
-    assert_eq!(relay.status().replicas[0].sent, FLOOD as u64);
-    assert_eq!(taken.lock().expect("the lock is not poisoned").len(), FLOOD + 20);
+    assert_eq!(relay.status().replicas[0].sent, FLOOD_REQUEST_COUNT as u64);
+    assert_eq!(taken.lock().expect("the lock is not poisoned").len(), FLOOD_REQUEST_COUNT + 20);
 }
 
 #[tokio::test]
@@ -525,7 +525,7 @@ async fn a_full_disk_is_reported_to_the_client_and_writes_resume_when_space_is_f
     assert_eq!((&status["queue"]["writable"], &status["door"]["unwritable"]), (&false.into(), &1.into()));
 
     fate.full.store(false, Relaxed);
-    eventually("writable again", || relay.status().queue.writable).await;
+    wait_until("writable again", || relay.status().queue.writable).await;
     assert_eq!(post_json(&endpoint, "{}").await, StatusCode::OK);
     wait_until_all_delivered(&relay).await;
     assert_eq!(relay.status().replicas[0].sent, 2);
@@ -546,7 +546,7 @@ async fn a_hung_disk_blocks_only_the_first_client_until_the_timeout() {
     assert_eq!(code, StatusCode::SERVICE_UNAVAILABLE);
     assert!(reported.contains("the disk is not responding"), "{reported}");
     fate.hangs.store(false, Relaxed);
-    eventually("writable again", || relay.status().queue.writable).await;
+    wait_until("writable again", || relay.status().queue.writable).await;
     assert_eq!(post_json(&endpoint, "{ }").await, StatusCode::OK);
     wait_until_all_delivered(&relay).await;
     assert_eq!(relay.status().replicas[0].sent, 2, "the body whose commit timed out is also sent");
@@ -575,8 +575,8 @@ async fn a_body_waiting_for_the_disk_keeps_its_memory_permit_after_a_timeout() {
         assert!(reported.contains("too much telemetry is waiting"), "{reported}");
     }
     fate.hangs.store(false, Relaxed);
-    eventually("durable", || writer.status().committed == 1).await;
-    eventually("answering", || !writer.is_stalled()).await;
+    wait_until("durable", || writer.status().committed == 1).await;
+    wait_until("answering", || !writer.is_stalled()).await;
     assert_eq!(post().await.0, StatusCode::OK, "the memory permit is released");
     writer.stop().await;
     thread.join().await;
@@ -603,7 +603,7 @@ async fn bodies_that_wait_together_share_a_sync() {
     }
     // The runtime has one thread, so all commits are submitted by the time this task resumes.
     tokio::task::yield_now().await;
-    eventually("syncing", || fate.syncs.load(Relaxed) > before).await;
+    wait_until("syncing", || fate.syncs.load(Relaxed) > before).await;
     fate.hangs.store(false, Relaxed);
     while let Some(committed) = commits.join_next().await {
         assert_eq!(committed.expect("it ends"), Ok(()));
@@ -634,7 +634,7 @@ async fn a_source_does_not_count_as_silent_while_its_relay_is_down() {
     };
     let received = async {
         loop {
-            let window = WindowIndex::containing(wall_clock(), WINDOW);
+            let window = WindowIndex::from_time(wall_clock(), WINDOW);
             tokio::time::sleep(Duration::from_millis(2 * WINDOW.as_millis())).await;
             if !unheard(window).await {
                 return;
@@ -645,8 +645,8 @@ async fn a_source_does_not_count_as_silent_while_its_relay_is_down() {
         .await
         .expect("delivery is confirmed for a window");
     relay.stop().await;
-    assert!(unheard(WindowIndex::containing(wall_clock(), WINDOW).next()).await);
-    let reported = monitor.counters().sources();
+    assert!(unheard(WindowIndex::from_time(wall_clock(), WINDOW).next()).await);
+    let reported = monitor.counters().counts_by_source();
     let etl = reported.by_source.iter().find(|(source, _)| source.as_str() == "etl");
     assert!(etl.is_some_and(|(_, counts)| counts.unheard), "{reported:?}");
 }
@@ -676,7 +676,7 @@ async fn an_exporter_gets_the_quota_warning_directly_and_through_a_relay() {
         answer["warning"].as_str().map(str::to_owned)
     };
     assert_eq!(warning(&replica, "etl").await, None);
-    monitor.close(WindowIndex::containing(began, WINDOW)).await.expect("it is open");
+    monitor.close(WindowIndex::from_time(began, WINDOW)).await.expect("it is open");
     let reported = warning(&replica, "etl").await;
     assert!(
         reported.as_ref().is_some_and(|reported| reported.contains("2 series did not fit into the report")),

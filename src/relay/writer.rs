@@ -16,7 +16,7 @@ use std::{
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::queue::{
-    ClientProgress, DeliveryOutcome, QueueEntry, QueueStatus, QueuedRequest, RelayQueue, TakeLimits,
+    ClientProgress, DeliveryOutcome, DequeueLimits, QueueEntry, QueueStatus, QueuedRequest, RelayQueue,
 };
 use quorate_disk::{Disk, DiskError};
 use quorate_ingest::permits::QuotaPermit;
@@ -27,7 +27,7 @@ const LOG_TARGET: &str = "quorate::relay::keeper";
 
 /// The capacity of the queue writer's request channel. It is enough for the requests of all sender tasks plus
 /// all request bodies that the ingest endpoint accepts at once.
-const MAX_WAITING: usize = 4_096;
+const REQUEST_CHANNEL_CAPACITY: usize = 4_096;
 
 /// The maximum number of requests per batch, which bounds the wait for a response.
 const MAX_BATCH_REQUESTS: usize = 1_024;
@@ -55,7 +55,7 @@ enum QueueRequest {
     },
     Take {
         sender: usize,
-        wanted: TakeLimits,
+        wanted: DequeueLimits,
         taken: oneshot::Sender<Result<Vec<QueueEntry>, DiskError>>,
     },
     Settle {
@@ -135,7 +135,7 @@ impl QueueWriter {
     pub(crate) fn start<D: Disk + Send + 'static>(
         queue: RelayQueue<D>,
     ) -> std::io::Result<(Self, QueueWriterThread)> {
-        let (requests, inbox) = mpsc::channel(MAX_WAITING);
+        let (requests, inbox) = mpsc::channel(REQUEST_CHANNEL_CAPACITY);
         let (status_sender, status) = watch::channel(queue.status());
         let (durable_sender, durable) = watch::channel(queue.newest_durable_sequence());
         let stalled = Arc::new(AtomicBool::new(false));
@@ -191,10 +191,10 @@ impl QueueWriter {
     ///
     /// # Errors
     /// Returns [`QueueWriterError`] if the queue cannot be read or the writer has stopped.
-    pub(crate) async fn take(
+    pub(crate) async fn dequeue(
         &self,
         sender: usize,
-        wanted: TakeLimits,
+        wanted: DequeueLimits,
     ) -> Result<Vec<QueueEntry>, QueueWriterError> {
         let (taken, answer) = oneshot::channel();
         let request = QueueRequest::Take { sender, wanted, taken };
@@ -300,7 +300,7 @@ impl<D: Disk> WriterLoop<D> {
                 QueueRequest::Take { sender, wanted, taken } => {
                     // If the sender has stopped, these bodies stay unsettled and are sent again after a
                     // restart.
-                    let _ = taken.send(self.queue.take(sender, wanted, now));
+                    let _ = taken.send(self.queue.dequeue(sender, wanted, now));
                 }
                 QueueRequest::Settle { sender, sequence, outcome } => {
                     self.queue.record_outcome(sender, sequence, outcome);

@@ -1,8 +1,8 @@
 //! The task that drives a replica's control cycle. It feeds windows and committed blocks to the [`Cycle`] and
 //! executes its outputs.
 //!
-//! The [`Gate`] decides what the replica may report and sign. Each step is in a separate module and receives
-//! only the data that it needs:
+//! The [`SafetyGate`] decides what the replica may report and sign. Each step is in a separate module and
+//! receives only the data that it needs:
 //!
 //! 1. [`windows`]: the monitor closes a window when it is due, and the cycle reports its contents.
 //! 2. Consensus orders the report, along with the other commands that [`endorsements`] submits.
@@ -42,7 +42,7 @@ use self::{
     windows::WindowCloser,
 };
 use crate::{
-    external::ExternalState, gate::Gate, metrics::Metrics, publisher::StatePublisher,
+    external::ExternalState, gate::SafetyGate, metrics::Metrics, publisher::StatePublisher,
     status_builder::ReplicaStatusBuilder, tracing_cycle::CycleTimes,
 };
 use quorate_api::status::StatusSnapshot;
@@ -102,7 +102,7 @@ pub(crate) enum ControlExit {
 pub(crate) struct ControlTask {
     me: ReplicaIndex,
     cycle: Cycle,
-    gate: Gate,
+    gate: SafetyGate,
     windows: WindowCloser,
     endorsements: ConsensusRequestSender,
     published: StatePublisher,
@@ -152,7 +152,7 @@ impl ControlTask {
                     None => return ControlExit::ConsensusGone,
                 },
                 Some(submission) = inputs.submissions.next() => control.endorsements.submit_for_ordering(submission).await,
-                (window, closed) = control.windows.next() => control.report_window(window, closed),
+                (window, closed) = control.windows.next_closed_window() => control.report_window(window, closed),
                 _ = beats.tick() => control.run_periodic_work().await,
                 () = wait_for_stop(&mut inputs.stop) => return ControlExit::Stopped,
             }
@@ -169,25 +169,27 @@ impl ControlTask {
         if let Some(torn) = torn {
             tracing::warn!(target: LOG_TARGET, ?torn, "truncated a partially written record at the end of the journal");
         }
-        seals.into_iter().for_each(|seal| self.cycle.restore(seal));
+        seals.into_iter().for_each(|seal| self.cycle.restore_signing_record(seal));
         if base.is_none() && self.cycle.state().committee().origin().is_some() {
             self.gate.await_state();
         }
         let (parameters, now) = (self.cycle.state().genesis().parameters, clock::wall_clock());
         match &reported {
-            Some(SigningRecord::Report { window, .. }) => self.windows.continue_after(*window, parameters),
+            Some(SigningRecord::Report { window, .. }) => {
+                self.windows.schedule_after_window(*window, parameters)
+            }
             Some(
                 SigningRecord::Endorsed { .. } | SigningRecord::Forgotten(_) | SigningRecord::Conduct { .. },
             )
             | None => {
-                self.windows.resume_after(self.cycle.newest_report(), parameters, now);
+                self.windows.resume_after_restart(self.cycle.newest_reported_window(), parameters, now);
             }
         }
         self.set_replaying(true);
         self.on_state_restored();
         self.feed.restore_documents(served);
         if let Some(base) = &base {
-            self.store.restart_above(base.checkpoint.height());
+            self.store.reset_to_height(base.checkpoint.height());
         }
         for committed in blocks {
             self.commit(&committed).await;
@@ -196,7 +198,7 @@ impl ControlTask {
         if let Some(reported) = &reported {
             self.cycle.resubmit_report_in_new_epoch(reported, now);
         }
-        self.cycle.resubmit();
+        self.cycle.resubmit_after_restart();
         self.execute_outputs().await;
         self.publish();
     }
@@ -217,7 +219,7 @@ impl ControlTask {
         self.status_builder.poll_components(&consensus, &links, store, blockers, self.cycle.state(), now);
         self.status_builder.update_dependencies(&self.outside, self.cycle.state(), now);
         self.oversight.sync_timeouts_and_faults(&self.cycle, &links, &self.endorsements).await;
-        let vitals = self.oversight.measure(self.cycle.state(), &consensus, &links, now);
+        let vitals = self.oversight.measure_health(self.cycle.state(), &consensus, &links, now);
         self.status_builder.update_health(
             vitals,
             self.oversight.drill_report(),
@@ -226,18 +228,18 @@ impl ControlTask {
         );
         self.windows.close_due_windows(now).await;
         if self.gate.may_report() {
-            self.cycle.tick(now);
+            self.cycle.run_periodic_work(now);
         } else {
-            self.cycle.tick_without_signing(now);
+            self.cycle.run_periodic_work_without_signing(now);
         }
-        self.status_builder.set_reported_window(self.cycle.newest_report());
+        self.status_builder.set_reported_window(self.cycle.newest_reported_window());
         self.publish();
     }
 
     /// Reports a window that the monitor has closed.
     fn report_window(&mut self, window: WindowIndex, closed: Option<WindowResult>) {
         let Some(WindowResult { summary, unseen, .. }) = closed else { return };
-        self.status_builder.update_sources(&self.windows.sources(), self.windows.catalog());
+        self.status_builder.update_sources(&self.windows.ingest_counts(), self.windows.catalog());
         self.published.publish_ingested_series(self.windows.unselected_series(), self.windows.catalog());
         if !self.gate.may_report() {
             tracing::debug!(
@@ -254,7 +256,7 @@ impl ControlTask {
             self.status_builder.set_complete_window(window);
         }
         self.cycle.submit_conduct_statement(window, &self.consensus.borrow().observed);
-        self.cycle.report(window, summary, &unseen, now);
+        self.cycle.report_window(window, summary, &unseen, now);
     }
 
     /// Handles an event from consensus.
@@ -262,7 +264,7 @@ impl ControlTask {
         match event {
             ConsensusEvent::Committed(committed) => self.commit(&committed).await,
             ConsensusEvent::Endorsement { from, endorsement } => {
-                if let Err(error) = self.cycle.receive(from, endorsement) {
+                if let Err(error) = self.cycle.receive_endorsement(from, endorsement) {
                     self.status_builder.raise_bad_signature_alarm(from, &error, clock::wall_clock());
                     self.endorsements.report_invalid_endorsement(from).await;
                 }
@@ -357,7 +359,7 @@ impl ControlTask {
         self.published.publish_changes(changes, state);
         self.feed.apply_changes(changes, state);
         self.times.record_changes(changes, now);
-        let since_close = |cycle| self.times.since_close(cycle, now);
+        let since_close = |cycle| self.times.time_since_close(cycle, now);
         for change in changes {
             self.metrics.record_change(change);
             if let FoldChange::PlanLogged(plan) = change {
@@ -384,7 +386,7 @@ impl ControlTask {
             self.store.push_block(folded);
         } else {
             // The store folds these blocks itself, starting from a certified state.
-            self.store.restart_above(folded.block.height());
+            self.store.reset_to_height(folded.block.height());
         }
     }
 
@@ -434,7 +436,7 @@ impl ControlTask {
         self.installed = height;
         self.gate.record_state_installed();
         self.on_state_restored();
-        self.store.restart_above(height);
+        self.store.reset_to_height(height);
         self.events.emit_state_installed(height, state);
         self.publish();
         Ok(())
@@ -455,7 +457,7 @@ impl ControlTask {
 
     /// Updates which kinds of documents the control cycle must not sign, then publishes the status.
     fn publish(&mut self) {
-        self.cycle.withhold(self.gate.withheld_endorsements());
+        self.cycle.set_withheld_endorsements(self.gate.withheld_endorsements());
         self.publish_status();
     }
 

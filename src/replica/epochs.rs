@@ -16,7 +16,7 @@ use crate::{
     ReplicaError, control::ControlRecoveryData, first_start::is_journal_missing, storing::PreviousEpoch,
 };
 use quorate_consensus::{
-    CheckpointRecord, Config, HistoryOpenError, RecoveredHistory, SnapshotId, ViewTimes,
+    CheckpointRecord, Config, HistoryOpenError, RecoveredHistory, SnapshotId, ViewTimeouts,
 };
 use quorate_consensus_io::{
     task::{self, OpenedConsensus, StartError},
@@ -57,7 +57,7 @@ impl EpochHistory {
     pub fn read(directory: &Path, first: VerifiedRoot) -> Result<Self, ReplicaError> {
         let mut epochs = Self { data_dir: directory.to_owned(), chain: EpochChain::new(first) };
         loop {
-            let path = epochs.ending_file();
+            let path = epochs.epoch_end_path();
             match fs::read(&path) {
                 Ok(bytes) => {
                     epochs
@@ -96,7 +96,7 @@ impl EpochHistory {
         ending: &[u8],
         progress: EpochProgress,
     ) -> Result<(), ReplicaError> {
-        let (path, mut next) = (self.ending_file(), self.chain.clone());
+        let (path, mut next) = (self.epoch_end_path(), self.chain.clone());
         next.advance_epoch(ending, progress)
             .map_err(|error| ReplicaError::Ending { path: path.clone(), error })?;
         replace_file(&path, ending).map_err(|error| ReplicaError::Unreadable { path, error })?;
@@ -104,13 +104,13 @@ impl EpochHistory {
         Ok(())
     }
 
-    fn ending_file(&self) -> PathBuf {
+    fn epoch_end_path(&self) -> PathBuf {
         self.data_dir.join(format!("ended-{}", self.chain.epoch()))
     }
 
     /// Returns the path of an epoch's journal directory.
     #[must_use]
-    pub fn journal(&self, epoch: Epoch) -> PathBuf {
+    pub fn journal_path(&self, epoch: Epoch) -> PathBuf {
         let is_first = epoch == Epoch::new(1);
         self.data_dir.join(if is_first { "journal".to_owned() } else { format!("journal-{epoch}") })
     }
@@ -121,7 +121,7 @@ impl EpochHistory {
     ///
     /// # Errors
     /// Returns [`ReplicaError`] if a file cannot be used or this replica is not a member of the newest epoch.
-    pub(crate) fn enter(
+    pub(crate) fn enter_newest_epoch(
         &mut self,
         genesis: &Genesis,
         key: &SecretKey,
@@ -131,7 +131,7 @@ impl EpochHistory {
             let epoch = self.chain.epoch();
             let cycle_config =
                 self.chain.cycle_config(epoch, genesis, key).ok_or(ReplicaError::Left { epoch })?;
-            let directory = self.journal(epoch);
+            let directory = self.journal_path(epoch);
             if first_start != Some(epoch) && is_journal_missing(&directory) {
                 return Ok(None);
             }
@@ -174,7 +174,7 @@ impl EpochHistory {
         let epoch = seat.committee.epoch();
         let before = epoch.previous().and_then(|before| self.chain.cycle_config(before, genesis, key));
         let Some(before) = before else { return Ok(None) };
-        let directory = self.journal(before.committee.epoch());
+        let directory = self.journal_path(before.committee.epoch());
         if !directory.exists() {
             return Ok(None);
         }
@@ -186,7 +186,7 @@ impl EpochHistory {
         let Some(origin) = seat.committee.origin() else { return Ok(None) };
         let ended = rebuild_cycle_at(origin.height, before, &remembered)?.snapshot_in_chunks().ok();
         if let Some(state) = ended.filter(|state| state.id() == SnapshotId::from_origin(origin)) {
-            task::init_journal(consensus_config(seat), &self.journal(epoch), random_salt()?, state)?;
+            task::init_journal(consensus_config(seat), &self.journal_path(epoch), random_salt()?, state)?;
             self.remove_old_journal(epoch);
         }
         Ok(reported)
@@ -199,11 +199,11 @@ impl EpochHistory {
         genesis: &Genesis,
         key: &SecretKey,
     ) -> Result<Option<PreviousEpoch>, ReplicaError> {
-        let newest = self.roots().newest().committee();
-        let former = newest.epoch().previous().filter(|epoch| self.journal(*epoch).exists());
+        let newest = self.roots().newest_root().committee();
+        let former = newest.epoch().previous().filter(|epoch| self.journal_path(*epoch).exists());
         let Some((epoch, origin)) = former.zip(newest.origin()) else { return Ok(None) };
         let Some(config) = self.chain.cycle_config(epoch, genesis, key) else { return Ok(None) };
-        let (core, directory, salt) = (consensus_config(&config), self.journal(epoch), random_salt()?);
+        let (core, directory, salt) = (consensus_config(&config), self.journal_path(epoch), random_salt()?);
         let (journal, requests) = mpsc::channel(1);
         tokio::task::spawn_blocking(move || task::serve_past_epoch_reads(&core, &directory, salt, requests));
         Ok(Some(PreviousEpoch { config, last: origin.height, journal }))
@@ -213,7 +213,7 @@ impl EpochHistory {
     /// epoch can be initialized again.
     fn remove_old_journal(&self, started: Epoch) {
         let old = started.previous().and_then(Epoch::previous).filter(|old| *old > Epoch::ZERO);
-        let Some(path) = old.map(|old| self.journal(old)).filter(|path| path.exists()) else { return };
+        let Some(path) = old.map(|old| self.journal_path(old)).filter(|path| path.exists()) else { return };
         if let Err(error) = fs::remove_dir_all(&path) {
             tracing::warn!(
                 target: LOG_TARGET,
@@ -231,7 +231,7 @@ pub(crate) fn rebuild_cycle_at(
     remembered: &ControlRecoveryData,
 ) -> Result<Cycle, ReplicaError> {
     let mut cycle = restore_cycle(seat, remembered.base.as_ref())?;
-    cycle.withhold(WithheldEndorsements::Everything);
+    cycle.set_withheld_endorsements(WithheldEndorsements::Everything);
     for committed in remembered.blocks.iter().take_while(|committed| committed.block.height() <= height) {
         cycle.commit(&committed.block);
         while cycle.poll_output().is_some() {}
@@ -257,7 +257,7 @@ fn consensus_config(seat: &CycleConfig) -> Config {
         committee: Arc::clone(&seat.committee),
         me: seat.me,
         key: seat.key.clone(),
-        times: ViewTimes::default(),
+        times: ViewTimeouts::default(),
         checkpoint_interval: seat.genesis.parameters.checkpoint_interval,
     }
 }
@@ -281,4 +281,13 @@ fn random_salt() -> Result<Salt, ReplicaError> {
     let mut bytes = [0; SALT_BYTES];
     getrandom::fill(&mut bytes).map_err(|error| ReplicaError::Random(error.to_string()))?;
     Ok(Salt::new(bytes))
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl EpochHistory {
+    #[must_use]
+    pub fn journal(&self, epoch: Epoch) -> PathBuf {
+        self.journal_path(epoch)
+    }
 }

@@ -7,7 +7,7 @@ use quorate_api::listener::ListenerSetupError;
 use quorate_config::{IncompleteTarget, key_file::KeyFileError};
 use quorate_consensus::journal::JournalError;
 use quorate_consensus_io::{task::StartError, transport::LinksError};
-use quorate_cycle::EndingError;
+use quorate_cycle::EpochEndProofError;
 use quorate_documents::{
     genesis::GenesisError,
     root::{GenesisMismatch, RootError},
@@ -99,7 +99,7 @@ pub enum ReplicaError {
         /// The path of the file that records how the epoch ended.
         path: PathBuf,
         /// The verification error.
-        error: EndingError,
+        error: EpochEndProofError,
     },
     /// The operating system could not provide random bytes for the journal.
     #[error("cannot get random numbers from the operating system: {0}")]

@@ -54,6 +54,6 @@ impl ExternalState {
 
     pub(crate) fn expiries(&self) -> Vec<Expiry> {
         let root = Expiry { what: "root".to_owned(), at_ms: self.root_expires_at };
-        std::iter::once(root).chain(self.listener.expiries()).collect()
+        std::iter::once(root).chain(self.listener.credential_expiries()).collect()
     }
 }

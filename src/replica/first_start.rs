@@ -14,7 +14,7 @@ use quorate_runtime::durable::replace_file;
 use quorate_types::{Epoch, PublicKey};
 
 /// The file in the data directory that records the newest epoch in which the replica has run, and its key ID.
-const STARTED_FILE: &str = "started";
+const START_RECORD_FILE: &str = "started";
 
 /// Returns whether a directory holds no trace of a journal. An unreadable one is reported when it is opened.
 pub(crate) fn is_journal_missing(journal: &Path) -> bool {
@@ -32,25 +32,31 @@ pub(crate) async fn check_first_start(
     config: &ReplicaConfig,
     member: &Membership,
 ) -> Result<(), ReplicaError> {
-    check_record(config, member)?;
+    check_first_start_locally(config, member)?;
     let Some(peers) = peers_confirming_earlier_run(config, member).await else { return Ok(()) };
     // Record this locally, because the peers lose this information when they restart.
     record_start(&config.data_dir, member.epochs.chain.epoch(), member.key.public())?;
-    Err(journal_missing(member, format!("its peers {}", peers.join(", "))))
+    Err(missing_journal_error(member, format!("its peers {}", peers.join(", "))))
 }
 
 /// Checks that the replica has not run in the newest epoch, like [`check_first_start`], but uses only the
 /// local record of its starts and does not ask peers.
-pub(crate) fn check_record(config: &ReplicaConfig, member: &Membership) -> Result<(), ReplicaError> {
+pub(crate) fn check_first_start_locally(
+    config: &ReplicaConfig,
+    member: &Membership,
+) -> Result<(), ReplicaError> {
     if last_started_epoch(&config.data_dir, member.key.public())? < member.epochs.chain.epoch() {
         return Ok(());
     }
-    Err(journal_missing(member, format!("the file {}", config.data_dir.join(STARTED_FILE).display())))
+    Err(missing_journal_error(
+        member,
+        format!("the file {}", config.data_dir.join(START_RECORD_FILE).display()),
+    ))
 }
 
-fn journal_missing(member: &Membership, shown_by: String) -> ReplicaError {
+fn missing_journal_error(member: &Membership, shown_by: String) -> ReplicaError {
     let epoch = member.epochs.chain.epoch();
-    ReplicaError::JournalMissing { path: member.epochs.journal(epoch), epoch, shown_by }
+    ReplicaError::JournalMissing { path: member.epochs.journal_path(epoch), epoch, shown_by }
 }
 
 /// Records durably that the replica has run in this epoch.
@@ -58,7 +64,7 @@ pub(crate) fn record_start(data_dir: &Path, epoch: Epoch, key: PublicKey) -> Res
     if last_started_epoch(data_dir, key)? >= epoch {
         return Ok(());
     }
-    let path = data_dir.join(STARTED_FILE);
+    let path = data_dir.join(START_RECORD_FILE);
     let written = fs::create_dir_all(data_dir)
         .and_then(|()| replace_file(&path, format!("{epoch} {}\n", key.id()).as_bytes()));
     written.map_err(|error| ReplicaError::Unreadable { path, error })
@@ -67,7 +73,7 @@ pub(crate) fn record_start(data_dir: &Path, epoch: Epoch, key: PublicKey) -> Res
 /// Returns the newest epoch in which this key has run, or epoch zero if the file is missing or belongs to
 /// another key.
 fn last_started_epoch(data_dir: &Path, key: PublicKey) -> Result<Epoch, ReplicaError> {
-    let path = data_dir.join(STARTED_FILE);
+    let path = data_dir.join(START_RECORD_FILE);
     let epoch = match fs::read_to_string(&path) {
         Ok(text) => match text.trim().split_once(' ').and_then(|(epoch, id)| Some((epoch.parse().ok()?, id)))
         {

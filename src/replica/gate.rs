@@ -1,6 +1,6 @@
 //! Decides whether this replica may report windows, sign documents and store what it folds.
 //!
-//! Invariant: no decision depends on the status, which only displays the [`Blockers`] found here.
+//! Invariant: no decision depends on the status, which only displays the [`BlockingConditions`] found here.
 
 use quorate_consensus_io::{task::ConsensusStatus, transport::LinksStatus};
 use quorate_cycle::WithheldEndorsements;
@@ -9,7 +9,7 @@ use quorate_types::{Height, Millis};
 
 /// The conditions that keep a replica from reporting or signing.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Blockers {
+pub(crate) struct BlockingConditions {
     /// This clock's offset from the quorum's median, if it exceeds the tolerance.
     pub(crate) clock_off_ms: Option<i64>,
     /// Whether the replica must not sign because it might contradict an earlier signature. This applies if
@@ -24,17 +24,23 @@ pub(crate) struct Blockers {
 /// The state that determines whether the control loop may fold, report, sign and store. Each epoch starts
 /// with a new one.
 #[derive(Debug)]
-pub(crate) struct Gate {
+pub(crate) struct SafetyGate {
     quorum: usize,
     clock_tolerance: Millis,
     store_lag_max: u64,
-    blockers: Blockers,
+    blockers: BlockingConditions,
     awaits_state: bool,
 }
 
-impl Gate {
+impl SafetyGate {
     pub(crate) fn new(quorum: usize, clock_tolerance: Millis, store_lag_max: u64) -> Self {
-        Self { quorum, clock_tolerance, store_lag_max, blockers: Blockers::default(), awaits_state: false }
+        Self {
+            quorum,
+            clock_tolerance,
+            store_lag_max,
+            blockers: BlockingConditions::default(),
+            awaits_state: false,
+        }
     }
 
     /// Adopts the clock tolerance of this genesis. It takes effect at the next call to
@@ -74,7 +80,7 @@ impl Gate {
         self.awaits_state = false;
     }
 
-    pub(crate) const fn blockers(&self) -> Blockers {
+    pub(crate) const fn blockers(&self) -> BlockingConditions {
         self.blockers
     }
 
@@ -120,7 +126,7 @@ fn excessive_clock_offset(links: &LinksStatus, quorum: usize, tolerance: Millis)
 
 #[cfg(test)]
 mod tests {
-    use super::{Gate, excessive_clock_offset};
+    use super::{SafetyGate, excessive_clock_offset};
     use quorate_consensus_io::{
         task::ConsensusStatus,
         transport::{LinkStatus, LinksStatus},
@@ -142,7 +148,7 @@ mod tests {
         Install,
     }
 
-    fn apply(gate: &mut Gate, step: GateInput) {
+    fn apply(gate: &mut SafetyGate, step: GateInput) {
         let mut consensus = ConsensusStatus { height: Height::new(100), ..ConsensusStatus::default() };
         let (mut ahead, mut stored) = (0, None);
         match step {
@@ -181,7 +187,7 @@ mod tests {
             (&[AwaitState, Install], [true, true, true], Nothing),
         ];
         for (steps, allowed, withheld) in rows {
-            let mut gate = Gate::new(3, Millis::from_secs(2), 10);
+            let mut gate = SafetyGate::new(3, Millis::from_secs(2), 10);
             steps.iter().for_each(|step| apply(&mut gate, *step));
             assert_eq!([gate.may_fold(), gate.may_report(), gate.may_store()], *allowed, "{steps:?}");
             assert_eq!(gate.withheld_endorsements(), *withheld, "{steps:?}");

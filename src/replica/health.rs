@@ -26,16 +26,16 @@ pub fn router(status: watch::Receiver<StatusSnapshot>) -> Router {
 pub(crate) fn describe(document: &mut crate::api::OpenApiBuilder) {
     document
         .get("/livez", "Check whether the replica's control loop is running")
-        .json::<Live>(200, "The replica is live")
-        .json::<Live>(503, "The replica's control loop has stopped; restart the process");
+        .json_response::<Live>(200, "The replica is live")
+        .json_response::<Live>(503, "The replica's control loop has stopped; restart the process");
     document
         .get(
             "/readyz",
             "Check whether the replica is ready, which means that it takes part fully in consensus and \
              plan signing",
         )
-        .json::<Ready>(200, "The replica is ready")
-        .json::<Ready>(503, "The replica is not ready; `reasons` lists the causes");
+        .json_response::<Ready>(200, "The replica is ready")
+        .json_response::<Ready>(503, "The replica is not ready; `reasons` lists the causes");
 }
 
 #[derive(Serialize)]

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 
 use crate::{EpochHistory, ReplicaError, membership::read_first_root};
 use quorate_config::{ReplicaConfig, key_file::read_secret_key};
-use quorate_consensus_io::transport::{fetch_epoch_end_proof, serve_endings};
+use quorate_consensus_io::transport::{fetch_epoch_end_proof, serve_epoch_end_proofs};
 use quorate_runtime::{durable::replace_file, http::server};
 use quorate_types::{Epoch, SecretKey};
 
@@ -17,7 +17,7 @@ const LOG_TARGET: &str = "quorate::replica::leaving";
 
 /// The file in the data directory that records that this replica, after leaving the committee, has finished
 /// its handover to the next one.
-const LEFT_FILE: &str = "left";
+const HANDOVER_DONE_FILE: &str = "left";
 
 /// The interval at which each member of the next committee is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -33,7 +33,7 @@ const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// Returns [`ReplicaError`] if a file cannot be read or written.
 pub async fn hand_over(config: &ReplicaConfig) -> Result<(), ReplicaError> {
     let epochs = EpochHistory::read(&config.data_dir, read_first_root(config)?)?;
-    let (path, epoch) = (config.data_dir.join(LEFT_FILE), format!("{}\n", epochs.chain.epoch()));
+    let (path, epoch) = (config.data_dir.join(HANDOVER_DONE_FILE), format!("{}\n", epochs.chain.epoch()));
     if fs::read_to_string(&path).is_ok_and(|finished| finished == epoch) {
         return Ok(());
     }
@@ -41,8 +41,8 @@ pub async fn hand_over(config: &ReplicaConfig) -> Result<(), ReplicaError> {
     let serving = async {
         match server::listen(config.listen).await {
             Ok(listener) => {
-                serve_endings(
-                    epochs.roots().newest().committee().clone(),
+                serve_epoch_end_proofs(
+                    epochs.roots().newest_root().committee().clone(),
                     &key,
                     listener,
                     epochs.past_epochs(),
@@ -64,7 +64,7 @@ pub async fn hand_over(config: &ReplicaConfig) -> Result<(), ReplicaError> {
 }
 
 async fn wait_for_next_committee(epochs: &EpochHistory, secret: &SecretKey) {
-    let next = epochs.roots().newest();
+    let next = epochs.roots().newest_root();
     let (cluster, epoch) = (next.committee().cluster(), next.committee().epoch());
     let ended = epoch.previous().unwrap_or(Epoch::ZERO);
     let (mut started, mut awaited) = (JoinSet::new(), BTreeSet::new());
@@ -82,7 +82,7 @@ async fn wait_for_next_committee(epochs: &EpochHistory, secret: &SecretKey) {
             name
         });
     }
-    let spare = awaited.len() - epochs.chain.members_needed_to_leave();
+    let spare = awaited.len() - epochs.chain.members_required_before_shutdown();
     let mut progress = tokio::time::interval(PROGRESS_LOG_INTERVAL);
     while awaited.len() > spare {
         tokio::select! {

@@ -42,14 +42,14 @@ pub use storing::StoreStartError;
 use self::running::{CrossEpochState, ExitReason, ReplicaTasks};
 use quorate_api::status::StatusSnapshot;
 use quorate_config::ReplicaConfig;
-use quorate_cycle::EndingError;
+use quorate_cycle::EpochEndProofError;
 use quorate_runtime::telemetry::CycleTracer;
 
 const LOG_TARGET: &str = "quorate::replica";
 
 /// The capacity of the event queue: enough for one finding and one plan per target in a large fleet. Events
 /// beyond it are dropped.
-const EVENT_QUEUE: usize = 32_768;
+const EVENT_QUEUE_CAPACITY: usize = 32_768;
 
 /// A running replica.
 #[derive(Debug)]
@@ -74,7 +74,7 @@ impl Replica {
         mut member: Membership,
         tracer: CycleTracer,
     ) -> Result<Self, ReplicaError> {
-        let (reported, events) = mpsc::channel(EVENT_QUEUE);
+        let (reported, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         let mut lasting = CrossEpochState::new(config, &member, tracer, reported);
         let running = Some(ReplicaTasks::start(config, &mut member, &mut lasting).await?);
         let status = lasting.status.subscribe();
@@ -86,7 +86,7 @@ impl Replica {
     ///
     /// # Errors
     /// Returns any error from `tell`.
-    pub async fn watch<E>(
+    pub async fn forward_events<E>(
         &mut self,
         mut tell: impl FnMut(ReplicaEvent) -> Result<(), E>,
         mut end: impl Future<Output = ()> + Unpin,
@@ -106,11 +106,13 @@ impl Replica {
                 ExitReason::Epoch(Some(ending)) => {
                     match self.member.epochs.record_ending(&ending, running.progress()) {
                         Ok(()) => self.enter_next_epoch().await,
-                        Err(error @ ReplicaError::Ending { error: EndingError::NewerRules { .. }, .. }) => {
-                            Err(error)
-                        }
+                        Err(
+                            error @ ReplicaError::Ending {
+                                error: EpochEndProofError::NewerRules { .. }, ..
+                            },
+                        ) => Err(error),
                         Err(ReplicaError::Ending {
-                            error: error @ EndingError::WouldRollBack { .. },
+                            error: error @ EpochEndProofError::WouldRollBack { .. },
                             ..
                         }) => {
                             // The peer presents the root again at each handshake, so raise the alarm only
@@ -154,5 +156,17 @@ impl Replica {
             running.stop().await;
         }
         self.lasting.lineage.close().await;
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Replica {
+    pub async fn watch<E>(
+        &mut self,
+        tell: impl FnMut(ReplicaEvent) -> Result<(), E>,
+        end: impl Future<Output = ()> + Unpin,
+    ) -> Result<Option<ReplicaError>, E> {
+        self.forward_events(tell, end).await
     }
 }

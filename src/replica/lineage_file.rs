@@ -10,29 +10,29 @@ use std::{
 };
 use tokio::{sync::oneshot, task::JoinHandle};
 
-use quorate_ingest::lineage::{Lineage, SavePoint};
+use quorate_ingest::lineage::{IngestStateAtSave, SharedLineageState};
 use quorate_runtime::{clock::wall_clock, durable::replace_private_file};
 
 const LOG_TARGET: &str = "quorate::replica::lineage_file";
 
-const FILE: &str = "lineage";
+const LINEAGE_FILE_NAME: &str = "lineage";
 
 /// The interval between saves, which bounds the data lost in a crash.
-const SAVE_EVERY: Duration = Duration::from_secs(5);
+const SAVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A replica's record of OpenLineage runs, and the task that saves it to disk.
 #[derive(Debug)]
 pub(crate) struct LineageFile {
-    pub(crate) lineage: Lineage,
+    pub(crate) lineage: SharedLineageState,
     path: PathBuf,
     saving: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
 }
 
 impl LineageFile {
     pub(crate) fn read(data_dir: &Path) -> Self {
-        let path = data_dir.join(FILE);
+        let path = data_dir.join(LINEAGE_FILE_NAME);
         let restore = |bytes: Vec<u8>| {
-            Lineage::restore(&bytes, wall_clock()).ok_or_else(|| io::ErrorKind::InvalidData.into())
+            SharedLineageState::restore(&bytes, wall_clock()).ok_or_else(|| io::ErrorKind::InvalidData.into())
         };
         let lineage = fs::read(&path).and_then(restore).unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
@@ -42,7 +42,7 @@ impl LineageFile {
                          will not be checked for hazards"
                 );
             }
-            Lineage::default()
+            SharedLineageState::default()
         });
         Self { lineage, path, saving: None }
     }
@@ -55,10 +55,10 @@ impl LineageFile {
         }
         let (lineage, path, (stop, mut stopped)) =
             (self.lineage.clone(), self.path.clone(), oneshot::channel());
-        let mut works = save(&lineage, &path, SavePoint::Running, true).await;
+        let mut works = save(&lineage, &path, IngestStateAtSave::Running, true).await;
         let task = tokio::spawn(async move {
-            while tokio::time::timeout(SAVE_EVERY, &mut stopped).await.is_err() {
-                works = save(&lineage, &path, SavePoint::Running, works).await;
+            while tokio::time::timeout(SAVE_INTERVAL, &mut stopped).await.is_err() {
+                works = save(&lineage, &path, IngestStateAtSave::Running, works).await;
             }
         });
         self.saving = Some((stop, task));
@@ -70,13 +70,18 @@ impl LineageFile {
             drop(stop);
             // The result is irrelevant: the task has exited and can no longer write.
             drop(task.await);
-            save(&self.lineage, &self.path, SavePoint::Stopped, true).await;
+            save(&self.lineage, &self.path, IngestStateAtSave::Stopped, true).await;
         }
     }
 }
 
 /// Saves the lineage and returns whether that succeeded. Only the first of consecutive failures is logged.
-async fn save(lineage: &Lineage, path: &Path, saved: SavePoint, worked_before: bool) -> bool {
+async fn save(
+    lineage: &SharedLineageState,
+    path: &Path,
+    saved: IngestStateAtSave,
+    worked_before: bool,
+) -> bool {
     let (lineage, path) = (lineage.clone(), path.to_owned());
     let write = move || {
         let written = lineage.save(saved).map_or(Ok(()), |bytes| replace_private_file(&path, &bytes));

@@ -89,7 +89,7 @@ impl Participation {
             return Ok(Self::Member(Box::new(member)));
         }
         if epochs.chain.role(&key.public()) == EpochRole::Former {
-            return Err(ReplicaError::Left { epoch: epochs.roots().newest().committee().epoch() });
+            return Err(ReplicaError::Left { epoch: epochs.roots().newest_root().committee().epoch() });
         }
         let not_named = || ReplicaError::NotAReplica { path: config.key_file.clone() };
         let path = config.next_root_file.clone().ok_or_else(not_named)?;
@@ -151,7 +151,7 @@ impl Membership {
 
     /// Enters the newest epoch recorded in this replica's journals. Creates the epoch's journal if this is
     /// the first start in it.
-    pub(crate) async fn enter(&mut self, config: &ReplicaConfig) -> Result<EnteredEpoch, ReplicaError> {
+    pub(crate) async fn enter_epoch(&mut self, config: &ReplicaConfig) -> Result<EnteredEpoch, ReplicaError> {
         let mut checked = None;
         loop {
             if let Some(entered) = self.open_newest_epoch(checked)? {
@@ -171,14 +171,14 @@ impl Membership {
         &mut self,
         first_start: Option<Epoch>,
     ) -> Result<Option<EnteredEpoch>, ReplicaError> {
-        let entered = self.epochs.enter(&self.genesis, &self.key, first_start)?;
+        let entered = self.epochs.enter_newest_epoch(&self.genesis, &self.key, first_start)?;
         let left = ReplicaError::Left { epoch: self.epochs.chain.epoch() };
         *self = Self::from_newest_epoch(&self.epochs, &self.genesis, &self.key).ok_or(left)?;
         Ok(entered)
     }
 
     fn from_newest_epoch(epochs: &EpochHistory, genesis: &Genesis, key: &SecretKey) -> Option<Self> {
-        let root = VerifiedRoot::clone(epochs.roots().newest());
+        let root = VerifiedRoot::clone(epochs.roots().newest_root());
         let me = root.committee().index_of(&key.public())?;
         Some(Self { root, genesis: genesis.clone(), me, key: key.clone(), epochs: epochs.clone() })
     }
@@ -194,7 +194,7 @@ impl PendingMember {
         loop {
             let mut is_news = false;
             for (key, address) in &self.others {
-                let newest = self.epochs.roots().newest().committee();
+                let newest = self.epochs.roots().newest_root().committee();
                 let (cluster, epoch) = (newest.cluster(), newest.epoch());
                 let answer = match fetch_epoch_end_proof(cluster, epoch, &self.key, (*key, address)).await {
                     Ok(answer) => answer,
@@ -231,10 +231,10 @@ impl PendingMember {
 
 pub(crate) fn read_first_root(config: &ReplicaConfig) -> Result<VerifiedRoot, ReplicaError> {
     let path = config.root_file.clone();
-    VerifiedRoot::verify_first(&read(&path)?).map_err(|error| ReplicaError::Root { path, error })
+    VerifiedRoot::verify_first(&read_file_as_utf8(&path)?).map_err(|error| ReplicaError::Root { path, error })
 }
 
-fn read(path: &PathBuf) -> Result<Vec<u8>, ReplicaError> {
+fn read_file_as_utf8(path: &PathBuf) -> Result<Vec<u8>, ReplicaError> {
     fs::read(path)
         .map(text_file::to_utf8)
         .map_err(|error| ReplicaError::Unreadable { path: path.clone(), error })
@@ -247,7 +247,8 @@ fn read_peers_from_root(
     me: &PublicKey,
 ) -> Result<Option<Vec<(PublicKey, String)>>, ReplicaError> {
     let refused = |error: String| ReplicaError::Root { path: path.clone(), error: RootError::Body(error) };
-    let envelope = Envelope::from_json(&read(path)?).map_err(|error| refused(error.to_string()))?;
+    let envelope =
+        Envelope::from_json(&read_file_as_utf8(path)?).map_err(|error| refused(error.to_string()))?;
     let root: Root =
         from_strict_json(envelope.unverified_body()).map_err(|error| refused(error.to_string()))?;
     let member = |replica: &RootReplica| {

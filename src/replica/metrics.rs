@@ -64,7 +64,7 @@ struct TargetLabel {
 }
 
 /// The label values for receipt outcomes.
-const OUTCOMES: [&str; 5] = ["applied", "noop", "refused", "reverted", "partial"];
+const RECEIPT_OUTCOME_LABELS: [&str; 5] = ["applied", "noop", "refused", "reverted", "partial"];
 
 /// Creates a counter family with each kind initialized to zero, so that the first increment is visible as an
 /// increase.
@@ -113,7 +113,7 @@ impl Metrics {
             plans_logged: Counter::default(),
             plans_refused: Family::default(),
             heads_derived: Counter::default(),
-            receipts_logged: zeroed_counters(OUTCOMES),
+            receipts_logged: zeroed_counters(RECEIPT_OUTCOME_LABELS),
             receipts_refused: Family::default(),
             receipts_lost: Family::default(),
             plan_effects: zeroed_counters(PlanEffect::ALL.map(PlanEffect::as_str)),
@@ -344,7 +344,7 @@ impl MetricSources {
         counter(
             "monitor_overloads",
             "Telemetry batches that arrived while the ingest queue was full",
-            self.monitor.overloads(),
+            self.monitor.dropped_batch_count(),
         )?;
         let store = self.status.borrow().store.clone();
         counter("store_retries", "Retries of database writes", store.retries)?;
@@ -358,17 +358,17 @@ impl MetricSources {
         counter(
             "otlp_requests_dropped",
             "Requests with traces or logs, which are dropped",
-            self.door.dropped(),
+            self.door.dropped_requests(),
         )?;
         counter(
             "otlp_requests_refused",
             "Telemetry requests that were refused: malformed, too large or for another client's source",
-            self.door.refused(),
+            self.door.refused_requests(),
         )?;
         counter(
             "otlp_requests_turned_away",
             "Telemetry requests that were rejected because of overload",
-            self.door.overloaded(),
+            self.door.overload_rejections(),
         )?;
         self.encode_rejections(encoder, &consensus)
     }
@@ -404,7 +404,7 @@ impl MetricSources {
     /// Encodes the per-source metrics. Sources that are not tracked individually are combined under an empty
     /// `source` label.
     fn encode_sources(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let tally = self.monitor.sources();
+        let tally = self.monitor.counts_by_source();
         let named = tally.by_source.iter().map(|(source, counts)| (source.as_str(), counts));
         let all = || named.clone().chain([("", &tally.others)]);
         let help = "Accepted data points, by source";
@@ -471,7 +471,7 @@ impl MetricSources {
         let help = "1 when the replica is ready: it takes part fully in consensus and plan signing";
         gauge("ready", help, u64::from(status.is_ready()))?;
         gauge("pending_commands", "Commands waiting to be committed", pending as u64)?;
-        gauge("series", "Telemetry series that this replica tracks", self.monitor.series())?;
+        gauge("series", "Telemetry series that this replica tracks", self.monitor.series_count())?;
         gauge("epoch", "The current epoch", status.epoch.number())?;
         gauge("view", "The consensus view", status.view.number())?;
         gauge("height", "The newest committed height", status.height.number())?;
@@ -540,7 +540,7 @@ fn encode_store_state(
 ) -> Result<(), std::fmt::Error> {
     let help = "1 for the current state of this replica's Postgres writer, 0 for the other states";
     let mut states = encoder.encode_descriptor("store_state", help, None, MetricType::Gauge)?;
-    for state in StoreState::all() {
+    for state in StoreState::all_states() {
         let labels = [("state", state.as_str())];
         ConstGauge::new(u64::from(status.store.state == state)).encode(states.encode_family(&labels)?)?;
     }
@@ -631,8 +631,8 @@ fn encode_targets(
         let missing = target.awaits.as_ref().map_or(0, AwaitedApprovals::missing_count);
         ConstGauge::new(u64::from(missing)).encode(awaited.encode_family(&labels)?)?;
     }
-    type Flag = fn(&TargetStatus) -> bool;
-    let flags: [(&str, &str, Flag); 2] = [
+    type TargetPredicate = fn(&TargetStatus) -> bool;
+    let flags: [(&str, &str, TargetPredicate); 2] = [
         ("agent_silent", "1 while the target has no live agent that can read it", |target| {
             target.agent_silent_since_ms.or(target.unreadable_since_ms).is_some()
         }),
@@ -693,7 +693,7 @@ pub fn router(metrics: &Metrics, sources: MetricSources) -> Router {
 #[cfg(test)]
 pub(crate) fn describe(document: &mut crate::api::OpenApiBuilder) {
     let text = serde_json::json!({"application/openmetrics-text": {"schema": {"type": "string"}}});
-    document.get("/metrics", "Metrics for Prometheus").response(
+    document.get("/metrics", "Metrics for Prometheus").add_response(
         200,
         "The metrics listed in docs/metrics.md",
         text,

@@ -11,7 +11,7 @@ use std::{
 use crate::trend::median;
 use quorate_api::status::DrillMeasurements;
 use quorate_consensus::{Block, Command};
-use quorate_knowledge::conduct::LONGEST_DRILL;
+use quorate_knowledge::conduct::MAX_DRILL_DURATION;
 use quorate_types::{Digest, Millis, UnixMillis};
 
 /// The length of the baseline period before a drill.
@@ -19,7 +19,7 @@ pub(crate) const DRILL_BASELINE_PERIOD: Millis = Millis::from_secs(300);
 
 /// How long the per-second measurements are kept. This covers the longest drill, the baseline period before
 /// the drill, and an equally long period afterwards in which the drill's result is reported.
-const RETENTION: Millis = LONGEST_DRILL.plus(DRILL_BASELINE_PERIOD.times(2));
+const RETENTION: Millis = MAX_DRILL_DURATION.plus(DRILL_BASELINE_PERIOD.times(2));
 
 /// The maximum number of latency samples of each kind that are kept per second. It also limits how many of
 /// this replica's submitted commands are timed at once.

@@ -9,9 +9,9 @@ use quorate_config::ReplicaConfig;
 pub fn preflight(config: &ReplicaConfig) -> Vec<ReplicaError> {
     let files = Participation::read(config).and_then(|participation| match participation {
         Participation::Member(member)
-            if first_start::is_journal_missing(&member.epochs.journal(member.epochs.chain.epoch())) =>
+            if first_start::is_journal_missing(&member.epochs.journal_path(member.epochs.chain.epoch())) =>
         {
-            first_start::check_record(config, &member)
+            first_start::check_first_start_locally(config, &member)
         }
         Participation::Member(_) | Participation::Appointed(_) => Ok(()),
     });

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 use crate::api::{
     ActivePolicies, AgentActivity, AgentApi, ClosedEpoch, EpochMembers, KnownSeries, PendingDocuments,
-    RefusedDocuments, RejectionStage, RequestLog, SubmissionKind, Submissions, queues,
+    RefusedDocuments, RejectionStage, RequestLog, SubmissionKind, SubmissionReceiver, create_queues,
 };
 use quorate_consensus::{Block, Command};
 use quorate_execute::feed::Feed;
@@ -43,8 +43,8 @@ impl StatePublisher {
         key: SecretKey,
         feed: watch::Receiver<Arc<Feed>>,
         closed: ClosedEpoch,
-    ) -> (Self, AgentApi, Submissions) {
-        let (operations, seen) = watch::channel(Arc::new(state.operations().clone()));
+    ) -> (Self, AgentApi, SubmissionReceiver) {
+        let (operations, seen) = watch::channel(Arc::new(state.operator_state().clone()));
         let (beliefs, believed) = watch::channel(Arc::new(last_known_target_states(state)));
         let (in_force, policies) = watch::channel(ActivePolicies::new(state.genesis()));
         let (requests, outcomes) = watch::channel(Arc::default());
@@ -52,7 +52,7 @@ impl StatePublisher {
         let (evidence, proven) = watch::channel(Arc::new(state.evidence().clone()));
         let (conduct, held) = watch::channel(state.conduct().cloned().map(Arc::new));
         let refused = RefusedDocuments::default();
-        let (submitter, submissions) = queues(refused.clone());
+        let (submitter, submissions) = create_queues(refused.clone());
         let (operators, committee) = (state.operators().clone(), state.committee().clone());
         let members = EpochMembers { operators, committee, key };
         let api = AgentApi {
@@ -113,10 +113,14 @@ impl StatePublisher {
         for change in changes {
             match change {
                 FoldChange::ReceiptRefused { why, .. } => {
-                    self.refused.count(SubmissionKind::Receipt, RejectionStage::Fold, why.as_str());
+                    self.refused.increment(SubmissionKind::Receipt, RejectionStage::Fold, why.as_str());
                 }
                 FoldChange::OperatorRequestRefused { why, .. } => {
-                    self.refused.count(SubmissionKind::OperatorRequest, RejectionStage::Fold, why.as_str());
+                    self.refused.increment(
+                        SubmissionKind::OperatorRequest,
+                        RejectionStage::Fold,
+                        why.as_str(),
+                    );
                     has_operations = true;
                 }
                 // These also change the operations state: a receipt consumes its counter, and a plan may be
@@ -136,7 +140,7 @@ impl StatePublisher {
                 }
                 FoldChange::PoliciesChanged(_) => self.publish_policies(state),
                 FoldChange::RootRefused(why) => {
-                    self.refused.count(SubmissionKind::Root, RejectionStage::Fold, why.as_str());
+                    self.refused.increment(SubmissionKind::Root, RejectionStage::Fold, why.as_str());
                 }
                 FoldChange::WindowClosed(closed) => {
                     let most = state.genesis().parameters.series_limit as usize;
@@ -157,7 +161,7 @@ impl StatePublisher {
                 | FoldChange::Malformed => {}
             }
         }
-        if changes.iter().any(FoldChange::touches_conduct) {
+        if changes.iter().any(FoldChange::may_affect_conduct) {
             self.publish_conduct(state);
         }
         if has_operations {
@@ -189,7 +193,7 @@ impl StatePublisher {
     /// `state`.
     pub(crate) fn publish_skipped_outcomes(&self, state: &ReplicatedState) {
         self.requests
-            .send_if_modified(|log| Arc::make_mut(log).restore(state.operations(), state.operators()));
+            .send_if_modified(|log| Arc::make_mut(log).restore(state.operator_state(), state.operators()));
         self.waiting.clear();
     }
 
@@ -215,8 +219,8 @@ impl StatePublisher {
 
     /// Publishes the state that operator requests have set, such as agent key bindings and stops.
     fn publish_operations(&self, state: &ReplicatedState) {
-        if **self.operations.borrow() != *state.operations() {
-            self.operations.send_replace(Arc::new(state.operations().clone()));
+        if **self.operations.borrow() != *state.operator_state() {
+            self.operations.send_replace(Arc::new(state.operator_state().clone()));
         }
     }
 

@@ -30,7 +30,7 @@ use crate::{
     metrics::{self, Metrics},
     publisher::StatePublisher,
     status,
-    storing::{PreviousEpoch, StoreChannels, StoreConfig, StoreTask, StoreTaskInputs, connect_first},
+    storing::{PreviousEpoch, StoreChannels, StoreConfig, StoreTask, StoreTaskInputs, connect_at_startup},
 };
 use quorate_api::{listener::ApiListener, status::StatusSnapshot};
 use quorate_config::ReplicaConfig;
@@ -39,7 +39,7 @@ use quorate_consensus_io::{
     task::{self, ConsensusHandles, ConsensusStatus},
     transport::{LinkInbox, LinksConfig, LinksError, PeerLinks},
 };
-use quorate_cycle::{CycleConfig, EpochProgress, JournalMark};
+use quorate_cycle::{CycleConfig, EpochProgress, JournalPosition};
 use quorate_documents::{
     certified::Certified,
     genesis::{Genesis, Parameters},
@@ -47,11 +47,11 @@ use quorate_documents::{
 };
 use quorate_execute::feed::{Feed, MAX_BUNDLES, RestoredDocuments};
 use quorate_ingest::{
-    endpoint::EndpointCounters, lineage::Lineage, origins::SharedOrigins, task::MonitorHandle,
+    endpoint::EndpointCounters, lineage::SharedLineageState, origins::SharedOrigins, task::MonitorHandle,
 };
 use quorate_knowledge::windows::selection::SeriesSelection;
 use quorate_monitor::{Monitor, MonitorParameters};
-use quorate_runtime::{causes::with_causes, clock, http::server, telemetry::CycleTracer};
+use quorate_runtime::{causes::error_chain, clock, http::server, telemetry::CycleTracer};
 use quorate_store::{ArchiveReader, NewestDocuments, StoreIdentity, StoreWriter};
 use quorate_types::Height;
 
@@ -113,7 +113,7 @@ impl CrossEpochState {
     async fn apply_genesis(&mut self, genesis: &Genesis, config: &ReplicaConfig) {
         self.lineage.start_saving().await;
         if self.saving.is_empty() {
-            self.saving.spawn(self.origins.clone().keep_saved(config.data_dir.clone()));
+            self.saving.spawn(self.origins.clone().save_on_change(config.data_dir.clone()));
         }
         if self.monitor_parameters != monitor_parameters(genesis) {
             (self.monitor, self.ingest_endpoint, self.ingest_counters) =
@@ -129,7 +129,7 @@ const fn monitor_parameters(genesis: &Genesis) -> MonitorParameters {
 
 fn initial_status(config: &ReplicaConfig, member: &Membership) -> StatusSnapshot {
     let Membership { root, genesis, me, .. } = member;
-    StatusSnapshot::starting(root.committee(), *me, genesis, config.database_lag_max_blocks.get())
+    StatusSnapshot::new_at_startup(root.committee(), *me, genesis, config.database_lag_max_blocks.get())
 }
 
 /// The running tasks of a replica in one epoch.
@@ -167,7 +167,7 @@ impl ReplicaTasks {
         member: &mut Membership,
         lasting: &mut CrossEpochState,
     ) -> Result<Self, ReplicaError> {
-        let EnteredEpoch { cycle_config, opened, mut remembered } = member.enter(config).await?;
+        let EnteredEpoch { cycle_config, opened, mut remembered } = member.enter_epoch(config).await?;
         let committee = Arc::clone(&cycle_config.committee);
         warn_if_interval_too_short(&cycle_config.genesis.parameters);
         lasting.apply_genesis(&cycle_config.genesis, config).await;
@@ -371,13 +371,13 @@ fn start_links(
 /// Starts the monitor. Returns its handle, the ingest endpoint and the endpoint's response counters.
 pub(crate) fn start_monitor(
     genesis: &Genesis,
-    lineage: Lineage,
+    lineage: SharedLineageState,
     origins: SharedOrigins,
 ) -> (MonitorHandle, Router, Arc<EndpointCounters>) {
     let monitor = Monitor::new(monitor_parameters(genesis), clock::wall_clock());
     let (monitor, _) = quorate_ingest::task::spawn_resumed(monitor, lineage, origins, clock::wall_clock);
     monitor.set_sources_from_genesis(genesis);
-    monitor.select(Arc::new(SeriesSelection::from_genesis(genesis)));
+    monitor.set_selection(Arc::new(SeriesSelection::from_genesis(genesis)));
     let (endpoint, counters) = quorate_ingest::endpoint::routes(monitor.clone());
     (monitor, endpoint, counters)
 }
@@ -455,7 +455,7 @@ async fn load_served_documents(writer: &mut StoreWriter, roots: &Roots) -> Resto
         Err(error) => {
             tracing::warn!(
                 target: LOG_TARGET,
-                error = %with_causes(&error), "cannot load older plans into memory; they will be served only from the database"
+                error = %error_chain(&error), "cannot load older plans into memory; they will be served only from the database"
             );
             RestoredDocuments::default()
         }
@@ -483,10 +483,10 @@ async fn connect_database(
         window: cycle.genesis.parameters.window,
         keep_days: config.database_keep_days,
         max_gb: config.database_max_gb,
-        journal: member.epochs.journal(epoch),
-        journal_at_start: JournalMark { epoch, signed, height: remembered.height() },
+        journal: member.epochs.journal_path(epoch),
+        journal_at_start: JournalPosition { epoch, signed, height: remembered.height() },
     };
-    let mut first = connect_first(&store).await?;
+    let mut first = connect_at_startup(&store).await?;
     if let Some(writer) = &mut first {
         remembered.served = load_served_documents(writer, member.epochs.roots()).await;
     }

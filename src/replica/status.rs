@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use crate::api::ApiError;
 use quorate_api::{
-    pages::{TargetPage, page_after},
+    pages::{TargetPage, page_after_cursor},
     routes,
     status::{StatusSnapshot, TargetStatus},
 };
@@ -33,17 +33,17 @@ pub fn router(status: watch::Receiver<StatusSnapshot>) -> Router {
 pub(crate) fn describe(document: &mut crate::api::OpenApiBuilder) {
     document
         .get("/v1/status", "The replica's state")
-        .json::<StatusSnapshot>(200, "The status as reported by this replica");
+        .json_response::<StatusSnapshot>(200, "The status as reported by this replica");
     document
         .get("/v1/status/summary", "The replica's state without the lists that grow with the fleet")
-        .json::<StatusSnapshot>(
+        .json_response::<StatusSnapshot>(
         200,
         "The status, with empty lists for `targets`, `findings` and `hindered` (the blocked policies)",
     );
     document
         .get("/v1/status/targets", "The status of the targets, in pages")
-        .query::<TargetPageQuery>()
-        .json::<TargetPage>(200, "One page")
+        .query_parameters::<TargetPageQuery>()
+        .json_response::<TargetPage>(200, "One page")
         .error_responses(&[(400, "A parameter is unknown or malformed")]);
 }
 
@@ -77,7 +77,7 @@ async fn serve_target_page(
         |row: &&TargetStatus| names.as_ref().is_none_or(|names| names.contains(row.target.as_str()));
     let status = status.borrow();
     let (targets, next) =
-        page_after(status.targets.iter().filter(is_wanted), |row| &row.target, after.as_ref());
+        page_after_cursor(status.targets.iter().filter(is_wanted), |row| &row.target, after.as_ref());
     Ok(Json(TargetPage { targets, next }))
 }
 
@@ -98,7 +98,7 @@ mod tests {
     use super::router;
     use quorate_api::{
         client::OperatorClient,
-        pages::PAGE_TARGETS,
+        pages::MAX_TARGETS_PER_PAGE,
         status::{StatusSnapshot, TargetStatus},
         testing::snapshot,
     };
@@ -123,7 +123,7 @@ mod tests {
     async fn an_operator_client_reads_a_large_fleet_in_pages() {
         let mut status = snapshot();
         let name = |number: usize| TargetId::new(format!("dag/{number}")).expect("a valid name");
-        let (row, count) = (status.targets[0].clone(), 4 * PAGE_TARGETS + 1);
+        let (row, count) = (status.targets[0].clone(), 4 * MAX_TARGETS_PER_PAGE + 1);
         status.targets =
             (0..count).rev().map(|number| TargetStatus { target: name(number), ..row.clone() }).collect();
         status.findings = vec![status.findings[0].clone(); 4 * count];
@@ -141,18 +141,19 @@ mod tests {
         let (client, root) =
             (OperatorClient::new(HttpClient::new(), &[url], Duration::from_secs(60)), verified_root());
 
-        let (counter, _) = client.counter_and_time(Digest::ZERO, &root, |_, _| {}).await.expect("it answers");
+        let (counter, _) =
+            client.fetch_counter_and_time(Digest::ZERO, &root, |_, _| {}).await.expect("it answers");
         assert_eq!(counter, 7);
         for (selection, expected) in [
             (TargetSelection::All(AllTargets::All), count),
             (TargetSelection::These((0..40).map(name).collect()), 40),
         ] {
-            let in_force = client.active_stops(&selection, &root, |_, _| {}).await.expect("it answers");
+            let in_force = client.fetch_active_stops(&selection, &root, |_, _| {}).await.expect("it answers");
             assert_eq!(in_force.stops.len(), expected);
         }
-        assert_eq!(client.agents(&root, |_, _| {}).await.expect("it answers").len(), count);
-        assert_eq!(client.awaiting_plans(&root, |_, _| {}).await.expect("it answers"), []);
-        assert_eq!(client.topology(&root, |_, _| {}).await.unheard.len(), count);
+        assert_eq!(client.fetch_agent_keys(&root, |_, _| {}).await.expect("it answers").len(), count);
+        assert_eq!(client.fetch_pending_plans(&root, |_, _| {}).await.expect("it answers"), []);
+        assert_eq!(client.fetch_topology(&root, |_, _| {}).await.unheard.len(), count);
         client.conduct_summary(&root, |_| true, |_, _| {}).await.expect("it answers");
     }
 }

@@ -1,7 +1,7 @@
 //! Builds the replica's status from the state of all its components.
 //!
-//! The builder only observes: the control loop passes in its [`Blockers`] and never reads the status back.
-//! Invariant: the status lists a not-ready reason exactly while that reason applies.
+//! The builder only observes: the control loop passes in its [`BlockingConditions`] and never reads the
+//! status back. Invariant: the status lists a not-ready reason exactly while that reason applies.
 
 mod target_rows;
 
@@ -12,7 +12,7 @@ use crate::{
     api::{RefusedDocuments, RejectionStage, SubmissionKind},
     event::describe_alarm,
     external::ExternalState,
-    gate::Blockers,
+    gate::BlockingConditions,
     storing::StoreProgress,
 };
 use quorate_api::status::{
@@ -21,7 +21,7 @@ use quorate_api::status::{
     StatusSnapshot, StoreState, StoreStatus, TransferStatus, Vital,
 };
 use quorate_consensus::{
-    CLOSED,
+    CLOSED_EPOCH_VIEW,
     certify::{EndorsementError, SubjectKind},
 };
 use quorate_consensus_io::{task::ConsensusStatus, transport::LinksStatus};
@@ -100,14 +100,14 @@ impl ReplicaStatusBuilder {
 
     /// Raises the alarm that a quorum certified a state that differs from this replica's own.
     pub(crate) fn raise_divergence_alarm(&mut self, detail: String, me: ReplicaIndex, now: UnixMillis) {
-        self.snapshot.raise(AlarmKind::Diverged, &me.to_string(), detail, now);
+        self.snapshot.raise_alarm(AlarmKind::Diverged, &me.to_string(), detail, now);
     }
 
     /// Rebuilds the status of plans and windows from a restored state.
     pub(crate) fn restore_from(&mut self, state: &ReplicatedState) {
         self.lines.rebuild(&mut self.snapshot.targets, state);
         self.update_operations(state);
-        self.snapshot.windows.closed = state.newest_closed();
+        self.snapshot.windows.closed = state.newest_closed_window();
         self.update_conduct(state);
     }
 
@@ -117,7 +117,7 @@ impl ReplicaStatusBuilder {
         consensus: &ConsensusStatus,
         links: &LinksStatus,
         store: Option<StoreProgress>,
-        blockers: Blockers,
+        blockers: BlockingConditions,
         state: &ReplicatedState,
         now: UnixMillis,
     ) {
@@ -165,7 +165,8 @@ impl ReplicaStatusBuilder {
                 sweeps_failed: store.sweeps_failed,
             };
         }
-        self.snapshot.windows.lag_ms = self.progress.lag(self.snapshot.windows.closed, now, &self.parameters);
+        self.snapshot.windows.lag_ms =
+            self.progress.window_lag(self.snapshot.windows.closed, now, &self.parameters);
         self.snapshot.not_ready = self.not_ready_reasons(consensus, blockers);
     }
 
@@ -188,7 +189,7 @@ impl ReplicaStatusBuilder {
         &mut self,
         vitals: Option<Vec<Vital>>,
         drill: Option<DrillReport>,
-        blockers: Blockers,
+        blockers: BlockingConditions,
         state: &ReplicatedState,
     ) {
         let snapshot = &mut self.snapshot;
@@ -200,7 +201,7 @@ impl ReplicaStatusBuilder {
         let size = state.committee().size();
         let margin = Margin::compute(size, missing.collect(), snapshot.conduct.as_ref(), state.operators());
         let [lacking, extra] = [TelemetryDifference::Missing, TelemetryDifference::Extra]
-            .map(|it| self.visibility.replicas_with_difference(it));
+            .map(|it| self.visibility.replicas_with_uneven_telemetry(it));
         snapshot.margin = Some(margin.with_telemetry(size, &lacking, &extra));
         snapshot.drill = drill;
         if let Some(vitals) = vitals {
@@ -217,12 +218,12 @@ impl ReplicaStatusBuilder {
                 let detail = "two processes connect alternately with this peer's key: either the peer was started \
                      twice, or its key was stolen";
                 let by = link.peer.to_string();
-                self.snapshot.raise(AlarmKind::KeyInUse, &by, detail.to_owned(), now);
+                self.snapshot.raise_alarm(AlarmKind::KeyInUse, &by, detail.to_owned(), now);
             }
         }
     }
 
-    fn not_ready_reasons(&self, consensus: &ConsensusStatus, blockers: Blockers) -> Vec<NotReady> {
+    fn not_ready_reasons(&self, consensus: &ConsensusStatus, blockers: BlockingConditions) -> Vec<NotReady> {
         let mut reasons = Vec::new();
         let mut reason = |reason, detail| reasons.push(NotReady { reason, detail });
         let linked = 1 + self.snapshot.peers.iter().filter(|peer| peer.connected).count();
@@ -231,7 +232,7 @@ impl ReplicaStatusBuilder {
                 format!("only {linked} replicas are connected, but a quorum needs {}", self.snapshot.quorum);
             reason(NotReadyReason::NoQuorum, detail);
         }
-        if consensus.forgotten == Some(CLOSED) {
+        if consensus.forgotten == Some(CLOSED_EPOCH_VIEW) {
             let detail =
                 "this replica has closed its epoch after the quorum was lost, and is waiting for the \
                  next root"
@@ -297,10 +298,10 @@ impl ReplicaStatusBuilder {
                 self.add_finding(finding);
             } else if let FoldChange::WindowClosed(closed) = change {
                 self.record_closed_window(closed);
-                self.visibility.observe(closed, state.genesis());
+                self.visibility.record_window(closed, state.genesis());
             }
         }
-        if folded.changes.iter().any(FoldChange::touches_conduct) {
+        if folded.changes.iter().any(FoldChange::may_affect_conduct) {
             self.update_conduct(state);
         }
         if folded.changes.iter().any(|change| !matches!(change, FoldChange::TimeMoved(_))) {
@@ -322,7 +323,7 @@ impl ReplicaStatusBuilder {
     fn update_operations(&mut self, state: &ReplicatedState) {
         self.snapshot.policies = PoliciesStatus::from_state(state);
         self.snapshot.counters =
-            state.operations().newest_requests().map(|(key, newest)| (key, newest.counter)).collect();
+            state.operator_state().newest_requests().map(|(key, newest)| (key, newest.counter)).collect();
     }
 
     /// Updates the evidence against replicas and their agreed conduct.
@@ -370,7 +371,7 @@ impl ReplicaStatusBuilder {
         self.snapshot.findings.retain(|finding| finding.window == closed.window);
         self.snapshot.windows.closed = Some(closed.window);
         self.snapshot.windows.lag_ms = self.progress.record_window(closed, &self.parameters);
-        self.snapshot.windows.without_series_since_ms = self.progress.without_series_since();
+        self.snapshot.windows.without_series_since_ms = self.progress.empty_windows_since();
     }
 
     /// Updates the list of policies that are currently blocked from acting.
@@ -396,7 +397,7 @@ impl ReplicaStatusBuilder {
             CycleAlarm::OwnContradiction { .. } => (AlarmKind::OwnContradiction, me),
         };
         let by = by.to_string();
-        self.snapshot.raise(kind, &by, describe_alarm(alarm), now);
+        self.snapshot.raise_alarm(kind, &by, describe_alarm(alarm), now);
         by
     }
 
@@ -406,7 +407,7 @@ impl ReplicaStatusBuilder {
         error: &EndorsementError,
         now: UnixMillis,
     ) {
-        self.snapshot.raise(AlarmKind::BadSignature, &from.to_string(), error.to_string(), now);
+        self.snapshot.raise_alarm(AlarmKind::BadSignature, &from.to_string(), error.to_string(), now);
     }
 }
 

@@ -45,7 +45,7 @@ impl CycleTimes {
     }
 
     pub(crate) fn record_report(&mut self, window: WindowIndex, sent: UnixMillis) {
-        let (from, close) = (window.start(self.window), window.close(self.window));
+        let (from, close) = (window.start(self.window), window.end_time(self.window));
         self.reported.insert(window, ReportTimes { from, close, sent });
         if self.reported.len() > MAX_TRACKED_CYCLES {
             self.reported.pop_first();
@@ -64,13 +64,13 @@ impl CycleTimes {
     }
 
     fn record_window_closed(&mut self, closed: &MergedWindow, now: UnixMillis) {
-        let close = closed.window.close(self.window);
+        let close = closed.window.end_time(self.window);
         let times = StageTimes { close, folded: now, decided: None, certified: None };
         self.closed.insert(closed.cycle, times);
         if self.closed.len() > MAX_TRACKED_CYCLES {
             self.closed.pop_first();
         }
-        if !self.tracer.is_on() {
+        if !self.tracer.is_enabled() {
             return;
         }
         let observed = self.reported.get(&closed.window).copied();
@@ -94,7 +94,7 @@ impl CycleTimes {
     pub(crate) fn record_decision(&mut self, decided: &CycleResult, now: UnixMillis) {
         let Some(times) = self.closed.get_mut(&decided.cycle) else { return };
         times.decided = Some(now);
-        if !self.tracer.is_on() {
+        if !self.tracer.is_enabled() {
             return;
         }
         let stage = CycleStage::new("decide", system_time(times.folded), system_time(now))
@@ -108,7 +108,7 @@ impl CycleTimes {
         let Some(times) = self.closed.get_mut(&cycle) else { return };
         let derived = times.decided.unwrap_or(times.folded);
         times.certified = Some(now);
-        if self.tracer.is_on() {
+        if self.tracer.is_enabled() {
             let stage = CycleStage::new("certify", system_time(derived), system_time(now))
                 .with_attribute("quorate.cycle", saturating_i64(cycle.number()));
             self.tracer.record(self.cluster, cycle, stage);
@@ -116,13 +116,13 @@ impl CycleTimes {
     }
 
     /// Returns the time since this cycle's window closed, or zero if the cycle is no longer tracked.
-    pub(crate) fn since_close(&self, cycle: CycleNumber, now: UnixMillis) -> Millis {
+    pub(crate) fn time_since_close(&self, cycle: CycleNumber, now: UnixMillis) -> Millis {
         self.closed.get(&cycle).map_or(Millis::ZERO, |times| now.since(times.close))
     }
 
     fn record_plan_logged(&self, cycle: CycleNumber, now: UnixMillis) {
         let Some(times) = self.closed.get(&cycle) else { return };
-        if self.tracer.is_on() {
+        if self.tracer.is_enabled() {
             let began = times.certified.or(times.decided).unwrap_or(times.folded);
             let stage = CycleStage::new("log", system_time(began), system_time(now))
                 .with_attribute("quorate.cycle", saturating_i64(cycle.number()));

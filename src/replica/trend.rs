@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use quorate_types::{Millis, UnixMillis};
 
 /// The number of most recent samples that determine the current value.
-const RECENT_SAMPLES: usize = 6;
+const RECENT_SAMPLE_COUNT: usize = 6;
 
 /// The maximum number of historical samples. When it is exceeded, every second sample is dropped and the
 /// sampling rate is halved.
@@ -34,7 +34,7 @@ pub(crate) struct Trend {
 impl Trend {
     pub(crate) fn add(&mut self, now: UnixMillis, value: i64) {
         self.newest.push_back(value);
-        self.newest.drain(..self.newest.len().saturating_sub(RECENT_SAMPLES));
+        self.newest.drain(..self.newest.len().saturating_sub(RECENT_SAMPLE_COUNT));
         // A clock that was set back leaves samples in the future.
         self.past.retain(|(at, _)| *at <= now && now.since(*at) <= MAX_HISTORY_AGE);
         if self.past.back().is_none_or(|(last, _)| now.since(*last) >= self.spacing) {
@@ -46,7 +46,7 @@ impl Trend {
         }
     }
 
-    pub(crate) fn current(&self) -> Option<i64> {
+    pub(crate) fn recent_median(&self) -> Option<i64> {
         median(self.newest.iter().copied())
     }
 
@@ -54,7 +54,7 @@ impl Trend {
     /// overlaps the most recent samples.
     pub(crate) fn baseline(&self) -> Option<i64> {
         let older = self.past.iter().take(self.past.len() / 2);
-        median(older.map(|(_, value)| *value)).filter(|_| self.past.len() >= 2 * RECENT_SAMPLES)
+        median(older.map(|(_, value)| *value)).filter(|_| self.past.len() >= 2 * RECENT_SAMPLE_COUNT)
     }
 
     /// Estimates when the value will reach `limit` at its current rate.
@@ -126,8 +126,8 @@ mod tests {
     #[test]
     fn the_baseline_is_stable_when_recent_samples_change() {
         let slower = build_trend(2, |step| if step < 2 * SAMPLES_PER_HOUR - 4 { 3 } else { 40 });
-        assert_eq!((slower.baseline(), slower.current()), (Some(3), Some(40)));
+        assert_eq!((slower.baseline(), slower.recent_median()), (Some(3), Some(40)));
         let spike = build_trend(2, |step| if step < 2 * SAMPLES_PER_HOUR - 2 { 3 } else { 900 });
-        assert_eq!((spike.baseline(), spike.current()), (Some(3), Some(3)));
+        assert_eq!((spike.baseline(), spike.recent_median()), (Some(3), Some(3)));
     }
 }

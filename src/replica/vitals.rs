@@ -13,7 +13,7 @@ use quorate_types::{ConductCounter, Millis, ReplicaIndex, UnixMillis, Utc};
 
 /// The minimum slowdown for a warning, in microseconds. A latency must exceed both twice its baseline and its
 /// baseline plus this margin. Smaller changes are noise on a busy machine.
-const SLOWER_BY_US: i64 = 25_000;
+const MIN_SLOWDOWN_MICROS: i64 = 25_000;
 
 /// How far in advance operators are warned that a limit will be reached. It is long enough that an operator
 /// who is away for a week still sees the warning in time.
@@ -46,14 +46,24 @@ pub(crate) struct HealthTrends {
 impl HealthTrends {
     /// Records one window's health measurements, and returns the current value, baseline and any warning for
     /// each.
-    pub(crate) fn measure(&mut self, measured: &HealthMeasurementInputs<'_>, now: UnixMillis) -> Vec<Vital> {
+    pub(crate) fn record_measurements(
+        &mut self,
+        measured: &HealthMeasurementInputs<'_>,
+        now: UnixMillis,
+    ) -> Vec<Vital> {
         let before = std::mem::replace(&mut self.before, measured.consensus.clone());
         for (kind, peer, value) in collect_samples(measured, &before) {
             self.trends.entry((kind, peer)).or_default().add(now, value);
         }
         let vital = |((kind, peer), trend): (&(VitalKind, Option<ReplicaIndex>), &Trend)| {
             let warning = warning_for_trend(*kind, *peer, trend, measured.clock_tolerance, now);
-            Some(Vital { kind: *kind, peer: *peer, now: trend.current()?, usual: trend.baseline(), warning })
+            Some(Vital {
+                kind: *kind,
+                peer: *peer,
+                now: trend.recent_median()?,
+                usual: trend.baseline(),
+                warning,
+            })
         };
         self.trends.iter().filter_map(vital).collect()
     }
@@ -105,8 +115,8 @@ fn warning_for_trend(
 ) -> Option<String> {
     let soon = |at: UnixMillis| (at.since(now) <= WARNING_LEAD_TIME).then(|| format_day(at.max(now)));
     let slower = |what: String| {
-        let (now, usual) = (trend.current()?, trend.baseline()?);
-        let is_slower = now > usual.saturating_mul(2) && now > usual.saturating_add(SLOWER_BY_US);
+        let (now, usual) = (trend.recent_median()?, trend.baseline()?);
+        let is_slower = now > usual.saturating_mul(2) && now > usual.saturating_add(MIN_SLOWDOWN_MICROS);
         is_slower.then(|| format!("{what} {} ms, usually {} ms", now / 1_000, usual / 1_000))
     };
     let peer = peer.map(|peer| peer.to_string()).unwrap_or_default();
@@ -116,12 +126,13 @@ fn warning_for_trend(
         VitalKind::VoteDelay => slower(format!("{peer} has slowed down: its votes are behind by")),
         VitalKind::FlushTime => slower("the journal's disk has slowed down: a flush takes".to_owned()),
         VitalKind::ClockOffset => {
-            let limit = i64::try_from(tolerance.times(1_000).as_millis()).ok()? * trend.current()?.signum();
+            let limit =
+                i64::try_from(tolerance.times(1_000).as_millis()).ok()? * trend.recent_median()?.signum();
             let at = trend.predict_crossing(limit, MIN_DRIFT_US).filter(|_| limit != 0)?;
             Some(format!(
                 "the clock drifts: it is {} ms off, and at this rate the replica will stop sending \
                      reports on {}",
-                trend.current()? / 1_000,
+                trend.recent_median()? / 1_000,
                 soon(at)?
             ))
         }
@@ -137,7 +148,7 @@ fn format_day(at: UnixMillis) -> String {
     const WEEKDAYS_FROM_UNIX_EPOCH: [&str; 7] =
         ["Thursday", "Friday", "Saturday", "Sunday", "Monday", "Tuesday", "Wednesday"];
     let name = WEEKDAYS_FROM_UNIX_EPOCH[(at.as_millis() / 86_400_000 % 7) as usize];
-    format!("{name}, {}", Utc(at).rfc_3339().get(..10).unwrap_or_default())
+    format!("{name}, {}", Utc(at).to_rfc_3339().get(..10).unwrap_or_default())
 }
 
 #[cfg(test)]
@@ -183,7 +194,8 @@ mod tests {
                 disk_free_bytes: Some(38_000_000_000 - u64::from(worn) * 1_000_000),
                 clock_tolerance: Millis::from_secs(5),
             };
-            shown = vitals.measure(&measured, UnixMillis::new(START_MS + u64::from(window) * 10_000));
+            shown =
+                vitals.record_measurements(&measured, UnixMillis::new(START_MS + u64::from(window) * 10_000));
         }
         shown.into_iter().filter_map(|vital| vital.warning).collect()
     }

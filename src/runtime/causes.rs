@@ -7,7 +7,7 @@ use std::error::Error;
 
 /// Returns the error's message followed by its causes, separated by colons.
 #[must_use]
-pub fn with_causes(error: &(dyn Error + 'static)) -> String {
+pub fn error_chain(error: &(dyn Error + 'static)) -> String {
     let mut last = error.to_string();
     let mut line = last.clone();
     for cause in std::iter::successors(error.source(), |&cause| cause.source()) {

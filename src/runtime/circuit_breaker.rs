@@ -269,20 +269,20 @@ mod tests {
     use super::{CircuitBreaker, CircuitBreakerLimits, DependencyState};
     use quorate_types::Millis;
 
-    const LIMITS: CircuitBreakerLimits = CircuitBreakerLimits {
+    const TEST_BREAKER_LIMITS: CircuitBreakerLimits = CircuitBreakerLimits {
         at_once: 3,
         first: Millis::new(100),
         longest: Millis::from_secs(5),
         longest_asked: Millis::from_secs(1),
     };
 
-    fn at(millis: u64) -> Millis {
+    fn from_millis(millis: u64) -> Millis {
         Millis::new(millis)
     }
 
     #[test]
     fn the_backoff_doubles_with_jitter_and_honours_a_requested_delay_up_to_a_limit() {
-        let pause = |failures, random| LIMITS.backoff(failures, None, random).as_millis();
+        let pause = |failures, random| TEST_BREAKER_LIMITS.backoff(failures, None, random).as_millis();
         assert_eq!([pause(1, 0), pause(1, 19), pause(2, 0), pause(2, 39)], [80, 99, 160, 199]);
         for failures in [7, 40, 100, u32::MAX] {
             for random in [0, 1, u64::MAX] {
@@ -290,58 +290,75 @@ mod tests {
             }
         }
         for (asked, pause) in [(0, 87), (200, 200), (30_000, 1_000), (u64::MAX, 1_000)] {
-            assert_eq!(LIMITS.backoff(1, Some(at(asked)), 7), at(pause), "{asked}");
+            assert_eq!(
+                TEST_BREAKER_LIMITS.backoff(1, Some(from_millis(asked)), 7),
+                from_millis(pause),
+                "{asked}"
+            );
         }
     }
 
     #[test]
     fn attempts_in_flight_are_limited_and_concurrent_failures_count_once() {
-        let mut breaker = CircuitBreaker::new(LIMITS);
+        let mut breaker = CircuitBreaker::new(TEST_BREAKER_LIMITS);
         assert_eq!((breaker.state(), breaker.state_changed_at()), (DependencyState::Untried, None));
-        let mut attempts: Vec<_> = std::iter::from_fn(|| breaker.try_start(|| at(0))).collect();
+        let mut attempts: Vec<_> = std::iter::from_fn(|| breaker.try_start(|| from_millis(0))).collect();
         assert_eq!(attempts.len(), 3);
-        assert!(!breaker.record_success(attempts.pop().expect("there are three"), || at(10)));
-        assert_eq!((breaker.state(), breaker.state_changed_at()), (DependencyState::Up, Some(at(10))));
+        assert!(!breaker.record_success(attempts.pop().expect("there are three"), || from_millis(10)));
+        assert_eq!(
+            (breaker.state(), breaker.state_changed_at()),
+            (DependencyState::Up, Some(from_millis(10)))
+        );
         for attempt in attempts {
-            breaker.record_failure(attempt, at(20), None, 0);
+            breaker.record_failure(attempt, from_millis(20), None, 0);
         }
         assert_eq!(
             (breaker.state(), breaker.state_changed_at(), breaker.attempt_and_failure_counts()),
-            (DependencyState::Away, Some(at(20)), (3, 2))
+            (DependencyState::Away, Some(from_millis(20)), (3, 2))
         );
-        assert_eq!(breaker.remaining_backoff(at(20)), at(80), "two concurrent failures count as one");
+        assert_eq!(
+            breaker.remaining_backoff(from_millis(20)),
+            from_millis(80),
+            "two concurrent failures count as one"
+        );
     }
 
     #[test]
     fn only_one_probe_is_in_flight_at_a_time() {
-        let mut breaker = CircuitBreaker::new(LIMITS);
-        let first = breaker.try_start(|| at(0)).expect("the first attempt is allowed");
-        breaker.record_failure(first, at(0), None, 0);
-        assert!(breaker.try_start(|| at(79)).is_none());
-        let probe = breaker.try_start(|| at(80)).expect("the backoff has expired");
+        let mut breaker = CircuitBreaker::new(TEST_BREAKER_LIMITS);
+        let first = breaker.try_start(|| from_millis(0)).expect("the first attempt is allowed");
+        breaker.record_failure(first, from_millis(0), None, 0);
+        assert!(breaker.try_start(|| from_millis(79)).is_none());
+        let probe = breaker.try_start(|| from_millis(80)).expect("the backoff has expired");
         assert_eq!(breaker.state(), DependencyState::Probing);
-        assert!(breaker.try_start(|| at(9_000)).is_none());
+        assert!(breaker.try_start(|| from_millis(9_000)).is_none());
         breaker.record_cancellation(&probe);
-        let probe = breaker.try_start(|| at(9_000)).expect("the previous probe was cancelled");
-        breaker.record_failure(probe, at(9_000), None, 0);
+        let probe = breaker.try_start(|| from_millis(9_000)).expect("the previous probe was cancelled");
+        breaker.record_failure(probe, from_millis(9_000), None, 0);
         assert_eq!(
-            (breaker.remaining_backoff(at(9_000)), breaker.state_changed_at()),
-            (at(160), Some(at(0)))
+            (breaker.remaining_backoff(from_millis(9_000)), breaker.state_changed_at()),
+            (from_millis(160), Some(from_millis(0)))
         );
-        breaker.end_backoff(at(9_001));
-        let probe = breaker.try_start(|| at(9_001)).expect("the backoff was ended early");
-        assert!(breaker.record_success(probe, || at(9_002)), "the dependency was down");
-        assert_eq!((breaker.state(), breaker.state_changed_at()), (DependencyState::Up, Some(at(9_002))));
-        assert!(breaker.try_start(|| at(9_002)).is_some() && breaker.try_start(|| at(9_002)).is_some());
+        breaker.end_backoff(from_millis(9_001));
+        let probe = breaker.try_start(|| from_millis(9_001)).expect("the backoff was ended early");
+        assert!(breaker.record_success(probe, || from_millis(9_002)), "the dependency was down");
+        assert_eq!(
+            (breaker.state(), breaker.state_changed_at()),
+            (DependencyState::Up, Some(from_millis(9_002)))
+        );
+        assert!(
+            breaker.try_start(|| from_millis(9_002)).is_some()
+                && breaker.try_start(|| from_millis(9_002)).is_some()
+        );
     }
 
     /// Checks the module's invariant with a dependency that is down for an hour.
     #[test]
     fn a_dependency_that_never_responds_is_retried_rarely() {
-        let (mut breaker, mut tried) = (CircuitBreaker::new(LIMITS), Vec::new());
+        let (mut breaker, mut tried) = (CircuitBreaker::new(TEST_BREAKER_LIMITS), Vec::new());
         for time in (0..3_600_000).step_by(10) {
-            if let Some(attempt) = breaker.try_start(|| at(time)) {
-                breaker.record_failure(attempt, at(time), None, time.wrapping_mul(7_919));
+            if let Some(attempt) = breaker.try_start(|| from_millis(time)) {
+                breaker.record_failure(attempt, from_millis(time), None, time.wrapping_mul(7_919));
                 tried.push(time);
             }
         }

@@ -38,7 +38,7 @@ impl fmt::Display for ConfigError {
 impl ConfigError {
     /// Creates an error that applies to the whole file rather than to one position.
     #[doc(hidden)]
-    pub fn of_file(file: &str, message: impl Into<String>) -> Self {
+    pub fn for_whole_file(file: &str, message: impl Into<String>) -> Self {
         Self { file: file.to_owned(), place: None, message: message.into() }
     }
 
@@ -77,10 +77,10 @@ impl ConfigText<'_> {
     /// Parses the text as TOML into `T`.
     pub fn parse<T: serde::de::DeserializeOwned>(&self) -> Result<T, ConfigError> {
         toml::from_str(self.text).map_err(|error| {
-            let message = with_suggestion(error.message());
+            let message = add_name_suggestion(error.message());
             match error.span() {
                 Some(span) => self.error(span, message),
-                None => ConfigError::of_file(self.file, message),
+                None => ConfigError::for_whole_file(self.file, message),
             }
         })
     }
@@ -100,7 +100,7 @@ impl ConfigText<'_> {
 /// Replaces serde's message for an unknown name with a suggestion, if a known name is close. In "unknown
 /// field `x`, expected one of `a`, `b`", the first name in backticks is the unknown one and the rest are the
 /// known ones.
-fn with_suggestion(message: &str) -> String {
+fn add_name_suggestion(message: &str) -> String {
     let quoted: Vec<&str> = message.split('`').skip(1).step_by(2).collect();
     let unknown = message.starts_with("unknown field") || message.starts_with("unknown variant");
     match quoted.split_first() {
@@ -126,7 +126,7 @@ pub fn closest_name<'a>(wrong: &str, known: impl Iterator<Item = &'a str>) -> Op
 
 /// Returns a "; did you mean ...?" suffix for an error about an unknown name, or an empty string if no known
 /// name is close.
-pub fn did_you_mean<'a>(wrong: &str, known: impl Iterator<Item = &'a str>) -> String {
+pub fn suggestion_suffix<'a>(wrong: &str, known: impl Iterator<Item = &'a str>) -> String {
     closest_name(wrong, known).map_or_else(String::new, |near| format!("; did you mean {near}?"))
 }
 

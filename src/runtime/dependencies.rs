@@ -151,8 +151,8 @@ pub fn encode_dependency_metrics(
         ConstGauge::new(u64::from(dependency.state == DependencyState::Up))
             .encode(up.encode_family(&labels)?)?;
     }
-    type Count = fn(&DependencyStatus) -> u64;
-    let counts: [(&str, &str, Count); 2] = [
+    type CounterGetter = fn(&DependencyStatus) -> u64;
+    let counts: [(&str, &str, CounterGetter); 2] = [
         ("edge_attempts", "Completed attempts to reach the dependency", |dependency| dependency.attempts),
         ("edge_failures", "Failed attempts to reach the dependency", |dependency| dependency.failures),
     ];

@@ -19,7 +19,7 @@ const LOG_TARGET: &str = "quorate::process::lifecycle";
 
 /// The environment variable that `quorate dev` sets for its child processes. They shut down when their
 /// standard input closes, so none is left running no matter how the parent exits.
-pub const END_WITH_PARENT: &str = "QUORATE_END_WITH_PARENT";
+pub const EXIT_WITH_PARENT_ENV: &str = "QUORATE_END_WITH_PARENT";
 
 /// The time that a process has to shut down after its parent exits. It is longer than every graceful shutdown
 /// timeout, the longest of which is that of `quorate dev` in a test.
@@ -39,17 +39,17 @@ pub enum ShutdownRequests {
     Twice,
 }
 
-/// Starts counting shutdown requests: SIGINT, SIGTERM and, if [`END_WITH_PARENT`] is set, the closing of
+/// Starts counting shutdown requests: SIGINT, SIGTERM and, if [`EXIT_WITH_PARENT_ENV`] is set, the closing of
 /// standard input.
 #[must_use]
-pub fn shutdown_requests() -> watch::Receiver<ShutdownRequests> {
+pub fn watch_shutdown_requests() -> watch::Receiver<ShutdownRequests> {
     let (requests, asked) = watch::channel(ShutdownRequests::Never);
     let parent = watch_parent_exit();
     // If a handler cannot be installed, the default action terminates the process, which also honours the
     // request.
     let signals = (signal(SignalKind::interrupt()).ok(), signal(SignalKind::terminate()).ok());
     let (mut interrupt, mut terminate) = signals;
-    let mut hangups = reload_requests();
+    let mut hangups = listen_for_sighup();
     tokio::spawn(async move {
         loop {
             wait_for_reload_request(&mut hangups).await;
@@ -106,13 +106,13 @@ pub async fn wait_for_reload_request(hangups: &mut Option<Signal>) {
 /// Installs a SIGHUP handler, so that the signal no longer terminates the process. Returns `None` when
 /// running in a terminal.
 #[must_use]
-pub fn reload_requests() -> Option<Signal> {
+pub fn listen_for_sighup() -> Option<Signal> {
     if io::stdin().is_terminal() { None } else { signal(SignalKind::hangup()).ok() }
 }
 
 /// Waits for the first shutdown request. A second request exits the process immediately.
 pub async fn wait_for_shutdown_request() {
-    let mut asked = shutdown_requests();
+    let mut asked = watch_shutdown_requests();
     wait_for_request_count(&mut asked, ShutdownRequests::Once).await;
     tokio::spawn(async move {
         wait_for_request_count(&mut asked, ShutdownRequests::Twice).await;
@@ -146,12 +146,12 @@ async fn wait_for_parent_exit(parent: Option<watch::Receiver<bool>>) {
     std::future::pending::<()>().await;
 }
 
-/// Starts watching for the parent process to exit, if [`END_WITH_PARENT`] is set. This process then exits
-/// within a bounded time after its parent, regardless of what it is doing.
+/// Starts watching for the parent process to exit, if [`EXIT_WITH_PARENT_ENV`] is set. This process then
+/// exits within a bounded time after its parent, regardless of what it is doing.
 pub fn watch_parent_exit() -> Option<watch::Receiver<bool>> {
-    static PARENT: OnceLock<Option<watch::Receiver<bool>>> = OnceLock::new();
-    let watched = PARENT.get_or_init(|| {
-        std::env::var_os(END_WITH_PARENT)?;
+    static PARENT_EXIT_RECEIVER: OnceLock<Option<watch::Receiver<bool>>> = OnceLock::new();
+    let watched = PARENT_EXIT_RECEIVER.get_or_init(|| {
+        std::env::var_os(EXIT_WITH_PARENT_ENV)?;
         let (ended, parent) = watch::channel(false);
         std::thread::spawn(move || {
             let mut bytes = [0; 64];

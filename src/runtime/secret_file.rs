@@ -60,11 +60,11 @@ fn is_unreachable_by_others(path: &Path) -> io::Result<bool> {
         }
     }
     // If the mount table is unavailable, assume that the file is not on a secret mount.
-    Ok(fs::read(MOUNTS).is_ok_and(|mounts| is_mounted_as_secret(&mounts, &path)))
+    Ok(fs::read(MOUNTINFO_PATH).is_ok_and(|mounts| is_mounted_as_secret(&mounts, &path)))
 }
 
 /// The path of this process's mount table. See proc(5) for its format.
-const MOUNTS: &str = "/proc/self/mountinfo";
+const MOUNTINFO_PATH: &str = "/proc/self/mountinfo";
 
 /// Returns whether the file is on a read-only mount that is either in memory or contains only this file.
 fn is_mounted_as_secret(mounts: &[u8], path: &Path) -> bool {

@@ -101,7 +101,7 @@ impl CsvHeader {
         Some(Self { line: record.line, rows, names, time, time_of_day, is_in_file: true })
     }
 
-    fn column(&self, name: &str) -> Option<usize> {
+    fn column_index(&self, name: &str) -> Option<usize> {
         let exact = self.names.iter().position(|column| column.eq_ignore_ascii_case(name));
         exact.or_else(|| self.names.iter().position(|column| normalize_name(column) == normalize_name(name)))
     }
@@ -161,8 +161,8 @@ impl<'t> CsvTable<'t> {
 
     /// Returns the index of the column with this name, ignoring case, whitespace and punctuation.
     #[must_use]
-    pub fn column(&self, name: &str) -> Option<usize> {
-        self.header.column(name)
+    pub fn column_index(&self, name: &str) -> Option<usize> {
+        self.header.column_index(name)
     }
 
     /// Returns the indexes of all named columns other than the date and time columns.
@@ -267,7 +267,7 @@ fn find_header_with_columns(text: &str, separators: &[u8], wanted: &[&str]) -> O
     separators.iter().find_map(|separator| {
         let rows = CsvRecords::new(text, *separator).take(MAX_TITLE_ROWS).zip(1..);
         rows.filter_map(|(record, rows)| CsvHeader::from_record(&record, rows))
-            .find(|header| wanted.iter().all(|name| header.column(name).is_some()))
+            .find(|header| wanted.iter().all(|name| header.column_index(name).is_some()))
             .map(|header| (*separator, header))
     })
 }
@@ -349,7 +349,7 @@ impl CsvRow<'_> {
     ///
     /// # Errors
     /// Returns [`TableError`] if the cell is missing, is not a number, or is ambiguous.
-    pub fn number(&self, column: usize) -> Result<Option<String>, TableError> {
+    pub fn normalized_number(&self, column: usize) -> Result<Option<String>, TableError> {
         let Some(text) = self.cell(column) else {
             let why = format!(
                 "the row has only {} cell(s), so this column is missing; is a comma missing?",
@@ -363,7 +363,7 @@ impl CsvRow<'_> {
         let number = number::parse(text).ok_or_else(|| {
             let why = format!(
                 "{:?} is not a number, such as 12.5 or -3e-4; leave the cell empty if there is no value",
-                excerpt(text)
+                truncate_for_error(text)
             );
             self.build_error(Some(column), why)
         })?;
@@ -395,7 +395,7 @@ impl CsvRow<'_> {
     ///
     /// # Errors
     /// Returns [`TableError`] if the time is missing, invalid or ambiguous.
-    pub fn time(&self) -> Result<(Cow<'_, str>, UnixMillis), TableError> {
+    pub fn parse_time(&self) -> Result<(Cow<'_, str>, UnixMillis), TableError> {
         let CsvTable { header, .. } = self.table;
         let written = header.time_text(&self.cells);
         let refuse = |why: String| self.build_error(Some(header.time), why);
@@ -431,7 +431,7 @@ impl CsvRow<'_> {
             refuse(format!(
                 "{:?} is not a time; write a date such as 2026-12-01 14:30:00, optionally with a UTC \
                  offset, or the seconds or milliseconds since 1970",
-                excerpt(&written)
+                truncate_for_error(&written)
             ))
         })?;
         Ok((written, at))
@@ -439,13 +439,18 @@ impl CsvRow<'_> {
 }
 
 /// Truncates invalid input to 40 characters for an error message.
-fn excerpt(text: &str) -> String {
+fn truncate_for_error(text: &str) -> String {
     text.chars().take(40).collect()
 }
 
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl<'t> CsvTable<'t> {
+    #[must_use]
+    pub fn column(&self, name: &str) -> Option<usize> {
+        self.column_index(name)
+    }
+
     #[must_use]
     pub const fn is_named(&self) -> bool {
         self.has_header()
@@ -464,6 +469,14 @@ impl<'t> CsvTable<'t> {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl CsvRow<'_> {
+    pub fn number(&self, column: usize) -> Result<Option<String>, TableError> {
+        self.normalized_number(column)
+    }
+
+    pub fn time(&self) -> Result<(Cow<'_, str>, UnixMillis), TableError> {
+        self.parse_time()
+    }
+
     pub fn refuse(&self, column: Option<usize>, why: impl Into<String>) -> TableError {
         self.build_error(column, why)
     }

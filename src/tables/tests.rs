@@ -8,11 +8,13 @@ type ParsedRows = Vec<(u64, Option<f64>)>;
 
 fn parse_samples(bytes: &[u8]) -> Result<ParsedRows, TableError> {
     let table = CsvTable::parse(bytes, &["value"], &[])?;
-    let column = table.column("value").expect("the header has the wanted column");
+    let column = table.column_index("value").expect("the header has the wanted column");
     let sample = |row: Result<super::CsvRow<'_>, TableError>| {
         let row = row?;
-        let value = row.number(column)?.map(|number| number.parse().expect("the normalized number parses"));
-        Ok((row.time()?.1.as_millis(), value))
+        let value = row
+            .normalized_number(column)?
+            .map(|number| number.parse().expect("the normalized number parses"));
+        Ok((row.parse_time()?.1.as_millis(), value))
     };
     table.rows().map(sample).collect()
 }

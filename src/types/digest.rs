@@ -54,7 +54,7 @@ impl Digest {
 
     /// Returns the first 16 bytes as two integers, for use in hash tables.
     #[doc(hidden)]
-    pub fn first_words(&self) -> [u64; 2] {
+    pub fn first_two_u64s(&self) -> [u64; 2] {
         let (words, _) = self.0.as_chunks();
         [u64::from_le_bytes(words[0]), u64::from_le_bytes(words[1])]
     }

@@ -1,10 +1,10 @@
 //! The DSSE envelope that wraps every signed document, and the only function that verifies it.
 //!
 //! An envelope is the JSON object `{"payload", "payloadType", "signatures": [{"keyid",
-//! "sig"}]}`. Each signature covers the [`pae`] encoding of the type and the body. Decoding and verification
-//! are strict. They reject unknown or duplicate fields, non-canonical base64, unsorted or duplicate key IDs,
-//! and more signatures than the verifier has keys. The keys and the threshold come from the caller, never
-//! from the envelope.
+//! "sig"}]}`. Each signature covers the [`encode_pae`] encoding of the type and the body. Decoding and
+//! verification are strict. They reject unknown or duplicate fields, non-canonical base64, unsorted or
+//! duplicate key IDs, and more signatures than the verifier has keys. The keys and the threshold come from
+//! the caller, never from the envelope.
 
 use base64::Engine as _;
 use serde::{Deserialize, Serialize};
@@ -23,7 +23,7 @@ pub const MAX_ENVELOPE_BYTES: usize = MAX_DOCUMENT_BYTES / 3 * 4 + 32 * 1024;
 
 /// Returns DSSE's pre-authentication encoding (PAE): `DSSEv1 SP len(type) SP type SP len(body) SP body`.
 #[must_use]
-pub fn pae(document_type: &str, body: &[u8]) -> Vec<u8> {
+pub fn encode_pae(document_type: &str, body: &[u8]) -> Vec<u8> {
     let mut bytes = format!("DSSEv1 {} {document_type} {} ", document_type.len(), body.len()).into_bytes();
     bytes.extend_from_slice(body);
     bytes
@@ -122,8 +122,8 @@ struct WireSignature {
 }
 
 impl Envelope {
-    /// Creates an envelope from a body and signatures over its [`pae`] encoding. Sorts the signatures by key
-    /// ID.
+    /// Creates an envelope from a body and signatures over its [`encode_pae`] encoding. Sorts the signatures
+    /// by key ID.
     #[must_use]
     pub fn new(document_type: &str, body: Vec<u8>, mut signatures: Vec<(KeyId, Signature)>) -> Self {
         signatures.sort_unstable();
@@ -188,7 +188,7 @@ impl Envelope {
         }
         let keys: std::collections::BTreeMap<KeyId, &PublicKey> =
             keys.into_iter().map(|key| (key.id(), key)).collect();
-        let bytes = pae(document_type, &self.body);
+        let bytes = encode_pae(document_type, &self.body);
         let mut signers = std::collections::BTreeSet::new();
         for (id, signature) in &self.signatures {
             let key = keys.get(id).ok_or(EnvelopeError::UnknownKey(*id))?;

@@ -135,7 +135,7 @@ impl SecretKey {
     }
 
     /// Signs exactly these bytes. Callers pass domain-separated bytes: [`crate::statement_bytes`] or
-    /// [`crate::pae`].
+    /// [`crate::encode_pae`].
     #[must_use]
     pub fn sign(&self, bytes: &[u8]) -> Signature {
         let signature = self.0.sign(bytes).to_bytes();

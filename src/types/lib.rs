@@ -28,7 +28,9 @@ mod utc;
 pub use committee::{Committee, CommitteeError, EpochOrigin, MAX_REPLICAS};
 pub use conduct_counts::{ConductCounter, ConductCounts};
 pub use digest::{Digest, Hasher, ParseDigestError};
-pub use dsse::{Envelope, EnvelopeError, MAX_DOCUMENT_BYTES, MAX_ENVELOPE_BYTES, VerifiedPayload, pae};
+pub use dsse::{
+    Envelope, EnvelopeError, MAX_DOCUMENT_BYTES, MAX_ENVELOPE_BYTES, VerifiedPayload, encode_pae,
+};
 pub use ids::{
     CycleNumber, Epoch, HeadNumber, Height, InvalidName, InvalidReplicaName, ReplicaIndex, Shard, SourceId,
     TargetId, View,

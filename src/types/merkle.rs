@@ -10,11 +10,11 @@ use crate::digest::{Digest, Hasher};
 
 /// The hash prefix of a leaf. Inner nodes use a different prefix, so that one cannot be mistaken for the
 /// other.
-const LEAF: &[u8] = &[0];
-const NODE: &[u8] = &[1];
+const LEAF_PREFIX: &[u8] = &[0];
+const NODE_PREFIX: &[u8] = &[1];
 
 /// The maximum length of a proof path. A list has fewer than 2^64 items.
-const MAX_PATH: u32 = 64;
+const MAX_PROOF_LENGTH: u32 = 64;
 
 /// An append-only Merkle tree that stores only what it needs to compute its root.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -68,7 +68,7 @@ impl MerkleTree {
 /// Returns the leaf hash of an item.
 #[must_use]
 pub fn leaf_hash(item: &[u8]) -> Digest {
-    hash(LEAF, &[item])
+    hash(LEAF_PREFIX, &[item])
 }
 
 /// A proof that an item is at a given index of a list (RFC 9162, section 2.1.3). It holds the sibling hashes
@@ -80,14 +80,14 @@ impl InclusionProof {
     /// Builds the proof for the leaf at index `index`, or returns `None` if the index is out of range. To
     /// build several proofs, use a [`ProofTree`].
     #[must_use]
-    pub fn for_leaf(leaves: &[Digest], index: usize) -> Option<Self> {
+    pub fn build_for_leaf(leaves: &[Digest], index: usize) -> Option<Self> {
         ProofTree::from_leaves(leaves.to_vec()).proof(index)
     }
 
     /// Returns whether this proves that `leaf` is at index `index` in a tree with `items` leaves and this
     /// `root` (RFC 9162, section 2.1.3.2).
     #[must_use]
-    pub fn proves(&self, leaf: Digest, index: u64, items: u64, root: Digest) -> bool {
+    pub fn proves_inclusion(&self, leaf: Digest, index: u64, items: u64, root: Digest) -> bool {
         if index >= items {
             return false;
         }
@@ -156,8 +156,9 @@ impl ProofTree {
 impl BorshDeserialize for InclusionProof {
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
         let claimed = u32::deserialize_reader(reader)?;
-        if claimed > MAX_PATH {
-            let error = format!("the proof path has {claimed} hashes; at most {MAX_PATH} are allowed");
+        if claimed > MAX_PROOF_LENGTH {
+            let error =
+                format!("the proof path has {claimed} hashes; at most {MAX_PROOF_LENGTH} are allowed");
             return Err(io::Error::new(io::ErrorKind::InvalidData, error));
         }
         (0..claimed).map(|_| Digest::deserialize_reader(reader)).collect::<io::Result<_>>().map(Self)
@@ -165,7 +166,7 @@ impl BorshDeserialize for InclusionProof {
 }
 
 fn node_hash(left: &Digest, right: &Digest) -> Digest {
-    hash(NODE, &[left.as_bytes(), right.as_bytes()])
+    hash(NODE_PREFIX, &[left.as_bytes(), right.as_bytes()])
 }
 
 fn hash(prefix: &[u8], parts: &[&[u8]]) -> Digest {
@@ -190,8 +191,13 @@ impl MerkleTree {
 #[doc(hidden)]
 impl InclusionProof {
     #[must_use]
+    pub fn proves(&self, leaf: Digest, index: u64, items: u64, root: Digest) -> bool {
+        self.proves_inclusion(leaf, index, items, root)
+    }
+
+    #[must_use]
     pub fn of(leaves: &[Digest], index: usize) -> Option<Self> {
-        Self::for_leaf(leaves, index)
+        Self::build_for_leaf(leaves, index)
     }
 }
 
@@ -206,13 +212,13 @@ impl ProofTree {
 
 #[cfg(test)]
 mod tests {
-    use super::{Digest, InclusionProof, LEAF, MerkleTree, NODE, hash, leaf_hash};
+    use super::{Digest, InclusionProof, LEAF_PREFIX, MerkleTree, NODE_PREFIX, hash, leaf_hash};
 
     /// Computes the Merkle Tree Hash exactly as RFC 9162, section 2.1.1, defines it.
     fn merkle_tree_hash(items: &[Vec<u8>]) -> Digest {
         match items {
             [] => Digest::of(&[]),
-            [item] => hash(LEAF, &[item]),
+            [item] => hash(LEAF_PREFIX, &[item]),
             _ => {
                 let mut split = 1;
                 while split * 2 < items.len() {
@@ -220,7 +226,7 @@ mod tests {
                 }
                 let (left, right) = items.split_at(split);
                 let (left, right) = (merkle_tree_hash(left), merkle_tree_hash(right));
-                hash(NODE, &[left.as_bytes(), right.as_bytes()])
+                hash(NODE_PREFIX, &[left.as_bytes(), right.as_bytes()])
             }
         }
     }
@@ -253,13 +259,13 @@ mod tests {
             let leaves: Vec<Digest> = items[..size].iter().map(|item| leaf_hash(item)).collect();
             let root = merkle_tree_hash(&items[..size]);
             for index in 0..size {
-                let proof = InclusionProof::for_leaf(&leaves, index).expect("the index is in range");
+                let proof = InclusionProof::build_for_leaf(&leaves, index).expect("the index is in range");
                 for claimed in 0..=size {
-                    let proven = proof.proves(leaves[index], claimed as u64, size as u64, root);
+                    let proven = proof.proves_inclusion(leaves[index], claimed as u64, size as u64, root);
                     assert_eq!(proven, claimed == index, "item {index} of {size}, claimed at {claimed}");
                 }
             }
-            assert_eq!(InclusionProof::for_leaf(&leaves, size), None);
+            assert_eq!(InclusionProof::build_for_leaf(&leaves, size), None);
         }
     }
 
@@ -268,17 +274,17 @@ mod tests {
         let items = items();
         let leaves: Vec<Digest> = items[..7].iter().map(|item| leaf_hash(item)).collect();
         let root = merkle_tree_hash(&items[..7]);
-        let proof = InclusionProof::for_leaf(&leaves, 2).expect("the index is in range");
-        assert!(proof.proves(leaves[2], 2, 7, root));
-        assert!(!proof.proves(leaf_hash(b"other"), 2, 7, root));
-        assert!(!proof.proves(leaves[2], 2, 7, Digest::ZERO));
+        let proof = InclusionProof::build_for_leaf(&leaves, 2).expect("the index is in range");
+        assert!(proof.proves_inclusion(leaves[2], 2, 7, root));
+        assert!(!proof.proves_inclusion(leaf_hash(b"other"), 2, 7, root));
+        assert!(!proof.proves_inclusion(leaves[2], 2, 7, Digest::ZERO));
         for items in [0, 2, 3, 4, 9, 100, u64::MAX] {
-            assert!(!proof.proves(leaves[2], 2, items, root), "of {items}");
+            assert!(!proof.proves_inclusion(leaves[2], 2, items, root), "of {items}");
         }
         let mut longer = proof.clone();
         longer.0.push(root);
-        assert!(!longer.proves(leaves[2], 2, 7, root));
+        assert!(!longer.proves_inclusion(leaves[2], 2, 7, root));
         let shorter = InclusionProof(proof.0[1..].to_vec());
-        assert!(!shorter.proves(leaves[2], 2, 7, root));
+        assert!(!shorter.proves_inclusion(leaves[2], 2, 7, root));
     }
 }

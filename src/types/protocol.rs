@@ -60,7 +60,16 @@ impl Protocol {
 
     /// Returns the protocol with this name, if there is one.
     #[must_use]
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|known| known.name() == name)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Protocol {
+    #[must_use]
+    pub fn named(name: &str) -> Option<Self> {
+        Self::from_name(name)
     }
 }

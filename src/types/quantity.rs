@@ -30,10 +30,10 @@ impl Quantity {
     /// The value 0.
     pub const ZERO: Self = Self(0);
     /// The value 1.
-    pub const ONE: Self = Self(Self::UNIT);
+    pub const ONE: Self = Self(Self::NANOS_PER_UNIT);
     /// The number of decimal places that a quantity stores.
     pub const SCALE: u32 = 9;
-    const UNIT: i128 = 1_000_000_000;
+    const NANOS_PER_UNIT: i128 = 1_000_000_000;
 
     /// Rounds a finite float to the nearest billionth. Ties round away from zero.
     ///
@@ -54,19 +54,19 @@ impl Quantity {
         // values lose no precision.
         let whole = value.trunc();
         let fraction = ((value - whole) * 1e9).round();
-        Ok(Self(whole as i128 * Self::UNIT + fraction as i128))
+        Ok(Self(whole as i128 * Self::NANOS_PER_UNIT + fraction as i128))
     }
 
     /// Converts a signed integer to a quantity.
     #[must_use]
     pub const fn from_i64(value: i64) -> Self {
-        Self(value as i128 * Self::UNIT)
+        Self(value as i128 * Self::NANOS_PER_UNIT)
     }
 
     /// Converts an unsigned integer to a quantity.
     #[must_use]
     pub const fn from_u64(value: u64) -> Self {
-        Self(value as i128 * Self::UNIT)
+        Self(value as i128 * Self::NANOS_PER_UNIT)
     }
 
     /// Creates a quantity from a count of billionths.
@@ -91,7 +91,9 @@ impl Quantity {
     /// Returns the value as an `i64`, or `None` if it has a fractional part or does not fit.
     #[must_use]
     pub fn to_i64(self) -> Option<i64> {
-        (self.0 % Self::UNIT == 0).then(|| i64::try_from(self.0 / Self::UNIT).ok()).flatten()
+        (self.0 % Self::NANOS_PER_UNIT == 0)
+            .then(|| i64::try_from(self.0 / Self::NANOS_PER_UNIT).ok())
+            .flatten()
     }
 
     /// Adds two quantities, saturating on overflow.
@@ -124,7 +126,8 @@ impl Quantity {
 
 impl fmt::Display for Quantity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (whole, fraction) = (self.0 / Self::UNIT, (self.0 % Self::UNIT).unsigned_abs());
+        let (whole, fraction) =
+            (self.0 / Self::NANOS_PER_UNIT, (self.0 % Self::NANOS_PER_UNIT).unsigned_abs());
         let sign = if self.0 < 0 && whole == 0 { "-" } else { "" };
         if fraction == 0 {
             write!(f, "{whole}")
@@ -151,7 +154,7 @@ impl FromStr for Quantity {
         }
         let whole: i128 = whole.parse().map_err(|_| refused())?;
         let fraction: i128 = format!("{fraction:0<9}").parse().map_err(|_| refused())?;
-        let nanos = whole * Self::UNIT + fraction;
+        let nanos = whole * Self::NANOS_PER_UNIT + fraction;
         Ok(Self(if negative { -nanos } else { nanos }))
     }
 }

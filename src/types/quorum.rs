@@ -55,14 +55,14 @@ impl CommitteeSize {
 
     /// Returns f, the number of Byzantine replicas that the committee tolerates.
     #[must_use]
-    pub const fn faults(self) -> usize {
+    pub const fn max_faults(self) -> usize {
         (self.replicas() - 1) / 3
     }
 
     /// Returns the number of distinct replicas that form a quorum.
     #[must_use]
     pub const fn quorum(self) -> usize {
-        (self.replicas() + self.faults()) / 2 + 1
+        (self.replicas() + self.max_faults()) / 2 + 1
     }
 
     /// Returns the leader of a view. Leaders rotate round-robin.
@@ -77,21 +77,31 @@ impl CommitteeSize {
 
     /// Returns f + 1, the smallest number of replicas that must include an honest one.
     #[must_use]
-    pub const fn one_honest(self) -> usize {
-        self.faults() + 1
+    pub const fn weak_quorum(self) -> usize {
+        self.max_faults() + 1
     }
 
     /// Returns 2f + 1, the smallest number of replicas among which the honest ones are always a majority. The
     /// median of that many replicas' values is therefore within the range of the honest values.
     #[must_use]
-    pub const fn honest_majority(self) -> usize {
-        2 * self.faults() + 1
+    pub const fn honest_majority_size(self) -> usize {
+        2 * self.max_faults() + 1
     }
 }
 
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl CommitteeSize {
+    #[must_use]
+    pub const fn faults(self) -> usize {
+        self.max_faults()
+    }
+
+    #[must_use]
+    pub const fn one_honest(self) -> usize {
+        self.weak_quorum()
+    }
+
     pub fn places(self) -> impl Iterator<Item = ReplicaIndex> + Clone {
         self.indices()
     }
@@ -105,11 +115,11 @@ mod tests {
     fn two_quorums_share_an_honest_replica_and_the_honest_can_decide_alone() {
         for n in 1..=usize::from(CommitteeSize::MAX) {
             let size = CommitteeSize::new(n).expect("n is in range");
-            let (f, q) = (size.faults(), size.quorum());
+            let (f, q) = (size.max_faults(), size.quorum());
             assert!(3 * f < n, "n={n}");
             assert!(2 * q - n > f, "two quorums of {q} in {n} share more than {f}");
             assert!(q <= n - f, "the honest replicas of {n} are a quorum");
-            assert_eq!(size.one_honest(), f + 1, "one_honest must be f + 1 for n={n}");
+            assert_eq!(size.weak_quorum(), f + 1, "one_honest must be f + 1 for n={n}");
         }
     }
 

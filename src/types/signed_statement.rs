@@ -45,7 +45,7 @@ pub enum Evidence {
 impl Evidence {
     /// Creates evidence from two conflicting statements. The result does not depend on their order.
     #[must_use]
-    pub fn contradiction(offender: ReplicaIndex, one: SignedStatement, other: SignedStatement) -> Self {
+    pub fn from_contradiction(offender: ReplicaIndex, one: SignedStatement, other: SignedStatement) -> Self {
         let statements = if one <= other { [one, other] } else { [other, one] };
         Self::Contradiction { offender, statements }
     }
@@ -56,5 +56,14 @@ impl Evidence {
         match self {
             Self::Contradiction { offender, .. } | Self::InvalidCertificate { offender, .. } => *offender,
         }
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Evidence {
+    #[must_use]
+    pub fn contradiction(offender: ReplicaIndex, one: SignedStatement, other: SignedStatement) -> Self {
+        Self::from_contradiction(offender, one, other)
     }
 }

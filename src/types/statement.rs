@@ -1,8 +1,8 @@
 //! Domain separation: the exact bytes that a replica signs for consensus and for reports.
 //!
 //! The bytes are `"quorate/1" 0x00`, the kind, the cluster, the epoch, the protocol, and the length-prefixed
-//! body. They cover everything that a receiver uses. Documents use [`crate::pae`] instead, whose output
-//! starts with `DSSEv1` and so can never collide with a statement.
+//! body. They cover everything that a receiver uses. Documents use [`crate::encode_pae`] instead, whose
+//! output starts with `DSSEv1` and so can never collide with a statement.
 
 use borsh::BorshSerialize;
 
@@ -44,7 +44,7 @@ pub enum StatementKind {
 impl StatementKind {
     /// Returns the kind with this number, if there is one.
     #[must_use]
-    pub const fn numbered(number: u8) -> Option<Self> {
+    pub const fn from_number(number: u8) -> Option<Self> {
         match number {
             1 => Some(Self::Proposal),
             2 => Some(Self::Vote),
@@ -76,13 +76,13 @@ pub struct Domain {
 }
 
 /// The prefix of every statement: the product name and the encoding version.
-const PREFIX: &[u8] = b"quorate/1\0";
+const STATEMENT_PREFIX: &[u8] = b"quorate/1\0";
 
 /// Returns the bytes to sign for a statement.
 #[must_use]
 pub fn statement_bytes(kind: StatementKind, domain: &Domain, body: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(PREFIX.len() + 1 + 32 + 8 + 1 + 8 + body.len());
-    bytes.extend_from_slice(PREFIX);
+    let mut bytes = Vec::with_capacity(STATEMENT_PREFIX.len() + 1 + 32 + 8 + 1 + 8 + body.len());
+    bytes.extend_from_slice(STATEMENT_PREFIX);
     bytes.push(kind as u8);
     bytes.extend_from_slice(domain.cluster.as_bytes());
     bytes.extend_from_slice(&domain.epoch.number().to_le_bytes());
@@ -107,7 +107,7 @@ impl<'a> ParsedStatement<'a> {
     /// Parses the output of [`statement_bytes`]. Returns `None` for any other input.
     #[must_use]
     pub fn read(bytes: &'a [u8]) -> Option<Self> {
-        let (kind, rest) = bytes.strip_prefix(PREFIX)?.split_first()?;
+        let (kind, rest) = bytes.strip_prefix(STATEMENT_PREFIX)?.split_first()?;
         let (cluster, rest) = rest.split_first_chunk::<32>()?;
         let (epoch, rest) = rest.split_first_chunk::<8>()?;
         let (protocol, rest) = rest.split_first()?;
@@ -117,8 +117,17 @@ impl<'a> ParsedStatement<'a> {
             epoch: Epoch::new(u64::from_le_bytes(*epoch)),
             protocol: *protocol,
         };
-        let kind = StatementKind::numbered(*kind)?;
+        let kind = StatementKind::from_number(*kind)?;
         (u64::from_le_bytes(*length) == body.len() as u64).then_some(Self { kind, domain, body })
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl StatementKind {
+    #[must_use]
+    pub const fn numbered(number: u8) -> Option<Self> {
+        Self::from_number(number)
     }
 }
 
@@ -139,7 +148,7 @@ mod tests {
         let longer = [&bytes[..], b"."].concat();
         assert_eq!(ParsedStatement::read(&longer), None, "bytes after the body");
         for number in 0..=u8::MAX {
-            let kind = StatementKind::numbered(number);
+            let kind = StatementKind::from_number(number);
             assert!(kind.is_none_or(|kind| kind as u8 == number), "kind {number}");
         }
     }

@@ -179,7 +179,7 @@ impl WindowIndex {
     /// # Panics
     /// Panics if `length` is zero. Parameter validation rejects that window length earlier.
     #[must_use]
-    pub const fn containing(time: UnixMillis, length: Millis) -> Self {
+    pub const fn from_time(time: UnixMillis, length: Millis) -> Self {
         Self(time.0 / length.0)
     }
 
@@ -197,16 +197,16 @@ impl WindowIndex {
 
     /// Returns the window's end time (exclusive).
     #[must_use]
-    pub const fn close(self, length: Millis) -> UnixMillis {
+    pub const fn end_time(self, length: Millis) -> UnixMillis {
         UnixMillis(self.0.saturating_add(1).saturating_mul(length.0))
     }
 
     /// Converts from window length `before` to length `now`. Returns the new window that contains this
     /// window's last millisecond.
     #[must_use]
-    pub fn resized(self, before: Millis, now: Millis) -> Self {
-        let last = self.close(before).as_millis().saturating_sub(1);
-        Self::containing(UnixMillis::new(last), now)
+    pub fn convert_length(self, before: Millis, now: Millis) -> Self {
+        let last = self.end_time(before).as_millis().saturating_sub(1);
+        Self::from_time(UnixMillis::new(last), now)
     }
 
     /// Returns the next window.
@@ -219,5 +219,24 @@ impl WindowIndex {
 impl fmt::Display for WindowIndex {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "w{}", self.0)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl WindowIndex {
+    #[must_use]
+    pub const fn containing(time: UnixMillis, length: Millis) -> Self {
+        Self::from_time(time, length)
+    }
+
+    #[must_use]
+    pub const fn close(self, length: Millis) -> UnixMillis {
+        self.end_time(length)
+    }
+
+    #[must_use]
+    pub fn resized(self, before: Millis, now: Millis) -> Self {
+        self.convert_length(before, now)
     }
 }

@@ -8,7 +8,7 @@ use std::fmt;
 use crate::UnixMillis;
 
 /// The period of the Gregorian calendar: 400 years, or 146,097 days.
-const ERA_MILLIS: u64 = 146_097 * 86_400_000;
+const GREGORIAN_CYCLE_MILLIS: u64 = 146_097 * 86_400_000;
 
 /// A timestamp that displays as a UTC date and time.
 #[derive(Clone, Copy, Debug)]
@@ -17,7 +17,7 @@ pub struct Utc(pub UnixMillis);
 impl Utc {
     /// Formats the timestamp as RFC 3339 with milliseconds, for external APIs.
     #[must_use]
-    pub fn rfc_3339(self) -> String {
+    pub fn to_rfc_3339(self) -> String {
         self.to_string().trim_end_matches(" UTC").replacen(' ', "T", 1) + "Z"
     }
 }
@@ -26,11 +26,21 @@ impl fmt::Display for Utc {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // jiff supports years up to 9999, but a document can contain any `u64`. Whole 400-year eras change
         // only the year.
-        let (eras, rest) = (self.0.as_millis() / ERA_MILLIS, self.0.as_millis() % ERA_MILLIS);
+        let (eras, rest) =
+            (self.0.as_millis() / GREGORIAN_CYCLE_MILLIS, self.0.as_millis() % GREGORIAN_CYCLE_MILLIS);
         let rest = Timestamp::from_millisecond(rest.cast_signed()).expect("it is before the year 2370");
         let time = Offset::UTC.to_datetime(rest);
         let year = eras.cast_signed() * 400 + i64::from(time.year());
         write!(f, "{year}-{}.{:03} UTC", time.strftime("%m-%d %H:%M:%S"), time.millisecond())
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Utc {
+    #[must_use]
+    pub fn rfc_3339(self) -> String {
+        self.to_rfc_3339()
     }
 }
 
@@ -54,7 +64,7 @@ mod tests {
         ] {
             assert_eq!(Utc(UnixMillis::new(millis)).to_string(), text);
         }
-        let api = Utc(UnixMillis::new(1_700_000_000_123)).rfc_3339();
+        let api = Utc(UnixMillis::new(1_700_000_000_123)).to_rfc_3339();
         assert_eq!(api, "2023-11-14T22:13:20.123Z");
     }
 }

@@ -13,16 +13,16 @@ use std::{
     process::{Child, Stdio},
 };
 
-use crate::harness::cluster::{DevTestCluster, Options, REPLICAS, TARGET, quorate};
+use crate::harness::cluster::{ClusterOptions, DevTestCluster, EXAMPLE_TARGET_ID, REPLICAS, quorate_command};
 use axum::http::StatusCode;
-use quorate_config::bootstrap::Layout;
-use quorate_runtime::lifecycle::END_WITH_PARENT;
+use quorate_config::bootstrap::ClusterLayout;
+use quorate_runtime::lifecycle::EXIT_WITH_PARENT_ENV;
 use quorate_types::TargetId;
 use recorded::{PASSWORD, RecordedAirflow, USER};
 use serde_json::{Value, json};
 
 /// A backlog that exceeds the example policy's threshold of 20.
-const BACKLOG: i64 = 30;
+const HIGH_BACKLOG: i64 = 30;
 
 /// An agent process that is killed on drop.
 struct AirflowAgentProcess(Child);
@@ -30,15 +30,15 @@ struct AirflowAgentProcess(Child);
 impl AirflowAgentProcess {
     /// Starts an agent for the cluster's target, acting on the Airflow pool `extract_pool`.
     fn start(cluster: &DevTestCluster, airflow: &RecordedAirflow) -> Self {
-        let layout = Layout::new(cluster.directory().to_owned());
-        let target = TargetId::new(TARGET).expect("a valid name");
+        let layout = ClusterLayout::new(cluster.directory().to_owned());
+        let target = TargetId::new(EXAMPLE_TARGET_ID).expect("a valid name");
         let password = cluster.directory().join("airflow-password");
         fs::write(&password, PASSWORD).expect("the directory is writable");
         fs::set_permissions(&password, Permissions::from_mode(0o600)).expect("the test has write access");
         let log =
             |name: &str| File::create(cluster.directory().join(name)).expect("the directory is writable");
-        let mut command = quorate();
-        command.args(["-o", "jsonl", "agent", "run", "--target", TARGET, "--stale-after", "10"]);
+        let mut command = quorate_command();
+        command.args(["-o", "jsonl", "agent", "run", "--target", EXAMPLE_TARGET_ID, "--stale-after", "10"]);
         for index in 0..REPLICAS {
             command.arg("--replica").arg(format!("http://{}", cluster.http_address(index)));
         }
@@ -47,12 +47,12 @@ impl AirflowAgentProcess {
             .args(["--airflow-user", USER, "--airflow-password-file"])
             .arg(&password)
             .arg("--root")
-            .arg(layout.root())
+            .arg(layout.root_path())
             .arg("--key")
-            .arg(layout.agent_key(&target))
+            .arg(layout.agent_key_path(&target))
             .arg("--state-dir")
-            .arg(layout.agent(&target).join("state"))
-            .env(END_WITH_PARENT, "1")
+            .arg(layout.agent_dir(&target).join("state"))
+            .env(EXIT_WITH_PARENT_ENV, "1")
             .stdin(Stdio::piped())
             .stdout(log("agent.jsonl"))
             .stderr(log("agent.log"));
@@ -70,7 +70,7 @@ impl Drop for AirflowAgentProcess {
 
 /// Waits for the agent's first event of type `event` that matches the predicate.
 fn wait_for_agent_event(cluster: &DevTestCluster, event: &str, is_it: impl Fn(&Value) -> bool) -> Value {
-    cluster.eventually(&format!("{event} of the agent"), || {
+    cluster.wait_for(&format!("{event} of the agent"), || {
         let text = fs::read_to_string(cluster.directory().join("agent.jsonl")).unwrap_or_default();
         // The last line may be half written.
         let mut all = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
@@ -82,7 +82,7 @@ fn wait_for_agent_event(cluster: &DevTestCluster, event: &str, is_it: impl Fn(&V
 fn a_change_rejected_by_airflow_has_no_effect_and_the_next_plan_changes_the_pool() {
     let runtime = tokio::runtime::Runtime::new().expect("threads can be started");
     let airflow = runtime.block_on(RecordedAirflow::start());
-    let cluster = DevTestCluster::start(&Options { no_agents: true, ..Options::default() });
+    let cluster = DevTestCluster::start(&ClusterOptions { no_agents: true, ..ClusterOptions::default() });
     let _agent = AirflowAgentProcess::start(&cluster, &airflow);
     wait_for_agent_event(&cluster, "started", |_| true);
     let engine = cluster.start_engine();
@@ -90,8 +90,8 @@ fn a_change_rejected_by_airflow_has_no_effect_and_the_next_plan_changes_the_pool
         reported["series"] != 0 && reported["reports"] == REPLICAS
     });
 
-    airflow.engine().refuses_changes = Some(StatusCode::FORBIDDEN);
-    engine.set_backlog(BACKLOG);
+    airflow.lock_state().refuses_changes = Some(StatusCode::FORBIDDEN);
+    engine.set_backlog(HIGH_BACKLOG);
     let refused = cluster.wait_for_event("r0", "receipt_logged", |receipt| {
         receipt["outcome"] == json!({ "kind": "refused", "why": "target_failed" })
     });
@@ -99,15 +99,15 @@ fn a_change_rejected_by_airflow_has_no_effect_and_the_next_plan_changes_the_pool
     let error = failed["error"].as_str().expect("the event has an error message");
     assert!(error.contains("cannot set Airflow pool extract_pool to 6 slots"), "{error}");
     assert!(error.contains("403 Forbidden") && error.contains("next:"), "{error}");
-    assert_eq!(airflow.engine().slots["extract_pool"], 3);
+    assert_eq!(airflow.lock_state().slots["extract_pool"], 3);
 
     // Expire the token as well. The agent must log in again automatically.
-    airflow.engine().refuses_changes = None;
-    airflow.engine().token = "token-2".to_owned();
+    airflow.lock_state().refuses_changes = None;
+    airflow.lock_state().token = "token-2".to_owned();
     let applied = cluster.wait_for_event("r0", "receipt_logged", |receipt| {
         receipt["seq"].as_u64() > refused["seq"].as_u64() && receipt["outcome"]["kind"] == "applied"
     });
-    assert_eq!(airflow.engine().slots["extract_pool"], 6);
+    assert_eq!(airflow.lock_state().slots["extract_pool"], 6);
     let read_back = wait_for_agent_event(&cluster, "read_back", |read| read["seq"] == applied["seq"]);
     assert_eq!(read_back["state"], json!({ "kind": "slots", "slots": 6 }));
     let text = fs::read_to_string(cluster.directory().join("agent.log")).unwrap_or_default();

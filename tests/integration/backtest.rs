@@ -213,7 +213,7 @@ while True:
     let state = || std::fs::read_to_string(format!("/proc/{}/stat", number.trim())).unwrap_or_default();
     // A killed process takes a moment to exit, and longer on a loaded machine.
     let is_gone = || (state().is_empty() || state().contains(") Z ")).then_some(());
-    crate::harness::poll(is_gone)
+    crate::harness::poll_until_some(is_gone)
         .unwrap_or_else(|| panic!("the child process is still running: {}", state()));
 }
 

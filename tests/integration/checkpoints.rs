@@ -19,7 +19,7 @@ use serde_json::Value;
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
 
 /// A backlog that exceeds the example policy's threshold of 20.
-const BACKLOG: i64 = 30;
+const HIGH_BACKLOG: i64 = 30;
 
 /// The maximum number of segments in a pruned journal. It allows for two checkpoint records with the entries
 /// after each, a third checkpoint record that is being started, and the entries that a database still needs
@@ -32,12 +32,12 @@ async fn a_new_replica_with_an_empty_disk_and_database_joins_a_pruned_cluster() 
     let mut cluster = ManualCluster::create(&[Some(first.clone()), None, None, Some(last)]);
     (0..3).for_each(|index| cluster.start(index));
     let engine = MockTelemetryEngine::start(cluster.http.clone());
-    engine.set_backlog(BACKLOG);
-    let plan = cluster.eventually("a logged plan", || cluster.newest_plan(0));
+    engine.set_backlog(HIGH_BACKLOG);
+    let plan = cluster.wait_for("a logged plan", || cluster.newest_plan(0));
     engine.set_backlog(0);
     cluster.wait_for_checkpoints(0, 4);
     for index in 0..3 {
-        cluster.eventually("the first segment to be gone", || {
+        cluster.wait_for("the first segment to be gone", || {
             cluster
                 .journal_segments(index)
                 .first()
@@ -48,18 +48,18 @@ async fn a_new_replica_with_an_empty_disk_and_database_joins_a_pruned_cluster() 
 
     cluster.start(3);
     let installed = cluster
-        .eventually("r3 to install a certified state", || cluster.events(3, "installed").first().cloned());
+        .wait_for("r3 to install a certified state", || cluster.events(3, "installed").first().cloned());
     let height = Height::new(installed["height"].as_u64().expect("it is a number"));
-    let served = cluster.eventually("a plan at r3", || cluster.newest_plan(3));
+    let served = cluster.wait_for("a plan at r3", || cluster.newest_plan(3));
     assert_eq!(served, plan, "r3 serves the plan that was logged before it joined");
-    cluster.eventually("r3's reports to count", || {
+    cluster.wait_for("r3's reports to count", || {
         let all = |reported: &Value| reported["reports"] == REPLICAS;
         cluster.events(0, "window_final").into_iter().find(all)
     });
     cluster.wait_for_agreement_above(3, 0, height);
-    engine.set_backlog(2 * BACKLOG);
-    cluster.eventually("r3's signature under a plan or head that r3 serves", || cluster.status(3)?.head);
-    let stored = cluster.eventually("r3's database to follow", || {
+    engine.set_backlog(2 * HIGH_BACKLOG);
+    cluster.wait_for("r3's signature under a plan or head that r3 serves", || cluster.status(3)?.head);
+    let stored = cluster.wait_for("r3's database to follow", || {
         let store = cluster.status(3)?.store;
         (store.gap.is_some() && store.applied_height > height).then_some(store)
     });
@@ -81,7 +81,7 @@ async fn a_new_replica_with_an_empty_disk_and_database_joins_a_pruned_cluster() 
     recreate_database(&first).await;
     run_postgres_tool("pg_restore", &["--exit-on-error", "--dbname", &first, &backup.to_string_lossy()]);
     let height = cluster.status(0).expect("the replica is running").height;
-    let stored = cluster.eventually("r0's database to resume", || {
+    let stored = cluster.wait_for("r0's database to resume", || {
         let store = cluster.status(0)?.store;
         (store.state == StoreState::Storing && store.applied_height > height).then_some(store)
     });
@@ -128,16 +128,16 @@ async fn a_replica_that_was_down_for_many_checkpoints_catches_up_under_load_and_
     let left_at = cluster.wait_for_checkpoints(0, 6);
 
     cluster.start(2);
-    cluster.eventually("r2 to install a certified state", || cluster.events(2, "installed").last().cloned());
+    cluster.wait_for("r2 to install a certified state", || cluster.events(2, "installed").last().cloned());
     cluster.wait_for_agreement_above(2, 0, left_at);
-    cluster.eventually("r2 to be ready", || cluster.status(2)?.is_ready().then_some(()));
+    cluster.wait_for("r2 to be ready", || cluster.status(2)?.is_ready().then_some(()));
 
     // An empty database is filled from the remaining journal entries and reports the gap. The extent of the
     // gap depends on a race between the database and journal pruning.
     cluster.kill(0);
     cluster.write_database_url(0, &second);
     cluster.start(0);
-    let store = cluster.eventually("r0's empty database to follow", || {
+    let store = cluster.wait_for("r0's empty database to follow", || {
         let store = cluster.status(0)?.store;
         (store.gap.is_some() && store.lag_heights < CHECKPOINT_INTERVAL).then_some(store)
     });

@@ -8,14 +8,14 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
-fn quorate(arguments: &[&str]) -> Command {
+fn quorate_command(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
     command.args(arguments).stdin(Stdio::null());
     command
 }
 
 fn run(arguments: &[&str]) -> (Option<i32>, String, String) {
-    decode_output(quorate(arguments).output().expect("the binary starts"))
+    decode_output(quorate_command(arguments).output().expect("the binary starts"))
 }
 
 fn decode_output(output: Output) -> (Option<i32>, String, String) {
@@ -66,11 +66,11 @@ fn run_hazards(arguments: &[&str]) -> Vec<String> {
 
 #[test]
 fn hazards_are_found_in_lineage_recorded_from_a_real_airflow() {
-    const RACES: &str = "examples/lineage/airflow-races.jsonl.gz";
-    let (found, read) = (run_hazards(&[RACES]), "read_while_written revenue");
+    const RACES_RECORDING_PATH: &str = "examples/lineage/airflow-races.jsonl.gz";
+    let (found, read) = (run_hazards(&[RACES_RECORDING_PATH]), "read_while_written revenue");
     assert_eq!(found, ["lost_update stock", read, "two_writers revenue", read, "waiting_circle produce"]);
-    assert!(run_hazards(&[RACES, "--all"]).len() > found.len());
-    let (code, stdout, _) = run(&["hazards", "--check", "--in", RACES]);
+    assert!(run_hazards(&[RACES_RECORDING_PATH, "--all"]).len() > found.len());
+    let (code, stdout, _) = run(&["hazards", "--check", "--in", RACES_RECORDING_PATH]);
     assert_eq!(code, Some(3));
     let first = stdout.split("\n\n").next().expect("there is a finding");
     assert!(include_str!("../../docs/hazards.md").contains(first), "{first}");
@@ -197,7 +197,8 @@ fn output_is_intact_for_every_path_that_refers_to_stdout() {
     let path = |path: &Path| path.to_str().expect("it is UTF-8").to_owned();
     for name in ["-", "/dev/stdout", "/proc/self/fd/1", &path(&out)] {
         let stdout = File::create(&out).expect("the test has write access");
-        let output = quorate(&["analyze", "--in", &path(&input), "--out", name]).stdout(stdout).output();
+        let output =
+            quorate_command(&["analyze", "--in", &path(&input), "--out", name]).stdout(stdout).output();
         let (code, _, stderr) = decode_output(output.expect("the binary starts"));
         assert_eq!((code, stderr.as_str()), (Some(0), ""), "{name}");
         let table = std::fs::read_to_string(&out).expect("it was written");
@@ -232,7 +233,7 @@ fn a_broken_pipe_makes_the_command_exit_silently() {
     for arguments in [["config", "example"].as_slice(), &["--help"]] {
         let (reader, writer) = io::pipe().expect("a pipe can be made");
         drop(reader);
-        let output = quorate(arguments).stdout(writer).output().expect("the binary starts");
+        let output = quorate_command(arguments).stdout(writer).output().expect("the binary starts");
         let (code, _, stderr) = decode_output(output);
         assert_eq!((code, stderr.as_str()), (Some(0), ""), "{arguments:?}");
     }
@@ -241,7 +242,7 @@ fn a_broken_pipe_makes_the_command_exit_silently() {
 #[test]
 fn a_full_disk_is_reported_as_an_error() {
     let full = File::options().write(true).open("/dev/full").expect("/dev/full exists");
-    let output = quorate(&["config", "example"]).stdout(full).output().expect("the binary starts");
+    let output = quorate_command(&["config", "example"]).stdout(full).output().expect("the binary starts");
     let (code, _, stderr) = decode_output(output);
     assert_eq!(code, Some(1));
     assert!(stderr.contains("cannot write to standard output"), "{stderr}");
@@ -293,7 +294,7 @@ fn policy_check_warns_instead_of_failing_if_replicas_set_by_environment_variable
     drop(listener);
     let check = ["policy", "check", concat!(env!("CARGO_MANIFEST_DIR"), "/examples/policies/races.toml")];
     let (code, out, _) =
-        decode_output(quorate(&check).env("QUORATE_REPLICAS", &url).output().expect("it starts"));
+        decode_output(quorate_command(&check).env("QUORATE_REPLICAS", &url).output().expect("it starts"));
     assert!(code == Some(0) && out.contains("no replica in QUORATE_REPLICAS responded"), "{out}");
     assert_eq!(run(&[&check[..], &["--replica", &url]].concat()).0, Some(1));
 }

@@ -12,19 +12,19 @@ use std::{
 
 use crate::harness::{
     adversaries,
-    cluster::{DevTestCluster, Options, REPLICAS, quorate},
+    cluster::{ClusterOptions, DevTestCluster, REPLICAS, quorate_command},
     http,
     processes::{self, Signal},
 };
 use quorate_api::status::VitalKind;
-use quorate_config::{ReplicaConfig, ReplicaFlags, bootstrap::Layout};
+use quorate_config::{ReplicaConfig, ReplicaFlags, bootstrap::ClusterLayout};
 use quorate_knowledge::conduct::{ConductOverview, ConductPattern, ConductResponse};
 use quorate_types::{Protocol, ReplicaIndex};
 use serde_json::Value;
 use sqlx::{Connection as _, PgConnection};
 
 fn start_cluster() -> DevTestCluster {
-    let cluster = DevTestCluster::start(&Options { no_agents: true, ..Options::default() });
+    let cluster = DevTestCluster::start(&ClusterOptions { no_agents: true, ..ClusterOptions::default() });
     cluster.wait_for_event("r0", "window_final", |reported| reported["reports"] == REPLICAS);
     cluster
 }
@@ -35,7 +35,7 @@ fn run(cluster: &DevTestCluster, operator: Option<usize>, words: &str) -> Output
 
 /// Runs a command that contacts no replica.
 fn run_offline(cluster: &DevTestCluster, words: &str) -> Output {
-    quorate()
+    quorate_command()
         .current_dir(cluster.directory())
         .args(["-o", "jsonl"])
         .args(words.split(' '))
@@ -63,12 +63,12 @@ fn wait_for_conduct(
     what: &str,
     holds: impl Fn(&ConductOverview) -> bool,
 ) -> ConductOverview {
-    cluster.eventually(what, || cluster.status(0)?.conduct.filter(&holds))
+    cluster.wait_for(what, || cluster.status(0)?.conduct.filter(&holds))
 }
 
 /// Returns the entries of a replica's conduct case (the record of its misbehaviour) that are stored in the
 /// database of replica r0.
-fn stored_case(cluster: &DevTestCluster, replica: i32) -> Option<Vec<String>> {
+fn stored_conduct_entries(cluster: &DevTestCluster, replica: i32) -> Option<Vec<String>> {
     let flags = ReplicaFlags { config: Some(cluster.replica_file(0)), ..ReplicaFlags::default() };
     let url = ReplicaConfig::resolve(flags).expect("the replica runs with it").database?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
@@ -111,7 +111,7 @@ fn a_double_voter_is_quarantined_with_offline_proof_and_the_owners_lift_the_quar
         })
     };
     let accounts =
-        cluster.eventually("the case in Postgres", || stored_case(&cluster, 3).filter(is_reported));
+        cluster.wait_for("the case in Postgres", || stored_conduct_entries(&cluster, 3).filter(is_reported));
     assert!(accounts.iter().any(|account| account.starts_with("double_vote, view")), "{accounts:?}");
 
     let shown = last_json_line(&run(&cluster, None, "replica show r3 --out case.json"), 0);
@@ -144,7 +144,7 @@ fn a_double_voter_is_quarantined_with_offline_proof_and_the_owners_lift_the_quar
 }
 
 /// Returns the value of one of replica r1's conduct counters, as confirmed by f + 1 of its peers.
-fn merged_counter(cluster: &DevTestCluster, counter: &str) -> u64 {
+fn confirmed_conduct_count(cluster: &DevTestCluster, counter: &str) -> u64 {
     last_json_line(&run(cluster, None, "replica show r1"), 0)["merged"][counter].as_u64().unwrap_or(0)
 }
 
@@ -155,10 +155,10 @@ fn spawn_drill(cluster: &DevTestCluster, words: &str) -> Child {
 
 /// Runs a drill (a fault-injection exercise) on replica r1 until the injected fault is observable, and
 /// returns the running command. Retries if the drill is refused or aborted because of a slow replica.
-fn drill_until(cluster: &DevTestCluster, failure: &str, shows: impl Fn() -> bool) -> Child {
+fn start_drill_and_await_fault(cluster: &DevTestCluster, failure: &str, shows: impl Fn() -> bool) -> Child {
     let words = format!("drill {failure} r1 --for 5m");
     let mut drill = spawn_drill(cluster, &words);
-    cluster.eventually(failure, || {
+    cluster.wait_for(failure, || {
         if drill.try_wait().expect("the child process can be awaited").is_some() {
             drill = spawn_drill(cluster, &words);
         }
@@ -174,13 +174,13 @@ fn each_drill_injects_its_fault_and_produces_a_report() {
     let engine = cluster.start_engine();
     let refused = run(&cluster, Some(0), "drill stop-leader r1");
     last_json_line(&refused, 4);
-    let report = cluster.eventually("a drill to run to completion", || {
+    let report = cluster.wait_for("a drill to run to completion", || {
         Some(run(&cluster, Some(1), "drill stop-leader r1 --for 3s")).filter(|output| output.status.success())
     });
     let report = last_json_line(&report, 0);
     assert_eq!(report["end"]["why"], "completed");
     assert!(report["measured"]["r0"]["during"]["seconds"].as_u64() >= Some(2), "{report}");
-    assert!(merged_counter(&cluster, "proposals_withheld") > 0);
+    assert!(confirmed_conduct_count(&cluster, "proposals_withheld") > 0);
 
     let vital = |index, kind, peer: Option<u16>| {
         let mut vitals = cluster.status(index)?.vitals.into_iter();
@@ -203,22 +203,22 @@ fn each_drill_injects_its_fault_and_produces_a_report() {
         }),
     ];
     for (failure, shows) in failures {
-        let drill = drill_until(&cluster, failure, shows);
-        processes::signal(drill.id(), Signal::INT);
+        let drill = start_drill_and_await_fault(&cluster, failure, shows);
+        processes::send_signal(drill.id(), Signal::INT);
         drill.wait_with_output().expect("the child process can be awaited");
-        cluster.eventually("the injected fault to clear", || {
+        cluster.wait_for("the injected fault to clear", || {
             (cluster.status(1)?.drill?.is_over && !shows()).then_some(())
         });
     }
 
     // r1 detects that the drill was stopped, even while partitioned from all peers.
-    let drill = drill_until(&cluster, "cut-links", || true);
+    let drill = start_drill_and_await_fault(&cluster, "cut-links", || true);
     run(&cluster, Some(2), "drill end");
     last_json_line(&drill.wait_with_output().expect("the child process can be awaited"), 3);
-    cluster.eventually("the cut to end", || cluster.status(1)?.drill?.is_over.then_some(()));
+    cluster.wait_for("the cut to end", || cluster.status(1)?.drill?.is_over.then_some(()));
 
     // With r1 partitioned and r3 down, no quorum is left to stop the drill.
-    let drill = drill_until(&cluster, "cut-links", || true);
+    let drill = start_drill_and_await_fault(&cluster, "cut-links", || true);
     cluster.kill(&[3]);
     let report = last_json_line(&drill.wait_with_output().expect("the child process can be awaited"), 3);
     assert_eq!(report["end"]["why"], "failure", "{report}");
@@ -239,7 +239,7 @@ fn submit_standby_root(
     );
     let fingerprint = proposal["fingerprint"].as_str().expect("it has one").replace(' ', "");
     for owner in 0..3 {
-        let key = Layout::new(cluster.directory().to_owned()).owner_key(owner);
+        let key = ClusterLayout::new(cluster.directory().to_owned()).owner_key_path(owner);
         let flags = format!(
             "--after {after} --owner-key {} --root {protocol}.json --fingerprint {fingerprint}",
             key.display()
@@ -273,5 +273,5 @@ fn pre_signed_roots_switch_the_consensus_protocol_when_the_threat_level_changes(
     let back = wait_for_conduct(&cluster, "the third epoch", |it| it.epoch.number() == 3);
     let switches: Vec<_> = back.threat.history.iter().filter_map(|change| Some(change.switch?.1)).collect();
     assert_eq!((switches, back.protocol), (vec![Protocol::Pbft, Protocol::HotStuff2], Protocol::HotStuff2));
-    cluster.eventually("r3 to follow", || (cluster.status(3)?.epoch.number() == 3).then_some(()));
+    cluster.wait_for("r3 to follow", || (cluster.status(3)?.epoch.number() == 3).then_some(()));
 }

@@ -27,10 +27,10 @@ use quorate_knowledge::log::{change::FoldChange, command::EncodedCommand};
 use quorate_monitor::{Batch, Monitor, MonitorParameters};
 use quorate_types::{
     Committee, Digest, Envelope, Epoch, Millis, ReplicaIndex, SecretKey, SourceId, TargetId, UnixMillis,
-    View, WindowIndex, pae,
+    View, WindowIndex, encode_pae,
 };
 
-const REPLICAS: u16 = 4;
+const REPLICA_COUNT: u16 = 4;
 
 /// The plans and findings of one run. Times are milliseconds since the recording's first request.
 #[derive(Debug, Default, PartialEq)]
@@ -51,7 +51,7 @@ impl Decisions {
 
     /// Returns only the parts of the decisions that contain no names: their times, state transitions and
     /// reasons.
-    fn without_names(&self) -> impl PartialEq + std::fmt::Debug + use<> {
+    fn name_independent_fields(&self) -> impl PartialEq + std::fmt::Debug + use<> {
         let plans: Vec<_> = self
             .plans
             .iter()
@@ -113,7 +113,7 @@ fn parse_genesis(text: &str) -> Genesis {
 struct ShuffleRng(u64);
 
 impl ShuffleRng {
-    fn below(&mut self, bound: usize) -> usize {
+    fn next_below(&mut self, bound: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut bits = self.0;
         bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -123,7 +123,7 @@ impl ShuffleRng {
 
     fn shuffle<T>(&mut self, items: &mut [T]) {
         for last in (1..items.len()).rev() {
-            items.swap(last, self.below(last + 1));
+            items.swap(last, self.next_below(last + 1));
         }
     }
 }
@@ -148,7 +148,7 @@ impl DeliveryOrder {
         random.shuffle(&mut points);
         let mut cut = vec![Batch::default()];
         for (series, sample) in points {
-            if random.below(20) == 0 {
+            if random.next_below(20) == 0 {
                 cut.push(Batch::default());
             }
             cut.last_mut().expect("there is one").push(&series, sample);
@@ -165,7 +165,7 @@ impl DeliveryOrder {
         random.shuffle(&mut commands);
         let mut blocks = vec![Vec::new()];
         for command in commands {
-            if random.below(2) == 0 {
+            if random.next_below(2) == 0 {
                 blocks.push(Vec::new());
             }
             blocks.last_mut().expect("there is one").push(command);
@@ -194,7 +194,7 @@ impl InProcessCluster {
         let committee = Committee::new(Digest::of(b"cluster"), Epoch::new(1), members).expect("four keys");
         let committee = Arc::new(committee);
         let window = genesis.parameters.window;
-        let started_at = WindowIndex::containing(first, window).start(window);
+        let started_at = WindowIndex::from_time(first, window).start(window);
         let monitor = Monitor::new(
             MonitorParameters::from_cluster_parameters(genesis.rules, &genesis.parameters),
             started_at,
@@ -211,12 +211,12 @@ impl InProcessCluster {
             Cycle::new(config).expect("the genesis is sound")
         };
         Self {
-            cycles: (0..REPLICAS).zip(&keys).map(|(index, key)| cycle(index, key)).collect(),
-            monitors: vec![monitor; usize::from(REPLICAS)],
+            cycles: (0..REPLICA_COUNT).zip(&keys).map(|(index, key)| cycle(index, key)).collect(),
+            monitors: vec![monitor; usize::from(REPLICA_COUNT)],
             tip: QuorumCertificate::genesis(&committee),
             submitted: Vec::new(),
             endorsements: Vec::new(),
-            decisions: (0..REPLICAS).map(|_| Decisions::default()).collect(),
+            decisions: (0..REPLICA_COUNT).map(|_| Decisions::default()).collect(),
             first,
             order,
         }
@@ -232,12 +232,12 @@ impl InProcessCluster {
             let closed = self.monitors[index].close(window).expect("windows are closed in order");
             // Simulate a small clock skew.
             let signed_at = now.plus(Millis::new(7 * index as u64));
-            self.cycles[index].report(window, closed.summary, &closed.unseen, signed_at);
+            self.cycles[index].report_window(window, closed.summary, &closed.unseen, signed_at);
         }
         for pause in [100, 2_000] {
             self.run_until_idle();
             for cycle in &mut self.cycles {
-                cycle.tick(now.plus(Millis::new(pause)));
+                cycle.run_periodic_work(now.plus(Millis::new(pause)));
             }
         }
         self.run_until_idle();
@@ -254,7 +254,9 @@ impl InProcessCluster {
             }
             for (from, endorsement) in endorsements {
                 for index in (0..self.cycles.len()).filter(|index| *index != from.as_usize()) {
-                    self.cycles[index].receive(from, endorsement.clone()).expect("replicas are honest");
+                    self.cycles[index]
+                        .receive_endorsement(from, endorsement.clone())
+                        .expect("replicas are honest");
                 }
             }
             for commands in self.order.reorder_commands(commands) {
@@ -306,7 +308,7 @@ fn record_change(decisions: &mut Decisions, change: FoldChange, genesis: &Genesi
             let named = genesis.policies.iter().position(|policy| policy.name == *name);
             named.expect("findings name policies of the genesis")
         });
-        let close = finding.window.close(genesis.parameters.window).since(first).as_millis();
+        let close = finding.window.end_time(genesis.parameters.window).since(first).as_millis();
         decisions.findings.push((index, finding.symptom, close));
     }
     if let FoldChange::PlanLogged(certified) = change {
@@ -316,14 +318,14 @@ fn record_change(decisions: &mut Decisions, change: FoldChange, genesis: &Genesi
 }
 
 /// Runs four replicas over the telemetry, asserts that they agree, and returns their decisions.
-fn decide(telemetry: &RecordedTelemetry, genesis: &Genesis, order: DeliveryOrder) -> Decisions {
+fn replay_telemetry(telemetry: &RecordedTelemetry, genesis: &Genesis, order: DeliveryOrder) -> Decisions {
     let parameters = &genesis.parameters;
     let mut cluster = InProcessCluster::new(genesis, telemetry.first, order);
     let (last, _) = telemetry.arrivals.last().expect("the recording is not empty");
-    let mut window = WindowIndex::containing(telemetry.first, parameters.window);
+    let mut window = WindowIndex::from_time(telemetry.first, parameters.window);
     let mut arrivals = telemetry.arrivals.as_slice();
     while window.start(parameters.window) <= *last {
-        let report_at = window.close(parameters.window).plus(parameters.grace);
+        let report_at = window.end_time(parameters.window).plus(parameters.grace);
         let (arrived, later) = arrivals.split_at(arrivals.partition_point(|(at, _)| *at < report_at));
         let arrived: Vec<&Batch> = arrived.iter().map(|(_, batch)| batch).collect();
         cluster.process_window(window, &arrived, report_at);
@@ -335,19 +337,23 @@ fn decide(telemetry: &RecordedTelemetry, genesis: &Genesis, order: DeliveryOrder
     of_the_first
 }
 
-const fn slots(slots: u32) -> DesiredState {
+const fn slots_state(slots: u32) -> DesiredState {
     DesiredState::Slots { slots }
 }
 
 #[test]
 fn the_incident_grows_the_pool_once_and_the_silent_scheduler_only_yields_findings() {
-    let decisions = decide(&decode_telemetry(&incident_recording()), &genesis(), DeliveryOrder::AsRecorded);
+    let decisions =
+        replay_telemetry(&decode_telemetry(&incident_recording()), &genesis(), DeliveryOrder::AsRecorded);
     let [(issued_at, plan)] = decisions.plans.as_slice() else {
         panic!("one plan, not {:?}", decisions.plans);
     };
     assert!((309_100..329_100).contains(issued_at), "within 20 s of the backlog, not at {issued_at} ms");
     assert_eq!(plan.target.as_str(), "airflow/extract_pool");
-    assert_eq!((plan.preconditions.state, plan.desired, plan.rollback), (slots(3), slots(6), slots(3)));
+    assert_eq!(
+        (plan.preconditions.state, plan.desired, plan.rollback),
+        (slots_state(3), slots_state(6), slots_state(3))
+    );
 
     let silent = decisions.finding_times(Symptom::Absence);
     let (incident, end): (Vec<u64>, Vec<u64>) = silent.into_iter().partition(|close| *close < 1_000_000);
@@ -385,9 +391,9 @@ fn run_plan_command(files: &[(&str, &[u8])], arguments: &[&str]) -> std::process
     quorate.output().expect("the program is built")
 }
 
-fn envelope(plan: &Plan) -> Vec<u8> {
+fn signed_plan_envelope(plan: &Plan) -> Vec<u8> {
     let (body, key) = (plan.to_bytes(), SecretKey::from_seed(&[1; 32]));
-    let signature = (key.public().id(), key.sign(&pae(PLAN_TYPE, &body)));
+    let signature = (key.public().id(), key.sign(&encode_pae(PLAN_TYPE, &body)));
     Envelope::new(PLAN_TYPE, body, vec![signature]).to_json()
 }
 
@@ -399,10 +405,10 @@ fn the_temporal_policy_adds_workers_when_activities_wait() {
     let genesis =
         parse_genesis(&text.replace("for = \"30s\"", "for = \"0s\"").replace("for = \"1m\"", "for = \"0s\""));
     let telemetry = decode_telemetry(&read_recording("tests/data/temporal-cumulative.otlp.gz"));
-    let decisions = decide(&telemetry, &genesis, DeliveryOrder::AsRecorded);
+    let decisions = replay_telemetry(&telemetry, &genesis, DeliveryOrder::AsRecorded);
     let plans: Vec<_> =
         decisions.plans.iter().map(|(_, plan)| (plan.target.as_str(), plan.desired)).collect();
-    assert_eq!(plans, [("temporal/ingest-workers", slots(4))], "{:?}", decisions.findings);
+    assert_eq!(plans, [("temporal/ingest-workers", slots_state(4))], "{:?}", decisions.findings);
     assert!(decisions.findings.iter().any(|(policy, ..)| *policy == Some(1)), "{:?}", decisions.findings);
 }
 
@@ -422,12 +428,13 @@ fn every_plan_is_replayed_and_explained_from_its_bundle_in_an_empty_directory() 
     on_trial.name = "on-trial".to_owned();
     on_trial.action.as_mut().expect("the policy has an action").controls.mode = PolicyMode::Shadow;
     genesis.policies.insert(0, on_trial);
-    let decisions = decide(&decode_telemetry(&incident_recording()), &genesis, DeliveryOrder::AsRecorded);
+    let decisions =
+        replay_telemetry(&decode_telemetry(&incident_recording()), &genesis, DeliveryOrder::AsRecorded);
     assert!(!decisions.plans.is_empty());
     for (_, plan) in &decisions.plans {
         let bundle = decisions.bundles.iter().find(|bundle| Digest::of(bundle) == plan.evidence);
         let bundle = bundle.expect("its evidence is kept");
-        let envelope = envelope(plan);
+        let envelope = signed_plan_envelope(plan);
         let files = [("bundle", &bundle[..]), ("plan.json", &envelope)];
         let replayed = run_plan_command(&files, &["replay", "--bundle", "bundle", "--plan", "plan.json"]);
         assert_eq!(replayed.status.code(), Some(0), "{replayed:?}");
@@ -439,8 +446,10 @@ fn every_plan_is_replayed_and_explained_from_its_bundle_in_an_empty_directory() 
         let output = String::from_utf8_lossy(&explained.stdout).into_owned();
         assert!(output.contains(", which matches the served plan") && !output.contains("NOT"), "{output}");
 
-        let forged =
-            self::envelope(&Plan { expires_at: plan.expires_at.plus(Millis::new(1)), ..plan.clone() });
+        let forged = self::signed_plan_envelope(&Plan {
+            expires_at: plan.expires_at.plus(Millis::new(1)),
+            ..plan.clone()
+        });
         let files = [("bundle", &bundle[..]), ("plan.json", &forged)];
         let refused = run_plan_command(&files, &["replay", "--bundle", "bundle", "--plan", "plan.json"]);
         assert_eq!(refused.status.code(), Some(4), "{refused:?}");
@@ -476,10 +485,10 @@ fn every_plan_is_replayed_and_explained_from_its_bundle_in_an_empty_directory() 
 #[test]
 fn plans_are_byte_identical_for_any_order_and_batching_of_inputs() {
     let (telemetry, genesis) = (decode_telemetry(&incident_recording()), genesis());
-    let as_recorded = decide(&telemetry, &genesis, DeliveryOrder::AsRecorded);
+    let as_recorded = replay_telemetry(&telemetry, &genesis, DeliveryOrder::AsRecorded);
     assert_eq!(as_recorded.plans.len(), 1);
     for seed in 1..=2 {
-        let shuffled = decide(&telemetry, &genesis, DeliveryOrder::Shuffled(ShuffleRng(seed)));
+        let shuffled = replay_telemetry(&telemetry, &genesis, DeliveryOrder::Shuffled(ShuffleRng(seed)));
         let bytes = |decisions: &Decisions| -> Vec<Vec<u8>> {
             decisions.plans.iter().map(|(_, plan)| plan.to_bytes()).collect()
         };
@@ -538,24 +547,24 @@ fn renamed_genesis(mut genesis: Genesis) -> Genesis {
 #[test]
 fn renaming_and_time_shifting_the_recording_changes_no_decision() {
     let (requests, genesis) = (incident_recording(), genesis());
-    let original = decide(&decode_telemetry(&requests), &genesis, DeliveryOrder::AsRecorded);
+    let original = replay_telemetry(&decode_telemetry(&requests), &genesis, DeliveryOrder::AsRecorded);
     let other_names = renamed_genesis(genesis.clone());
 
     let whole_windows = genesis.parameters.window.times(123_456);
     let copy = decode_telemetry(&renamed_requests(&requests, whole_windows));
-    let of_copy = decide(&copy, &other_names, DeliveryOrder::AsRecorded);
-    assert_eq!(of_copy.without_names(), original.without_names());
+    let of_copy = replay_telemetry(&copy, &other_names, DeliveryOrder::AsRecorded);
+    assert_eq!(of_copy.name_independent_fields(), original.name_independent_fields());
     assert_eq!(of_copy.plans[0].1.target.as_str(), hashed_name("airflow/extract_pool"));
 
     // The window boundaries are now shifted, so decisions may move by at most one window.
     for odd in [1_700, 8_800] {
         let copy = decode_telemetry(&renamed_requests(&requests, whole_windows.plus(Millis::new(odd))));
-        let of_copy = decide(&copy, &other_names, DeliveryOrder::AsRecorded);
+        let of_copy = replay_telemetry(&copy, &other_names, DeliveryOrder::AsRecorded);
         let [(issued_at, plan)] = of_copy.plans.as_slice() else {
             panic!("one plan, not {:?}", of_copy.plans);
         };
         assert!((309_100..329_100).contains(issued_at), "shifted by {odd} ms: at {issued_at} ms");
-        assert_eq!((plan.preconditions.state, plan.desired), (slots(3), slots(6)));
+        assert_eq!((plan.preconditions.state, plan.desired), (slots_state(3), slots_state(6)));
         let silent = of_copy.finding_times(Symptom::Absence);
         let silent: Vec<_> = silent.into_iter().filter(|close| *close < 1_000_000).collect();
         assert!(silent.iter().all(|close| (815_000..=875_000).contains(close)), "{silent:?}");

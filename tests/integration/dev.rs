@@ -15,10 +15,10 @@ use std::{
 
 use crate::harness::{
     cluster::{
-        AGENT, DevTestCluster, Options, READY_FILE, acquire_cluster_permit, port_flags, quorate, spawn_dev,
-        temp_directory,
+        AGENT_PROCESS_NAME, ClusterOptions, DevTestCluster, READY_FILE, acquire_cluster_permit, port_flags,
+        quorate_command, spawn_dev, temp_directory,
     },
-    poll,
+    poll_until_some,
     processes::{self, Signal},
 };
 use quorate_dev::postgres::PrivatePostgres;
@@ -27,7 +27,7 @@ use quorate_types::{CommitteeSize, ReplicaIndex, SecretKey};
 use sqlx::{Connection as _, PgConnection};
 
 /// A backlog that exceeds the example policy's threshold of 20.
-const BACKLOG: i64 = 30;
+const HIGH_BACKLOG: i64 = 30;
 
 fn to_owned_arguments(words: &[&str]) -> Vec<String> {
     words.iter().map(|word| (*word).to_owned()).collect()
@@ -36,16 +36,17 @@ fn to_owned_arguments(words: &[&str]) -> Vec<String> {
 /// Runs a cluster of the given size through a full control cycle, from the first window to the receipt.
 fn assert_full_control_cycle(replicas: usize) {
     let size = CommitteeSize::new(replicas).expect("a valid committee size");
-    let mut cluster = DevTestCluster::start(&Options { replicas: Some(replicas), ..Options::default() });
+    let mut cluster =
+        DevTestCluster::start(&ClusterOptions { replicas: Some(replicas), ..ClusterOptions::default() });
     let engine = cluster.start_engine();
     cluster.wait_for_event("r0", "window_final", |reported| {
         reported["series"] != 0 && reported["reports"] == replicas
     });
-    engine.set_backlog(BACKLOG);
+    engine.set_backlog(HIGH_BACKLOG);
     let logged = cluster.wait_for_event("r0", "plan_logged", |_| true);
     let signers = logged["signers"].as_array().expect("the signers are listed");
     assert!(signers.len() >= size.quorum(), "{signers:?} of {replicas}");
-    cluster.wait_for_event(AGENT, "applied", |applied| applied["seq"] == logged["cycle"]);
+    cluster.wait_for_event(AGENT_PROCESS_NAME, "applied", |applied| applied["seq"] == logged["cycle"]);
     let last = format!("r{}", replicas - 1);
     cluster.wait_for_event(&last, "receipt_logged", |receipt| {
         receipt["seq"] == logged["cycle"] && receipt["outcome"]["kind"] == "applied"
@@ -66,8 +67,12 @@ fn thirteen_replicas_start_and_agree() {
     let more = to_owned_arguments(&["--no-agents"]);
     // One engine posts to each replica in turn, which on a busy machine takes longer than a short window.
     let speed = Some("4");
-    let mut cluster =
-        DevTestCluster::start(&Options { replicas: Some(13), speed, more, ..Options::default() });
+    let mut cluster = DevTestCluster::start(&ClusterOptions {
+        replicas: Some(13),
+        speed,
+        more,
+        ..ClusterOptions::default()
+    });
     let engine = cluster.start_engine();
     cluster.wait_for_event("r12", "window_final", |reported| reported["series"] != 0);
     drop(engine);
@@ -93,7 +98,7 @@ fn seven_replicas_complete_a_control_cycle() {
 struct KillDelayRng(u64);
 
 impl KillDelayRng {
-    fn below(&mut self, bound: u64) -> u64 {
+    fn next_below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -109,7 +114,7 @@ fn postmaster_pid(directory: &Path) -> Option<u32> {
 
 /// The process to kill first: `quorate dev` itself or one of its children.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Victim {
+enum ProcessToKill {
     /// `quorate dev`, while it starts or creates the cluster.
     Starting,
     Dev,
@@ -119,23 +124,26 @@ enum Victim {
 }
 
 /// Sends SIGKILL to a process of the cluster, and then to `quorate dev` itself.
-fn kill(directory: &Path, dev: &mut std::process::Child, victim: Victim) {
+fn kill(directory: &Path, dev: &mut std::process::Child, victim: ProcessToKill) {
     let named = |name: &str| {
         let ready: serde_json::Value =
             serde_json::from_slice(&fs::read(directory.join(READY_FILE)).ok()?).ok()?;
         u32::try_from(ready["processes"][name].as_u64()?).ok()
     };
     let pid = match victim {
-        Victim::Starting | Victim::Dev => None,
-        Victim::Replica => named("r1"),
-        Victim::Agent => named(AGENT),
-        Victim::Postgres => postmaster_pid(directory),
+        ProcessToKill::Starting | ProcessToKill::Dev => None,
+        ProcessToKill::Replica => named("r1"),
+        ProcessToKill::Agent => named(AGENT_PROCESS_NAME),
+        ProcessToKill::Postgres => postmaster_pid(directory),
     };
     if let Some(pid) = pid {
-        processes::signal(pid, Signal::KILL);
+        processes::send_signal(pid, Signal::KILL);
         let reported =
             || fs::read_to_string(directory.join("dev.out")).unwrap_or_default().contains(" exited (");
-        assert!(poll(|| reported().then_some(())).is_some(), "the exit of {victim:?} was not reported");
+        assert!(
+            poll_until_some(|| reported().then_some(())).is_some(),
+            "the exit of {victim:?} was not reported"
+        );
         assert!(
             dev.try_wait().expect("the child process can be awaited").is_none(),
             "the other processes keep running without {victim:?}"
@@ -147,7 +155,7 @@ fn kill(directory: &Path, dev: &mut std::process::Child, victim: Victim) {
 
 #[test]
 fn a_cluster_keeps_its_identity_across_ten_random_kills() {
-    use Victim::{Agent, Dev, Postgres, Replica, Starting};
+    use ProcessToKill::{Agent, Dev, Postgres, Replica, Starting};
     let (turn, directory) = (acquire_cluster_permit(), temp_directory());
     let mut draw = KillDelayRng(7);
     let mut arguments = to_owned_arguments(&["--speed", "20", "--replicas", "4"]);
@@ -159,10 +167,10 @@ fn a_cluster_keeps_its_identity_across_ten_random_kills() {
         let mut dev = spawn_dev(directory.path(), &arguments);
         if victim != Starting {
             let is_ready = || directory.path().join(READY_FILE).exists().then_some(());
-            assert!(poll(is_ready).is_some(), "{}", read_text(directory.path(), "dev.err"));
+            assert!(poll_until_some(is_ready).is_some(), "{}", read_text(directory.path(), "dev.err"));
         }
         // Kill after a random delay.
-        std::thread::sleep(Duration::from_millis(draw.below(2_500)));
+        std::thread::sleep(Duration::from_millis(draw.next_below(2_500)));
         let ended = dev.try_wait().expect("the child process can be awaited");
         assert!(ended.is_none(), "{victim:?}: {}", read_text(directory.path(), "dev.err"));
         kill(directory.path(), &mut dev, victim);
@@ -173,16 +181,16 @@ fn a_cluster_keeps_its_identity_across_ten_random_kills() {
 
     let mut cluster = DevTestCluster::start_in(turn, directory, 4, &[]);
     let engine = cluster.start_engine();
-    engine.set_backlog(BACKLOG);
+    engine.set_backlog(HIGH_BACKLOG);
     let root =
         VerifiedRoot::verify_first(&first_root.expect("the cluster was created")).expect("the root is valid");
-    cluster.wait_for_event(AGENT, "applied", |_| true);
+    cluster.wait_for_event(AGENT_PROCESS_NAME, "applied", |_| true);
     let before = cluster.status(0).expect("the replica is running");
     assert_eq!(before.cluster, root.committee().cluster());
-    processes::signal(cluster.dev_pid(), Signal::KILL);
+    processes::send_signal(cluster.dev_pid(), Signal::KILL);
     cluster.wait_for_exit();
     cluster.resume();
-    cluster.eventually("heights to advance at every replica", || {
+    cluster.wait_for("heights to advance at every replica", || {
         let goes_on = |index| {
             let now = cluster.status(index)?;
             (now.height > before.height && now.agreed_time_ms > before.agreed_time_ms).then_some(())
@@ -190,7 +198,7 @@ fn a_cluster_keeps_its_identity_across_ten_random_kills() {
         (0..4).map(goes_on).collect::<Option<Vec<()>>>()
     });
     drop(engine);
-    let applied = cluster.events(AGENT, "applied");
+    let applied = cluster.events(AGENT_PROCESS_NAME, "applied");
     let distinct: BTreeSet<u64> = applied.iter().filter_map(|reported| reported["seq"].as_u64()).collect();
     assert_eq!(applied.len(), distinct.len(), "a plan was applied twice: {applied:?}");
     cluster.shut_down();
@@ -225,10 +233,10 @@ fn leftover_files_do_not_block_a_later_start() {
     assert_eq!(root.committee().index_of(&key.public()).map(ReplicaIndex::as_u16), Some(0));
 
     // Leave stale Postgres lock files whose PID now belongs to another process.
-    processes::signal(cluster.dev_pid(), Signal::KILL);
+    processes::send_signal(cluster.dev_pid(), Signal::KILL);
     cluster.wait_for_exit();
     let pid_file = cluster.directory().join("postgres/cluster/postmaster.pid");
-    cluster.eventually("Postgres to end", || (!pid_file.exists()).then_some(()));
+    cluster.wait_for("Postgres to end", || (!pid_file.exists()).then_some(()));
     for left in ["postgres/cluster/postmaster.pid", "postgres/socket/.s.PGSQL.5432.lock"] {
         let path = cluster.directory().join(left);
         fs::create_dir_all(path.parent().expect("the path has a parent directory"))
@@ -239,20 +247,20 @@ fn leftover_files_do_not_block_a_later_start() {
 
     // One SIGINT starts a graceful shutdown, which waits for the slowest child. A second one exits
     // immediately.
-    let all = cluster.processes();
-    processes::signal(cluster.replica_process(0), Signal::STOP);
-    processes::signal(cluster.dev_pid(), Signal::INT);
-    cluster.eventually("the shutdown to start", || {
+    let all = cluster.process_ids();
+    processes::send_signal(cluster.replica_pid(0), Signal::STOP);
+    processes::send_signal(cluster.dev_pid(), Signal::INT);
+    cluster.wait_for("the shutdown to start", || {
         cluster.read_text("dev.out").contains("stopping replicas").then_some(())
     });
-    processes::signal(cluster.dev_pid(), Signal::INT);
+    processes::send_signal(cluster.dev_pid(), Signal::INT);
     assert_eq!(cluster.wait_for_exit().code(), Some(1));
     assert!(
         cluster.read_text("dev.err").contains("quorate: forced shutdown"),
         "{}",
         cluster.read_text("dev.err")
     );
-    cluster.eventually("all processes to end", || {
+    cluster.wait_for("all processes to end", || {
         all.iter().all(|pid| !processes::is_running(*pid)).then_some(())
     });
 }
@@ -264,8 +272,12 @@ fn read_text(directory: &Path, name: &str) -> String {
 /// Runs a `quorate dev` that is expected to fail, and returns its exit code and standard error. It does not
 /// count towards the limit on concurrent test clusters.
 fn run_failing_dev(directory: &Path, arguments: &[String]) -> (Option<i32>, String) {
-    let output: Output =
-        quorate().args(["dev", "--data-dir"]).arg(directory).args(arguments).output().expect("it starts");
+    let output: Output = quorate_command()
+        .args(["dev", "--data-dir"])
+        .arg(directory)
+        .args(arguments)
+        .output()
+        .expect("it starts");
     (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
@@ -274,8 +286,11 @@ type FileEdit<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 #[test]
 fn a_modified_data_directory_is_rejected_with_a_suggested_fix() {
-    let options =
-        Options { replicas: Some(1), more: to_owned_arguments(&["--no-agents"]), ..Options::default() };
+    let options = ClusterOptions {
+        replicas: Some(1),
+        more: to_owned_arguments(&["--no-agents"]),
+        ..ClusterOptions::default()
+    };
     let mut cluster = DevTestCluster::start(&options);
     cluster.shut_down();
     let other_key = format!("{}\n", "09".repeat(32));
@@ -348,7 +363,7 @@ fn a_modified_data_directory_is_rejected_with_a_suggested_fix() {
 fn external_databases_are_created_reused_and_never_shared() {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime can be created");
-    let server = runtime.block_on(PrivatePostgres::temporary()).expect("a private Postgres starts");
+    let server = runtime.block_on(PrivatePostgres::start_temporary()).expect("a private Postgres starts");
     let admin = server.url("postgres");
     runtime.block_on(async {
         let mut admin = PgConnection::connect(&admin).await.expect("the server answers");
@@ -356,7 +371,8 @@ fn external_databases_are_created_reused_and_never_shared() {
     });
     let template = format!("{}&password=sesame", admin.replace("/postgres?", "/quorate_{replica}?"));
     let more = to_owned_arguments(&["--no-agents", "--database-url", &template]);
-    let mut cluster = DevTestCluster::start(&Options { replicas: Some(2), more, ..Options::default() });
+    let mut cluster =
+        DevTestCluster::start(&ClusterOptions { replicas: Some(2), more, ..ClusterOptions::default() });
     let rows = || {
         runtime.block_on(async {
             let url = server.url("quorate_r1");
@@ -365,13 +381,13 @@ fn external_databases_are_created_reused_and_never_shared() {
             count.fetch_optional(&mut connection).await.ok().flatten().unwrap_or_default()
         })
     };
-    let before = cluster
-        .eventually("blocks in the second replica's database", || Some(rows()).filter(|rows| *rows > 0));
+    let before =
+        cluster.wait_for("blocks in the second replica's database", || Some(rows()).filter(|rows| *rows > 0));
     cluster.shut_down();
     assert!(!cluster.directory().join("postgres").exists(), "no private server was made");
 
     cluster.resume();
-    cluster.eventually("more blocks after a start without the flag", || (rows() > before).then_some(()));
+    cluster.wait_for("more blocks after a start without the flag", || (rows() > before).then_some(()));
     cluster.shut_down();
     let kept = cluster.directory().join("replicas/r1/database.url");
     let mode = kept.metadata().expect("it is kept").permissions().mode() & 0o777;

@@ -18,21 +18,21 @@ use std::{
 
 use crate::harness::postgres::fresh_database;
 use crate::harness::{
-    cluster::{self, AGENT, Options, TARGET, free_ports, quorate},
+    cluster::{self, AGENT_PROCESS_NAME, ClusterOptions, EXAMPLE_TARGET_ID, free_ports, quorate_command},
     http,
     manual_cluster::{ManualCluster, REPLICAS, guide_commands, run_in, run_with_replicas},
-    poll,
+    poll_until_some,
     telemetry::MockTelemetryEngine,
 };
 use quorate_api::status::NotReadyReason;
-use quorate_config::bootstrap::Layout;
+use quorate_config::bootstrap::ClusterLayout;
 use quorate_documents::{head::Mode, rules::Rules};
 use quorate_types::{Epoch, Height, Protocol};
 use serde_json::Value;
 use sqlx::{Connection as _, PgConnection};
 
 /// A backlog that exceeds the example policy's threshold of 20.
-const BACKLOG: i64 = 30;
+const BACKLOG_ABOVE_THRESHOLD: i64 = 30;
 
 /// The files of one epoch change: the draft of the next root, the previous root and the signed next root.
 struct EpochChangeFiles {
@@ -66,7 +66,7 @@ impl EpochChangeFiles {
         let shared = [&self.draft, &self.before, &self.next];
         run_with_replicas(
             &cluster.http[..REPLICAS - 1],
-            &cluster.layout.replica(index),
+            &cluster.layout.replica_dir(index),
             &shared,
             &self.substitute_paths(command),
         )
@@ -90,8 +90,8 @@ impl EpochChangeFiles {
 
 /// Sets up a new replica's directory as the deployment guide describes, and starts the replica.
 fn start_new_replica(cluster: &mut ManualCluster, change: &EpochChangeFiles, index: usize) {
-    let (home, http) = (cluster.layout.replica(index), cluster.http[index]);
-    fs::copy(cluster.layout.replica(0).join("genesis.toml"), home.join("genesis.toml"))
+    let (home, http) = (cluster.layout.replica_dir(index), cluster.http[index]);
+    fs::copy(cluster.layout.replica_dir(0).join("genesis.toml"), home.join("genesis.toml"))
         .expect("the test has write access");
     let root = cluster.directory.path().join("root.json");
     let join = change.substitute_paths(&guide_commands("8. Start the new replica", &[])[0]);
@@ -100,7 +100,7 @@ fn start_new_replica(cluster: &mut ManualCluster, change: &EpochChangeFiles, ind
 }
 
 fn wait_for_epoch(cluster: &ManualCluster, index: usize, epoch: u64) {
-    cluster.eventually(&format!("epoch {epoch} at r{index}"), || {
+    cluster.wait_for(&format!("epoch {epoch} at r{index}"), || {
         cluster.status(index).filter(|status| status.epoch == Epoch::new(epoch) && status.is_ready())
     });
 }
@@ -110,9 +110,9 @@ fn four_parties_create_a_cluster_without_sharing_secrets_and_change_its_membersh
     let mut cluster = ManualCluster::create_by_parties();
     (0..REPLICAS).for_each(|index| cluster.start(index));
     let engine = MockTelemetryEngine::start(cluster.http.clone());
-    engine.set_backlog(BACKLOG);
-    let plan = cluster.eventually("a certified plan", || cluster.newest_plan(3));
-    cluster.eventually("the same plan at the first replica", || {
+    engine.set_backlog(BACKLOG_ABOVE_THRESHOLD);
+    let plan = cluster.wait_for("a certified plan", || cluster.newest_plan(3));
+    cluster.wait_for("the same plan at the first replica", || {
         cluster.newest_plan(0).filter(|other| *other == plan)
     });
     engine.set_backlog(0);
@@ -122,7 +122,7 @@ fn four_parties_create_a_cluster_without_sharing_secrets_and_change_its_membersh
     let address = |port| SocketAddr::from(([127, 0, 0, 1], port));
     let change = EpochChangeFiles::for_epoch(&cluster, 2);
     change.run_as_party(&cluster, 1, &guide_commands("5. Proposal", &[])[0]);
-    let (home, peer) = (cluster.layout.replica(4), address(port).to_string());
+    let (home, peer) = (cluster.layout.replica_dir(4), address(port).to_string());
     fs::create_dir_all(&home).expect("the directory is writable");
     cluster.http.push(address(port + 1));
     cluster.running.push(None);
@@ -132,13 +132,13 @@ fn four_parties_create_a_cluster_without_sharing_secrets_and_change_its_membersh
     change.sign_and_submit(&cluster);
     start_new_replica(&mut cluster, &change, 4);
     (0..5).for_each(|index| wait_for_epoch(&cluster, index, 2));
-    let served = cluster.eventually("a plan at r4", || cluster.newest_plan(4));
-    cluster.eventually("the others to serve it", || cluster.newest_plan(0).filter(|other| *other == served));
+    let served = cluster.wait_for("a plan at r4", || cluster.newest_plan(4));
+    cluster.wait_for("the others to serve it", || cluster.newest_plan(0).filter(|other| *other == served));
 
     // The last party's machine is lost and is replaced by a new one.
     cluster.kill(3);
     let change = EpochChangeFiles::for_epoch(&cluster, 3);
-    let (home, peer) = (cluster.layout.replica(5), address(port + 2).to_string());
+    let (home, peer) = (cluster.layout.replica_dir(5), address(port + 2).to_string());
     fs::create_dir_all(&home).expect("the directory is writable");
     cluster.http.push(address(port + 3));
     cluster.running.push(None);
@@ -152,15 +152,15 @@ fn four_parties_create_a_cluster_without_sharing_secrets_and_change_its_membersh
 
     // The replica that was down detects by itself that it has been removed.
     cluster.start_without_waiting(3);
-    let ended = poll(|| cluster.exit_status(3)).expect("the replica exits by itself");
+    let ended = poll_until_some(|| cluster.exit_status(3)).expect("the replica exits by itself");
     assert!(ended.success(), "{ended}");
-    engine.set_backlog(2 * BACKLOG);
+    engine.set_backlog(2 * BACKLOG_ABOVE_THRESHOLD);
     let newest = cluster
-        .eventually("a plan of the newest epoch", || cluster.newest_plan(5).filter(|newer| *newer != served));
+        .wait_for("a plan of the newest epoch", || cluster.newest_plan(5).filter(|newer| *newer != served));
     recover_from_lost_quorum(&mut cluster, port + 4);
     let engine = MockTelemetryEngine::start([0, 1, 4, 6].map(|index| cluster.http[index]).to_vec());
-    engine.set_backlog(3 * BACKLOG);
-    cluster.eventually("a plan after the loss", || cluster.newest_plan(1).filter(|newer| *newer != newest));
+    engine.set_backlog(3 * BACKLOG_ABOVE_THRESHOLD);
+    cluster.wait_for("a plan after the loss", || cluster.newest_plan(1).filter(|newer| *newer != newest));
 }
 
 /// Recovers a cluster after two of its five machines are permanently lost, which leaves fewer than the quorum
@@ -171,14 +171,14 @@ fn recover_from_lost_quorum(cluster: &mut ManualCluster, port: u16) {
     let close = guide_commands("10. A lost quorum", &[]).remove(0);
     for index in [0, 1, 4] {
         cluster.kill(index);
-        run_in(&cluster.layout.replica(index), &[&change.draft], &change.substitute_paths(&close));
+        run_in(&cluster.layout.replica_dir(index), &[&change.draft], &change.substitute_paths(&close));
         cluster.start(index);
-        cluster.eventually("the replica to report the closed epoch", || {
+        cluster.wait_for("the replica to report the closed epoch", || {
             let reasons = cluster.status(index)?.not_ready;
             reasons.into_iter().find(|why| why.reason == NotReadyReason::EpochClosed)
         });
     }
-    let (home, peer) = (cluster.layout.replica(6), SocketAddr::from(([127, 0, 0, 1], port)).to_string());
+    let (home, peer) = (cluster.layout.replica_dir(6), SocketAddr::from(([127, 0, 0, 1], port)).to_string());
     fs::create_dir_all(&home).expect("the directory is writable");
     cluster.http.push(SocketAddr::from(([127, 0, 0, 1], port + 1)));
     cluster.running.push(None);
@@ -194,18 +194,18 @@ fn recover_from_lost_quorum(cluster: &mut ManualCluster, port: u16) {
     assert!(status.cycle.number() > 1 << 32, "{}", status.cycle);
     assert!(status.targets.iter().all(|target| target.mode == Mode::Hold), "{:?}", status.targets);
     let root = cluster.directory.path().join("root.json");
-    let resume = format!("resume --target {TARGET} --operator-key operator.key --root root.json");
-    run_with_replicas(&cluster.http[..2], &cluster.layout.replica(1), &[&root], &resume);
+    let resume = format!("resume --target {EXAMPLE_TARGET_ID} --operator-key operator.key --root root.json");
+    run_with_replicas(&cluster.http[..2], &cluster.layout.replica_dir(1), &[&root], &resume);
 }
 
 /// Starts four replicas without databases, under load.
 fn start_loaded_cluster() -> (ManualCluster, MockTelemetryEngine) {
     let mut cluster = ManualCluster::create(&[const { None }; REPLICAS]);
-    fs::copy(cluster.layout.root(), cluster.directory.path().join("root.json"))
+    fs::copy(cluster.layout.root_path(), cluster.directory.path().join("root.json"))
         .expect("the directory is writable");
     (0..REPLICAS).for_each(|index| cluster.start(index));
     let engine = MockTelemetryEngine::start(cluster.http.clone());
-    engine.set_backlog(BACKLOG);
+    engine.set_backlog(BACKLOG_ABOVE_THRESHOLD);
     cluster.wait_for_checkpoints(0, 1);
     (cluster, engine)
 }
@@ -236,14 +236,14 @@ fn sign_and_submit_to(http: &[SocketAddr], cluster: &ManualCluster, change: &Epo
     let fingerprint =
         output.lines().last().and_then(|line| line.split_once(": ")).expect("the fingerprint is printed").1;
     for index in 0..3 {
-        let (key, fingerprint) = (cluster.layout.owner_key(index), fingerprint.replace(' ', ""));
+        let (key, fingerprint) = (cluster.layout.owner_key_path(index), fingerprint.replace(' ', ""));
         run(&format!(
             "cluster sign next.toml --after root.json --owner-key {} --root root-2.json --fingerprint {fingerprint}",
             key.display()
         ));
     }
     let replicas: Vec<String> = http.iter().map(|address| format!("http://{address}")).collect();
-    let mut submit = quorate();
+    let mut submit = quorate_command();
     submit.args(["cluster", "submit"]).arg(&change.next).env("QUORATE_REPLICAS", replicas.join(","));
     submit.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("the binary starts")
 }
@@ -253,11 +253,11 @@ fn replicas_killed_during_an_epoch_change_continue_in_the_next_epoch() {
     let switches = env::var("QUORATE_SWITCHES").map_or(3, |count| count.parse().expect("it is a number"));
     // The first epoch change also upgrades the rules.
     let mut cluster = ManualCluster::create_with_rules(Rules::One, &[const { None }; REPLICAS]);
-    fs::copy(cluster.layout.root(), cluster.directory.path().join("root.json"))
+    fs::copy(cluster.layout.root_path(), cluster.directory.path().join("root.json"))
         .expect("the directory is writable");
     (0..REPLICAS).for_each(|index| cluster.start(index));
     let engine = MockTelemetryEngine::start(cluster.http.clone());
-    engine.set_backlog(BACKLOG);
+    engine.set_backlog(BACKLOG_ABOVE_THRESHOLD);
     for (switch, next) in (0..switches).zip(2..) {
         let change = EpochChangeFiles::for_epoch(&cluster, next);
         let protocol = Protocol::ALL[(switch + 1) % Protocol::ALL.len()].name();
@@ -272,7 +272,7 @@ fn replicas_killed_during_an_epoch_change_continue_in_the_next_epoch() {
         victims.iter().for_each(|index| cluster.start_without_waiting(*index));
         let _ended = submit.wait().expect("the child process can be awaited");
         let again = change.substitute_paths("cluster submit root-2.json");
-        cluster.eventually("a restarted replica to respond", || cluster.status(victims[0]));
+        cluster.wait_for("a restarted replica to respond", || cluster.status(victims[0]));
         run_with_replicas(&cluster.http, cluster.directory.path(), &[], &again);
         (0..REPLICAS).for_each(|index| wait_for_epoch(&cluster, index, next));
         let shown = run_with_replicas(&cluster.http, cluster.directory.path(), &[], "cluster show");
@@ -287,11 +287,11 @@ fn replicas_killed_during_an_epoch_change_continue_in_the_next_epoch() {
 #[test]
 fn moving_to_rules_3_is_opt_in_and_needs_force_while_old_agents_poll() {
     let mut cluster = ManualCluster::create_with_rules(Rules::Two, &[const { None }; REPLICAS]);
-    fs::copy(cluster.layout.root(), cluster.directory.path().join("root.json"))
+    fs::copy(cluster.layout.root_path(), cluster.directory.path().join("root.json"))
         .expect("the directory is writable");
     (0..REPLICAS).for_each(|index| cluster.start(index));
     let engine = MockTelemetryEngine::start(cluster.http.clone());
-    engine.set_backlog(BACKLOG);
+    engine.set_backlog(BACKLOG_ABOVE_THRESHOLD);
     let change = EpochChangeFiles::for_epoch(&cluster, 2);
     let run = |command: &str| {
         run_with_replicas(&cluster.http, cluster.directory.path(), &[], &change.substitute_paths(command))
@@ -319,7 +319,7 @@ fn moving_to_rules_3_is_opt_in_and_needs_force_while_old_agents_poll() {
 async fn a_database_blocked_during_an_epoch_change_misses_no_blocks() {
     let database = fresh_database().await;
     let mut cluster = ManualCluster::create(&[Some(database.clone()), None, None, None]);
-    fs::copy(cluster.layout.root(), cluster.directory.path().join("root.json"))
+    fs::copy(cluster.layout.root_path(), cluster.directory.path().join("root.json"))
         .expect("the directory is writable");
     (0..REPLICAS).for_each(|index| cluster.start(index));
     let follows = |above: Height| {
@@ -327,8 +327,8 @@ async fn a_database_blocked_during_an_epoch_change_misses_no_blocks() {
         (store.applied_height > above).then_some(store)
     };
     let engine = MockTelemetryEngine::start(cluster.http.clone());
-    engine.set_backlog(BACKLOG);
-    cluster.eventually("the database to follow", || follows(Height::new(4)));
+    engine.set_backlog(BACKLOG_ABOVE_THRESHOLD);
+    cluster.wait_for("the database to follow", || follows(Height::new(4)));
 
     let mut connection = PgConnection::connect(&database).await.expect("the server answers");
     let mut locked = connection.begin().await.expect("the server answers");
@@ -348,7 +348,7 @@ async fn a_database_blocked_during_an_epoch_change_misses_no_blocks() {
         submit_unchanged_root(&cluster, &change).wait().expect("the child process can be awaited").success()
     );
     wait_for_epoch(&cluster, 0, 2);
-    cluster.eventually("windows of a second", || {
+    cluster.wait_for("windows of a second", || {
         let closed = cluster.events(0, "window_final").pop()?;
         (closed["close_ms"].as_u64()? == (closed["window"].as_u64()? + 1) * 1000).then_some(())
     });
@@ -356,7 +356,7 @@ async fn a_database_blocked_during_an_epoch_change_misses_no_blocks() {
     assert!(shown.contains("series_limit = 500"), "{shown}");
     let ended = cluster.status(0).expect("the replica is running").height;
     locked.rollback().await.expect("the server answers");
-    cluster.eventually("the database to resume", || follows(ended));
+    cluster.wait_for("the database to resume", || follows(ended));
     // Check only the finished epoch. Blocks of the next epoch may be missing if the peers have already pruned
     // them.
     let whole = "SELECT coalesce(count(*) = max(last_height), false) FROM block_headers JOIN epochs ON height <= last_height";
@@ -368,23 +368,23 @@ async fn a_database_blocked_during_an_epoch_change_misses_no_blocks() {
 async fn a_database_keeps_its_data_and_resumes_after_a_lost_quorum() {
     let database = fresh_database().await;
     let mut cluster = ManualCluster::create(&[Some(database.clone()), None, None, None]);
-    fs::copy(cluster.layout.root(), cluster.directory.path().join("root.json"))
+    fs::copy(cluster.layout.root_path(), cluster.directory.path().join("root.json"))
         .expect("the directory is writable");
     (0..REPLICAS).for_each(|index| cluster.start(index));
     let engine = MockTelemetryEngine::start(cluster.http.clone());
-    engine.set_backlog(BACKLOG);
+    engine.set_backlog(BACKLOG_ABOVE_THRESHOLD);
     let follows = |cluster: &ManualCluster, above: Height| {
         let store = cluster.status(0)?.store;
         (store.applied_height > above && store.failure.is_none()).then_some(store)
     };
-    cluster.eventually("the database to follow", || follows(&cluster, Height::new(4)));
+    cluster.wait_for("the database to follow", || follows(&cluster, Height::new(4)));
 
     // Two of the four replicas are lost for good. The other two form a new committee.
     (0..REPLICAS).for_each(|index| cluster.kill(index));
     let change = EpochChangeFiles::for_epoch(&cluster, 2);
     for index in 0..2 {
         let close = "cluster close next-2.toml --epoch 1 --config replica.toml";
-        run_in(&cluster.layout.replica(index), &[&change.draft], close);
+        run_in(&cluster.layout.replica_dir(index), &[&change.draft], close);
         cluster.start(index);
     }
     let draft = fs::read_to_string(&change.draft).expect("it was written");
@@ -402,7 +402,7 @@ async fn a_database_keeps_its_data_and_resumes_after_a_lost_quorum() {
             .success()
     );
     (0..2).for_each(|index| wait_for_epoch(&cluster, index, 2));
-    let store = cluster.eventually("the database to resume", || follows(&cluster, Height::new(1 << 32)));
+    let store = cluster.wait_for("the database to resume", || follows(&cluster, Height::new(1 << 32)));
     let gap = store.gap.expect("heights were skipped");
 
     let mut connection = PgConnection::connect(&database).await.expect("the server answers");
@@ -415,13 +415,14 @@ async fn a_database_keeps_its_data_and_resumes_after_a_lost_quorum() {
 fn agents_databases_and_windows_continue_in_the_next_epoch() {
     // Every window must be confirmed. At the usual speed its deadline is 1.5 s, which a busy machine can
     // miss.
-    let cluster = cluster::DevTestCluster::start(&Options { speed: Some("5"), ..Options::default() });
+    let cluster =
+        cluster::DevTestCluster::start(&ClusterOptions { speed: Some("5"), ..ClusterOptions::default() });
     let engine = cluster.start_engine();
-    engine.set_backlog(BACKLOG);
-    let first = cluster.wait_for_event(AGENT, "applied", |_| true);
+    engine.set_backlog(BACKLOG_ABOVE_THRESHOLD);
+    let first = cluster.wait_for_event(AGENT_PROCESS_NAME, "applied", |_| true);
 
     // Renew the root with the same replicas and a later expiry.
-    let (layout, home) = (Layout::new(cluster.directory().to_owned()), cluster.directory().to_owned());
+    let (layout, home) = (ClusterLayout::new(cluster.directory().to_owned()), cluster.directory().to_owned());
     let http: Vec<SocketAddr> = (0..REPLICAS).map(|index| cluster.http_address(index)).collect();
     let run = |command: &str| run_with_replicas(&http, &home, &[], command);
     let output = run("cluster propose next.toml");
@@ -433,7 +434,7 @@ fn agents_databases_and_windows_continue_in_the_next_epoch() {
         .1
         .replace(' ', "");
     for index in 0..3 {
-        let (key, root) = (layout.owner_key(index), layout.root());
+        let (key, root) = (layout.owner_key_path(index), layout.root_path());
         run(&format!(
             "cluster sign next.toml --after {} --owner-key {} --root root-2.json --fingerprint {fingerprint}",
             root.display(),
@@ -441,14 +442,15 @@ fn agents_databases_and_windows_continue_in_the_next_epoch() {
         ));
     }
     run("cluster submit root-2.json");
-    cluster.wait_for_event(AGENT, "next_epoch", |reported| reported["epoch"] == 2);
+    cluster.wait_for_event(AGENT_PROCESS_NAME, "next_epoch", |reported| reported["epoch"] == 2);
     engine.set_backlog(0);
-    engine.set_backlog(3 * BACKLOG);
-    let applied =
-        cluster.wait_for_event(AGENT, "applied", |reported| reported["seq"].as_u64() > first["seq"].as_u64());
+    engine.set_backlog(3 * BACKLOG_ABOVE_THRESHOLD);
+    let applied = cluster.wait_for_event(AGENT_PROCESS_NAME, "applied", |reported| {
+        reported["seq"].as_u64() > first["seq"].as_u64()
+    });
     let cycle = applied["seq"].as_u64().expect("it is a number");
     for index in 0..REPLICAS {
-        let status = cluster.eventually("the database to follow", || {
+        let status = cluster.wait_for("the database to follow", || {
             let status = cluster.status(index)?;
             (status.cycle.number() >= cycle && status.store.lag_heights < 100).then_some(status)
         });

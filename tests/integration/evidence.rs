@@ -11,18 +11,18 @@ use std::{
 
 use crate::harness::{
     adversaries,
-    cluster::{DevTestCluster, Options, REPLICAS, quorate},
+    cluster::{ClusterOptions, DevTestCluster, REPLICAS, quorate_command},
     http,
 };
 use quorate_api::status::EvidenceStatus;
-use quorate_config::{ReplicaConfig, ReplicaFlags, bootstrap::Layout};
+use quorate_config::{ReplicaConfig, ReplicaFlags, bootstrap::ClusterLayout};
 use quorate_knowledge::evidence::EvidenceKind;
 use sqlx::{Connection as _, PgConnection};
 
 #[test]
 fn every_replica_records_evidence_of_a_double_vote_and_it_verifies_offline() {
     let mut adversary = Command::new(adversaries::build_byzantine_binary());
-    let mut cluster = DevTestCluster::start(&Options { no_agents: true, ..Options::default() });
+    let mut cluster = DevTestCluster::start(&ClusterOptions { no_agents: true, ..ClusterOptions::default() });
     let engine = cluster.start_engine();
     cluster.wait_for_event("r0", "window_final", |reported| reported["reports"] == REPLICAS);
     // First restart an honest replica, which must not produce evidence.
@@ -32,8 +32,8 @@ fn every_replica_records_evidence_of_a_double_vote_and_it_verifies_offline() {
     adversary.arg("double-voter").arg("--config").arg(cluster.replica_file(3));
     cluster.replace_replica(3, adversary);
 
-    let proven = (0..3)
-        .map(|index| cluster.eventually("evidence in the status", || first_double_vote(&cluster, index)));
+    let proven =
+        (0..3).map(|index| cluster.wait_for("evidence in the status", || first_double_vote(&cluster, index)));
     let proven: Vec<EvidenceStatus> = proven.collect();
     for proof in &proven {
         assert_eq!((proof.replica.as_str(), proof.kind), ("r3", EvidenceKind::DoubleVote));
@@ -61,7 +61,7 @@ fn every_replica_records_evidence_of_a_double_vote_and_it_verifies_offline() {
         &["show", &digest, "--replica", &format!("http://{}", cluster.http_address(1))],
     );
     assert_eq!(shown.status.code(), Some(0), "{shown:?}");
-    let stored = cluster.eventually("the proof in Postgres", || stored_evidence(&cluster, 0, &digest));
+    let stored = cluster.wait_for("the proof in Postgres", || stored_evidence(&cluster, 0, &digest));
     assert_eq!(stored, shown.stdout, "the document is the same wherever it is kept");
     drop(engine);
     cluster.stop_replicas();
@@ -83,7 +83,7 @@ fn first_double_vote(cluster: &DevTestCluster, index: usize) -> Option<EvidenceS
 
 /// Runs a subcommand of `quorate evidence`.
 fn run_evidence_command(cluster: &DevTestCluster, words: &[&str]) -> Output {
-    let mut command = quorate();
+    let mut command = quorate_command();
     command.current_dir(cluster.directory()).arg("evidence").args(words);
     command.output().expect("the command runs")
 }
@@ -91,7 +91,7 @@ fn run_evidence_command(cluster: &DevTestCluster, words: &[&str]) -> Output {
 /// Verifies the document offline and returns the exit code.
 fn verify_offline(cluster: &DevTestCluster, file: &Path, document: &[u8]) -> Option<i32> {
     fs::write(file, document).expect("the directory is writable");
-    let root = Layout::new(cluster.directory().to_owned()).root();
+    let root = ClusterLayout::new(cluster.directory().to_owned()).root_path();
     let words = ["verify", &file.display().to_string(), "--root", &root.display().to_string()];
     run_evidence_command(cluster, &words).status.code()
 }

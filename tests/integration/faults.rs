@@ -12,7 +12,8 @@ use std::{
 use crate::harness::{
     adversaries,
     cluster::{
-        AGENT, DevTestCluster, Options, REPLICAS, acquire_cluster_permit, free_ports, quorate, temp_directory,
+        AGENT_PROCESS_NAME, ClusterOptions, DevTestCluster, REPLICAS, acquire_cluster_permit, free_ports,
+        quorate_command, temp_directory,
     },
     journal,
     processes::{self, Signal},
@@ -24,7 +25,7 @@ use quorate_types::CycleNumber;
 use serde_json::Value;
 
 /// A backlog that exceeds the example policy's threshold of 20.
-const BACKLOG: i64 = 30;
+const BACKLOG_ABOVE_THRESHOLD: i64 = 30;
 
 /// A backlog that has grown but is still below the example policy's threshold of 20.
 const BACKLOG_BELOW_THRESHOLD: i64 = 15;
@@ -41,36 +42,36 @@ fn signer_names(reported: &Value) -> Vec<&str> {
 }
 
 #[test]
-fn a_replica_killed_in_the_middle_of_an_incident_stops_nothing_and_catches_up() {
-    let mut cluster = DevTestCluster::start(&Options::default());
+fn killing_one_replica_mid_incident_does_not_stop_the_cluster_and_it_catches_up() {
+    let mut cluster = DevTestCluster::start(&ClusterOptions::default());
     let engine = cluster.start_engine();
     wait_for_telemetry(&cluster);
     engine.set_backlog(BACKLOG_BELOW_THRESHOLD);
     cluster.kill(&[3]);
-    engine.set_backlog(BACKLOG);
+    engine.set_backlog(BACKLOG_ABOVE_THRESHOLD);
 
     let logged = cluster.wait_for_event("r0", "plan_logged", |_| true);
     assert_eq!(signer_names(&logged), ["r0", "r1", "r2"], "the dead replica signed nothing");
-    cluster.wait_for_event(AGENT, "applied", |applied| applied["seq"] == logged["cycle"]);
+    cluster.wait_for_event(AGENT_PROCESS_NAME, "applied", |applied| applied["seq"] == logged["cycle"]);
     cluster.wait_for_event("r0", "receipt_logged", |receipt| {
         receipt["seq"] == logged["cycle"] && receipt["outcome"]["kind"] == "applied"
     });
 
     let before = cluster.status(0).expect("the replica is running");
     cluster.restart(3);
-    cluster.eventually("the restarted replica to catch up", || {
+    cluster.wait_for("the restarted replica to catch up", || {
         let status = cluster.status(3)?;
         let is_there = status.height >= before.height
             && status.agreed_time_ms >= before.agreed_time_ms
             && status.is_ready();
         is_there.then_some(())
     });
-    let plans = cluster.plans(0).expect("the server responds");
+    let plans = cluster.fetch_plan_digests(0).expect("the server responds");
     assert!(!plans.is_empty());
-    cluster.eventually("the same plans at the restarted replica", || {
-        (cluster.plans(3)? == cluster.plans(0)?).then_some(())
+    cluster.wait_for("the same plans at the restarted replica", || {
+        (cluster.fetch_plan_digests(3)? == cluster.fetch_plan_digests(0)?).then_some(())
     });
-    assert!(cluster.plans(3).expect("the server responds").starts_with(&plans));
+    assert!(cluster.fetch_plan_digests(3).expect("the server responds").starts_with(&plans));
 }
 
 #[test]
@@ -82,28 +83,28 @@ fn without_a_quorum_nothing_is_certified_and_the_agent_rolls_back_until_heads_re
         (r#"cooldown = "2m""#, r#"cooldown = "20s""#),
         ("plans_per_hour = 6", "plans_per_hour = 600"),
     ];
-    let mut cluster = DevTestCluster::start(&Options { policy, ..Options::default() });
+    let mut cluster = DevTestCluster::start(&ClusterOptions { policy, ..ClusterOptions::default() });
     let engine = cluster.start_engine();
     wait_for_telemetry(&cluster);
-    engine.set_backlog(BACKLOG);
-    cluster.wait_for_event(AGENT, "applied", |_| true);
+    engine.set_backlog(BACKLOG_ABOVE_THRESHOLD);
+    cluster.wait_for_event(AGENT_PROCESS_NAME, "applied", |_| true);
     engine.set_backlog(0);
-    cluster.eventually("the backlog to be gone from a window", || {
-        let plans = cluster.plans(0)?;
+    cluster.wait_for("the backlog to be gone from a window", || {
+        let plans = cluster.fetch_plan_digests(0)?;
         // A plan that arrived while the previous one was being applied may request the current state.
-        let done =
-            ["applied", "already_there"].map(|kind| cluster.events(AGENT, kind).last()?["seq"].as_u64());
+        let done = ["applied", "already_there"]
+            .map(|kind| cluster.events(AGENT_PROCESS_NAME, kind).last()?["seq"].as_u64());
         let done = done.into_iter().flatten().max()?;
         let closed = cluster.events("r0", "window_final").last()?["cycle"].as_u64()?;
         (plans.last()?.0 == done && closed > done + 4).then_some(())
     });
 
     cluster.kill(&[2, 3]);
-    engine.set_backlog(BACKLOG);
-    cluster.wait_for_event(AGENT, "idle", |idle| {
+    engine.set_backlog(BACKLOG_ABOVE_THRESHOLD);
+    cluster.wait_for_event(AGENT_PROCESS_NAME, "idle", |idle| {
         idle["why"].as_str().is_some_and(|why| why.starts_with("heads are stale"))
     });
-    cluster.wait_for_event(AGENT, "taken_back", |_| true);
+    cluster.wait_for_event(AGENT_PROCESS_NAME, "taken_back", |_| true);
     let stands = |cluster: &DevTestCluster| {
         let reported =
             ["window_final", "plan_certified", "plan_logged"].map(|kind| cluster.events("r0", kind).len());
@@ -122,17 +123,18 @@ fn without_a_quorum_nothing_is_certified_and_the_agent_rolls_back_until_heads_re
     );
     assert!(cluster.accepts_telemetry(0), "telemetry is accepted even without consensus");
     assert_eq!(stands(&cluster), before);
-    let newest = cluster.plans(0).expect("the server responds").last().expect("one was applied").0;
-    let applied = cluster.events(AGENT, "applied").len();
+    let newest =
+        cluster.fetch_plan_digests(0).expect("the server responds").last().expect("one was applied").0;
+    let applied = cluster.events(AGENT_PROCESS_NAME, "applied").len();
 
     cluster.restart(2);
     cluster.restart(3);
     cluster.wait_for_event("r0", "plan_logged", |logged| logged["cycle"].as_u64() > Some(newest));
-    cluster.eventually("the agent to apply a plan again", || {
-        let again = cluster.events(AGENT, "applied").into_iter().skip(applied);
+    cluster.wait_for("the agent to apply a plan again", || {
+        let again = cluster.events(AGENT_PROCESS_NAME, "applied").into_iter().skip(applied);
         again.filter_map(|reported| reported["seq"].as_u64()).find(|seq| *seq > newest)
     });
-    cluster.eventually("heads to flow again", || {
+    cluster.wait_for("heads to flow again", || {
         (cluster.status(0)?.head?.number > before.2?.number).then_some(())
     });
 }
@@ -140,32 +142,32 @@ fn without_a_quorum_nothing_is_certified_and_the_agent_rolls_back_until_heads_re
 #[test]
 fn killing_all_replicas_at_once_causes_no_equivocation_and_changes_no_plan() {
     let all: Vec<usize> = (0..REPLICAS).collect();
-    let mut cluster = DevTestCluster::start(&Options::default());
+    let mut cluster = DevTestCluster::start(&ClusterOptions::default());
     let engine = cluster.start_engine();
     wait_for_telemetry(&cluster);
-    engine.set_backlog(BACKLOG);
+    engine.set_backlog(BACKLOG_ABOVE_THRESHOLD);
     cluster.wait_for_event("r0", "plan_derived", |_| true);
     cluster.kill(&all);
     all.iter().for_each(|index| cluster.restart(*index));
-    let logged = cluster.eventually("a logged plan at every replica", || {
-        let plans: Option<Vec<_>> = all.iter().map(|index| cluster.plans(*index)).collect();
+    let logged = cluster.wait_for("a logged plan at every replica", || {
+        let plans: Option<Vec<_>> = all.iter().map(|index| cluster.fetch_plan_digests(*index)).collect();
         plans.filter(|plans| plans.iter().all(|of_one| !of_one.is_empty()))
     });
     let height = cluster.status(0).expect("the replica is running").height;
     cluster.kill(&all);
     all.iter().for_each(|index| cluster.restart(*index));
-    cluster.eventually("new blocks at every replica", || {
+    cluster.wait_for("new blocks at every replica", || {
         let grown = |index: &usize| cluster.status(*index).is_some_and(|status| status.height > height);
         all.iter().all(grown).then_some(())
     });
     for (index, before) in logged.iter().enumerate() {
-        let after = cluster.plans(index).expect("the server responds");
+        let after = cluster.fetch_plan_digests(index).expect("the server responds");
         assert!(after.starts_with(before), "r{index} served {before:?}, and then {after:?}");
     }
     drop(engine);
     cluster.stop_replicas();
     for index in all {
-        let signed = journal::check(&cluster.replica_file(index));
+        let signed = journal::verify_journal(&cluster.replica_file(index));
         assert!(signed.votes > 0 && signed.reports > 0 && signed.endorsements > 0, "r{index}: {signed:?}");
     }
 }
@@ -173,14 +175,14 @@ fn killing_all_replicas_at_once_causes_no_equivocation_and_changes_no_plan() {
 #[test]
 fn a_forging_replica_affects_neither_observations_nor_plans_and_is_identified() {
     let mut forger = Command::new(adversaries::build_byzantine_binary());
-    let mut cluster = DevTestCluster::start(&Options::default());
+    let mut cluster = DevTestCluster::start(&ClusterOptions::default());
     let engine = cluster.start_engine();
     wait_for_telemetry(&cluster);
     cluster.kill(&[3]);
     forger.arg("forger").arg("--config").arg(cluster.replica_file(3));
     cluster.replace_replica(3, forger);
     let closed = cluster.events("r0", "window_final").len();
-    cluster.eventually("windows that the forger reported on", || {
+    cluster.wait_for("windows that the forger reported on", || {
         let later = cluster.events("r0", "window_final").into_iter().skip(closed);
         (later.filter(|reported| reported["reports"] == REPLICAS).count() >= 5).then_some(())
     });
@@ -189,15 +191,16 @@ fn a_forging_replica_affects_neither_observations_nor_plans_and_is_identified() 
         assert!(derived.is_empty(), "a backlog reported by only one replica yields no plan: {derived:?}");
     }
 
-    engine.set_backlog(BACKLOG);
+    engine.set_backlog(BACKLOG_ABOVE_THRESHOLD);
     let logged = cluster.wait_for_event("r0", "plan_logged", |_| true);
     assert_eq!(signer_names(&logged), ["r0", "r1", "r2"], "the forger is not among the signers");
     let of_logged = |reported: &Value| reported["cycle"] == logged["cycle"];
     let derived = cluster.wait_for_event("r0", "plan_derived", of_logged);
-    let applied = cluster.wait_for_event(AGENT, "applied", |applied| applied["seq"] == logged["cycle"]);
+    let applied =
+        cluster.wait_for_event(AGENT_PROCESS_NAME, "applied", |applied| applied["seq"] == logged["cycle"]);
     assert_eq!((&derived["digest"], &applied["state"]), (&logged["digest"], &derived["to"]));
     for index in 0..3 {
-        cluster.eventually("an alarm that names the forger", || {
+        cluster.wait_for("an alarm that names the forger", || {
             let alarms = cluster.status(index)?.alarms;
             alarms
                 .iter()
@@ -212,17 +215,17 @@ fn a_forging_replica_affects_neither_observations_nor_plans_and_is_identified() 
 #[test]
 fn a_control_cycle_produces_one_trace_that_spans_a_quorum_of_replicas_and_the_agent() {
     let collector = MockTraceCollector::start();
-    let options = Options { otlp_traces: Some(collector.url()), ..Options::default() };
+    let options = ClusterOptions { otlp_traces: Some(collector.url()), ..ClusterOptions::default() };
     let mut cluster = DevTestCluster::start(&options);
     let engine = cluster.start_engine();
     wait_for_telemetry(&cluster);
-    engine.set_backlog(BACKLOG);
-    let applied = cluster.wait_for_event(AGENT, "applied", |_| true);
+    engine.set_backlog(BACKLOG_ABOVE_THRESHOLD);
+    let applied = cluster.wait_for_event(AGENT_PROCESS_NAME, "applied", |_| true);
     let status = cluster.status(0).expect("the replica is running");
     let seq = CycleNumber::new(applied["seq"].as_u64().expect("a plan has a number"));
     let trace = trace_id(status.cluster, seq).to_bytes();
     // A process may post the spans of one cycle in several requests.
-    cluster.eventually("the cycle's spans of all processes", || {
+    cluster.wait_for("the cycle's spans of all processes", || {
         let instances = collector.span_names_by_instance(&trace);
         let is_whole = |name: &str| {
             instances.get(name).is_some_and(|spans| spans.contains("observe") && spans.contains("decide"))
@@ -232,23 +235,24 @@ fn a_control_cycle_produces_one_trace_that_spans_a_quorum_of_replicas_and_the_ag
     });
     // Processes flush their remaining spans on exit. After that, every parent span must have been received.
     drop(engine);
-    processes::signal(cluster.dev_pid(), Signal::INT);
+    processes::send_signal(cluster.dev_pid(), Signal::INT);
     assert_eq!(cluster.wait_for_exit().code(), Some(0));
     assert_eq!((collector.orphan_spans(), collector.malformed_body_count()), (vec![], 0));
 }
 
 #[test]
 fn sigint_stops_the_whole_cluster_and_a_second_start_resumes_it() {
-    let mut cluster = DevTestCluster::start(&Options::default());
+    let mut cluster = DevTestCluster::start(&ClusterOptions::default());
     let engine = cluster.start_engine();
     wait_for_telemetry(&cluster);
     let before = cluster.status(0).expect("the replica is running");
 
-    let second = quorate().arg("dev").arg("--data-dir").arg(cluster.directory()).output().expect("it starts");
+    let second =
+        quorate_command().arg("dev").arg("--data-dir").arg(cluster.directory()).output().expect("it starts");
     assert_failed_with(&second, 1, "another `quorate dev` is running in this directory");
 
-    let all = cluster.processes();
-    processes::signal(cluster.dev_pid(), Signal::INT);
+    let all = cluster.process_ids();
+    processes::send_signal(cluster.dev_pid(), Signal::INT);
     assert_eq!(cluster.wait_for_exit().code(), Some(0));
     let left: Vec<_> = all.into_iter().filter(|pid| processes::is_running(*pid)).collect();
     assert_eq!(
@@ -258,7 +262,7 @@ fn sigint_stops_the_whole_cluster_and_a_second_start_resumes_it() {
     );
 
     cluster.resume();
-    cluster.eventually("new blocks after the second start", || {
+    cluster.wait_for("new blocks after the second start", || {
         let status = cluster.status(0)?;
         assert_eq!(status.cluster, before.cluster);
         (status.height > before.height && status.cycle > before.cycle).then_some(())
@@ -268,11 +272,11 @@ fn sigint_stops_the_whole_cluster_and_a_second_start_resumes_it() {
 
 #[test]
 fn no_process_outlives_a_parent_that_was_killed() {
-    let mut cluster = DevTestCluster::start(&Options::default());
-    let all = cluster.processes();
-    processes::signal(cluster.dev_pid(), Signal::KILL);
+    let mut cluster = DevTestCluster::start(&ClusterOptions::default());
+    let all = cluster.process_ids();
+    processes::send_signal(cluster.dev_pid(), Signal::KILL);
     assert_eq!(cluster.wait_for_exit().code(), None);
-    cluster.eventually("all processes to end", || {
+    cluster.wait_for("all processes to end", || {
         let none = all.iter().all(|pid| !processes::is_running(*pid))
             && processes::command_lines_mentioning(cluster.directory()).is_empty();
         none.then_some(())
@@ -288,7 +292,7 @@ fn each_startup_failure_prints_one_clear_line() {
     let broken = directory.path().join("broken.toml");
     fs::write(&broken, "[[target]]\nid = 7\n").expect("the directory is writable");
     let dev = |name: &str, more: &[&str]| {
-        let mut command = quorate();
+        let mut command = quorate_command();
         command.arg("dev").arg("--data-dir").arg(directory.path().join(name));
         command.args(["--base-port", &base_port.to_string(), "--otlp-port", &(base_port + 8).to_string()]);
         command.args(more).output().expect("it starts")

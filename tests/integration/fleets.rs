@@ -8,7 +8,7 @@
 use std::{collections::BTreeMap, fs, ops::Range, path::Path};
 
 use crate::harness::{
-    cluster::{quorate, temp_directory},
+    cluster::{quorate_command, temp_directory},
     http,
     manual_cluster::{CHECKPOINT_INTERVAL, ManualCluster, run_with_replicas},
 };
@@ -22,7 +22,7 @@ use quorate_runtime::{clock::wall_clock, durable::replace_private_file};
 use quorate_types::{Digest, Epoch, SecretKey};
 use serde_json::{Value, json};
 
-const EXAMPLE: &str = include_str!("../../examples/policies/fleet.toml");
+const EXAMPLE_POLICY_TOML: &str = include_str!("../../examples/policies/fleet.toml");
 
 type QueryParameters = Query<BTreeMap<String, String>>;
 
@@ -54,10 +54,11 @@ async fn start_mock_airflow(dags: Range<usize>) -> String {
 
 /// Runs `quorate targets discover` on the directory's policy.toml. Asserts that it exits with `code` and
 /// prints `words`, and returns the resulting file.
-fn discover(home: &Path, arguments: &str, code: i32, words: &str) -> String {
+fn run_discover_command(home: &Path, arguments: &str, code: i32, words: &str) -> String {
     let read = || fs::read_to_string(home.join("policy.toml")).expect("it is there");
     let before = read();
-    let done = quorate().current_dir(home).args(["targets", "discover"]).args(arguments.split(' ')).output();
+    let done =
+        quorate_command().current_dir(home).args(["targets", "discover"]).args(arguments.split(' ')).output();
     let done = done.expect("the binary starts");
     let output = String::from_utf8([done.stdout, done.stderr].concat()).expect("it is text");
     assert!(
@@ -107,7 +108,7 @@ async fn discovery_reads_all_pages_and_writes_nothing_after_a_suspicious_respons
         .route("/empty/graphql", post(Json(json!({"data": limits(json!([]))}))))
         .route("/api/v2/dags", get(Json(json!({"dags": [], "total_entries": 3}))));
     let (url, home) = (serve(engines).await, temp_directory());
-    fs::write(home.path().join("policy.toml"), EXAMPLE).expect("the test has write access");
+    fs::write(home.path().join("policy.toml"), EXAMPLE_POLICY_TOML).expect("the test has write access");
     replace_private_file(&home.path().join("token"), b"sesame\n").expect("the test has write access");
     let rows = [
         (
@@ -128,7 +129,10 @@ async fn discovery_reads_all_pages_and_writes_nothing_after_a_suspicious_respons
         ("airflow --write --url URL", 1, "the engine's list of resources changed while it was read"),
     ];
     for (arguments, code, words) in rows {
-        assert!(discover(home.path(), &arguments.replace("URL", &url), code, words).starts_with(EXAMPLE));
+        assert!(
+            run_discover_command(home.path(), &arguments.replace("URL", &url), code, words)
+                .starts_with(EXAMPLE_POLICY_TOML)
+        );
     }
 }
 
@@ -138,7 +142,7 @@ fn start_next_epoch(cluster: &ManualCluster, run: impl Fn(&str) -> String) {
     let proposed = run("cluster propose next.toml --root root.json");
     let fingerprint =
         proposed.rsplit_once(": ").expect("the fingerprint is printed").1.trim().replace(' ', "");
-    for key in (0..3).map(|owner| cluster.layout.owner_key(owner)) {
+    for key in (0..3).map(|owner| cluster.layout.owner_key_path(owner)) {
         let files = format!("next.toml --after root.json --root root-2.json --owner-key {}", key.display());
         run(&format!("cluster sign {files} --fingerprint {fingerprint}"));
     }
@@ -164,10 +168,11 @@ async fn a_short_policy_file_manages_many_dags_from_cluster_creation_into_the_ne
     let count: usize = std::env::var("QUORATE_FLEET").map_or(300, |count| count.parse().expect("a number"));
     let (directory, half) = (temp_directory(), count / 2);
     let home = directory.path();
-    fs::write(home.join("policy.toml"), EXAMPLE).expect("the test has write access");
+    fs::write(home.join("policy.toml"), EXAMPLE_POLICY_TOML).expect("the test has write access");
     let agent = Digest::from_bytes(SecretKey::from_seed(&[7; 32]).public().to_bytes());
     let arguments = format!("{} --agent {agent} --write", start_mock_airflow(0..count).await);
-    let text = discover(home, &arguments, 0, &format!("instances: {count}, in shadow mode: {count}"));
+    let text =
+        run_discover_command(home, &arguments, 0, &format!("instances: {count}, in shadow mode: {count}"));
     let text = text.replace(", mode = \"shadow\"", "");
     fs::write(home.join("policy.toml"), &text).expect("the test has write access");
     let window = count.div_ceil(1000);
@@ -178,15 +183,15 @@ async fn a_short_policy_file_manages_many_dags_from_cluster_creation_into_the_ne
     (0..3).for_each(|index| cluster.start(index));
     let (replicas, layout) = (cluster.http.clone(), cluster.layout.clone());
     let run = |command: &str| run_with_replicas(&replicas[..3], home, &[], command);
-    fs::copy(layout.root(), home.join("root.json")).expect("the test has write access");
+    fs::copy(layout.root_path(), home.join("root.json")).expect("the test has write access");
 
     // Replace half of the DAGs in one request, which exceeds the size limit for all other documents.
     let arguments = format!("{} --write", start_mock_airflow(half..half + count).await);
-    discover(home, &arguments, 0, &format!("{half} to add in shadow mode, {half} to remove"));
+    run_discover_command(home, &arguments, 0, &format!("{half} to add in shadow mode, {half} to remove"));
     let diff = run("policy diff policy.toml --root root.json");
     assert_contains(&diff, &format!("in shadow mode: {half}; {half} new"));
     for (operator, words) in ["2 more owners", "1 more owner", "in force"].into_iter().enumerate() {
-        let key = layout.operator_key(operator);
+        let key = layout.operator_key_path(operator);
         assert_contains(
             &run(&format!("policy apply policy.toml --root root.json --operator-key {}", key.display())),
             words,
@@ -198,7 +203,7 @@ async fn a_short_policy_file_manages_many_dags_from_cluster_creation_into_the_ne
         cluster.status(index)?.targets.into_iter().find(|target| target.target.as_str().ends_with(dag))
     };
     let planned = |cluster: &ManualCluster, index, dag: &String| {
-        cluster.eventually("a plan", || {
+        cluster.wait_for("a plan", || {
             post_failed_runs(cluster, &[dag, &new]);
             Some(target(cluster, index, dag)?.plan).filter(|plan| *plan != Digest::ZERO)
         })
@@ -216,22 +221,21 @@ async fn a_short_policy_file_manages_many_dags_from_cluster_creation_into_the_ne
     let explained = run(&format!("plan explain {plan} --bundle bundle"));
     assert_contains(&explained, &format!("plan for airflow/dag/{old}: running -> paused"));
     assert_contains(&explained, &format!("{} more instances", count - 1));
-    assert_contains(
-        &run(&format!("plan explain --bundle bundle --target */{new}")),
-        &format!("keeps-failing@airflow/dag/{new}"),
-    );
+    let explained = run(&format!("plan explain --bundle bundle --target */{new}"));
+    assert_contains(&explained, &format!("keeps-failing@airflow/dag/{new}"));
     let advised =
-        cluster.eventually("advice", || target(&cluster, 0, &new).filter(|new| !new.advice.is_empty()));
+        cluster.wait_for("advice", || target(&cluster, 0, &new).filter(|new| !new.advice.is_empty()));
     assert_eq!(advised.plan, Digest::ZERO);
 
     let height = cluster.wait_for_checkpoints(0, 2);
     cluster.start(3);
     cluster.wait_for_agreement_above(3, 0, height);
     start_next_epoch(&cluster, run);
-    cluster.eventually("the next epoch", || cluster.status(3).filter(|status| status.epoch == Epoch::new(2)));
+    cluster.wait_for("the next epoch", || cluster.status(3).filter(|status| status.epoch == Epoch::new(2)));
     planned(&cluster, 3, &quiet);
     assert_contains(&run("policy diff policy.toml --root root.json"), "in force");
-    let status = quorate().arg("status").env("QUORATE_REPLICAS", format!("http://{}", replicas[3])).output();
+    let status =
+        quorate_command().arg("status").env("QUORATE_REPLICAS", format!("http://{}", replicas[3])).output();
     let status = String::from_utf8(status.expect("the binary starts").stdout).expect("it is text");
     assert!(status.contains("policies: ") && status.lines().count() < 100, "{status}");
 }

@@ -27,7 +27,7 @@ use quorate_runtime::{
         client::{ClientSettings, HttpClient, HttpError, HttpResponse},
         server::{HttpCounters, Server, ServerLimits, TerminationReason, Tls, TlsFiles, listen},
     },
-    lifecycle::END_WITH_PARENT,
+    lifecycle::EXIT_WITH_PARENT_ENV,
 };
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -39,7 +39,7 @@ use tokio::{
 
 /// The timeout for a condition to become true. It is generous so that a loaded machine does not cause
 /// failures.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A short server timeout that tests expect to expire.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(200);
@@ -92,7 +92,7 @@ impl HttpTestServer {
                 sleep(SLOW_CLIENT_PAUSE).await;
             }
         };
-        let waited = timeout(TIMEOUT, counted).await;
+        let waited = timeout(WAIT_TIMEOUT, counted).await;
         assert!(
             waited.is_ok(),
             "{cut:?} was counted {} times, not {at_least}",
@@ -102,7 +102,7 @@ impl HttpTestServer {
 
     async fn stop(self) {
         self.stop.send_replace(true);
-        timeout(TIMEOUT, self.task).await.expect("the server stops").expect("it does not panic");
+        timeout(WAIT_TIMEOUT, self.task).await.expect("the server stops").expect("it does not panic");
         assert_eq!(self.counters.open_connections(), 0, "a connection outlived its server");
     }
 }
@@ -110,7 +110,7 @@ impl HttpTestServer {
 /// Reads until the connection is closed or fails, and returns everything received.
 async fn read_to_close(stream: &mut TcpStream) -> String {
     let mut read = Vec::new();
-    let end = timeout(TIMEOUT, stream.read_to_end(&mut read)).await;
+    let end = timeout(WAIT_TIMEOUT, stream.read_to_end(&mut read)).await;
     assert!(end.is_ok(), "the connection is still open after {:?}", String::from_utf8_lossy(&read));
     String::from_utf8_lossy(&read).into_owned()
 }
@@ -120,7 +120,7 @@ async fn read_until(stream: &mut TcpStream, text: &str) -> String {
     let mut read = String::new();
     while !read.contains(text) {
         let mut bytes = [0; 4096];
-        let count = timeout(TIMEOUT, stream.read(&mut bytes))
+        let count = timeout(WAIT_TIMEOUT, stream.read(&mut bytes))
             .await
             .expect("data arrives before the timeout")
             .expect("the read succeeds");
@@ -298,7 +298,7 @@ async fn slow_clients_are_disconnected_by_the_timeout_that_they_exceed() {
     for (row, (slow, bounds, cut, status)) in rows.into_iter().enumerate() {
         let running = HttpTestServer::start(bounds, None).await;
         let mut stream = running.connect().await;
-        let answer = timeout(TIMEOUT, run_slow_client(&mut stream, slow)).await;
+        let answer = timeout(WAIT_TIMEOUT, run_slow_client(&mut stream, slow)).await;
         let answer = answer.unwrap_or_else(|_| panic!("row {row}: the connection was never closed"));
         running.wait_for_terminations(cut, 1).await;
         let found = answer.split(' ').nth(1).unwrap_or_default();
@@ -346,7 +346,7 @@ async fn run_slow_client(stream: &mut TcpStream, slow: SlowClientBehaviour) -> S
 
 #[tokio::test]
 async fn a_large_response_reaches_a_client_that_reads_it() {
-    let bounds = ServerLimits { answer_stall: TIMEOUT, answer: TIMEOUT, ..ServerLimits::default() };
+    let bounds = ServerLimits { answer_stall: WAIT_TIMEOUT, answer: WAIT_TIMEOUT, ..ServerLimits::default() };
     let running = HttpTestServer::start(bounds, None).await;
     let answer = running.exchange(b"GET /large HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await;
     assert_eq!(answer.len() - answer.find("\r\n\r\n").expect("a head") - 4, LARGE_RESPONSE_BYTES);
@@ -405,7 +405,7 @@ async fn per_address_and_total_connection_limits_are_enforced() {
             sleep(SLOW_CLIENT_PAUSE).await;
         }
     };
-    timeout(TIMEOUT, again).await.expect("the permits of closed connections are released");
+    timeout(WAIT_TIMEOUT, again).await.expect("the permits of closed connections are released");
     running.stop().await;
 }
 
@@ -435,7 +435,7 @@ async fn slow_clients_do_not_delay_shutdown() {
             sleep(SLOW_CLIENT_PAUSE).await;
         }
     };
-    timeout(TIMEOUT, connected).await.expect("all are accepted");
+    timeout(WAIT_TIMEOUT, connected).await.expect("all are accepted");
     running.stop().await;
     assert!(
         counters.terminations(TerminationReason::Stopped) >= 3,
@@ -466,7 +466,7 @@ async fn https_get(
     let settings = ClientSettings { ca: ca.map(tls_file), ..ClientSettings::default() };
     let client = HttpClient::from_settings(&settings).expect("the files are there");
     let address = format!("https://{host}:{}/", running.address.port());
-    let bounds = quorate_runtime::http::client::ResponseLimits { timeout: TIMEOUT, body_bytes: 100 };
+    let bounds = quorate_runtime::http::client::ResponseLimits { timeout: WAIT_TIMEOUT, body_bytes: 100 };
     client.get(&address, bounds).await
 }
 
@@ -511,7 +511,7 @@ async fn a_new_certificate_is_reloaded_without_a_restart_and_an_invalid_one_is_i
             sleep(SLOW_CLIENT_PAUSE).await;
         }
     };
-    timeout(TIMEOUT, trusted).await.expect("the new certificate is in use");
+    timeout(WAIT_TIMEOUT, trusted).await.expect("the new certificate is in use");
     fs::write(directory.path().join("server.pem"), "broken").expect("the directory is writable");
     // After two reload checks, the server still uses the last valid certificate.
     sleep(Duration::from_secs(3)).await;
@@ -561,7 +561,8 @@ async fn tokens_grant_access_by_scope_until_they_are_revoked() {
             ..ClientSettings::default()
         };
         let client = HttpClient::from_settings(&settings).expect("the files are there");
-        let bounds = quorate_runtime::http::client::ResponseLimits { timeout: TIMEOUT, body_bytes: 1_000 };
+        let bounds =
+            quorate_runtime::http::client::ResponseLimits { timeout: WAIT_TIMEOUT, body_bytes: 1_000 };
         let answer =
             client.get(&format!("https://{address}{path}"), bounds).await.expect("the server responds");
         answer.status.as_u16()
@@ -576,7 +577,7 @@ async fn tokens_grant_access_by_scope_until_they_are_revoked() {
                 sleep(SLOW_CLIENT_PAUSE).await;
             }
         };
-        timeout(TIMEOUT, wait).await.expect("the change to the token list takes effect");
+        timeout(WAIT_TIMEOUT, wait).await.expect("the change to the token list takes effect");
     };
     revoke_token(&tokens, &"reader".parse().expect("a name")).expect("it is listed");
     becomes(&reader, 401).await;
@@ -584,18 +585,18 @@ async fn tokens_grant_access_by_scope_until_they_are_revoked() {
     becomes(&operator, 200).await;
     assert_eq!(status("/v1/status", Some(&reader)).await, 401, "it stays revoked");
     stop.send_replace(true);
-    timeout(TIMEOUT, ended).await.expect("the server stops").expect("it does not panic");
+    timeout(WAIT_TIMEOUT, ended).await.expect("the server stops").expect("it does not panic");
 }
 
-fn quorate(arguments: &[&str]) -> Command {
+fn quorate_command(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
     command.args(arguments).stdin(Stdio::null());
     command
 }
 
 /// Runs a command to completion and returns its exit code, standard output and standard error.
-fn run(arguments: &[&str]) -> (Option<i32>, String, String) {
-    let output = quorate(arguments).output().expect("the binary starts");
+fn run_quorate(arguments: &[&str]) -> (Option<i32>, String, String) {
+    let output = quorate_command(arguments).output().expect("the binary starts");
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
     (output.status.code(), text(output.stdout), text(output.stderr))
 }
@@ -606,12 +607,12 @@ fn a_token_is_printed_once_and_stored_only_as_a_hash() {
     let path = |name: &str| directory.path().join(name).display().to_string();
     let (tokens, out) = (path("tokens.json"), path("agent.token"));
     let create = ["token", "create", "--tokens", &tokens, "--name"];
-    let (code, shown, _) = run(&[&create[..], &["airflow", "--scope", "ingest"]].concat());
+    let (code, shown, _) = run_quorate(&[&create[..], &["airflow", "--scope", "ingest"]].concat());
     assert_eq!(code, Some(0));
     let secret = shown.strip_suffix('\n').expect("it is one line");
     assert!(secret.starts_with("quorate_") && secret.len() == 51, "{shown:?}");
     let more = ["pool", "--scope", "agent,read", "--expires", "90d", "--out", &out];
-    let (code, reported, _) = run(&[&create[..], &more].concat());
+    let (code, reported, _) = run_quorate(&[&create[..], &more].concat());
     assert!(
         code == Some(0) && reported.contains("agent.token") && !reported.contains("quorate_"),
         "{reported}"
@@ -621,7 +622,7 @@ fn a_token_is_printed_once_and_stored_only_as_a_hash() {
         assert_eq!(mode & 0o777, 0o600, "{file}");
     }
     assert!(!fs::read_to_string(&tokens).expect("it is there").contains(secret));
-    let (code, list, _) = run(&["token", "list", "--tokens", &tokens]);
+    let (code, list, _) = run_quorate(&["token", "list", "--tokens", &tokens]);
     assert_eq!(code, Some(0));
     assert!(
         list.contains("airflow: ingest, created ") && list.contains("pool: agent,read, created "),
@@ -631,21 +632,21 @@ fn a_token_is_printed_once_and_stored_only_as_a_hash() {
 
     // Invalid commands print an error and change nothing.
     let before = fs::read(&tokens).expect("it is there");
-    let (code, _, output) = run(&[&create[..], &["airflow", "--scope", "read"]].concat());
+    let (code, _, output) = run_quorate(&[&create[..], &["airflow", "--scope", "read"]].concat());
     assert!(code == Some(1) && output.contains("two tokens are called airflow"), "{output}");
-    let (code, _, output) = run(&[&create[..], &["new", "--scope", "read", "--out", &out]].concat());
+    let (code, _, output) = run_quorate(&[&create[..], &["new", "--scope", "read", "--out", &out]].concat());
     assert!(code == Some(1) && output.contains("cannot write"), "{output}");
-    let (code, _, output) = run(&[&create[..], &["new", "--scope", "raed"]].concat());
+    let (code, _, output) = run_quorate(&[&create[..], &["new", "--scope", "raed"]].concat());
     assert!(code == Some(2) && output.contains("'read'"), "{output}");
-    let (code, _, output) = run(&["token", "revoke", "--tokens", &tokens, "airflo"]);
+    let (code, _, output) = run_quorate(&["token", "revoke", "--tokens", &tokens, "airflo"]);
     assert!(code == Some(1) && output.contains("no token called airflo"), "{output}");
-    let (code, _, output) = run(&["token", "list", "--tokens", &path("nothing.json")]);
+    let (code, _, output) = run_quorate(&["token", "list", "--tokens", &path("nothing.json")]);
     assert!(code == Some(78) && output.contains("create it with `quorate token create`"), "{output}");
     assert_eq!(fs::read(&tokens).expect("it is there"), before);
 
-    let (code, reported, _) = run(&["token", "revoke", "--tokens", &tokens, "airflow"]);
+    let (code, reported, _) = run_quorate(&["token", "revoke", "--tokens", &tokens, "airflow"]);
     assert!(code == Some(0) && reported.contains("token airflow revoked"), "{reported}");
-    assert!(!run(&["token", "list", "--tokens", &tokens]).1.contains("airflow"));
+    assert!(!run_quorate(&["token", "list", "--tokens", &tokens]).1.contains("airflow"));
 }
 
 #[test]
@@ -656,7 +657,8 @@ fn commands_refuse_insecure_listeners_and_connections() {
     let path = |name: &str| directory.path().join(name).display().to_string();
     let (cluster, certificate, key) = (path("cluster"), path("server.pem"), path("server.key"));
     let policy = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/policies/airflow.toml");
-    let (code, _, output) = run(&["init", "--dir", &cluster, "--policy", &policy.display().to_string()]);
+    let (code, _, output) =
+        run_quorate(&["init", "--dir", &cluster, "--policy", &policy.display().to_string()]);
     assert_eq!(code, Some(0), "{output}");
     let config = path("cluster/replicas/r0/replica.toml");
     let replica = ["run", "--config", &config, "--http", "0.0.0.0:0"];
@@ -677,14 +679,14 @@ fn commands_refuse_insecure_listeners_and_connections() {
     ];
     for (command, more, code, words) in rows {
         let arguments = [command, more].concat();
-        let (ended, _, output) = run(&arguments);
+        let (ended, _, output) = run_quorate(&arguments);
         assert!(ended == Some(code) && output.contains(words), "{arguments:?}: {ended:?} {output}");
         assert!(!output.contains("quorate_"), "a token is never printed: {output}");
     }
     // With all flags given, the error names the file that cannot be used.
     let tokens = path("tokens.json");
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).expect("the test has write access");
-    let (code, _, output) = run(&[&replica[..], &tls, &["--tokens", &tokens]].concat());
+    let (code, _, output) = run_quorate(&[&replica[..], &tls, &["--tokens", &tokens]].concat());
     assert!(
         code == Some(78) && output.contains("others can read ") && output.contains("server.key"),
         "{code:?} {output}"
@@ -699,18 +701,18 @@ fn a_publicly_bound_replica_is_queried_with_tls_and_a_token() {
     let reader = create_token_file(directory.path(), "reader", &[TokenScope::Read]).display().to_string();
     let policy = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/policies/airflow.toml");
     let (code, _, output) =
-        run(&["init", "--dir", &path("cluster"), "--policy", &policy.display().to_string()]);
+        run_quorate(&["init", "--dir", &path("cluster"), "--policy", &policy.display().to_string()]);
     assert_eq!(code, Some(0), "{output}");
     let port = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|free| free.local_addr());
     let port = port.expect("a free port").port();
-    let mut replica = quorate(&["run", "--config", &path("cluster/replicas/r0/replica.toml")])
+    let mut replica = quorate_command(&["run", "--config", &path("cluster/replicas/r0/replica.toml")])
         .args(["--http", &format!("0.0.0.0:{port}"), "--listen", "127.0.0.1:0"])
         .args(["--tokens", &path("tokens.json")])
         .arg("--tls-certificate")
         .arg(&certificate)
         .arg("--tls-key")
         .arg(&key)
-        .env(END_WITH_PARENT, "1")
+        .env(EXIT_WITH_PARENT_ENV, "1")
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .stderr(fs::File::create(path("log")).expect("the directory is writable"))
@@ -720,16 +722,16 @@ fn a_publicly_bound_replica_is_queried_with_tls_and_a_token() {
     let status = ["status", "--replica", &address, "--ca", &ca];
     let with_token = [&status[..], &["--token-file", &reader]].concat();
     // A lone replica has no quorum, so `status` exits with code 3. That counts as a response.
-    let answered = (0..TIMEOUT.as_secs()).any(|_| {
-        let answered = run(&with_token).0 == Some(3);
+    let answered = (0..WAIT_TIMEOUT.as_secs()).any(|_| {
+        let answered = run_quorate(&with_token).0 == Some(3);
         if !answered {
             // Sleep between polls while the replica starts.
             std::thread::sleep(Duration::from_secs(1));
         }
         answered
     });
-    let (code, reported, _) = run(&status);
-    let (distrusted, why, _) = run(&["status", "--replica", &address, "--token-file", &reader]);
+    let (code, reported, _) = run_quorate(&status);
+    let (distrusted, why, _) = run_quorate(&["status", "--replica", &address, "--token-file", &reader]);
     drop(replica.stdin.take());
     let ended = replica.wait().expect("the child process can be awaited");
     let log = fs::read_to_string(path("log")).unwrap_or_default();

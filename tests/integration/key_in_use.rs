@@ -11,17 +11,17 @@ use std::{
 };
 
 use crate::harness::{
-    cluster::{DevTestCluster, Options, REPLICAS, free_ports, quorate},
+    cluster::{ClusterOptions, DevTestCluster, REPLICAS, free_ports, quorate_command},
     http,
 };
 use quorate_api::status::{AlarmKind, NotReadyReason, StatusSnapshot};
 use quorate_config::{ReplicaConfig, ReplicaFlags};
 use quorate_replica::Membership;
-use quorate_runtime::lifecycle::END_WITH_PARENT;
+use quorate_runtime::lifecycle::EXIT_WITH_PARENT_ENV;
 
 #[test]
 fn two_processes_with_one_key_both_stop_signing_and_all_replicas_report_it() {
-    let mut cluster = DevTestCluster::start(&Options { no_agents: true, ..Options::default() });
+    let mut cluster = DevTestCluster::start(&ClusterOptions { no_agents: true, ..ClusterOptions::default() });
     let engine = cluster.start_engine();
     cluster.wait_for_event("r0", "window_final", |reported| reported["reports"] == REPLICAS);
     let config = read_replica_config(&cluster.replica_file(3));
@@ -34,7 +34,7 @@ fn two_processes_with_one_key_both_stop_signing_and_all_replicas_report_it() {
     cluster.kill(&[3]);
     let copy = duplicate_replica(&config, &cluster.directory().join("copy"));
     cluster.restart(3);
-    cluster.eventually("an honest restart to be ready", || cluster.status(3)?.is_ready().then_some(()));
+    cluster.wait_for("an honest restart to be ready", || cluster.status(3)?.is_ready().then_some(()));
     for index in 0..REPLICAS {
         let status = cluster.status(index).expect("the process is running");
         assert!(!status.alarms.iter().any(|alarm| alarm.kind == AlarmKind::KeyInUse), "{:?}", status.alarms);
@@ -43,7 +43,7 @@ fn two_processes_with_one_key_both_stop_signing_and_all_replicas_report_it() {
     let process = DuplicateProcess::start(&cluster, &copy);
     let statuses: [&dyn Fn() -> Option<StatusSnapshot>; 2] = [&|| cluster.status(3), &|| process.status()];
     for status in statuses {
-        let detail = cluster.eventually("a process to report that its key is in use", || {
+        let detail = cluster.wait_for("a process to report that its key is in use", || {
             let reasons = status()?.not_ready;
             Some(reasons.into_iter().find(|why| why.reason == NotReadyReason::KeyInUse)?.detail)
         });
@@ -53,7 +53,7 @@ fn two_processes_with_one_key_both_stop_signing_and_all_replicas_report_it() {
         let tellers = ["r0", "r1", "r2"].iter().filter(|name| detail.contains(*name)).count();
         assert!(tellers >= 2, "at least f+1 peers report it: {detail}");
     }
-    cluster.eventually("every peer to name the key's replica", || {
+    cluster.wait_for("every peer to name the key's replica", || {
         let names = |index| {
             let alarms = cluster.status(index)?.alarms;
             alarms.into_iter().find(|alarm| alarm.kind == AlarmKind::KeyInUse && alarm.replica == "r3")
@@ -68,7 +68,7 @@ fn two_processes_with_one_key_both_stop_signing_and_all_replicas_report_it() {
 
     // Three of four replicas are a quorum, so they continue without the duplicated key's vote.
     let before = cluster.status(0).expect("the process is running").windows.closed;
-    cluster.eventually("the others to close windows", || {
+    cluster.wait_for("the others to close windows", || {
         (cluster.status(0)?.windows.closed > before).then_some(())
     });
     drop(process);
@@ -116,8 +116,8 @@ impl DuplicateProcess {
         let log = |name: &str| {
             fs::File::create(cluster.directory().join(name)).expect("the test directory is writable")
         };
-        let mut command = quorate();
-        command.args(["-o", "jsonl", "run", "--config"]).arg(file).env(END_WITH_PARENT, "1");
+        let mut command = quorate_command();
+        command.args(["-o", "jsonl", "run", "--config"]).arg(file).env(EXIT_WITH_PARENT_ENV, "1");
         command.stdin(Stdio::piped()).stdout(log("copy.jsonl")).stderr(log("copy.log"));
         Self { child: command.spawn().expect("the program starts"), http: *http }
     }
@@ -137,6 +137,6 @@ impl Drop for DuplicateProcess {
 
 /// Runs `quorate status` against a replica and returns its output.
 fn run_status(replica: &str) -> Output {
-    let mut command: Command = quorate();
+    let mut command: Command = quorate_command();
     command.args(["status", "--replica", replica]).output().expect("the command runs")
 }

@@ -23,7 +23,7 @@ use std::{
 
 use crate::harness::{
     adversaries,
-    cluster::{DevTestCluster, Options, REPLICAS},
+    cluster::{ClusterOptions, DevTestCluster, REPLICAS},
     http, journal,
     manual_cluster::run_with_replicas,
     processes::{self, Signal},
@@ -35,17 +35,17 @@ use quorate_types::{Committee, Millis, Protocol, ReplicaIndex};
 use statements::Statements;
 
 /// The number of kills in CI, for each protocol.
-const KILLS: usize = 20;
+const KILLS_PER_PROTOCOL: usize = 20;
 
 /// The index of the replica that is replaced by the listener, a test process that votes and records every
 /// frame that it receives.
-const LISTENER: usize = 3;
+const LISTENER_INDEX: usize = 3;
 
 /// The indexes of the replicas that are killed.
 const KILLED_REPLICAS: [usize; 3] = [0, 1, 2];
 
 /// A backlog that breaks the example policy's threshold of 20, so that plans are endorsed.
-const BACKLOG: i64 = 30;
+const BACKLOG_ABOVE_THRESHOLD: i64 = 30;
 
 /// A seeded random number generator, so that every run makes the same choices.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ struct SeededRng(u64);
 
 impl SeededRng {
     /// Returns a number in `0..of` (SplitMix64, Steele et al. 2014).
-    fn pick(&mut self, of: u64) -> u64 {
+    fn random_below(&mut self, of: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         ((mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb) >> 33) % of
@@ -61,8 +61,8 @@ impl SeededRng {
 
     /// Picks the replicas to kill: usually one, sometimes two, and occasionally all three.
     fn pick_victims(&mut self) -> Vec<usize> {
-        let first = usize::try_from(self.pick(3)).expect("the value is within the limit");
-        let count = match self.pick(10) {
+        let first = usize::try_from(self.random_below(3)).expect("the value is within the limit");
+        let count = match self.random_below(10) {
             0 => 3,
             1 | 2 => 2,
             _ => 1,
@@ -72,24 +72,29 @@ impl SeededRng {
 }
 
 /// Returns options with short cooldowns, so that plans can follow each other within seconds.
-fn short_cooldown_options() -> Options {
+fn short_cooldown_options() -> ClusterOptions {
     let policy = vec![
         (r#"cooldown = "5m""#, r#"cooldown = "20s""#),
         (r#"cooldown = "2m""#, r#"cooldown = "20s""#),
         ("plans_per_hour = 6", "plans_per_hour = 600"),
     ];
-    Options { policy, ..Options::default() }
+    ClusterOptions { policy, ..ClusterOptions::default() }
 }
 
-/// Replaces replica [`LISTENER`] with a test process that votes and records every frame that it receives.
-/// Returns the file with the recorded frames.
+/// Replaces replica [`LISTENER_INDEX`] with a test process that votes and records every frame that it
+/// receives. Returns the file with the recorded frames.
 fn start_listener(cluster: &mut DevTestCluster) -> PathBuf {
     let wire = cluster.directory().join("wire.bin");
     let mut listener = Command::new(adversaries::build_byzantine_binary());
-    cluster.kill(&[LISTENER]);
-    listener.arg("listener").arg("--wire").arg(&wire).arg("--config").arg(cluster.replica_file(LISTENER));
-    cluster.replace_replica(LISTENER, listener);
-    cluster.eventually("the listener to receive a frame", || {
+    cluster.kill(&[LISTENER_INDEX]);
+    listener
+        .arg("listener")
+        .arg("--wire")
+        .arg(&wire)
+        .arg("--config")
+        .arg(cluster.replica_file(LISTENER_INDEX));
+    cluster.replace_replica(LISTENER_INDEX, listener);
+    cluster.wait_for("the listener to receive a frame", || {
         fs::metadata(&wire).is_ok_and(|file| file.len() > 0).then_some(())
     });
     wire
@@ -102,7 +107,7 @@ fn height(cluster: &DevTestCluster, index: usize) -> Option<u64> {
 /// Waits until a replica has committed a block above height `above`, and returns the elapsed time.
 fn wait_for_commit_above(cluster: &DevTestCluster, index: usize, above: u64) -> Millis {
     let watch = Stopwatch::start();
-    cluster.eventually("a new block", || (height(cluster, index)? > above).then_some(()));
+    cluster.wait_for("a new block", || (height(cluster, index)? > above).then_some(()));
     watch.elapsed()
 }
 
@@ -110,7 +115,7 @@ fn wait_for_commit_above(cluster: &DevTestCluster, index: usize, above: u64) -> 
 /// the contents of each replica's database.
 fn assert_no_equivocation(cluster: &mut DevTestCluster, wire: &Path) -> (Statements, Vec<DatabaseContents>) {
     cluster.stop_replicas();
-    let committee = journal::member(&cluster.replica_file(0)).root.committee().clone();
+    let committee = journal::read_membership(&cluster.replica_file(0)).root.committee().clone();
     let statements = collect_statements(cluster, wire, committee);
     let stored: Vec<DatabaseContents> =
         KILLED_REPLICAS.iter().map(|index| DatabaseContents::read(&cluster.replica_file(*index))).collect();
@@ -121,7 +126,7 @@ fn collect_statements(cluster: &DevTestCluster, wire: &Path, committee: Committe
     let mut statements = Statements::new(committee);
     statements.check_recording(wire);
     for index in 0..REPLICAS {
-        let signed = journal::read(&cluster.replica_file(index));
+        let signed = journal::audit_journal(&cluster.replica_file(index));
         let replica = ReplicaIndex::new(u16::try_from(index).expect("the value is within the limit"));
         statements.check_journal(replica, &signed);
     }
@@ -130,17 +135,17 @@ fn collect_statements(cluster: &DevTestCluster, wire: &Path, committee: Committe
 
 #[test]
 fn replicas_killed_at_any_moment_under_hotstuff_2() {
-    kill_at_any_moment(Protocol::HotStuff2, &["vote", "timeout"]);
+    run_kill_loop(Protocol::HotStuff2, &["vote", "timeout"]);
 }
 
 #[test]
 fn replicas_killed_at_any_moment_under_chained_hotstuff() {
-    kill_at_any_moment(Protocol::ChainedHotStuff, &["vote", "timeout"]);
+    run_kill_loop(Protocol::ChainedHotStuff, &["vote", "timeout"]);
 }
 
 #[test]
 fn replicas_killed_at_any_moment_under_pbft() {
-    kill_at_any_moment(Protocol::Pbft, &["prepare", "commit", "suspicion", "view change", "new view"]);
+    run_kill_loop(Protocol::Pbft, &["prepare", "commit", "suspicion", "view change", "new view"]);
 }
 
 /// Moves the cluster to a new epoch that uses `protocol`, unless it already uses that protocol.
@@ -160,7 +165,7 @@ fn switch_protocol(cluster: &DevTestCluster, protocol: Protocol) {
     }
     run("cluster submit root-2.json");
     for index in 0..REPLICAS {
-        cluster.eventually("the next epoch", || {
+        cluster.wait_for("the next epoch", || {
             cluster.status(index).filter(|it| it.epoch.number() == 2 && it.is_ready())
         });
     }
@@ -169,8 +174,11 @@ fn switch_protocol(cluster: &DevTestCluster, protocol: Protocol) {
 /// Kills replicas at random moments, and checks that none equivocates and that no acknowledged request is
 /// lost. The recorded traffic must contain a signed statement of each of the given `kinds`.
 #[expect(clippy::print_stdout, reason = "the test prints measurements")]
-fn kill_at_any_moment(protocol: Protocol, kinds: &[&str]) {
-    let kills = std::env::var("QUORATE_KILLS").ok().and_then(|kills| kills.parse().ok()).unwrap_or(KILLS);
+fn run_kill_loop(protocol: Protocol, kinds: &[&str]) {
+    let kills = std::env::var("QUORATE_KILLS")
+        .ok()
+        .and_then(|kills| kills.parse().ok())
+        .unwrap_or(KILLS_PER_PROTOCOL);
     let mut cluster = DevTestCluster::start(&short_cooldown_options());
     let engine = cluster.start_engine();
     switch_protocol(&cluster, protocol);
@@ -187,9 +195,9 @@ fn kill_at_any_moment(protocol: Protocol, kinds: &[&str]) {
     cluster.restart(leader);
     let (mut choices, mut killed, mut rounds, mut slowest) = (SeededRng(7), 0, 0, Millis::ZERO);
     while killed < kills {
-        engine.set_backlog(if rounds % 4 < 2 { BACKLOG } else { 0 });
+        engine.set_backlog(if rounds % 4 < 2 { BACKLOG_ABOVE_THRESHOLD } else { 0 });
         // This sleep randomizes the moment of the kill.
-        std::thread::sleep(Duration::from_millis(choices.pick(300)));
+        std::thread::sleep(Duration::from_millis(choices.random_below(300)));
         let victims = choices.pick_victims();
         let before = KILLED_REPLICAS.iter().filter_map(|index| height(&cluster, *index)).max().unwrap_or(0);
         cluster.kill(&victims);
@@ -206,7 +214,7 @@ fn kill_at_any_moment(protocol: Protocol, kinds: &[&str]) {
         .map(|acknowledged| acknowledged.height)
         .max()
         .expect("something was acknowledged");
-    cluster.eventually("every database to hold what was acknowledged", || {
+    cluster.wait_for("every database to hold what was acknowledged", || {
         let stored = |index: &usize| Some(cluster.status(*index)?.store.applied_height.number());
         KILLED_REPLICAS.iter().all(|index| stored(index) > Some(newest)).then_some(())
     });
@@ -282,7 +290,7 @@ fn a_replica_whose_disk_fails_exits_with_the_cause_and_restarts_without_equivoca
     let victim = KILLED_REPLICAS[1];
     let mut cluster = DevTestCluster::start(&short_cooldown_options());
     let engine = cluster.start_engine();
-    engine.set_backlog(BACKLOG);
+    engine.set_backlog(BACKLOG_ABOVE_THRESHOLD);
     let wire = start_listener(&mut cluster);
     for fault in &DISK_FAULTS {
         cluster.kill(&[victim]);
@@ -316,8 +324,8 @@ fn a_replica_whose_disk_fails_exits_with_the_cause_and_restarts_without_equivoca
 /// Returns a command that runs a replica under `strace`, which makes system calls on its journal fail.
 fn failing_disk_command(cluster: &DevTestCluster, index: usize, fault: &DiskFault) -> Command {
     /// The number of journal segments that the replica may create during the run.
-    const SEGMENTS: u64 = 64;
-    let directory = journal::directory(&cluster.replica_file(index));
+    const MAX_SEGMENTS: u64 = 64;
+    let directory = journal::journal_directory(&cluster.replica_file(index));
     let names = fs::read_dir(&directory).expect("the replica created the journal directory");
     let newest = names
         .filter_map(|name| name.ok()?.file_name().to_str()?.strip_suffix(".journal")?.parse::<u64>().ok())
@@ -328,7 +336,7 @@ fn failing_disk_command(cluster: &DevTestCluster, index: usize, fault: &DiskFaul
     command.args(["-e", &format!("trace={}", fault.syscall)]);
     command.args(["-e", &format!("inject={}:error={}:when={}+", fault.syscall, fault.error, fault.from)]);
     command.arg("-P").arg(&directory);
-    for segment in newest..newest + SEGMENTS {
+    for segment in newest..newest + MAX_SEGMENTS {
         command.arg("-P").arg(directory.join(format!("{segment:016}.journal")));
     }
     command.arg(env!("CARGO_BIN_EXE_quorate")).args(["-o", "jsonl", "run", "--config"]);
@@ -341,15 +349,15 @@ fn a_replica_frozen_for_several_views_does_not_block_the_others_and_catches_up()
     let still = KILLED_REPLICAS[1];
     let mut cluster = DevTestCluster::start(&short_cooldown_options());
     let engine = cluster.start_engine();
-    engine.set_backlog(BACKLOG);
+    engine.set_backlog(BACKLOG_ABOVE_THRESHOLD);
     let wire = start_listener(&mut cluster);
     let client = OperatorLoop::start(cluster.directory(), vec![cluster.http_address(KILLED_REPLICAS[0])]);
     let before = cluster.status(KILLED_REPLICAS[0]).expect("the process is running");
-    processes::signal(cluster.replica_process(still), Signal::STOP);
+    processes::send_signal(cluster.replica_pid(still), Signal::STOP);
     // Each replica leads once in every `REPLICAS` views, so this waits until views led by the frozen replica
     // have ended without it.
     let (mut newest, mut watch, mut longest) = (before.height.number(), Stopwatch::start(), Millis::ZERO);
-    cluster.eventually("new blocks while a replica is frozen", || {
+    cluster.wait_for("new blocks while a replica is frozen", || {
         let status = cluster.status(KILLED_REPLICAS[0])?;
         if status.height.number() > newest {
             newest = status.height.number();
@@ -359,7 +367,7 @@ fn a_replica_frozen_for_several_views_does_not_block_the_others_and_catches_up()
         let views = status.view.number() - before.view.number();
         (views > 4 * REPLICAS as u64 && newest > before.height.number() + 4).then_some(())
     });
-    processes::signal(cluster.replica_process(still), Signal::CONT);
+    processes::send_signal(cluster.replica_pid(still), Signal::CONT);
     wait_for_commit_above(&cluster, still, newest);
     let signed = cluster.status(still).expect("the process is running").height.number();
     wait_for_commit_above(&cluster, still, signed);

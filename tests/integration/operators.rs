@@ -10,32 +10,34 @@ use std::{
 };
 
 use crate::harness::{
-    cluster::{AGENT, DevTestCluster, Options, REPLICAS, TARGET, quorate},
+    cluster::{
+        AGENT_PROCESS_NAME, ClusterOptions, DevTestCluster, EXAMPLE_TARGET_ID, REPLICAS, quorate_command,
+    },
     http,
 };
 use quorate_api::status::{StatusSnapshot, TargetStatus};
 use quorate_config::{
-    bootstrap::Layout,
+    bootstrap::ClusterLayout,
     key_file::{read_secret_key, write_secret_key},
 };
 use quorate_documents::{head::Mode, root::VerifiedRoot};
 use quorate_knowledge::operator_request::{OperatorAction, OperatorRequest, TargetSelection};
-use quorate_replica::api::OPENAPI;
-use quorate_runtime::{http::openapi_check as openapi, lifecycle::END_WITH_PARENT};
+use quorate_replica::api::OPENAPI_JSON;
+use quorate_runtime::{http::openapi_check as openapi, lifecycle::EXIT_WITH_PARENT_ENV};
 use quorate_types::{Digest, SecretKey, TargetId, UnixMillis};
 use serde_json::Value;
 
 /// A backlog that breaks the example policy's threshold of 20.
-const BACKLOG: i64 = 30;
+const BACKLOG_ABOVE_THRESHOLD: i64 = 30;
 
 /// Returns options with short cooldowns, so that plans can follow each other within seconds.
-fn short_cooldown_options() -> Options {
+fn short_cooldown_options() -> ClusterOptions {
     let policy = vec![
         (r#"cooldown = "5m""#, r#"cooldown = "20s""#),
         (r#"cooldown = "2m""#, r#"cooldown = "20s""#),
         ("plans_per_hour = 6", "plans_per_hour = 600"),
     ];
-    Options { policy, ..Options::default() }
+    ClusterOptions { policy, ..ClusterOptions::default() }
 }
 
 /// Runs an operator's command against all replicas.
@@ -68,14 +70,14 @@ fn target_summary(cluster: &DevTestCluster, index: usize) -> Option<(Mode, u64, 
 /// Waits until every replica's status satisfies `is_shown`. When an operator's command returns, only f + 1
 /// replicas are sure to have applied it, and the others may lag.
 fn wait_on_all_replicas(cluster: &DevTestCluster, what: &str, is_shown: impl Fn(StatusSnapshot) -> bool) {
-    cluster.eventually(&format!("every replica to show {what}"), || {
+    cluster.wait_for(&format!("every replica to show {what}"), || {
         (0..REPLICAS).all(|index| cluster.status(index).is_some_and(&is_shown)).then_some(())
     });
 }
 
 /// Returns the target's entry in a replica's status.
 fn target_status(status: StatusSnapshot) -> TargetStatus {
-    let line = status.targets.into_iter().find(|line| line.target.as_str() == TARGET);
+    let line = status.targets.into_iter().find(|line| line.target.as_str() == EXAMPLE_TARGET_ID);
     line.expect("the cluster has the target")
 }
 
@@ -88,15 +90,15 @@ struct ManualAgent {
 impl ManualAgent {
     fn start(cluster: &DevTestCluster, key: &Path) -> Self {
         let events = cluster.directory().join("own-agent.jsonl");
-        let mut command = quorate();
-        command.args(["-o", "jsonl", "agent", "run", "--target", TARGET]);
+        let mut command = quorate_command();
+        command.args(["-o", "jsonl", "agent", "run", "--target", EXAMPLE_TARGET_ID]);
         command.args(["--actuator", "worker-pool", "--slots", "3", "--key"]).arg(key);
-        command.arg("--root").arg(Layout::new(cluster.directory().to_owned()).root());
+        command.arg("--root").arg(ClusterLayout::new(cluster.directory().to_owned()).root_path());
         command.arg("--state-dir").arg(cluster.directory().join("own-agent"));
         for index in 0..REPLICAS {
             command.args(["--replica", &format!("http://{}", cluster.http_address(index))]);
         }
-        command.env(END_WITH_PARENT, "1").stdin(Stdio::piped());
+        command.env(EXIT_WITH_PARENT_ENV, "1").stdin(Stdio::piped());
         command.stdout(File::create(&events).expect("the test directory is writable"));
         Self { process: command.spawn().expect("the agent starts"), events }
     }
@@ -126,14 +128,14 @@ fn a_stop_blocks_a_plan_that_is_not_yet_applied_and_after_a_resume_only_a_new_pl
     options.policy[2].1 = agent_line.leak();
     let mut cluster = DevTestCluster::start(&options);
     let engine = cluster.start_engine();
-    engine.set_backlog(BACKLOG);
+    engine.set_backlog(BACKLOG_ABOVE_THRESHOLD);
     cluster.wait_for_event("r0", "plan_logged", |_| true);
 
     // An operator of another owner stops the target. The head that records the stop is certified before the
     // command exits.
-    let stopped = success_json(&run_as_operator(&cluster, 1, &["stop", "--target", TARGET]));
+    let stopped = success_json(&run_as_operator(&cluster, 1, &["stop", "--target", EXAMPLE_TARGET_ID]));
     let line = &stopped["targets"][0];
-    assert_eq!((&line["target"], &line["mode"]), (&TARGET.into(), &"hold".into()));
+    assert_eq!((&line["target"], &line["mode"]), (&EXAMPLE_TARGET_ID.into(), &"hold".into()));
     assert!(line["head"].as_u64() > Some(0) && line["signers"].as_u64() >= Some(3), "{line}");
     wait_on_all_replicas(&cluster, "the stop", |status| target_status(status).mode == Mode::Hold);
     let (mode, held, stops) = target_summary(&cluster, 0).expect("the request gets a response");
@@ -142,7 +144,7 @@ fn a_stop_blocks_a_plan_that_is_not_yet_applied_and_after_a_resume_only_a_new_pl
     let key_file = cluster.directory().join("own-agent.key");
     write_secret_key(&key_file, &key).expect("the test directory is writable");
     let agent = ManualAgent::start(&cluster, &key_file);
-    cluster.eventually("the agent to report that it is on hold", || {
+    cluster.wait_for("the agent to report that it is on hold", || {
         let idle = agent.events("idle");
         idle.iter().any(|idle| idle["why"].as_str().is_some_and(|why| why.contains("on hold"))).then_some(())
     });
@@ -150,12 +152,12 @@ fn a_stop_blocks_a_plan_that_is_not_yet_applied_and_after_a_resume_only_a_new_pl
     // The stop survives a replica's restart. Meanwhile windows close with the symptom, but no plan is made.
     cluster.kill(&[3]);
     cluster.restart(3);
-    cluster.eventually("the restarted replica to show the stop", || {
+    cluster.wait_for("the restarted replica to show the stop", || {
         let (mode, seq, stops) = target_summary(&cluster, 3)?;
         (mode == Mode::Hold && seq == held && stops == ["operator-1"]).then_some(())
     });
     let closed = cluster.events("r0", "window_final").len();
-    cluster.eventually("more windows with the symptom", || {
+    cluster.wait_for("more windows with the symptom", || {
         (cluster.events("r0", "window_final").len() > closed + 4).then_some(())
     });
     assert_eq!(
@@ -165,12 +167,15 @@ fn a_stop_blocks_a_plan_that_is_not_yet_applied_and_after_a_resume_only_a_new_pl
     );
 
     // Only an operator of the target's owner may resume it. The earlier plan stays on hold.
-    assert_refused(&run_as_operator(&cluster, 2, &["resume", "--target", TARGET]), "belongs to owner-0");
-    let resumed = success_json(&run_as_operator(&cluster, 0, &["resume", "--target", TARGET]));
+    assert_refused(
+        &run_as_operator(&cluster, 2, &["resume", "--target", EXAMPLE_TARGET_ID]),
+        "belongs to owner-0",
+    );
+    let resumed = success_json(&run_as_operator(&cluster, 0, &["resume", "--target", EXAMPLE_TARGET_ID]));
     assert_eq!(resumed["request"]["kind"], "resume");
     cluster.wait_for_event("r0", "plan_logged", |logged| logged["cycle"].as_u64() > Some(held));
     let applied =
-        cluster.eventually("the next plan to be applied", || agent.events("applied").first().cloned());
+        cluster.wait_for("the next plan to be applied", || agent.events("applied").first().cloned());
     assert!(
         applied["seq"].as_u64() > Some(held),
         "the plan from before the stop is never applied: {applied}"
@@ -179,7 +184,7 @@ fn a_stop_blocks_a_plan_that_is_not_yet_applied_and_after_a_resume_only_a_new_pl
 }
 
 /// Returns options under which each plan needs approval from operators of two owners.
-fn two_approvals_options() -> Options {
+fn two_approvals_options() -> ClusterOptions {
     let mut options = short_cooldown_options();
     options.policy.push((
         r#"risk = "low""#,
@@ -192,7 +197,7 @@ fn two_approvals_options() -> Options {
 fn a_plan_reaches_its_agent_only_when_operators_of_two_owners_have_approved_it() {
     let cluster = DevTestCluster::start(&two_approvals_options());
     let engine = cluster.start_engine();
-    engine.set_backlog(BACKLOG);
+    engine.set_backlog(BACKLOG_ABOVE_THRESHOLD);
     let logged = cluster.wait_for_event("r0", "plan_logged", |_| true);
     let digest = logged["digest"].as_str().expect("it names the plan").to_owned();
     let awaits = |status: StatusSnapshot, logged: &Value| {
@@ -200,7 +205,7 @@ fn a_plan_reaches_its_agent_only_when_operators_of_two_owners_have_approved_it()
         logged["digest"] == line.plan.to_string() && line.awaits.is_some()
     };
     wait_on_all_replicas(&cluster, "that the plan waits", |status| awaits(status, &logged));
-    cluster.wait_for_event(AGENT, "idle", |idle| {
+    cluster.wait_for_event(AGENT_PROCESS_NAME, "idle", |idle| {
         idle["why"].as_str().is_some_and(|why| why.contains("not approved"))
     });
 
@@ -213,18 +218,18 @@ fn a_plan_reaches_its_agent_only_when_operators_of_two_owners_have_approved_it()
     let shown: Value =
         serde_json::from_slice(first.stdout.split(|byte| *byte == b'\n').next().unwrap_or_default())
             .expect("it shows the plan first");
-    assert_eq!((&shown["event"], &shown["plan"]["target"]), (&"awaiting".into(), &TARGET.into()));
+    assert_eq!((&shown["event"], &shown["plan"]["target"]), (&"awaiting".into(), &EXAMPLE_TARGET_ID.into()));
     assert_eq!(success_json(&first)["targets"][0]["mode"], "waiting", "the target's owner is missing");
     assert_refused(
         &run_as_operator(&cluster, 2, &["plan", "approve", name]),
         "must come from operators of other owners",
     );
-    assert!(cluster.events(AGENT, "applied").is_empty(), "one owner's approval is not enough");
+    assert!(cluster.events(AGENT_PROCESS_NAME, "applied").is_empty(), "one owner's approval is not enough");
     assert_eq!(
         success_json(&run_as_operator(&cluster, 0, &["plan", "approve", name]))["targets"][0]["mode"],
         "act"
     );
-    let applied = cluster.wait_for_event(AGENT, "applied", |_| true);
+    let applied = cluster.wait_for_event(AGENT_PROCESS_NAME, "applied", |_| true);
     assert_eq!(applied["seq"], logged["cycle"]);
 
     // A single operator rejects the next plan.
@@ -240,16 +245,16 @@ fn a_plan_reaches_its_agent_only_when_operators_of_two_owners_have_approved_it()
         &run_as_operator(&cluster, 0, &["plan", "approve", name]),
         "no plan with the digest prefix",
     );
-    assert_eq!(cluster.events(AGENT, "applied").len(), 1);
+    assert_eq!(cluster.events(AGENT_PROCESS_NAME, "applied").len(), 1);
     assert_responses_match_openapi(&cluster);
 }
 
 /// Asserts that the responses of a replica with some history match the OpenAPI document.
 fn assert_responses_match_openapi(cluster: &DevTestCluster) {
-    let document: Value = serde_json::from_str(OPENAPI).expect("it is JSON");
+    let document: Value = serde_json::from_str(OPENAPI_JSON).expect("it is JSON");
     let paths = document["paths"].as_object().expect("the document lists paths").iter();
     let fetched = paths.filter(|(path, methods)| methods.get("get").is_some() && !path.contains('{'));
-    let plans = format!("/v1/plans?target={TARGET}");
+    let plans = format!("/v1/plans?target={EXAMPLE_TARGET_ID}");
     let targets = fetched.map(|(path, _)| if path == "/v1/plans" { plans.as_str() } else { path });
     for target in targets.chain(["/v1/roots/1", "/v1/roots/9"]) {
         let (status, body) =
@@ -260,19 +265,19 @@ fn assert_responses_match_openapi(cluster: &DevTestCluster) {
 
 #[test]
 fn a_replayed_resume_lifts_no_later_stop() {
-    let cluster = DevTestCluster::start(&Options::default());
+    let cluster = DevTestCluster::start(&ClusterOptions::default());
     let _engine = cluster.start_engine();
     cluster.wait_for_event("r0", "window_final", |reported| {
         reported["series"] != 0 && reported["reports"] == REPLICAS
     });
     success_json(&run_as_operator(&cluster, 0, &["stop", "--all", "--revoke"]));
     // Build the resume request as an eavesdropper would capture it.
-    let layout = Layout::new(cluster.directory().to_owned());
-    let root = fs::read(layout.root()).expect("the cluster was created");
+    let layout = ClusterLayout::new(cluster.directory().to_owned());
+    let root = fs::read(layout.root_path()).expect("the cluster was created");
     let root = VerifiedRoot::verify_first(&root).expect("the root is valid");
     let counter = quorate_runtime::clock::wall_clock().as_millis();
-    let target_id = TargetId::new(TARGET).expect("a valid name");
-    let stop = cluster.eventually("r0 to show who stopped the target", || {
+    let target_id = TargetId::new(EXAMPLE_TARGET_ID).expect("a valid name");
+    let stop = cluster.wait_for("r0 to show who stopped the target", || {
         target_status(cluster.status(0)?).stopped_by.into_iter().next()
     });
     let resume = OperatorRequest {
@@ -286,19 +291,19 @@ fn a_replayed_resume_lifts_no_later_stop() {
             seen: [(stop.keyid, stop.counter)].into(),
         },
     };
-    let key = read_secret_key(&layout.operator_key(0)).expect("it was written");
+    let key = read_secret_key(&layout.operator_key_path(0)).expect("it was written");
     let envelope = resume.sign(&key).to_json();
     let send = |index| http::post(cluster.http_address(index), "/v1/operator-requests", &envelope);
     assert_eq!(send(0).map(|(status, _)| status), Some(202));
     let digest = Digest::of(&resume.to_bytes());
-    cluster.eventually("the resume to be committed", || {
+    cluster.wait_for("the resume to be committed", || {
         let answer = http::get(cluster.http_address(2), &format!("/v1/operator-requests/{digest}"))?;
         let outcome: Value = serde_json::from_slice(&answer).ok()?;
         (outcome["status"] == "committed").then_some(())
     });
     assert_eq!(target_summary(&cluster, 2).expect("the request gets a response").2, [""; 0]);
 
-    success_json(&run_as_operator(&cluster, 0, &["stop", "--target", TARGET]));
+    success_json(&run_as_operator(&cluster, 0, &["stop", "--target", EXAMPLE_TARGET_ID]));
     wait_on_all_replicas(&cluster, "the later stop", |status| target_status(status).mode == Mode::Hold);
     for index in 0..REPLICAS {
         // The replay gets the outcome of the first submission, and is not ordered again.
@@ -327,24 +332,28 @@ fn a_replayed_resume_lifts_no_later_stop() {
 
 #[test]
 fn receipts_are_accepted_only_from_enrolled_agent_keys() {
-    let cluster = DevTestCluster::start(&Options::default());
+    let cluster = DevTestCluster::start(&ClusterOptions::default());
     let engine = cluster.start_engine();
     let key_file = cluster.directory().join("spare.key");
     let key_name = key_file.display().to_string();
-    let made = quorate().args(["-o", "jsonl", "agent", "keygen", "--out", &key_name]).output();
+    let made = quorate_command().args(["-o", "jsonl", "agent", "keygen", "--out", &key_name]).output();
     let made = success_json(&made.expect("the command runs"));
     let public_key = format!("{key_name}.pub");
-    let enroll = ["agent", "enroll", "--target", TARGET, "--agent-key", &public_key];
+    let enroll = ["agent", "enroll", "--target", EXAMPLE_TARGET_ID, "--agent-key", &public_key];
     assert_refused(&run_as_operator(&cluster, 1, &enroll), "belongs to owner-0");
-    let secret_given = ["agent", "enroll", "--target", TARGET, "--agent-key", &key_name];
+    let secret_given = ["agent", "enroll", "--target", EXAMPLE_TARGET_ID, "--agent-key", &key_name];
     assert_refused(&run_as_operator(&cluster, 0, &secret_given), "secret");
     success_json(&run_as_operator(&cluster, 0, &enroll));
     let bound = |index: usize| {
-        let line = cluster.status(index)?.targets.into_iter().find(|line| line.target.as_str() == TARGET)?;
+        let line = cluster
+            .status(index)?
+            .targets
+            .into_iter()
+            .find(|line| line.target.as_str() == EXAMPLE_TARGET_ID)?;
         Some(line.agents.iter().map(Digest::to_string).collect::<Vec<_>>())
     };
     let spare = made["keyid"].as_str().expect("the output has the key ID").to_owned();
-    let both = cluster.eventually("all replicas to list the key", || {
+    let both = cluster.wait_for("all replicas to list the key", || {
         (0..REPLICAS).all(|index| bound(index).is_some_and(|keys| keys.contains(&spare))).then(|| bound(0))
     });
     let genesis_key = both.into_iter().flatten().find(|keyid| *keyid != spare).expect("the first is bound");
@@ -353,15 +362,19 @@ fn receipts_are_accepted_only_from_enrolled_agent_keys() {
     success_json(&run_as_operator(
         &cluster,
         0,
-        &["agent", "enroll", "--target", TARGET, "--unbind", &genesis_key],
+        &["agent", "enroll", "--target", EXAMPLE_TARGET_ID, "--unbind", &genesis_key],
     ));
     assert_refused(
-        &run_as_operator(&cluster, 0, &["agent", "enroll", "--target", TARGET, "--unbind", &spare]),
+        &run_as_operator(
+            &cluster,
+            0,
+            &["agent", "enroll", "--target", EXAMPLE_TARGET_ID, "--unbind", &spare],
+        ),
         "only agent key",
     );
-    engine.set_backlog(BACKLOG);
-    cluster.wait_for_event(AGENT, "applied", |_| true);
-    cluster.eventually("its receipts to be refused and counted", || {
+    engine.set_backlog(BACKLOG_ABOVE_THRESHOLD);
+    cluster.wait_for_event(AGENT_PROCESS_NAME, "applied", |_| true);
+    cluster.wait_for("its receipts to be refused and counted", || {
         let refused =
             (0..REPLICAS).filter_map(|index| cluster.status(index)).flat_map(|status| status.refused);
         refused.into_iter().find(|line| line.document == "receipt" && line.reason == "unbound_key")
@@ -381,7 +394,7 @@ fn policies_change_when_operators_of_enough_owners_have_signed_and_plans_follow_
         reported["series"] != 0 && reported["reports"] == REPLICAS
     });
     let ask = |words: &[&str]| {
-        let mut command = quorate();
+        let mut command = quorate_command();
         command.args(["-o", "jsonl", "policy"]).args(words);
         for index in 0..REPLICAS {
             command.args(["--replica", &format!("http://{}", cluster.http_address(index))]);
@@ -435,7 +448,7 @@ fn policies_change_when_operators_of_enough_owners_have_signed_and_plans_follow_
     cluster.kill(&[2]);
     cluster.restart(2);
     for index in 0..REPLICAS {
-        let policies = cluster.eventually("every replica to use the new policies", || {
+        let policies = cluster.wait_for("every replica to use the new policies", || {
             let policies = cluster.status(index)?.policies;
             (wanted == policies.in_force.to_string()).then_some(policies)
         });
@@ -445,7 +458,7 @@ fn policies_change_when_operators_of_enough_owners_have_signed_and_plans_follow_
     // force.
     let cycle = logged["cycle"].to_string();
     let replica = format!("http://{}", cluster.http_address(1));
-    let replayed = quorate().args(["plan", "replay", &cycle, "--replica", &replica]).output();
+    let replayed = quorate_command().args(["plan", "replay", &cycle, "--replica", &replica]).output();
     let replayed = replayed.expect("the command runs");
     assert_eq!(replayed.status.code(), Some(0), "{}", String::from_utf8_lossy(&replayed.stderr));
 }
@@ -454,7 +467,7 @@ fn policies_change_when_operators_of_enough_owners_have_signed_and_plans_follow_
 fn an_owner_can_restrict_its_target_alone_but_adding_a_target_also_needs_other_owners() {
     let mut cluster = DevTestCluster::start(&short_cooldown_options());
     let in_force = || {
-        let mut command = quorate();
+        let mut command = quorate_command();
         command.args([
             "-o",
             "jsonl",
@@ -479,7 +492,7 @@ fn an_owner_can_restrict_its_target_alone_but_adding_a_target_also_needs_other_o
     assert!(narrowed.contains("max = 11"), "{narrowed}");
 
     let target = narrowed.split("\n\n").find(|table| table.starts_with("[[target]]"));
-    let added = target.expect("there is a target").replace(TARGET, "airflow/added");
+    let added = target.expect("there is a target").replace(EXAMPLE_TARGET_ID, "airflow/added");
     let wanted = format!("{narrowed}\n{added}\n");
     for operator in [1, 3] {
         let reported = success_json(&apply(operator, &wanted));

@@ -3,9 +3,9 @@
 //! type, encoding and framing.
 //!
 //! The recording stores the expectations next to each request: the suggested status, and the number of points
-//! that the reference decoder finds. `DEVIATIONS` lists each request that is answered or counted differently,
-//! with the reason. Every point is either accepted or refused with a reason, and the two counts always add up
-//! to the reference count.
+//! that the reference decoder finds. `EXPECTATION_OVERRIDES` lists each request that is answered or counted
+//! differently, with the reason. Every point is either accepted or refused with a reason, and the two counts
+//! always add up to the reference count.
 
 use std::{collections::BTreeMap, net::SocketAddr, path::Path, time::Duration};
 
@@ -34,7 +34,7 @@ use tokio::{
 const STARTED_AT: UnixMillis = UnixMillis::new(1_794_900_000_000);
 /// A time after all recorded samples, including those that `just exporters` re-records. The only later sample
 /// is one whose timestamp is ten years ahead.
-const NOW: UnixMillis = UnixMillis::new(2_000_000_000_000);
+const TIME_AFTER_SAMPLES: UnixMillis = UnixMillis::new(2_000_000_000_000);
 
 /// A window length that covers all samples, so that each case has a single total.
 const UNBOUNDED_WINDOW: Millis = Millis::new(u64::MAX);
@@ -44,7 +44,7 @@ type RefusedPoints = &'static [(RefusalReason, u64)];
 
 /// The recorded requests whose response or point count differs from the expectation stored with them. Each
 /// entry has the test case's name, the HTTP status and the refused points.
-const DEVIATIONS: &[(&str, u16, RefusedPoints)] = &[
+const EXPECTATION_OVERRIDES: &[(&str, u16, RefusedPoints)] = &[
     // These get the suggested status, but some points are refused. The partial success gives the reason.
     ("handmade-point-without-value", 200, &[(RefusalReason::NoValue, 1)]),
     ("handmade-time-zero", 200, &[(RefusalReason::NoTime, 1)]),
@@ -93,7 +93,7 @@ impl MonitoredEndpoint {
             samples_per_stream: SAMPLES_PER_STREAM,
             share: PartitionLimits::DEFAULT,
         };
-        let (monitor, _) = task::spawn(Monitor::new(parameters, STARTED_AT), || NOW);
+        let (monitor, _) = task::spawn(Monitor::new(parameters, STARTED_AT), || TIME_AFTER_SAMPLES);
         // Use a long timeout, because this machine may be slow and a response sent before ingestion finishes
         // does not list the refused points.
         let (router, _) = endpoint::routes_with_timeout(monitor.clone(), Duration::from_secs(60));
@@ -117,7 +117,7 @@ impl MonitoredEndpoint {
         (self.monitor.counters().accepted_points(), rejected)
     }
 
-    async fn series(&self) -> BTreeMap<SeriesKey, SeriesSummary> {
+    async fn close_window_series(&self) -> BTreeMap<SeriesKey, SeriesSummary> {
         self.monitor.close(WindowIndex::new(0)).await.expect("it is open").summary.series
     }
 }
@@ -186,7 +186,7 @@ impl EndpointResponse {
 #[tokio::test]
 async fn every_recorded_request_gets_the_expected_response_and_all_its_points_are_counted() {
     let mut different: BTreeMap<&str, _> =
-        DEVIATIONS.iter().map(|(case, status, rejected)| (*case, (*status, *rejected))).collect();
+        EXPECTATION_OVERRIDES.iter().map(|(case, status, rejected)| (*case, (*status, *rejected))).collect();
     let (mut requests, mut cases) = (0, std::collections::BTreeSet::new());
     for request in &sdk_requests() {
         let case = request_annotation(request, "case");
@@ -315,8 +315,8 @@ async fn series_totals_match_the_client_counts_even_if_every_request_is_resent()
             for request in requests.iter().chain(requests.iter().rev()) {
                 twice.post(request).await;
             }
-            let series = once.series().await;
-            assert_eq!(series, twice.series().await, "{case}: a resend counts once");
+            let series = once.close_window_series().await;
+            assert_eq!(series, twice.close_window_series().await, "{case}: a resend counts once");
             for (name, attribute, adds) in *expected {
                 let found = find_series(&series, name, *attribute);
                 assert!(adds.is_met_by(found), "{case}: {name} {attribute:?} is {found:?}, not {adds:?}");
@@ -359,7 +359,7 @@ async fn no_points_are_lost_from_any_recorded_exporter_with_its_default_settings
         }
         let (accepted, refused) = endpoint.point_counts();
         assert!(accepted > 0 && refused.is_empty(), "{client}: {refused:?}");
-        let series = endpoint.series().await;
+        let series = endpoint.close_window_series().await;
         let expected: &[ExpectedSeries] = if client.starts_with("prometheus") {
             // Prometheus scrapes once a minute. The first of the two scrapes only sets the baseline.
             &[("jobs_total", None, ExpectedTotal::Rise("2")), ("slots", None, ExpectedTotal::Last("4"))]

@@ -97,7 +97,7 @@ async fn a_dropped_server_exits_and_a_temporary_one_removes_its_directory() {
     let directory = world_readable_dir();
     drop(PrivatePostgres::start(directory.path()).await.expect("it starts"));
     assert_all_exit(directory.path());
-    let temporary = PrivatePostgres::temporary().await.expect("it starts");
+    let temporary = PrivatePostgres::start_temporary().await.expect("it starts");
     let socket = socket_dir(&temporary);
     assert!(socket.join(".s.PGSQL.5432").exists(), "{socket:?}");
     temporary.stop().await.expect("it stops");
@@ -127,7 +127,7 @@ async fn the_socket_is_placed_outside_a_data_directory_whose_path_is_too_long() 
 
 #[tokio::test]
 async fn database_names_that_would_need_quoting_are_refused() {
-    let server = PrivatePostgres::temporary().await.expect("it starts");
+    let server = PrivatePostgres::start_temporary().await.expect("it starts");
     for name in ["", "1st", "a b", "a\"b", "A", &"a".repeat(64)] {
         assert!(server.ensure_database(name).await.is_err(), "{name:?}");
     }

@@ -18,12 +18,12 @@ use std::{
 };
 
 use crate::harness::{
-    cluster::{DevTestCluster, Options, REPLICAS, free_ports, quorate},
-    http, poll,
+    cluster::{ClusterOptions, DevTestCluster, REPLICAS, free_ports, quorate_command},
+    http, poll_until_some,
     processes::{self, Signal},
 };
 use axum::{Router, body::Bytes, extract::State, routing::post};
-use quorate_runtime::{clock::wall_clock, lifecycle::END_WITH_PARENT};
+use quorate_runtime::{clock::wall_clock, lifecycle::EXIT_WITH_PARENT_ENV};
 use serde_json::{Value, json};
 
 fn localhost_address(port: u16) -> SocketAddr {
@@ -64,12 +64,12 @@ struct RelayUnderTest {
 }
 
 fn relay_command(queue: &Path, address: SocketAddr, replicas: &[(&str, SocketAddr)]) -> Command {
-    let mut command = quorate();
+    let mut command = quorate_command();
     command.args(["relay", "--listen", &address.to_string(), "--queue"]).arg(queue);
     for (name, replica) in replicas {
         command.arg("--to").arg(format!("{name}=http://{replica}"));
     }
-    command.env(END_WITH_PARENT, "1").stdin(Stdio::piped());
+    command.env(EXIT_WITH_PARENT_ENV, "1").stdin(Stdio::piped());
     command
 }
 
@@ -83,12 +83,12 @@ impl RelayUnderTest {
         };
         let child = command.stdout(log("out")).stderr(log("err")).spawn().expect("the program starts");
         let relay = Self { child, address };
-        poll(|| http::get(address, "/livez")).expect("the relay answers");
+        poll_until_some(|| http::get(address, "/livez")).expect("the relay answers");
         relay
     }
 
     fn signal_and_wait(&mut self, signal: Signal) -> std::process::ExitStatus {
-        processes::signal(self.child.id(), signal);
+        processes::send_signal(self.child.id(), signal);
         self.child.wait().expect("it is a child")
     }
 
@@ -132,7 +132,7 @@ fn post_until_killed(
                 }
             });
         }
-        let enough = poll(|| (count.load(Relaxed) >= bodies).then_some(()));
+        let enough = poll_until_some(|| (count.load(Relaxed) >= bodies).then_some(()));
         relay.signal_and_wait(Signal::KILL);
         killed.store(true, Relaxed);
         enough.expect("the relay acknowledges bodies");
@@ -161,10 +161,11 @@ fn a_relay_killed_under_load_still_delivers_every_acknowledged_request_to_every_
     let relay = RelayUnderTest::start(&queue, address, &replicas);
     for (name, endpoint) in [("up", &endpoint), ("away", &late)] {
         let missing = || acknowledged.difference(&endpoint.received_bodies()).count();
-        let all = poll(|| (missing() == 0).then_some(()));
+        let all = poll_until_some(|| (missing() == 0).then_some(()));
         assert!(all.is_some(), "{name} lacks {} of {} bodies", missing(), acknowledged.len());
     }
-    let settled = poll(|| relay.replica_statuses()?.iter().all(|it| it["lag"]["bodies"] == 0).then_some(()));
+    let settled =
+        poll_until_some(|| relay.replica_statuses()?.iter().all(|it| it["lag"]["bodies"] == 0).then_some(()));
     settled.expect("the queue drains");
     let lost = relay.replica_statuses().expect("the request gets a response");
     let dropped = lost.iter().map(|it| &it["dropped"]);
@@ -199,7 +200,7 @@ fn a_relay_locks_its_queue_directory_and_reports_queued_bodies_on_shutdown() {
 
     let endpoint = RecordingEndpoint::open(localhost_address(port + 2));
     let _relay = RelayUnderTest::start(&queue, localhost_address(port), &replicas);
-    poll(|| (endpoint.received_bodies().len() == 2).then_some(())).expect("both bodies arrive");
+    poll_until_some(|| (endpoint.received_bodies().len() == 2).then_some(())).expect("both bodies arrive");
     let reported = fs::read_to_string(queue.with_extension("out")).expect("it was written");
     assert!(reported.contains("sending 2 requests queued by the previous run"), "{reported}");
 }
@@ -212,7 +213,8 @@ fn the_relay_notifies_its_supervisor_when_ready_and_when_stopping() {
     supervisor.set_nonblocking(true).expect("it is a socket");
     let received = || {
         let mut bytes = [0; 64];
-        let length = poll(|| supervisor.recv(&mut bytes).ok()).expect("the relay sends a notification");
+        let length =
+            poll_until_some(|| supervisor.recv(&mut bytes).ok()).expect("the relay sends a notification");
         String::from_utf8_lossy(&bytes[..length]).trim_end().to_owned()
     };
     let port = free_ports(2);
@@ -240,7 +242,7 @@ fn decoded_point_count(replica: SocketAddr) -> Option<u64> {
 
 #[test]
 fn acknowledged_requests_reach_all_real_replicas_despite_a_relay_kill_and_a_replica_outage() {
-    let mut cluster = DevTestCluster::start(&Options::default());
+    let mut cluster = DevTestCluster::start(&ClusterOptions::default());
     let ready = fs::read(cluster.directory().join("ready.json")).expect("the cluster is ready");
     let ready: Value = serde_json::from_slice(&ready).expect("it is JSON");
     let dev_relay = ready["processes"]["relay"].as_u64().and_then(|pid| u32::try_from(pid).ok());
@@ -254,23 +256,25 @@ fn acknowledged_requests_reach_all_real_replicas_despite_a_relay_kill_and_a_repl
             let point = json!({"timeUnixNano": time.to_string(), "asInt": number.to_string()});
             let metric = json!({"name": "relayed", "gauge": {"dataPoints": [point]}});
             let body = json!({"resourceMetrics": [{"scopeMetrics": [{"metrics": [metric]}]}]}).to_string();
-            poll(|| http::post_json(address, "/v1/metrics", body.as_bytes()))
+            poll_until_some(|| http::post_json(address, "/v1/metrics", body.as_bytes()))
                 .expect("the relay accepts the body");
         }
     };
     post(20);
-    processes::signal(dev_relay, Signal::KILL);
-    poll(|| (!processes::is_running(dev_relay)).then_some(())).expect("the relay is gone");
+    processes::send_signal(dev_relay, Signal::KILL);
+    poll_until_some(|| (!processes::is_running(dev_relay)).then_some(())).expect("the relay is gone");
 
     let names: Vec<String> = (0..REPLICAS).map(|index| format!("r{index}")).collect();
     let replicas: Vec<(&str, SocketAddr)> =
         names.iter().enumerate().map(|(index, name)| (name.as_str(), cluster.http_address(index))).collect();
     let relay = RelayUnderTest::start(&cluster.directory().join("relay"), address, &replicas);
     post(5);
-    let waits = poll(|| (relay.replica_statuses()?[3]["lag"]["bodies"].as_u64()? >= 25).then_some(()));
+    let waits =
+        poll_until_some(|| (relay.replica_statuses()?[3]["lag"]["bodies"].as_u64()? >= 25).then_some(()));
     waits.expect("all bodies wait for the replica that is down");
     cluster.restart(3);
-    let all = poll(|| relay.replica_statuses()?.iter().all(|it| it["lag"]["bodies"] == 0).then_some(()));
+    let all =
+        poll_until_some(|| relay.replica_statuses()?.iter().all(|it| it["lag"]["bodies"] == 0).then_some(()));
     all.expect("every replica gets every body");
     let taken = relay.replica_statuses().expect("the request gets a response");
     assert!(taken[3]["sent"].as_u64() >= Some(25), "{taken:?}");
@@ -287,8 +291,12 @@ fn acknowledged_requests_reach_all_real_replicas_despite_a_relay_kill_and_a_repl
 fn a_race_hazard_leads_to_a_plan_even_if_all_replicas_restart_between_the_racing_task_runs() {
     let policy = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/policies/races.toml");
     let more = vec!["--policy".to_owned(), policy.display().to_string()];
-    let mut cluster =
-        DevTestCluster::start(&Options { more, no_agents: true, speed: Some("5"), ..Options::default() });
+    let mut cluster = DevTestCluster::start(&ClusterOptions {
+        more,
+        no_agents: true,
+        speed: Some("5"),
+        ..ClusterOptions::default()
+    });
     let ready: Value = serde_json::from_str(&cluster.read_text("ready.json")).expect("it is JSON");
     let relay = ready["otlp"].as_str().and_then(|url| url.strip_prefix("http://")?.parse().ok());
     let relay: SocketAddr = relay.expect("it has an address");
@@ -302,11 +310,11 @@ fn a_race_hazard_leads_to_a_plan_even_if_all_replicas_restart_between_the_racing
             "run": {"runId": run, "facets": {"airflow": {"task": {"pool": "stock_writers"}}}},
             "job": {"namespace": "shop", "name": run, "facets": sql}, "outputs": (kind == "START").then_some(table),
         }]);
-        poll(|| http::post_json(relay, "/api/v1/lineage/batch", events.to_string().as_bytes()))
+        poll_until_some(|| http::post_json(relay, "/api/v1/lineage/batch", events.to_string().as_bytes()))
             .expect("the relay accepts the body");
     };
     post("START", "a");
-    cluster.eventually("the table has series", || {
+    cluster.wait_for("the table has series", || {
         String::from_utf8(http::get(cluster.http_address(0), "/v1/series")?)
             .ok()?
             .contains("writers_at_once")
@@ -315,7 +323,7 @@ fn a_race_hazard_leads_to_a_plan_even_if_all_replicas_restart_between_the_racing
     cluster.stop_replicas();
     post("START", "b");
     (0..REPLICAS).for_each(|index| cluster.restart_without_waiting(index));
-    cluster.eventually("a plan is logged", || {
+    cluster.wait_for("a plan is logged", || {
         // A replica that the relay reached too late treats these runs as uncertain until they send another
         // event.
         ["a", "b"].into_iter().for_each(|run| post("RUNNING", run));

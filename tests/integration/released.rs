@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, fs::File, io::Read as _, path::Path, sync::Arc}
 use bytes::BytesMut;
 use flate2::read::GzDecoder;
 use quorate_config::{GenesisDefaults, PolicyFile, policy_text};
-use quorate_consensus::{Config, CoreRecovery, Input, Output, ViewTimes};
+use quorate_consensus::{Config, CoreRecovery, Input, Output, ViewTimeouts};
 use quorate_consensus_io::{task, transport::LinkFrame};
 use quorate_cycle::{Cycle, CycleConfig};
 use quorate_disk::{SALT_BYTES, Salt};
@@ -18,7 +18,7 @@ use quorate_types::{Committee, Digest, Envelope, Epoch, Millis, ReplicaIndex, Se
 
 const RELEASE_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/released/41e5dad");
 
-fn read(name: &str) -> Vec<u8> {
+fn read_fixture(name: &str) -> Vec<u8> {
     std::fs::read(Path::new(RELEASE_DIR).join(name)).expect("the fixture exists")
 }
 
@@ -30,7 +30,7 @@ fn read_gzip(name: &str) -> Vec<u8> {
 }
 
 fn root() -> VerifiedRoot {
-    VerifiedRoot::verify_first(&read("root.json")).expect("its owners signed it")
+    VerifiedRoot::verify_first(&read_fixture("root.json")).expect("its owners signed it")
 }
 
 fn genesis() -> Genesis {
@@ -44,7 +44,11 @@ fn a_genesis_without_a_rules_version_has_rules_1_and_still_matches_its_signed_ro
     assert_eq!(genesis.rules, Rules::One);
     root().check_genesis(&genesis).expect("the root commits to it");
     let written = policy_text(&genesis);
-    assert_eq!(written.as_bytes(), read("genesis.toml"), "the first release reads only this exact text");
+    assert_eq!(
+        written.as_bytes(),
+        read_fixture("genesis.toml"),
+        "the first release reads only this exact text"
+    );
     let bytes = borsh::to_vec(&genesis).expect("writing to memory does not fail");
     assert_eq!(borsh::from_slice::<Genesis>(&bytes).ok(), Some(genesis));
 }
@@ -52,14 +56,15 @@ fn a_genesis_without_a_rules_version_has_rules_1_and_still_matches_its_signed_ro
 #[test]
 fn a_plan_from_an_earlier_release_verifies_and_is_recomputed_from_its_evidence() {
     let root = root();
-    let plan = Certified::<Plan>::verify(&read("plan.json"), root.committee()).expect("a quorum signed it");
-    Certified::<Head>::verify(&read("head.json"), root.committee()).expect("a quorum signed it");
-    let bundle = EvidenceBundle::from_bytes(&read("evidence.bundle")).expect("it is a bundle");
+    let plan =
+        Certified::<Plan>::verify(&read_fixture("plan.json"), root.committee()).expect("a quorum signed it");
+    Certified::<Head>::verify(&read_fixture("head.json"), root.committee()).expect("a quorum signed it");
+    let bundle = EvidenceBundle::from_bytes(&read_fixture("evidence.bundle")).expect("it is a bundle");
     assert_eq!(bundle.digest(), plan.document().evidence);
     let replayed = bundle.replay();
-    let signed = Envelope::from_json(&read("plan.json")).expect("it is an envelope");
+    let signed = Envelope::from_json(&read_fixture("plan.json")).expect("it is an envelope");
     assert_eq!(replayed.plans[0].to_bytes(), signed.unverified_body());
-    assert_eq!(replayed.bundle, Some(read("evidence.bundle")));
+    assert_eq!(replayed.bundle, Some(read_fixture("evidence.bundle")));
 }
 
 /// The state roots that the cluster's quorum certified at its checkpoints, by height.
@@ -71,7 +76,8 @@ const CERTIFIED_STATE_ROOTS: [(u64, &str); 2] = [
 #[test]
 fn a_journal_from_an_earlier_release_replays_to_the_states_that_its_quorum_certified() {
     let (root, genesis) = (root(), genesis());
-    let key: Digest = String::from_utf8_lossy(&read("replica.key")).trim().parse().expect("64 digits");
+    let key: Digest =
+        String::from_utf8_lossy(&read_fixture("replica.key")).trim().parse().expect("64 digits");
     let key = SecretKey::from_seed(key.as_bytes());
     let committee = Arc::new(root.committee().clone());
     let me = committee.index_of(&key.public()).expect("it is a member's key");
@@ -84,7 +90,7 @@ fn a_journal_from_an_earlier_release_replays_to_the_states_that_its_quorum_certi
         committee: Arc::clone(&committee),
         me,
         key: key.clone(),
-        times: ViewTimes::default(),
+        times: ViewTimeouts::default(),
         checkpoint_interval: genesis.parameters.checkpoint_interval,
     };
     let (_, recovered) =
@@ -121,7 +127,7 @@ fn a_replica_decodes_frames_from_an_earlier_release_and_commits_the_same_blocks(
         committee: Arc::new(committee),
         me: ReplicaIndex::new(3),
         key: key(3),
-        times: ViewTimes::default(),
+        times: ViewTimeouts::default(),
         checkpoint_interval: 4,
     };
     let (mut core, mut follows, mut kinds) =

@@ -4,9 +4,9 @@
 use std::{env, fs, path::Path, sync::Arc};
 
 use quorate_backtest::{
-    BacktestEndReason, BacktestSettings, OWNER, agent_key,
+    BacktestEndReason, BacktestSettings, OWNER_NAME, agent_key,
     arrivals::{JobDurationModel, WorkloadJob, parse},
-    baseline::{BaselineResult, BaselineScenario, TargetTracking},
+    baseline::{BaselineResult, BaselineScenario, TargetTrackingAutoscaler},
     queue::{QueuePlant, QueueSettings},
     run,
 };
@@ -16,10 +16,10 @@ use quorate_types::{Millis, TargetId};
 
 /// How much of the job arrival trace the test with four replicas replays, in milliseconds. The first five
 /// minutes include a burst after an idle period.
-const SHORT_MS: u64 = 5 * 60 * 1000;
+const SHORT_REPLAY_MS: u64 = 5 * 60 * 1000;
 
-const BURSTS: &[u8] = include_bytes!("../../examples/traces/bursts.csv");
-const STEADY: &[u8] = include_bytes!("../../examples/traces/steady.csv");
+const BURSTY_TRACE_CSV: &[u8] = include_bytes!("../../examples/traces/bursts.csv");
+const STEADY_TRACE_CSV: &[u8] = include_bytes!("../../examples/traces/steady.csv");
 
 const INITIAL_SLOTS: u32 = 5;
 const SLOT_BOUNDS: (u32, u32) = (1, 200);
@@ -30,7 +30,7 @@ fn genesis() -> Genesis {
     let completion = GenesisDefaults {
         rules: Rules::NEWEST,
         agents: file.targets().map(|target| (target.clone(), agent_key(target).public())).collect(),
-        owner: Some(OWNER.to_owned()),
+        owner: Some(OWNER_NAME.to_owned()),
     };
     file.genesis(&completion).expect("every target is complete")
 }
@@ -73,7 +73,7 @@ fn assert_beats_target_tracking(trace: &str, table: &[u8]) {
     let own = measure_shipped_policy(&world, 1);
     assert_eq!(own.account.violation_minutes, 0, "{trace}");
     for percent in [70, 80, 90] {
-        let mut rule = TargetTracking::new(percent, INITIAL_SLOTS, SLOT_BOUNDS);
+        let mut rule = TargetTrackingAutoscaler::new(percent, INITIAL_SLOTS, SLOT_BOUNDS);
         let other = world.measure(INITIAL_SLOTS, &mut rule);
         assert!(other.is_done);
         assert!(other.account.violation_minutes > 0, "{trace}, {percent} %");
@@ -83,14 +83,14 @@ fn assert_beats_target_tracking(trace: &str, table: &[u8]) {
 }
 
 #[test]
-fn the_shipped_policy_serves_better_for_less_than_target_tracking_on_generated_traces() {
-    assert_beats_target_tracking("bursts.csv", BURSTS);
-    assert_beats_target_tracking("steady.csv", STEADY);
+fn the_shipped_policy_beats_target_tracking_on_generated_traces() {
+    assert_beats_target_tracking("bursts.csv", BURSTY_TRACE_CSV);
+    assert_beats_target_tracking("steady.csv", STEADY_TRACE_CSV);
 }
 
 #[test]
 #[ignore = "needs a public data set: `just scaling-on-traces DIRECTORY`"]
-fn the_shipped_policy_serves_better_for_less_than_target_tracking_on_real_traces() {
+fn the_shipped_policy_beats_target_tracking_on_real_traces() {
     let directory = env::var_os("QUORATE_TRACES").expect("QUORATE_TRACES names the data set's directory");
     for trace in ["AzureLLMInferenceTrace_code.csv", "AzureLLMInferenceTrace_conv.csv"] {
         let path = Path::new(&directory).join(trace);
@@ -101,8 +101,8 @@ fn the_shipped_policy_serves_better_for_less_than_target_tracking_on_real_traces
 
 #[test]
 fn scaling_with_four_replicas_costs_about_the_same_as_with_one() {
-    let mut world = scenario_with_jobs(parse_arrivals(BURSTS));
-    world.jobs = world.jobs.iter().copied().filter(|job| job.at_ms < SHORT_MS).collect();
+    let mut world = scenario_with_jobs(parse_arrivals(BURSTY_TRACE_CSV));
+    world.jobs = world.jobs.iter().copied().filter(|job| job.at_ms < SHORT_REPLAY_MS).collect();
     let (one, four) = (measure_shipped_policy(&world, 1), measure_shipped_policy(&world, 4));
     assert_eq!((one.is_done, four.is_done), (true, true));
     let apart = one.account.worker_ms.abs_diff(four.account.worker_ms);

@@ -44,7 +44,8 @@ fn every_shipped_policy_has_a_scenario() {
     for entry in policies_directory().read_dir().expect("the directory exists") {
         let path = entry.expect("the directory is readable").path();
         let name = path.file_name().expect("it is a file").to_string_lossy().into_owned();
-        let policies = PolicyFile::read(&path).expect("the file is valid").outline().declared_policies();
+        let policies =
+            PolicyFile::read(&path).expect("the file is valid").placeholder_genesis().declared_policies();
         assert!(!policies.is_empty(), "{name} declares no policy");
         shipped.extend(policies.iter().map(|policy| format!("{name}: {}", policy.name)));
     }
@@ -154,8 +155,8 @@ fn first_plan(history: &[PolicyObservation], phase: ScenarioPhase) -> Option<(De
 fn check_plan(history: &[PolicyObservation], phase: ScenarioPhase, goal: Goal) -> Result<(), String> {
     let is_met = first_plan(history, phase).is_some_and(|(from, to)| match goal {
         Goal::State(state) => to.to_string() == state,
-        Goal::More => to.amount() > from.amount(),
-        Goal::Fewer => to.amount() < from.amount(),
+        Goal::More => to.numeric_value() > from.numeric_value(),
+        Goal::Fewer => to.numeric_value() < from.numeric_value(),
         Goal::Notice => matches!(to, DesiredState::Told { .. }),
         Goal::Retry => matches!(to, DesiredState::Retried { .. }),
     });

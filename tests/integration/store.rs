@@ -63,13 +63,13 @@ fn identity() -> StoreIdentity {
 /// The view in which the replica last signed, which is stored with each block.
 const SIGNED_VIEW: View = View::new(40);
 
-async fn open(url: &str, identity: StoreIdentity) -> Result<StoreWriter, ConnectError> {
+async fn connect_writer(url: &str, identity: StoreIdentity) -> Result<StoreWriter, ConnectError> {
     StoreWriter::connect(url, identity, WINDOW, "quorate r1 (process 77)").await
 }
 
 async fn fresh_store() -> (StoreWriter, TableReader, String) {
     let url = fresh_database().await;
-    let writer = open(&url, identity()).await.expect("the store opens");
+    let writer = connect_writer(&url, identity()).await.expect("the store opens");
     (writer, TableReader(url.clone()), url)
 }
 
@@ -160,7 +160,7 @@ fn closed_window(start: UnixMillis, cycle: u64) -> MergedWindow {
         unheard: UnconfirmedSources::Anybody,
     });
     MergedWindow {
-        window: WindowIndex::containing(start, WINDOW),
+        window: WindowIndex::from_time(start, WINDOW),
         cycle: CycleNumber::new(cycle),
         closed_at: start.plus(Millis::from_secs(15)),
         finality: Finality::Confirmed,
@@ -238,14 +238,14 @@ async fn a_batch_of_blocks_writes_the_same_rows_as_single_blocks() {
     for block in &blocks {
         writer.apply(block, SIGNED_VIEW).await.expect("the block has the next height");
     }
-    let applied = writer.applied();
+    let applied = writer.applied_height();
     assert_eq!((applied.height, applied.agreed_time), (Height::new(4), later));
     let (mut writer, _, together) = fresh_store().await;
     writer.apply(&blocks[0], SIGNED_VIEW).await.expect("the block has the next height");
     let blocks: Vec<_> = blocks.iter().collect();
     for outcome in [ApplyOutcome::Applied, ApplyOutcome::AlreadyApplied] {
         assert_eq!(writer.apply_all(&blocks, SIGNED_VIEW).await.expect("they follow each other"), outcome);
-        assert_eq!(writer.applied(), applied);
+        assert_eq!(writer.applied_height(), applied);
     }
     let mut connection = PgConnection::connect(&alone).await.expect("the server answers");
     let tables: Vec<String> = sqlx::query_scalar(
@@ -273,7 +273,10 @@ async fn a_batch_is_rolled_back_if_one_block_is_refused() {
     for blocks in &refused {
         let refused = writer.apply_all(&blocks.iter().collect::<Vec<_>>(), SIGNED_VIEW).await;
         refused.expect_err("the second cannot follow the first");
-        assert_eq!((writer.applied().height, count_rows(&url, "block_headers").await), (Height::ZERO, 0));
+        assert_eq!(
+            (writer.applied_height().height, count_rows(&url, "block_headers").await),
+            (Height::ZERO, 0)
+        );
     }
 }
 
@@ -323,8 +326,8 @@ async fn a_store_continues_from_a_checkpoint_and_reports_the_gap() {
     writer.apply(&block(9, Vec::new()), SIGNED_VIEW).await.expect("the store continues above the checkpoint");
 
     writer.close().await;
-    let again = open(&url, identity()).await.expect("no other writer holds the database");
-    assert_eq!(again.gap(), Some(LogGap { first: Height::new(2), last: Height::new(8) }));
+    let again = connect_writer(&url, identity()).await.expect("no other writer holds the database");
+    assert_eq!(again.newest_log_gap(), Some(LogGap { first: Height::new(2), last: Height::new(8) }));
 }
 
 #[tokio::test]
@@ -393,7 +396,7 @@ async fn a_connection_lost_in_the_middle_leaves_nothing_and_the_block_can_be_sto
         assert_eq!(count_rows(&url, table).await, 0, "{table}");
     }
     assert_eq!(list_partitions(&url).await, Vec::<String>::new());
-    let mut writer = open(&url, identity()).await.expect("the server answers");
+    let mut writer = connect_writer(&url, identity()).await.expect("the server answers");
     assert_eq!(
         writer.apply(&first, SIGNED_VIEW).await.expect("the block has the next height"),
         ApplyOutcome::Applied
@@ -627,7 +630,7 @@ async fn findings_come_back_newest_first() {
     let loud = Finding {
         policy: Some("backlog".to_owned()),
         symptom: Symptom::Threshold,
-        window: WindowIndex::containing(MIDNIGHT, WINDOW),
+        window: WindowIndex::from_time(MIDNIGHT, WINDOW),
         since: MIDNIGHT,
         observed: Some(interval(-1_500_000_000, 0, i128::MAX)),
         against: Some(Quantity::from_nanos(i128::MIN)),
@@ -764,6 +767,6 @@ async fn the_error_names_a_corrupt_row() {
         .execute(&mut connection)
         .await
         .expect("the timestamp is valid");
-    let refused = open(&url, identity()).await.expect_err("agreed time is after 1970").to_string();
+    let refused = connect_writer(&url, identity()).await.expect_err("agreed time is after 1970").to_string();
     assert_eq!(refused, "table applied_height, row singleton, column agreed_time: the value is negative");
 }

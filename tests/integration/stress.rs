@@ -16,17 +16,17 @@ use std::{
     time::Duration,
 };
 
-use crate::harness::cluster::{DevTestCluster, Options, quorate, temp_directory};
+use crate::harness::cluster::{ClusterOptions, DevTestCluster, quorate_command, temp_directory};
 use crate::harness::database::{CopyDirection, TestPostgresServer};
 use quorate_api::status::{NotReadyReason, StatusSnapshot};
 use quorate_config::{ReplicaConfig, ReplicaFlags};
-use quorate_consensus::{Config, RecoveredHistory, ViewTimes};
+use quorate_consensus::{Config, RecoveredHistory, ViewTimeouts};
 use quorate_consensus_io::task;
 use quorate_cycle::{Cycle, CycleConfig, CycleOutput as Step, WithheldEndorsements};
 use quorate_disk::{SALT_BYTES, Salt};
 use quorate_knowledge::log::change::FoldChange;
 use quorate_replica::Membership;
-use quorate_runtime::lifecycle::END_WITH_PARENT;
+use quorate_runtime::lifecycle::EXIT_WITH_PARENT_ENV;
 use serde_json::Value;
 
 /// The index of the replica whose database fails.
@@ -34,27 +34,27 @@ const REPLICA_UNDER_TEST: usize = 3;
 
 /// The number of blocks that the database may lag before the replica stops signing plans. In these tests that
 /// is a few seconds of windows.
-const LAG_MAX: u64 = 20;
+const MAX_LAG_BLOCKS: u64 = 20;
 
 /// The factor by which the test cluster's clock is sped up. It is a quarter of the factor in other tests,
 /// because the database is not sped up and could not catch up with a higher block rate on a busy machine.
-const SPEED: &str = "5";
+const CLOCK_SPEEDUP: &str = "5";
 
 /// A backlog that breaks the example policy's threshold of 20.
-const BACKLOG: i64 = 30;
+const BACKLOG_ABOVE_THRESHOLD: i64 = 30;
 
 /// Returns the command that runs a replica with the database at `url`.
 fn replica_command(cluster: &DevTestCluster, index: usize, url: &str) -> Command {
-    let mut command = quorate();
+    let mut command = quorate_command();
     command.args(["-o", "jsonl", "run", "--config"]).arg(cluster.replica_file(index));
-    command.args(["--database-url", url, "--database-lag-max-blocks", &LAG_MAX.to_string()]);
+    command.args(["--database-url", url, "--database-lag-max-blocks", &MAX_LAG_BLOCKS.to_string()]);
     command
 }
 
 fn start_with_database(cluster: &mut DevTestCluster, url: &str) {
     let command = replica_command(cluster, REPLICA_UNDER_TEST, url);
     cluster.replace_replica(REPLICA_UNDER_TEST, command);
-    cluster.eventually("the replica to answer", || cluster.status(REPLICA_UNDER_TEST));
+    cluster.wait_for("the replica to answer", || cluster.status(REPLICA_UNDER_TEST));
 }
 
 /// Waits until the replica's status satisfies `is_it`, and returns that status.
@@ -63,7 +63,7 @@ fn wait_for_status(
     what: &str,
     is_it: impl Fn(&StatusSnapshot) -> bool,
 ) -> StatusSnapshot {
-    cluster.eventually(what, || cluster.status(REPLICA_UNDER_TEST).filter(&is_it))
+    cluster.wait_for(what, || cluster.status(REPLICA_UNDER_TEST).filter(&is_it))
 }
 
 /// Waits until the replica's database has every block that was committed before this call.
@@ -90,12 +90,12 @@ fn wait_for_store_failure(cluster: &DevTestCluster, name: &str) {
         assert!(reason.detail.starts_with(&format!("{name}: ")), "{}", reason.detail);
         assert!(reason.detail.contains("behind by "), "{}", reason.detail);
     }
-    cluster.eventually("/readyz to report the failure", || {
+    cluster.wait_for("/readyz to report the failure", || {
         let answer = raw_get(cluster, "/readyz")?;
         (answer.starts_with("HTTP/1.1 503") && answer.contains("\"store_failing\"") && answer.contains(name))
             .then_some(())
     });
-    cluster.eventually("/metrics to report the failure", || {
+    cluster.wait_for("/metrics to report the failure", || {
         let answer = raw_get(cluster, "/metrics")?;
         let line = format!("quorate_store_state{{state=\"{name}\"}} 1\n");
         (answer.contains(&line) && answer.contains("quorate_store_up 0\n")).then_some(())
@@ -123,10 +123,10 @@ fn run_to_exit(cluster: &DevTestCluster, command: Command) -> Output {
 /// Starts a command, calls `what` while it runs, and returns the command's output once it exits.
 fn run_to_exit_after(cluster: &DevTestCluster, mut command: Command, what: impl FnOnce()) -> Output {
     // If the replica is not refused, it still exits with this test.
-    command.env(END_WITH_PARENT, "1").stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+    command.env(EXIT_WITH_PARENT_ENV, "1").stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut child = Some(command.spawn().expect("it starts"));
     what();
-    cluster.eventually("a refused replica to exit", || {
+    cluster.wait_for("a refused replica to exit", || {
         let has_ended = |child: &mut Child| child.try_wait().expect("it is a child").is_some();
         child.as_mut().is_some_and(has_ended).then_some(())
     });
@@ -156,7 +156,7 @@ fn expected_rows_from_journal(replica_file: &Path, height: u64) -> ExpectedRows 
     let Membership { root, genesis, me, key, .. } =
         Membership::read(&config).expect("it ran with these keys");
     let (committee, operators) = (Arc::new(root.committee().clone()), root.operators().clone());
-    let times = ViewTimes::default();
+    let times = ViewTimeouts::default();
     let core = Config {
         committee: Arc::clone(&committee),
         me,
@@ -169,7 +169,7 @@ fn expected_rows_from_journal(replica_file: &Path, height: u64) -> ExpectedRows 
     let (_, RecoveredHistory { blocks, .. }) = opened.expect("the journal is sound");
     let mut cycle = Cycle::new(CycleConfig { former: Vec::new(), genesis, committee, operators, me, key })
         .expect("the genesis is sound");
-    cycle.withhold(WithheldEndorsements::Everything);
+    cycle.set_withheld_endorsements(WithheldEndorsements::Everything);
     let mut expected = ExpectedRows { rows: BTreeMap::new(), tip: String::new(), windows: Vec::new() };
     for committed in blocks.iter().take_while(|committed| committed.block.height().number() <= height) {
         cycle.commit(&committed.block);
@@ -247,9 +247,9 @@ fn assert_database_matches_journal(cluster: &mut DevTestCluster, database: &Test
 }
 
 /// Returns options under which journals keep every block, so that the database can be compared with them.
-fn unpruned_journal_options() -> Options {
+fn unpruned_journal_options() -> ClusterOptions {
     let policy = vec![("[[target]]\nid", "[cycle]\ncheckpoint_interval = 65536\n\n[[target]]\nid")];
-    Options { policy, speed: Some(SPEED), ..Options::default() }
+    ClusterOptions { policy, speed: Some(CLOCK_SPEEDUP), ..ClusterOptions::default() }
 }
 
 #[test]
@@ -258,7 +258,7 @@ fn consensus_and_signing_survive_every_database_fault_and_no_data_is_lost() {
     let engine = cluster.start_engine();
     let mut database = TestPostgresServer::start(temp_directory());
     let small = database.create_on_small_disk("r3");
-    let url = small.clone().unwrap_or_else(|| database.create("r3"));
+    let url = small.clone().unwrap_or_else(|| database.create_database("r3"));
     cluster.wait_for_event("r0", "window_final", |reported| reported["series"] != 0);
     cluster.kill(&[REPLICA_UNDER_TEST]);
     start_with_database(&mut cluster, &url);
@@ -270,7 +270,7 @@ fn consensus_and_signing_survive_every_database_fault_and_no_data_is_lost() {
     wait_for_store_failure(&cluster, "unreachable");
     wait_for_status(&cluster, "plans to be held", |status| status.store.holds_plans);
     cluster.kill(&[2]);
-    engine.set_backlog(BACKLOG);
+    engine.set_backlog(BACKLOG_ABOVE_THRESHOLD);
     let derived = cluster.wait_for_event("r0", "plan_derived", |_| true);
     let height = cluster.status(REPLICA_UNDER_TEST).expect("the process is running").height.number() + 10;
     wait_for_status(&cluster, "voting to continue", |status| status.height.number() >= height);
@@ -313,27 +313,27 @@ fn a_restored_or_empty_database_is_refilled_once_and_old_partitions_are_dropped_
     let mut cluster = DevTestCluster::start(&unpruned_journal_options());
     let engine = cluster.start_engine();
     let mut database = TestPostgresServer::start(temp_directory());
-    let url = database.create("r3");
-    engine.set_backlog(BACKLOG);
+    let url = database.create_database("r3");
+    engine.set_backlog(BACKLOG_ABOVE_THRESHOLD);
     cluster.wait_for_event("r0", "plan_logged", |_| true);
     cluster.kill(&[REPLICA_UNDER_TEST]);
     start_with_database(&mut cluster, &url);
     wait_until_caught_up(&cluster);
 
     // Restore an older backup while the replica runs.
-    database.copy(CopyDirection::Save);
+    database.copy_data_directory(CopyDirection::Save);
     wait_until_caught_up(&cluster);
     let saved = cluster.status(REPLICA_UNDER_TEST).expect("the process is running").height.number();
     wait_for_status(&cluster, "more blocks", |status| status.store.applied_height.number() > saved + 10);
-    database.copy(CopyDirection::Restore);
+    database.copy_data_directory(CopyDirection::Restore);
     wait_until_caught_up(&cluster);
 
     // Replace the database with an empty one while the replica runs.
-    database.create("r3");
+    database.create_database("r3");
     // The status may still describe the old database. The schema shows when the replica has connected to the
     // new one.
     let tables = "SELECT count(*)::text FROM pg_proc WHERE proname = 'ensure_day_partitions'";
-    cluster.eventually("the empty database to be filled", || {
+    cluster.wait_for("the empty database to be filled", || {
         (database.query_column("r3", tables) == ["1"]).then_some(())
     });
     wait_until_caught_up(&cluster);
@@ -372,9 +372,10 @@ fn a_restored_or_empty_database_is_refilled_once_and_old_partitions_are_dropped_
 
 #[test]
 fn a_lost_journal_and_another_replicas_database_are_refused_before_anything_is_signed() {
-    let mut cluster = DevTestCluster::start(&Options { speed: Some(SPEED), ..Options::default() });
+    let mut cluster =
+        DevTestCluster::start(&ClusterOptions { speed: Some(CLOCK_SPEEDUP), ..ClusterOptions::default() });
     let mut database = TestPostgresServer::start(temp_directory());
-    let url = database.create("r3");
+    let url = database.create_database("r3");
     cluster.kill(&[REPLICA_UNDER_TEST]);
     let journal = cluster.replica_file(REPLICA_UNDER_TEST).with_file_name("journal");
     assert!(journal.is_dir(), "{}", journal.display());
@@ -426,7 +427,7 @@ fn a_lost_journal_and_another_replicas_database_are_refused_before_anything_is_s
     database.stop();
     let late = replica_command(&cluster, REPLICA_UNDER_TEST, &url);
     let late = run_to_exit_after(&cluster, late, || {
-        cluster.eventually("the replica to answer", || cluster.status(REPLICA_UNDER_TEST));
+        cluster.wait_for("the replica to answer", || cluster.status(REPLICA_UNDER_TEST));
         database.start_again();
     });
     assert_refused(&late, 4, &lost);

@@ -8,7 +8,7 @@ use std::{
 };
 
 use base64::Engine as _;
-use quorate_consensus::{Command, Config, Core, CoreRecovery, Input, Output, ViewTimes};
+use quorate_consensus::{Command, Config, Core, CoreRecovery, Input, Output, ViewTimeouts};
 use quorate_consensus_io::task::PeerPayload;
 use quorate_cycle::{Cycle, CycleConfig};
 use quorate_documents::{
@@ -64,7 +64,7 @@ impl TappedCluster {
         let committee = Arc::new(committee.expect("four distinct keys"));
         let replica = |(index, key): (u16, SecretKey)| {
             let me = ReplicaIndex::new(index);
-            let (committee, times) = (Arc::clone(&committee), ViewTimes::default());
+            let (committee, times) = (Arc::clone(&committee), ViewTimeouts::default());
             let core = Config {
                 committee: Arc::clone(&committee),
                 me,
@@ -162,7 +162,7 @@ impl TappedCluster {
                 }
                 PeerPayload::Batch(_) => panic!("cores send complete proposals, never batches"),
                 PeerPayload::Endorsement(endorsement) => {
-                    replica.cycle.receive(from, endorsement).expect("an honest endorsement");
+                    replica.cycle.receive_endorsement(from, endorsement).expect("an honest endorsement");
                 }
             }
             self.process_outputs(to);
@@ -170,18 +170,18 @@ impl TappedCluster {
     }
 
     /// Makes all replicas report a window with this backlog, and runs the cluster until it is idle.
-    fn observe(&mut self, window: u64, backlog: i64) {
+    fn report_backlog(&mut self, window: u64, backlog: i64) {
         let window = WindowIndex::new(window);
-        let reported_at = window.close(WINDOW).plus(Millis::from_secs(2));
+        let reported_at = window.end_time(WINDOW).plus(Millis::from_secs(2));
         for index in (0..REPLICAS).map(ReplicaIndex::new) {
             let cycle = &mut self.replicas[index.as_usize()].cycle;
-            cycle.report(window, summary(backlog), &UnseenSources::default(), reported_at);
+            cycle.report_window(window, backlog_summary(backlog), &UnseenSources::default(), reported_at);
             self.process_outputs(index);
         }
         self.run_until_idle();
         // Advance the clock, so that the replica whose turn it is submits the certificate.
         for index in (0..REPLICAS).map(ReplicaIndex::new) {
-            self.replicas[index.as_usize()].cycle.tick(reported_at.plus(Millis::from_secs(2)));
+            self.replicas[index.as_usize()].cycle.run_periodic_work(reported_at.plus(Millis::from_secs(2)));
             self.process_outputs(index);
         }
         self.run_until_idle();
@@ -242,7 +242,7 @@ fn genesis() -> Genesis {
     }
 }
 
-fn summary(backlog: i64) -> WindowSummary {
+fn backlog_summary(backlog: i64) -> WindowSummary {
     let key = SeriesKey {
         source: SourceId::new("engine").expect("a valid name"),
         name: "backlog".to_owned(),
@@ -271,8 +271,8 @@ fn contains_plan(bytes: &[u8], plan: &[u8]) -> bool {
 #[test]
 fn no_frame_holds_a_plan_before_a_quorum_has_endorsed_it() {
     let mut cluster = TappedCluster::new();
-    cluster.observe(FIRST_WINDOW, 2);
-    cluster.observe(FIRST_WINDOW + 1, 37);
+    cluster.report_backlog(FIRST_WINDOW, 2);
+    cluster.report_backlog(FIRST_WINDOW + 1, 37);
     assert_eq!(cluster.plans.len(), usize::from(REPLICAS), "every replica derives the plan");
     let plan = cluster.plans[0].clone();
     assert!(cluster.plans.iter().all(|other| *other == plan), "and all derive the same bytes");

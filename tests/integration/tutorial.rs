@@ -14,10 +14,10 @@ use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::harness::{
     cluster::{acquire_cluster_permit, free_ports, temp_directory},
-    poll,
+    poll_until_some,
 };
 
-const PAGE: &str = include_str!("../../docs/tutorial.md");
+const TUTORIAL_MARKDOWN: &str = include_str!("../../docs/tutorial.md");
 
 /// A command that keeps running in its own terminal. Dropping it has the effect of Ctrl-C.
 struct Terminal(Child);
@@ -64,7 +64,7 @@ impl TutorialShell {
             .expect("bash starts")
     }
 
-    fn read(&self, log: &str) -> String {
+    fn read_log(&self, log: &str) -> String {
         fs::read_to_string(self.directory.join(log)).expect("the log exists")
     }
 }
@@ -94,7 +94,7 @@ fn the_tutorial_works_and_shows_real_output() {
         base_port: free_ports(9),
         exports: String::new(),
     };
-    let (_, steps) = PAGE.split_once("\n## 2. ").expect("the first step is the installation");
+    let (_, steps) = TUTORIAL_MARKDOWN.split_once("\n## 2. ").expect("the first step is the installation");
     let mut blocks = steps.split("```").skip(1).step_by(2).peekable();
     let (mut terminals, mut cycle) = (Vec::new(), String::new());
     while let Some(block) = blocks.next() {
@@ -113,14 +113,14 @@ fn the_tutorial_works_and_shows_real_output() {
             Some(command) => ("command.log".to_owned(), Some(command)),
         };
         let is_polled = repeated.as_ref().is_none_or(|command| command.starts_with("quorate status"));
-        let output = poll(|| {
+        let output = poll_until_some(|| {
             let status =
                 repeated.as_ref().map(|command| shell.start(command, &log).wait().expect("bash exits"));
-            let output = shell.read(&log);
+            let output = shell.read_log(&log);
             assert!(is_polled || status.is_some_and(|it| it.success()), "{repeated:?} failed:\n{output}");
             (!is_polled || first_missing_line(shown, &output).is_none()).then_some(output)
         });
-        let output = output.unwrap_or_else(|| shell.read(&log));
+        let output = output.unwrap_or_else(|| shell.read_log(&log));
         assert_eq!(first_missing_line(shown, &output), None, "{repeated:?} printed:\n{output}");
         if let Some((_, rest)) = output.split_once("since cycle ") {
             cycle = rest.chars().take_while(char::is_ascii_digit).collect();

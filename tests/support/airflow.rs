@@ -108,13 +108,13 @@ impl RecordedAirflow {
     }
 
     /// Locks the server's state so that a test can inspect or change it.
-    pub(crate) fn engine(&self) -> MutexGuard<'_, MockAirflowState> {
+    pub(crate) fn lock_state(&self) -> MutexGuard<'_, MockAirflowState> {
         self.engine.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the requests received since the last call.
     pub(crate) fn take_requests(&self) -> Vec<String> {
-        std::mem::take(&mut self.engine().asked)
+        std::mem::take(&mut self.lock_state().asked)
     }
 
     fn recorded_response(&self, name: &str) -> Response {
@@ -131,7 +131,7 @@ impl RecordedAirflow {
 
     /// Logs a request. Returns an error response if it is not authenticated or a failure is configured.
     fn log_and_check_request(&self, headers: &HeaderMap, request: String) -> Option<Response> {
-        let mut engine = self.engine();
+        let mut engine = self.lock_state();
         let changes = !request.starts_with("GET");
         engine.asked.push(request);
         if let Some(status) = engine.broken {
@@ -184,19 +184,19 @@ fn format_request(
 }
 
 async fn log_in(State(server): State<RecordedAirflow>, Json(body): Json<Value>) -> Response {
-    server.engine().logins += 1;
-    if let Some(status) = server.engine().broken {
+    server.lock_state().logins += 1;
+    if let Some(status) = server.lock_state().broken {
         return (status, "upstream is away").into_response();
     }
     if body != json!({ "username": USER, "password": PASSWORD }) {
         return server.recorded_response("token_wrong_password");
     }
-    let token = server.engine().token.clone();
+    let token = server.lock_state().token.clone();
     server.recorded_response_with("token", |answer| answer["access_token"] = token.into())
 }
 
 async fn handle_version(State(server): State<RecordedAirflow>) -> Json<Value> {
-    Json(json!({ "version": server.engine().version, "git_version": null }))
+    Json(json!({ "version": server.lock_state().version, "git_version": null }))
 }
 
 async fn handle_pool(
@@ -214,7 +214,7 @@ async fn handle_pool(
     {
         return refusal;
     }
-    let engine = server.engine();
+    let engine = server.lock_state();
     let (known, include_deferred) = (engine.slots.get(name.as_str()).copied(), engine.include_deferred);
     drop(engine);
     let is_default = name == "default_pool";
@@ -243,7 +243,7 @@ async fn handle_pool(
     if slots < -1 {
         return server.recorded_response("pool_patch_below_minus_one");
     }
-    let mut engine = server.engine();
+    let mut engine = server.lock_state();
     *engine.slots.get_mut(name.as_str()).expect("the pool exists") = slots;
     if query.get("update_mask").is_none_or(|mask| mask.contains("include_deferred"))
         && let Some(given) = body["include_deferred"].as_bool()
@@ -278,11 +278,11 @@ async fn handle_dag(
         });
     }
     match body {
-        None => server.recorded_response(if server.engine().is_paused { "dag_paused" } else { "dag" }),
+        None => server.recorded_response(if server.lock_state().is_paused { "dag_paused" } else { "dag" }),
         Some(body) => match body["is_paused"].as_bool() {
             None => server.recorded_response("dag_patch_other_field"),
             Some(is_paused) => {
-                server.engine().is_paused = is_paused;
+                server.lock_state().is_paused = is_paused;
                 server.recorded_response(if is_paused { "dag_patch_pause" } else { "dag_patch_unpause" })
             }
         },
@@ -304,14 +304,14 @@ async fn handle_new_run(
         return server.recorded_response("run_without_logical_date");
     }
     let run = body["dag_run_id"].as_str().expect("the request has a run ID").to_owned();
-    if server.engine().runs.contains(&run) {
+    if server.lock_state().runs.contains(&run) {
         return server.recorded_response("run_again");
     }
     // Simulate the run's effect: it sets the pool's slots to the value in the run's configuration.
     if let Some(slots) = body["conf"]["slots"].as_i64() {
-        server.engine().slots.insert("extract_pool", slots);
+        server.lock_state().slots.insert("extract_pool", slots);
     }
-    server.engine().runs.push(run);
+    server.lock_state().runs.push(run);
     server.recorded_response("run")
 }
 
@@ -331,7 +331,7 @@ async fn handle_tasks(
         return server.recorded_response("failed_dag_missing");
     }
     assert_eq!(query.get("state").map(String::as_str), Some("failed"), "{query:?}");
-    let engine = server.engine();
+    let engine = server.lock_state();
     let (failed, older, is_mapped) = (engine.failed.clone(), engine.older.clone(), engine.is_mapped);
     drop(engine);
     // Timestamps in the same format sort correctly as strings.
@@ -383,7 +383,7 @@ async fn handle_clear(
     // If the request lists no tasks, all failed tasks of the run are cleared.
     let has = |task: Value| body["task_ids"].as_array().is_none_or(|tasks| tasks.contains(&task));
     let with_downstream = body["include_downstream"] == json!(true);
-    let mut engine = server.engine();
+    let mut engine = server.lock_state();
     let (is_failed, is_older) = (engine.failed.contains(&run), engine.older.contains(&run));
     let index = if engine.is_mapped { 3 } else { -1 };
     let is_fetch = has("fetch".into()) || (engine.is_mapped && has(json!(["fetch", 3])));

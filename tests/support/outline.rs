@@ -5,7 +5,7 @@ use std::fmt::Debug;
 const MAX_WIDTH: usize = 160;
 
 /// Formats `value` as `{:#?}` does, but joins each block that fits on one line and packs lists of numbers.
-pub(crate) fn outline(value: &impl Debug) -> Vec<String> {
+pub(crate) fn compact_debug_lines(value: &impl Debug) -> Vec<String> {
     let starts_with_digit = |line: &str| line.trim_start().starts_with(|first: char| first.is_ascii_digit());
     let is_numbers = |line: &str| starts_with_digit(line) && line.ends_with(',') && !line.contains(':');
     let mut lines: Vec<String> = Vec::new();

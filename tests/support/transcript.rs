@@ -9,7 +9,7 @@ use std::{env, fs, path::Path};
 ///
 /// # Panics
 /// At the first line that differs.
-pub(crate) fn assert_matches(name: &str, lines: &[String], digest: &str) {
+pub(crate) fn assert_matches_transcript(name: &str, lines: &[String], digest: &str) {
     // Several packages include this file, each at its own depth in the workspace.
     let parents = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors();
     let directory = parents.map(|parent| parent.join("tests/transcripts")).find(|path| path.is_dir());

@@ -9,7 +9,7 @@ use super::{
 };
 
 /// Each rejected word or phrase, and what to write instead. A plural in `s` is rejected too.
-const REPLACEMENTS: &[(&str, &str)] = &[
+const WORD_REPLACEMENTS: &[(&str, &str)] = &[
     ("anew", "again"),
     ("door", "ingest endpoint"),
     ("entrance", "listener"),
@@ -68,13 +68,14 @@ const RELEASED_POLICY_NAME: &str = "waiting-circle";
 
 /// The paths whose text cannot or need not change: this check, the aliases for released paths, stored data,
 /// and migrations, whose checksums are stored in databases.
-const EXEMPT: &[&str] = &["tests/tidy/glossary.rs", "src/compat.rs", "tests/data/", "migrations/"];
+const EXEMPT_PATHS: &[&str] = &["tests/tidy/glossary.rs", "src/compat.rs", "tests/data/", "migrations/"];
 
 /// Returns a violation for each rejected word in the files.
 pub(crate) fn check_glossary(files: &[(String, String)]) -> Vec<TidyViolation> {
     let exempt_python: Vec<&str> = include_str!("../../scripts/python/exempt.txt").lines().collect();
-    let is_checked =
-        |path: &str| !EXEMPT.iter().any(|prefix| path.starts_with(prefix)) && !exempt_python.contains(&path);
+    let is_checked = |path: &str| {
+        !EXEMPT_PATHS.iter().any(|prefix| path.starts_with(prefix)) && !exempt_python.contains(&path)
+    };
     files
         .iter()
         .filter(|(path, _)| is_checked(path))
@@ -91,8 +92,8 @@ fn check_file(path: &str, text: &str) -> Vec<TidyViolation> {
     };
     let mut violations = Vec::new();
     for (index, line) in text.lines().enumerate() {
-        let words = words_of(line);
-        for (word, replacement) in REPLACEMENTS {
+        let words = lowercase_words(line);
+        for (word, replacement) in WORD_REPLACEMENTS {
             if words.contains(&format!(" {word} ")) || words.contains(&format!(" {word}s ")) {
                 violations.push(TidyViolation::new(
                     path,
@@ -119,7 +120,7 @@ fn without_allowed_names(span: &SourceSpan<'_>) -> String {
 /// format placeholders and compound names in prose.
 fn without_released_code(prose: &str) -> String {
     let pieces = prose.split_inclusive(['`', '{', '}', '\n']).scan(false, |in_code, piece| {
-        let kept = keep_names(piece, |name| {
+        let kept = filter_identifiers(piece, |name| {
             let is_compound = name.contains('_') || name.chars().skip(1).any(char::is_uppercase);
             !(RELEASED_NAMES.contains(&name) && (*in_code || is_compound))
         });
@@ -130,11 +131,11 @@ fn without_released_code(prose: &str) -> String {
 }
 
 fn without_released_names(code: &str) -> String {
-    keep_names(code, |name| !RELEASED_NAMES.contains(&name))
+    filter_identifiers(code, |name| !RELEASED_NAMES.contains(&name))
 }
 
 /// Returns `text` without the identifiers that `keep` rejects.
-fn keep_names(text: &str, keep: impl Fn(&str) -> bool) -> String {
+fn filter_identifiers(text: &str, keep: impl Fn(&str) -> bool) -> String {
     let is_separator = |c: char| !c.is_alphanumeric() && c != '_';
     let kept = |piece: &'_ str| {
         let name = piece.trim_end_matches(is_separator);
@@ -144,7 +145,7 @@ fn keep_names(text: &str, keep: impl Fn(&str) -> bool) -> String {
 }
 
 /// Returns the lower-case words of a line, with a space around each. Splits `snake_case` and `CamelCase`.
-fn words_of(line: &str) -> String {
+fn lowercase_words(line: &str) -> String {
     let (mut words, mut previous) = (String::from(" "), ' ');
     for c in line.chars() {
         if c.is_uppercase() && previous.is_lowercase() {
@@ -179,7 +180,8 @@ fn rejected_words_are_found_in_names_and_prose_but_released_names_are_allowed() 
 fn every_released_name_is_still_used() {
     let files = super::project_files();
     let is_used = |name: &&&str| {
-        let mut checked = files.iter().filter(|(path, _)| !EXEMPT.iter().any(|it| path.starts_with(it)));
+        let mut checked =
+            files.iter().filter(|(path, _)| !EXEMPT_PATHS.iter().any(|it| path.starts_with(it)));
         checked.any(|(_, text)| text.contains(**name))
     };
     let unused: Vec<_> = RELEASED_NAMES.iter().filter(|name| !is_used(name)).collect();

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     rules::TidyViolation,
-    source::{paths, without_comments_and_strings, without_tests},
+    source::{find_rust_paths, without_comments_and_strings, without_tests},
 };
 
 /// The crates that must have no import cycle. A nested crate comes before the crate whose directory contains
@@ -37,7 +37,7 @@ pub(crate) fn check_import_cycles(files: &[(String, String)]) -> Vec<TidyViolati
             let place = place.trim_end_matches("/mod").trim_end_matches("/lib").to_owned();
             let code = without_comments_and_strings(text);
             let shipped = without_tests(path, &code);
-            let all = |code: &str| paths(code).into_iter().map(|(_, path)| path).collect();
+            let all = |code: &str| find_rust_paths(code).into_iter().map(|(_, path)| path).collect();
             let mut parts = shipped.split("pub use ");
             let first = parts.next().unwrap_or_default().to_owned();
             let own = parts.filter_map(|part| part.split_once(';')).fold(first, |own, (_, rest)| own + rest);

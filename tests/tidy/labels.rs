@@ -26,7 +26,7 @@ pub(crate) fn check_labels(files: &[(String, String)]) -> Vec<TidyViolation> {
     for (path, line, text) in numbered_lines(files) {
         let is_code = path.ends_with(".rs");
         let prose = if is_code { text.split_once("//").map_or("", |(_, comment)| comment) } else { text };
-        for label in labels(text) {
+        for label in find_rule_labels(text) {
             if let Some((home, _)) = defined.get(label) {
                 if is_code && !(path == *home && text.starts_with("//!")) {
                     kept.insert(label);
@@ -35,8 +35,8 @@ pub(crate) fn check_labels(files: &[(String, String)]) -> Vec<TidyViolation> {
                 breach(path, line, format!("no rule has the label {label}"));
             }
         }
-        for label in
-            labels(prose).filter(|label| label_prefix(label).is_none() && !defined.contains_key(label))
+        for label in find_rule_labels(prose)
+            .filter(|label| label_prefix(label).is_none() && !defined.contains_key(label))
         {
             breach(path, line, format!("{label} lacks the prefix of its rule's module"));
         }
@@ -60,12 +60,12 @@ fn numbered_lines(files: &[(String, String)]) -> impl Iterator<Item = (&str, usi
 /// Returns the label of the rule that starts on this line of module documentation.
 fn defined_label(line: &str) -> Option<&str> {
     let (label, _) = line.strip_prefix("//! - **")?.split_once("** ")?;
-    labels(label).next().filter(|found| *found == label)
+    find_rule_labels(label).next().filter(|found| *found == label)
 }
 
 /// Returns the labels in a text, such as `HS-P5`, `PLAN-12`, or `I7`, which is the form used in the plan
 /// checker's output. A suffix such as a, b or c refers to a part of a rule and is not part of the label.
-fn labels(text: &str) -> impl Iterator<Item = &str> {
+fn find_rule_labels(text: &str) -> impl Iterator<Item = &str> {
     let words = text.split(|c: char| !c.is_alphanumeric() && c != '-' && c != '_');
     words.map(|word| word.trim_end_matches(|c: char| c.is_ascii_lowercase())).filter(|word| is_label(word))
 }

@@ -21,7 +21,7 @@ use glossary::check_glossary;
 use import_cycles::check_import_cycles;
 use labels::check_labels;
 use links::check_links;
-use rules::{IO, check, check_io_entry};
+use rules::{IO_ALLOWED_FILES, check_io_entry, find_violations};
 
 #[test]
 fn the_repository_has_no_rule_violations() {
@@ -29,8 +29,8 @@ fn the_repository_has_no_rule_violations() {
     assert!(files.iter().any(|(path, _)| path == "src/lib.rs"), "the repository's files were not found");
     let breaches: Vec<String> = files
         .iter()
-        .flat_map(|(path, text)| check(path, text))
-        .chain(IO.iter().filter_map(|entry| check_io_entry(entry, &files)))
+        .flat_map(|(path, text)| find_violations(path, text))
+        .chain(IO_ALLOWED_FILES.iter().filter_map(|entry| check_io_entry(entry, &files)))
         .chain(check_labels(&files))
         .chain(check_glossary(&files))
         .chain(check_import_cycles(&files))
@@ -125,16 +125,16 @@ fn every_mutation_testing_patch_still_applies() {
 
 /// Returns the path, relative to the repository root, and the content of every text file in the project.
 fn project_files() -> Vec<(String, String)> {
-    const DIRECTORIES: &[&str] =
+    const SCANNED_DIRECTORIES: &[&str] =
         &["src", "tests", "benches", "examples", "scripts", "docs", "migrations", "dashboards"];
-    const FILES: &[&str] =
+    const SCANNED_FILES: &[&str] =
         &["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "justfile", "Cargo.toml"];
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut found = Vec::new();
-    for directory in DIRECTORIES {
+    for directory in SCANNED_DIRECTORIES {
         collect_files(root, &root.join(directory), &mut found);
     }
-    for file in FILES {
+    for file in SCANNED_FILES {
         if let Ok(text) = fs::read_to_string(root.join(file)) {
             found.push(((*file).to_owned(), text));
         }
@@ -144,7 +144,7 @@ fn project_files() -> Vec<(String, String)> {
 }
 
 fn collect_files(root: &Path, directory: &Path, found: &mut Vec<(String, String)>) {
-    const EXTENSIONS: &[&str] = &["rs", "md", "toml", "sh", "py", "sql", ""];
+    const SCANNED_EXTENSIONS: &[&str] = &["rs", "md", "toml", "sh", "py", "sql", ""];
     let Ok(entries) = fs::read_dir(directory) else { return };
     for entry in entries {
         let path = entry.expect("the directory is readable").path();
@@ -157,7 +157,7 @@ fn collect_files(root: &Path, directory: &Path, found: &mut Vec<(String, String)
         let kind = path.extension().map_or("", |kind| kind.to_str().unwrap_or("not text"));
         let name = path.strip_prefix(root).expect("the path is under the repository root").to_string_lossy();
         match fs::read_to_string(&path) {
-            Ok(text) if EXTENSIONS.contains(&kind) || name.starts_with("dashboards/") => {
+            Ok(text) if SCANNED_EXTENSIONS.contains(&kind) || name.starts_with("dashboards/") => {
                 found.push((name.into_owned(), text));
             }
             // These rules do not apply to binary files such as recordings and images.

@@ -12,7 +12,7 @@ use super::{
 };
 
 /// The path of the checked-in list of all user-facing messages. `just references` regenerates it.
-const FILE: &str = "tests/data/messages.txt";
+const MESSAGE_LIST_PATH: &str = "tests/data/messages.txt";
 
 /// The code that precedes string literals that only developers see.
 const DEVELOPER_TEXT_PREFIXES: [&str; 7] =
@@ -27,12 +27,12 @@ fn the_message_list_is_up_to_date() {
     let mut list = String::new();
     append_help(&[], &mut list);
     for (path, text) in project_files().into_iter().filter(|(path, _)| is_product_source(path)) {
-        let messages = messages(without_tests(&path, &text));
+        let messages = extract_messages(without_tests(&path, &text));
         if !messages.is_empty() {
             write!(list, "\n== {path}\n{}\n", messages.join("\n")).expect("writing to memory does not fail");
         }
     }
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(FILE);
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join(MESSAGE_LIST_PATH);
     if std::env::var_os("QUORATE_WRITE_REFERENCES").is_some() {
         fs::write(&file, &list).expect("the directory is writable");
     }
@@ -40,7 +40,7 @@ fn the_message_list_is_up_to_date() {
     let differs = list.lines().zip(committed.lines()).find(|(now, then)| now != then);
     assert!(
         list == committed,
-        "{FILE} is out of date, first at {differs:?}: run `just references` and review the diff"
+        "{MESSAGE_LIST_PATH} is out of date, first at {differs:?}: run `just references` and review the diff"
     );
 }
 
@@ -73,7 +73,7 @@ fn append_help(command: &[&str], list: &mut String) {
 }
 
 /// Returns the string literals that have more than one word, in order and without duplicates.
-fn messages(source: &str) -> Vec<String> {
+fn extract_messages(source: &str) -> Vec<String> {
     let (mut before, mut seen, mut found) = ("", BTreeSet::new(), Vec::new());
     for piece in split_source(source) {
         match piece {
@@ -110,5 +110,5 @@ fn literal_content(literal: &str) -> String {
 fn messages_are_extracted_without_quotes_and_line_continuations() {
     let source = "fn a() { say(\"one two\"); b.expect(\"three four\"); // \"five six\"\n say(\"word\"); say(\"seven \\\n   eight\"); \
         query(\"SELECT a FROM b\"); say(r#\"nine \"ten\"\"#); say(\"one two\") }";
-    assert_eq!(messages(source), ["one two", "seven eight", "nine \"ten\""]);
+    assert_eq!(extract_messages(source), ["one two", "seven eight", "nine \"ten\""]);
 }

@@ -4,10 +4,10 @@
 
 use std::fmt;
 
-use super::source::{paths, without_comments_and_strings, without_tests};
+use super::source::{find_rust_paths, without_comments_and_strings, without_tests};
 
 /// The files and directories that may perform I/O: use the clock, files, sockets, threads or the environment.
-pub(crate) const IO: &[&str] = &[
+pub(crate) const IO_ALLOWED_FILES: &[&str] = &[
     "src/main.rs",
     "src/agent/",
     "src/api/",
@@ -27,7 +27,7 @@ pub(crate) const IO: &[&str] = &[
     "tests/sim/src/main.rs",
 ];
 
-/// The standard library paths that only the files in [`IO`] may use.
+/// The standard library paths that only the files in [`IO_ALLOWED_FILES`] may use.
 const IO_ONLY_PATHS: &[&[&str]] = &[
     &["std", "env"],
     &["std", "fs"],
@@ -41,7 +41,7 @@ const IO_ONLY_PATHS: &[&[&str]] = &[
 ];
 
 /// The only file that may compute fault bounds and quorum sizes.
-const QUORUM_ARITHMETIC: &str = "src/types/quorum.rs";
+const QUORUM_ARITHMETIC_FILE: &str = "src/types/quorum.rs";
 
 /// Phrases that mark unfinished work or describe how the text was produced. Each is split in two so that this
 /// file passes its own check.
@@ -82,7 +82,7 @@ impl fmt::Display for TidyViolation {
 }
 
 /// Returns all violations in one file.
-pub(crate) fn check(path: &str, text: &str) -> Vec<TidyViolation> {
+pub(crate) fn find_violations(path: &str, text: &str) -> Vec<TidyViolation> {
     let mut breaches = Vec::new();
     let mut breach = |line: usize, rule: String| breaches.push(TidyViolation::new(path, line, rule));
     for (number, line) in text.lines().enumerate() {
@@ -105,7 +105,7 @@ pub(crate) fn check(path: &str, text: &str) -> Vec<TidyViolation> {
     }
     let code = without_comments_and_strings(text);
     let shipped = without_tests(path, &code);
-    for (line, named) in paths(shipped) {
+    for (line, named) in find_rust_paths(shipped) {
         check_io_usage(path, line, &named, &mut breach);
     }
     if path.starts_with("src/") {
@@ -113,9 +113,12 @@ pub(crate) fn check(path: &str, text: &str) -> Vec<TidyViolation> {
             breach(line, "a log event or span must start with `target: LOG_TARGET`".to_owned());
         }
     }
-    if path != QUORUM_ARITHMETIC {
+    if path != QUORUM_ARITHMETIC_FILE {
         for (number, line) in shipped.lines().enumerate().filter(|(_, line)| is_quorum_arithmetic(line)) {
-            breach(number + 1, format!("`{}`: only {QUORUM_ARITHMETIC} may compute quorums", line.trim()));
+            breach(
+                number + 1,
+                format!("`{}`: only {QUORUM_ARITHMETIC_FILE} may compute quorums", line.trim()),
+            );
         }
     }
     breaches
@@ -132,7 +135,7 @@ fn contains_word(line: &str, word: &str) -> bool {
 
 fn check_io_usage(path: &str, line: usize, named: &[String], breach: &mut impl FnMut(usize, String)) {
     let is_core = path.starts_with("src/") || path.starts_with("tests/sim/src/");
-    if !is_core || IO.iter().any(|entry| entry_covers_path(entry, path)) {
+    if !is_core || IO_ALLOWED_FILES.iter().any(|entry| entry_covers_path(entry, path)) {
         return;
     }
     for world in IO_ONLY_PATHS {
@@ -146,7 +149,7 @@ fn entry_covers_path(entry: &str, path: &str) -> bool {
     path == entry || (entry.ends_with('/') && path.starts_with(entry))
 }
 
-/// Checks that an entry of [`IO`] exists.
+/// Checks that an entry of [`IO_ALLOWED_FILES`] exists.
 pub(crate) fn check_io_entry(entry: &str, files: &[(String, String)]) -> Option<TidyViolation> {
     let exists = files.iter().any(|(path, _)| entry_covers_path(entry, path));
     (!exists).then(|| TidyViolation::new(entry, 1, "is listed as I/O but does not exist".to_owned()))
@@ -190,7 +193,7 @@ fn is_quorum_arithmetic(line: &str) -> bool {
 }
 
 fn violated_rules(path: &str, code: &str) -> Vec<String> {
-    check(path, &format!("//! A file.\n{code}")).into_iter().map(|breach| breach.rule).collect()
+    find_violations(path, &format!("//! A file.\n{code}")).into_iter().map(|breach| breach.rule).collect()
 }
 
 #[test]
@@ -253,11 +256,11 @@ fn quorum_arithmetic_lives_in_one_file() {
 
 #[test]
 fn missing_module_docs_a_long_main_and_unfinished_work_are_rejected() {
-    assert_eq!(check("src/plan/policy.rs", "use std::fmt;").len(), 1);
+    assert_eq!(find_violations("src/plan/policy.rs", "use std::fmt;").len(), 1);
     assert_eq!(violated_rules("src/main.rs", &"\n".repeat(60)).len(), 1);
     assert_eq!(violated_rules("src/main.rs", &"\n".repeat(59)).len(), 0);
     assert_eq!(violated_rules("src/plan/policy.rs", concat!("fn f() { to", "do!() }")).len(), 1);
-    assert_eq!(check("docs/operations.md", concat!("This is enough for", " now.")).len(), 1);
-    assert_eq!(check("scripts/demo", concat!("# XX", "X: ports")).len(), 1);
-    assert_eq!(check("scripts/demo", "mktemp -d demo.XXXXXX").len(), 0);
+    assert_eq!(find_violations("docs/operations.md", concat!("This is enough for", " now.")).len(), 1);
+    assert_eq!(find_violations("scripts/demo", concat!("# XX", "X: ports")).len(), 1);
+    assert_eq!(find_violations("scripts/demo", "mktemp -d demo.XXXXXX").len(), 0);
 }

@@ -100,14 +100,14 @@ pub(crate) fn without_tests<'a>(path: &str, code: &'a str) -> &'a str {
 
 /// Returns every path in the code with its line number. Brace groups are expanded, so `use a::{b, c::d}`
 /// yields two paths. A rename in a group also yields `as` and the new name, which no rule matches.
-pub(crate) fn paths(code: &str) -> Vec<(usize, Vec<String>)> {
+pub(crate) fn find_rust_paths(code: &str) -> Vec<(usize, Vec<String>)> {
     let mut found = Vec::new();
     let (mut at, mut line) = (0, 1);
     while let Some(offset) = code[at..].find(is_identifier_start) {
         line += code[at..at + offset].matches('\n').count();
         at += offset;
         let mut branches = Vec::new();
-        let rest = path_tree(&code[at..], &mut Vec::new(), &mut branches);
+        let rest = parse_path_tree(&code[at..], &mut Vec::new(), &mut branches);
         found.extend(branches.into_iter().filter(|path| path.len() > 1).map(|path| (line, path)));
         let end = code.len() - rest.len();
         line += code[at..end].matches('\n').count();
@@ -121,7 +121,7 @@ fn is_identifier_start(c: char) -> bool {
 }
 
 /// Parses one path, including its brace groups, and returns the remaining code.
-fn path_tree<'a>(code: &'a str, prefix: &mut Vec<String>, found: &mut Vec<Vec<String>>) -> &'a str {
+fn parse_path_tree<'a>(code: &'a str, prefix: &mut Vec<String>, found: &mut Vec<Vec<String>>) -> &'a str {
     let end = code.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(code.len());
     prefix.push(code[..end].to_owned());
     let mut rest = &code[end..];
@@ -130,7 +130,7 @@ fn path_tree<'a>(code: &'a str, prefix: &mut Vec<String>, found: &mut Vec<Vec<St
             rest = after[1..].trim_start();
             while let Some(next) = rest.chars().next().filter(|next| *next != '}') {
                 rest = if is_identifier_start(next) {
-                    path_tree(rest, prefix, found)
+                    parse_path_tree(rest, prefix, found)
                 } else {
                     &rest[next.len_utf8()..]
                 };
@@ -138,7 +138,7 @@ fn path_tree<'a>(code: &'a str, prefix: &mut Vec<String>, found: &mut Vec<Vec<St
             }
             rest = rest.strip_prefix('}').unwrap_or(rest);
         }
-        Some(after) if after.starts_with(is_identifier_start) => rest = path_tree(after, prefix, found),
+        Some(after) if after.starts_with(is_identifier_start) => rest = parse_path_tree(after, prefix, found),
         Some(after) => {
             found.push(prefix.clone());
             rest = after;
@@ -162,6 +162,6 @@ fn comments_and_strings_are_blanked() {
 fn import_groups_are_expanded() {
     let code = "\nuse a::{self, b::{c, d as e},\n f::*};\ng::h(i)";
     let found: Vec<String> =
-        paths(code).into_iter().map(|(line, path)| format!("{line} {}", path.join("::"))).collect();
+        find_rust_paths(code).into_iter().map(|(line, path)| format!("{line} {}", path.join("::"))).collect();
     assert_eq!(found, ["2 a::self", "2 a::b::c", "2 a::b::d", "2 a::b::as", "2 a::b::e", "2 a::f", "4 g::h"]);
 }

@@ -1,6 +1,8 @@
 //! [`AnyActuator`] dispatches to the actuator selected by the flags or the config file.
 
-use super::{Actuator, ActuatorError, AirflowActuator, ExecActuator, HttpActuator, ListedState, WorkerPool};
+use super::{
+    Actuator, ActuatorError, AirflowActuator, ExecActuator, HttpActuator, ListedTargetState, WorkerPool,
+};
 use crate::engine::EngineLimiter;
 use quorate_documents::{
     certified::Certified,
@@ -37,13 +39,13 @@ impl Actuator for AnyActuator {
         probe: &Plan,
         engine: &EngineLimiter,
         max_age: Millis,
-    ) -> Option<Result<ListedState, ActuatorError>> {
+    ) -> Option<Result<ListedTargetState, ActuatorError>> {
         match self {
             Self::Exec(_) | Self::Http(_) => None,
             Self::Airflow(airflow) => airflow.observe(probe, engine, max_age).await,
             Self::WorkerPool(pool) => {
                 let at = quorate_runtime::clock::wall_clock();
-                Some(pool.read(probe).await.map(|state| ListedState { state: Some(state), at }))
+                Some(pool.read(probe).await.map(|state| ListedTargetState { state: Some(state), at }))
             }
         }
     }

@@ -60,7 +60,7 @@ impl ExecActuator {
             .map_err(failed)?;
         let group = child.id();
         let (status, output, complaint) =
-            match tokio::time::timeout(self.timeout, communicate(&mut child, input)).await {
+            match tokio::time::timeout(self.timeout, write_input_and_wait(&mut child, input)).await {
                 Ok(ended) => ended.map_err(failed)?,
                 Err(_) => {
                     kill_process_group(group);
@@ -98,7 +98,7 @@ impl Actuator for ExecActuator {
 
 /// Writes the input, reads both outputs and waits for the process to exit. These run concurrently so that a
 /// full pipe cannot block.
-async fn communicate(
+async fn write_input_and_wait(
     child: &mut Child,
     input: &[u8],
 ) -> std::io::Result<(std::process::ExitStatus, Vec<u8>, Vec<u8>)> {

@@ -16,7 +16,7 @@ pub use airflow::{
 };
 pub use any::AnyActuator;
 pub use exec::ExecActuator;
-pub use http::{HttpActuator, HttpFile, percent_encoded};
+pub use http::{HttpActuator, HttpFile, percent_encode_value};
 pub use secret::{Secret, SecretError, SecretSource};
 pub use worker_pool::{PoolMetrics, WorkerPool, WorkerPoolError, WorkerPoolSettings};
 
@@ -50,7 +50,7 @@ pub trait Actuator: Send + Sync {
         probe: &Plan,
         engine: &EngineLimiter,
         max_age: Millis,
-    ) -> impl Future<Output = Option<Result<ListedState, ActuatorError>>> + Send {
+    ) -> impl Future<Output = Option<Result<ListedTargetState, ActuatorError>>> + Send {
         let _ = (probe, engine, max_age);
         async { None }
     }
@@ -68,7 +68,7 @@ pub trait Actuator: Send + Sync {
 
 /// A target's state, taken from a list of all targets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ListedState {
+pub struct ListedTargetState {
     /// The target's state. It is `None` if the engine's list of targets changed between two pages, so that
     /// this target may have been skipped.
     pub state: Option<DesiredState>,

@@ -46,7 +46,7 @@ const MAX_QUEUED_JOBS: u64 = 100_000;
 /// The capacity of the request channel. It is small because only one agent uses the pool.
 const REQUEST_CHANNEL_CAPACITY: usize = 4;
 /// The timeout and response size limit for a metrics export. A collector's response is empty or one line.
-const EXPORT_BOUNDS: ResponseLimits =
+const EXPORT_RESPONSE_LIMITS: ResponseLimits =
     ResponseLimits { timeout: Duration::from_secs(5), body_bytes: 64 * 1024 };
 
 /// The initial state and workload of a worker pool.
@@ -88,7 +88,8 @@ impl PoolMetrics {
                 let Some(pools) = shared.upgrade() else { return };
                 let pools = pools.lock().unwrap_or_else(PoisonError::into_inner).clone();
                 if !pools.is_empty() {
-                    export(&client, &address, build_metrics_request(&pools, started, wall_clock())).await;
+                    export_metrics(&client, &address, build_metrics_request(&pools, started, wall_clock()))
+                        .await;
                 }
             }
         });
@@ -241,11 +242,11 @@ impl WorkerPoolTask {
         // Ignore send errors: the caller has stopped waiting for the reply.
         match request {
             PoolRequest::Read(answer) => drop(answer.send(self.state)),
-            PoolRequest::Set(state, answer) => drop(answer.send(self.set(state))),
+            PoolRequest::Set(state, answer) => drop(answer.send(self.apply_state(state))),
         }
     }
 
-    fn set(&mut self, state: DesiredState) -> io::Result<()> {
+    fn apply_state(&mut self, state: DesiredState) -> io::Result<()> {
         let next = match state {
             DesiredState::Slots { slots } | DesiredState::Number { value: slots } => {
                 WorkerPoolState { slots, ..self.state }
@@ -325,9 +326,9 @@ async fn wait_for_interval(interval: &mut Option<Interval>) {
 }
 
 /// Posts one metrics export. A failure is not retried, because the next export replaces the gauges.
-async fn export(client: &HttpClient, address: &str, request: ExportMetricsServiceRequest) {
+async fn export_metrics(client: &HttpClient, address: &str, request: ExportMetricsServiceRequest) {
     let url = format!("{}/v1/metrics", address.trim_end_matches('/'));
-    match client.post(&url, "application/x-protobuf", request.encode_to_vec(), EXPORT_BOUNDS).await {
+    match client.post(&url, "application/x-protobuf", request.encode_to_vec(), EXPORT_RESPONSE_LIMITS).await {
         Ok(answer) if answer.status.is_success() => {}
         Ok(answer) => tracing::warn!(
             target: LOG_TARGET, %url, status = %answer.status, "the collector rejected the worker pool's metrics"

@@ -1,8 +1,8 @@
 //! The config file of a fleet agent (an agent with many targets). It lists the replicas, the engines, and the
 //! targets of each engine.
 //!
-//! Parsing it does not open the files that it refers to; [`FileTargets::open`] does that. Invariant: if an
-//! `[[engine.target]]` table uses a placeholder such as `{target.NAME}`, each target name pattern in that
+//! Parsing it does not open the files that it refers to; [`ConfiguredTargets::open`] does that. Invariant: if
+//! an `[[engine.target]]` table uses a placeholder such as `{target.NAME}`, each target name pattern in that
 //! table defines `NAME`.
 
 mod pattern;
@@ -10,7 +10,7 @@ mod targets;
 mod text;
 
 pub use pattern::TargetPattern;
-pub use targets::FileTargets;
+pub use targets::ConfiguredTargets;
 
 use std::{
     collections::BTreeSet,
@@ -24,7 +24,9 @@ use toml::Spanned;
 
 use self::{
     pattern::{NameCaptures, placeholder_names},
-    text::{AgentFileText, AirflowText, EngineTargetText, EngineText, PoolMetricsText, StringOrList},
+    text::{
+        RawAgentFile, RawAirflowConfig, RawEngineConfig, RawPoolMetricsConfig, RawTargetConfig, StringOrList,
+    },
 };
 use crate::actuator::{AirflowLogin, AirflowSettings, AirflowTarget, PASSWORD_VARIABLE, SecretSource};
 use quorate_runtime::config_file::{ConfigError, ConfigText, DurationText};
@@ -73,16 +75,16 @@ pub struct AgentFile {
     /// The owners whose targets the agent serves. If unset, the agent saves the owners of the targets that it
     /// serves at its first start, and later serves only those owners.
     owners: Option<BTreeSet<String>>,
-    engines: Vec<EngineTable>,
+    engines: Vec<EngineConfig>,
 }
 
 #[derive(Debug)]
-struct EngineTable {
+struct EngineConfig {
     name: String,
     max_concurrency: NonZeroU16,
     reads_per_second: Option<NonZeroU16>,
     ca_file: Option<PathBuf>,
-    pool_metrics: Option<PoolMetricsText>,
+    pool_metrics: Option<RawPoolMetricsConfig>,
     targets: Vec<(TargetSelector, ActuatorConfig)>,
 }
 
@@ -126,7 +128,7 @@ impl AgentFile {
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
         let name = path.display().to_string();
         let text = quorate_runtime::text_file::read(path)
-            .map_err(|error| ConfigError::of_file(&name, format!("cannot be read: {error}")))?;
+            .map_err(|error| ConfigError::for_whole_file(&name, format!("cannot be read: {error}")))?;
         Self::parse(&name, &text, path.parent().unwrap_or(Path::new("")))
     }
 
@@ -136,14 +138,14 @@ impl AgentFile {
     /// See [`Self::read`].
     pub fn parse(name: &str, text: &str, base_dir: &Path) -> Result<Self, ConfigError> {
         let checking = AgentFileValidator { source: ConfigText { file: name, text }, base_dir };
-        let file: AgentFileText = checking.source.parse()?;
+        let file: RawAgentFile = checking.source.parse()?;
         if file.engine.is_empty() {
-            return Err(ConfigError::of_file(
+            return Err(ConfigError::for_whole_file(
                 name,
                 "the file has no [[engine]] table; run `quorate config example --agent` for examples",
             ));
         }
-        let mut engines: Vec<EngineTable> = Vec::new();
+        let mut engines: Vec<EngineConfig> = Vec::new();
         for engine in file.engine {
             if engines.iter().any(|earlier| earlier.name == *engine.name.get_ref()) {
                 return Err(checking.source.error(
@@ -239,14 +241,21 @@ impl AgentFileValidator<'_> {
         Ok(Duration::from_millis(self.validate_duration(span)?.unwrap_or(default).as_millis()))
     }
 
-    fn validate_engine(&self, engine: EngineText) -> Result<EngineTable, ConfigError> {
-        let EngineText { name, at_once, reads_per_second, ca_file, airflow, worker_pool_metrics, target } =
-            engine;
+    fn validate_engine(&self, engine: RawEngineConfig) -> Result<EngineConfig, ConfigError> {
+        let RawEngineConfig {
+            name,
+            at_once,
+            reads_per_second,
+            ca_file,
+            airflow,
+            worker_pool_metrics,
+            target,
+        } = engine;
         ShortName::new(name.get_ref()).map_err(|error| self.source.error(name.span(), error.to_string()))?;
         if target.is_empty() {
             return Err(self.source.error(name.span(), "this engine has no [[engine.target]]"));
         }
-        Ok(EngineTable {
+        Ok(EngineConfig {
             name: name.into_inner(),
             max_concurrency: at_once.unwrap_or(DEFAULT_CONCURRENCY),
             reads_per_second: reads_per_second.or(airflow.as_ref().map(|_| AIRFLOW_READS_PER_SECOND)),
@@ -267,8 +276,8 @@ impl AgentFileValidator<'_> {
 
     fn validate_target(
         &self,
-        table: EngineTargetText,
-        airflow: Option<&AirflowText>,
+        table: RawTargetConfig,
+        airflow: Option<&RawAirflowConfig>,
     ) -> Result<(TargetSelector, ActuatorConfig), ConfigError> {
         let wrong = |message: &str| self.source.error(table.id.span(), message);
         let except = table.except.as_ref().map(|except| self.parse_patterns(except)).transpose()?;
@@ -324,7 +333,7 @@ impl AgentFileValidator<'_> {
 
     fn build_airflow_settings(
         &self,
-        text: &AirflowText,
+        text: &RawAirflowConfig,
         target: AirflowTarget,
     ) -> Result<AirflowSettings, ConfigError> {
         let file = |path: &PathBuf| SecretSource::File(self.base_dir.join(path));

@@ -9,7 +9,7 @@ use std::{
 };
 
 use super::{
-    ActuatorConfig, AgentFile, EngineTable, ExecCommandConfig, TargetSelector,
+    ActuatorConfig, AgentFile, EngineConfig, ExecCommandConfig, TargetSelector,
     pattern::{NameCaptures, fill_placeholders, placeholder_names},
 };
 use crate::{
@@ -19,10 +19,10 @@ use crate::{
     },
     engine::EngineLimiter,
     fleet::TargetProvider,
-    state_file::target_file,
+    state_file::target_file_path,
 };
 use quorate_runtime::{
-    causes::with_causes,
+    causes::error_chain,
     config_file::ConfigError,
     http::client::{ClientSettings, HttpClient},
 };
@@ -30,7 +30,7 @@ use quorate_types::TargetId;
 
 /// The targets that an agent's config file matches, and the means to create their actuators.
 #[derive(Debug)]
-pub struct FileTargets {
+pub struct ConfiguredTargets {
     tables: Vec<EngineTargetTable>,
     state_dir: PathBuf,
     owners: Option<BTreeSet<String>>,
@@ -54,7 +54,7 @@ enum ActuatorPrototype {
     WorkerPool { slots: u32, metrics: Option<PoolMetrics> },
 }
 
-impl FileTargets {
+impl ConfiguredTargets {
     /// Reads the files and secrets that the engines need. Sends no requests. Requires a tokio runtime.
     ///
     /// # Errors
@@ -62,7 +62,8 @@ impl FileTargets {
     pub fn open(file: &AgentFile, state_directory: &Path) -> Result<Self, ConfigError> {
         let mut tables = Vec::new();
         for engine in &file.engines {
-            let refused = |why| ConfigError::of_file(&file.name, format!("engine {}: {why}", engine.name));
+            let refused =
+                |why| ConfigError::for_whole_file(&file.name, format!("engine {}: {why}", engine.name));
             tables.extend(open_engine(engine).map_err(refused)?);
         }
         Ok(Self { tables, state_dir: state_directory.to_owned(), owners: file.owners.clone() })
@@ -82,9 +83,9 @@ impl FileTargets {
     }
 }
 
-fn open_engine(table: &EngineTable) -> Result<Vec<EngineTargetTable>, String> {
+fn open_engine(table: &EngineConfig) -> Result<Vec<EngineTargetTable>, String> {
     let settings = ClientSettings { ca: table.ca_file.clone(), token_file: None, is_for_engines: true };
-    let client = HttpClient::from_settings(&settings).map_err(|error| with_causes(&error))?;
+    let client = HttpClient::from_settings(&settings).map_err(|error| error_chain(&error))?;
     let engine = table
         .reads_per_second
         .into_iter()
@@ -103,14 +104,16 @@ fn open_engine(table: &EngineTable) -> Result<Vec<EngineTargetTable>, String> {
                 let airflow =
                     shared.unwrap_or_else(|| AirflowActuator::new(settings.clone(), client.clone()));
                 ActuatorPrototype::Airflow(
-                    airflow.map_err(|error| with_causes(&error))?,
+                    airflow.map_err(|error| error_chain(&error))?,
                     settings.target.clone(),
                 )
             }
             ActuatorConfig::Http(path) => {
                 let file = HttpFile::read(path).map_err(|error| error.to_string())?;
-                let checked =
-                    cover.check_placeholders(&file.labels().collect::<Vec<_>>(), file.suits_any_target());
+                let checked = cover.check_placeholders(
+                    &file.target_label_names().collect::<Vec<_>>(),
+                    file.is_target_independent(),
+                );
                 checked.map_err(|why| format!("{}: {why}", path.display()))?;
                 ActuatorPrototype::Http(HttpActuator::new(file, client.clone()))
             }
@@ -129,7 +132,7 @@ fn open_engine(table: &EngineTable) -> Result<Vec<EngineTargetTable>, String> {
     Ok(tables)
 }
 
-impl TargetProvider for FileTargets {
+impl TargetProvider for ConfiguredTargets {
     type Actuator = AnyActuator;
 
     fn actuator(&mut self, target: &TargetId) -> Option<Result<(AnyActuator, EngineLimiter), String>> {
@@ -180,9 +183,9 @@ impl ActuatorPrototype {
             Self::Airflow(airflow, template) => {
                 let mut own = template.clone();
                 *own.name_mut() = fill(own.name_mut());
-                airflow.for_target(own).map(AnyActuator::Airflow).map_err(|error| with_causes(&error))
+                airflow.for_target(own).map(AnyActuator::Airflow).map_err(|error| error_chain(&error))
             }
-            Self::Http(http) => Ok(AnyActuator::Http(http.for_target(parts))),
+            Self::Http(http) => Ok(AnyActuator::Http(http.clone_with_labels(parts))),
             Self::Exec(ExecCommandConfig { program, arguments, timeout }) => {
                 let is_odd = |value: &String| !target.as_str().contains(value) || value.contains('/');
                 if placeholder_names(program).filter_map(|key| parts.get(key)).any(is_odd) {
@@ -199,13 +202,13 @@ impl ActuatorPrototype {
             Self::WorkerPool { slots, metrics } => {
                 let pool = WorkerPool::start(WorkerPoolSettings {
                     target: target.clone(),
-                    state_file: target_file(state_directory, target, "pool"),
+                    state_file: target_file_path(state_directory, target, "pool"),
                     initial_slots: *slots,
                     job_every: None,
                     job_takes: Duration::ZERO,
                     metrics: metrics.clone(),
                 });
-                pool.map(AnyActuator::WorkerPool).map_err(|error| with_causes(&error))
+                pool.map(AnyActuator::WorkerPool).map_err(|error| error_chain(&error))
             }
         }
     }
@@ -213,7 +216,7 @@ impl ActuatorPrototype {
 
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
-impl FileTargets {
+impl ConfiguredTargets {
     pub fn airflows(&self) -> impl Iterator<Item = &AirflowActuator> {
         self.airflow_actuators()
     }

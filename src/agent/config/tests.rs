@@ -9,7 +9,7 @@ use axum::{Json, Router, http::Uri};
 use serde_json::json;
 use tokio::{net::TcpListener, task::JoinSet};
 
-use super::{AGENT_EXAMPLE, AgentFile, FileTargets};
+use super::{AGENT_EXAMPLE, AgentFile, ConfiguredTargets};
 use crate::{TargetProvider as _, actuator::Actuator as _};
 use quorate_documents::{fixtures::plan, plan::DesiredState};
 use quorate_runtime::durable::replace_private_file;
@@ -63,10 +63,11 @@ async fn targets_of_one_engine_are_read_by_their_own_names_and_share_one_login()
         .replace("worker_pool_metrics", "# ")
         .replace("\"./scale\"", r#""sh", "-c", 'printf "{\"kind\":\"slots\",\"slots\":$1}"'"#);
     let file = AgentFile::parse("f", &text, directory.path()).expect("it is the example");
-    let error = FileTargets::open(&file, directory.path()).expect_err("the request file hard-codes one pool");
+    let error =
+        ConfiguredTargets::open(&file, directory.path()).expect_err("the request file hard-codes one pool");
     assert!(error.message().contains("prefect.toml: these targets would all change the same"), "{error}");
     write("prefect.toml", &requests.replace("work_pools/etl", "work_pools/{target.pool}"));
-    let mut targets = FileTargets::open(&file, directory.path()).expect("all referenced files exist");
+    let mut targets = ConfiguredTargets::open(&file, directory.path()).expect("all referenced files exist");
 
     let mut actuator = |name: &str| targets.actuator(&TargetId::new(name).expect(name));
     assert!(actuator("airflow/dag/billing_eu").is_none() && actuator("other").is_none());

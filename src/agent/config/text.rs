@@ -10,7 +10,7 @@ use quorate_runtime::config_file::DurationText;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct AgentFileText {
+pub(super) struct RawAgentFile {
     pub(super) root_file: Option<PathBuf>,
     pub(super) key_file: Option<PathBuf>,
     pub(super) state_dir: Option<PathBuf>,
@@ -25,25 +25,25 @@ pub(super) struct AgentFileText {
     pub(super) http: Option<SocketAddr>,
     pub(super) otlp_traces: Option<String>,
     #[serde(default)]
-    pub(super) engine: Vec<EngineText>,
+    pub(super) engine: Vec<RawEngineConfig>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct EngineText {
+pub(super) struct RawEngineConfig {
     pub(super) name: Spanned<String>,
     pub(super) at_once: Option<NonZeroU16>,
     pub(super) reads_per_second: Option<NonZeroU16>,
     pub(super) ca_file: Option<PathBuf>,
-    pub(super) airflow: Option<AirflowText>,
-    pub(super) worker_pool_metrics: Option<PoolMetricsText>,
+    pub(super) airflow: Option<RawAirflowConfig>,
+    pub(super) worker_pool_metrics: Option<RawPoolMetricsConfig>,
     #[serde(default)]
-    pub(super) target: Vec<EngineTargetText>,
+    pub(super) target: Vec<RawTargetConfig>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct AirflowText {
+pub(super) struct RawAirflowConfig {
     pub(super) url: Spanned<String>,
     pub(super) user: Option<String>,
     pub(super) password_file: Option<PathBuf>,
@@ -55,14 +55,14 @@ pub(super) struct AirflowText {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct PoolMetricsText {
+pub(super) struct RawPoolMetricsConfig {
     pub(super) otlp: String,
     pub(super) every: DurationText,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct EngineTargetText {
+pub(super) struct RawTargetConfig {
     pub(super) id: Spanned<StringOrList>,
     pub(super) except: Option<Spanned<StringOrList>>,
     pub(super) airflow_pool: Option<String>,
@@ -71,12 +71,12 @@ pub(super) struct EngineTargetText {
     pub(super) http_file: Option<PathBuf>,
     pub(super) command: Option<Vec<String>>,
     pub(super) command_timeout: Option<Spanned<DurationText>>,
-    pub(super) worker_pool: Option<PoolText>,
+    pub(super) worker_pool: Option<RawPoolConfig>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct PoolText {
+pub(super) struct RawPoolConfig {
     pub(super) slots: u32,
 }
 

@@ -18,7 +18,7 @@ use crate::{
 };
 use quorate_documents::roster::RosterEntry;
 use quorate_execute::agent::check_entitlement;
-use quorate_runtime::causes::with_causes;
+use quorate_runtime::causes::error_chain;
 use quorate_types::{Digest, TargetId};
 
 pub(super) struct WorkerAssignment<T> {
@@ -53,14 +53,14 @@ impl<T: TargetProvider> WorkerAssignment<T> {
         let common = Arc::clone(&self.common);
         for target in ended {
             self.served.remove(&target);
-            common.status.remove(&target);
+            common.status.remove_target(&target);
         }
         let (candidates, named, is_complete) = {
             let view = common.view.borrow();
             for (target, _) in
                 self.refused.extract_if(.., |target, _| !view.target_shards.contains_key(target))
             {
-                common.status.remove(&target);
+                common.status.remove_target(&target);
             }
             let is_complete =
                 view.shards.values().all(|shard| shard.head.is_none() || shard.is_roster_confirmed());
@@ -126,8 +126,8 @@ impl<T: TargetProvider> WorkerAssignment<T> {
         let names = Vec::from_iter(owners.iter().map(String::as_str)).join(", ");
         self.owners = Some(Arc::new(owners));
         let message = format!(
-            "the agent's config file sets no `owner`; from now on only targets owned by {names} are \
-                 served"
+            "the agent's config file sets no `owner`; this agent's key is now bound to targets of \
+             {names}, so it will ignore targets of other owners from now on"
         );
         Ok(Some(AgentEvent::Warning { message }.into()))
     }
@@ -155,7 +155,7 @@ impl<T: TargetProvider> WorkerAssignment<T> {
         };
         let made = self.targets.actuator_with_labels(target, &labels)?;
         Some(made.and_then(|(actuator, engine)| {
-            self.load_worker(target, grant, actuator, engine).map_err(|error| with_causes(&error))
+            self.load_worker(target, grant, actuator, engine).map_err(|error| error_chain(&error))
         }))
     }
 

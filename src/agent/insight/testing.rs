@@ -10,7 +10,7 @@ use quorate_documents::fixtures::target;
 use quorate_runtime::{circuit_breaker::CircuitBreakerLimits, dependencies::SharedCircuitBreaker};
 use quorate_types::Millis;
 
-pub(super) const LIMITS: CircuitBreakerLimits = CircuitBreakerLimits {
+pub(super) const BREAKER_LIMITS: CircuitBreakerLimits = CircuitBreakerLimits {
     at_once: 1,
     first: Millis::from_secs(60),
     longest: Millis::from_secs(60),
@@ -19,9 +19,9 @@ pub(super) const LIMITS: CircuitBreakerLimits = CircuitBreakerLimits {
 
 /// Returns the status handle of an agent that needs two of three replicas.
 pub fn sample_status_handle() -> AgentStatusHandle {
-    let breaker = |name: &str| SharedCircuitBreaker::new(name, LIMITS);
+    let breaker = |name: &str| SharedCircuitBreaker::new(name, BREAKER_LIMITS);
     let insight = AgentStatusHandle::new(Some(target()), 2, ["r0", "r1", "r2"].map(breaker).into());
-    insight.add(target(), breaker("engine"));
+    insight.add_target(target(), breaker("engine"));
     insight
 }
 

@@ -31,7 +31,8 @@ impl AgentReplicaClient {
     /// `digest` is the roster digest in the shard's head, if it has one.
     pub(crate) async fn fetch_roster(&self, shard: Shard, digest: Option<Digest>) -> FetchedRoster {
         let bounds = ResponseLimits { timeout: 5 * RESPONSE_TIMEOUT, body_bytes: MAX_ROSTER_BYTES };
-        let mut asked = self.get_from_all(&self.background_peers, &format!("/v1/rosters/{shard}"), bounds);
+        let mut asked =
+            self.get_from_all_replicas(&self.background_peers, &format!("/v1/rosters/{shard}"), bounds);
         let (mut served, mut unsupported) = (BTreeMap::<Digest, usize>::new(), 0);
         while let Some((_, answer)) = next_response(&mut asked).await {
             let Ok(answer) = answer else { continue };
@@ -41,14 +42,14 @@ impl AgentReplicaClient {
             let own = Digest::of(&answer.body);
             let replicas = served.entry(own).or_default();
             *replicas += 1;
-            if digest.map_or(*replicas >= self.needed(), |digest| digest == own)
+            if digest.map_or(*replicas >= self.required_responses(), |digest| digest == own)
                 && let Ok(roster) = serde_json::from_slice(&answer.body)
             {
                 asked.detach_all();
                 return FetchedRoster::Confirmed(roster);
             }
         }
-        if digest.is_none() && unsupported >= self.needed() {
+        if digest.is_none() && unsupported >= self.required_responses() {
             FetchedRoster::Unsupported
         } else {
             FetchedRoster::Unconfirmed
@@ -75,7 +76,7 @@ impl AgentReplicaClient {
             });
         }
         let mut news = Vec::new();
-        while news.len() < self.needed() {
+        while news.len() < self.required_responses() {
             let (_, answer) = next_response(&mut asked).await?;
             let answer = answer.ok().filter(|answer| answer.status.is_success());
             if let Some(answer) =

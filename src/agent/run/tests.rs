@@ -17,8 +17,8 @@ use tokio::{
 };
 
 use self::cluster::{
-    AgentUnderTest, MockReplicaCluster, ScriptedTarget, expect_stop_on_contradiction, fresh_head, fresh_plan,
-    serve, settings, slots_state, start, start_with_actuator,
+    AgentUnderTest, MockReplicaCluster, ScriptedTarget, expect_stop_on_contradiction, just_issued_head,
+    just_issued_plan, serve, settings, slots_state, start, start_with_actuator,
 };
 use super::{Agent, AgentError, AgentSettings};
 use crate::{
@@ -56,8 +56,8 @@ async fn a_plan_is_verified_applied_read_back_and_confirmed_by_a_receipt() {
     let mut cluster = MockReplicaCluster::start().await;
     let target = ScriptedTarget::accepting_all_changes(slots_state(3));
     let mut agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
-    let plan = fresh_plan();
-    let head = fresh_head(8, Mode::Act, &plan);
+    let plan = just_issued_plan();
+    let head = just_issued_head(8, Mode::Act, &plan);
     cluster.publish(&plan, &head);
     let receipt = cluster.next_receipt().await;
     assert_eq!(receipt.outcome, ReceiptOutcome::Applied {});
@@ -111,8 +111,8 @@ async fn plan_events_are_emitted_only_after_the_target_is_set() {
     let mut cluster = MockReplicaCluster::start().await;
     let (target, reported) =
         (ScriptedTarget::accepting_all_changes(slots_state(3)), Arc::new(Mutex::new(Vec::new())));
-    let plan = fresh_plan();
-    cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
+    let plan = just_issued_plan();
+    cluster.publish(&plan, &just_issued_head(8, Mode::Act, &plan));
     let mut agent =
         start_with_actuator(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), |events| {
             EventCountingTarget {
@@ -167,15 +167,15 @@ async fn an_operator_stop_that_arrives_while_the_target_is_read_is_honored() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let cluster = MockReplicaCluster::start().await;
     let (target, began) = (ScriptedTarget::accepting_all_changes(slots_state(3)), Arc::new(Notify::new()));
-    let plan = fresh_plan();
-    cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
+    let plan = just_issued_plan();
+    cluster.publish(&plan, &just_issued_head(8, Mode::Act, &plan));
     let read_duration = Duration::from_millis(1_500);
     let mut agent =
         start_with_actuator(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), |_| {
             SlowTarget { target: target.clone(), read_started: Arc::clone(&began), read_duration }
         });
     began.notified().await;
-    cluster.publish_head(&fresh_head(9, Mode::Hold, &plan));
+    cluster.publish_head(&just_issued_head(9, Mode::Hold, &plan));
     let idle = |event: &AgentEvent| {
         matches!(event, AgentEvent::Idle { why } if *why == IdleReason::Hold.to_string()).then_some(())
     };
@@ -194,7 +194,7 @@ async fn a_notification_is_sent_without_reading_the_target() {
         preconditions: Preconditions { state: DesiredState::Untold {} },
         desired: reported,
         rollback: DesiredState::Untold {},
-        ..fresh_plan()
+        ..just_issued_plan()
     };
     // If the agent did read the target, this state would make it refuse the plan.
     let takes = ScriptedTarget::new(slots_state(3), |_, _| Some(slots_state(3)));
@@ -204,7 +204,7 @@ async fn a_notification_is_sent_without_reading_the_target() {
         [(takes, ReceiptOutcome::Applied {}, reported), (refuses, refused, DesiredState::Untold {})]
     {
         let mut cluster = MockReplicaCluster::start().await;
-        cluster.publish(&notice, &fresh_head(8, Mode::Act, &notice));
+        cluster.publish(&notice, &just_issued_head(8, Mode::Act, &notice));
         let directory = tempfile::tempdir().expect("a temporary directory");
         let agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
         let receipt = cluster.next_receipt().await;
@@ -229,8 +229,8 @@ async fn a_partial_change_is_reported_as_partial() {
         of: 2,
         source: Box::new(ActuatorError::Pool("it refuses".to_owned())),
     };
-    let plan = fresh_plan();
-    cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
+    let plan = just_issued_plan();
+    cluster.publish(&plan, &just_issued_head(8, Mode::Act, &plan));
     let mut agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
     let receipt = cluster.next_receipt().await;
     assert_eq!(receipt.outcome, ReceiptOutcome::Partial {});
@@ -252,7 +252,7 @@ async fn a_partial_change_is_reported_as_partial() {
 async fn receipts_dropped_from_a_full_outbox_are_counted() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let mut cluster = MockReplicaCluster::start().await;
-    let (target, plan) = (ScriptedTarget::accepting_all_changes(slots_state(3)), fresh_plan());
+    let (target, plan) = (ScriptedTarget::accepting_all_changes(slots_state(3)), just_issued_plan());
     let older = Plan { seq: CycleNumber::new(36), ..plan.clone() };
     {
         let (file, mut state) =
@@ -270,7 +270,7 @@ async fn receipts_dropped_from_a_full_outbox_are_counted() {
         }
         file.save(&state).expect("the directory is writable");
     }
-    cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
+    cluster.publish(&plan, &just_issued_head(8, Mode::Act, &plan));
     let mut agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
     let lost = |event: &AgentEvent| {
         let AgentEvent::ReceiptLost { lost } = event else { return None };
@@ -286,8 +286,9 @@ async fn receipts_dropped_from_a_full_outbox_are_counted() {
 async fn lying_stalling_and_unreachable_replicas_are_tolerated() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let mut cluster = MockReplicaCluster::start().await;
-    let plan = fresh_plan();
-    let forged = Head { number: quorate_types::HeadNumber::new(99), ..fresh_head(99, Mode::Hold, &plan) };
+    let plan = just_issued_plan();
+    let forged =
+        Head { number: quorate_types::HeadNumber::new(99), ..just_issued_head(99, Mode::Hold, &plan) };
     let forged = fixtures::signed_envelope(
         quorate_documents::head::HEAD_TYPE,
         forged.to_bytes(),
@@ -308,7 +309,7 @@ async fn lying_stalling_and_unreachable_replicas_are_tolerated() {
         matches!(event, AgentEvent::ReplicaFault { kind: ResponseFaultKind::Uncertified, .. })
     };
     agent.wait_for(|event| uncertified(event).then_some(())).await;
-    cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
+    cluster.publish(&plan, &just_issued_head(8, Mode::Act, &plan));
     let receipt = cluster.next_receipt().await;
     assert_eq!(receipt.outcome, ReceiptOutcome::Applied {});
     assert!(receipt.refused_documents > 0);
@@ -346,8 +347,8 @@ async fn one_replica_is_not_enough_and_stale_heads_roll_the_plan_back() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let mut cluster = MockReplicaCluster::start().await;
     let target = ScriptedTarget::accepting_all_changes(slots_state(3));
-    let plan = fresh_plan();
-    cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
+    let plan = just_issued_plan();
+    cluster.publish(&plan, &just_issued_head(8, Mode::Act, &plan));
     let agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
     assert_eq!(cluster.next_receipt().await.outcome, ReceiptOutcome::Applied {});
     agent.stop().await;
@@ -370,7 +371,7 @@ async fn one_replica_is_not_enough_and_stale_heads_roll_the_plan_back() {
 
     // Once the cluster is back and publishes a new head, the plan is applied again.
     let agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
-    cluster.publish(&plan, &fresh_head(9, Mode::Act, &plan));
+    cluster.publish(&plan, &just_issued_head(9, Mode::Act, &plan));
     let mut last = cluster.next_receipt().await;
     while last.outcome != (ReceiptOutcome::Applied {}) || last.counter < 3 {
         last = cluster.next_receipt().await;
@@ -392,8 +393,8 @@ async fn an_external_change_is_reported_and_not_undone() {
     let target = ScriptedTarget::accepting_all_changes(slots_state(3));
     // The target is read once per `stale_after`. That is short here, so the plan must not roll back on stale
     // heads.
-    let plan = Plan { on_stale: OnStale::Hold, ..fresh_plan() };
-    let mut heads = (8..).map(|number| fresh_head(number, Mode::Act, &plan));
+    let plan = Plan { on_stale: OnStale::Hold, ..just_issued_plan() };
+    let mut heads = (8..).map(|number| just_issued_head(number, Mode::Act, &plan));
     cluster.publish(&plan, &heads.next().expect("the iterator is infinite"));
     let agent = start(settings(&cluster.addresses, directory.path(), Millis::from_secs(1)), &target);
     let mut receipt = async |counter| loop {
@@ -420,8 +421,8 @@ async fn a_target_in_an_unexpected_state_gets_the_certified_rollback() {
         ApplyGoal::Desired => Some(slots_state(5)),
         ApplyGoal::Rollback | ApplyGoal::Revert => Some(wanted),
     });
-    let plan = fresh_plan();
-    cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
+    let plan = just_issued_plan();
+    cluster.publish(&plan, &just_issued_head(8, Mode::Act, &plan));
     let agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
     let receipt = cluster.next_receipt().await;
     assert_eq!(receipt.outcome, ReceiptOutcome::Reverted {});
@@ -436,8 +437,8 @@ async fn receipts_show_the_actual_state_when_a_change_or_rollback_fails() {
     for (target, after) in [(stubborn, slots_state(3)), (broken, slots_state(5))] {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let mut cluster = MockReplicaCluster::start().await;
-        let plan = fresh_plan();
-        cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
+        let plan = just_issued_plan();
+        cluster.publish(&plan, &just_issued_head(8, Mode::Act, &plan));
         let agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
         let receipt = cluster.next_receipt().await;
         assert_eq!(receipt.outcome, ReceiptOutcome::Refused { why: Refusal::TargetFailed });
@@ -456,7 +457,7 @@ async fn an_agent_killed_while_applying_recovers_by_reading_the_target() {
     for (found, outcome, after) in cases {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let mut cluster = MockReplicaCluster::start().await;
-        let plan = fresh_plan();
+        let plan = just_issued_plan();
         {
             let state_directory = directory.path().join("state");
             let (file, mut state) =
@@ -466,7 +467,7 @@ async fn an_agent_killed_while_applying_recovers_by_reading_the_target() {
         }
         let target = ScriptedTarget::accepting_all_changes(found);
         let agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
-        cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
+        cluster.publish(&plan, &just_issued_head(8, Mode::Act, &plan));
         let receipt = cluster.next_receipt().await;
         assert_eq!((receipt.outcome, receipt.after), (outcome, after), "found {found:?}");
         assert_eq!((receipt.before, receipt.counter), (slots_state(3), 1));
@@ -479,12 +480,12 @@ async fn two_plans_with_the_same_number_stop_the_agent_until_an_operator_clears_
     let directory = tempfile::tempdir().expect("a temporary directory");
     let mut cluster = MockReplicaCluster::start().await;
     let target = ScriptedTarget::accepting_all_changes(slots_state(3));
-    let plan = fresh_plan();
-    cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
+    let plan = just_issued_plan();
+    cluster.publish(&plan, &just_issued_head(8, Mode::Act, &plan));
     let agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
     assert_eq!(cluster.next_receipt().await.outcome, ReceiptOutcome::Applied {});
     let other = Plan { desired: slots_state(7), ..plan.clone() };
-    let contradicting = fresh_head(9, Mode::Act, &other);
+    let contradicting = just_issued_head(9, Mode::Act, &other);
     cluster.publish(&other, &contradicting);
     let proof = Equivocation {
         kept: certified_plan(&plan).envelope().clone(),
@@ -507,7 +508,7 @@ async fn two_plans_with_the_same_number_stop_the_agent_until_an_operator_clears_
     // A restart does not help: the agent ignores plans with the same number and with later numbers.
     let later =
         Plan { seq: CycleNumber::new(38), preconditions: Preconditions { state: slots_state(6) }, ..other };
-    cluster.publish(&later, &fresh_head(10, Mode::Act, &later));
+    cluster.publish(&later, &just_issued_head(10, Mode::Act, &later));
     expect_stop_on_contradiction(
         start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target),
         &proof,
@@ -534,8 +535,8 @@ async fn two_plans_with_the_same_number_stop_the_agent_until_an_operator_clears_
 async fn two_heads_with_the_same_number_from_different_replicas_stop_the_agent() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (one, other) = (MockReplicaCluster::start().await, MockReplicaCluster::start().await);
-    let plan = fresh_plan();
-    let (acting, holding) = (fresh_head(8, Mode::Act, &plan), fresh_head(8, Mode::Hold, &plan));
+    let plan = just_issued_plan();
+    let (acting, holding) = (just_issued_head(8, Mode::Act, &plan), just_issued_head(8, Mode::Hold, &plan));
     one.publish(&plan, &acting);
     other.publish(&plan, &holding);
     // Both replicas must respond, and each serves a different head.
@@ -566,8 +567,8 @@ async fn a_day_of_clock_skew_is_reported_and_blocks_new_plans_until_it_is_fixed(
         let directory = tempfile::tempdir().expect("a temporary directory");
         let mut cluster = MockReplicaCluster::start().await;
         let target = ScriptedTarget::accepting_all_changes(slots_state(3));
-        let plan = fresh_plan();
-        cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
+        let plan = just_issued_plan();
+        cluster.publish(&plan, &just_issued_head(8, Mode::Act, &plan));
         let mut agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
         assert_eq!(cluster.next_receipt().await.outcome, ReceiptOutcome::Applied {});
 
@@ -581,7 +582,7 @@ async fn a_day_of_clock_skew_is_reported_and_blocks_new_plans_until_it_is_fixed(
             desired: slots_state(7),
             ..plan
         };
-        cluster.publish(&next, &Head { time: now, ..fresh_head(9, Mode::Act, &next) });
+        cluster.publish(&next, &Head { time: now, ..just_issued_head(9, Mode::Act, &next) });
         let clock_fault = |event: &AgentEvent| {
             matches!(event, AgentEvent::Idle { why } if why.starts_with("this machine's clock is "))
                 .then_some(())
@@ -596,7 +597,7 @@ async fn a_day_of_clock_skew_is_reported_and_blocks_new_plans_until_it_is_fixed(
         let now = wall_clock();
         let last = Plan { seq: CycleNumber::new(39), issued_at: now, not_before: now, ..next };
         let last = Plan { expires_at: now.plus(Millis::from_secs(900)), ..last };
-        cluster.publish(&last, &fresh_head(10, Mode::Act, &last));
+        cluster.publish(&last, &just_issued_head(10, Mode::Act, &last));
         let receipt = cluster.receipt_with_counter(2).await;
         assert_eq!((receipt.seq, receipt.outcome), (CycleNumber::new(39), ReceiptOutcome::Applied {}));
         assert_eq!(target.state(), slots_state(7));
@@ -609,8 +610,8 @@ async fn a_plan_with_on_stale_hold_stays_in_effect_during_and_after_stale_heads(
     let directory = tempfile::tempdir().expect("a temporary directory");
     let mut cluster = MockReplicaCluster::start().await;
     let target = ScriptedTarget::accepting_all_changes(slots_state(3));
-    let plan = Plan { on_stale: OnStale::Hold, ..fresh_plan() };
-    cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
+    let plan = Plan { on_stale: OnStale::Hold, ..just_issued_plan() };
+    cluster.publish(&plan, &just_issued_head(8, Mode::Act, &plan));
     let mut agent = start(settings(&cluster.addresses, directory.path(), Millis::from_secs(1)), &target);
     let idle = |is: IdleReason| {
         move |event: &AgentEvent| {
@@ -619,7 +620,7 @@ async fn a_plan_with_on_stale_hold_stays_in_effect_during_and_after_stale_heads(
     };
     agent.wait_for(idle(IdleReason::Stale)).await;
     assert_eq!(target.state(), slots_state(6));
-    cluster.publish(&plan, &fresh_head(9, Mode::Act, &plan));
+    cluster.publish(&plan, &just_issued_head(9, Mode::Act, &plan));
     agent.wait_for(idle(IdleReason::UpToDate)).await;
     assert_eq!(target.state(), slots_state(6));
     assert_eq!(cluster.next_receipt().await.outcome, ReceiptOutcome::Applied {});
@@ -631,8 +632,8 @@ async fn a_partitioned_agent_does_not_change_a_stopped_target() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let mut cluster = MockReplicaCluster::start().await;
     let target = ScriptedTarget::accepting_all_changes(slots_state(3));
-    let plan = fresh_plan();
-    cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
+    let plan = just_issued_plan();
+    cluster.publish(&plan, &just_issued_head(8, Mode::Act, &plan));
     let agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
     assert_eq!(cluster.next_receipt().await.outcome, ReceiptOutcome::Applied {});
     agent.stop().await;
@@ -642,7 +643,7 @@ async fn a_partitioned_agent_does_not_change_a_stopped_target() {
     {
         let opened = StateFile::open(&directory.path().join("state"), &verified_root(), &self::target());
         let (file, mut state) = opened.expect("the agent has ended");
-        assert!(state.raise_head(&certified_head(&fresh_head(9, Mode::Hold, &plan))));
+        assert!(state.store_head_if_newer(&certified_head(&just_issued_head(9, Mode::Hold, &plan))));
         file.save(&state).expect("the directory is writable");
     }
     let mut agent = start(settings(&cluster.addresses, directory.path(), Millis::from_secs(1)), &target);
@@ -660,7 +661,7 @@ async fn a_partitioned_agent_does_not_change_a_stopped_target() {
 async fn unsent_receipts_signed_with_an_old_key_are_sent_with_the_agents_new_key() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let mut cluster = MockReplicaCluster::start().await;
-    let (target, plan) = (ScriptedTarget::accepting_all_changes(slots_state(3)), fresh_plan());
+    let (target, plan) = (ScriptedTarget::accepting_all_changes(slots_state(3)), just_issued_plan());
     let older = Plan { seq: CycleNumber::new(36), ..plan.clone() };
     {
         let state_directory = directory.path().join("state");
@@ -677,7 +678,7 @@ async fn unsent_receipts_signed_with_an_old_key_are_sent_with_the_agents_new_key
         state.record_outcome(certified_plan(&older), progress, account, &unbound);
         file.save(&state).expect("the directory is writable");
     }
-    cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
+    cluster.publish(&plan, &just_issued_head(8, Mode::Act, &plan));
     let mut agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
     let (waited, newer) = (cluster.receipt_with_counter(1).await, cluster.receipt_with_counter(2).await);
     assert_eq!((waited.seq, waited.outcome), (CycleNumber::new(36), ReceiptOutcome::Noop {}));
@@ -691,8 +692,8 @@ async fn a_partitioned_agent_never_undoes_another_agents_later_change() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let mut cluster = MockReplicaCluster::start().await;
     let target = ScriptedTarget::accepting_all_changes(slots_state(3));
-    let plan = fresh_plan();
-    cluster.publish(&plan, &fresh_head(8, Mode::Act, &plan));
+    let plan = just_issued_plan();
+    cluster.publish(&plan, &just_issued_head(8, Mode::Act, &plan));
     let agent = start(settings(&cluster.addresses, directory.path(), LONG_STALE_AFTER), &target);
     assert_eq!(cluster.next_receipt().await.outcome, ReceiptOutcome::Applied {});
     agent.stop().await;
@@ -701,7 +702,7 @@ async fn a_partitioned_agent_never_undoes_another_agents_later_change() {
     *target.state.lock().expect("the lock is not poisoned") = slots_state(9);
     cluster.publish_head(&Head {
         time: wall_clock().minus(LONG_STALE_AFTER),
-        ..fresh_head(9, Mode::Act, &plan)
+        ..just_issued_head(9, Mode::Act, &plan)
     });
     let agent = start(settings(&cluster.addresses, directory.path(), Millis::from_secs(1)), &target);
     let receipt = cluster.receipt_with_counter(2).await;

@@ -20,7 +20,7 @@ use quorate_documents::{
     state_report::TargetReadResult,
 };
 use quorate_execute::agent::{ApplyGoal, PlanAttempt, PlanProgress, ReadBackResult, ReceiptDetails};
-use quorate_runtime::{causes::with_causes, clock::wall_clock};
+use quorate_runtime::{causes::error_chain, clock::wall_clock};
 
 /// Whether the target was set just now, or in an earlier round or run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +48,7 @@ impl<A: Actuator> TargetWorker<A> {
         };
         let is_new = self.state.plan().is_none_or(|mark| mark.plan.digest() != plan.digest());
         if is_new {
-            self.emit_verified(&plan).await?;
+            self.emit_plan_verified(&plan).await?;
         }
         self.emit(AgentEvent::PlanRefused { seq: plan.document().seq, why }).await?;
         self.finish_plan(plan, ReceiptOutcome::Refused { why }, state, state).await
@@ -68,7 +68,7 @@ impl<A: Actuator> TargetWorker<A> {
         // Emit events only after the change. Emitting can block for a long time, and a plan must not be
         // applied long after it was validated.
         if aim == ApplyGoal::Desired {
-            self.emit_verified(&plan).await?;
+            self.emit_plan_verified(&plan).await?;
         }
         let mut when = ChangeTiming::JustNow;
         match set {
@@ -81,7 +81,7 @@ impl<A: Actuator> TargetWorker<A> {
                 if let ActuatorError::Halfway { .. } = error {
                     when = ChangeTiming::JustNowPartially;
                 }
-                self.emit(AgentEvent::TargetFailed { seq, error: with_causes(&error) }).await?;
+                self.emit(AgentEvent::TargetFailed { seq, error: error_chain(&error) }).await?;
             }
         }
         self.read_back_and_finish(when).await

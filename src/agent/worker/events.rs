@@ -23,7 +23,7 @@ impl<A: Actuator> TargetWorker<A> {
         self.context.emit(Some(&self.trust.target), event).await
     }
 
-    pub(super) async fn emit_idle(&mut self, idle: IdleReason) -> Result<(), AgentError> {
+    pub(super) async fn emit_idle_reason(&mut self, idle: IdleReason) -> Result<(), AgentError> {
         // Compare only the variant, so that a growing value such as an age does not repeat the event.
         let before = self.last_emitted.idle.replace(idle);
         if before.is_some_and(|before| std::mem::discriminant(&before) == std::mem::discriminant(&idle)) {
@@ -33,7 +33,7 @@ impl<A: Actuator> TargetWorker<A> {
     }
 
     /// Emits the event for a verified plan, and saves the plan and the head that references it.
-    pub(super) async fn emit_verified(&mut self, plan: &Certified<Plan>) -> Result<(), AgentError> {
+    pub(super) async fn emit_plan_verified(&mut self, plan: &Certified<Plan>) -> Result<(), AgentError> {
         let Some(head) = &self.head else { return Ok(()) };
         self.save_root()?;
         self.save_envelope("head.json", head.envelope())?;
@@ -41,14 +41,14 @@ impl<A: Actuator> TargetWorker<A> {
         self.emit(AgentEvent::Verified {
             seq: plan.document().seq,
             signers: plan.signers().to_vec(),
-            replicas: self.trust.roots.newest().committee().size().replicas(),
+            replicas: self.trust.roots.newest_root().committee().size().replicas(),
             head: head.document().number,
         })
         .await
     }
 
     pub(super) fn save_root(&self) -> Result<(), AgentError> {
-        self.save_envelope("root.json", self.trust.roots.newest().envelope())
+        self.save_envelope("root.json", self.trust.roots.newest_root().envelope())
     }
 
     pub(super) fn save_envelope(&self, name: &str, envelope: &Envelope) -> Result<(), AgentError> {

@@ -40,7 +40,7 @@ impl<A: Actuator> TargetWorker<A> {
         let is_of_fleet = !matches!(self.grant, TargetAuthorization::OneTarget { .. });
         let Some(shard) = shard else {
             if is_of_fleet {
-                self.emit_idle(IdleReason::Removed).await?;
+                self.emit_idle_reason(IdleReason::Removed).await?;
             }
             return Ok(if is_of_fleet { WorkerPermission::Exit } else { WorkerPermission::Act });
         };

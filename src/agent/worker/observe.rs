@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::TargetWorker;
 use crate::{
-    actuator::{Actuator, ActuatorError, ListedState},
+    actuator::{Actuator, ActuatorError, ListedTargetState},
     context::MIN_POLL_INTERVAL,
     engine::Priority,
     error::AgentError,
@@ -43,7 +43,7 @@ impl<A: Actuator> TargetWorker<A> {
 
     /// Performs the periodic read of the target's state if one is due.
     pub(super) async fn observe_if_due(&mut self, idle: IdleReason) -> Result<(), AgentError> {
-        if !idle.is_at_rest() {
+        if !idle.has_nothing_to_apply() {
             self.context.observations.forget(&self.trust.target);
             self.next_routine_read = None;
             return Ok(());
@@ -65,14 +65,16 @@ impl<A: Actuator> TargetWorker<A> {
     async fn observe(&mut self, idle: IdleReason, every: Millis) -> Result<(), AgentError> {
         let in_force = self.state.plan().filter(|_| idle == IdleReason::UpToDate);
         let in_force = in_force.and_then(|mark| Some((mark.plan.clone(), mark.expected_idle_state()?)));
-        let Some(probe) = self.probe_plan().or_else(|| Some(in_force.as_ref()?.0.document().clone())) else {
+        let Some(probe) =
+            self.plan_for_state_read().or_else(|| Some(in_force.as_ref()?.0.document().clone()))
+        else {
             self.next_routine_read = None;
             return Ok(());
         };
         let due = |at: UnixMillis| {
             Instant::now() + Duration::from_millis(at.plus(every).since(wall_clock()).min(every).as_millis())
         };
-        if !probe.desired.is_lasting() {
+        if !probe.desired.is_persistent() {
             self.next_routine_read = Some(due(wall_clock()));
             self.report_observed_state(TargetReadResult::Served, wall_clock());
             return Ok(());
@@ -84,7 +86,7 @@ impl<A: Actuator> TargetWorker<A> {
                 .max(Instant::now() + MIN_POLL_INTERVAL),
         );
         let (state, at) = match read {
-            Ok(ListedState { state, at }) => (state.filter(|_| at > self.changed_at), at),
+            Ok(ListedTargetState { state, at }) => (state.filter(|_| at > self.changed_at), at),
             Err(error) => {
                 attempt.record_failure(&error, error.retry_after());
                 return self.handle_read_error(CycleNumber::ZERO, &error).await;
@@ -124,21 +126,21 @@ impl<A: Actuator> TargetWorker<A> {
         &self,
         probe: &Plan,
         max_age: Millis,
-    ) -> Option<Result<ListedState, ActuatorError>> {
+    ) -> Option<Result<ListedTargetState, ActuatorError>> {
         self.run_unless_interrupted(Box::pin(async {
             if let Some(listed) = self.actuator.observe(probe, &self.engine, max_age).await {
                 return listed;
             }
             let _turn = self.engine.acquire_for_periodic_read().await;
             let at = wall_clock();
-            self.actuator.read(probe).await.map(|state| ListedState { state: Some(state), at })
+            self.actuator.read(probe).await.map(|state| ListedTargetState { state: Some(state), at })
         }))
         .await
     }
 
     /// Returns a placeholder plan from which the actuator determines the kind of state to read. It is never
     /// signed or applied.
-    fn probe_plan(&self) -> Option<Plan> {
+    fn plan_for_state_read(&self) -> Option<Plan> {
         let target = &self.trust.target;
         let view = self.rounds.borrow();
         let entry = view.shard_of(target)?.roster.entry(target)?;
@@ -146,7 +148,7 @@ impl<A: Actuator> TargetWorker<A> {
     }
 
     fn build_probe_plan(&self, limits: Limits, state: DesiredState) -> Plan {
-        let (committee, never) = (self.trust.roots.newest().committee(), UnixMillis::ZERO);
+        let (committee, never) = (self.trust.roots.newest_root().committee(), UnixMillis::ZERO);
         let value = DecimalValue::from_quantity_exact(Quantity::ZERO, "").expect("zero has few digits");
         Plan {
             v: 1,

@@ -39,7 +39,7 @@ impl<A: Actuator> TargetWorker<A> {
                 () = self.context.wait_for_halt(|halt| halt.is_shutting_down) => return Ok(()),
                 round = self.context.replicas.send_receipt(receipt) => round,
             };
-            let (replicas, needed) = (round.answered, self.context.replicas.needed());
+            let (replicas, needed) = (round.answered, self.context.replicas.required_responses());
             if replicas < needed {
                 // If every replica's circuit breaker was open, nothing was sent. The breakers already limit
                 // the rate, so do not increase the backoff.

@@ -19,7 +19,7 @@ use quorate_documents::{
 use quorate_knowledge::{log::change::MergedWindow, windows::snapshot::Finality};
 use quorate_types::{CycleNumber, Digest, Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 
-const WINDOW: Millis = Millis::from_secs(10);
+const WINDOW_LENGTH: Millis = Millis::from_secs(10);
 
 fn policy(name: &str, condition: Condition) -> Policy {
     Policy {
@@ -40,7 +40,7 @@ fn genesis(conditions: &[Condition]) -> Genesis {
     let policies = conditions.iter().enumerate();
     Genesis {
         rules: Rules::NEWEST,
-        parameters: Parameters::for_window(WINDOW),
+        parameters: Parameters::for_window(WINDOW_LENGTH),
         sources: Vec::new(),
         targets: Vec::new(),
         policies: policies
@@ -61,7 +61,7 @@ fn threshold_condition(side: ThresholdSide, enter: i64, leave: i64, hold_secs: u
 
 /// Returns the agreed time for window `index`: 3 s after it closes in event time at `(index + 1) * 10 s`.
 fn agreed_time(index: u64) -> UnixMillis {
-    WindowIndex::new(index).close(WINDOW).plus(Millis::from_secs(3))
+    WindowIndex::new(index).end_time(WINDOW_LENGTH).plus(Millis::from_secs(3))
 }
 
 fn closed_window(index: u64, finality: Finality, readings: Vec<IndicatorReading>) -> MergedWindow {
@@ -96,16 +96,16 @@ fn interval_reading(low: i64, median: i64, high: i64) -> IndicatorReading {
 
 /// Returns a reading that repeats `value` from the earlier window `window`, as happens when a series has no
 /// new samples.
-fn held_reading(value: i64, window: u64) -> IndicatorReading {
+fn repeated_reading(value: i64, window: u64) -> IndicatorReading {
     IndicatorReading::Held {
         value: interval(value, value, value),
-        since: WindowIndex::new(window).close(WINDOW),
+        since: WindowIndex::new(window).end_time(WINDOW_LENGTH),
     }
 }
 
 fn reading_without_samples(since_window: Option<u64>, learned_interval_ms: u64) -> IndicatorReading {
     IndicatorReading::NoSamples {
-        since: since_window.map(|index| WindowIndex::new(index).close(WINDOW)),
+        since: since_window.map(|index| WindowIndex::new(index).end_time(WINDOW_LENGTH)),
         learned_interval_ms,
     }
 }
@@ -265,10 +265,10 @@ fn a_threshold_symptom_stays_active_on_repeated_values_and_ends_without_samples(
             threshold_condition(ThresholdSide::Above, 20, 5, 10),
             vec![
                 exact_reading(25),
-                held_reading(25, 100),
-                held_reading(25, 100),
+                repeated_reading(25, 100),
+                repeated_reading(25, 100),
                 exact_reading(25),
-                held_reading(25, 103),
+                repeated_reading(25, 103),
             ],
             vec![
                 None,
@@ -284,8 +284,8 @@ fn a_threshold_symptom_stays_active_on_repeated_values_and_ends_without_samples(
             vec![
                 exact_reading(500),
                 exact_reading(0),
-                held_reading(0, 101),
-                held_reading(0, 101),
+                repeated_reading(0, 101),
+                repeated_reading(0, 101),
                 exact_reading(500),
             ],
             vec![None; 5],
@@ -334,7 +334,7 @@ fn unreported_windows_produce_one_finding_and_restart_the_hold_time() {
         analyzer.advance(&window, agreed_time(index)).len()
     };
     assert_eq!(advance(&mut analyzer, 100), 0);
-    let gap = analyzer.pass_gap(WindowIndex::new(109), agreed_time(109));
+    let gap = analyzer.skip_unreported_windows(WindowIndex::new(109), agreed_time(109));
     assert_eq!((gap.policy, gap.symptom, gap.window), (None, Symptom::Gap, WindowIndex::new(109)));
     let found: Vec<usize> = (110..114).map(|index| advance(&mut analyzer, index)).collect();
     assert_eq!(found, [0, 0, 1, 1]);
@@ -343,7 +343,7 @@ fn unreported_windows_produce_one_finding_and_restart_the_hold_time() {
 #[test]
 fn a_series_is_absent_after_missing_the_allowed_number_of_sample_intervals() {
     let condition = Condition::Absence { after_milli_intervals: 1500 };
-    let since = |window| WindowIndex::new(window).close(WINDOW);
+    let since = |window| WindowIndex::new(window).end_time(WINDOW_LENGTH);
     // Each row has the last window with samples, the learned interval, and the expected finding in
     // window 100.
     let rows = [
@@ -384,7 +384,7 @@ fn a_series_is_absent_after_missing_the_allowed_number_of_sample_intervals() {
 #[test]
 fn an_absence_keeps_its_start_time_until_a_value_arrives() {
     let mut analyzer = Analyzer::new(&genesis(&[Condition::Absence { after_milli_intervals: 1500 }]));
-    let since = Some(WindowIndex::new(98).close(WINDOW));
+    let since = Some(WindowIndex::new(98).end_time(WINDOW_LENGTH));
     let steps = [
         (
             "two windows are long enough",
@@ -557,7 +557,7 @@ proptest! {
         genesis.parameters.window = Millis::new(length);
         let mut analyzer = Analyzer::new(&genesis);
         let mut findings = analyzer.advance(&closed_window_at(window, vec![reading, reading]), UnixMillis::new(now));
-        findings.push(analyzer.pass_gap(WindowIndex::new(window), UnixMillis::new(now)));
+        findings.push(analyzer.skip_unreported_windows(WindowIndex::new(window), UnixMillis::new(now)));
         findings.extend(analyzer.advance(&closed_window_at(window, vec![reading]), UnixMillis::new(now)));
         for finding in findings {
             prop_assert_eq!(finding.window, WindowIndex::new(window));
@@ -618,7 +618,7 @@ fn a_conservation_imbalance_is_reported_under_its_policy_and_reset_by_missed_win
         assert!(analyzer.matches_genesis(&genesis), "the state matches the genesis");
     }
     assert_eq!(analyzer.advance(&window(106, yes, 4, 7), agreed_time(106)).len(), 1);
-    drop(analyzer.pass_gap(WindowIndex::new(107), agreed_time(107)));
+    drop(analyzer.skip_unreported_windows(WindowIndex::new(107), agreed_time(107)));
     assert_eq!(analyzer.advance(&window(108, yes, 0, 7), agreed_time(108)), []);
     assert_eq!(analyzer.remembered_findings().count(), 0, "an imbalance is not remembered as an event");
     let bytes = borsh::to_vec(&analyzer).expect("writing to memory does not fail");

@@ -41,7 +41,7 @@ fn window_context(window: u64) -> WindowContext {
         rules: Rules::NEWEST,
         window,
         length,
-        now: window.close(length).plus(Millis::from_secs(2)),
+        now: window.end_time(length).plus(Millis::from_secs(2)),
     }
 }
 
@@ -60,7 +60,7 @@ fn workload_readings(backlog: IndicatorReading) -> WorkloadReadings {
 }
 
 /// Returns a detector that has processed window 0, so that it can compute a rate in window 1.
-fn primed_detector(model: &Model) -> CapacityDetector {
+fn warmed_up_detector(model: &Model) -> CapacityDetector {
     let mut capacity = CapacityDetector::new(model);
     let side =
         WorkloadReadings { work: exact_reading(0), completions: exact_reading(0), backlog: exact_reading(0) };
@@ -86,7 +86,7 @@ fn recommend(
 #[test]
 fn the_recommendation_covers_the_load_at_target_utilization_plus_the_backlog() {
     // Two jobs per second of 3 s each keep six slots busy, which is twelve slots at 50% utilization.
-    let mut capacity = primed_detector(&capacity_model());
+    let mut capacity = warmed_up_detector(&capacity_model());
     assert_eq!(
         recommend(&mut capacity, 1, exact_reading(20), workload_readings(exact_reading(0))),
         Some([12, 12, 12])
@@ -97,7 +97,7 @@ fn the_recommendation_covers_the_load_at_target_utilization_plus_the_backlog() {
         Some([18, 18, 18])
     );
     // A fraction of a slot is rounded up.
-    let mut capacity = primed_detector(&capacity_model());
+    let mut capacity = warmed_up_detector(&capacity_model());
     assert_eq!(
         recommend(&mut capacity, 1, exact_reading(20), workload_readings(exact_reading(1))),
         Some([13, 13, 13])
@@ -106,7 +106,7 @@ fn the_recommendation_covers_the_load_at_target_utilization_plus_the_backlog() {
 
 #[test]
 fn the_bounds_of_the_readings_determine_the_bounds_of_the_recommendation() {
-    let mut capacity = primed_detector(&capacity_model());
+    let mut capacity = warmed_up_detector(&capacity_model());
     let side = WorkloadReadings {
         work: interval_reading(12, 18, 24),
         completions: interval_reading(4, 6, 8),
@@ -118,7 +118,7 @@ fn the_bounds_of_the_readings_determine_the_bounds_of_the_recommendation() {
 
 #[test]
 fn an_incomplete_arrival_count_can_add_slots_but_never_removes_them() {
-    let mut capacity = primed_detector(&capacity_model());
+    let mut capacity = warmed_up_detector(&capacity_model());
     let at_least_ten = IndicatorReading::Fresh(Interval::point(Quantity::from_i64(10)).without_upper_bound());
     let [low, _, high] = recommend(&mut capacity, 1, at_least_ten, workload_readings(exact_reading(0)))
         .expect("a bound is known");
@@ -136,7 +136,7 @@ fn an_incomplete_arrival_count_can_add_slots_but_never_removes_them() {
 
 #[test]
 fn an_incomplete_arrival_count_leaves_the_next_recommendation_without_an_upper_bound() {
-    let mut capacity = primed_detector(&capacity_model());
+    let mut capacity = warmed_up_detector(&capacity_model());
     let idle =
         WorkloadReadings { work: exact_reading(0), completions: exact_reading(0), backlog: exact_reading(0) };
     let at_least_one = IndicatorReading::Fresh(Interval::point(Quantity::ONE).without_upper_bound());
@@ -152,7 +152,7 @@ fn an_incomplete_arrival_count_leaves_the_next_recommendation_without_an_upper_b
 
 #[test]
 fn the_arrival_rate_is_not_averaged_over_an_exporter_outage() {
-    let mut capacity = primed_detector(&capacity_model());
+    let mut capacity = warmed_up_detector(&capacity_model());
     assert_eq!(
         recommend(&mut capacity, 1, exact_reading(20), workload_readings(exact_reading(0))),
         Some([12, 12, 12])
@@ -178,7 +178,7 @@ fn the_arrival_rate_is_not_averaged_over_an_exporter_outage() {
 
 #[test]
 fn an_arrival_rate_from_before_missed_windows_adds_no_slots_to_an_idle_engine() {
-    let mut capacity = primed_detector(&Model { smooth: Millis::from_secs(120), ..capacity_model() });
+    let mut capacity = warmed_up_detector(&Model { smooth: Millis::from_secs(120), ..capacity_model() });
     assert_eq!(
         recommend(&mut capacity, 1, exact_reading(20), workload_readings(exact_reading(0))),
         Some([12, 12, 12])
@@ -197,7 +197,7 @@ fn an_arrival_rate_from_before_missed_windows_adds_no_slots_to_an_idle_engine() 
 
 #[test]
 fn the_highest_recent_recommendation_is_kept_only_as_the_upper_bound() {
-    let mut capacity = primed_detector(&capacity_model());
+    let mut capacity = warmed_up_detector(&capacity_model());
     assert_eq!(
         recommend(&mut capacity, 1, exact_reading(20), workload_readings(exact_reading(0))),
         Some([12, 12, 12])
@@ -218,7 +218,7 @@ fn the_highest_recent_recommendation_is_kept_only_as_the_upper_bound() {
 
 #[test]
 fn the_forecast_never_lowers_the_recommendation() {
-    let mut capacity = primed_detector(&capacity_model());
+    let mut capacity = warmed_up_detector(&capacity_model());
     for (window, arrivals) in (1..).zip([10, 20, 30]) {
         recommend(&mut capacity, window, exact_reading(arrivals), workload_readings(exact_reading(0)));
     }
@@ -229,7 +229,7 @@ fn the_forecast_never_lowers_the_recommendation() {
     let leap = recommend(&mut capacity, 5, exact_reading(400), workload_readings(exact_reading(0)))
         .expect("all inputs are known");
     assert_eq!(leap[0], 480, "forty jobs per second need 240 slots, and the forecast at most doubles that");
-    let mut falling = primed_detector(&capacity_model());
+    let mut falling = warmed_up_detector(&capacity_model());
     for (window, arrivals) in (1..).zip([40, 30, 20]) {
         recommend(&mut falling, window, exact_reading(arrivals), workload_readings(exact_reading(0)));
     }
@@ -240,7 +240,7 @@ fn the_forecast_never_lowers_the_recommendation() {
 
 #[test]
 fn the_arrival_rate_is_measured_over_the_time_since_the_last_samples() {
-    let mut capacity = primed_detector(&capacity_model());
+    let mut capacity = warmed_up_detector(&capacity_model());
     let none = IndicatorReading::NoSamples { since: None, learned_interval_ms: 60_000 };
     assert_eq!(
         recommend(&mut capacity, 1, exact_reading(20), workload_readings(exact_reading(0))),
@@ -286,7 +286,7 @@ fn waiting_jobs_need_at_least_one_slot_while_the_job_duration_is_unknown() {
     let at_once =
         WorkloadReadings { work: exact_reading(0), completions: exact_reading(6), backlog: exact_reading(1) };
     assert_eq!(
-        recommend(&mut primed_detector(&capacity_model()), 1, exact_reading(20), at_once),
+        recommend(&mut warmed_up_detector(&capacity_model()), 1, exact_reading(20), at_once),
         Some([1, 1, 1])
     );
 }
@@ -294,7 +294,7 @@ fn waiting_jobs_need_at_least_one_slot_while_the_job_duration_is_unknown() {
 #[test]
 fn a_smoothed_rate_drops_to_zero_after_a_long_time_without_arrivals() {
     let slow = Model { smooth: Millis::from_secs(100), ..capacity_model() };
-    let mut capacity = primed_detector(&slow);
+    let mut capacity = warmed_up_detector(&slow);
     recommend(&mut capacity, 1, exact_reading(20), workload_readings(exact_reading(0)))
         .expect("all inputs are known");
     for window in 2..=21 {
@@ -363,9 +363,9 @@ fn learned_state_survives_a_change_of_settings_but_not_of_series() {
 #[test]
 fn the_largest_readings_do_not_overflow() {
     let mut capacity =
-        primed_detector(&Model { utilization_milli: 1, drain: Millis::new(1), ..capacity_model() });
+        warmed_up_detector(&Model { utilization_milli: 1, drain: Millis::new(1), ..capacity_model() });
     // Any larger value counts as unbounded.
-    let largest = quorate_documents::finding::UNBOUNDED.minus(Quantity::from_nanos(1));
+    let largest = quorate_documents::finding::UNBOUNDED_SENTINEL.minus(Quantity::from_nanos(1));
     let huge = IndicatorReading::Fresh(Interval { low: Quantity::ZERO, median: largest, high: largest });
     let side = WorkloadReadings { work: huge, completions: exact_reading(1), backlog: huge };
     for window in 1..100 {
@@ -376,7 +376,7 @@ fn the_largest_readings_do_not_overflow() {
 
 #[test]
 fn one_long_job_needs_few_slots_and_its_duration_is_remembered_over_a_quiet_night() {
-    let mut capacity = primed_detector(&capacity_model());
+    let mut capacity = warmed_up_detector(&capacity_model());
     let side = |hours: i64, done, depth| WorkloadReadings {
         work: exact_reading(3600 * hours),
         completions: exact_reading(done),
@@ -398,7 +398,7 @@ fn one_long_job_needs_few_slots_and_its_duration_is_remembered_over_a_quiet_nigh
 fn the_first_arrival_rate_after_a_long_time_without_samples_removes_no_slots() {
     let highest = |window| {
         recommend(
-            &mut primed_detector(&capacity_model()),
+            &mut warmed_up_detector(&capacity_model()),
             window,
             exact_reading(20),
             workload_readings(exact_reading(0)),

@@ -13,7 +13,7 @@ use quorate_documents::{
 };
 use quorate_types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 
-const WINDOW: Millis = Millis::from_secs(10);
+const WINDOW_LENGTH: Millis = Millis::from_secs(10);
 
 fn quantity(value: i64) -> Quantity {
     Quantity::from_i64(value)
@@ -79,11 +79,11 @@ fn exact_window(inflow: i64, outflow: i64, stock: i64) -> MergedWindowSeries {
 
 fn window_context(index: u64) -> WindowContext {
     let window = WindowIndex::new(index);
-    WindowContext { rules: Rules::NEWEST, window, length: WINDOW, now: agreed_time(index) }
+    WindowContext { rules: Rules::NEWEST, window, length: WINDOW_LENGTH, now: agreed_time(index) }
 }
 
 fn agreed_time(index: u64) -> UnixMillis {
-    WindowIndex::new(index).close(WINDOW).plus(Millis::from_secs(3))
+    WindowIndex::new(index).end_time(WINDOW_LENGTH).plus(Millis::from_secs(3))
 }
 
 /// Runs the detector on windows from index 100 on. For each window with a finding, returns the symptom, the

@@ -15,7 +15,7 @@ use quorate_documents::{
 use quorate_knowledge::{log::change::MergedWindow, windows::snapshot::Finality};
 use quorate_types::{CycleNumber, Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 
-const WINDOW: Millis = Millis::from_secs(10);
+const WINDOW_LENGTH: Millis = Millis::from_secs(10);
 const FIRST_WINDOW: u64 = 1_000_000;
 
 fn summed_indicator(name: &str, statistic: Statistic) -> Indicator {
@@ -41,7 +41,7 @@ fn policy(name: String, detection: DetectorSpec, hold_secs: u64) -> Policy {
 fn genesis(policies: Vec<Policy>) -> Genesis {
     let genesis = Genesis {
         rules: Rules::NEWEST,
-        parameters: Parameters::for_window(WINDOW),
+        parameters: Parameters::for_window(WINDOW_LENGTH),
         targets: Vec::new(),
         sources: Vec::new(),
         policies,
@@ -98,7 +98,7 @@ impl AnalyzerFixture {
 
     fn feed_window(&mut self, finality: Finality, readings: Vec<IndicatorReading>) -> Vec<Finding> {
         let window = WindowIndex::new(self.next);
-        let now = window.close(WINDOW).plus(Millis::from_secs(3));
+        let now = window.end_time(WINDOW_LENGTH).plus(Millis::from_secs(3));
         self.next += 1;
         let closed = MergedWindow {
             window,
@@ -166,7 +166,7 @@ fn a_detector_reports_why_it_is_not_ready() {
 
 /// Returns the close time of the last window that was fed.
 fn last_window_close_time(seen: &AnalyzerFixture) -> UnixMillis {
-    WindowIndex::new(seen.next - 1).close(WINDOW)
+    WindowIndex::new(seen.next - 1).end_time(WINDOW_LENGTH)
 }
 
 #[test]
@@ -206,7 +206,7 @@ fn an_anomaly_is_reported_with_its_expected_value_until_a_new_sample_arrives() {
 #[test]
 fn a_level_shift_is_reported_with_the_window_in_which_it_started() {
     let mut seen = AnalyzerFixture::new(DetectorSpec::LevelShift, 0).warm_up();
-    let moved = WindowIndex::new(seen.next).close(WINDOW);
+    let moved = WindowIndex::new(seen.next).end_time(WINDOW_LENGTH);
     let found = (0..100).find_map(|window| {
         seen.observe(exact_reading(normal_value(window) + 40_000), IndicatorReading::Unknown)
     });
@@ -392,7 +392,7 @@ fn a_queue_is_stalled_while_work_waits_and_nothing_is_completed_for_long_enough(
 #[test]
 fn a_value_that_normally_changes_is_reported_when_it_freezes() {
     let mut seen = AnalyzerFixture::new(DetectorSpec::Frozen, 0).warm_up();
-    let frozen = WindowIndex::new(seen.next).close(WINDOW);
+    let frozen = WindowIndex::new(seen.next).end_time(WINDOW_LENGTH);
     seen.observe_symptom(exact_reading(50_001));
     let found = (1..100)
         .find_map(|window| Some((window, seen.observe(exact_reading(50_001), IndicatorReading::Unknown)?)));

@@ -4,7 +4,7 @@
 //! rate, so it starts late and ends early.
 //!
 //! - **BURN-1** A window's burn rate is its error ratio divided by the budget, which is 1 - objective.
-//! - **BURN-2** [`WINDOW_PAIRS`] lists the window pairs, each with a factor, a long window and a short
+//! - **BURN-2** [`ALERT_CONDITIONS`] lists the window pairs, each with a factor, a long window and a short
 //!   window. A pair's strength is the smaller of its two rates divided by the factor. The strongest pair
 //!   determines the verdict.
 //! - **BURN-3** A window is used only once samples cover all of it. Half an hour of samples cannot give a
@@ -19,16 +19,20 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use super::{
     explanation::{Anomaly, Explanation},
     sample::{
-        DetectorVerdict, FINDING_THRESHOLD, MAX_COUNT, SeriesSample, is_plausible_non_negative, seconds,
+        DetectorVerdict, FINDING_THRESHOLD, MAX_COUNT, SeriesSample, duration_to_seconds,
+        is_plausible_non_negative,
     },
 };
 use quorate_types::{Millis, Quantity, UnixMillis};
 
-const MINUTE: u64 = 60_000;
+const MINUTE_MS: u64 = 60_000;
 /// The burn rate alert conditions. Each is a burn rate threshold, followed by the lengths in milliseconds of
 /// a long and a short window that must both exceed it.
-const WINDOW_PAIRS: [(f64, u64, u64); 3] =
-    [(14.4, 60 * MINUTE, 5 * MINUTE), (6.0, 360 * MINUTE, 30 * MINUTE), (1.0, 4320 * MINUTE, 360 * MINUTE)];
+const ALERT_CONDITIONS: [(f64, u64, u64); 3] = [
+    (14.4, 60 * MINUTE_MS, 5 * MINUTE_MS),
+    (6.0, 360 * MINUTE_MS, 30 * MINUTE_MS),
+    (1.0, 4320 * MINUTE_MS, 360 * MINUTE_MS),
+];
 /// The number of time buckets (slots) into which each sliding window is divided.
 const BUCKETS_PER_WINDOW: u64 = 12;
 /// The length of a sliding window's ring buffer: its [`BUCKETS_PER_WINDOW`] complete time slots plus the one
@@ -73,22 +77,22 @@ impl BurnRate {
         if objective <= Quantity::ZERO || objective >= Quantity::ONE {
             return Err(InvalidObjective);
         }
-        Ok(Self::with_budget(Quantity::ONE.minus(objective).to_f64()))
+        Ok(Self::with_error_budget(Quantity::ONE.minus(objective).to_f64()))
     }
 
-    fn with_budget(budget: f64) -> Self {
+    fn with_error_budget(budget: f64) -> Self {
         let pair = |(_, long, short)| (BurnWindow::new(long), BurnWindow::new(short));
         Self {
             budget,
             first_sample_at: None,
-            windows: WINDOW_PAIRS.into_iter().map(pair).collect(),
+            windows: ALERT_CONDITIONS.into_iter().map(pair).collect(),
             found_since: None,
         }
     }
 
     /// Resets the detector to its initial state.
     pub(super) fn reset(&mut self) {
-        *self = Self::with_budget(self.budget);
+        *self = Self::with_error_budget(self.budget);
     }
 
     /// Scores the next sample, whose value is an error ratio.
@@ -104,7 +108,7 @@ impl BurnRate {
         let first = *self.first_sample_at.get_or_insert(at);
         let seen_for = at.since(first);
         let mut worst: Option<(f64, Anomaly)> = None;
-        for ((long, short), (allowed, ..)) in self.windows.iter_mut().zip(WINDOW_PAIRS) {
+        for ((long, short), (allowed, ..)) in self.windows.iter_mut().zip(ALERT_CONDITIONS) {
             long.push(at, errors, events);
             short.push(at, errors, events);
             // BURN-3.
@@ -115,7 +119,7 @@ impl BurnRate {
             let (slow, fast) = (long.error_ratio() / self.budget, short.error_ratio() / self.budget);
             let strength = slow.min(fast) / allowed;
             if worst.is_none_or(|(before, _)| strength > before) {
-                let hours = seconds(long.length) / 3600.0;
+                let hours = duration_to_seconds(long.length) / 3600.0;
                 worst = Some((strength, Anomaly::Burning { long: slow, short: fast, allowed, hours }));
             }
         }
@@ -140,7 +144,7 @@ impl BurnRate {
         let lengths = windows.iter().map(|(long, short)| (long.length.as_millis(), short.length.as_millis()));
         (0.0..1.0).contains(budget)
             && *budget > 0.0
-            && lengths.eq(WINDOW_PAIRS.map(|(_, long, short)| (long, short)))
+            && lengths.eq(ALERT_CONDITIONS.map(|(_, long, short)| (long, short)))
             && windows.iter().all(|(long, short)| long.is_valid() && short.is_valid())
     }
 }

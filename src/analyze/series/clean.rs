@@ -12,7 +12,7 @@ use quorate_types::{Quantity, UnixMillis};
 
 /// The number of samples per day.
 const SAMPLES_PER_DAY: u64 = 288;
-const SPACING_MS: u64 = 300_000;
+const SAMPLE_INTERVAL_MS: u64 = 300_000;
 
 /// The kinds of anomaly-free series.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray)]
@@ -153,7 +153,7 @@ impl Iterator for CleanSamples {
 
     fn next(&mut self) -> Option<SeriesSample> {
         let value = self.next_value();
-        let at = UnixMillis::new(1_700_000_000_000 + SPACING_MS * self.next);
+        let at = UnixMillis::new(1_700_000_000_000 + SAMPLE_INTERVAL_MS * self.next);
         self.next += 1 + self.samples_to_skip();
         Some(SeriesSample { at, value: Quantity::from_f64(value).expect("clean values are small") })
     }

@@ -135,7 +135,7 @@ impl fmt::Display for Explanation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.seen {
             Anomaly::Novel { value, mean, distance, usual } => {
-                let [value, mean, distance, usual] = [value, mean, distance, usual].map(SixDigits);
+                let [value, mean, distance, usual] = [value, mean, distance, usual].map(SixSignificantDigits);
                 write!(
                     f,
                     "value {value} with recent mean {mean} is at distance {distance} from the nearest \
@@ -143,14 +143,14 @@ impl fmt::Display for Explanation {
                 )
             }
             Anomaly::Surprise { value, predicted, usual } => {
-                let [value, predicted, usual] = [value, predicted, usual].map(SixDigits);
+                let [value, predicted, usual] = [value, predicted, usual].map(SixSignificantDigits);
                 write!(
                     f,
                     "value {value} where {predicted} was predicted; the usual prediction error is {usual}"
                 )
             }
             Anomaly::Outside { value, end, width } => {
-                let [value, end, width] = [value, end, width].map(SixDigits);
+                let [value, end, width] = [value, end, width].map(SixSignificantDigits);
                 write!(
                     f,
                     "value {value} is beyond the previous extreme of {end}; the range of earlier \
@@ -158,7 +158,12 @@ impl fmt::Display for Explanation {
                 )
             }
             Anomaly::Shift { from, to } => {
-                write!(f, "the series' level shifted from {} to {}", SixDigits(from), SixDigits(to))
+                write!(
+                    f,
+                    "the series' level shifted from {} to {}",
+                    SixSignificantDigits(from),
+                    SixSignificantDigits(to)
+                )
             }
             Anomaly::Burning { long, short, allowed, hours } => write!(
                 f,
@@ -169,8 +174,8 @@ impl fmt::Display for Explanation {
                 write!(
                     f,
                     "the series is at {} and will reach its limit of {} in {hours:.1} h",
-                    SixDigits(level),
-                    SixDigits(limit)
+                    SixSignificantDigits(level),
+                    SixSignificantDigits(limit)
                 )
             }
             Anomaly::Stalled { silent, usual } => {
@@ -185,9 +190,9 @@ impl fmt::Display for Explanation {
 }
 
 /// A number that is displayed with six significant digits, regardless of its magnitude.
-struct SixDigits(f64);
+struct SixSignificantDigits(f64);
 
-impl fmt::Display for SixDigits {
+impl fmt::Display for SixSignificantDigits {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let rounded: f64 = format!("{:.5e}", self.0).parse().map_err(|_| fmt::Error)?;
         let is_usual = rounded == 0.0 || (1e-6..1e15).contains(&rounded.abs());
@@ -216,12 +221,12 @@ impl Anomaly {
 
 #[cfg(test)]
 mod tests {
-    use super::SixDigits;
+    use super::SixSignificantDigits;
 
     #[test]
     fn values_of_any_magnitude_are_shown_with_six_significant_digits() {
         let values = [0.0, 12.0, -1.5, 123_456.78, 0.000_012_345_678, 3.2e-9, 9e28, 1_234_567.0];
-        let reported = values.map(|value| SixDigits(value).to_string());
+        let reported = values.map(|value| SixSignificantDigits(value).to_string());
         assert_eq!(reported, ["0", "12", "-1.5", "123457", "0.0000123457", "3.2e-9", "9e28", "1234570"]);
     }
 }

@@ -6,12 +6,12 @@
 //! - **HOLT-1** The prediction is level + trend. The level is smoothed with the factor [`LEVEL_SMOOTHING`],
 //!   and the trend follows the change in level with the factor [`TREND_SMOOTHING`] (Holt 1957).
 //! - **HOLT-2** The usual error is the mean absolute error, with each error capped at [`MAX_ERROR_RATIO`]
-//!   times the usual error so far (a Huber mean). After [`WARM_UP`] samples it is 0 only if all errors
-//!   were 0.
-//! - **HOLT-3** The strength is the error divided by the larger of [`THRESHOLD`] times the usual error and
-//!   [`PEAK_FACTOR`] times the largest error so far. The largest error decays with a half-life of about 3,500
-//!   samples. This keeps a recent pattern, such as the start of a weekend, from being reported again. The
-//!   usual error is at least a millionth of the value.
+//!   times the usual error so far (a Huber mean). After [`WARM_UP_SAMPLES`] samples it is 0 only if all
+//!   errors were 0.
+//! - **HOLT-3** The strength is the error divided by the larger of [`ERROR_THRESHOLD_FACTOR`] times the usual
+//!   error and [`PEAK_THRESHOLD_FACTOR`] times the largest error so far. The largest error decays with a
+//!   half-life of about 3,500 samples. This keeps a recent pattern, such as the start of a weekend, from
+//!   being reported again. The usual error is at least a millionth of the value.
 //! - **HOLT-4** Level and trend are updated with the error capped as in HOLT-2, so that one spike has little
 //!   lasting effect.
 
@@ -19,7 +19,9 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::{
     explanation::{Anomaly, Explanation},
-    sample::{DetectorVerdict, SeriesSample, count_to_f64, is_plausible, is_plausible_non_negative},
+    sample::{
+        DetectorVerdict, SeriesSample, count_to_f64, has_plausible_magnitude, is_plausible_non_negative,
+    },
 };
 
 /// The exponential smoothing factor for the series' estimated level, in Holt's method.
@@ -32,13 +34,13 @@ const ERROR_SMOOTHING: f64 = 0.01;
 const MAX_ERROR_RATIO: f64 = 4.0;
 /// The threshold for a finding, as a multiple of the usual (mean absolute) prediction error. Normally
 /// distributed noise exceeds it less than once in a million samples.
-const THRESHOLD: f64 = 7.0;
+const ERROR_THRESHOLD_FACTOR: f64 = 7.0;
 /// The threshold for a finding, as a multiple of the largest recent prediction error.
-const PEAK_FACTOR: f64 = 1.5;
+const PEAK_THRESHOLD_FACTOR: f64 = 1.5;
 /// The per-sample decay factor for the largest recent prediction error.
 const PEAK_DECAY: f64 = 0.9998;
 /// The number of initial samples that train the detector without producing findings.
-const WARM_UP: u64 = 200;
+const WARM_UP_SAMPLES: u64 = 200;
 
 /// The Holt detector and its state.
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
@@ -71,7 +73,7 @@ impl Holt {
         // HOLT-3.
         let floor = 1e-6 * (predicted.abs() + 1e-3);
         let usual = self.usual_error.max(floor);
-        let known = self.samples > WARM_UP;
+        let known = self.samples > WARM_UP_SAMPLES;
         // HOLT-4.
         let reach = if known { MAX_ERROR_RATIO * usual } else { f64::MAX };
         self.update(predicted, error.clamp(-reach, reach));
@@ -80,7 +82,7 @@ impl Holt {
         if !known {
             return DetectorVerdict::QUIET;
         }
-        let strength = error.abs() / (THRESHOLD * usual).max(PEAK_FACTOR * largest);
+        let strength = error.abs() / (ERROR_THRESHOLD_FACTOR * usual).max(PEAK_THRESHOLD_FACTOR * largest);
         DetectorVerdict::new(
             strength,
             Explanation { seen: Anomaly::Surprise { value, predicted, usual }, since: sample.at },
@@ -89,8 +91,8 @@ impl Holt {
 
     pub(super) fn is_valid(&self) -> bool {
         let Self { level, trend, usual_error, largest_error, samples: _ } = *self;
-        is_plausible(level)
-            && is_plausible(trend)
+        has_plausible_magnitude(level)
+            && has_plausible_magnitude(trend)
             && is_plausible_non_negative(usual_error)
             && is_plausible_non_negative(largest_error)
     }

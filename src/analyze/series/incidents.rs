@@ -17,7 +17,9 @@ use std::collections::VecDeque;
 use super::{
     explanation::{Anomaly, Explanation},
     novelty::{MovingMean, Novelty},
-    sample::{DetectorVerdict, SeriesSample, is_plausible, is_plausible_non_negative, threshold_factor},
+    sample::{
+        DetectorVerdict, SeriesSample, has_plausible_magnitude, is_plausible_non_negative, threshold_factor,
+    },
 };
 use quorate_types::Sensitivity;
 
@@ -42,11 +44,11 @@ const RECURRENCE_DECAY: f64 = 0.9995;
 /// The maximum number of remembered incidents.
 const MAX_INCIDENTS: usize = 8;
 /// The length, in samples, of the moving average of each value's distance from the series' recent mean.
-const AVERAGING_SAMPLES: f64 = 2000.0;
+const MOVING_AVERAGE_SAMPLES: f64 = 2000.0;
 
 /// The novelty detector that remembers incidents, and its state.
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
-pub struct Incidents {
+pub struct IncidentDetector {
     sensitivity: Sensitivity,
     novelty: Novelty,
     incidents: VecDeque<RememberedIncident>,
@@ -66,14 +68,14 @@ struct RememberedIncident {
     recurrences: f64,
 }
 
-impl Incidents {
+impl IncidentDetector {
     /// Creates a detector that has seen no samples.
     #[must_use]
     pub fn new(sensitivity: Sensitivity) -> Self {
         Self { sensitivity, ..Self::default() }
     }
 
-    pub(super) const fn novelty(&self) -> &Novelty {
+    pub(super) const fn novelty_detector(&self) -> &Novelty {
         &self.novelty
     }
 
@@ -103,7 +105,7 @@ impl Incidents {
             });
         }
         let usual = self.usual_distance.mean();
-        self.usual_distance.push(distance, AVERAGING_SAMPLES);
+        self.usual_distance.push(distance, MOVING_AVERAGE_SAMPLES);
         let verdict = novel.map_or(DetectorVerdict::QUIET, |(strength, explanation)| {
             DetectorVerdict::new(strength / threshold_factor(self.sensitivity), explanation)
         });
@@ -151,7 +153,7 @@ impl Incidents {
 impl RememberedIncident {
     fn is_valid(&self) -> bool {
         let Self { value, tolerance, samples_since_match: _, matching_samples, recurrences } = *self;
-        is_plausible(value)
+        has_plausible_magnitude(value)
             && is_plausible_non_negative(tolerance)
             && matching_samples < MAX_INCIDENT_SAMPLES
             && (0.0..MAX_RECURRENCES).contains(&recurrences)
@@ -160,7 +162,7 @@ impl RememberedIncident {
 
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
-impl Incidents {
+impl IncidentDetector {
     pub fn look(&mut self, sample: SeriesSample) -> DetectorVerdict {
         self.observe(sample)
     }

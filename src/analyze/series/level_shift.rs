@@ -1,14 +1,14 @@
 //! Detects a lasting change in level, using a two-sided CUSUM of clipped, scaled deviations. A single spike
 //! is not a shift. Invariant: no value adds more than [`MAX_DEVIATION_RATIO`] to a sum, so a finding takes at
-//! least [`THRESHOLD`] / [`MAX_DEVIATION_RATIO`] samples.
+//! least [`CUSUM_THRESHOLD`] / [`MAX_DEVIATION_RATIO`] samples.
 //!
-//! - **SHIFT-1** The reference level and the usual deviation are plain means over the first [`WARM_UP`]
-//!   samples. After that they are moving averages over [`AVERAGING_SAMPLES`] samples, updated only with
-//!   clipped deviations. If the whole history fits a straight line, the reference level is that line's
-//!   prediction, so a trend is not a shift.
-//! - **SHIFT-2** The sums are S+ = max(0, S+ + z - [`SLACK`]), and likewise S- with -z (Page 1954), where z
-//!   is the deviation divided by the usual deviation. The strength is the larger sum divided by
-//!   [`THRESHOLD`].
+//! - **SHIFT-1** The reference level and the usual deviation are plain means over the first
+//!   [`WARM_UP_SAMPLES`] samples. After that they are moving averages over [`MOVING_AVERAGE_SAMPLES`]
+//!   samples, updated only with clipped deviations. If the whole history fits a straight line, the reference
+//!   level is that line's prediction, so a trend is not a shift.
+//! - **SHIFT-2** The sums are S+ = max(0, S+ + z - [`CUSUM_SLACK`]), and likewise S- with -z (Page 1954),
+//!   where z is the deviation divided by the usual deviation. The strength is the larger sum divided by
+//!   [`CUSUM_THRESHOLD`].
 //! - **SHIFT-3** A finding reports the previous level, the time at which its sum was last 0, and the mean
 //!   since then. The reference level then restarts at that mean, and the sums restart at 0.
 //! - **SHIFT-4** A shift to a level that the series has had [`VISITS_UNTIL_LEVEL_IS_NORMAL`] times before is
@@ -22,7 +22,7 @@ use super::{
     explanation::{Anomaly, Explanation},
     line::LinearTrend,
     sample::{
-        DetectorVerdict, FINDING_THRESHOLD, MAX_COUNT, SeriesSample, count_to_f64, is_plausible,
+        DetectorVerdict, FINDING_THRESHOLD, MAX_COUNT, SeriesSample, count_to_f64, has_plausible_magnitude,
         is_plausible_non_negative,
     },
 };
@@ -30,17 +30,17 @@ use quorate_types::UnixMillis;
 
 /// The number of samples that train the detector without producing findings, both initially and after each
 /// shift.
-pub(super) const WARM_UP: u64 = 300;
+pub(super) const WARM_UP_SAMPLES: u64 = 300;
 /// The length, in samples, of the moving average that gives the baseline level against which shifts are
 /// detected.
-const AVERAGING_SAMPLES: f64 = 1000.0;
+const MOVING_AVERAGE_SAMPLES: f64 = 1000.0;
 /// The cap on one sample's deviation from the baseline level, as a multiple of the series' typical deviation.
 const MAX_DEVIATION_RATIO: f64 = 4.0;
 /// The CUSUM slack parameter, in multiples of the series' typical deviation from its baseline level. Only
 /// deviations larger than this increase a cumulative sum. Seasonality and noise stay below it on average.
-const SLACK: f64 = 1.5;
+const CUSUM_SLACK: f64 = 1.5;
 /// The cumulative sum at which a finding is reported.
-const THRESHOLD: f64 = 60.0;
+const CUSUM_THRESHOLD: f64 = 60.0;
 
 /// The maximum number of earlier levels that are remembered.
 const MAX_PAST_LEVELS: usize = 24;
@@ -84,7 +84,7 @@ impl LevelShift {
     /// Creates a detector that has seen no samples.
     #[must_use]
     pub const fn new() -> Self {
-        const EMPTY: CumulativeSum =
+        const EMPTY_SUM: CumulativeSum =
             CumulativeSum { sum: 0.0, value_total: 0.0, value_count: 0, since: None };
         let past_levels = VecDeque::new();
         Self {
@@ -92,14 +92,14 @@ impl LevelShift {
             line: LinearTrend::new(),
             usual_deviation: 0.0,
             samples: 0,
-            up: EMPTY,
-            down: EMPTY,
+            up: EMPTY_SUM,
+            down: EMPTY_SUM,
             past_levels,
         }
     }
 
     /// Returns the number of samples that the detector has learned from.
-    pub(super) const fn samples(&self) -> u64 {
+    pub(super) const fn sample_count(&self) -> u64 {
         self.samples
     }
 
@@ -114,7 +114,7 @@ impl LevelShift {
         let level = self.line.prediction().unwrap_or(self.level);
         self.line.push(value);
         let deviation = value - level;
-        if self.samples <= WARM_UP {
+        if self.samples <= WARM_UP_SAMPLES {
             // SHIFT-1.
             let weight = 1.0 / count_to_f64(self.samples);
             self.level = level + weight * deviation;
@@ -130,7 +130,7 @@ impl LevelShift {
         let since = side.since.unwrap_or(sample.at);
         let to = side.value_total / count_to_f64(side.value_count.max(1));
         let verdict = DetectorVerdict::new(
-            side.sum / THRESHOLD,
+            side.sum / CUSUM_THRESHOLD,
             Explanation { seen: Anomaly::Shift { from: level, to }, since },
         );
         if verdict.score >= FINDING_THRESHOLD {
@@ -152,32 +152,34 @@ impl LevelShift {
             }
         } else {
             // SHIFT-1.
-            self.level = level + scaled * usual_deviation / AVERAGING_SAMPLES;
+            self.level = level + scaled * usual_deviation / MOVING_AVERAGE_SAMPLES;
             self.usual_deviation +=
-                (scaled.abs() * usual_deviation - self.usual_deviation) / AVERAGING_SAMPLES;
+                (scaled.abs() * usual_deviation - self.usual_deviation) / MOVING_AVERAGE_SAMPLES;
         }
         verdict
     }
 
     pub(super) fn is_valid(&self) -> bool {
         let Self { level, line, usual_deviation, samples, up, down, past_levels } = self;
-        is_plausible(*level)
+        has_plausible_magnitude(*level)
             && line.is_valid()
             && is_plausible_non_negative(*usual_deviation)
             && *samples < MAX_COUNT
             && [up, down].into_iter().all(CumulativeSum::is_valid)
             && past_levels.len() <= MAX_PAST_LEVELS
-            && past_levels.iter().copied().all(is_plausible)
+            && past_levels.iter().copied().all(has_plausible_magnitude)
     }
 }
 
 impl CumulativeSum {
     fn is_valid(&self) -> bool {
-        is_plausible_non_negative(self.sum) && is_plausible(self.value_total) && self.value_count < MAX_COUNT
+        is_plausible_non_negative(self.sum)
+            && has_plausible_magnitude(self.value_total)
+            && self.value_count < MAX_COUNT
     }
 
     fn push(&mut self, scaled: f64, at: UnixMillis, value: f64) {
-        let sum = self.sum + scaled - SLACK;
+        let sum = self.sum + scaled - CUSUM_SLACK;
         if sum <= 0.0 {
             *self = Self::default();
             return;

@@ -7,7 +7,7 @@
 //! - **LIMIT-2** A trend counts only if the line explains at least half of the variance.
 //! - **LIMIT-3** The strength is the warning horizon divided by the time until the limit is reached. A level
 //!   past the limit has the maximum strength.
-//! - **LIMIT-4** The first [`WARM_UP`] samples only train the detector.
+//! - **LIMIT-4** The first [`WARM_UP_SAMPLES`] samples only train the detector.
 //! - **LIMIT-5** `since` is the time of the first finding in a run of consecutive findings.
 
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -15,7 +15,8 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use super::{
     explanation::{Anomaly, Explanation},
     sample::{
-        DetectorVerdict, FINDING_THRESHOLD, SeriesSample, is_plausible, is_plausible_non_negative, seconds,
+        DetectorVerdict, FINDING_THRESHOLD, SeriesSample, duration_to_seconds, has_plausible_magnitude,
+        is_plausible_non_negative,
     },
 };
 use quorate_types::{Millis, Quantity, UnixMillis};
@@ -23,7 +24,7 @@ use quorate_types::{Millis, Quantity, UnixMillis};
 /// The factor by which a sample's weight decays with each later sample.
 const WEIGHT_DECAY: f64 = 0.99;
 /// The number of initial samples that train the detector without producing findings.
-pub(super) const WARM_UP: u64 = 60;
+pub(super) const WARM_UP_SAMPLES: u64 = 60;
 /// The default for how far in advance the detector warns that a series will reach a limit. It leaves an
 /// operator enough time to respond.
 pub const DEFAULT_HORIZON: Millis = Millis::from_secs(4 * 60 * 60);
@@ -55,7 +56,7 @@ impl LimitForecast {
     /// Creates a detector that reports when a rising series will reach `limit` within `within`.
     #[must_use]
     pub fn new(limit: Quantity, within: Millis) -> Self {
-        Self::from_floats(limit.to_f64(), seconds(within) / 3600.0)
+        Self::from_floats(limit.to_f64(), duration_to_seconds(within) / 3600.0)
     }
 
     fn from_floats(limit: f64, within_hours: f64) -> Self {
@@ -70,7 +71,7 @@ impl LimitForecast {
     }
 
     /// Returns the number of samples that the detector has learned from.
-    pub(super) const fn samples(&self) -> u64 {
+    pub(super) const fn sample_count(&self) -> u64 {
         self.samples
     }
 
@@ -82,13 +83,14 @@ impl LimitForecast {
     /// Scores the next sample and learns from it.
     pub fn observe(&mut self, sample: SeriesSample) -> DetectorVerdict {
         let value = sample.value.to_f64();
-        let span = self.last_sample_at.map_or(0.0, |last| seconds(sample.at.since(last)) / 3600.0);
+        let span =
+            self.last_sample_at.map_or(0.0, |last| duration_to_seconds(sample.at.since(last)) / 3600.0);
         self.last_sample_at = Some(sample.at);
         self.samples = self.samples.saturating_add(1);
         self.sums.advance_time(span);
         self.sums.add(value - self.limit);
         // LIMIT-4.
-        if self.samples <= WARM_UP {
+        if self.samples <= WARM_UP_SAMPLES {
             return DetectorVerdict::QUIET;
         }
         let Some((below, hours)) = self.time_to_limit(value) else {
@@ -119,10 +121,10 @@ impl LimitForecast {
     pub(super) fn is_valid(&self) -> bool {
         let Self { limit, within_hours, last_sample_at: _, samples: _, sums, found_since: _ } = self;
         let RegressionSums { w, t, v, tt, tv, vv } = *sums;
-        is_plausible(*limit)
+        has_plausible_magnitude(*limit)
             && is_plausible_non_negative(*within_hours)
             && is_plausible_non_negative(w)
-            && [t, v, tt, tv, vv].into_iter().all(is_plausible)
+            && [t, v, tt, tv, vv].into_iter().all(has_plausible_magnitude)
     }
 
     /// Returns the level relative to the limit and the hours until the limit is reached, or `None` if there

@@ -5,7 +5,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use super::sample::{MAX_COUNT, count_to_f64, is_plausible};
+use super::sample::{MAX_COUNT, count_to_f64, has_plausible_magnitude};
 
 /// The maximum number of blocks of consecutive values into which the history is divided.
 const MAX_BLOCKS: usize = 32;
@@ -72,11 +72,12 @@ impl LinearTrend {
 
     pub(super) fn is_valid(&self) -> bool {
         let Self { block_size, means, sum, values_in_block, values, fit } = self;
-        let fits = fit.is_none_or(|fit| is_plausible(fit.start) && is_plausible(fit.slope));
+        let fits =
+            fit.is_none_or(|fit| has_plausible_magnitude(fit.start) && has_plausible_magnitude(fit.slope));
         (INITIAL_BLOCK_SIZE..MAX_COUNT).contains(block_size)
             && means.len() < MAX_BLOCKS
-            && means.iter().copied().all(is_plausible)
-            && is_plausible(*sum)
+            && means.iter().copied().all(has_plausible_magnitude)
+            && has_plausible_magnitude(*sum)
             && values_in_block < block_size
             && *values < MAX_COUNT
             && fits

@@ -41,7 +41,7 @@ mod stall;
 pub use burn_rate::{BurnRate, InvalidObjective};
 pub use explanation::{Anomaly, Explanation};
 pub use holt::Holt;
-pub use incidents::Incidents;
+pub use incidents::IncidentDetector;
 pub use level_shift::LevelShift;
 pub use limit::{DEFAULT_HORIZON, LimitForecast};
 pub use novelty::Novelty;
@@ -72,7 +72,7 @@ pub enum SeriesDetector {
     /// Detects a counter that has stopped rising.
     Stall(Stall),
     /// Detects the same anomalies as `Novelty`, and also repeats of earlier incidents.
-    Incidents(Box<Incidents>),
+    Incidents(Box<IncidentDetector>),
     /// Detects a value that is unusually far from the level of the series.
     Outlier(Box<Outlier>),
     /// Detects a value that has stopped changing.
@@ -167,12 +167,12 @@ impl DetectionMethod {
     #[must_use]
     pub const fn warm_up_samples(self) -> u64 {
         match self {
-            Self::Novelty => novelty::WARM_UP,
-            Self::Outlier => outlier::WARM_UP,
-            Self::LevelShift => level_shift::WARM_UP,
+            Self::Novelty => novelty::WARM_UP_SAMPLES,
+            Self::Outlier => outlier::WARM_UP_SAMPLES,
+            Self::LevelShift => level_shift::WARM_UP_SAMPLES,
             Self::BurnRate => 0,
-            Self::Limit => limit::WARM_UP,
-            Self::Stall => stall::WARM_UP,
+            Self::Limit => limit::WARM_UP_SAMPLES,
+            Self::Stall => stall::WARM_UP_COMPLETIONS,
         }
     }
 
@@ -216,14 +216,17 @@ impl SeriesDetector {
     /// Returns the reason why the detector cannot produce findings yet, if any. Returns `None` before the
     /// first sample.
     pub(crate) fn not_ready_reason(&self) -> Option<DetectorNotReady> {
-        let novelty = |novelty: &Novelty| (novelty.samples(), novelty::WARM_UP, novelty.is_constant());
+        let novelty =
+            |novelty: &Novelty| (novelty.sample_count(), novelty::WARM_UP_SAMPLES, novelty.is_constant());
         let (samples, of, is_constant) = match self {
             Self::Novelty(detector) => novelty(detector),
-            Self::Incidents(detector) => novelty(detector.novelty()),
-            Self::Outlier(detector) => (detector.samples(), outlier::WARM_UP, false),
-            Self::LevelShift(detector) => (detector.samples(), level_shift::WARM_UP, false),
-            Self::Limit(detector) => (detector.samples(), limit::WARM_UP, false),
-            Self::Stall(detector) | Self::Frozen(detector) => (detector.completions(), stall::WARM_UP, false),
+            Self::Incidents(detector) => novelty(detector.novelty_detector()),
+            Self::Outlier(detector) => (detector.sample_count(), outlier::WARM_UP_SAMPLES, false),
+            Self::LevelShift(detector) => (detector.sample_count(), level_shift::WARM_UP_SAMPLES, false),
+            Self::Limit(detector) => (detector.sample_count(), limit::WARM_UP_SAMPLES, false),
+            Self::Stall(detector) | Self::Frozen(detector) => {
+                (detector.completion_count(), stall::WARM_UP_COMPLETIONS, false)
+            }
             Self::Holt(_) | Self::Range(_) | Self::BurnRate(_) => return None,
         };
         // Planning already reports a series that has no samples at all. However, a queue can be stalled from

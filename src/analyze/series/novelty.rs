@@ -9,7 +9,7 @@
 //! - **NOVELTY-2** A pair is added to the history after a delay of [`HISTORY_DELAY_SAMPLES`] samples, so that
 //!   the start of an anomaly does not make the rest of it look familiar. The history is quantised, initially
 //!   to 1% of the range so far and later more coarsely.
-//! - **NOVELTY-3** The first [`WARM_UP`] samples only train the detector.
+//! - **NOVELTY-3** The first [`WARM_UP_SAMPLES`] samples only train the detector.
 //! - **NOVELTY-4** The strength is (distance - usual distance) / (3 * usual distance + range / 100 + 0.3 *
 //!   usual step). After n samples it is multiplied by n / (n + 100), because a short history is unreliable.
 //!   The usual distance is a moving average over [`DISTANCE_AVERAGING_SAMPLES`] samples. The usual step is
@@ -21,9 +21,9 @@
 //! - **NOVELTY-6** A series with a linear history reaches new values all the time, so a value keeps its
 //!   strength only if it is also far from that line. It keeps none of it at up to 4 times the usual distance
 //!   from the line, and all of it at 6 times.
-//! - **NOVELTY-7** Frequent behaviour is not reported: a finding needs [`PEAK_FACTOR`] times the distance
-//!   that ten recent blocks of samples have reached. This stops alarms on autocorrelated noise, or on a rate
-//!   that switches between levels.
+//! - **NOVELTY-7** Frequent behaviour is not reported: a finding needs [`PEAK_THRESHOLD_FACTOR`] times the
+//!   distance that ten recent blocks of samples have reached. This stops alarms on autocorrelated noise, or
+//!   on a rate that switches between levels.
 //!
 //! Comparing recent values with all earlier ones at two scales is common in nearest-neighbour detectors such
 //! as KNN-CAD. The choice of pair, the quantisation and the calibration are specific to this implementation.
@@ -38,7 +38,8 @@ use super::{
     peaks::PeakDistances,
     ring::MeanRingBuffer,
     sample::{
-        DetectorVerdict, MAX_COUNT, SeriesSample, count_to_f64, is_plausible, is_plausible_non_negative,
+        DetectorVerdict, MAX_COUNT, SeriesSample, count_to_f64, has_plausible_magnitude,
+        is_plausible_non_negative,
     },
 };
 use quorate_types::UnixMillis;
@@ -51,7 +52,7 @@ const LONG_MEAN_WEIGHT: f64 = 0.5;
 /// The delay, in samples, before a (value, long-term mean) pair is added to the history.
 const HISTORY_DELAY_SAMPLES: usize = 40;
 /// The number of initial samples that train the detector without producing findings.
-pub(super) const WARM_UP: u64 = 170;
+pub(super) const WARM_UP_SAMPLES: u64 = 170;
 /// The fixed part of the cooldown after an alarm, in samples. The cooldown also grows by a fraction of the
 /// number of samples seen so far.
 const COOLDOWN_SAMPLES: f64 = 80.0;
@@ -74,14 +75,14 @@ const STEP_AVERAGING_SAMPLES: f64 = 2000.0;
 const LINE_AVERAGING_SAMPLES: f64 = 1000.0;
 /// The resolution at which the detector stores earlier values, as a fraction of the range of values so far.
 /// It is also the smallest unit of distance used to score an anomaly (NOVELTY-4).
-const RESOLUTION: f64 = 0.01;
+const RESOLUTION_FRACTION: f64 = 0.01;
 /// The anomaly strength (NOVELTY-4) at which a finding is reported. It is tuned so that anomaly-free series
 /// produce fewer than three alarms per 10,000 samples.
-const THRESHOLD: f64 = 0.5;
+const STRENGTH_THRESHOLD: f64 = 0.5;
 
 /// The factor that suppresses findings for frequent behaviour (NOVELTY-7). A sample's distance from all
 /// earlier samples must be at least this many times the distance that recent samples have often reached.
-const PEAK_FACTOR: f64 = 2.0;
+const PEAK_THRESHOLD_FACTOR: f64 = 2.0;
 
 /// The novelty detector and its state.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
@@ -93,7 +94,7 @@ pub struct Novelty {
     history: PairHistory,
     delayed_pairs: VecDeque<ValueMeanPair>,
     step: MovingMean,
-    usual_distance: UsualDistance,
+    usual_distance: MeanNeighborDistance,
     peaks: PeakDistances,
     alarm: LastNoveltyAlarm,
 }
@@ -117,7 +118,7 @@ pub(super) struct MovingMean {
 
 /// The decaying average of the distance to the nearest earlier (value, long-term mean) pair.
 #[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
-struct UsualDistance {
+struct MeanNeighborDistance {
     sum: f64,
     weight: f64,
 }
@@ -154,7 +155,7 @@ struct NoveltyInputs {
 
 impl Novelty {
     /// Returns the number of samples that the detector has learned from.
-    pub(super) fn samples(&self) -> u64 {
+    pub(super) fn sample_count(&self) -> u64 {
         self.summary.map_or(0, |seen| seen.samples)
     }
 
@@ -174,7 +175,7 @@ impl Novelty {
             history: PairHistory::new(),
             delayed_pairs: VecDeque::new(),
             step: MovingMean { values: 0.0, mean: 0.0 },
-            usual_distance: UsualDistance { sum: 0.0, weight: 0.0 },
+            usual_distance: MeanNeighborDistance { sum: 0.0, weight: 0.0 },
             peaks: PeakDistances::new(),
             alarm: LastNoveltyAlarm { strength: 0.0, age: None },
         }
@@ -222,7 +223,7 @@ impl Novelty {
         let distance = self.history.distance_to_nearest(pair);
         let range = (seen.high - seen.low).max(1e-12);
         // NOVELTY-3.
-        let is_known = before.samples >= WARM_UP;
+        let is_known = before.samples >= WARM_UP_SAMPLES;
         let look = NoveltyInputs {
             samples: before.samples,
             distance,
@@ -238,7 +239,7 @@ impl Novelty {
         self.delayed_pairs.push_back(pair);
         if self.delayed_pairs.len() > HISTORY_DELAY_SAMPLES {
             let joins = self.delayed_pairs.pop_front().expect("the queue is longer than the lag");
-            self.history.add(joins, RESOLUTION * range);
+            self.history.add(joins, RESOLUTION_FRACTION * range);
         }
         found
     }
@@ -274,9 +275,9 @@ impl Novelty {
         let NoveltyInputs { samples, distance, range, trend_factor, value, mean } = look;
         // NOVELTY-4.
         let usual = self.usual_distance.mean();
-        let unit = (3.0 * usual + RESOLUTION * range + 0.3 * self.step.mean).max(1e-12);
+        let unit = (3.0 * usual + RESOLUTION_FRACTION * range + 0.3 * self.step.mean).max(1e-12);
         // NOVELTY-7.
-        let unit = unit.max(PEAK_FACTOR * self.peaks.frequent_distance() / THRESHOLD);
+        let unit = unit.max(PEAK_THRESHOLD_FACTOR * self.peaks.frequent_distance() / STRENGTH_THRESHOLD);
         let known = count_to_f64(samples) / (count_to_f64(samples) + 100.0);
         // NOVELTY-6.
         let strength = (distance - usual).max(0.0) / unit * known * trend_factor;
@@ -286,7 +287,7 @@ impl Novelty {
         }
         self.alarm = LastNoveltyAlarm { strength, age: Some(0) };
         let seen = Anomaly::Novel { value, mean, distance, usual };
-        Some((strength / THRESHOLD, Explanation { seen, since: at }))
+        Some((strength / STRENGTH_THRESHOLD, Explanation { seen, since: at }))
     }
 
     /// Updates the trend line, and returns a factor from 0 to 1 that reduces the anomaly strength of a value
@@ -321,7 +322,9 @@ fn value_mean_pair(value: f64, mean: f64) -> ValueMeanPair {
 impl RunningSummary {
     fn is_valid(self) -> bool {
         let Self { first, last, low, high, samples } = self;
-        [first, last, low, high].into_iter().all(is_plausible) && low <= high && samples < MAX_COUNT
+        [first, last, low, high].into_iter().all(has_plausible_magnitude)
+            && low <= high
+            && samples < MAX_COUNT
     }
 }
 
@@ -340,7 +343,7 @@ impl MovingMean {
     }
 }
 
-impl UsualDistance {
+impl MeanNeighborDistance {
     fn push(&mut self, distance: f64) {
         self.sum = self.sum * DISTANCE_DECAY + distance;
         self.weight = self.weight * DISTANCE_DECAY + 1.0;

@@ -2,20 +2,20 @@
 //! unusual for its time of day. Invariant: the detector does not learn from outliers, so it also reports the
 //! next similar one.
 //!
-//! - **OUTLIER-1** The level is smoothed with the factor [`LEVEL_SMOOTHING`]. The first [`WARM_UP`] samples
-//!   only train the detector.
+//! - **OUTLIER-1** The level is smoothed with the factor [`LEVEL_SMOOTHING`]. The first [`WARM_UP_SAMPLES`]
+//!   samples only train the detector.
 //! - **OUTLIER-2** The usual distance is the one that only one in [`TAIL_DIVISOR`] of the last
 //!   [`MAX_DISTANCES`] distances from the level exceeds, on the wider side. It is at least
-//!   [`MIN_FRACTION_OF_LARGEST`] times the largest distance, and is recomputed every [`RECOMPUTE_EVERY`]
-//!   samples. If all values were equal, it is a millionth of the level.
-//! - **OUTLIER-3** The strength is the distance divided by [`THRESHOLD`] times the usual distance. To ignore
-//!   daily patterns, it is capped by the distance, in usual distances, to the values of the last
-//!   [`HISTORY_DAYS`] days within an hour of the same time of day.
-//! - **OUTLIER-4** The detector does not learn from outliers. After [`NEW_NORMAL_AFTER`] consecutive
+//!   [`MIN_FRACTION_OF_LARGEST`] times the largest distance, and is recomputed every
+//!   [`RECOMPUTE_INTERVAL_SAMPLES`] samples. If all values were equal, it is a millionth of the level.
+//! - **OUTLIER-3** The strength is the distance divided by [`DEVIATION_THRESHOLD_FACTOR`] times the usual
+//!   distance. To ignore daily patterns, it is capped by the distance, in usual distances, to the values of
+//!   the last [`HISTORY_DAYS`] days within an hour of the same time of day.
+//! - **OUTLIER-4** The detector does not learn from outliers. After [`OUTLIERS_UNTIL_NEW_NORMAL`] consecutive
 //!   outliers, it accepts the value as the new normal and restarts from there.
-//! - **OUTLIER-5** Frequent outliers are not reported: a finding needs [`THRESHOLD`] times the distance of
-//!   the [`FREQUENT_FINDINGS`]th largest recent finding. These distances decay with a half-life of about
-//!   3,500 samples.
+//! - **OUTLIER-5** Frequent outliers are not reported: a finding needs [`DEVIATION_THRESHOLD_FACTOR`] times
+//!   the distance of the [`FREQUENT_FINDING_COUNT`]th largest recent finding. These distances decay with a
+//!   half-life of about 3,500 samples.
 //! - **OUTLIER-6** A finding lasts until the value is back within half the distance that starts one.
 //!   Otherwise an incident near the threshold would produce many findings, and the detector would learn from
 //!   the values between them.
@@ -33,8 +33,8 @@ use std::collections::VecDeque;
 use super::{
     explanation::{Anomaly, Explanation},
     sample::{
-        DetectorVerdict, MAX_COUNT, SeriesSample, count_to_f64, is_plausible, is_plausible_non_negative,
-        threshold_factor,
+        DetectorVerdict, MAX_COUNT, SeriesSample, count_to_f64, has_plausible_magnitude,
+        is_plausible_non_negative, threshold_factor,
     },
 };
 use quorate_types::{Millis, Sensitivity, UnixMillis};
@@ -43,7 +43,7 @@ use quorate_types::{Millis, Sensitivity, UnixMillis};
 /// from.
 const LEVEL_SMOOTHING: f64 = 0.01;
 /// The number of initial samples that train the detector without producing findings.
-pub(super) const WARM_UP: u64 = 200;
+pub(super) const WARM_UP_SAMPLES: u64 = 200;
 /// The number of recent distances between a sample and the series' smoothed level that are stored.
 const MAX_DISTANCES: usize = 1000;
 /// Selects the quantile of recent deviations from the series' smoothed level that counts as the usual
@@ -53,19 +53,19 @@ const TAIL_DIVISOR: usize = 50;
 /// deviation.
 const MIN_FRACTION_OF_LARGEST: f64 = 0.25;
 /// The number of samples between recomputations of the usual distance from the series' level.
-const RECOMPUTE_EVERY: u64 = 16;
+const RECOMPUTE_INTERVAL_SAMPLES: u64 = 16;
 /// The threshold for a finding. A value must deviate from the series' smoothed level by this many times the
 /// usual deviation. It must also deviate this many times as far as recent findings often have (OUTLIER-5).
-const THRESHOLD: f64 = 2.0;
+const DEVIATION_THRESHOLD_FACTOR: f64 = 2.0;
 /// The number of days for which the detector stores each hour's minimum and maximum value.
 const HISTORY_DAYS: usize = 8;
-const HOURS: usize = 24;
+const HOURS_PER_DAY: usize = 24;
 const HOUR_MS: u64 = 3_600_000;
 /// The number of consecutive outliers after which the value is accepted as the new normal.
-const NEW_NORMAL_AFTER: u32 = 300;
+const OUTLIERS_UNTIL_NEW_NORMAL: u32 = 300;
 /// The number of recent findings that must have deviated from the series' level by a given amount before a
 /// deviation of that size counts as frequent (OUTLIER-5).
-const FREQUENT_FINDINGS: usize = 5;
+const FREQUENT_FINDING_COUNT: usize = 5;
 /// The per-sample decay factor for the stored sizes of earlier outliers.
 const PEAK_DECAY: f64 = 0.9998;
 /// The sampling interval at or above which a single outlier is reported immediately. In such a series, one
@@ -86,9 +86,9 @@ pub struct Outlier {
     distances: VecDeque<f32>,
     median_distance: f64,
     usual_distance: f64,
-    hourly_ranges: [VecDeque<HourlyRange>; HOURS],
+    hourly_ranges: [VecDeque<HourlyRange>; HOURS_PER_DAY],
     /// The distances from the series' smoothed level of the largest recent findings, largest first.
-    largest: [f64; FREQUENT_FINDINGS],
+    largest: [f64; FREQUENT_FINDING_COUNT],
     /// The number of consecutive outliers up to now, and the largest distance from the series' level among
     /// them.
     run: (u32, f64),
@@ -121,15 +121,15 @@ impl Outlier {
             distances: VecDeque::new(),
             median_distance: 0.0,
             usual_distance: 0.0,
-            hourly_ranges: [const { VecDeque::new() }; HOURS],
-            largest: [0.0; FREQUENT_FINDINGS],
+            hourly_ranges: [const { VecDeque::new() }; HOURS_PER_DAY],
+            largest: [0.0; FREQUENT_FINDING_COUNT],
             run: (0, 0.0),
             last_sample_at: UnixMillis::ZERO,
         }
     }
 
     /// Returns the number of samples that the detector has learned from.
-    pub(super) const fn samples(&self) -> u64 {
+    pub(super) const fn sample_count(&self) -> u64 {
         self.samples
     }
 
@@ -143,7 +143,7 @@ impl Outlier {
         let span = sample.at.since(std::mem::replace(&mut self.last_sample_at, sample.at));
         self.largest.iter_mut().for_each(|distance| *distance *= PEAK_DECAY);
         // OUTLIER-1.
-        if self.samples < WARM_UP {
+        if self.samples < WARM_UP_SAMPLES {
             self.learn(sample.at, value);
             return DetectorVerdict::QUIET;
         }
@@ -152,11 +152,12 @@ impl Outlier {
         // OUTLIER-2.
         let usual = self.usual_distance.max(1e-6 * (level.abs() + 1e-3));
         // OUTLIER-3 and OUTLIER-5.
-        let begins =
-            threshold_factor(self.sensitivity) * THRESHOLD * usual.max(self.largest[FREQUENT_FINDINGS - 1]);
+        let begins = threshold_factor(self.sensitivity)
+            * DEVIATION_THRESHOLD_FACTOR
+            * usual.max(self.largest[FREQUENT_FINDING_COUNT - 1]);
         // OUTLIER-6.
-        let least = if self.run.0 == 0 { begins } else { begins / THRESHOLD };
-        let came = self.nearest_at_time_of_day(sample.at, value);
+        let least = if self.run.0 == 0 { begins } else { begins / DEVIATION_THRESHOLD_FACTOR };
+        let came = self.nearest_value_at_time_of_day(sample.at, value);
         let strength =
             (distance / least).min(came.map_or(f64::INFINITY, |came| (value - came).abs() / usual));
         let predicted = came.filter(|came| (value - came).abs() < distance).unwrap_or(level);
@@ -170,7 +171,7 @@ impl Outlier {
         } else {
             // OUTLIER-4.
             self.run = (self.run.0 + 1, self.run.1.max(distance));
-            if self.run.0 == NEW_NORMAL_AFTER {
+            if self.run.0 == OUTLIERS_UNTIL_NEW_NORMAL {
                 self.end_outlier_run();
                 let (hourly_ranges, largest) = (std::mem::take(&mut self.hourly_ranges), self.largest);
                 *self = Self { hourly_ranges, largest, ..Self::new(self.sensitivity) };
@@ -197,15 +198,15 @@ impl Outlier {
             last_sample_at: _,
         } = self;
         let is_day = |day: &HourlyRange| day.low.is_finite() && day.high.is_finite();
-        is_plausible(*level)
+        has_plausible_magnitude(*level)
             && *samples < MAX_COUNT
             && distances.len() <= MAX_DISTANCES
             && distances.iter().all(|distance| distance.is_finite())
-            && is_plausible(*median_distance)
+            && has_plausible_magnitude(*median_distance)
             && is_plausible_non_negative(*usual_distance)
             && hourly_ranges.iter().all(|days| days.len() <= HISTORY_DAYS && days.iter().all(is_day))
             && largest.iter().copied().all(is_plausible_non_negative)
-            && run.0 < NEW_NORMAL_AFTER
+            && run.0 < OUTLIERS_UNTIL_NEW_NORMAL
             && is_plausible_non_negative(run.1)
     }
 
@@ -223,7 +224,7 @@ impl Outlier {
             self.distances.reserve_exact(MAX_DISTANCES);
         }
         self.distances.push_back(to_f32(distance));
-        if self.samples.is_multiple_of(RECOMPUTE_EVERY) {
+        if self.samples.is_multiple_of(RECOMPUTE_INTERVAL_SAMPLES) {
             self.update_usual_distance();
         }
         self.record_hourly_range(at, to_f32(value));
@@ -268,10 +269,11 @@ impl Outlier {
 
     /// Returns the value closest to `value` within the ranges that the series covered on earlier days, within
     /// an hour of the same time of day.
-    fn nearest_at_time_of_day(&self, at: UnixMillis, value: f64) -> Option<f64> {
+    fn nearest_value_at_time_of_day(&self, at: UnixMillis, value: f64) -> Option<f64> {
         let (hour, today) = hour_and_day(at);
-        let near =
-            [hour + HOURS - 1, hour, hour + 1].into_iter().flat_map(|hour| &self.hourly_ranges[hour % HOURS]);
+        let near = [hour + HOURS_PER_DAY - 1, hour, hour + 1]
+            .into_iter()
+            .flat_map(|hour| &self.hourly_ranges[hour % HOURS_PER_DAY]);
         let earlier = near.filter(|day| day.day != today);
         let came = earlier.map(|day| value.clamp(f64::from(day.low), f64::from(day.high)));
         came.min_by(|one, other| (value - one).abs().total_cmp(&(value - other).abs()))
@@ -290,8 +292,8 @@ impl Outlier {
 /// Returns the hour of the day and the day number, in UTC.
 fn hour_and_day(at: UnixMillis) -> (usize, u32) {
     let hours = at.as_millis() / HOUR_MS;
-    let day = u32::try_from(hours / HOURS as u64).unwrap_or(u32::MAX);
-    (usize::try_from(hours % HOURS as u64).expect("the hour is below 24"), day)
+    let day = u32::try_from(hours / HOURS_PER_DAY as u64).unwrap_or(u32::MAX);
+    (usize::try_from(hours % HOURS_PER_DAY as u64).expect("the hour is below 24"), day)
 }
 
 #[expect(

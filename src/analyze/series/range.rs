@@ -1,7 +1,7 @@
 //! The range detector: reports a value that lies outside the range of all earlier values by a fraction of
 //! that range. Invariant: the range only grows, so a level that stays outside it is reported once.
 //!
-//! - **RANGE-1** The first [`WARM_UP`] samples only train the detector.
+//! - **RANGE-1** The first [`WARM_UP_SAMPLES`] samples only train the detector.
 //! - **RANGE-2** The strength is the distance beyond the range, divided by a quarter of the range's width. If
 //!   the width is zero, any other value has the maximum strength.
 //! - **RANGE-3** Every value extends the range, including a value that is reported.
@@ -10,11 +10,11 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::{
     explanation::{Anomaly, Explanation},
-    sample::{DetectorVerdict, SeriesSample, is_plausible},
+    sample::{DetectorVerdict, SeriesSample, has_plausible_magnitude},
 };
 
 /// The number of initial samples that train the detector without producing findings.
-const WARM_UP: u64 = 300;
+const WARM_UP_SAMPLES: u64 = 300;
 /// How far a value must lie outside the range of all earlier values to be a finding, as a fraction of that
 /// range's width.
 const THRESHOLD_FRACTION: f64 = 0.25;
@@ -42,7 +42,7 @@ impl RangeDetector {
         self.samples = self.samples.saturating_add(1);
         let end = if value > high { high } else { low };
         // RANGE-1.
-        if self.samples <= WARM_UP || (low..=high).contains(&value) {
+        if self.samples <= WARM_UP_SAMPLES || (low..=high).contains(&value) {
             return DetectorVerdict::QUIET;
         }
         let (past, width) = ((value - end).abs(), high - low);
@@ -56,7 +56,9 @@ impl RangeDetector {
     }
 
     pub(super) fn is_valid(&self) -> bool {
-        self.range.is_none_or(|(low, high)| is_plausible(low) && is_plausible(high) && low <= high)
+        self.range.is_none_or(|(low, high)| {
+            has_plausible_magnitude(low) && has_plausible_magnitude(high) && low <= high
+        })
     }
 }
 

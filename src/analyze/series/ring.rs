@@ -3,7 +3,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use super::sample::is_plausible;
+use super::sample::has_plausible_magnitude;
 
 /// A fixed-capacity ring buffer of the most recent values, with their sum.
 #[derive(Clone, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
@@ -46,8 +46,8 @@ impl MeanRingBuffer {
             if full { self.next < capacity } else { self.next == 0 && self.values.len() < capacity as usize };
         self.capacity == capacity
             && turns
-            && is_plausible(self.sum)
-            && self.values.iter().copied().all(is_plausible)
+            && has_plausible_magnitude(self.sum)
+            && self.values.iter().copied().all(has_plausible_magnitude)
     }
 
     /// Returns the mean of the stored values, or zero if the buffer is empty.

@@ -60,7 +60,7 @@ pub(super) const MAX_COUNT: u64 = 1 << 53;
 /// Returns whether a number in a detector's state is small enough to have come from real samples. Sample
 /// values are below 2 * 10^29. The largest numbers that a detector stores are sums of a few thousand squared
 /// values, each multiplied by a squared time in hours.
-pub(super) fn is_plausible(number: f64) -> bool {
+pub(super) fn has_plausible_magnitude(number: f64) -> bool {
     number.abs() < 1e90
 }
 
@@ -72,7 +72,7 @@ pub(super) fn is_plausible_non_negative(number: f64) -> bool {
 
 /// Converts a duration to seconds.
 #[expect(clippy::cast_precision_loss, reason = "durations below 285,000 years are exact to the millisecond")]
-pub(super) const fn seconds(span: Millis) -> f64 {
+pub(super) const fn duration_to_seconds(span: Millis) -> f64 {
     span.as_millis() as f64 / 1000.0
 }
 

@@ -6,23 +6,23 @@
 //! - **STALL-2** The usual interval between completions is the longest one seen, decaying by 1% with each
 //!   completion. Intervals without a backlog are ignored.
 //! - **STALL-3** The strength is the time since the last completion, or since work started waiting, divided
-//!   by [`THRESHOLD`] times the usual interval. `since` is the start of that time.
-//! - **STALL-4** The first [`WARM_UP`] completions only train the detector.
+//!   by [`STALL_THRESHOLD_FACTOR`] times the usual interval. `since` is the start of that time.
+//! - **STALL-4** The first [`WARM_UP_COMPLETIONS`] completions only train the detector.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::{
     explanation::{Anomaly, Explanation},
-    sample::{DetectorVerdict, SeriesSample, is_plausible_non_negative, seconds},
+    sample::{DetectorVerdict, SeriesSample, duration_to_seconds, is_plausible_non_negative},
 };
 use quorate_types::{Quantity, UnixMillis};
 
 /// The threshold for a finding, as a multiple of the usual interval between completions.
-const THRESHOLD: f64 = 3.0;
+const STALL_THRESHOLD_FACTOR: f64 = 3.0;
 /// The factor by which the usual interval decays with each completion.
 const INTERVAL_DECAY: f64 = 0.99;
 /// The number of initial completions that train the detector without producing findings.
-pub(super) const WARM_UP: u64 = 20;
+pub(super) const WARM_UP_COMPLETIONS: u64 = 20;
 
 /// Whether any work is waiting in a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +60,7 @@ impl Stall {
     }
 
     /// Returns the number of completions that the detector has learned from.
-    pub(super) const fn completions(&self) -> u64 {
+    pub(super) const fn completion_count(&self) -> u64 {
         self.completions
     }
 
@@ -97,7 +97,7 @@ impl Stall {
             BacklogState::Waiting => self.waiting_since = waited.or(Some(at)),
         }
         let since = waited.unwrap_or(at);
-        let silent = seconds(at.since(since));
+        let silent = duration_to_seconds(at.since(since));
         if completed == CompletionState::Some {
             self.completions = self.completions.saturating_add(1);
             self.waiting_since = Some(at);
@@ -108,12 +108,15 @@ impl Stall {
             return DetectorVerdict::QUIET;
         }
         // STALL-4.
-        if self.completions < WARM_UP || self.usual_interval_s <= 0.0 {
+        if self.completions < WARM_UP_COMPLETIONS || self.usual_interval_s <= 0.0 {
             return DetectorVerdict::QUIET;
         }
         // STALL-3.
         let seen = Anomaly::Stalled { silent, usual: self.usual_interval_s };
-        DetectorVerdict::new(silent / (THRESHOLD * self.usual_interval_s), Explanation { seen, since })
+        DetectorVerdict::new(
+            silent / (STALL_THRESHOLD_FACTOR * self.usual_interval_s),
+            Explanation { seen, since },
+        )
     }
 
     /// Restarts the waiting time, because work may have completed during the missed samples.

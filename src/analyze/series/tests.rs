@@ -4,22 +4,22 @@
 mod services;
 
 use super::{
-    Anomaly, BacklogState, BurnRate, DEFAULT_HORIZON, DetectorVerdict, FINDING_THRESHOLD, Holt, Incidents,
-    LevelShift, LimitForecast, MAX_STATE_BYTES, Novelty, Outlier, RangeDetector, SeriesDetector,
-    SeriesSample, Stall,
+    Anomaly, BacklogState, BurnRate, DEFAULT_HORIZON, DetectorVerdict, FINDING_THRESHOLD, Holt,
+    IncidentDetector, LevelShift, LimitForecast, MAX_STATE_BYTES, Novelty, Outlier, RangeDetector,
+    SeriesDetector, SeriesSample, Stall,
     clean::{CleanSamples, CleanSeries},
 };
 use quorate_types::{Digest, Hasher, Quantity, Sensitivity, UnixMillis};
 
 const SERIES_LENGTH: usize = 10_000;
-const FIVE_MINUTES: u64 = 300_000;
+const FIVE_MINUTES_MS: u64 = 300_000;
 
 fn quantity(value: f64) -> Quantity {
     Quantity::from_f64(value).expect("the value is in range")
 }
 
 fn sample_at(index: u64, value: f64) -> SeriesSample {
-    SeriesSample { at: UnixMillis::new(1_700_000_000_000 + FIVE_MINUTES * index), value: quantity(value) }
+    SeriesSample { at: UnixMillis::new(1_700_000_000_000 + FIVE_MINUTES_MS * index), value: quantity(value) }
 }
 
 /// Returns a new detector of each kind, with its name.
@@ -191,7 +191,7 @@ fn a_single_outlier_is_reported_only_if_it_is_extreme_or_followed_by_another() {
 }
 
 #[test]
-fn one_rare_event_is_not_an_outlier_and_several_at_once_are() {
+fn a_burst_of_rare_events_is_an_outlier_but_a_single_event_is_not() {
     let events = |index| if index == 1000 { 4.0 } else { f64::from(u8::from(index % 97 == 50)) };
     assert_eq!(finding_indexes("outlier", (0..2000).map(|index| sample_at(index, events(index)))), [1000]);
 }
@@ -205,7 +205,7 @@ fn a_higher_sensitivity_produces_more_findings() {
     };
     type DetectorConstructor = fn(Sensitivity) -> SeriesDetector;
     let of: [DetectorConstructor; 2] = [
-        |sensitivity| SeriesDetector::Incidents(Box::new(Incidents::new(sensitivity))),
+        |sensitivity| SeriesDetector::Incidents(Box::new(IncidentDetector::new(sensitivity))),
         |sensitivity| SeriesDetector::Outlier(Box::new(Outlier::new(sensitivity))),
     ];
     for detector in of {
@@ -284,20 +284,20 @@ fn final_burn_finding(steps: ErrorRatioPhases) -> Option<(f64, f64)> {
 
 #[test]
 fn a_burn_rate_finding_needs_a_high_rate_in_both_the_long_and_the_short_window() {
-    const DAY: u64 = 24 * 60;
+    const DAY_MINUTES: u64 = 24 * 60;
     let table: [(ErrorRatioPhases, Option<(f64, f64)>); 7] = [
-        (&[(DAY, 0.0)], None),
+        (&[(DAY_MINUTES, 0.0)], None),
         // Twenty times the budget for 75 minutes.
-        (&[(DAY, 0.0), (DAY + 75, 0.020)], Some((14.4, 1.0))),
+        (&[(DAY_MINUTES, 0.0), (DAY_MINUTES + 75, 0.020)], Some((14.4, 1.0))),
         // The same burst followed by ten minutes without errors, which clears the short window.
-        (&[(DAY, 0.0), (DAY + 75, 0.020), (DAY + 85, 0.0)], None),
+        (&[(DAY_MINUTES, 0.0), (DAY_MINUTES + 75, 0.020), (DAY_MINUTES + 85, 0.0)], None),
         // A five-minute spike affects only the short window.
-        (&[(DAY, 0.0), (DAY + 5, 0.020)], None),
+        (&[(DAY_MINUTES, 0.0), (DAY_MINUTES + 5, 0.020)], None),
         // Eight times the budget for seven hours.
-        (&[(DAY, 0.0), (DAY + 420, 0.008)], Some((6.0, 6.0))),
+        (&[(DAY_MINUTES, 0.0), (DAY_MINUTES + 420, 0.008)], Some((6.0, 6.0))),
         // 1.5 times the budget: only the three-day window detects this, and only once it is full.
-        (&[(2 * DAY, 0.0015)], None),
-        (&[(4 * DAY, 0.0015)], Some((1.0, 72.0))),
+        (&[(2 * DAY_MINUTES, 0.0015)], None),
+        (&[(4 * DAY_MINUTES, 0.0015)], Some((1.0, 72.0))),
     ];
     for (steps, expected) in table {
         assert_eq!(final_burn_finding(steps), expected, "{steps:?}");

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
 
 use super::{
-    OperatorClient, OperatorClientError, StatusPart, SubmitResponse, error_messages, find_agreed, post,
+    OperatorClient, OperatorClientError, StatusPart, SubmitResponse, error_messages, find_agreed_value, post,
 };
 use crate::status::StatusSnapshot;
 use quorate_documents::root::VerifiedRoot;
@@ -28,7 +28,7 @@ impl OperatorClient {
     ///
     /// # Errors
     /// Returns [`OperatorClientError::NoAgreement`] if too few replicas agree.
-    pub async fn conduct(
+    pub async fn await_conduct(
         &self,
         root: &VerifiedRoot,
         is_awaited: impl Fn(&ConductOverview) -> bool,
@@ -60,10 +60,10 @@ impl OperatorClient {
         let (needed, mut found) = (self.agreement_threshold(root), None);
         let mut answers = self.poll_status(part);
         while answers.next(&mut progress).await {
-            let statuses = answers.read(|status| Some(status.clone()));
+            let statuses = answers.filter_map_responses(|status| Some(status.clone()));
             let overviews = statuses.iter().map(|statuses| statuses.conduct.as_ref());
             let overviews: Vec<_> = overviews.filter(|overview| overview.is_none_or(&is_awaited)).collect();
-            let overview = find_agreed(&overviews, needed).map(|(overview, _)| overview.cloned());
+            let overview = find_agreed_value(&overviews, needed).map(|(overview, _)| overview.cloned());
             let have_all_answered = answers.latest.len() == self.replica_count();
             let is_hopeless = statuses.len() + answers.pending_count(statuses.len()) < needed;
             found = overview.or(found.map(|(earlier, _)| earlier)).map(|overview| (overview, statuses));
@@ -79,7 +79,7 @@ impl OperatorClient {
     ///
     /// # Errors
     /// Returns [`OperatorClientError::NoAgreement`] if too few of those replicas agree.
-    pub async fn conduct_after(
+    pub async fn conduct_after_request(
         &self,
         root: &VerifiedRoot,
         (key, counter): (KeyId, u64),
@@ -88,9 +88,10 @@ impl OperatorClient {
         let needed = self.agreement_threshold(root);
         let mut answers = self.poll_status(StatusPart::Summary);
         while answers.next(&mut progress).await {
-            let statuses = answers
-                .read(|status| (*status.counters.get(&key)? >= counter).then_some(status.conduct.clone()?));
-            if let Some((overview, _)) = find_agreed(&statuses, needed) {
+            let statuses = answers.filter_map_responses(|status| {
+                (*status.counters.get(&key)? >= counter).then_some(status.conduct.clone()?)
+            });
+            if let Some((overview, _)) = find_agreed_value(&statuses, needed) {
                 return Ok(overview.clone());
             }
         }
@@ -108,10 +109,10 @@ impl OperatorClient {
         root: &VerifiedRoot,
         mut progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<VerifiedCase, OperatorClientError> {
-        let needed = root.committee().size().one_honest();
+        let needed = root.committee().size().weak_quorum();
         let mut answers = self.poll(&format!("/v1/replicas/{replica}/case"), 0);
         while answers.next(&mut progress).await {
-            let statuses = answers.read(|answer| Some(answer.body.to_vec()));
+            let statuses = answers.filter_map_responses(|answer| Some(answer.body.to_vec()));
             if let Some(case) =
                 VerifiedCase::combine_envelopes(statuses.iter().map(Vec::as_slice), root.committee())
             {
@@ -156,6 +157,24 @@ impl OperatorClient {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl OperatorClient {
+    pub async fn conduct(
+        &self,
+        root: &VerifiedRoot,
+        is_awaited: impl Fn(&ConductOverview) -> bool,
+        progress: impl FnMut(&str, &SubmitResponse),
+    ) -> Result<(Option<ConductOverview>, Vec<StatusSnapshot>), OperatorClientError> {
+        self.await_conduct(root, is_awaited, progress).await
+    }
+
+    pub async fn conduct_after(
+        &self,
+        root: &VerifiedRoot,
+        (key, counter): (KeyId, u64),
+        progress: impl FnMut(&str, &SubmitResponse),
+    ) -> Result<ConductOverview, OperatorClientError> {
+        self.conduct_after_request(root, (key, counter), progress).await
+    }
+
     #[must_use]
     pub fn extended(&self, by: Duration) -> Self {
         self.with_extended_deadline(by)

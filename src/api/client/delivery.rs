@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, time::Duration};
 use tokio::{sync::mpsc, task::JoinSet};
 
 use super::{
-    CommittedRequest, MAX_RESPONSE_BYTES, OperatorClient, OperatorClientError, POLL_INTERVAL,
-    RESPONSE_TIMEOUT, SubmitResponse, WAIT_SECONDS, error_messages, find_agreed, get, submit,
+    CommittedRequest, LONG_POLL_SECONDS, MAX_RESPONSE_BYTES, OperatorClient, OperatorClientError,
+    POLL_INTERVAL, RESPONSE_TIMEOUT, SubmitResponse, error_messages, find_agreed_value, get, submit,
 };
 use crate::{RequestEffect, RequestOutcome};
 use quorate_documents::root::VerifiedRoot;
@@ -24,7 +24,7 @@ impl OperatorClient {
     /// # Errors
     /// Returns [`OperatorClientError::Refused`], [`OperatorClientError::Unanswered`] or
     /// [`OperatorClientError::NotCommitted`].
-    pub async fn deliver(
+    pub async fn deliver_request(
         &self,
         envelope: &Envelope,
         digest: Digest,
@@ -53,11 +53,11 @@ impl OperatorClient {
                 DeliveryUpdate::Outcome(outcome) => drop(outcomes.insert(index, outcome)),
             }
             let reported: Vec<RequestOutcome> = outcomes.values().cloned().collect();
-            if let Some((outcome, confirmed_by)) = find_agreed(&reported, enough) {
+            if let Some((outcome, confirmed_by)) = find_agreed_value(&reported, enough) {
                 return outcome_to_result(outcome, confirmed_by);
             }
             if reported.len() == self.replica_count()
-                && let Some(known) = agree_on_effect(&reported, enough)
+                && let Some(known) = find_agreed_outcome(&reported, enough)
             {
                 return known;
             }
@@ -69,7 +69,7 @@ impl OperatorClient {
             }
         }
         let reported: Vec<RequestOutcome> = outcomes.into_values().collect();
-        if let Some(known) = agree_on_effect(&reported, enough) {
+        if let Some(known) = find_agreed_outcome(&reported, enough) {
             return known;
         }
         let taken = handed.values().filter(|response| **response == SubmitResponse::Taken).count();
@@ -110,9 +110,9 @@ impl RequestDelivery {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let timeout = RESPONSE_TIMEOUT + Duration::from_secs(WAIT_SECONDS);
+        let timeout = RESPONSE_TIMEOUT + Duration::from_secs(LONG_POLL_SECONDS);
         let bounds = ResponseLimits { timeout, body_bytes: MAX_RESPONSE_BYTES };
-        let address = format!("{}/v1/operator-requests/{}?wait={WAIT_SECONDS}", self.url, self.digest);
+        let address = format!("{}/v1/operator-requests/{}?wait={LONG_POLL_SECONDS}", self.url, self.digest);
         loop {
             let answer = get(&self.client, &self.breaker, &self.url, &address, bounds).await;
             let outcome = answer.ok().and_then(|answer| serde_json::from_slice(&answer.body).ok());
@@ -148,13 +148,27 @@ fn outcome_to_result(
 
 /// Returns a result if enough replicas agree on whether an operator's request took effect. The replicas need
 /// not agree on other details, because some may no longer store the block that contains the request.
-fn agree_on_effect(
+fn find_agreed_outcome(
     reported: &[RequestOutcome],
     enough: usize,
 ) -> Option<Result<CommittedRequest, OperatorClientError>> {
     let effects: Vec<bool> = reported.iter().map(|reported| reported.outcome.took_effect()).collect();
-    let (took_effect, confirmed_by) = find_agreed(&effects, enough)?;
+    let (took_effect, confirmed_by) = find_agreed_value(&effects, enough)?;
     let one = reported.iter().find(|reported| reported.outcome.took_effect() == *took_effect)?;
     let outcome = RequestEffect::OrderedBefore { took_effect: *took_effect };
     Some(outcome_to_result(&RequestOutcome { height: None, outcome, ..one.clone() }, confirmed_by))
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl OperatorClient {
+    pub async fn deliver(
+        &self,
+        envelope: &Envelope,
+        digest: Digest,
+        root: &VerifiedRoot,
+        progress: impl FnMut(&str, &SubmitResponse),
+    ) -> Result<CommittedRequest, OperatorClientError> {
+        self.deliver_request(envelope, digest, root, progress).await
+    }
 }

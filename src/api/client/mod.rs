@@ -56,7 +56,7 @@ use quorate_types::{
 /// The timeout for one response from a replica, in addition to any long-poll wait.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a replica holds a long-poll request before it responds without a result, in seconds.
-const WAIT_SECONDS: u64 = 2;
+const LONG_POLL_SECONDS: u64 = 2;
 /// The delay between two polls of one replica. It prevents a busy loop when the replica responds immediately.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The retry limits for a replica that did not respond or could not accept a request. The backoff is short
@@ -144,24 +144,24 @@ impl OperatorClientError {
     /// Returns whether the request was rejected because its replay-protection counter was too low. The same
     /// operator key had already signed a request with an equal or higher counter.
     #[must_use]
-    pub fn is_old_counter(&self) -> bool {
-        matches!(self, Self::Refused(reasons) if reasons.iter().any(|reason| is_old_counter(reason)))
+    pub fn is_stale_counter_error(&self) -> bool {
+        matches!(self, Self::Refused(reasons) if reasons.iter().any(|reason| is_stale_counter_error(reason)))
     }
 }
 
 impl SubmitResponse {
     /// Returns whether the replica rejected the request because its replay-protection counter was too low.
     /// The same operator key had already signed a request with an equal or higher counter. See
-    /// [`OperatorClientError::is_old_counter`].
+    /// [`OperatorClientError::is_stale_counter_error`].
     #[must_use]
-    pub fn is_old_counter(&self) -> bool {
-        matches!(self, Self::Refused(reason) if is_old_counter(reason))
+    pub fn is_stale_counter_error(&self) -> bool {
+        matches!(self, Self::Refused(reason) if is_stale_counter_error(reason))
     }
 }
 
 /// Returns whether `reason` says that a request's counter was too low. Error responses have no error code, so
 /// this matches the start of the message, which is the same in every release.
-fn is_old_counter(reason: &str) -> bool {
+fn is_stale_counter_error(reason: &str) -> bool {
     reason.starts_with("its counter ") && reason.contains(" is not above ")
 }
 
@@ -248,7 +248,7 @@ impl OperatorClient {
     /// Returns the number of replicas that must agree: f+1, so that at least one is honest, or all replicas
     /// that the client queries if there are fewer.
     fn agreement_threshold(&self, root: &VerifiedRoot) -> usize {
-        root.committee().size().one_honest().min(self.replica_count())
+        root.committee().size().weak_quorum().min(self.replica_count())
     }
 
     /// Fetches the root of epoch 1, as served by more than half of the given replicas. Calls `progress` for
@@ -256,15 +256,15 @@ impl OperatorClient {
     ///
     /// # Errors
     /// Returns [`OperatorClientError::Root`] as soon as no root can reach a majority.
-    pub async fn root(
+    pub async fn fetch_first_root(
         &self,
         mut progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<ServedRoot, OperatorClientError> {
         let majority = self.replica_count() / 2 + 1;
         let mut answers = self.poll("/v1/roots/1", 0);
         while answers.next(&mut progress).await {
-            let roots = answers.read(|answer| VerifiedRoot::verify_first(&answer.body).ok());
-            if let Some((root, served_by)) = find_agreed(&roots, majority) {
+            let roots = answers.filter_map_responses(|answer| VerifiedRoot::verify_first(&answer.body).ok());
+            if let Some((root, served_by)) = find_agreed_value(&roots, majority) {
                 return Ok(ServedRoot { root: root.clone(), served_by });
             }
             let most = roots.iter().map(|one| count_equal(one, &roots)).max().unwrap_or(0);
@@ -285,7 +285,7 @@ impl OperatorClient {
     ///
     /// # Errors
     /// Returns [`OperatorClientError::NoAgreement`] or [`OperatorClientError::UnknownTarget`].
-    pub async fn active_stops(
+    pub async fn fetch_active_stops(
         &self,
         targets: &TargetSelection,
         root: &VerifiedRoot,
@@ -310,7 +310,7 @@ impl OperatorClient {
     ///
     /// # Errors
     /// Returns [`OperatorClientError::NoAgreement`] if too few replicas agree.
-    pub async fn agents(
+    pub async fn fetch_agent_keys(
         &self,
         root: &VerifiedRoot,
         progress: impl FnMut(&str, &SubmitResponse),
@@ -325,7 +325,7 @@ impl OperatorClient {
     ///
     /// # Errors
     /// Returns [`OperatorClientError::NoAgreement`] if too few replicas agree.
-    pub async fn awaiting_plans(
+    pub async fn fetch_pending_plans(
         &self,
         root: &VerifiedRoot,
         progress: impl FnMut(&str, &SubmitResponse),
@@ -353,7 +353,7 @@ impl OperatorClient {
     ///
     /// # Errors
     /// Returns [`OperatorClientError::NoPlan`] if no replica serves the plan before the deadline.
-    pub async fn plan(
+    pub async fn fetch_pending_plan(
         &self,
         awaiting: &AwaitingPlan,
         roots: &Roots,
@@ -362,7 +362,7 @@ impl OperatorClient {
         let before = seq.number().saturating_sub(1);
         let mut answers = self.poll(&format!("/v1/plans?target={target}&after={before}"), 0);
         while answers.next(|_, _| {}).await {
-            let served = answers.read(|answer| Some(parse_certified_plans(answer, roots)));
+            let served = answers.filter_map_responses(|answer| Some(parse_certified_plans(answer, roots)));
             if let Some(found) = served.into_iter().flatten().find(|served| served.digest() == *plan) {
                 return Ok(found);
             }
@@ -377,7 +377,7 @@ impl OperatorClient {
     ///
     /// # Errors
     /// Returns [`OperatorClientError::NoAgreement`] if too few replicas respond.
-    pub async fn counter_and_time(
+    pub async fn fetch_counter_and_time(
         &self,
         key: KeyId,
         root: &VerifiedRoot,
@@ -387,7 +387,7 @@ impl OperatorClient {
         let (needed, enough) = (size.quorum().min(self.replica_count()), self.agreement_threshold(root));
         let mut answers = self.poll_status(StatusPart::Summary);
         while answers.next(&mut progress).await {
-            let response: Vec<&StatusSnapshot> = answers.read(Some);
+            let response: Vec<&StatusSnapshot> = answers.filter_map_responses(Some);
             if response.len() >= needed
                 || (response.len() >= enough && answers.pending_count(response.len()) == 0)
             {
@@ -419,8 +419,8 @@ impl OperatorClient {
     ) -> Result<(T, usize), OperatorClientError> {
         let needed = self.agreement_threshold(root);
         while answers.next(&mut progress).await {
-            let response = answers.read(|answer| Some(part(answer)));
-            if let Some((part, confirmed_by)) = find_agreed(&response, needed) {
+            let response = answers.filter_map_responses(|answer| Some(part(answer)));
+            if let Some((part, confirmed_by)) = find_agreed_value(&response, needed) {
                 return Ok((part.clone(), confirmed_by));
             }
             if response.len() + answers.pending_count(response.len()) < needed {
@@ -435,17 +435,17 @@ impl OperatorClient {
     ///
     /// # Errors
     /// Returns [`OperatorClientError::NoAgreement`] if that does not happen before the deadline.
-    pub async fn policies(
+    pub async fn await_policies(
         &self,
         root: &VerifiedRoot,
         is_awaited: impl Fn(&ServedPolicies) -> bool,
         mut progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<ServedPolicies, OperatorClientError> {
         let needed = self.agreement_threshold(root);
-        let mut answers = self.poll_with(PageReader::policies);
+        let mut answers = self.poll_replicas_with(PageReader::fetch_policies);
         while answers.next(&mut progress).await {
-            let response = answers.read(|served| is_awaited(served).then_some(served));
-            if let Some((served, _)) = find_agreed(&response, needed) {
+            let response = answers.filter_map_responses(|served| is_awaited(served).then_some(served));
+            if let Some((served, _)) = find_agreed_value(&response, needed) {
                 return Ok(ServedPolicies::clone(served));
             }
         }
@@ -489,8 +489,9 @@ impl OperatorClient {
             head.document().shard == mark.shard && head.document().number >= mark.number
         };
         while answers.next(|_, _| {}).await {
-            let served =
-                answers.read(|answer| Some(parse_certified_heads(answer, root).into_iter().find(is_awaited)));
+            let served = answers.filter_map_responses(|answer| {
+                Some(parse_certified_heads(answer, root).into_iter().find(is_awaited))
+            });
             let answered = served.len();
             let head = served.into_iter().flatten().next();
             if head.is_some() || may_not_exist && answered >= self.agreement_threshold(root) {
@@ -507,14 +508,14 @@ impl OperatorClient {
             body_bytes: MAX_RESPONSE_BYTES,
         };
         let path: Arc<str> = path.into();
-        self.poll_with(move |reader| {
+        self.poll_replicas_with(move |reader| {
             let path = Arc::clone(&path);
             async move { reader.get(&path, bounds).await }
         })
     }
 
     /// Polls every replica like [`Self::poll`], for a result that may need several requests.
-    fn poll_with<T: Send + 'static, F: Future<Output = Result<T, SubmitResponse>> + Send>(
+    fn poll_replicas_with<T: Send + 'static, F: Future<Output = Result<T, SubmitResponse>> + Send>(
         &self,
         read: impl Fn(PageReader) -> F + Clone + Send + 'static,
     ) -> ReplicaResponses<T> {
@@ -561,7 +562,7 @@ impl<A> ReplicaResponses<A> {
     }
 
     /// Applies `read` to each replica's latest successful response, and returns the results that are `Some`.
-    fn read<'a, T>(&'a self, read: impl Fn(&'a A) -> Option<T>) -> Vec<T> {
+    fn filter_map_responses<'a, T>(&'a self, read: impl Fn(&'a A) -> Option<T>) -> Vec<T> {
         self.latest.values().filter_map(|response| read(response.as_ref().ok()?)).collect()
     }
 
@@ -587,7 +588,7 @@ impl<A> ReplicaResponses<A> {
 }
 
 /// Returns a value that occurs at least `enough` times, and its count.
-fn find_agreed<T: PartialEq>(response: &[T], enough: usize) -> Option<(&T, usize)> {
+fn find_agreed_value<T: PartialEq>(response: &[T], enough: usize) -> Option<(&T, usize)> {
     response.iter().map(|one| (one, count_equal(one, response))).find(|(_, times)| *times >= enough)
 }
 
@@ -710,6 +711,47 @@ fn deduplicate_messages(mut words: Vec<String>) -> Vec<String> {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl OperatorClient {
+    pub async fn root(
+        &self,
+        progress: impl FnMut(&str, &SubmitResponse),
+    ) -> Result<ServedRoot, OperatorClientError> {
+        self.fetch_first_root(progress).await
+    }
+
+    pub async fn agents(
+        &self,
+        root: &VerifiedRoot,
+        progress: impl FnMut(&str, &SubmitResponse),
+    ) -> Result<BTreeMap<TargetId, Vec<KeyId>>, OperatorClientError> {
+        self.fetch_agent_keys(root, progress).await
+    }
+
+    pub async fn plan(
+        &self,
+        awaiting: &AwaitingPlan,
+        roots: &Roots,
+    ) -> Result<Certified<Plan>, OperatorClientError> {
+        self.fetch_pending_plan(awaiting, roots).await
+    }
+
+    pub async fn counter_and_time(
+        &self,
+        key: KeyId,
+        root: &VerifiedRoot,
+        progress: impl FnMut(&str, &SubmitResponse),
+    ) -> Result<(u64, UnixMillis), OperatorClientError> {
+        self.fetch_counter_and_time(key, root, progress).await
+    }
+
+    pub async fn policies(
+        &self,
+        root: &VerifiedRoot,
+        is_awaited: impl Fn(&ServedPolicies) -> bool,
+        progress: impl FnMut(&str, &SubmitResponse),
+    ) -> Result<ServedPolicies, OperatorClientError> {
+        self.await_policies(root, is_awaited, progress).await
+    }
+
     #[must_use]
     pub fn given(&self) -> usize {
         self.replica_count()
@@ -721,7 +763,7 @@ impl OperatorClient {
         root: &VerifiedRoot,
         progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<ActiveStops, OperatorClientError> {
-        self.active_stops(targets, root, progress).await
+        self.fetch_active_stops(targets, root, progress).await
     }
 
     pub async fn awaiting(
@@ -729,7 +771,7 @@ impl OperatorClient {
         root: &VerifiedRoot,
         progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<Vec<AwaitingPlan>, OperatorClientError> {
-        self.awaiting_plans(root, progress).await
+        self.fetch_pending_plans(root, progress).await
     }
 }
 

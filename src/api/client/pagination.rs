@@ -58,7 +58,7 @@ impl OperatorClient {
     /// # Errors
     /// Returns [`OperatorClientError::NoAgreement`] if too few replicas agree, or if they run an earlier
     /// release.
-    pub async fn removed_targets(
+    pub async fn fetch_removed_targets(
         &self,
         names: &BTreeSet<&TargetId>,
         root: &VerifiedRoot,
@@ -68,14 +68,19 @@ impl OperatorClient {
             removed.iter().filter(|target| names.contains(&target.id)).cloned().collect()
         };
         Ok(client
-            .await_agreement(client.poll_with(PageReader::removed_targets), root, |_, _| {}, named)
+            .await_agreement(
+                client.poll_replicas_with(PageReader::fetch_removed_targets),
+                root,
+                |_, _| {},
+                named,
+            )
             .await?
             .0)
     }
 
     /// Polls every replica for a part of its status.
     pub(super) fn poll_status(&self, part: StatusPart) -> ReplicaResponses<StatusSnapshot> {
-        self.poll_with(move |reader| reader.status(part.clone()))
+        self.poll_replicas_with(move |reader| reader.fetch_status(part.clone()))
     }
 }
 
@@ -119,7 +124,7 @@ impl PageReader {
         })
     }
 
-    async fn status(mut self, part: StatusPart) -> Result<StatusSnapshot, SubmitResponse> {
+    async fn fetch_status(mut self, part: StatusPart) -> Result<StatusSnapshot, SubmitResponse> {
         let mut status: StatusSnapshot = match self.fetch_json("/v1/status/summary", PAGE_LIMITS).await {
             Err(SubmitResponse::Refused(_)) => {
                 return self.fetch_json("/v1/status", UNPAGED_RESPONSE_LIMITS).await;
@@ -149,7 +154,7 @@ impl PageReader {
         Ok(status)
     }
 
-    async fn removed_targets(mut self) -> Result<Vec<Target>, SubmitResponse> {
+    async fn fetch_removed_targets(mut self) -> Result<Vec<Target>, SubmitResponse> {
         let (mut removed, mut query) = (Vec::new(), Some(String::new()));
         while let Some(cursor) = query {
             let page: RemovedPage =
@@ -160,7 +165,7 @@ impl PageReader {
         Ok(removed)
     }
 
-    pub(super) async fn policies(mut self) -> Result<ServedPolicies, SubmitResponse> {
+    pub(super) async fn fetch_policies(mut self) -> Result<ServedPolicies, SubmitResponse> {
         let mut page: PoliciesPage = match self.fetch_json("/v1/policies/text", PAGE_LIMITS).await {
             Err(SubmitResponse::Refused(_)) => {
                 return self.fetch_json("/v1/policies", UNPAGED_RESPONSE_LIMITS).await;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     OperatorClient, OperatorClientError, StatusPart, SubmitResponse, count_equal, error_messages,
-    find_agreed, post,
+    find_agreed_value, post,
 };
 use crate::{
     OutdatedAgents,
@@ -31,10 +31,10 @@ pub struct ClusterTopology {
 impl OperatorClient {
     /// Returns the chain of roots from `pinned` to the newest root that more than half of the given replicas
     /// serve.
-    pub async fn roots_after(&self, pinned: VerifiedRoot) -> Roots {
+    pub async fn fetch_root_chain(&self, pinned: VerifiedRoot) -> Roots {
         let (majority, mut roots) = (self.replica_count() / 2 + 1, Roots::new(pinned));
         loop {
-            let newest = roots.newest();
+            let newest = roots.newest_root();
             let next = newest.committee().epoch().next();
             let mut answers = self.poll(&format!("/v1/roots/{next}"), 0);
             let mut found = None;
@@ -42,8 +42,8 @@ impl OperatorClient {
                 let read = |answer: &HttpResponse| {
                     VerifiedRoot::verify_successor(newest.as_predecessor(), &answer.body).ok()
                 };
-                let served = answers.read(read);
-                found = find_agreed(&served, majority).map(|(root, _)| root.clone());
+                let served = answers.filter_map_responses(read);
+                found = find_agreed_value(&served, majority).map(|(root, _)| root.clone());
                 let most = served.iter().map(|one| count_equal(one, &served)).max().unwrap_or(0);
                 if most + answers.pending_count(served.len()) < majority {
                     break;
@@ -144,7 +144,7 @@ impl OperatorClient {
                 let served = Envelope::from_json(&answer.body).ok()?;
                 (Digest::of(served.unverified_body()) == root.committee().root()).then_some(())
             };
-            let served_by = answers.read(is_it).len();
+            let served_by = answers.filter_map_responses(is_it).len();
             // Replicas that have left the committee no longer respond, so the root may never reach a majority
             // of the given replicas.
             let all_that_answer = answers.latest.len() == self.replica_count()
@@ -163,10 +163,11 @@ impl OperatorClient {
     /// The result is marked `complete` if a quorum of replicas have each run long enough to have seen all
     /// agents that poll them. That is sufficient because a working agent polls at least one replica in every
     /// quorum.
-    pub async fn outdated_agents(&self, root: &VerifiedRoot, rules: u32) -> OutdatedAgents {
+    pub async fn fetch_outdated_agents(&self, root: &VerifiedRoot, rules: u32) -> OutdatedAgents {
         let mut answers = self.poll(&format!("/v1/outdated-agents?rules={rules}"), 0);
         while answers.latest.len() < self.replica_count() && answers.next(|_, _| {}).await {}
-        let all: Vec<OutdatedAgents> = answers.read(|answer| serde_json::from_slice(&answer.body).ok());
+        let all: Vec<OutdatedAgents> =
+            answers.filter_map_responses(|answer| serde_json::from_slice(&answer.body).ok());
         let targets: BTreeSet<&TargetId> = all.iter().flat_map(|one| &one.targets).collect();
         OutdatedAgents {
             count: all.iter().map(|one| one.count).fold(targets.len(), usize::max),
@@ -177,7 +178,7 @@ impl OperatorClient {
     }
 
     /// Fetches the replicas' peer addresses, and the targets whose agent has not contacted any replica.
-    pub async fn topology(
+    pub async fn fetch_topology(
         &self,
         root: &VerifiedRoot,
         mut progress: impl FnMut(&str, &SubmitResponse),
@@ -187,7 +188,7 @@ impl OperatorClient {
         let mut addresses = vec![String::new(); size];
         let mut has_agent = BTreeMap::new();
         while answers.next(&mut progress).await {
-            let response: Vec<&StatusSnapshot> = answers.read(Some);
+            let response: Vec<&StatusSnapshot> = answers.filter_map_responses(Some);
             for line in response.iter().flat_map(|response| &response.targets) {
                 *has_agent.entry(line.target.clone()).or_insert(false) |= line.agent_asked_ms.is_some();
             }
@@ -238,11 +239,15 @@ fn parse_root_response(
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl OperatorClient {
+    pub async fn roots_after(&self, pinned: VerifiedRoot) -> Roots {
+        self.fetch_root_chain(pinned).await
+    }
+
     pub async fn surroundings(
         &self,
         root: &VerifiedRoot,
         progress: impl FnMut(&str, &SubmitResponse),
     ) -> ClusterTopology {
-        self.topology(root, progress).await
+        self.fetch_topology(root, progress).await
     }
 }

@@ -21,7 +21,7 @@ use quorate_runtime::http::client::{HttpClient, HttpError, ResponseLimits};
 use quorate_types::{CycleNumber, Digest, Envelope, Epoch, MAX_ENVELOPE_BYTES, TargetId, from_strict_json};
 
 /// The request timeout. An operator is waiting for the response, so a slower replica counts as down.
-const TIMEOUT: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// The size limit for the status of a relay or an agent, which has a few hundred bytes per replica and
 /// target.
 const MAX_STATUS_BYTES: usize = 64 * 1024 * 1024;
@@ -94,14 +94,18 @@ impl ReplicaClient {
     pub async fn status(&self) -> Result<StatusSnapshot, ReplicaClientError> {
         // The status of a large fleet takes seconds. A small request first detects a replica that is down
         // within the usual timeout. Any response will do, because earlier releases lack this route.
-        let probe = ResponseLimits { timeout: TIMEOUT, body_bytes: super::MAX_RESPONSE_BYTES };
+        let probe = ResponseLimits { timeout: REQUEST_TIMEOUT, body_bytes: super::MAX_RESPONSE_BYTES };
         self.client.get(&format!("{}/v1/status/summary", self.url), probe).await?;
         self.fetch_status_with_limit(UNPAGED_RESPONSE_LIMITS).await
     }
 
     /// Fetches the status as another type. Relays and agents serve their own formats at the same path.
-    pub async fn status_as<T: DeserializeOwned>(&self) -> Result<T, ReplicaClientError> {
-        self.fetch_status_with_limit(ResponseLimits { timeout: TIMEOUT, body_bytes: MAX_STATUS_BYTES }).await
+    pub async fn fetch_status_as<T: DeserializeOwned>(&self) -> Result<T, ReplicaClientError> {
+        self.fetch_status_with_limit(ResponseLimits {
+            timeout: REQUEST_TIMEOUT,
+            body_bytes: MAX_STATUS_BYTES,
+        })
+        .await
     }
 
     async fn fetch_status_with_limit<T: DeserializeOwned>(
@@ -116,14 +120,18 @@ impl ReplicaClient {
     }
 
     /// Fetches the newest head of every shard.
-    pub async fn heads(&self) -> Result<Vec<Envelope>, ReplicaClientError> {
+    pub async fn fetch_heads(&self) -> Result<Vec<Envelope>, ReplicaClientError> {
         let Heads { heads } =
             self.fetch_json("/v1/heads", super::MAX_RESPONSE_BYTES, UNEXPECTED_RESPONSE_PREFIX).await?;
         Ok(heads)
     }
 
     /// Fetches the newest `limit` plans of a target.
-    pub async fn plans(&self, target: &TargetId, limit: usize) -> Result<PlanHistory, ReplicaClientError> {
+    pub async fn fetch_plans(
+        &self,
+        target: &TargetId,
+        limit: usize,
+    ) -> Result<PlanHistory, ReplicaClientError> {
         let PlanHistory { mut plans, unavailable } =
             match self.fetch_plan_pages_backwards(target, limit).await {
                 // Earlier releases reject the parameter `before`.
@@ -197,7 +205,7 @@ impl ReplicaClient {
 
     /// Fetches, for every policy in shadow mode, the newest plan that it would have issued. The API calls
     /// these plans advice.
-    pub async fn advice(&self) -> Result<Vec<Envelope>, ReplicaClientError> {
+    pub async fn fetch_shadow_plans(&self) -> Result<Vec<Envelope>, ReplicaClientError> {
         #[derive(Deserialize)]
         struct ShadowPlanList {
             advice: Vec<ShadowPlanEntry>,
@@ -216,7 +224,7 @@ impl ReplicaClient {
     ///
     /// # Errors
     /// [`ReplicaClientError`] if the request fails.
-    pub async fn root(&self, epoch: Epoch) -> Result<Option<Vec<u8>>, ReplicaClientError> {
+    pub async fn fetch_root(&self, epoch: Epoch) -> Result<Option<Vec<u8>>, ReplicaClientError> {
         match self.get(&format!("/v1/roots/{epoch}"), MAX_ENVELOPE_BYTES).await {
             Err(ReplicaClientError::Status { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
             fetched => fetched.map(Some),
@@ -224,28 +232,28 @@ impl ReplicaClient {
     }
 
     /// Fetches the bytes of an evidence bundle.
-    pub async fn bundle(&self, digest: Digest) -> Result<Vec<u8>, ReplicaClientError> {
+    pub async fn fetch_bundle(&self, digest: Digest) -> Result<Vec<u8>, ReplicaClientError> {
         self.get(&format!("/v1/bundles/{digest}"), MAX_BUNDLE_BYTES).await
     }
 
     /// Fetches the policies in force.
-    pub async fn policies(&self) -> Result<ServedPolicies, ReplicaClientError> {
+    pub async fn fetch_policies(&self) -> Result<ServedPolicies, ReplicaClientError> {
         self.fetch_json("/v1/policies", MAX_SERIES_LIST_BYTES, "").await
     }
 
     /// Fetches the series that the replica has received recently.
-    pub async fn series(&self) -> Result<SeriesList, ReplicaClientError> {
+    pub async fn fetch_series(&self) -> Result<SeriesList, ReplicaClientError> {
         self.fetch_json("/v1/series", MAX_SERIES_LIST_BYTES, "").await
     }
 
     /// Fetches the list of proven protocol violations by replicas.
-    pub async fn offences(&self) -> Result<ProvenOffences, ReplicaClientError> {
+    pub async fn fetch_offences(&self) -> Result<ProvenOffences, ReplicaClientError> {
         self.fetch_json("/v1/evidence", MAX_EVIDENCE_LIST_BYTES, "the response is not a list of evidence: ")
             .await
     }
 
     /// Fetches the proof of one protocol violation, exactly as the replica serves it.
-    pub async fn evidence(&self, digest: Digest) -> Result<String, ReplicaClientError> {
+    pub async fn fetch_evidence(&self, digest: Digest) -> Result<String, ReplicaClientError> {
         let path = format!("/v1/evidence/{digest}");
         let body = self.get(&path, MAX_EVIDENCE_DOCUMENT_BYTES).await?;
         String::from_utf8(body)
@@ -254,7 +262,7 @@ impl ReplicaClient {
 
     /// Fetches the raw body at `path`, which may have at most `body_bytes` bytes.
     pub async fn get(&self, path: &str, body_bytes: usize) -> Result<Vec<u8>, ReplicaClientError> {
-        self.fetch(path, ResponseLimits { timeout: TIMEOUT, body_bytes }, 300).await
+        self.fetch(path, ResponseLimits { timeout: REQUEST_TIMEOUT, body_bytes }, 300).await
     }
 
     /// Sends the request. An error quotes the first `quoted_chars` characters of the response.
@@ -294,5 +302,33 @@ impl ReplicaClient {
             address: format!("{}{path}", self.url),
             problem: format!("{prefix}{error}"),
         }
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ReplicaClient {
+    pub async fn advice(&self) -> Result<Vec<Envelope>, ReplicaClientError> {
+        self.fetch_shadow_plans().await
+    }
+
+    pub async fn root(&self, epoch: Epoch) -> Result<Option<Vec<u8>>, ReplicaClientError> {
+        self.fetch_root(epoch).await
+    }
+
+    pub async fn bundle(&self, digest: Digest) -> Result<Vec<u8>, ReplicaClientError> {
+        self.fetch_bundle(digest).await
+    }
+
+    pub async fn policies(&self) -> Result<ServedPolicies, ReplicaClientError> {
+        self.fetch_policies().await
+    }
+
+    pub async fn series(&self) -> Result<SeriesList, ReplicaClientError> {
+        self.fetch_series().await
+    }
+
+    pub async fn evidence(&self, digest: Digest) -> Result<String, ReplicaClientError> {
+        self.fetch_evidence(digest).await
     }
 }

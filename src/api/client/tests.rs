@@ -76,14 +76,14 @@ async fn one_replica_cannot_forge_or_delay_an_unpinned_root() {
     let liar = || replica_serving_root(&forged_root());
     for other in [liar(), unresponsive_replica(), Router::new()] {
         let client = client(vec![honest(), other, honest(), honest()], TIMEOUT).await;
-        let served = client.root(|_, _| {}).await.expect("three of four serve it");
+        let served = client.fetch_first_root(|_, _| {}).await.expect("three of four serve it");
         assert_eq!(served.root, verified_root());
         assert_eq!(served.served_by, 3, "the root is accepted as soon as more than half serve it");
     }
     // With as many malicious replicas as honest ones, no root has a majority, and the client fails without
     // waiting.
     let client = client(vec![honest(), liar(), honest(), liar()], TIMEOUT).await;
-    let refused = client.root(|_, _| {}).await.expect_err("two against two");
+    let refused = client.fetch_first_root(|_, _| {}).await.expect_err("two against two");
     assert!(refused.to_string().contains("--root"), "{refused}");
 }
 
@@ -135,7 +135,7 @@ async fn deliver(client: &OperatorClient) -> (Result<u64, OperatorClientError>, 
     let (envelope, digest) = signed_stop_request();
     let mut received = Vec::new();
     let delivered = client
-        .deliver(&envelope, digest, &verified_root(), |_, response| received.push(response.clone()))
+        .deliver_request(&envelope, digest, &verified_root(), |_, response| received.push(response.clone()))
         .await;
     (delivered.map(|committed| committed.marks[0].number.number()), received)
 }
@@ -219,7 +219,7 @@ async fn restarted_replicas_still_confirm_whether_a_request_took_effect() {
         ),
     ] {
         let client = client(replicas, patience).await;
-        let delivered = client.deliver(&envelope, digest, &root, |_, _| {}).await;
+        let delivered = client.deliver_request(&envelope, digest, &root, |_, _| {}).await;
         match delivered {
             Ok(committed) => {
                 assert!(committed.outcome.outcome.took_effect() && committed.marks.is_empty());
@@ -233,7 +233,7 @@ async fn restarted_replicas_still_confirm_whether_a_request_took_effect() {
     )
     .await;
     let refused = client
-        .deliver(&envelope, digest, &root, |_, _| {})
+        .deliver_request(&envelope, digest, &root, |_, _| {})
         .await
         .expect_err("two replicas report a rejection");
     assert!(refused.to_string().contains("refused earlier"), "{refused}");
@@ -300,10 +300,10 @@ async fn active_stops_need_f_plus_one_matching_replicas() {
     ];
     let client = client(replicas, TIMEOUT).await;
     let these = |name| TargetSelection::These([name].into());
-    let in_force = client.active_stops(&these(pool.clone()), &verified_root(), |_, _| {}).await;
+    let in_force = client.fetch_active_stops(&these(pool.clone()), &verified_root(), |_, _| {}).await;
     let in_force = in_force.expect("two of four replicas agree");
     assert_eq!((in_force.said_by, in_force.stops[&pool][0].counter), (2, 5));
-    let unknown = client.active_stops(&these(target()), &verified_root(), |_, _| {}).await;
+    let unknown = client.fetch_active_stops(&these(target()), &verified_root(), |_, _| {}).await;
     assert!(matches!(unknown, Err(OperatorClientError::UnknownTarget(_))), "{unknown:?}");
 }
 
@@ -321,7 +321,7 @@ async fn policies_are_returned_once_enough_replicas_serve_the_awaited_version() 
         vec![serving(served(b"a lie")), serving(new.clone()), serving(old.clone()), serving(new.clone())];
     let client = client(replicas, TIMEOUT).await;
     let changed = |response: &ServedPolicies| response.status.in_force != old.status.in_force;
-    let response = client.policies(&verified_root(), changed, |_, _| {}).await;
+    let response = client.await_policies(&verified_root(), changed, |_, _| {}).await;
     assert_eq!(response.expect("two of four replicas agree"), new);
 }
 
@@ -347,7 +347,7 @@ async fn an_older_replicas_unpaged_status_is_read_even_above_the_page_size_limit
     let earlier = Router::new().route("/v1/status", get(body));
     let client = client(vec![earlier], TIMEOUT).await;
     let (_, time) =
-        client.counter_and_time(Digest::ZERO, &verified_root(), |_, _| {}).await.expect("it answers");
+        client.fetch_counter_and_time(Digest::ZERO, &verified_root(), |_, _| {}).await.expect("it answers");
     assert_eq!(time, snapshot().agreed_time_ms);
 }
 
@@ -366,7 +366,10 @@ async fn paged_policies_match_the_unpaged_policies_of_an_older_replica() {
     };
     let earlier = Router::new().route("/v1/policies", get(Json(served.clone())));
     let client = client(vec![Router::new().route("/v1/policies/text", get(page)), earlier], TIMEOUT).await;
-    assert_eq!(client.policies(&verified_root(), |_| true, |_, _| {}).await.expect("both agree"), served);
+    assert_eq!(
+        client.await_policies(&verified_root(), |_| true, |_, _| {}).await.expect("both agree"),
+        served
+    );
 }
 
 #[tokio::test]

@@ -70,7 +70,7 @@ impl Margin {
         let difference = |have: usize, need: usize| have.checked_signed_diff(need).map_or(0, |it| it as i64);
         Self {
             failures: difference(working.len(), size.quorum()),
-            liars: difference(size.faults(), replicas.iter().filter(may_lie).count()),
+            liars: difference(size.max_faults(), replicas.iter().filter(may_lie).count()),
             missing,
             critical_replicas: if spare == Some(0) { working } else { BTreeSet::new() },
             critical_owners: by_owner.into_keys().map(str::to_owned).collect(),
@@ -92,7 +92,7 @@ impl Margin {
                 |replica: &ReplicaIndex| lacking.get(replica).is_some_and(|sources| sources.contains(source));
             let seeing: Vec<_> =
                 size.indices().filter(|replica| !self.missing.contains(replica) && !lacks(replica)).collect();
-            let spare = seeing.len().checked_sub(size.honest_majority());
+            let spare = seeing.len().checked_sub(size.honest_majority_size());
             // A negative number means that the quorum is lost.
             self.failures = self.failures.min(spare.and_then(|spare| i64::try_from(spare).ok()).unwrap_or(0));
             match spare {

@@ -8,7 +8,7 @@ use quorate_documents::{
     root::Operators,
 };
 use quorate_knowledge::{
-    fold::{OperatorState, ReplicatedState, owners_needed},
+    fold::{OperatorState, ReplicatedState, required_owner_count},
     windows::snapshot::TrackRecord,
 };
 use quorate_plan::PlanningReport;
@@ -65,17 +65,17 @@ pub struct BlockedPolicyStatus {
 
 impl BlockedPolicyStatus {
     /// The value of `by` for a policy whose metric arrives in a form that the policy cannot use.
-    pub const UNUSABLE: &str = blocked_policies::UNUSABLE;
+    pub const UNUSABLE: &str = blocked_policies::REASON_UNUSABLE_SERIES;
     /// The value of `by` for a policy whose series has an unknown value, or a range of possible values that
     /// is too wide to decide the policy's condition.
-    pub const UNDECIDED: &str = blocked_policies::UNDECIDED;
+    pub const UNDECIDED: &str = blocked_policies::REASON_UNDECIDED;
     /// The value of `by` for a policy whose threshold lies inside a histogram's bucket.
-    pub const INSIDE_BUCKET: &str = blocked_policies::INSIDE_BUCKET;
+    pub const INSIDE_BUCKET: &str = blocked_policies::REASON_THRESHOLD_INSIDE_BUCKET;
 
     /// Returns whether the policy would be unable to detect its symptom now.
     #[must_use]
-    pub fn is_blind(&self) -> bool {
-        blocked_policies::prevents_detection(&self.by)
+    pub fn prevents_detection(&self) -> bool {
+        blocked_policies::reason_prevents_detection(&self.by)
     }
 
     /// Returns the policies that had no usable data in a control cycle.
@@ -83,12 +83,12 @@ impl BlockedPolicyStatus {
     /// Policies that are generated from a template, such as one per DAG, are not listed individually. The
     /// template is listed, and only if none of its policies has data. For example, most DAGs have no failure
     /// metrics because they have never failed, which is no reason for an alert.
-    pub fn without_data(report: &PlanningReport) -> impl Iterator<Item = Self> {
+    pub fn list_without_data(report: &PlanningReport) -> impl Iterator<Item = Self> {
         blocked_policies::policies_without_data(report).map(Self::from)
     }
 
     /// Returns the policies whose plans failed so often that they are no longer retried.
-    pub fn with_failing_plans(state: &ReplicatedState) -> impl Iterator<Item = Self> {
+    pub fn list_with_failing_plans(state: &ReplicatedState) -> impl Iterator<Item = Self> {
         blocked_policies::repeatedly_failing_policies(state).map(Self::from)
     }
 }
@@ -134,17 +134,17 @@ impl PoliciesStatus {
     /// Returns the policy status of a replicated state.
     #[must_use]
     pub fn from_state(state: &ReplicatedState) -> Self {
-        Self::new(state.genesis(), state.operations(), state.operators())
+        Self::new(state.genesis(), state.operator_state(), state.operators())
     }
 
     /// Builds the policy status from the parts of a replicated state.
     #[must_use]
     pub fn new(genesis: &Genesis, operations: &OperatorState, operators: &Operators) -> Self {
         let signatures = operations.policies();
-        let adopted = signatures.adoption();
+        let adopted = signatures.latest_adoption();
         let signers = adopted.into_iter().flat_map(|adopted| adopted.requests.keys());
         let waiting = signatures.pending_signatures().filter_map(|(key, signature)| {
-            let operator = operators.by_key(key)?;
+            let operator = operators.find_by_key(key)?;
             Some(PolicySignatureStatus {
                 operator: operator.name.clone(),
                 owner: operator.owner.clone(),
@@ -156,8 +156,8 @@ impl PoliciesStatus {
             in_force: genesis.policies_digest(),
             count: genesis.policies.len(),
             since_ms: adopted.and_then(|adopted| adopted.at),
-            signed_by: signers.filter_map(|key| Some(operators.by_key(*key)?.name.clone())).collect(),
-            owners_needed: owners_needed(operators, &genesis.policies),
+            signed_by: signers.filter_map(|key| Some(operators.find_by_key(*key)?.name.clone())).collect(),
+            owners_needed: required_owner_count(operators, &genesis.policies),
             waiting: waiting.collect(),
         }
     }
@@ -167,11 +167,11 @@ impl PoliciesStatus {
 #[doc(hidden)]
 impl BlockedPolicyStatus {
     pub fn failing(state: &ReplicatedState) -> impl Iterator<Item = Self> {
-        Self::with_failing_plans(state)
+        Self::list_with_failing_plans(state)
     }
 
     pub fn unseeing(report: &PlanningReport) -> impl Iterator<Item = Self> {
-        Self::without_data(report)
+        Self::list_without_data(report)
     }
 }
 
@@ -205,7 +205,8 @@ mod tests {
             PolicyReport { policy: name.to_owned(), decision: PolicyDecision::Quiet { why } }
         });
         let report = PlanningReport { policies: policies.to_vec() };
-        let idle: Vec<String> = BlockedPolicyStatus::without_data(&report).map(|idle| idle.policy).collect();
+        let idle: Vec<String> =
+            BlockedPolicyStatus::list_without_data(&report).map(|idle| idle.policy).collect();
         assert_eq!(idle, ["plain", "blind"]);
     }
 }

@@ -178,7 +178,7 @@ impl fmt::Display for QuotaLoss<'_> {
         let Self(status) = self;
         match &status.source {
             Some(source) => write!(f, "source {source} sends")?,
-            None => f.write_str("sources without series send")?,
+            None => f.write_str("sources that have no accepted series send")?,
         }
         f.write_str(" more than the per-source quota; lost since the replica started:")?;
         match (status.points_over_quota(), status.forgotten) {

@@ -74,7 +74,7 @@ impl TargetStatus {
     /// Returns the status of a target that has no plan yet.
     #[must_use]
     #[doc(hidden)]
-    pub fn without_plan(target: &Target) -> Self {
+    pub fn new_without_plan(target: &Target) -> Self {
         Self {
             target: target.id.clone(),
             seq: CycleNumber::ZERO,

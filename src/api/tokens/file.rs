@@ -16,7 +16,7 @@ use super::list::{ListedToken, MAX_TOKENS, TokenName, Tokens};
 use quorate_runtime::{durable::replace_private_file, http::reload, secret_file::SecretFileError};
 
 /// The version of the file format.
-const VERSION: u32 = 1;
+const FILE_FORMAT_VERSION: u32 = 1;
 
 /// A failure to read or change the token file.
 #[derive(Debug, thiserror::Error)]
@@ -101,23 +101,25 @@ fn parse(path: &Path, bytes: &[u8]) -> Result<Tokens, TokenFileError> {
         |line, column, why| TokenFileError::Malformed { path: path.to_owned(), line, column, why };
     let text: TokenFileContents = serde_json::from_slice(bytes)
         .map_err(|error| malformed(error.line(), error.column(), error.to_string()))?;
-    if text.version != VERSION {
-        let why =
-            format!("its version is {}, but this program supports only version {VERSION}", text.version);
+    if text.version != FILE_FORMAT_VERSION {
+        let why = format!(
+            "its version is {}, but this program supports only version {FILE_FORMAT_VERSION}",
+            text.version
+        );
         return Err(malformed(1, 1, why));
     }
     if text.tokens.len() > MAX_TOKENS {
         return Err(TokenFileError::TooMany(path.to_owned()));
     }
     for (index, token) in text.tokens.iter().enumerate() {
-        if is_listed(&text.tokens[..index], token) {
+        if is_duplicate_token(&text.tokens[..index], token) {
             return Err(TokenFileError::Twice { path: path.to_owned(), name: token.name.clone() });
         }
     }
     Ok(Tokens(text.tokens))
 }
 
-fn is_listed(tokens: &[ListedToken], token: &ListedToken) -> bool {
+fn is_duplicate_token(tokens: &[ListedToken], token: &ListedToken) -> bool {
     tokens.iter().any(|other| other.name == token.name || other.sha256 == token.sha256)
 }
 
@@ -127,7 +129,7 @@ fn is_listed(tokens: &[ListedToken], token: &ListedToken) -> bool {
 /// Returns [`TokenFileError`] and leaves the file unchanged.
 pub fn add_token(path: &Path, token: ListedToken) -> Result<(), TokenFileError> {
     update_file(path, |tokens| {
-        if is_listed(tokens, &token) {
+        if is_duplicate_token(tokens, &token) {
             return Err(TokenFileError::Twice { path: path.to_owned(), name: token.name });
         }
         if tokens.len() >= MAX_TOKENS {
@@ -173,7 +175,7 @@ fn update_file(
         return Err(TokenFileError::OtherOwner(path.to_owned()));
     }
     change(&mut tokens)?;
-    let text = serde_json::to_vec_pretty(&TokenFileContents { version: VERSION, tokens });
+    let text = serde_json::to_vec_pretty(&TokenFileContents { version: FILE_FORMAT_VERSION, tokens });
     let text = text.map_err(|error| failed(io::Error::other(error)))?;
     replace_private_file(path, &text).map_err(failed)
 }
@@ -220,7 +222,7 @@ mod tests {
         assert!(!text.contains(one.reveal()) && text.contains(&one.digest().to_string()), "{text}");
         assert_eq!(fs::metadata(&path).expect("it is there").permissions().mode() & 0o777, 0o600);
         revoke_token(&path, &"one".parse().expect("a name")).expect("it is listed");
-        assert_eq!(read_tokens(&path).expect("the file is valid").listed(), [listed_token("two", &two)]);
+        assert_eq!(read_tokens(&path).expect("the file is valid").entries(), [listed_token("two", &two)]);
         let again = revoke_token(&path, &"one".parse().expect("a name"));
         assert!(matches!(again, Err(TokenFileError::Unknown { .. })));
         assert_eq!(
@@ -259,6 +261,6 @@ mod tests {
             assert_eq!(fs::read_to_string(&path).expect("it is there"), text);
         }
         write_file(&path, &list(&token("x", &a)), 0o600);
-        assert_eq!(read_tokens(&path).expect("the file is valid").listed().len(), 1);
+        assert_eq!(read_tokens(&path).expect("the file is valid").entries().len(), 1);
     }
 }

@@ -27,8 +27,8 @@ use crate::routes;
 use quorate_ingest::{
     endpoint::{self, AllowedSources, response},
     form::IngestProtocol,
-    otlp::DROPPED_PATHS,
-    relays::{FORGET_PATH, HEARTBEATS_PATH},
+    otlp::TRACE_AND_LOG_PATHS,
+    relays::{FORGET_RELAY_PATH, HEARTBEATS_PATH},
 };
 use quorate_runtime::{
     clock::wall_clock,
@@ -56,9 +56,9 @@ impl PathAccess {
             return Self::Telemetry(protocol);
         }
         match path {
-            HEARTBEATS_PATH | FORGET_PATH => Self::Needs(&[TokenScope::Ingest]),
-            path if DROPPED_PATHS.contains(&path) => Self::Telemetry(IngestProtocol::Otlp),
-            path => match routes::scopes(path) {
+            HEARTBEATS_PATH | FORGET_RELAY_PATH => Self::Needs(&[TokenScope::Ingest]),
+            path if TRACE_AND_LOG_PATHS.contains(&path) => Self::Telemetry(IngestProtocol::Otlp),
+            path => match routes::scopes_for_path(path) {
                 Some([]) => Self::Open,
                 scopes => Self::Needs(scopes.unwrap_or(&[TokenScope::Operator])),
             },
@@ -77,7 +77,7 @@ impl PathAccess {
 /// Returns the scopes that grant access to `path`. Any one of them is enough. The slice is empty if no token
 /// is needed.
 #[must_use]
-pub fn scopes_for(path: &str) -> &'static [TokenScope] {
+pub fn required_scopes(path: &str) -> &'static [TokenScope] {
     PathAccess::for_path(path).scopes()
 }
 
@@ -120,12 +120,12 @@ impl GuardCounters {
 
 /// Middleware that checks each request's token against the current token list.
 #[derive(Clone, Debug)]
-pub struct Guard {
+pub struct TokenGuard {
     tokens: watch::Receiver<Tokens>,
     counters: Arc<GuardCounters>,
 }
 
-impl Guard {
+impl TokenGuard {
     /// Reads the token file and watches it for changes.
     ///
     /// # Errors
@@ -137,25 +137,25 @@ impl Guard {
 
     /// Returns the name and expiry time of each token that has one.
     #[must_use]
-    pub fn expiries(&self) -> Vec<(TokenName, UnixMillis)> {
+    pub fn token_expiries(&self) -> Vec<(TokenName, UnixMillis)> {
         let tokens = self.tokens.borrow();
-        tokens.listed().iter().filter_map(|token| Some((token.name.clone(), token.expires_ms?))).collect()
+        tokens.entries().iter().filter_map(|token| Some((token.name.clone(), token.expires_ms?))).collect()
     }
 
     /// Wraps the routes in the token check.
-    pub fn protect(self, routes: Router) -> Router {
+    pub fn protect_routes(self, routes: Router) -> Router {
         routes.layer(from_fn_with_state(self, authorize_request))
     }
 }
 
-async fn authorize_request(State(guard): State<Guard>, mut request: Request, next: Next) -> Response {
+async fn authorize_request(State(guard): State<TokenGuard>, mut request: Request, next: Next) -> Response {
     let access = PathAccess::for_path(request.uri().path());
     let admitted = match (access, bearer_token(request.headers())) {
         (PathAccess::Open, _) => Ok(None),
         (PathAccess::Telemetry(_) | PathAccess::Needs(_), None) => Err(Denial::Missing),
         (PathAccess::Telemetry(_) | PathAccess::Needs(_), Some(token)) => {
             let tokens = guard.tokens.borrow();
-            let admitted = tokens.admit(token, access.scopes(), wall_clock());
+            let admitted = tokens.authorize(token, access.scopes(), wall_clock());
             admitted.cloned().map(Some)
         }
     };
@@ -210,7 +210,7 @@ fn denial_response(access: PathAccess, denial: Denial, headers: &HeaderMap) -> R
     };
     let mut response = match access {
         PathAccess::Telemetry(protocol) => {
-            response::refusal(protocol.form(endpoint::content_type(headers)).ok(), status, &why)
+            response::error_response(protocol.body_format(endpoint::content_type(headers)).ok(), status, &why)
         }
         PathAccess::Open | PathAccess::Needs(_) => {
             (status, Json(serde_json::json!({"error": why}))).into_response()
@@ -232,6 +232,19 @@ impl GuardCounters {
     }
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl TokenGuard {
+    #[must_use]
+    pub fn expiries(&self) -> Vec<(TokenName, UnixMillis)> {
+        self.token_expiries()
+    }
+
+    pub fn protect(self, routes: Router) -> Router {
+        self.protect_routes(routes)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::{collections::BTreeSet, sync::Arc};
@@ -246,7 +259,7 @@ mod tests {
     use tokio::sync::watch;
     use tower::ServiceExt as _;
 
-    use super::{Denial, Guard, GuardCounters};
+    use super::{Denial, GuardCounters, TokenGuard};
     use crate::tokens::{ListedToken, Token, TokenName, TokenScope, Tokens};
     use quorate_runtime::clock::wall_clock;
     use quorate_types::{Millis, UnixMillis};
@@ -277,10 +290,10 @@ mod tests {
         fn new() -> Self {
             let (tokens, seen) = watch::channel(Tokens::default());
             let counters = Arc::new(GuardCounters::default());
-            let guard = Guard { tokens: seen, counters: Arc::clone(&counters) };
+            let guard = TokenGuard { tokens: seen, counters: Arc::clone(&counters) };
             let who = async |by: Extensions| by.get().map_or("nobody", TokenName::as_str).to_owned();
             let routes = Router::new().route("/{*any}", any(who)).route("/", any(who));
-            Self { router: guard.protect(routes), tokens, counters }
+            Self { router: guard.protect_routes(routes), tokens, counters }
         }
 
         async fn send(&self, path: &str, headers: &[(&str, &str)]) -> (StatusCode, String, String) {

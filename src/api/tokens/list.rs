@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use strum::IntoStaticStr;
 use subtle::{Choice, ConditionallySelectable as _, ConstantTimeEq as _};
 
-use super::{guard::Denial, secret::digest_of};
+use super::{guard::Denial, secret::hash_token};
 use quorate_types::{Digest, SourceId, UnixMillis};
 
 /// The maximum number of tokens in a list. Each lookup compares against all of them.
@@ -132,7 +132,7 @@ pub struct Tokens(pub(super) Vec<ListedToken>);
 impl Tokens {
     /// Returns the tokens, oldest first.
     #[must_use]
-    pub fn listed(&self) -> &[ListedToken] {
+    pub fn entries(&self) -> &[ListedToken] {
         &self.0
     }
 
@@ -140,8 +140,13 @@ impl Tokens {
     ///
     /// # Errors
     /// Returns the [`Denial`] reason otherwise.
-    pub fn admit(&self, text: &str, scopes: &[TokenScope], now: UnixMillis) -> Result<&ListedToken, Denial> {
-        let digest = digest_of(text);
+    pub fn authorize(
+        &self,
+        text: &str,
+        scopes: &[TokenScope],
+        now: UnixMillis,
+    ) -> Result<&ListedToken, Denial> {
+        let digest = hash_token(text);
         let (mut found, mut index) = (Choice::from(0), 0);
         for (at, token) in self.0.iter().enumerate() {
             let equal = token.sha256.as_bytes().ct_eq(digest.as_bytes());
@@ -159,11 +164,24 @@ impl Tokens {
     }
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Tokens {
+    #[must_use]
+    pub fn listed(&self) -> &[ListedToken] {
+        self.entries()
+    }
+
+    pub fn admit(&self, text: &str, scopes: &[TokenScope], now: UnixMillis) -> Result<&ListedToken, Denial> {
+        self.authorize(text, scopes, now)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::{ListedToken, TokenName, TokenScope, Tokens, digest_of};
+    use super::{ListedToken, TokenName, TokenScope, Tokens, hash_token};
     use crate::tokens::Denial;
     use quorate_types::UnixMillis;
 
@@ -171,7 +189,7 @@ mod tests {
         ListedToken {
             name: text.parse().expect("a valid name"),
             scopes: scopes.iter().copied().collect(),
-            sha256: digest_of(text),
+            sha256: hash_token(text),
             created_ms: UnixMillis::new(0),
             sources: BTreeSet::new(),
             expires_ms: expires.map(UnixMillis::new),
@@ -198,10 +216,13 @@ mod tests {
             ("", &[TokenScope::Ingest], 0, Err(Denial::Unknown)),
         ];
         for (text, scopes, now, expected) in rows {
-            let admitted = tokens.admit(text, scopes, UnixMillis::new(now)).map(drop);
+            let admitted = tokens.authorize(text, scopes, UnixMillis::new(now)).map(drop);
             assert_eq!(admitted, expected, "{text} {scopes:?} {now}");
         }
-        assert_eq!(Tokens::default().admit("x", &[TokenScope::Read], UnixMillis::ZERO), Err(Denial::Unknown));
+        assert_eq!(
+            Tokens::default().authorize("x", &[TokenScope::Read], UnixMillis::ZERO),
+            Err(Denial::Unknown)
+        );
     }
 
     #[test]

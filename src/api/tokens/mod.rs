@@ -11,6 +11,6 @@ mod list;
 mod secret;
 
 pub use file::{TokenFileError, add_token, read_tokens, revoke_token};
-pub use guard::{Denial, Guard, GuardCounters, scopes_for};
+pub use guard::{Denial, GuardCounters, TokenGuard, required_scopes};
 pub use list::{ListedToken, TokenName, TokenNameError, TokenScope, Tokens};
-pub use secret::{NoRandomness, Token};
+pub use secret::{RandomnessError, Token};

@@ -9,7 +9,7 @@ use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use quorate_types::Digest;
 
 /// The prefix of every token. It lets secret scanners find a token that was pasted somewhere by mistake.
-const PREFIX: &str = "quorate_";
+const TOKEN_PREFIX: &str = "quorate_";
 
 /// A secret bearer token.
 #[derive(Clone, PartialEq, Eq)]
@@ -24,17 +24,17 @@ impl fmt::Debug for Token {
 /// The error returned when the operating system cannot provide random numbers.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot get random numbers from the operating system: {0}")]
-pub struct NoRandomness(String);
+pub struct RandomnessError(String);
 
 impl Token {
     /// Generates a random token.
     ///
     /// # Errors
-    /// Returns [`NoRandomness`] if the operating system cannot provide random numbers.
-    pub fn generate() -> Result<Self, NoRandomness> {
+    /// Returns [`RandomnessError`] if the operating system cannot provide random numbers.
+    pub fn generate() -> Result<Self, RandomnessError> {
         let mut bytes = [0; 32];
-        getrandom::fill(&mut bytes).map_err(|error| NoRandomness(error.to_string()))?;
-        Ok(Self(format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))))
+        getrandom::fill(&mut bytes).map_err(|error| RandomnessError(error.to_string()))?;
+        Ok(Self(format!("{TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))))
     }
 
     /// Returns the secret text, which is shown once at creation and sent with requests.
@@ -46,7 +46,7 @@ impl Token {
     /// Returns the hash under which a server stores the token.
     #[must_use]
     pub fn digest(&self) -> Digest {
-        digest_of(&self.0)
+        hash_token(&self.0)
     }
 }
 
@@ -55,7 +55,7 @@ impl Token {
 /// Slow, salted hashes protect passwords, which people choose and attackers can guess. 256 random bits cannot
 /// be guessed, so one fast hash is just as safe. It also keeps a flood of requests with wrong tokens cheap to
 /// reject.
-pub(super) fn digest_of(text: &str) -> Digest {
+pub(super) fn hash_token(text: &str) -> Digest {
     Digest::of(text.as_bytes())
 }
 

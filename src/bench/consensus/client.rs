@@ -6,7 +6,7 @@
 use std::{collections::VecDeque, time::Duration};
 use tokio::{sync::mpsc, time::Instant};
 
-use super::protocol::Load;
+use super::protocol::ClientLoad;
 use crate::{Quantiles, quantiles::Durations, random::BenchRng};
 use quorate_consensus::{Command, Payload, limits::BATCH_BYTES};
 use quorate_consensus_io::task::ConsensusRequest;
@@ -15,7 +15,7 @@ use quorate_consensus_io::task::ConsensusRequest;
 const COMMAND_HEADER_BYTES: usize = 8;
 
 pub(super) struct BenchClient {
-    load: Load,
+    load: ClientLoad,
     requests: mpsc::Sender<ConsensusRequest>,
     random: BenchRng,
     next: u64,
@@ -35,10 +35,10 @@ pub(super) enum ClientPhase {
 
 /// The error returned when the consensus task has exited.
 #[derive(Debug)]
-pub(super) struct TaskEnded;
+pub(super) struct TaskExitedError;
 
 impl BenchClient {
-    pub(super) fn new(load: Load, requests: mpsc::Sender<ConsensusRequest>) -> Self {
+    pub(super) fn new(load: ClientLoad, requests: mpsc::Sender<ConsensusRequest>) -> Self {
         Self {
             load,
             requests,
@@ -52,14 +52,14 @@ impl BenchClient {
     }
 
     /// Submits commands until the configured number are in flight.
-    pub(super) async fn refill(&mut self) -> Result<(), TaskEnded> {
+    pub(super) async fn top_up_commands(&mut self) -> Result<(), TaskExitedError> {
         let most = (BATCH_BYTES / self.load.command_bytes).max(1);
         while self.in_flight.len() < self.load.outstanding {
             let commands = self.generate_commands(most.min(self.load.outstanding - self.in_flight.len()));
             let (numbers, now) = (self.next..self.next + commands.len() as u64, Instant::now());
             self.next = numbers.end;
             self.in_flight.extend(numbers.map(|number| (number, now)));
-            self.requests.send(ConsensusRequest::SubmitAll(commands)).await.map_err(|_| TaskEnded)?;
+            self.requests.send(ConsensusRequest::SubmitAll(commands)).await.map_err(|_| TaskExitedError)?;
         }
         Ok(())
     }
@@ -67,7 +67,7 @@ impl BenchClient {
     /// Generates the next `count` commands.
     fn generate_commands(&mut self, count: usize) -> Vec<Command> {
         let size = self.load.command_bytes.saturating_sub(COMMAND_HEADER_BYTES);
-        let bodies = self.random.bytes(count * size);
+        let bodies = self.random.next_bytes(count * size);
         let parts = (self.next..)
             .zip(0..count)
             .map(|(number, at)| (number.to_le_bytes(), &bodies[at * size..][..size]));

@@ -16,7 +16,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::protocol::{BenchDriverCommand, BenchReplicaCounters, BenchReplicaMessage, Load};
+use super::protocol::{BenchDriverCommand, BenchReplicaCounters, BenchReplicaMessage, ClientLoad};
 use crate::{BenchTempDir, BenchTempDirError, ProcessUsage, Quantiles, UsageError};
 use quorate_types::Protocol;
 
@@ -24,7 +24,7 @@ const LOG_TARGET: &str = "quorate::bench::consensus::driver";
 
 /// The warm-up time before measuring. It lets connections, caches and the journal's first segment reach a
 /// steady state.
-const WARM_UP: Duration = Duration::from_secs(2);
+const WARM_UP_TIME: Duration = Duration::from_secs(2);
 
 /// The timeout for a replica's response, in addition to the duration of the load.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -133,8 +133,8 @@ pub async fn measure(setting: &ConsensusBenchConfig) -> Result<ConsensusBenchRes
         last.stop().await;
     }
     // The other replicas need a few timeouts to detect that it is down.
-    let warm_up = if setting.one_down { 2 * WARM_UP } else { WARM_UP };
-    let load = Load {
+    let warm_up = if setting.one_down { 2 * WARM_UP_TIME } else { WARM_UP_TIME };
+    let load = ClientLoad {
         outstanding: setting.outstanding,
         command_bytes: setting.command_bytes,
         warm_up_ms: duration_to_millis(warm_up),
@@ -142,12 +142,12 @@ pub async fn measure(setting: &ConsensusBenchConfig) -> Result<ConsensusBenchRes
     };
     replicas[0].send(&BenchDriverCommand::Load(load)).await?;
     replicas[0].expect_message(&BenchReplicaMessage::Measuring, warm_up).await?;
-    let before = CounterSnapshot::take(&mut replicas).await?;
+    let before = CounterSnapshot::capture_counters(&mut replicas).await?;
     let output = replicas[0].receive(setting.measure).await?;
     let BenchReplicaMessage::Measured(latency) = output else {
         return Err(replicas[0].unexpected_message_error(&output));
     };
-    let after = CounterSnapshot::take(&mut replicas).await?;
+    let after = CounterSnapshot::capture_counters(&mut replicas).await?;
     for replica in replicas {
         replica.stop().await;
     }
@@ -171,7 +171,7 @@ struct CounterSnapshot {
 }
 
 impl CounterSnapshot {
-    async fn take(replicas: &mut [BenchReplicaProcess]) -> Result<Self, BenchError> {
+    async fn capture_counters(replicas: &mut [BenchReplicaProcess]) -> Result<Self, BenchError> {
         let mut reading = Self {
             at: Instant::now(),
             counts: BenchReplicaCounters::default(),
@@ -181,7 +181,7 @@ impl CounterSnapshot {
             peak_bytes: 0,
         };
         for replica in &mut *replicas {
-            let usage = ProcessUsage::for_process(replica.id)?;
+            let usage = ProcessUsage::read_for_process(replica.id)?;
             reading.cpu_time += usage.processor;
             reading.peak_bytes = reading.peak_bytes.max(usage.peak_bytes);
         }

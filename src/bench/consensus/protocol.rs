@@ -16,14 +16,14 @@ pub(super) enum BenchDriverCommand {
         addresses: Vec<String>,
     },
     /// Run the client with this load.
-    Load(Load),
+    Load(ClientLoad),
     /// Report the counters.
     Count,
 }
 
 /// The load that the client generates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Load {
+pub(super) struct ClientLoad {
     /// The number of commands in flight at any time.
     pub(super) outstanding: usize,
     /// The size of each command.

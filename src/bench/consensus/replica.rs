@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use super::{
-    client::{BenchClient, ClientPhase, TaskEnded},
+    client::{BenchClient, ClientPhase, TaskExitedError},
     protocol::{BenchDriverCommand, BenchReplicaCounters, BenchReplicaMessage},
 };
 use quorate_consensus::{Config, journal::JournalError};
@@ -23,7 +23,7 @@ use quorate_runtime::clock;
 use quorate_types::{Committee, CommitteeError, Digest, Epoch, Protocol, ReplicaIndex, SecretKey};
 
 /// The interval at which the replica checks whether all links are up.
-const LINK_POLL: Duration = Duration::from_millis(10);
+const LINK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The configuration of one benchmark replica.
 #[derive(Clone, Debug)]
@@ -64,8 +64,8 @@ pub enum BenchReplicaError<E> {
     TaskEnded,
 }
 
-impl<E> From<TaskEnded> for BenchReplicaError<E> {
-    fn from(TaskEnded: TaskEnded) -> Self {
+impl<E> From<TaskExitedError> for BenchReplicaError<E> {
+    fn from(TaskExitedError: TaskExitedError) -> Self {
         Self::TaskEnded
     }
 }
@@ -100,7 +100,7 @@ pub async fn run<E>(
     let (handles, consensus, links) = start(&seat, listener, addresses)?;
     let sender = links.sender();
     while !all_peers_connected(&sender) {
-        tokio::time::sleep(LINK_POLL).await;
+        tokio::time::sleep(LINK_POLL_INTERVAL).await;
     }
     say(&BenchReplicaMessage::Linked).map_err(BenchReplicaError::Say)?;
     let obeyed = handle_commands(handles, &sender, &mut orders, &mut say).await;
@@ -174,7 +174,7 @@ async fn handle_commands<E>(
                    order = next_command(orders) => match order? {
                        Some(BenchDriverCommand::Load(load)) => {
                            let mut new = BenchClient::new(load, requests.clone());
-                           new.refill().await?;
+                           new.top_up_commands().await?;
                            client = Some(new);
                        }
                        Some(BenchDriverCommand::Count) => {
@@ -196,7 +196,7 @@ async fn handle_commands<E>(
                            counts.commands += commands;
                            if let Some(client) = &mut client {
                                client.on_commit(payload);
-                               client.refill().await?;
+                               client.top_up_commands().await?;
                            }
                        }
                        Some(

@@ -21,17 +21,17 @@ use tokio::{
 use super::{
     FleetBenchConfig, FleetError,
     cluster::{FleetCluster, reports_due_at},
-    load::{FleetShape, HIGH_BACKLOG, backlog_requests},
+    load::{FleetSize, HIGH_BACKLOG, backlog_requests},
 };
 use crate::ProcessUsage;
 use quorate_dev::ReadyInfo;
-use quorate_runtime::{clock::wall_clock, lifecycle::END_WITH_PARENT};
+use quorate_runtime::{clock::wall_clock, lifecycle::EXIT_WITH_PARENT_ENV};
 use quorate_types::{Millis, UnixMillis};
 
 const ENGINE_LATENCY: Duration = Duration::from_millis(100);
 
 /// The timeout for plans and receipts.
-const TIMEOUT: Millis = Millis::from_secs(120);
+const PLAN_AND_RECEIPT_TIMEOUT: Millis = Millis::from_secs(120);
 
 /// The results of the agent scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -83,29 +83,39 @@ pub(super) async fn measure_agent(
     let url = format!("http://{}/{{target.pool}}", listener.local_addr().map_err(FleetError::Agent)?);
     let (engine, mut server) = (watch::Sender::<BenchEngine>::default(), JoinSet::new());
     server.spawn(axum::serve(listener, routes(engine.clone())).into_future());
-    FleetCluster::measure(setting, ("agent", 0), FleetShape::with_pools(targets), async |fleet| {
-        let mut agent =
-            spawn_agent(&setting.folder.join("agent"), &fleet.info, &url).map_err(FleetError::Agent)?;
-        let window = FleetCluster::next_window();
-        fleet.post(&mut backlog_requests(0..targets, 1, HIGH_BACKLOG), window).await?;
-        let replicas = fleet.info.replicas.len();
-        while fleet.events.receipts < targets * replicas
-            && wall_clock() < reports_due_at(window).plus(TIMEOUT)
-        {
-            fleet.wait(wall_clock().plus(Millis::new(100))).await;
-        }
-        let peak_bytes = ProcessUsage::for_process(agent.id().unwrap_or_default())?.peak_bytes;
-        agent.kill().await.map_err(FleetError::Agent)?;
-        let (engine, first_logged) = (engine.borrow(), fleet.events.first_logged.ok_or(FleetError::NoPlans)?);
-        Ok(AgentCost {
-            targets,
-            applied: engine.changed.len(),
-            applied_ms: engine.changed.values().max().map_or(0, |last| last.since(first_logged).as_millis()),
-            receipts: fleet.events.receipts / replicas,
-            requests_at_once: engine.most_requests,
-            peak_bytes,
-        })
-    })
+    FleetCluster::measure_on_new_cluster(
+        setting,
+        ("agent", 0),
+        FleetSize::with_pool_count(targets),
+        async |fleet| {
+            let mut agent =
+                spawn_agent(&setting.folder.join("agent"), &fleet.info, &url).map_err(FleetError::Agent)?;
+            let window = FleetCluster::next_window();
+            fleet.post(&mut backlog_requests(0..targets, 1, HIGH_BACKLOG), window).await?;
+            let replicas = fleet.info.replicas.len();
+            while fleet.events.receipts < targets * replicas
+                && wall_clock() < reports_due_at(window).plus(PLAN_AND_RECEIPT_TIMEOUT)
+            {
+                fleet.wait(wall_clock().plus(Millis::new(100))).await;
+            }
+            let peak_bytes = ProcessUsage::read_for_process(agent.id().unwrap_or_default())?.peak_bytes;
+            agent.kill().await.map_err(FleetError::Agent)?;
+            let (engine, first_logged) =
+                (engine.borrow(), fleet.events.first_logged.ok_or(FleetError::NoPlans)?);
+            Ok(AgentCost {
+                targets,
+                applied: engine.changed.len(),
+                applied_ms: engine
+                    .changed
+                    .values()
+                    .max()
+                    .map_or(0, |last| last.since(first_logged).as_millis()),
+                receipts: fleet.events.receipts / replicas,
+                requests_at_once: engine.most_requests,
+                peak_bytes,
+            })
+        },
+    )
     .await
 }
 
@@ -130,7 +140,7 @@ engine = [{ name = "bench", target = [{ id = "bench/pool/{pool}", http_file = "e
         .arg("--config")
         .arg(directory.join("agent.toml"))
         .env_clear()
-        .env(END_WITH_PARENT, "1")
+        .env(EXIT_WITH_PARENT_ENV, "1")
         .stdin(Stdio::piped())
         .stdout(std::fs::File::create(directory.join("agent.log"))?)
         .kill_on_drop(true)

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use tokio::time::{Instant, timeout_at};
 
-use super::{FleetBenchConfig, FleetError, load::FleetShape};
+use super::{FleetBenchConfig, FleetError, load::FleetSize};
 use crate::{
     ProcessUsage,
     ingest::{self, RequestBodies},
@@ -21,19 +21,19 @@ use quorate_runtime::{clock::wall_clock, http::client::HttpClient};
 use quorate_types::{Digest, Millis, UnixMillis, WindowIndex};
 
 /// The default window length.
-pub(super) const WINDOW: Millis = Millis::from_secs(10);
+pub(super) const WINDOW_LENGTH: Millis = Millis::from_secs(10);
 
 /// The duration over which the benchmark spreads the telemetry requests of one window.
 const POSTING_PERIOD: Millis = Millis::from_secs(5);
 
 pub(super) fn parameters() -> Parameters {
-    Parameters::defaults_for_rules(Rules::NEWEST, WINDOW)
+    Parameters::defaults_for_rules(Rules::NEWEST, WINDOW_LENGTH)
 }
 
 /// Returns the time at which the replicas are due to report this window. The cluster cannot close the window
 /// earlier.
 pub(super) fn reports_due_at(window: WindowIndex) -> UnixMillis {
-    window.close(WINDOW).plus(parameters().grace)
+    window.end_time(WINDOW_LENGTH).plus(parameters().grace)
 }
 
 pub(super) struct FleetCluster {
@@ -63,10 +63,10 @@ impl FleetCluster {
     /// targets.
     ///
     /// `seat` selects the port range, so clusters that run at the same time need different values.
-    pub(super) async fn measure<T>(
+    pub(super) async fn measure_on_new_cluster<T>(
         setting: &FleetBenchConfig,
         (name, seat): (&str, u16),
-        shape: FleetShape,
+        shape: FleetSize,
         measure: impl AsyncFnOnce(&mut Self) -> Result<T, FleetError>,
     ) -> Result<T, FleetError> {
         let directory = setting.folder.join(name);
@@ -104,7 +104,7 @@ impl FleetCluster {
     /// Returns the next window to start. It is the first one for which all replicas can receive complete
     /// telemetry.
     pub(super) fn next_window() -> WindowIndex {
-        WindowIndex::containing(wall_clock(), WINDOW).next()
+        WindowIndex::from_time(wall_clock(), WINDOW_LENGTH).next()
     }
 
     /// Records the cluster's events until the time `until`.
@@ -128,7 +128,7 @@ impl FleetCluster {
         let (url, requests) = (format!("{}/v1/metrics", self.info.otlp), bodies.request_count());
         for request in 0..requests {
             let time = window
-                .start(WINDOW)
+                .start(WINDOW_LENGTH)
                 .plus(Millis::new(POSTING_PERIOD.as_millis() * request as u64 / requests as u64));
             self.wait(time).await;
             ingest::post(&self.client, &url, bodies.body_at(request, time)).await?;
@@ -137,10 +137,10 @@ impl FleetCluster {
     }
 
     /// Returns each replica's resource usage so far.
-    pub(super) fn usage(&self) -> Result<Vec<ProcessUsage>, FleetError> {
+    pub(super) fn resource_usage(&self) -> Result<Vec<ProcessUsage>, FleetError> {
         let replicas =
             (0..self.info.replicas.len()).filter_map(|index| self.info.processes.get(&format!("r{index}")));
-        Ok(replicas.map(|process| ProcessUsage::for_process(*process)).collect::<Result<_, _>>()?)
+        Ok(replicas.map(|process| ProcessUsage::read_for_process(*process)).collect::<Result<_, _>>()?)
     }
 }
 

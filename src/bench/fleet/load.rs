@@ -18,7 +18,7 @@ pub(crate) const HIGH_BACKLOG: i64 = 100;
 
 /// The numbers of targets and policies in a fleet.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct FleetShape {
+pub(crate) struct FleetSize {
     /// The number of pool targets, to each of which every policy template applies. They are named
     /// `bench/pool/p00000` and so on.
     pub(super) pools: usize,
@@ -27,8 +27,8 @@ pub(crate) struct FleetShape {
     pub(super) policies: usize,
 }
 
-impl FleetShape {
-    pub(crate) const fn with_pools(pools: usize) -> Self {
+impl FleetSize {
+    pub(crate) const fn with_pool_count(pools: usize) -> Self {
         Self { pools, spare: 0, policies: 1 }
     }
 
@@ -114,7 +114,7 @@ pub(super) fn gauge_requests(
 
 #[cfg(test)]
 mod tests {
-    use super::{FleetShape, LOW_BACKLOG, POINTS_PER_REQUEST, RequestBodies, backlog_requests};
+    use super::{FleetSize, LOW_BACKLOG, POINTS_PER_REQUEST, RequestBodies, backlog_requests};
     use crate::ingest::PROTOBUF_CONTENT_TYPE;
     use quorate_config::{GenesisDefaults, PolicyFile};
     use quorate_documents::{fixtures::agent_key, rules::Rules};
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn the_policies_select_only_the_backlog_series() {
-        let text = FleetShape { pools: 3, spare: 2, policies: 2 }.policy_file(&agent_key().public());
+        let text = FleetSize { pools: 3, spare: 2, policies: 2 }.policy_file(&agent_key().public());
         let completion = GenesisDefaults {
             rules: Rules::NEWEST,
             owner: Some("owner".to_owned()),
@@ -146,7 +146,10 @@ mod tests {
                 None,
             )
             .expect("it is OTLP");
-            (batch.len(), batch.points().filter(|point| selection.has(&point.series_key())).count())
+            (
+                batch.len(),
+                batch.points().filter(|point| selection.includes_series(&point.series_key())).count(),
+            )
         });
         assert_eq!(counts, [(6, 6), (POINTS_PER_REQUEST, 0)]);
     }

@@ -21,7 +21,7 @@ pub use self::{
 };
 use self::{
     cluster::FleetCluster,
-    load::FleetShape,
+    load::FleetSize,
     replicas::{measure_burst, measure_steady_state, series_counts},
 };
 use crate::{UsageError, ingest::IngestBenchError};
@@ -154,11 +154,11 @@ pub enum FleetError {
 ///
 /// # Errors
 /// Returns [`FleetError`] if a scenario fails.
-pub async fn measure(
+pub async fn run_scenarios(
     setting: &FleetBenchConfig,
     mut show: impl FnMut(&FleetBenchResults),
 ) -> Result<(), FleetError> {
-    let (targets, shape) = (setting.targets, FleetShape::with_pools(setting.targets));
+    let (targets, shape) = (setting.targets, FleetSize::with_pool_count(setting.targets));
     let twice = setting.rows.contains(&FleetScenario::Twice);
     let asked = |row| twice || setting.rows.contains(&row);
     let steady = async |is_asked: bool, index, shape, queues| match is_asked {
@@ -168,8 +168,8 @@ pub async fn measure(
 
     let (rest, more_targets, more_instances) = tokio::join!(
         steady(asked(FleetScenario::Rest), ("rest", 0), shape, 0),
-        steady(twice, ("targets", 1), FleetShape { spare: targets, ..shape }, 0),
-        steady(twice, ("instances", 2), FleetShape { policies: 2, ..shape }, 0),
+        steady(twice, ("targets", 1), FleetSize { spare: targets, ..shape }, 0),
+        steady(twice, ("instances", 2), FleetSize { policies: 2, ..shape }, 0),
     );
     let (rest, more_targets, more_instances) = (rest?, more_targets?, more_instances?);
     if let Some(cost) = rest {
@@ -188,7 +188,7 @@ pub async fn measure(
     let (mut plans, mut more_plans) = (None, None);
     if asked(FleetScenario::Plans) {
         let pools = |first| (first..targets).step_by(TARGETS_PER_PLAN);
-        Box::pin(FleetCluster::measure(setting, ("plans", 0), shape, async |fleet| {
+        Box::pin(FleetCluster::measure_on_new_cluster(setting, ("plans", 0), shape, async |fleet| {
             let first = measure_burst(fleet, pools(0)).await?;
             show(&FleetBenchResults::Plans(first));
             plans = Some(first.cost);

@@ -11,8 +11,8 @@ use sqlx::{Connection as _, PgConnection};
 
 use super::{
     FleetBenchConfig, FleetError,
-    cluster::{FleetCluster, WINDOW},
-    load::{FleetShape, gauge_requests},
+    cluster::{FleetCluster, WINDOW_LENGTH},
+    load::{FleetSize, gauge_requests},
 };
 use crate::random::BenchRng;
 use quorate_documents::rules::Rules;
@@ -48,37 +48,44 @@ pub(super) async fn measure_growth(setting: &FleetBenchConfig) -> Result<Databas
     // The values stay below the policy's threshold.
     let mut value =
         || Value::AsDouble(-f64::from(u32::try_from(random.next() >> 32).expect("32 bits")) / 4_297.0);
-    FleetCluster::measure(setting, ("postgres", 0), FleetShape::with_pools(setting.targets), async |fleet| {
-        let mut database = PgConnection::connect(&fleet.info.databases[0]).await?;
-        let first = FleetCluster::next_window().index();
-        let last = first + u64::from(setting.windows);
-        // Record the size after each window is stored. The first window also creates the day's tables.
-        let (mut sizes, mut next) = (Vec::new(), first);
-        while sizes.last().is_none_or(|(window, _)| *window < last) {
-            if next <= last && wall_clock() >= WindowIndex::new(next).start(WINDOW) {
-                let mut sample = || gauge_requests(0..setting.targets, QUEUES_PER_POOL, &mut value);
-                fleet.post(&mut sample().concat(sample()), WindowIndex::new(next)).await?;
-                next += 1;
+    FleetCluster::measure_on_new_cluster(
+        setting,
+        ("postgres", 0),
+        FleetSize::with_pool_count(setting.targets),
+        async |fleet| {
+            let mut database = PgConnection::connect(&fleet.info.databases[0]).await?;
+            let first = FleetCluster::next_window().index();
+            let last = first + u64::from(setting.windows);
+            // Record the size after each window is stored. The first window also creates the day's tables.
+            let (mut sizes, mut next) = (Vec::new(), first);
+            while sizes.last().is_none_or(|(window, _)| *window < last) {
+                if next <= last && wall_clock() >= WindowIndex::new(next).start(WINDOW_LENGTH) {
+                    let mut sample = || gauge_requests(0..setting.targets, QUEUES_PER_POOL, &mut value);
+                    fleet.post(&mut sample().concat(sample()), WindowIndex::new(next)).await?;
+                    next += 1;
+                }
+                let (window, bytes): (i64, i64) = sqlx::query_as(SIZE_QUERY).fetch_one(&mut database).await?;
+                sizes.extend(Some((window.unsigned_abs(), bytes)).filter(|(window, _)| *window >= first));
+                fleet.wait(wall_clock().plus(Millis::new(200))).await;
+                if wall_clock() > WindowIndex::new(last).end_time(WINDOW_LENGTH).plus(STORE_TIMEOUT) {
+                    return Err(FleetError::Behind { series });
+                }
             }
-            let (window, bytes): (i64, i64) = sqlx::query_as(SIZE_QUERY).fetch_one(&mut database).await?;
-            sizes.extend(Some((window.unsigned_abs(), bytes)).filter(|(window, _)| *window >= first));
-            fleet.wait(wall_clock().plus(Millis::new(200))).await;
-            if wall_clock() > WindowIndex::new(last).close(WINDOW).plus(STORE_TIMEOUT) {
+            let ((from, before), (to, after)) = (sizes[0], sizes[sizes.len() - 1]);
+            if from == to
+                || (from..=to)
+                    .any(|window| fleet.events.series.get(&WindowIndex::new(window)) < Some(&series))
+            {
                 return Err(FleetError::Behind { series });
             }
-        }
-        let ((from, before), (to, after)) = (sizes[0], sizes[sizes.len() - 1]);
-        if from == to
-            || (from..=to).any(|window| fleet.events.series.get(&WindowIndex::new(window)) < Some(&series))
-        {
-            return Err(FleetError::Behind { series });
-        }
-        Ok(DatabaseGrowth {
-            series,
-            bytes_per_day: (after - before) * 86_400_000 / WINDOW.times(to - from).as_millis().cast_signed(),
-            most_bytes: StorageBudget::new(Rules::NEWEST, None).most_bytes.unwrap_or(i64::MAX),
-        })
-    })
+            Ok(DatabaseGrowth {
+                series,
+                bytes_per_day: (after - before) * 86_400_000
+                    / WINDOW_LENGTH.times(to - from).as_millis().cast_signed(),
+                most_bytes: StorageBudget::new(Rules::NEWEST, None).most_bytes.unwrap_or(i64::MAX),
+            })
+        },
+    )
     .await
 }
 

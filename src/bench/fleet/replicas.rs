@@ -7,8 +7,8 @@ use serde::Serialize;
 
 use super::{
     FleetBenchConfig, FleetError,
-    cluster::{FleetCluster, FleetEvents, WINDOW, parameters, reports_due_at},
-    load::{FleetShape, HIGH_BACKLOG, LOW_BACKLOG, backlog_requests},
+    cluster::{FleetCluster, FleetEvents, WINDOW_LENGTH, parameters, reports_due_at},
+    load::{FleetSize, HIGH_BACKLOG, LOW_BACKLOG, backlog_requests},
 };
 use crate::{
     ProcessUsage,
@@ -18,7 +18,7 @@ use quorate_runtime::clock::wall_clock;
 use quorate_types::{Millis, UnixMillis, WindowIndex};
 
 /// The number of series that no policy reads, posted for each series that a policy does read.
-const UNSELECTED_PER_SELECTED: usize = 9;
+const UNUSED_SERIES_PER_USED_SERIES: usize = 9;
 
 /// A replica's resource usage over a number of whole windows.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
@@ -36,7 +36,7 @@ struct UsageMeter(UnixMillis, Vec<ProcessUsage>);
 
 impl UsageMeter {
     fn start(fleet: &FleetCluster) -> Result<Self, FleetError> {
-        Ok(Self(wall_clock(), fleet.usage()?))
+        Ok(Self(wall_clock(), fleet.resource_usage()?))
     }
 
     fn read(&self, fleet: &FleetCluster) -> Result<ReplicaCost, FleetError> {
@@ -56,20 +56,20 @@ impl UsageMeter {
 /// Returns the number of selected series and the total number of posted series, for `queues` queues per pool.
 pub(super) const fn series_counts(pools: usize, queues: usize) -> (usize, usize) {
     let named = pools * queues;
-    (named, named + (named * UNSELECTED_PER_SELECTED).next_multiple_of(POINTS_PER_REQUEST))
+    (named, named + (named * UNUSED_SERIES_PER_USED_SERIES).next_multiple_of(POINTS_PER_REQUEST))
 }
 
 /// Measures a fleet that needs no plans. If `queues` is 0, no telemetry is posted.
 pub(super) async fn measure_steady_state(
     setting: &FleetBenchConfig,
     place: (&str, u16),
-    shape: FleetShape,
+    shape: FleetSize,
     queues: usize,
 ) -> Result<ReplicaCost, FleetError> {
     let (named, posted) = series_counts(shape.pools, queues);
     let mut bodies = RequestBodies::with_request_count((posted - named) / POINTS_PER_REQUEST)
         .concat(backlog_requests(0..shape.pools, queues, LOW_BACKLOG));
-    FleetCluster::measure(setting, place, shape, async |fleet| {
+    FleetCluster::measure_on_new_cluster(setting, place, shape, async |fleet| {
         // A window is analyzed during the next one, and the first window with series costs more than later
         // ones.
         let first = FleetCluster::next_window().index();
@@ -78,7 +78,7 @@ pub(super) async fn measure_steady_state(
         let mut post = async |fleet: &mut FleetCluster, windows: std::ops::Range<u64>| {
             for window in windows.map(WindowIndex::new) {
                 fleet.post(&mut bodies, window).await?;
-                fleet.wait(window.close(WINDOW)).await;
+                fleet.wait(window.end_time(WINDOW_LENGTH)).await;
             }
             Ok::<_, FleetError>(())
         };
@@ -125,9 +125,10 @@ pub(super) async fn measure_burst(
     fleet.wait(due).await;
     fleet.events = FleetEvents::default();
     let meter = UsageMeter::start(fleet)?;
-    fleet.wait(due.plus(WINDOW)).await;
+    fleet.wait(due.plus(WINDOW_LENGTH)).await;
     let logged = |received: &FleetEvents| received.logged.values().filter(|(by, _)| *by == replicas).count();
-    while logged(&fleet.events) < plans && wall_clock() < due.plus(parameters().activation_limit).plus(WINDOW)
+    while logged(&fleet.events) < plans
+        && wall_clock() < due.plus(parameters().activation_limit).plus(WINDOW_LENGTH)
     {
         fleet.wait(wall_clock().plus(Millis::new(100))).await;
     }

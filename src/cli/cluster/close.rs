@@ -13,7 +13,7 @@ use quorate_config::{ReplicaFlags, draft::Draft};
 use quorate_replica::Membership;
 use quorate_types::{Epoch, Height};
 
-pub(crate) const EXAMPLES: &str = "\
+pub(crate) const HELP_EXAMPLES: &str = "\
 Examples:
   quorate cluster close next.toml --epoch 2 --config replica.toml
       run this on the machine of each surviving replica, while the replica is stopped
@@ -30,7 +30,7 @@ Exit codes: 0 closed, 1 disk error, 4 the replica is still running or cannot clo
 /// # Errors
 /// Returns [`Failure`] if the replica is not in that epoch, is still running, or cannot produce a closing
 /// vote.
-pub(crate) fn close(
+pub(crate) fn close_epoch(
     file: &Path,
     epoch: Epoch,
     replica: ReplicaFlags,
@@ -38,11 +38,11 @@ pub(crate) fn close(
 ) -> Result<ExitCode, Failure> {
     let config = run::resolve_config(replica)?;
     let mut member = Membership::read(&config).map_err(run::replica_failure)?;
-    let draft = Draft::read(file).map_err(Failure::configuration)?;
+    let draft = Draft::read(file).map_err(Failure::config_error)?;
     let closing = member.close(epoch).map_err(run::replica_failure)?;
     let rules = member.root.root().rules.unwrap_or(member.genesis.rules.number());
     let mut draft = draft.unwrap_or_else(|| new_draft(&member.root, &member.addresses(&config), Some(rules)));
-    draft.close(&closing, &member.root);
+    draft.add_closing_statement(&closing, &member.root);
     draft.write(file).map_err(draft_failure)?;
     let (replica, height) = (closing.vote.voter.to_string(), closing.vote.checkpoint.height);
     output.event(&EpochClosedEvent { epoch, replica, height, file: file.display().to_string() })?;

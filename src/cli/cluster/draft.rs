@@ -18,11 +18,11 @@ use quorate_config::{
     draft::{Draft, DraftError, KeyRole},
     key_file::{read_public_key, read_secret_key},
 };
-use quorate_documents::{policy::matches, root::VerifiedRoot, rules::Rules};
-use quorate_runtime::{clock::wall_clock, config_file::did_you_mean};
+use quorate_documents::{policy::matches_glob, root::VerifiedRoot, rules::Rules};
+use quorate_runtime::{clock::wall_clock, config_file::suggestion_suffix};
 use quorate_types::{Millis, PublicKey, TargetId};
 
-const EXAMPLES: &str = "\
+const HELP_EXAMPLES: &str = "\
 Examples:
   quorate cluster draft draft.toml --party acme --replica 10.0.0.1:7100=replica.key
       add a replica; run this on the replica's machine
@@ -43,7 +43,7 @@ pub(crate) const ROOT_LIFETIME: Millis = Millis::from_secs(10 * 365 * 24 * 3600)
 
 /// Add keys, addresses and policies to the draft that the parties share
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = HELP_EXAMPLES)]
 pub struct DraftArgs {
     /// The draft file; it is created if it does not exist
     file: PathBuf,
@@ -79,18 +79,18 @@ fn parse_name_and_file(text: &str) -> Result<(String, PathBuf), String> {
 /// Returns [`Failure`] if a key cannot be used or a file is invalid.
 pub fn run(arguments: &DraftArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let new = || Draft::new(wall_clock().plus(ROOT_LIFETIME));
-    let mut draft = Draft::read(&arguments.file).map_err(Failure::configuration)?.unwrap_or_else(new);
+    let mut draft = Draft::read(&arguments.file).map_err(Failure::config_error)?.unwrap_or_else(new);
     let party = arguments.party.as_deref().unwrap_or_default();
     let owner = arguments.owner.iter().map(|key| (KeyRole::Owner, "", key));
     let replicas = arguments.replica.iter().map(|(address, key)| (KeyRole::Replica, address.as_str(), key));
     let operators = arguments.operator.iter().map(|(name, key)| (KeyRole::Operator, name.as_str(), key));
     for (role, name, key) in owner.chain(replicas).chain(operators) {
-        let key = read_secret_key(key).map_err(Failure::refused)?;
-        draft.add(party, role, name, &key).map_err(draft_failure)?;
+        let key = read_secret_key(key).map_err(Failure::refusal_error)?;
+        draft.add_key(party, role, name, &key).map_err(draft_failure)?;
     }
     if let Some(file) = &arguments.policy {
-        let policies = PolicyFile::read(file).map_err(Failure::configuration)?;
-        check_parameters(policies.parameters()).map_err(Failure::configuration)?;
+        let policies = PolicyFile::read(file).map_err(Failure::config_error)?;
+        check_parameters(policies.parameters()).map_err(Failure::config_error)?;
         let agents = read_agent_keys(&arguments.agent, &policies)?;
         let completion = GenesisDefaults { agents, owner: arguments.party.clone(), rules: Rules::NEWEST };
         draft.set_policies(&policies, &completion).map_err(draft_failure)?;
@@ -107,16 +107,17 @@ fn read_agent_keys(
     let lacking: Vec<&TargetId> = policies.targets_without_agent().collect();
     let mut agents = BTreeMap::new();
     for (name, file) in given {
-        let meant: Vec<&TargetId> = lacking.iter().copied().filter(|target| matches(name, target)).collect();
+        let meant: Vec<&TargetId> =
+            lacking.iter().copied().filter(|target| matches_glob(name, target)).collect();
         if meant.is_empty() {
-            let near = did_you_mean(name, lacking.iter().map(|target| target.as_str()));
+            let near = suggestion_suffix(name, lacking.iter().map(|target| target.as_str()));
             let error = anyhow::anyhow!(
                 "--agent {name}: this name matches none of the policy file's targets that still need \
                      an agent key{near}"
             );
-            return Err(Failure::usage(error));
+            return Err(Failure::usage_error(error));
         }
-        let key = read_public_key(file).map_err(Failure::refused)?;
+        let key = read_public_key(file).map_err(Failure::refusal_error)?;
         agents.extend(meant.into_iter().map(|target| (target.clone(), key)));
     }
     Ok(agents)
@@ -126,23 +127,23 @@ fn read_agent_keys(
 /// which a cluster's first root does not record.
 pub(crate) fn new_draft(root: &VerifiedRoot, addresses: &[String], rules: Option<u32>) -> Draft {
     let mut draft = Draft::from_root(root.root(), addresses, wall_clock().plus(ROOT_LIFETIME));
-    draft.set_rules(Draft::default_rules(rules));
+    draft.set_rules_version(Draft::default_rules_version(rules));
     draft
 }
 
 /// Converts a [`DraftError`] into a [`Failure`] with the matching exit code.
 pub(crate) fn draft_failure(error: DraftError) -> Failure {
     match &error {
-        DraftError::Io { .. } => Failure::failed(error),
-        DraftError::Name(_) | DraftError::Address(_) => Failure::usage(error),
+        DraftError::Io { .. } => Failure::operation_error(error),
+        DraftError::Name(_) | DraftError::Address(_) => Failure::usage_error(error),
         DraftError::Incomplete(IncompleteTarget::Agent(target)) => {
             let next = format!(
                 "pass --agent {target}=KEY.pub; create the key with `quorate key new` on the agent's \
                      machine"
             );
-            Failure::configuration(error).with_hint(next)
+            Failure::config_error(error).with_hint(next)
         }
-        DraftError::Incomplete(IncompleteTarget::Owner(_)) => Failure::configuration(error)
+        DraftError::Incomplete(IncompleteTarget::Owner(_)) => Failure::config_error(error)
             .with_hint("pass --party NAME to make that party the owner of all targets that have no owner"),
         DraftError::File(_)
         | DraftError::Quotes
@@ -150,12 +151,12 @@ pub(crate) fn draft_failure(error: DraftError) -> Failure {
         | DraftError::Missing(_)
         | DraftError::Rules(_)
         | DraftError::SharedAddress(_)
-        | DraftError::Size(_) => Failure::configuration(error),
+        | DraftError::Size(_) => Failure::config_error(error),
         DraftError::Key { .. }
         | DraftError::Unproven { .. }
         | DraftError::NotClosed { .. }
         | DraftError::NoRecovery(_)
-        | DraftError::Root(_) => Failure::refused(error),
+        | DraftError::Root(_) => Failure::refusal_error(error),
     }
 }
 
@@ -174,9 +175,9 @@ struct DraftWrittenEvent {
 
 impl DraftWrittenEvent {
     fn from_draft(file: &Path, draft: &Draft) -> Self {
-        let is_next = draft.is_next();
+        let is_next = draft.is_for_next_root();
         let missing = draft
-            .root()
+            .build_first_root()
             .map_or_else(|error| Some(error.to_string()), |root| expiry_warning(&root))
             .filter(|_| !is_next);
         Self { file: file.display().to_string(), replicas: draft.addresses().count(), is_next, missing }

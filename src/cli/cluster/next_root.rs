@@ -29,7 +29,7 @@ use crate::{
         cluster::read_root,
         operator::ReplicaQueryArgs,
         protocol,
-        roots::predicted_refusal,
+        roots::predict_rejection_reason,
         runtime::run_async,
         signing::{add_signature_to_file, invalid_file_failure, parse_fingerprint, read_draft},
     },
@@ -76,7 +76,7 @@ pub(crate) enum MembershipCommand {
         /// The draft file; it is created if it does not exist
         file: PathBuf,
         /// The consensus protocol for the next epoch
-        #[arg(long, value_name = "NAME", value_parser = protocol::name_parser())]
+        #[arg(long, value_name = "NAME", value_parser = protocol::protocol_name_parser())]
         protocol: Option<Protocol>,
         /// Pre-sign the next root without activating it; it takes effect only when the cluster-wide threat
         /// level, which rises and falls with replica misbehaviour, recommends the protocol given with
@@ -141,7 +141,7 @@ pub(crate) enum MembershipCommand {
         fingerprint: String,
     },
     /// Permanently stop a surviving replica from voting in an epoch that has lost its quorum
-    #[command(after_help = close::EXAMPLES)]
+    #[command(after_help = close::HELP_EXAMPLES)]
     Close {
         /// The draft of the next root; it is created if it does not exist
         file: PathBuf,
@@ -167,21 +167,21 @@ pub(crate) enum MembershipCommand {
 /// Reads the draft of the next root from `file`. If the file does not exist, creates a draft with the same
 /// membership as the current epoch.
 fn read_or_create_draft(file: &Path, current: &CurrentEpoch) -> Result<Draft, Failure> {
-    let draft = Draft::read(file).map_err(Failure::configuration)?;
+    let draft = Draft::read(file).map_err(Failure::config_error)?;
     Ok(draft.unwrap_or_else(|| new_draft(&current.root, &current.around.addresses, current.rules)))
 }
 
 /// Returns the rules version in the draft file. Read errors are ignored here and reported when the draft is
 /// used.
-fn drafted_rules(file: &Path) -> Option<u32> {
-    Draft::read(file).ok()??.rules()
+fn read_draft_rules_version(file: &Path) -> Option<u32> {
+    Draft::read(file).ok()??.rules_version()
 }
 
 fn replica_key(replica: &str, root: &VerifiedRoot) -> Result<Digest, Failure> {
     let (index, replicas) =
         (replica.strip_prefix('r').and_then(|it| it.parse::<usize>().ok()), &root.root().replicas);
     let unknown = || {
-        Failure::usage(anyhow::anyhow!(
+        Failure::usage_error(anyhow::anyhow!(
             "unknown replica {replica}: the replicas are r0 to r{}",
             replicas.len() - 1
         ))
@@ -210,7 +210,7 @@ pub(crate) fn run(command: MembershipCommand, output: CliOutput) -> Result<ExitC
         }
         MembershipCommand::Propose { file, protocol, standby, rules, after, replicas } => {
             let current = load_current_epoch(
-                rules.or_else(|| drafted_rules(&file)),
+                rules.or_else(|| read_draft_rules_version(&file)),
                 after.as_deref(),
                 replicas,
                 output,
@@ -221,34 +221,36 @@ pub(crate) fn run(command: MembershipCommand, output: CliOutput) -> Result<ExitC
                     draft.set_protocol(protocol, standby);
                 }
                 if let Some(rules) = rules {
-                    check_rules(rules, current.rules).map_err(Failure::usage)?;
-                    draft.set_rules(rules);
+                    check_rules(rules, current.rules).map_err(Failure::usage_error)?;
+                    draft.set_rules_version(rules);
                 }
                 draft.write(&file).map_err(draft_failure)?;
             }
             propose(&file, current, output)
         }
         MembershipCommand::Remove { file, old, after, replicas } => {
-            let current = load_current_epoch(drafted_rules(&file), after.as_deref(), replicas, output)?;
+            let current =
+                load_current_epoch(read_draft_rules_version(&file), after.as_deref(), replicas, output)?;
             let mut draft = read_or_create_draft(&file, &current)?;
-            draft.remove(replica_key(&old, &current.root)?).map_err(draft_failure)?;
+            draft.remove_replica(replica_key(&old, &current.root)?).map_err(draft_failure)?;
             draft.write(&file).map_err(draft_failure)?;
             propose(&file, current, output)
         }
         MembershipCommand::Replace { file, old, with: (address, key), after, replicas } => {
-            let current = load_current_epoch(drafted_rules(&file), after.as_deref(), replicas, output)?;
+            let current =
+                load_current_epoch(read_draft_rules_version(&file), after.as_deref(), replicas, output)?;
             let lost = replica_key(&old, &current.root)?;
             let mut draft = read_or_create_draft(&file, &current)?;
-            let key = read_secret_key(&key).map_err(Failure::refused)?;
-            draft.replace(lost, &address, &key).map_err(draft_failure)?;
+            let key = read_secret_key(&key).map_err(Failure::refusal_error)?;
+            draft.replace_replica(lost, &address, &key).map_err(draft_failure)?;
             draft.write(&file).map_err(draft_failure)?;
             propose(&file, current, output)
         }
         MembershipCommand::Sign { draft, after, owner_key, root, fingerprint } => {
-            sign(&draft, &after, &owner_key, &root, &fingerprint, output)
+            sign_next_root(&draft, &after, &owner_key, &root, &fingerprint, output)
         }
         MembershipCommand::Close { file, epoch, replica } => {
-            close::close(&file, Epoch::new(epoch), *replica, output)
+            close::close_epoch(&file, Epoch::new(epoch), *replica, output)
         }
         MembershipCommand::Submit { file, force, replicas } => {
             run_async(submit(&file, force, replicas, output))
@@ -257,7 +259,7 @@ pub(crate) fn run(command: MembershipCommand, output: CliOutput) -> Result<ExitC
 }
 
 /// Adds an owner's signature to the next root. `after` is the file with the current root.
-pub(crate) fn sign(
+pub(crate) fn sign_next_root(
     draft: &Path,
     after: &Path,
     owner_key: &Path,
@@ -266,13 +268,13 @@ pub(crate) fn sign(
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
     let before = read_root(after)?;
-    let next = read_draft(draft)?.next_root(&before).map_err(draft_failure)?;
-    if let Some(why) = predicted_refusal(&before, &next) {
+    let next = read_draft(draft)?.build_next_root(&before).map_err(draft_failure)?;
+    if let Some(why) = predict_rejection_reason(&before, &next) {
         return Err(invalid_file_failure(draft, why)
             .with_hint("change the draft, and run `quorate cluster propose` again"));
     }
     let envelope = add_signature_to_file(root, &next, fingerprint, |earlier| {
-        let key = read_secret_key(owner_key).map_err(Failure::refused)?;
+        let key = read_secret_key(owner_key).map_err(Failure::refusal_error)?;
         next.sign_as_successor(before.as_predecessor(), earlier, &key)
             .map_err(|error| invalid_file_failure(root, error))
     })?;

@@ -38,9 +38,9 @@ impl ClientFlags {
             token_file: self.token_file.clone(),
             ..ClientSettings::default()
         };
-        let client = HttpClient::from_settings(&settings).map_err(Failure::configuration)?;
+        let client = HttpClient::from_settings(&settings).map_err(Failure::config_error)?;
         for address in addresses {
-            client.check(address).map_err(|error: HttpError| Failure::usage(error))?;
+            client.check_address(address).map_err(|error: HttpError| Failure::usage_error(error))?;
         }
         Ok(client)
     }

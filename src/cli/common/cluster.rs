@@ -13,12 +13,12 @@ use quorate_runtime::text_file;
 use quorate_types::{MAX_ENVELOPE_BYTES, TargetId};
 
 /// The default addresses of the replicas that `quorate dev` starts.
-pub(crate) const DEV_REPLICAS: [&str; 4] =
+pub(crate) const DEV_REPLICA_URLS: [&str; 4] =
     ["http://127.0.0.1:7101", "http://127.0.0.1:7103", "http://127.0.0.1:7105", "http://127.0.0.1:7107"];
 
 /// Returns the first address in a comma-separated list such as `QUORATE_REPLICAS`, for flags that take one
 /// replica.
-pub(crate) fn first_replica(listed: &str) -> Result<String, std::convert::Infallible> {
+pub(crate) fn parse_first_address(listed: &str) -> Result<String, std::convert::Infallible> {
     Ok(listed.split(',').next().unwrap_or_default().trim().to_owned())
 }
 
@@ -32,7 +32,7 @@ pub(crate) fn parse_target(name: &str) -> Result<TargetId, String> {
 /// # Errors
 /// Returns [`Failure`] with code 1 if the file cannot be read, and 4 if it does not contain a valid root.
 pub(crate) fn read_root(path: &Path) -> Result<VerifiedRoot, Failure> {
-    let refused = |error| Failure::refused(anyhow::anyhow!("{}: {error}", path.display()));
+    let refused = |error| Failure::refusal_error(anyhow::anyhow!("{}: {error}", path.display()));
     VerifiedRoot::verify_pinned(&read_envelope(path)?).map_err(refused)
 }
 
@@ -54,7 +54,7 @@ pub(crate) fn read_document(path: &Path, longest: usize) -> Result<Vec<u8>, Fail
     let file =
         fs::File::open(path).and_then(|file| file.take(2 * longest as u64 + 4).read_to_end(&mut bytes));
     file.map_err(|error: io::Error| {
-        Failure::failed(anyhow::Error::new(error).context(format!("cannot read {}", path.display())))
+        Failure::operation_error(anyhow::Error::new(error).context(format!("cannot read {}", path.display())))
     })?;
     let mut text = text_file::to_utf8(bytes);
     text.truncate(longest + 1);

@@ -24,7 +24,7 @@ pub(crate) fn find_pending_motion(
     if let (None, Motion::Lift { replica }) = (&open, motion)
         && replicas.get(replica.as_usize()).is_some_and(|summary| summary.quarantines > 0)
     {
-        return Err(Failure::refused(anyhow::anyhow!(
+        return Err(Failure::refusal_error(anyhow::anyhow!(
             "new evidence against {replica} has cancelled the operators' vote to lift its quarantine"
         ))
         .with_hint(format!("inspect the evidence with `quorate replica show {replica}`")));

@@ -10,7 +10,7 @@ use serde::Serialize;
 use std::{collections::BTreeMap, fmt, path::PathBuf, time::Duration};
 
 use super::{
-    cluster::{DEV_REPLICAS, parse_target, read_root},
+    cluster::{DEV_REPLICA_URLS, parse_target, read_root},
     motion::find_pending_motion,
     text::mode_name,
 };
@@ -45,7 +45,7 @@ pub(crate) struct ReplicaQueryArgs {
         value_delimiter = ',',
         value_name = "URL",
         hide_default_value = true,
-        default_values = DEV_REPLICAS
+        default_values = DEV_REPLICA_URLS
     )]
     replicas: Vec<String>,
     /// The pinned root to verify heads against [default: the root that a majority of these replicas serve]
@@ -118,13 +118,15 @@ impl ClusterConnection {
         let (root, served_by) = match root {
             Some(path) => (read_root(&path)?, None),
             None => {
-                let ServedRoot { root, served_by } =
-                    client.root(progress_callback(output)).await.map_err(operator_client_failure)?;
+                let ServedRoot { root, served_by } = client
+                    .fetch_first_root(progress_callback(output))
+                    .await
+                    .map_err(operator_client_failure)?;
                 (root, Some(served_by))
             }
         };
-        let roots = client.roots_after(root).await;
-        let root = VerifiedRoot::clone(roots.newest());
+        let roots = client.fetch_root_chain(root).await;
+        let root = VerifiedRoot::clone(roots.newest_root());
         Ok(Self { client, root, roots, served_by, output })
     }
 
@@ -144,7 +146,7 @@ impl ClusterConnection {
             .await
             .map_err(operator_client_failure)?;
         let too_old = || {
-            Failure::refused(anyhow::anyhow!(
+            Failure::refusal_error(anyhow::anyhow!(
                 "this cluster runs rules version 1, which does not track replica conduct"
             ))
             .with_hint("start an epoch with rules 2: `quorate cluster propose --help`")
@@ -162,7 +164,7 @@ impl ClusterConnection {
         is_awaited: impl Fn(&ServedPolicies) -> bool,
     ) -> Result<ServedPolicies, Failure> {
         self.client
-            .policies(&self.root, is_awaited, progress_callback(self.output))
+            .await_policies(&self.root, is_awaited, progress_callback(self.output))
             .await
             .map_err(operator_client_failure)
     }
@@ -184,15 +186,15 @@ impl OperatorSession {
     /// available.
     pub(crate) async fn open(arguments: OperatorArguments, output: CliOutput) -> Result<Self, Failure> {
         let OperatorArguments { operator_key, counter, replicas } = arguments;
-        let key = read_secret_key(&operator_key).map_err(Failure::refused)?;
+        let key = read_secret_key(&operator_key).map_err(Failure::refusal_error)?;
         let replicas = ClusterConnection::open(replicas, output).await?;
-        if replicas.root.operators().by_key(key.public().id()).is_none() {
+        if replicas.root.operators().find_by_key(key.public().id()).is_none() {
             let error = anyhow::anyhow!(
                 "{}: this key does not belong to any operator listed in the root",
                 operator_key.display()
             );
             return Err(
-                Failure::refused(error).with_hint(
+                Failure::refusal_error(error).with_hint(
                     "check that the root is this cluster's; `quorate init` writes its operators' keys to DIR/operators",
                 )
             );
@@ -207,7 +209,7 @@ impl OperatorSession {
 
     /// Returns the operator who owns the signing key.
     pub(crate) fn operator(&self) -> Option<&Operator> {
-        self.replicas.root.operators().by_key(self.key.public().id())
+        self.replicas.root.operators().find_by_key(self.key.public().id())
     }
 
     /// Fetches and prints the active stops on these targets, as confirmed by f+1 replicas, before the
@@ -218,7 +220,7 @@ impl OperatorSession {
     pub(crate) async fn show_active_stops(&self, targets: &TargetSelection) -> Result<ActiveStops, Failure> {
         let ClusterConnection { client, root, .. } = &self.replicas;
         let in_force = client
-            .active_stops(targets, root, progress_callback(self.output))
+            .fetch_active_stops(targets, root, progress_callback(self.output))
             .await
             .map_err(operator_client_failure)?;
         let (asked, confirmed_by) = (client.replica_count(), in_force.said_by);
@@ -243,7 +245,11 @@ impl OperatorSession {
         let (signed, committed) = self.commit(OperatorAction::Conduct { motion: motion.clone() }).await?;
         let ClusterConnection { client, root, .. } = &self.replicas;
         let overview = client
-            .conduct_after(root, (self.key.public().id(), signed.counter), progress_callback(self.output))
+            .conduct_after_request(
+                root,
+                (self.key.public().id(), signed.counter),
+                progress_callback(self.output),
+            )
             .await
             .map_err(operator_client_failure)?;
         Ok((committed.outcome.digest, find_pending_motion(&motion, overview.motions, &overview.replicas)?))
@@ -256,7 +262,7 @@ impl OperatorSession {
     pub(crate) async fn plans_awaiting_approval(&self) -> Result<Vec<AwaitingPlan>, Failure> {
         self.replicas
             .client
-            .awaiting_plans(&self.replicas.root, progress_callback(self.output))
+            .fetch_pending_plans(&self.replicas.root, progress_callback(self.output))
             .await
             .map_err(operator_client_failure)
     }
@@ -269,7 +275,11 @@ impl OperatorSession {
         &self,
         awaiting: &AwaitingPlan,
     ) -> Result<Certified<Plan>, Failure> {
-        self.replicas.client.plan(awaiting, &self.replicas.roots).await.map_err(operator_client_failure)
+        self.replicas
+            .client
+            .fetch_pending_plan(awaiting, &self.replicas.roots)
+            .await
+            .map_err(operator_client_failure)
     }
 
     /// Signs the request, sends it to all replicas, then waits for the result and prints it.
@@ -338,19 +348,21 @@ pub(crate) fn progress_callback(output: CliOutput) -> impl FnMut(&str, &SubmitRe
 
 pub(crate) fn operator_client_failure(error: OperatorClientError) -> Failure {
     match &error {
-        OperatorClientError::Root(_) => Failure::failed(error),
+        OperatorClientError::Root(_) => Failure::operation_error(error),
         OperatorClientError::Unanswered(_)
         | OperatorClientError::NoAgreement { .. }
-        | OperatorClientError::NoPlan(_) => {
-            Failure::failed(error).with_hint("see which replicas answer with `quorate status --replica URL`")
+        | OperatorClientError::NoPlan(_) => Failure::operation_error(error)
+            .with_hint("see which replicas answer with `quorate status --replica URL`"),
+        OperatorClientError::Refused(_) | OperatorClientError::UnknownTarget(_) => {
+            Failure::refusal_error(error)
         }
-        OperatorClientError::Refused(_) | OperatorClientError::UnknownTarget(_) => Failure::refused(error),
-        OperatorClientError::NotCommitted { .. } | OperatorClientError::NoHead => Failure::failed(error)
-            .with_hint(
+        OperatorClientError::NotCommitted { .. } | OperatorClientError::NoHead => {
+            Failure::operation_error(error).with_hint(
                 "without a quorum the cluster commits nothing, and agents stop applying plans once \
                      their newest head is stale; check `quorate status`, then retry the request, which is \
                      safe",
-            ),
+            )
+        }
     }
 }
 

@@ -67,14 +67,14 @@ pub(crate) fn verify_in_any_epoch<T, E: fmt::Display>(
 ) -> Result<T, Failure> {
     let earlier =
         |error| roots.earlier_roots().iter().find_map(|root| verify(root.committee()).ok()).ok_or(error);
-    verify(roots.newest().committee())
+    verify(roots.newest_root().committee())
         .or_else(earlier)
         .map_err(|error| invalid_file_failure(path, error).with_hint(missing_roots_hint(roots)))
 }
 
 /// Returns the hint to print if a document does not verify against any of these roots.
 pub(crate) fn missing_roots_hint(roots: &Roots) -> String {
-    let (oldest, newest) = (roots.oldest().committee().epoch(), roots.newest().committee().epoch());
+    let (oldest, newest) = (roots.oldest_root().committee().epoch(), roots.newest_root().committee().epoch());
     let given =
         if oldest == newest { format!("epoch {newest}") } else { format!("epochs {oldest} to {newest}") };
     format!(
@@ -87,14 +87,14 @@ pub(crate) fn missing_roots_hint(roots: &Roots) -> String {
 pub(crate) async fn fetch_chain(replica: &ReplicaClient, pinned: VerifiedRoot) -> Result<Roots, Failure> {
     let mut roots = Roots::new(pinned);
     let refused =
-        |epoch, error| Failure::refused(anyhow::anyhow!("{}/v1/roots/{epoch}: {error}", replica.url()));
+        |epoch, error| Failure::refusal_error(anyhow::anyhow!("{}/v1/roots/{epoch}: {error}", replica.url()));
     loop {
-        let epoch = roots.newest().committee().epoch().next();
-        let Some(next) = replica.root(epoch).await? else { break };
+        let epoch = roots.newest_root().committee().epoch().next();
+        let Some(next) = replica.fetch_root(epoch).await? else { break };
         roots.append_successor(&next).map_err(|error| refused(epoch, error))?;
     }
-    while let Some(epoch) = roots.oldest().committee().epoch().previous().filter(|it| *it > Epoch::ZERO)
-        && let Some(earlier) = replica.root(epoch).await?
+    while let Some(epoch) = roots.oldest_root().committee().epoch().previous().filter(|it| *it > Epoch::ZERO)
+        && let Some(earlier) = replica.fetch_root(epoch).await?
     {
         roots.prepend_predecessor(&earlier).map_err(|error| refused(epoch, error))?;
     }
@@ -109,12 +109,12 @@ pub(crate) fn expiry_warning(root: &Root) -> Option<String> {
 
 /// Returns the reason why the replicas would reject the root `next` as the successor of the root `before`, if
 /// any. Runs only the checks that need no network access.
-pub(crate) fn predicted_refusal(before: &VerifiedRoot, next: &Root) -> Option<String> {
+pub(crate) fn predict_rejection_reason(before: &VerifiedRoot, next: &Root) -> Option<String> {
     let (committee, _) = next.check_as_successor(before.as_predecessor()).ok()?;
     let refusal = check_succession(before.committee(), &committee, next, Some(wall_clock())).err()?;
     Some(format!("the replicas would refuse this root: {refusal}"))
 }
 
 fn invalid_file_failure(path: &Path, error: impl fmt::Display) -> Failure {
-    Failure::refused(anyhow::anyhow!("{}: {error}", path.display()))
+    Failure::refusal_error(anyhow::anyhow!("{}: {error}", path.display()))
 }

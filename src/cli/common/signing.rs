@@ -38,7 +38,7 @@ pub(crate) fn add_signature_to_file(
             "the draft produces a root with a different fingerprint: {}",
             format_fingerprint(&own)
         );
-        return Err(Failure::refused(error)
+        return Err(Failure::refusal_error(error)
             .with_hint("review the changes to the draft, then compare the fingerprint again"));
     }
     if let Some(why) = expiry_warning(root) {
@@ -52,22 +52,26 @@ pub(crate) fn add_signature_to_file(
         ),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => {
-            return Err(Failure::failed(anyhow::Error::new(error).context(file.display().to_string())));
+            return Err(Failure::operation_error(
+                anyhow::Error::new(error).context(file.display().to_string()),
+            ));
         }
     };
     let envelope = sign(earlier.as_ref())?;
-    replace_file(file, &envelope.to_json())
-        .map_err(|error| Failure::failed(anyhow::Error::new(error).context(file.display().to_string())))?;
+    replace_file(file, &envelope.to_json()).map_err(|error| {
+        Failure::operation_error(anyhow::Error::new(error).context(file.display().to_string()))
+    })?;
     Ok(envelope)
 }
 
 pub(crate) fn read_draft(file: &Path) -> Result<Draft, Failure> {
-    let draft = Draft::read(file).map_err(Failure::configuration)?;
-    draft.ok_or_else(|| Failure::failed(anyhow::anyhow!("{}: there is no such file", file.display())))
+    let draft = Draft::read(file).map_err(Failure::config_error)?;
+    draft
+        .ok_or_else(|| Failure::operation_error(anyhow::anyhow!("{}: there is no such file", file.display())))
 }
 
 pub(crate) fn invalid_file_failure(file: &Path, error: impl fmt::Display) -> Failure {
-    Failure::refused(anyhow::anyhow!("{}: {error}", file.display()))
+    Failure::refusal_error(anyhow::anyhow!("{}: {error}", file.display()))
 }
 
 /// Formats a digest as a fingerprint in groups of four digits, which are easy to read aloud.

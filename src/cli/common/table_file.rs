@@ -15,7 +15,7 @@ use flate2::bufread::MultiGzDecoder;
 use crate::output::STDIO_PATH;
 
 /// The maximum size after decompression, which is about ten million samples.
-const MAX_BYTES: u64 = 512 * 1024 * 1024;
+const MAX_DECOMPRESSED_BYTES: u64 = 512 * 1024 * 1024;
 
 /// The magic bytes at the start of every gzip stream.
 const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
@@ -30,8 +30,10 @@ pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
         File::open(path).map(|file| Box::new(file) as Box<dyn Read>)
     };
     let bytes = file.and_then(read_decompressed).with_context(|| format!("cannot read {name}"))?;
-    if bytes.len() as u64 > MAX_BYTES {
-        anyhow::bail!("{name} exceeds the limit of {MAX_BYTES} bytes; split it into smaller files");
+    if bytes.len() as u64 > MAX_DECOMPRESSED_BYTES {
+        anyhow::bail!(
+            "{name} exceeds the limit of {MAX_DECOMPRESSED_BYTES} bytes; split it into smaller files"
+        );
     }
     Ok(bytes)
 }
@@ -42,9 +44,9 @@ fn read_decompressed(file: impl Read) -> io::Result<Vec<u8>> {
     let mut file = BufReader::new(file);
     let mut bytes = Vec::new();
     if file.fill_buf()?.starts_with(GZIP_MAGIC) {
-        MultiGzDecoder::new(file).take(MAX_BYTES + 1).read_to_end(&mut bytes)?;
+        MultiGzDecoder::new(file).take(MAX_DECOMPRESSED_BYTES + 1).read_to_end(&mut bytes)?;
     } else {
-        file.take(MAX_BYTES + 1).read_to_end(&mut bytes)?;
+        file.take(MAX_DECOMPRESSED_BYTES + 1).read_to_end(&mut bytes)?;
     }
     Ok(bytes)
 }

@@ -50,8 +50,8 @@ impl fmt::Display for ApprovalProgress<'_> {
 
 /// Parses a duration argument in seconds, minutes, hours or days.
 pub(crate) fn parse_long_duration(text: &str) -> Result<Millis, String> {
-    const UNITS: [(char, u64); 4] = [('s', 1), ('m', 60), ('h', 3_600), ('d', 86_400)];
-    let seconds = UNITS.iter().find_map(|(unit, seconds)| {
+    const SECONDS_PER_UNIT: [(char, u64); 4] = [('s', 1), ('m', 60), ('h', 3_600), ('d', 86_400)];
+    let seconds = SECONDS_PER_UNIT.iter().find_map(|(unit, seconds)| {
         let number: u64 = text.strip_suffix(*unit)?.parse().ok()?;
         // Limit the duration to 100 years, so that adding it to the current time cannot overflow.
         number.checked_mul(*seconds).filter(|seconds| (1..=100 * 366 * 86_400).contains(seconds))

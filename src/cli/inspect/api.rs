@@ -3,7 +3,7 @@
 //! Invariant: replicas of the same version serve the same document.
 
 use crate::{ExitCode, Failure, output::CliOutput};
-use quorate_replica::api::OPENAPI;
+use quorate_replica::api::OPENAPI_JSON;
 
 /// Print the HTTP API of a replica as an OpenAPI document
 #[derive(Debug, clap::Args)]
@@ -14,6 +14,6 @@ pub struct ApiArgs {}
 /// # Errors
 /// Returns [`Failure`] if standard output cannot be written.
 pub fn run(_: &ApiArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    output.document(OPENAPI)?;
+    output.document(OPENAPI_JSON)?;
     Ok(ExitCode::Done)
 }

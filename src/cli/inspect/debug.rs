@@ -13,12 +13,12 @@ use serde::Serialize;
 
 use crate::{
     ClientFlags, ExitCode, Failure,
-    common::{cluster::DEV_REPLICAS, runtime::run_async},
+    common::{cluster::DEV_REPLICA_URLS, runtime::run_async},
     output::CliOutput,
 };
 use quorate_api::client::ReplicaClient;
 
-const EXAMPLES: &str = "\
+const HELP_EXAMPLES: &str = "\
 Examples:
   quorate debug bundle --out fault-4711 --config replica.toml --log /var/log/quorate.log
   tar czf fault-4711.tar.gz fault-4711
@@ -54,7 +54,7 @@ enum DebugCommand {
 
 /// Write status, metrics, policies, configuration and logs to a directory, without secrets
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = HELP_EXAMPLES)]
 struct BundleArguments {
     /// The output directory; it must not exist yet
     #[arg(long, value_name = "DIR")]
@@ -74,7 +74,7 @@ struct BundleArguments {
         value_delimiter = ',',
         value_name = "URL",
         hide_default_value = true,
-        default_values = DEV_REPLICAS
+        default_values = DEV_REPLICA_URLS
     )]
     replicas: Vec<String>,
     #[command(flatten)]
@@ -110,7 +110,7 @@ async fn write_debug_bundle(arguments: BundleArguments, output: CliOutput) -> Re
     let BundleArguments { out: directory, config, logs, replicas, reach } = arguments;
     let client = reach.client(&replicas)?;
     let unusable = |path: &Path, error: std::io::Error| {
-        Failure::failed(anyhow::Error::new(error).context(format!("cannot use {}", path.display())))
+        Failure::operation_error(anyhow::Error::new(error).context(format!("cannot use {}", path.display())))
     };
     fs::create_dir(&directory).map_err(|error| unusable(&directory, error))?;
     let mut written = BundleWrittenEvent { folder: directory.clone(), files: 0, missing: Vec::new() };

@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::{
     ClientFlags, ExitCode, Failure,
     common::{
-        cluster::{DEV_REPLICAS, first_replica, read_document},
+        cluster::{DEV_REPLICA_URLS, parse_first_address, read_document},
         roots::{RootFiles, verify_in_any_epoch},
         runtime::run_async,
     },
@@ -20,7 +20,7 @@ use quorate_api::{client::ReplicaClient, status::EvidenceStatus};
 use quorate_knowledge::evidence::{EvidenceKind, MAX_EVIDENCE_DOCUMENT_BYTES, VerifiedEvidence};
 use quorate_types::{Digest, Epoch, KeyId, Utc};
 
-const EXAMPLES: &str = "\
+const HELP_EXAMPLES: &str = "\
 Examples:
   quorate evidence list --replica https://10.0.0.1:8100
   quorate evidence show DIGEST --replica https://10.0.0.1:8100 > evidence.json
@@ -33,7 +33,7 @@ Exit codes: 0 done, 1 the replica does not respond or a file cannot be read, 4 t
 
 /// Show and verify proofs of replica misbehaviour
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = HELP_EXAMPLES)]
 pub struct EvidenceArgs {
     #[command(subcommand)]
     command: EvidenceCommand,
@@ -61,7 +61,7 @@ struct VerifyArguments {
 #[derive(Debug, clap::Args)]
 struct EvidenceQueryArgs {
     /// The replica's address
-    #[arg(long, env = "QUORATE_REPLICAS", hide_env_values = true, value_name = "URL", value_parser = first_replica, default_value = DEV_REPLICAS[0])]
+    #[arg(long, env = "QUORATE_REPLICAS", hide_env_values = true, value_name = "URL", value_parser = parse_first_address, default_value = DEV_REPLICA_URLS[0])]
     replica: String,
     #[command(flatten)]
     reach: ClientFlags,
@@ -100,7 +100,7 @@ fn verify(arguments: &VerifyArguments, output: CliOutput) -> Result<ExitCode, Fa
 }
 
 async fn list(arguments: EvidenceQueryArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    let text = arguments.client()?.offences().await?;
+    let text = arguments.client()?.fetch_offences().await?;
     for status in &text.evidence {
         output.event(&EvidenceLine(status))?;
     }
@@ -112,7 +112,7 @@ async fn list(arguments: EvidenceQueryArgs, output: CliOutput) -> Result<ExitCod
 
 /// Prints the exact bytes that the replica serves. Changing any byte makes verification fail.
 async fn show(arguments: ShowArguments, output: CliOutput) -> Result<ExitCode, Failure> {
-    let document = arguments.ask.client()?.evidence(arguments.digest).await?;
+    let document = arguments.ask.client()?.fetch_evidence(arguments.digest).await?;
     output.document(&document)?;
     Ok(ExitCode::Done)
 }

@@ -20,7 +20,7 @@ use crate::{
 use approve::ApprovalDecision;
 use source::{BundleSource, PlanName, fetch_plan_and_bundle};
 
-const EXAMPLES: &str = "\
+const HELP_EXAMPLES: &str = "\
 Examples:
   quorate plan list
       list the newest plans of every target
@@ -42,7 +42,7 @@ bundle, or the approval or rejection is refused.";
 
 /// List, explain, replay, approve or reject plans
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = HELP_EXAMPLES)]
 pub struct PlanArgs {
     #[command(subcommand)]
     command: PlanCommand,

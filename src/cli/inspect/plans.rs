@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::{
     ClientFlags, ExitCode, Failure,
     common::{
-        cluster::{DEV_REPLICAS, first_replica, parse_target, read_root},
+        cluster::{DEV_REPLICA_URLS, parse_first_address, parse_target, read_root},
         roots::fetch_chain,
         text::{ApprovalProgress, describe_reason, mode_name},
     },
@@ -29,7 +29,7 @@ use quorate_documents::{
 use quorate_execute::feed::PLANS_KEPT_PER_TARGET;
 use quorate_types::{CycleNumber, Digest, Envelope, HeadNumber, TargetId, UnixMillis, Utc, from_strict_json};
 
-const EXAMPLES: &str = "\
+const HELP_EXAMPLES: &str = "\
 Examples:
   quorate plan list
   quorate plan list --replica http://10.0.0.1:8100 --target extract_pool --limit 5 --root root.json
@@ -49,10 +49,10 @@ Exit codes: 0 done, 1 the replica does not respond, 4 with --root: a plan or a h
 
 /// List the logged plans that a replica serves
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = HELP_EXAMPLES)]
 pub struct PlanListArgs {
     /// The replica's address
-    #[arg(long, env = "QUORATE_REPLICAS", hide_env_values = true, value_name = "URL", value_parser = first_replica, default_value = DEV_REPLICAS[0])]
+    #[arg(long, env = "QUORATE_REPLICAS", hide_env_values = true, value_name = "URL", value_parser = parse_first_address, default_value = DEV_REPLICA_URLS[0])]
     replica: String,
     /// List only this target's plans [default: all targets]
     #[arg(long, value_name = "NAME", value_parser = parse_target)]
@@ -79,10 +79,10 @@ pub async fn run(arguments: PlanListArgs, output: CliOutput) -> Result<ExitCode,
     if let Some(wanted) = &arguments.target {
         targets.retain(|status| status.target == *wanted);
         if targets.is_empty() {
-            return Err(Failure::failed(anyhow::anyhow!("{url} has no target named {wanted}")));
+            return Err(Failure::operation_error(anyhow::anyhow!("{url} has no target named {wanted}")));
         }
     }
-    let heads = replica.heads().await?;
+    let heads = replica.fetch_heads().await?;
     let roots = match root {
         Some(pinned) => Some(fetch_chain(&replica, pinned).await?),
         None => None,
@@ -97,14 +97,14 @@ pub async fn run(arguments: PlanListArgs, output: CliOutput) -> Result<ExitCode,
         if status.seq == CycleNumber::ZERO && targets.len() > 1 {
             continue;
         }
-        let PlanHistory { plans, unavailable } = replica.plans(target, arguments.limit.into()).await?;
+        let PlanHistory { plans, unavailable } = replica.fetch_plans(target, arguments.limit.into()).await?;
         if let Some(reason) = unavailable {
             output.event(&UnavailableLine { target, reason })?;
         }
         for envelope in plans {
             let line = LoggedPlanLine::from_envelope(envelope, roots.as_ref())?;
             if line.plan.target != *target {
-                return Err(Failure::refused(anyhow::anyhow!(
+                return Err(Failure::refusal_error(anyhow::anyhow!(
                     "{url} returned a plan for {} when asked for the plans of {target}",
                     line.plan.target
                 )));
@@ -124,9 +124,11 @@ fn parse_heads(url: &str, heads: Vec<Envelope>, roots: Option<&Roots>) -> Result
     let head = |envelope: Envelope| match roots {
         Some(roots) => Certified::<Head>::verify_with_any_committee(&envelope.to_json(), roots.committees())
             .map(|certified| certified.document().clone())
-            .map_err(Failure::refused),
+            .map_err(Failure::refusal_error),
         None => from_strict_json(envelope.unverified_body()).map_err(|error| {
-            Failure::failed(anyhow::anyhow!("{url}/v1/heads: the response is not a valid head: {error}"))
+            Failure::operation_error(anyhow::anyhow!(
+                "{url}/v1/heads: the response is not a valid head: {error}"
+            ))
         }),
     };
     heads.into_iter().map(head).collect()
@@ -136,7 +138,7 @@ fn parse_heads(url: &str, heads: Vec<Envelope>, roots: Option<&Roots>) -> Result
 pub(crate) async fn fetch_recent_plans(replica: &ReplicaClient) -> Result<Vec<Envelope>, Failure> {
     let mut all = Vec::new();
     for status in replica.status().await?.targets.iter().filter(|status| status.seq > CycleNumber::ZERO) {
-        all.extend(replica.plans(&status.target, PLANS_KEPT_PER_TARGET).await?.plans);
+        all.extend(replica.fetch_plans(&status.target, PLANS_KEPT_PER_TARGET).await?.plans);
     }
     Ok(all)
 }
@@ -227,9 +229,11 @@ impl LoggedPlanLine {
         if let Some(roots) = roots {
             let certified =
                 Certified::<Plan>::verify_with_any_committee(&envelope.to_json(), roots.committees());
-            let certified = certified.map_err(Failure::refused)?;
-            let committee =
-                roots.for_epoch(certified.document().epoch).unwrap_or_else(|| roots.newest()).committee();
+            let certified = certified.map_err(Failure::refusal_error)?;
+            let committee = roots
+                .root_for_epoch(certified.document().epoch)
+                .unwrap_or_else(|| roots.newest_root())
+                .committee();
             let mut indices: Vec<_> =
                 certified.signers().iter().filter_map(|key| committee.index_of_key_id(*key)).collect();
             indices.sort_unstable();
@@ -239,11 +243,11 @@ impl LoggedPlanLine {
                 signers: indices.into_iter().map(|index| index.to_string()).collect(),
                 verified: true,
                 envelope: certified.envelope().clone(),
-                is_of_earlier_epoch: committee.epoch() < roots.newest().committee().epoch(),
+                is_of_earlier_epoch: committee.epoch() < roots.newest_root().committee().epoch(),
             });
         }
         let plan = from_strict_json(envelope.unverified_body()).map_err(|error| {
-            Failure::failed(anyhow::anyhow!("the replica returned an invalid plan: {error}"))
+            Failure::operation_error(anyhow::anyhow!("the replica returned an invalid plan: {error}"))
         })?;
         Ok(Self {
             plan,
@@ -300,7 +304,7 @@ mod tests {
     use quorate_types::{CycleNumber, Digest, Envelope};
 
     #[test]
-    fn with_a_root_the_signing_replicas_are_named() {
+    fn a_plan_verified_against_a_root_lists_its_signers() {
         let envelope = certified_plan(&plan()).envelope().clone();
         let verified =
             LoggedPlanLine::from_envelope(envelope.clone(), Some(&super::Roots::new(verified_root())))
@@ -314,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn with_a_root_a_plan_without_a_quorum_is_refused() {
+    fn a_plan_without_a_quorum_fails_verification_against_a_root() {
         let few = signed_envelope(PLAN_TYPE, plan().to_bytes(), &replica_keys()[..2]);
         let few = Envelope::from_json(&few).expect("it is an envelope");
         let refused = LoggedPlanLine::from_envelope(few, Some(&super::Roots::new(verified_root())))
@@ -362,7 +366,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn with_a_root_a_head_without_a_quorum_is_refused() {
+    async fn a_head_without_a_quorum_fails_verification_against_a_root() {
         let few = signed_envelope(HEAD_TYPE, head(7, Mode::Act).to_bytes(), &replica_keys()[..2]);
         let root = tempfile::NamedTempFile::new().expect("a file for the test");
         std::fs::write(root.path(), verified_root().envelope().to_json()).expect("it is writable");

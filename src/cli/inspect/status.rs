@@ -18,12 +18,12 @@ use self::{
     },
     table::StatusTable,
 };
-use crate::{ClientFlags, ExitCode, Failure, common::cluster::DEV_REPLICAS, output::CliOutput};
+use crate::{ClientFlags, ExitCode, Failure, common::cluster::DEV_REPLICA_URLS, output::CliOutput};
 use quorate_api::status::StatusSnapshot;
 use quorate_runtime::clock::Stopwatch;
 use quorate_types::Millis;
 
-const EXAMPLES: &str = "\
+const HELP_EXAMPLES: &str = "\
 Examples:
   quorate status
   quorate status --dependencies --also http://127.0.0.1:4318
@@ -41,7 +41,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Show the status of each replica
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = HELP_EXAMPLES)]
 pub struct StatusArgs {
     /// A replica's address, such as https://HOST:PORT; repeat for each replica [default: the four replicas of
     /// `quorate dev`]
@@ -52,7 +52,7 @@ pub struct StatusArgs {
         value_delimiter = ',',
         value_name = "URL",
         hide_default_value = true,
-        default_values = DEV_REPLICAS
+        default_values = DEV_REPLICA_URLS
     )]
     replicas: Vec<String>,
     /// Show each replica's dependencies and whether they are reachable
@@ -183,7 +183,12 @@ mod tests {
 
     fn status_with_alarm() -> StatusSnapshot {
         let mut status = snapshot();
-        status.raise(AlarmKind::OtherPlan, "r3", "it signed another plan".to_owned(), UnixMillis::new(1_000));
+        status.raise_alarm(
+            AlarmKind::OtherPlan,
+            "r3",
+            "it signed another plan".to_owned(),
+            UnixMillis::new(1_000),
+        );
         status
     }
 
@@ -257,7 +262,7 @@ mod tests {
                 },
             ],
         };
-        behind.hindered = BlockedPolicyStatus::without_data(&report).collect();
+        behind.hindered = BlockedPolicyStatus::list_without_data(&report).collect();
         behind.store.gap = Some(GapStatus { first: Height::new(1), last: Height::new(512) });
         behind
     }

@@ -18,7 +18,7 @@ use quorate_documents::{head::Mode, plan::DesiredState};
 use quorate_execute::offline::{DocumentsRefusal, VerifiedDocuments, verify_by};
 use quorate_types::{CycleNumber, Digest, HeadNumber, KeyId, TargetId, UnixMillis, Utc};
 
-const EXAMPLES: &str = "\
+const HELP_EXAMPLES: &str = "\
 Examples:
   quorate verify --root root.json --plan plan.json
   quorate verify --root root.json --plan plan.json --head head.json -o jsonl
@@ -29,7 +29,7 @@ period is printed but not checked. examples/verify.py performs the same checks."
 
 /// Verify a plan against a root, offline
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = HELP_EXAMPLES)]
 pub struct VerifyPlanArgs {
     #[command(flatten)]
     roots: RootFiles,
@@ -51,13 +51,14 @@ pub fn run(arguments: &VerifyPlanArgs, output: CliOutput) -> Result<ExitCode, Fa
     let head = arguments.head.as_deref().map(read_envelope).transpose()?;
     let verified = verify_by(&roots, &plan, head.as_deref()).map_err(|error| {
         let is_uncertified = matches!(error, DocumentsRefusal::Plan(_) | DocumentsRefusal::Head(_));
-        let failure =
-            match claimed_epoch(&plan).filter(|epoch| is_uncertified && roots.for_epoch(*epoch).is_none()) {
-                Some(epoch) => Failure::refused(anyhow::anyhow!(
-                    "the plan names epoch {epoch}, whose root was not given: {error}"
-                )),
-                None => Failure::refused(error),
-            };
+        let failure = match claimed_epoch(&plan)
+            .filter(|epoch| is_uncertified && roots.root_for_epoch(*epoch).is_none())
+        {
+            Some(epoch) => Failure::refusal_error(anyhow::anyhow!(
+                "the plan names epoch {epoch}, whose root was not given: {error}"
+            )),
+            None => Failure::refusal_error(error),
+        };
         if is_uncertified { failure.with_hint(missing_roots_hint(&roots)) } else { failure }
     })?;
     output.event(&VerifiedPlanReport::from_documents(&verified))?;

@@ -20,7 +20,7 @@ use quorate_knowledge::conduct::{ConductOverview, Drill, DrillEnd, DrillFault, M
 use quorate_runtime::{config_file::parse_duration_text, lifecycle::wait_for_shutdown_request};
 use quorate_types::{Digest, Millis, ReplicaIndex, format_duration};
 
-const EXAMPLES: &str = "\
+const HELP_EXAMPLES: &str = "\
 Examples:
   quorate drill stop-leader r2 --for 1m --operator-key operator.key
   quorate drill delay-links r2 --by 300ms --operator-key operator.key
@@ -34,7 +34,7 @@ Exit codes: 0 completed or waiting for other owners, 1 the replicas do not respo
 
 /// Inject a temporary fault and measure its impact
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = HELP_EXAMPLES)]
 pub(crate) struct DrillArgs {
     #[command(subcommand)]
     command: DrillCommand,

@@ -29,7 +29,7 @@ use quorate_knowledge::{
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{Digest, UnixMillis, Utc};
 
-const EXAMPLES: &str = "\
+const HELP_EXAMPLES: &str = "\
 Examples:
   quorate policy show > policy.toml
       save the active policies to a file that you can edit
@@ -47,7 +47,7 @@ Exit codes: 0 done, 1 the replicas do not respond or do not agree, 4 refused, 78
 
 /// Show the active policies, or change them together with other owners
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = HELP_EXAMPLES)]
 pub struct PolicyArgs {
     #[command(subcommand)]
     command: PolicyCommand,
@@ -96,7 +96,7 @@ pub async fn run(arguments: PolicyArgs, output: CliOutput) -> Result<ExitCode, F
             Ok(ExitCode::Done)
         }
         PolicyCommand::Diff(DiffArguments { file, replicas }) => {
-            let file = PolicyFile::read(&file).map_err(Failure::configuration)?;
+            let file = PolicyFile::read(&file).map_err(Failure::config_error)?;
             let replicas = ClusterConnection::open(replicas, output).await?;
             let served = replicas.await_policies(|_| true).await?;
             let wanted = RequestedPolicyChange::fetch(&file, &served, &replicas).await?;
@@ -114,7 +114,7 @@ pub async fn run(arguments: PolicyArgs, output: CliOutput) -> Result<ExitCode, F
 }
 
 async fn apply(arguments: ApplyArguments, output: CliOutput) -> Result<ExitCode, Failure> {
-    let file = PolicyFile::read(&arguments.file).map_err(Failure::configuration)?;
+    let file = PolicyFile::read(&arguments.file).map_err(Failure::config_error)?;
     let session = OperatorSession::open(arguments.operator, output).await?;
     let served = session.replicas.await_policies(|_| true).await?;
     let wanted = RequestedPolicyChange::fetch(&file, &served, &session.replicas).await?;
@@ -123,10 +123,10 @@ async fn apply(arguments: ApplyArguments, output: CliOutput) -> Result<ExitCode,
         return Ok(ExitCode::Done);
     }
     output.human_line(&wanted.diff)?;
-    if let Some(coverage) = wanted.coverage() {
+    if let Some(coverage) = wanted.coverage_report() {
         output.human_line(coverage)?;
     }
-    session.commit(wanted.request()).await.map_err(|failure| {
+    session.commit(wanted.build_request()).await.map_err(|failure| {
         if wanted.lacks_removed && failure.code() == ExitCode::Refused {
             failure.with_hint(
                 "if the file adds a target that was removed earlier, upgrade the replicas first: they \
@@ -149,7 +149,7 @@ async fn apply(arguments: ApplyArguments, output: CliOutput) -> Result<ExitCode,
     let progress = PolicyProgress::new(&wanted, &served, &session.replicas.root);
     if is_changed && !progress.in_force {
         let error = anyhow::anyhow!("a different policy change took effect in the meantime");
-        return Err(Failure::refused(error).with_hint("compare again with `quorate policy diff FILE`"));
+        return Err(Failure::refusal_error(error).with_hint("compare again with `quorate policy diff FILE`"));
     }
     output.event(&PolicyProgress { changes: None, coverage: None, ..progress })?;
     Ok(ExitCode::Done)
@@ -192,7 +192,7 @@ impl RequestedPolicyChange {
         }
         // Replicas of earlier releases do not support this query. A target with a new name can still be
         // added.
-        let Ok(removed) = replicas.client.removed_targets(&added, &replicas.root).await else {
+        let Ok(removed) = replicas.client.fetch_removed_targets(&added, &replicas.root).await else {
             return Ok(Self { lacks_removed: true, ..wanted });
         };
         let entries = in_force.targets.iter().cloned().chain(removed).collect();
@@ -218,27 +218,29 @@ impl RequestedPolicyChange {
         };
         let unknown = file.targets().find(|target| is_first && in_force.target(target).is_none());
         if let Some(unknown) = unknown {
-            return Err(Failure::refused(anyhow::anyhow!("there is no target {unknown}")).with_hint(fixed));
+            return Err(
+                Failure::refusal_error(anyhow::anyhow!("there is no target {unknown}")).with_hint(fixed)
+            );
         }
         let genesis = file.genesis_with_defaults_from(&in_force).map_err(|error| {
             let next = "a new target needs `owner` and `agent`; set `agent` to the public key that `quorate key \
                  new` creates on the agent's machine";
-            Failure::configuration(error).with_hint(next)
+            Failure::config_error(error).with_hint(next)
         })?;
-        genesis.check().map_err(Failure::refused)?;
-        let diff = PolicyDiff::between(&in_force, &genesis);
+        genesis.check().map_err(Failure::refusal_error)?;
+        let diff = PolicyDiff::compute(&in_force, &genesis);
         if !diff.fixed.is_empty() {
             let fixed_lines: Vec<String> = diff.fixed.iter().map(ToString::to_string).collect();
             let error = anyhow::anyhow!(
                 "the file changes settings that a policy update cannot change:\n{}",
                 fixed_lines.join("\n")
             );
-            return Err(Failure::refused(error).with_hint(fixed));
+            return Err(Failure::refusal_error(error).with_hint(fixed));
         }
         let targets = TargetChange::from_difference(&in_force.targets, &genesis.targets);
         let list = targets.as_ref().map(|change| &change.targets);
         if let Some(why) = list.and_then(|list| list.apply_to(&in_force.targets).err()) {
-            return Err(Failure::refused(anyhow::anyhow!(why)));
+            return Err(Failure::refusal_error(anyhow::anyhow!(why)));
         }
         let sources = SourceChange::from_difference(&in_force.sources, &genesis.sources);
         let times = TimingChange::from_difference(&in_force.parameters, &genesis.parameters);
@@ -247,13 +249,13 @@ impl RequestedPolicyChange {
     }
 
     /// Returns the targets that the file's templates would cover, or `None` if there is nothing to report.
-    fn coverage(&self) -> Option<CoverageReport> {
+    fn coverage_report(&self) -> Option<CoverageReport> {
         Some(CoverageReport::from_genesis(&self.genesis, Some(&self.in_force)))
             .filter(|coverage| !coverage.is_empty())
     }
 
     /// Builds the request that the operator signs for this policy change.
-    fn request(&self) -> OperatorAction {
+    fn build_request(&self) -> OperatorAction {
         OperatorAction::ChangePolicies {
             in_force: self.in_force.policies_digest(),
             policies: PolicyList::from_difference(
@@ -338,7 +340,7 @@ impl PolicyProgress {
         Self {
             in_force: false,
             changes: Some(wanted.diff.clone()),
-            coverage: wanted.coverage(),
+            coverage: wanted.coverage_report(),
             signed_by: signatures.clone().map(|one| one.operator.clone()).collect(),
             owners_missing: needed.saturating_sub(owners.len()).max(must_sign.len()),
             must_sign: must_sign.into_iter().collect(),

@@ -7,7 +7,7 @@ mod display;
 
 use std::path::{Path, PathBuf};
 
-use self::display::{CaseReport, Ranking};
+use self::display::{CaseReport, ReplicaRanking};
 use crate::{
     ExitCode, Failure,
     common::{
@@ -27,7 +27,7 @@ use quorate_knowledge::conduct::{ConductSettings, MAX_CASE_BYTES, Motion, Verifi
 use quorate_runtime::durable::replace_file;
 use quorate_types::{Millis, ReplicaIndex, Sensitivity};
 
-const EXAMPLES: &str = "\
+const HELP_EXAMPLES: &str = "\
 Examples:
   quorate replica list
       list all replicas, lowest standing first, with the threat level and connectivity
@@ -45,7 +45,7 @@ broken link, 4 refused.";
 
 /// Inspect the behaviour of replicas and vote on responses to misbehaviour
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = HELP_EXAMPLES)]
 pub(crate) struct ReplicaCommandArgs {
     #[command(subcommand)]
     command: ReplicaCommand,
@@ -174,7 +174,7 @@ pub(crate) fn run(arguments: ReplicaCommandArgs, output: CliOutput) -> Result<Ex
 async fn list(arguments: ReplicaQueryArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let (overview, text) =
         ClusterConnection::open(arguments, output).await?.await_conduct_overview(|_| true).await?;
-    let ranking = Ranking::new(overview, &text);
+    let ranking = ReplicaRanking::new(overview, &text);
     output.event(&ranking)?;
     Ok(if ranking.is_degraded() { ExitCode::Degraded } else { ExitCode::Done })
 }
@@ -189,7 +189,7 @@ async fn show(
     let ClusterConnection { client, root, .. } = &replicas;
     if root.committee().key(replica).is_none() {
         let last = root.committee().size().replicas() - 1;
-        return Err(Failure::usage(anyhow::anyhow!(
+        return Err(Failure::usage_error(anyhow::anyhow!(
             "unknown replica {replica}: the replicas are r0 to r{last}"
         )));
     }
@@ -206,7 +206,9 @@ async fn show(
     };
     if let Some(out) = &out {
         let cannot = |error| {
-            Failure::failed(anyhow::Error::new(error).context(format!("cannot write {}", out.display())))
+            Failure::operation_error(
+                anyhow::Error::new(error).context(format!("cannot write {}", out.display())),
+            )
         };
         replace_file(out, &case.envelope().to_json()).map_err(cannot)?;
     }

@@ -12,7 +12,7 @@ use crate::{
 };
 use quorate_knowledge::operator_request::OperatorAction;
 
-const EXAMPLES: &str = "\
+const HELP_EXAMPLES: &str = "\
 Examples:
   export QUORATE_ROOT=root.json
   export QUORATE_REPLICAS=https://10.0.0.1:8100,https://10.0.0.2:8100,https://10.0.0.3:8100
@@ -31,7 +31,7 @@ the head did not arrive in time, 4 the key or the request was refused.";
 
 /// Resume stopped targets, so that their next plans are applied
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = HELP_EXAMPLES)]
 pub struct ResumeArgs {
     #[command(flatten)]
     targets: TargetArguments,

@@ -9,7 +9,7 @@ use crate::{
 };
 use quorate_knowledge::operator_request::{OperatorAction, StopMode};
 
-const EXAMPLES: &str = "\
+const HELP_EXAMPLES: &str = "\
 Examples:
   export QUORATE_ROOT=root.json
   export QUORATE_REPLICAS=https://10.0.0.1:8100,https://10.0.0.2:8100,https://10.0.0.3:8100
@@ -28,7 +28,7 @@ Exit codes: 0 a certified head shows the stop, 1 no replica accepted the request
 
 /// Stop targets, so that their agents apply no new plans
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = HELP_EXAMPLES)]
 pub struct StopArgs {
     #[command(flatten)]
     targets: TargetArguments,

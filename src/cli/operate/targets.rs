@@ -18,7 +18,7 @@ use self::engines::{EngineClient, EngineKind};
 use crate::{ExitCode, Failure, output::CliOutput};
 use quorate_agent::actuator::SecretSource;
 use quorate_config::{DiscoveredState, DiscoveryProposal, PolicyFile, coverage::CoverageReport};
-use quorate_documents::{genesis::format_truncated_names, policy::matches};
+use quorate_documents::{genesis::format_truncated_names, policy::matches_glob};
 use quorate_runtime::{
     config_file::ConfigText,
     durable::replace_file,
@@ -27,7 +27,7 @@ use quorate_runtime::{
 };
 use quorate_types::{Digest, TargetId};
 
-const EXAMPLES: &str = "\
+const HELP_EXAMPLES: &str = "\
 Examples:
   quorate targets discover airflow policy.toml --url https://airflow.example \\
       --user quorate --password-file password
@@ -43,7 +43,7 @@ Exit codes: 0 success, 1 the engine did not return a complete list, 2 usage erro
 
 /// Find targets in Airflow, Prefect, Dagster or Kubernetes
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = HELP_EXAMPLES)]
 pub struct TargetsArgs {
     #[command(subcommand)]
     command: TargetsCommand,
@@ -52,7 +52,7 @@ pub struct TargetsArgs {
 #[derive(Debug, clap::Subcommand)]
 enum TargetsCommand {
     /// Propose which targets to add to a policy file, and which to remove
-    #[command(after_help = EXAMPLES)]
+    #[command(after_help = HELP_EXAMPLES)]
     Discover(DiscoverArgs),
 }
 
@@ -123,51 +123,54 @@ struct EngineConnectionArgs {
 pub async fn run(arguments: TargetsArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let TargetsCommand::Discover(asked) = arguments.command;
     if asked.namespace.is_some() && asked.engine != EngineKind::Kubernetes {
-        return Err(Failure::usage(anyhow!(
+        return Err(Failure::usage_error(anyhow!(
             "--namespace applies only to Kubernetes; for other engines, select targets with --only PATTERN"
         )));
     }
-    let before = PolicyFile::read(&asked.file).map_err(Failure::configuration)?;
+    let before = PolicyFile::read(&asked.file).map_err(Failure::config_error)?;
     let api = asked.access.open(asked.engine).await?;
-    let listed = api.list(asked.prefix(), asked.namespace.as_deref(), |start| asked.may_match(start)).await;
+    let listed = api
+        .list(asked.target_prefix(), asked.namespace.as_deref(), |start| asked.may_match_prefix(start))
+        .await;
     let listings = listed.map_err(listing_failure)?;
     if listings.is_empty() {
         let error = anyhow!(
             "--only must match full target names, which start with {}/ followed by the kind of target",
-            asked.prefix()
+            asked.target_prefix()
         );
-        return Err(Failure::usage(error)
+        return Err(Failure::usage_error(error)
             .with_hint("`quorate targets discover --help` lists the formats of target names"));
     }
     let file = asked.file.display().to_string();
-    let mut text = text_file::read(&asked.file).context(file.clone()).map_err(Failure::configuration)?;
+    let mut text = text_file::read(&asked.file).context(file.clone()).map_err(Failure::config_error)?;
     let (mut after, mut loses_most) = (before.clone(), false);
     for listing in listings {
-        let proposal = listing.propose(
+        let proposal = listing.propose_target_changes(
             ConfigText { file: &file, text: &text },
-            |id| asked.in_scope(id),
+            |id| asked.is_in_scope(id),
             &asked.owner_and_agent_toml(),
         );
-        let proposal = proposal.map_err(Failure::configuration)?;
+        let proposal = proposal.map_err(Failure::config_error)?;
         output.event(&DiscoveryReport::from_proposal(&listing.prefix, &proposal))?;
         loses_most |= proposal.removed.len() > proposal.unchanged;
         text = proposal.text;
         after = PolicyFile::parse(&file, &text).map_err(|error| {
-            Failure::configuration(anyhow!("{file} would be invalid with these targets: {}", error.message()))
+            Failure::config_error(anyhow!("{file} would be invalid with these targets: {}", error.message()))
                 .with_hint("edit the file, or exclude targets with --except PATTERN")
         })?;
     }
-    let coverage = CoverageReport::from_genesis(after.outline(), Some(before.outline()));
+    let coverage =
+        CoverageReport::from_genesis(after.placeholder_genesis(), Some(before.placeholder_genesis()));
     if !coverage.is_empty() {
         output.human_line(coverage)?;
     }
-    if after.outline() == before.outline() {
+    if after.placeholder_genesis() == before.placeholder_genesis() {
         output.human_line(format_args!("{file} needs no change"))?;
     } else if !asked.write {
         output
             .human_line(format_args!("nothing was changed; pass --write to save these changes to {file}"))?;
     } else if loses_most && !asked.force {
-        return Err(Failure::refused(anyhow!(
+        return Err(Failure::refusal_error(anyhow!(
             "nothing was written, because the engine no longer lists most of the file's targets of one \
                  kind (such as pools), and they would be removed"
         ))
@@ -179,7 +182,7 @@ pub async fn run(arguments: TargetsArgs, output: CliOutput) -> Result<ExitCode, 
             let permissions = fs::metadata(&path)?.permissions();
             replace_file(&path, text.as_bytes()).and_then(|()| fs::set_permissions(&path, permissions))
         });
-        written.with_context(|| format!("cannot write {file}")).map_err(Failure::failed)?;
+        written.with_context(|| format!("cannot write {file}")).map_err(Failure::operation_error)?;
         output.human_line(format_args!(
             "wrote {file}; next: `quorate policy diff {file}`, then `quorate policy apply`"
         ))?;
@@ -188,29 +191,29 @@ pub async fn run(arguments: TargetsArgs, output: CliOutput) -> Result<ExitCode, 
 }
 
 fn listing_failure(error: anyhow::Error) -> Failure {
-    Failure::failed(error)
+    Failure::operation_error(error)
         .with_hint("check --url and the login: --engine-token-file, or --user with --password-file")
 }
 
 impl DiscoverArgs {
-    fn prefix(&self) -> &str {
+    fn target_prefix(&self) -> &str {
         let engine: &'static str = self.engine.into();
         self.prefix.as_ref().map_or(engine, TargetId::as_str)
     }
 
     /// Returns whether an `--only` pattern can match a target name that begins with `start`. If none can,
     /// targets of that kind are not requested from the engine, so the engine account needs no access to them.
-    fn may_match(&self, start: &str) -> bool {
+    fn may_match_prefix(&self, start: &str) -> bool {
         self.only.iter().any(|pattern| {
             pattern.starts_with(start)
                 || pattern.split_once('*').is_some_and(|(fixed, _)| start.starts_with(fixed))
         })
     }
 
-    fn in_scope(&self, id: &TargetId) -> bool {
-        let any = |patterns: &[String]| patterns.iter().any(|pattern| matches(pattern, id));
+    fn is_in_scope(&self, id: &TargetId) -> bool {
+        let any = |patterns: &[String]| patterns.iter().any(|pattern| matches_glob(pattern, id));
         let is_within =
-            |namespace| id.as_str().starts_with(&format!("{}/deployment/{namespace}/", self.prefix()));
+            |namespace| id.as_str().starts_with(&format!("{}/deployment/{namespace}/", self.target_prefix()));
         any(&self.only) && !any(&self.except) && self.namespace.as_ref().is_none_or(is_within)
     }
 
@@ -223,17 +226,20 @@ impl DiscoverArgs {
 impl EngineConnectionArgs {
     async fn open(&self, engine: EngineKind) -> Result<EngineClient, Failure> {
         let settings = ClientSettings { ca: self.engine_ca.clone(), token_file: None, is_for_engines: true };
-        let client = HttpClient::from_settings(&settings).map_err(Failure::configuration)?;
-        client.check(&self.url).map_err(Failure::usage)?;
+        let client = HttpClient::from_settings(&settings).map_err(Failure::config_error)?;
+        client.check_address(&self.url).map_err(Failure::usage_error)?;
         let mut api = EngineClient::new(engine, client, &self.url);
         let Some(file) = self.engine_token_file.as_ref().or(self.password_file.as_ref()) else {
             return Ok(api);
         };
         if !self.in_clear && !is_confidential(&self.url) {
-            return Err(Failure::usage(anyhow!("the credentials would be sent to {} unencrypted", self.url))
-                .with_hint("use https://, or pass --allow-http if you trust the network"));
+            return Err(Failure::usage_error(anyhow!(
+                "the credentials would be sent to {} unencrypted",
+                self.url
+            ))
+            .with_hint("use https://, or pass --allow-http if you trust the network"));
         }
-        let secret = SecretSource::File(file.clone()).read().map_err(Failure::configuration)?;
+        let secret = SecretSource::File(file.clone()).read().map_err(Failure::config_error)?;
         api.log_in(self.user.as_deref(), secret).await.map_err(listing_failure)?;
         Ok(api)
     }

@@ -13,7 +13,7 @@ use quorate_dev::{
 };
 use quorate_runtime::{
     durable::replace_file,
-    lifecycle::{ShutdownRequests as AskedToEnd, shutdown_requests, wait_for_request_count},
+    lifecycle::{ShutdownRequests as AskedToEnd, wait_for_request_count, watch_shutdown_requests},
     telemetry,
 };
 use tokio::sync::watch;
@@ -102,8 +102,9 @@ pub struct DevArgs {
 /// # Errors
 /// Returns a [`Failure`] if the cluster cannot start or is killed by a second shutdown request.
 pub async fn run(arguments: DevArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    let telemetry = telemetry::init(&telemetry::TelemetryConfig::default()).map_err(Failure::failed)?;
-    let mut asked = shutdown_requests();
+    let telemetry =
+        telemetry::init(&telemetry::TelemetryConfig::default()).map_err(Failure::operation_error)?;
+    let mut asked = watch_shutdown_requests();
     let mut again = asked.clone();
     let (interrupt, interrupted) = watch::channel(false);
     let done = tokio::select! {
@@ -116,7 +117,7 @@ pub async fn run(arguments: DevArgs, output: CliOutput) -> Result<ExitCode, Fail
         // Dropping the cluster here kills all child processes. Postgres exits by itself.
         () = wait_for_request_count(&mut again, AskedToEnd::Twice) => {
             let error = anyhow::anyhow!("forced shutdown: replicas were killed, as in a power failure");
-            Err(Failure::failed(error).with_hint("start it again with the same --data-dir; no committed data was lost"))
+            Err(Failure::operation_error(error).with_hint("start it again with the same --data-dir; no committed data was lost"))
         }
     };
     telemetry.shutdown().await;
@@ -130,7 +131,8 @@ async fn run_cluster(
 ) -> Result<ExitCode, Failure> {
     // Parsed here because clap echoes invalid values, and the URL may contain a password.
     let database = arguments.database_url.as_deref().map(str::parse::<DatabaseTemplate>).transpose();
-    let database = database.map_err(|error| Failure::usage(anyhow::anyhow!("--database-url: {error}")))?;
+    let database =
+        database.map_err(|error| Failure::usage_error(anyhow::anyhow!("--database-url: {error}")))?;
     let directory = DevDirectory::acquire(&arguments.data_dir).map_err(|error| dev_failure(error.into()))?;
     let events = directory.open_log("events.jsonl").map_err(|error| dev_failure(error.into()))?;
     if let Some(path) = &arguments.ready_file {
@@ -158,7 +160,7 @@ async fn run_cluster(
         if let DevClusterUpdate::Ready(info) = &shown {
             ready = Some(info.clone());
         }
-        if let Err(error) = screen.show(&shown) {
+        if let Err(error) = screen.print_update(&shown) {
             broken.get_or_insert(error);
         }
     };
@@ -175,7 +177,7 @@ async fn run_cluster(
     while broken.is_none() && written.is_ok() {
         tokio::select! {
             shown = cluster.next() => {
-                if let Err(error) = screen.show(&shown) {
+                if let Err(error) = screen.print_update(&shown) {
                     broken = Some(error);
                 }
             }
@@ -183,34 +185,35 @@ async fn run_cluster(
         }
     }
     // Output errors no longer matter during shutdown.
-    cluster.stop(&mut |shown| drop(screen.show(&shown))).await;
+    cluster.stop(&mut |shown| drop(screen.print_update(&shown))).await;
     written?;
     broken.map_or(Ok(ExitCode::Done), |error| Err(Failure::from(error)))
 }
 
 /// Writes the ready file atomically, so that a waiting script never reads a partial file.
 fn write_ready_file(path: &Path, info: &ReadyInfo) -> Result<(), Failure> {
-    let text = serde_json::to_vec_pretty(info).map_err(Failure::failed)?;
-    replace_file(path, &text)
-        .map_err(|error| Failure::failed(anyhow::anyhow!("--ready-file {}: {error}", path.display())))
+    let text = serde_json::to_vec_pretty(info).map_err(Failure::operation_error)?;
+    replace_file(path, &text).map_err(|error| {
+        Failure::operation_error(anyhow::anyhow!("--ready-file {}: {error}", path.display()))
+    })
 }
 
 fn dev_failure(error: DevError) -> Failure {
     match &error {
-        DevError::Config(_) | DevError::Incomplete(_) => Failure::configuration(error),
+        DevError::Config(_) | DevError::Incomplete(_) => Failure::config_error(error),
         DevError::Plan(
             DevSettingsError::MadeOtherwise { .. }
             | DevSettingsError::Ports { .. }
             | DevSettingsError::Overlap { .. },
         )
-        | DevError::Speed(_) => Failure::usage(error),
+        | DevError::Speed(_) => Failure::usage_error(error),
         DevError::Plan(
             DevSettingsError::OtherVersion { .. }
             | DevSettingsError::Damaged { .. }
             | DevSettingsError::NotOurs { .. }
             | DevSettingsError::RootLost { .. },
         )
-        | DevError::NotAsFounded { .. } => Failure::refused(error),
+        | DevError::NotAsFounded { .. } => Failure::refusal_error(error),
         DevError::Plan(DevSettingsError::Io { .. })
         | DevError::Folder(_)
         | DevError::Ports(_)
@@ -222,6 +225,6 @@ fn dev_failure(error: DevError) -> Failure {
         | DevError::Spawn(_)
         | DevError::Ended { .. }
         | DevError::NotReady { .. }
-        | DevError::Interrupted => Failure::failed(error),
+        | DevError::Interrupted => Failure::operation_error(error),
     }
 }

@@ -19,7 +19,7 @@ use crate::{ClientFlags, ExitCode, Failure, output::CliOutput, tools::replay_otl
 use quorate_api::listener::{ApiListener, ListenerFlags};
 use quorate_relay::{
     Relay, RelayConfig, RelayDestination, RelayError, ReplicaStatus,
-    queue::{LEAST_QUEUE_BYTES, QueueOpenError, QueueRecovery},
+    queue::{MIN_QUEUE_BYTES, QueueOpenError, QueueRecovery},
 };
 use quorate_runtime::{
     http::server,
@@ -67,7 +67,7 @@ pub struct RelayArgs {
     /// clients that use the most space, because old samples are the first to become too late for their
     /// window. The default holds 10 minutes of 1,000 requests per second at 1 kB each.
     #[arg(long, value_name = "BYTES", default_value_t = 640 * 1024 * 1024,
-          value_parser = clap::value_parser!(u64).range(LEAST_QUEUE_BYTES..=MAX_QUEUE_BYTES))]
+          value_parser = clap::value_parser!(u64).range(MIN_QUEUE_BYTES..=MAX_QUEUE_BYTES))]
     queue_bytes: u64,
     /// Seconds after which a queued request is dropped. Replicas reject samples for closed windows, so older
     /// requests would only delay new ones. The default is longer than a replica's restart or upgrade.
@@ -124,7 +124,7 @@ pub async fn run(arguments: RelayArgs, output: CliOutput) -> Result<ExitCode, Fa
     let mut names = BTreeSet::new();
     if let Some(twice) = arguments.replicas.iter().find(|replica| !names.insert(&replica.name)) {
         let error = anyhow::anyhow!("--to names the replica {} twice", twice.name);
-        return Err(Failure::usage(error)
+        return Err(Failure::usage_error(error)
             .with_hint("name each replica once, or give each address a different name with a NAME= prefix"));
     }
     let addresses: Vec<String> = arguments.replicas.iter().map(|replica| replica.address.clone()).collect();
@@ -134,11 +134,11 @@ pub async fn run(arguments: RelayArgs, output: CliOutput) -> Result<ExitCode, Fa
     }
     let telemetry =
         TelemetryConfig { log_filter: arguments.log_filter.clone(), ..TelemetryConfig::default() };
-    let telemetry = telemetry::init(&telemetry).map_err(Failure::configuration)?;
+    let telemetry = telemetry::init(&telemetry).map_err(Failure::config_error)?;
     let api = ApiListener::open(&arguments.listener.config(), arguments.listen);
-    let api = api.map_err(Failure::configuration)?;
-    let listener = server::listen(arguments.listen).await.map_err(Failure::failed)?;
-    let address = listener.local_addr().map_err(Failure::failed)?;
+    let api = api.map_err(Failure::config_error)?;
+    let listener = server::listen(arguments.listen).await.map_err(Failure::operation_error)?;
+    let address = listener.local_addr().map_err(Failure::operation_error)?;
     let config = RelayConfig {
         replicas: arguments.replicas,
         folder: arguments.queue.clone(),
@@ -161,7 +161,7 @@ pub async fn run(arguments: RelayArgs, output: CliOutput) -> Result<ExitCode, Fa
     notify_ready();
     wait_for_shutdown_request().await;
     stop.send_replace(true);
-    server.await.map_err(Failure::failed)?;
+    server.await.map_err(Failure::operation_error)?;
     for replica in relay.stop().await.replicas {
         output.event(&RelayStoppedEvent { replica })?;
     }
@@ -198,8 +198,8 @@ fn relay_failure(error: RelayError) -> Failure {
         | RelayError::Folder { .. }
         | RelayError::Random(_)
         | RelayError::Thread(_)
-        | RelayError::Queue { error: QueueOpenError::Disk(_), .. } => Failure::failed(error),
-        RelayError::Queue { error: QueueOpenError::Version { .. }, .. } => Failure::refused(error),
+        | RelayError::Queue { error: QueueOpenError::Disk(_), .. } => Failure::operation_error(error),
+        RelayError::Queue { error: QueueOpenError::Version { .. }, .. } => Failure::refusal_error(error),
     }
 }
 

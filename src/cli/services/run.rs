@@ -9,7 +9,7 @@ use quorate_consensus::{HistoryOpenError, journal::JournalOpenError};
 use quorate_consensus_io::task::StartError;
 use quorate_replica::{Participation, Replica, ReplicaError, StoreStartError, hand_over};
 use quorate_runtime::{
-    lifecycle::{notify_ready, reload_requests, wait_for_reload_request, wait_for_shutdown_request},
+    lifecycle::{listen_for_sighup, notify_ready, wait_for_reload_request, wait_for_shutdown_request},
     telemetry,
 };
 
@@ -39,7 +39,7 @@ pub struct RunArgs {
 /// # Errors
 /// Returns a [`Failure`] if the replica cannot start or stops unexpectedly.
 pub async fn run(arguments: RunArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    let mut hangups = reload_requests();
+    let mut hangups = listen_for_sighup();
     let config = resolve_config(arguments.replica.clone())?;
     let participation = match Participation::read(&config) {
         Err(left @ ReplicaError::Left { .. }) => Err(left),
@@ -51,7 +51,7 @@ pub async fn run(arguments: RunArgs, output: CliOutput) -> Result<ExitCode, Fail
         otlp_traces: config.otlp_traces.clone(),
         service_instance: participation.as_ref().map_or_else(|_| "leaver".to_owned(), Participation::name),
     })
-    .map_err(Failure::configuration)?;
+    .map_err(Failure::config_error)?;
     for warning in config.warnings() {
         tracing::warn!(target: LOG_TARGET, "{warning}");
     }
@@ -80,7 +80,7 @@ pub async fn run(arguments: RunArgs, output: CliOutput) -> Result<ExitCode, Fail
         }
     };
     let failed = tokio::select! {
-        failed = replica.watch(|event| output.timestamped_event(&event), &mut end) => failed?,
+        failed = replica.forward_events(|event| output.timestamped_event(&event), &mut end) => failed?,
         () = reloads => None,
     };
     replica.stop().await;
@@ -121,7 +121,7 @@ async fn refuse_start(
 pub(crate) fn resolve_config(flags: ReplicaFlags) -> Result<ReplicaConfig, Failure> {
     let has_file = flags.config.is_some();
     ReplicaConfig::resolve(flags).map_err(|error| {
-        let failure = Failure::configuration(error);
+        let failure = Failure::config_error(error);
         if has_file {
             failure
         } else {
@@ -133,7 +133,7 @@ pub(crate) fn resolve_config(flags: ReplicaFlags) -> Result<ReplicaConfig, Failu
 /// Rereads the configuration and logs the changed settings that need a restart.
 fn log_config_changes(running: &ReplicaConfig, flags: &ReplicaFlags) {
     match ReplicaConfig::resolve(flags.clone()) {
-        Ok(now) => match running.differences(&now).as_slice() {
+        Ok(now) => match running.changed_keys(&now).as_slice() {
             [] => {}
             changed => tracing::warn!(
                 target: LOG_TARGET, "restart this replica to apply the changed settings: {}", changed.join(", ")
@@ -154,34 +154,34 @@ pub(crate) fn replica_failure(error: ReplicaError) -> Failure {
         | ReplicaError::Genesis { .. }
         | ReplicaError::Incomplete { .. }
         | ReplicaError::Entrance(_)
-        | ReplicaError::Key(_) => Failure::configuration(error),
+        | ReplicaError::Key(_) => Failure::config_error(error),
         ReplicaError::Root { .. }
         | ReplicaError::WrongGenesis { .. }
         | ReplicaError::NotAReplica { .. }
         | ReplicaError::Left { .. }
         | ReplicaError::NotYet
         | ReplicaError::NotClosed { .. }
-        | ReplicaError::Ending { .. } => Failure::refused(error),
+        | ReplicaError::Ending { .. } => Failure::refusal_error(error),
         ReplicaError::Start(StartError::Journal {
             error: HistoryOpenError::Journal(JournalOpenError::Disk(_)),
             ..
         })
-        | ReplicaError::Journal(_) => Failure::failed(error).with_hint(
+        | ReplicaError::Journal(_) => Failure::operation_error(error).with_hint(
             "free disk space or repair the disk, then restart; a restart is safe, because no message \
                  that this replica sent depends on the failed write",
         ),
-        ReplicaError::Start(_) => Failure::refused(error).with_hint(
+        ReplicaError::Start(_) => Failure::refusal_error(error).with_hint(
             "leave the journal directory unchanged and investigate the cause; a replica without its \
              journal cannot sign until its key is replaced (docs/recovery.md)",
         ),
-        ReplicaError::JournalMissing { .. } => Failure::refused(error).with_hint(
+        ReplicaError::JournalMissing { .. } => Failure::refusal_error(error).with_hint(
             "restore the newest journal, or correct data_dir; without that journal this key must not \
              sign again and has to be replaced (docs/recovery.md)",
         ),
-        ReplicaError::Store(StoreStartError::Url(_)) => Failure::configuration(error)
+        ReplicaError::Store(StoreStartError::Url(_)) => Failure::config_error(error)
             .with_hint("correct database_url, or the file that database_url_file names"),
-        ReplicaError::Store(StoreStartError::Refused(_)) => Failure::refused(error),
-        ReplicaError::Store(StoreStartError::JournalLost { .. }) => Failure::refused(error).with_hint(
+        ReplicaError::Store(StoreStartError::Refused(_)) => Failure::refusal_error(error),
+        ReplicaError::Store(StoreStartError::JournalLost { .. }) => Failure::refusal_error(error).with_hint(
             "restore the newest journal directory if you have it; otherwise this key must not sign \
                  again and has to be replaced (docs/recovery.md). If the replica is connected to the wrong \
                  database, give it an empty database, which it fills from its journal",
@@ -190,6 +190,6 @@ pub(crate) fn replica_failure(error: ReplicaError) -> Failure {
         | ReplicaError::Links(_)
         | ReplicaError::Listen(_)
         | ReplicaError::Snapshot { .. }
-        | ReplicaError::TaskEnded(_) => Failure::failed(error),
+        | ReplicaError::TaskEnded(_) => Failure::operation_error(error),
     }
 }

@@ -11,13 +11,13 @@ use std::{
 };
 
 use crate::{ExitCode, Failure, common::runtime, output::CliOutput};
-use quorate_agent::config::{AGENT_EXAMPLE, AgentFile, FileTargets};
+use quorate_agent::config::{AGENT_EXAMPLE, AgentFile, ConfiguredTargets};
 use quorate_api::listener::ApiListener;
 use quorate_config::{
     POLICY_EXAMPLE, REPLICA_EXAMPLE, ReplicaConfig, ReplicaFlags, ValidatedFile, check_file,
     coverage::CoverageReport,
 };
-use quorate_runtime::{causes::with_causes, telemetry};
+use quorate_runtime::{causes::error_chain, telemetry};
 
 /// Check a configuration file, or print an example
 #[derive(Debug, clap::Args)]
@@ -62,11 +62,15 @@ struct ConfigExampleArgs {
 pub fn run(arguments: &ConfigArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match &arguments.action {
         ConfigSubcommand::Check { file, strict } => {
-            let report = if AgentFile::is_config_file(file) { check_agent(file)? } else { check(file)? };
+            let report = if AgentFile::is_config_file(file) {
+                check_agent_config(file)?
+            } else {
+                check_config_file(file)?
+            };
             output.event(&report)?;
             if *strict && !report.warnings.is_empty() {
                 let error = anyhow::anyhow!("{} has warnings, which --strict treats as errors", report.file);
-                return Err(Failure::configuration(error));
+                return Err(Failure::config_error(error));
             }
         }
         ConfigSubcommand::Example(ConfigExampleArgs { agent: true, .. }) => output.document(AGENT_EXAMPLE)?,
@@ -80,15 +84,15 @@ pub fn run(arguments: &ConfigArgs, output: CliOutput) -> Result<ExitCode, Failur
     Ok(ExitCode::Done)
 }
 
-fn check(path: &Path) -> Result<ConfigCheckReport, Failure> {
-    let policy = match check_file(path).map_err(Failure::configuration)? {
+fn check_config_file(path: &Path) -> Result<ConfigCheckReport, Failure> {
+    let policy = match check_file(path).map_err(Failure::config_error)? {
         ValidatedFile::Policy(policy) => policy,
         ValidatedFile::Replica => {
             return Ok(ConfigCheckReport::new(path, "replica", Vec::new(), replica_warnings(path)));
         }
     };
-    let (targets, policies) = (policy.targets().count(), policy.outline().declarations().count());
-    let mut warnings = CoverageReport::from_genesis(policy.outline(), None).warnings;
+    let (targets, policies) = (policy.targets().count(), policy.placeholder_genesis().declarations().count());
+    let mut warnings = CoverageReport::from_genesis(policy.placeholder_genesis(), None).warnings;
     if targets == 0 && policies == 0 {
         warnings.push(
             "the file has no targets and no policies; `quorate config example` prints an example file"
@@ -98,13 +102,13 @@ fn check(path: &Path) -> Result<ConfigCheckReport, Failure> {
     Ok(ConfigCheckReport {
         targets,
         policies,
-        ..ConfigCheckReport::new(path, "policy", policy.notes(), warnings)
+        ..ConfigCheckReport::new(path, "policy", policy.advisory_notes(), warnings)
     })
 }
 
-fn check_agent(path: &Path) -> Result<ConfigCheckReport, Failure> {
-    let file = AgentFile::read(path).map_err(Failure::configuration)?;
-    let error = runtime::run_async(async { Ok(FileTargets::open(&file, Path::new("")).err()) })?;
+fn check_agent_config(path: &Path) -> Result<ConfigCheckReport, Failure> {
+    let file = AgentFile::read(path).map_err(Failure::config_error)?;
+    let error = runtime::run_async(async { Ok(ConfiguredTargets::open(&file, Path::new("")).err()) })?;
     let warning = error.map(|error| {
         format!("`quorate agent run` would refuse this file on this machine: {}", error.message())
     });
@@ -116,7 +120,7 @@ fn check_agent(path: &Path) -> Result<ConfigCheckReport, Failure> {
 fn replica_warnings(path: &Path) -> Vec<String> {
     let flags = ReplicaFlags { config: Some(path.to_owned()), ..ReplicaFlags::default() };
     let refused = |error: &(dyn std::error::Error + 'static)| {
-        format!("`quorate run` would refuse this file on this machine: {}", with_causes(error))
+        format!("`quorate run` would refuse this file on this machine: {}", error_chain(error))
     };
     let config = match ReplicaConfig::resolve(flags) {
         Ok(config) => config,
@@ -130,7 +134,7 @@ fn replica_warnings(path: &Path) -> Vec<String> {
     let opened = runtime::run_async(async {
         ApiListener::open(&config.entrance, config.http)
             .map(|_| ExitCode::Done)
-            .map_err(Failure::configuration)
+            .map_err(Failure::config_error)
     });
     if let Err(Failure::Told { error, .. }) = opened {
         warnings.push(refused(error.as_ref()));

@@ -87,11 +87,11 @@ pub(super) fn bind_address(address: &str) -> SocketAddr {
 /// # Errors
 /// Returns a [`Failure`] if the policy file is invalid or an output file already exists.
 pub fn run(arguments: &InitArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    let policies = PolicyFile::read(&arguments.policy).map_err(Failure::configuration)?;
+    let policies = PolicyFile::read(&arguments.policy).map_err(Failure::config_error)?;
     check_parameters(policies.parameters()).map_err(bootstrap_failure)?;
     let addresses = if arguments.replica.is_empty() {
         let local = local_addresses(arguments.replicas, arguments.base_port).ok_or_else(|| {
-            Failure::usage(anyhow::anyhow!(
+            Failure::usage_error(anyhow::anyhow!(
                 "--base-port is too high: there are not enough ports above it for all replicas"
             ))
         })?;
@@ -101,7 +101,7 @@ pub fn run(arguments: &InitArgs, output: CliOutput) -> Result<ExitCode, Failure>
     };
     let peers: Vec<String> = addresses.iter().map(|(peer, _)| peer.clone()).collect();
     if let Some(address) = find_duplicate_address(peers.iter().map(String::as_str)) {
-        return Err(Failure::usage(anyhow::anyhow!(
+        return Err(Failure::usage_error(anyhow::anyhow!(
             "--replica: two replicas have the same address, {address}"
         )));
     }
@@ -119,7 +119,7 @@ pub fn run(arguments: &InitArgs, output: CliOutput) -> Result<ExitCode, Failure>
     let (layout, root, _) =
         create_cluster_with_peers(&bootstrap, agent_keys, &peers).map_err(bootstrap_failure)?;
     output.event(&ClusterCreatedEvent {
-        root: layout.root(),
+        root: layout.root_path(),
         cluster: root.committee().cluster(),
         replicas: bootstrap.replicas.len(),
         quorum: root.committee().size().quorum(),
@@ -140,18 +140,18 @@ pub(crate) fn local_addresses(replicas: u16, base_port: u16) -> Option<Vec<(Sock
 
 pub(crate) fn bootstrap_failure(error: BootstrapError) -> Failure {
     match &error {
-        BootstrapError::NoSuchOwner(_) => Failure::configuration(error).with_hint(
+        BootstrapError::NoSuchOwner(_) => Failure::config_error(error).with_hint(
             "use only the listed owners; there is one owner per replica, so add replicas if you need \
                  more owners",
         ),
         BootstrapError::Config(_) | BootstrapError::Incomplete(_) | BootstrapError::Interval(_) => {
-            Failure::configuration(error)
+            Failure::config_error(error)
         }
-        BootstrapError::Size(_) => Failure::usage(error),
+        BootstrapError::Size(_) => Failure::usage_error(error),
         BootstrapError::Exists { .. }
         | BootstrapError::Io { .. }
         | BootstrapError::Key(_)
-        | BootstrapError::Root(_) => Failure::failed(error),
+        | BootstrapError::Root(_) => Failure::operation_error(error),
     }
 }
 

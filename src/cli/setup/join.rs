@@ -74,7 +74,7 @@ pub fn run(arguments: &JoinArgs, output: CliOutput) -> Result<ExitCode, Failure>
             (_, Some(next), Some(genesis)) => JoinInputs::from_next_root(&root, next, genesis)?,
             (Some(draft), _, _) => JoinInputs::from_draft(draft, &root)?,
             (None, _, _) => {
-                return Err(Failure::usage(anyhow::anyhow!(
+                return Err(Failure::usage_error(anyhow::anyhow!(
                     "give either a draft file, or both --next-root and --genesis"
                 )));
             }
@@ -82,10 +82,10 @@ pub fn run(arguments: &JoinArgs, output: CliOutput) -> Result<ExitCode, Failure>
     let appointed = next.as_ref().unwrap_or(&root);
     expiry_warning(appointed.root()).map_or(Ok(()), |warning| output.warn(warning))?;
     let key_file = arguments.dir.join("replica.key");
-    let key = read_secret_key(&key_file).map_err(Failure::refused)?;
+    let key = read_secret_key(&key_file).map_err(Failure::refusal_error)?;
     let index = appointed.committee().index_of(&key.public()).ok_or_else(|| {
         let error = anyhow::anyhow!("{}: this key is not one of the root's replicas", key_file.display());
-        Failure::refused(error).with_hint("use the key that was added to the draft")
+        Failure::refusal_error(error).with_hint("use the key that was added to the draft")
     })?;
     let listen = match arguments.listen {
         Some(address) => address,
@@ -104,7 +104,7 @@ pub fn run(arguments: &JoinArgs, output: CliOutput) -> Result<ExitCode, Failure>
         http: arguments.http,
         database_url_file: None,
     };
-    file.write(&arguments.dir).map_err(Failure::failed)?;
+    file.write(&arguments.dir).map_err(Failure::operation_error)?;
     output.event(&ReplicaJoinedEvent {
         replica: index.to_string(),
         cluster: root.committee().cluster(),
@@ -126,12 +126,12 @@ struct JoinInputs {
 impl JoinInputs {
     fn from_draft(file: &Path, root: &VerifiedRoot) -> Result<Self, Failure> {
         let draft = read_draft(file)?;
-        if draft.root().map_err(draft_failure)? != *root.root() {
+        if draft.build_first_root().map_err(draft_failure)? != *root.root() {
             let error = anyhow::anyhow!("{}: this draft does not match the root", file.display());
-            return Err(Failure::refused(error).with_hint("use the draft that the owners signed"));
+            return Err(Failure::refusal_error(error).with_hint("use the draft that the owners signed"));
         }
         let peers = draft.addresses().map(str::to_owned).collect();
-        Ok(Self { next: None, peers, genesis: policy_text(&draft.genesis().map_err(draft_failure)?) })
+        Ok(Self { next: None, peers, genesis: policy_text(&draft.parse_genesis().map_err(draft_failure)?) })
     }
 
     /// Reads and verifies the inputs for joining a running cluster.
@@ -140,16 +140,16 @@ impl JoinInputs {
         if root.committee().cluster() != first.committee().cluster() {
             let error =
                 anyhow::anyhow!("{}: this root belongs to a different cluster than --root", next.display());
-            return Err(Failure::refused(error));
+            return Err(Failure::refusal_error(error));
         }
-        let policies = PolicyFile::read(genesis).map_err(Failure::configuration)?;
-        let created = policies.genesis(&GenesisDefaults::default()).map_err(Failure::configuration)?;
+        let policies = PolicyFile::read(genesis).map_err(Failure::config_error)?;
+        let created = policies.genesis(&GenesisDefaults::default()).map_err(Failure::config_error)?;
         first.check_genesis(&created).map_err(|error| {
-            Failure::refused(anyhow::anyhow!("{}: {error}", genesis.display()))
+            Failure::refusal_error(anyhow::anyhow!("{}: {error}", genesis.display()))
                 .with_hint("copy genesis.toml unchanged from another replica")
         })?;
         let peers = root.root().replicas.iter().map(|it| it.address.clone().unwrap_or_default()).collect();
-        let genesis = text_file::read(genesis).map_err(Failure::failed)?;
+        let genesis = text_file::read(genesis).map_err(Failure::operation_error)?;
         Ok(Self { next: Some(root), peers, genesis })
     }
 }
@@ -159,10 +159,11 @@ impl JoinInputs {
 fn write_cluster_file(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
     if fs::read(path).is_ok_and(|there| text_file::to_utf8(there).trim_ascii() != bytes.trim_ascii()) {
         let error = anyhow::anyhow!("{} already exists and belongs to another cluster", path.display());
-        return Err(Failure::refused(error).with_hint("choose another directory"));
+        return Err(Failure::refusal_error(error).with_hint("choose another directory"));
     }
-    replace_file(path, bytes)
-        .map_err(|error| Failure::failed(anyhow::Error::new(error).context(path.display().to_string())))
+    replace_file(path, bytes).map_err(|error| {
+        Failure::operation_error(anyhow::Error::new(error).context(path.display().to_string()))
+    })
 }
 
 #[derive(Serialize)]

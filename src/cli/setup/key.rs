@@ -56,9 +56,9 @@ pub fn run(arguments: &KeyArgs, output: CliOutput) -> Result<ExitCode, Failure> 
         KeySubcommand::Show { file } => {
             let is_public = file.extension().is_some_and(|extension| extension == "pub");
             let public = if is_public {
-                read_public_key(file).map_err(Failure::failed)?
+                read_public_key(file).map_err(Failure::operation_error)?
             } else {
-                read_secret_key(file).map_err(Failure::failed)?.public()
+                read_secret_key(file).map_err(Failure::operation_error)?.public()
             };
             output.event(&PublicKeyReport {
                 keyid: public.id(),
@@ -75,9 +75,9 @@ pub fn run(arguments: &KeyArgs, output: CliOutput) -> Result<ExitCode, Failure> 
 /// # Errors
 /// Returns a [`Failure`] if a file already exists or cannot be written.
 pub(crate) fn generate_key_pair(file: &Path, output: CliOutput) -> Result<ExitCode, Failure> {
-    let public = generate_secret_key(file).map_err(Failure::failed)?.public();
+    let public = generate_secret_key(file).map_err(Failure::operation_error)?.public();
     let public_file = PathBuf::from(format!("{}.pub", file.display()));
-    write_public_key(&public_file, &public).map_err(Failure::failed)?;
+    write_public_key(&public_file, &public).map_err(Failure::operation_error)?;
     output.event(&KeyGeneratedEvent {
         keyid: public.id(),
         ed25519: Digest::from_bytes(public.to_bytes()),

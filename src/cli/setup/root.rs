@@ -87,20 +87,20 @@ enum RootSubcommand {
 pub fn run(arguments: RootArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match arguments.what {
         RootSubcommand::Show { file } => {
-            output.event(&show(&file)?)?;
+            output.event(&read_root_summary(&file)?)?;
             Ok(ExitCode::Done)
         }
         RootSubcommand::Sign { draft, after: Some(after), owner_key, root, fingerprint } => {
-            next_root::sign(&draft, &after, &owner_key, &root, &fingerprint, output)
+            next_root::sign_next_root(&draft, &after, &owner_key, &root, &fingerprint, output)
         }
         RootSubcommand::Sign { draft, after: None, owner_key, root, fingerprint } => {
-            sign(&draft, &owner_key, &root, &fingerprint, output)
+            sign_root(&draft, &owner_key, &root, &fingerprint, output)
         }
-        RootSubcommand::Check { root } => check(&root, output),
+        RootSubcommand::Check { root } => check_root_signatures(&root, output),
     }
 }
 
-fn show(file: &Path) -> Result<RootSummary, Failure> {
+fn read_root_summary(file: &Path) -> Result<RootSummary, Failure> {
     let is_root = file.extension().is_some_and(|extension| extension == "json");
     if is_root {
         let (root, envelope) = read_unverified_root(file)?;
@@ -111,29 +111,29 @@ fn show(file: &Path) -> Result<RootSummary, Failure> {
         ));
     }
     let draft = read_draft(file)?;
-    let root = draft.root().map_err(draft_failure)?;
-    let genesis = draft.genesis().map_err(draft_failure)?;
+    let root = draft.build_first_root().map_err(draft_failure)?;
+    let genesis = draft.parse_genesis().map_err(draft_failure)?;
     let addresses = draft.addresses().map(str::to_owned).collect();
     Ok(RootSummary::new(&root, Some((addresses, &genesis)), Vec::new()))
 }
 
-fn sign(
+fn sign_root(
     draft: &Path,
     owner_key: &Path,
     file: &Path,
     fingerprint: &str,
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
-    let root = read_draft(draft)?.root().map_err(draft_failure)?;
+    let root = read_draft(draft)?.build_first_root().map_err(draft_failure)?;
     let envelope = add_signature_to_file(file, &root, fingerprint, |earlier| {
-        let key = read_secret_key(owner_key).map_err(Failure::refused)?;
+        let key = read_secret_key(owner_key).map_err(Failure::refusal_error)?;
         root.sign(earlier, &key).map_err(|error| invalid_file_failure(file, error))
     })?;
     output.event(&RootSignatureStatus::new(file, &root, &envelope))?;
     Ok(ExitCode::Done)
 }
 
-fn check(file: &Path, output: CliOutput) -> Result<ExitCode, Failure> {
+fn check_root_signatures(file: &Path, output: CliOutput) -> Result<ExitCode, Failure> {
     let (root, envelope) = read_unverified_root(file)?;
     let signed = RootSignatureStatus::new(file, &root, &envelope);
     expiry_warning(&root).map_or(Ok(()), |warning| output.warn(warning))?;
@@ -248,7 +248,7 @@ impl RootSummary {
 
     /// Returns the owners that run more replicas than the committee can tolerate losing.
     fn owners_above_fault_limit(&self) -> impl Iterator<Item = &str> {
-        let faulty = CommitteeSize::new(self.replicas.len()).map_or(0, CommitteeSize::faults);
+        let faulty = CommitteeSize::new(self.replicas.len()).map_or(0, CommitteeSize::max_faults);
         let runs = |owner: &str| self.replicas.iter().filter(|replica| replica.owner == owner).count();
         self.owners.iter().map(String::as_str).filter(move |owner| runs(owner) > faulty)
     }
@@ -257,7 +257,7 @@ impl RootSummary {
 impl fmt::Display for RootSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Ok(size) = CommitteeSize::new(self.replicas.len()) {
-            let (quorum, faulty) = (size.quorum(), size.faults());
+            let (quorum, faulty) = (size.quorum(), size.max_faults());
             writeln!(f, "{} replicas; quorum {quorum}, tolerates {faulty} faulty", self.replicas.len())?;
         }
         for RootSummaryEntry { name, owner } in &self.replicas {

@@ -97,10 +97,10 @@ pub fn run(arguments: &TokenArgs, output: CliOutput) -> Result<ExitCode, Failure
         TokenSubcommand::List(TokenFileArgs { tokens }) => {
             let now = wall_clock();
             let listed = read_tokens(tokens).map_err(token_file_failure)?;
-            if listed.listed().is_empty() {
+            if listed.entries().is_empty() {
                 output.human_line("no token is listed")?;
             }
-            for token in listed.listed() {
+            for token in listed.entries() {
                 output.event(&TokenListEntry { token, expired: token.has_expired(now) })?;
             }
         }
@@ -114,7 +114,7 @@ pub fn run(arguments: &TokenArgs, output: CliOutput) -> Result<ExitCode, Failure
 
 fn create_token(create: &TokenCreateArgs, output: CliOutput) -> Result<(), Failure> {
     let TokenCreateArgs { file, name, scope, sources, expires, out } = create;
-    let token = Token::generate().map_err(Failure::failed)?;
+    let token = Token::generate().map_err(Failure::operation_error)?;
     let now = wall_clock();
     let listed = ListedToken {
         name: name.clone(),
@@ -142,7 +142,7 @@ fn create_token(create: &TokenCreateArgs, output: CliOutput) -> Result<(), Failu
 fn write_token_to_new_file<'a>(path: &'a PathBuf, token: &Token) -> Result<&'a PathBuf, Failure> {
     let failed = |error| {
         let error = anyhow::Error::new(error).context(format!("cannot write {}", path.display()));
-        Failure::failed(error)
+        Failure::operation_error(error)
     };
     let mut options = std::fs::OpenOptions::new();
     let mut file = options.write(true).create_new(true).mode(0o600).open(path).map_err(failed)?;
@@ -152,14 +152,14 @@ fn write_token_to_new_file<'a>(path: &'a PathBuf, token: &Token) -> Result<&'a P
 
 fn token_file_failure(error: TokenFileError) -> Failure {
     match &error {
-        TokenFileError::Unknown { .. } | TokenFileError::TooMany(_) => Failure::failed(error),
-        TokenFileError::Twice { .. } => Failure::failed(error)
+        TokenFileError::Unknown { .. } | TokenFileError::TooMany(_) => Failure::operation_error(error),
+        TokenFileError::Twice { .. } => Failure::operation_error(error)
             .with_hint("choose another name, or revoke the existing token with this name"),
         TokenFileError::Missing(_)
         | TokenFileError::Io { .. }
         | TokenFileError::Secret(_)
         | TokenFileError::OtherOwner(_)
-        | TokenFileError::Malformed { .. } => Failure::configuration(error),
+        | TokenFileError::Malformed { .. } => Failure::config_error(error),
     }
 }
 

@@ -13,7 +13,7 @@ use std::fs;
 use anyhow::Context as _;
 
 pub use self::scoring::AnalyzeArgs;
-use self::scoring::{build_detector, score};
+use self::scoring::{build_detector, score_to_csv};
 use crate::{
     ExitCode, Failure,
     output::{CliOutput, is_stdout},
@@ -34,16 +34,16 @@ pub fn run(arguments: &AnalyzeArgs, output: CliOutput) -> Result<ExitCode, Failu
         && input == out
     {
         let what = "--in and --out are the same file: the result would overwrite the recording";
-        return Err(Failure::usage(anyhow::anyhow!(what)));
+        return Err(Failure::usage_error(anyhow::anyhow!(what)));
     }
-    let (table, done) = score(arguments, detector, input).map_err(Failure::failed)?;
+    let (table, done) = score_to_csv(arguments, detector, input).map_err(Failure::operation_error)?;
     if is_stdout(out) {
         output.document(&table)?;
         return Ok(ExitCode::Done);
     }
     fs::write(out, table)
         .with_context(|| format!("cannot write {}", out.display()))
-        .map_err(Failure::failed)?;
+        .map_err(Failure::operation_error)?;
     output.event(&done)?;
     Ok(ExitCode::Done)
 }

@@ -18,9 +18,9 @@ use crate::{
     output::{CliOutput, print_error, terminal_width},
 };
 use quorate_backtest::{
-    BacktestEndReason, BacktestEvent, BacktestResult, BacktestSettings, OWNER, agent_key,
+    BacktestEndReason, BacktestEvent, BacktestResult, BacktestSettings, OWNER_NAME, agent_key,
     arrivals::{self, JobDurationModel, WorkloadJob},
-    baseline::{BaselineResult, BaselineScenario, TargetTracking},
+    baseline::{BaselineResult, BaselineScenario, TargetTrackingAutoscaler},
     protocol::{CostAndViolations, OrderedTargetState, PlantAnswer},
     queue::{QueuePlant, QueueSettings},
     run as run_loop,
@@ -49,7 +49,7 @@ Examples:
 Exit codes: 0 the plant finished or the time limit was reached, 1 the plant failed.";
 
 /// The `--plant` value that selects the built-in queue.
-const QUEUE: &str = "queue";
+const QUEUE_PLANT_NAME: &str = "queue";
 
 /// The metric export intervals that `--compare` tries, in seconds. These are the defaults of common SDKs and
 /// scrapers.
@@ -154,16 +154,18 @@ pub fn run(arguments: &BacktestArgs, output: CliOutput) -> Result<ExitCode, Fail
         step: arguments.step,
         at_most: arguments.at_most,
     };
-    if arguments.plant == QUEUE {
+    if arguments.plant == QUEUE_PLANT_NAME {
         return run_queue(arguments, &genesis, settings, output);
     }
     if arguments.queue.arrivals.is_some() || arguments.queue.compare {
         let what =
             "--arrivals and --compare work only with the built-in simulated system: pass --plant queue";
-        return Err(Failure::usage(anyhow::anyhow!(what)));
+        return Err(Failure::usage_error(anyhow::anyhow!(what)));
     }
     let mut plant = ProcessPlant::start(&arguments.plant, arguments.time_out).map_err(|error| {
-        Failure::failed(anyhow::Error::new(error).context("cannot start a shell to run the --plant command"))
+        Failure::operation_error(
+            anyhow::Error::new(error).context("cannot start a shell to run the --plant command"),
+        )
     })?;
     let stopper = plant.stop_handle();
     std::thread::spawn(move || {
@@ -222,7 +224,7 @@ fn run_and_print_plans(
         }
         BacktestEvent::Logged(..) | BacktestEvent::Answered(..) => {}
     };
-    let finished = run_loop(genesis, settings, plant, &mut watch).map_err(Failure::configuration)?;
+    let finished = run_loop(genesis, settings, plant, &mut watch).map_err(Failure::config_error)?;
     reported?;
     let idle = decisions.into_iter().filter(|(policy, _)| !planned.contains(policy));
     let idle = idle.map(|(policy, decision)| IdlePolicy { policy, why: decision.to_string() }).collect();
@@ -230,24 +232,24 @@ fn run_and_print_plans(
 }
 
 fn report_outcome(followed: &BacktestOutcome, output: CliOutput) -> Result<ExitCode, Failure> {
-    output.event(&EndLine::from_outcome(followed))?;
+    output.event(&BacktestEndRecord::from_outcome(followed))?;
     match &followed.finished.ended {
         BacktestEndReason::Done | BacktestEndReason::TimeOver => Ok(ExitCode::Done),
-        BacktestEndReason::Failed(failure) => Err(Failure::failed(failure.clone())),
+        BacktestEndReason::Failed(failure) => Err(Failure::operation_error(failure.clone())),
     }
 }
 
 fn read_genesis(path: &Path, output: CliOutput) -> Result<Genesis, Failure> {
-    let file = PolicyFile::read(path).map_err(Failure::configuration)?;
+    let file = PolicyFile::read(path).map_err(Failure::config_error)?;
     for note in file.policy_notes() {
         output.human_line(note)?;
     }
     let completion = GenesisDefaults {
         agents: file.targets().map(|target| (target.clone(), agent_key(target).public())).collect(),
-        owner: Some(OWNER.to_owned()),
+        owner: Some(OWNER_NAME.to_owned()),
         rules: Rules::NEWEST,
     };
-    file.genesis(&completion).map_err(Failure::configuration)
+    file.genesis(&completion).map_err(Failure::config_error)
 }
 
 fn run_queue(
@@ -274,7 +276,7 @@ fn run_queue(
         step: arguments.step,
         at_most: arguments.at_most,
     };
-    output.human_line(ComparisonRow::HEADING)?;
+    output.human_line(ComparisonRow::TABLE_HEADER)?;
     output.event(&ComparisonRow::new(
         "quorate".to_owned(),
         Ok(collect_queue_result(&plant, &followed.finished)),
@@ -283,8 +285,7 @@ fn run_queue(
         let rule = format!("quorate, metrics every {seconds} s");
         print_progress(&rule);
         let mut plant = fresh.clone().with_export_interval(Millis::from_secs(seconds));
-        let finished =
-            run_loop(genesis, settings, &mut plant, &mut |_| {}).map_err(Failure::configuration)?;
+        let finished = run_loop(genesis, settings, &mut plant, &mut |_| {}).map_err(Failure::config_error)?;
         output.event(&ComparisonRow::new(rule, Ok(collect_queue_result(&plant, &finished))))?;
     }
     print_baseline_rows(&world, &pool, &flags.tracking_target, output)?;
@@ -318,7 +319,7 @@ fn print_baseline_rows(
 ) -> Result<(), Failure> {
     let tell = |rule: String, measured| output.event(&ComparisonRow::new(rule, measured));
     for percent in targets {
-        let mut rule = TargetTracking::new(u64::from(*percent), pool.initial, (pool.min, pool.max));
+        let mut rule = TargetTrackingAutoscaler::new(u64::from(*percent), pool.initial, (pool.min, pool.max));
         let measured = world.measure(pool.initial, &mut rule);
         tell(format!("target tracking {percent} %"), Ok(measured))?;
     }
@@ -333,12 +334,12 @@ fn print_baseline_rows(
     let most = smallest.map_or(pool.max, |(workers, _)| workers);
     tell(
         "foresight".to_owned(),
-        world.measure_foresight(most).ok_or("the search found no schedule without a violation"),
+        world.measure_clairvoyant_schedule(most).ok_or("the search found no schedule without a violation"),
     )?;
     output.event(&ComparisonRow {
         rule: "the work alone".to_owned(),
         violation_minutes: None,
-        worker_hours: millis_to_hours(world.work_ms()),
+        worker_hours: millis_to_hours(world.total_work_ms()),
         longest_wait_s: None,
         why: None,
     })?;
@@ -370,12 +371,14 @@ impl QueuePoolTarget {
         let mut pools: Vec<Self> = genesis.targets.iter().filter(is_meant).filter_map(pool).collect();
         match (pools.pop(), pools.len()) {
             (Some(pool), 0) => Ok(pool),
-            (Some(_), _) => Err(Failure::usage(anyhow::anyhow!(
+            (Some(_), _) => Err(Failure::usage_error(anyhow::anyhow!(
                 "the policy file has several pools; select the queue's pool with --target"
             ))),
             (None, _) => {
                 let named = named.map_or("pool".to_owned(), |named| format!("pool {named}"));
-                Err(Failure::usage(anyhow::anyhow!("the policy file has no {named} for the queue's workers")))
+                Err(Failure::usage_error(anyhow::anyhow!(
+                    "the policy file has no {named} for the queue's workers"
+                )))
             }
         }
     }
@@ -383,10 +386,12 @@ impl QueuePoolTarget {
 
 fn read_jobs(flags: &QueueFlags) -> Result<Arc<[WorkloadJob]>, Failure> {
     let Some(path) = &flags.arrivals else {
-        return Err(Failure::usage(anyhow::anyhow!("--plant queue needs --arrivals FILE")));
+        return Err(Failure::usage_error(anyhow::anyhow!("--plant queue needs --arrivals FILE")));
     };
     if flags.job_time.is_empty() {
-        return Err(Failure::usage(anyhow::anyhow!("--plant queue needs --job-time: how long a job takes")));
+        return Err(Failure::usage_error(anyhow::anyhow!(
+            "--plant queue needs --job-time: how long a job takes"
+        )));
     }
     let mut work = JobDurationModel::default();
     for time in &flags.job_time {
@@ -395,9 +400,9 @@ fn read_jobs(flags: &QueueFlags) -> Result<Arc<[WorkloadJob]>, Failure> {
             None => work.base_us += time.micros,
         }
     }
-    let bytes = table_file::read(path).map_err(Failure::failed)?;
+    let bytes = table_file::read(path).map_err(Failure::operation_error)?;
     let jobs = arrivals::parse(&bytes, &work)
-        .map_err(|error| Failure::configuration(anyhow::anyhow!("{}: {error}", path.display())))?;
+        .map_err(|error| Failure::config_error(anyhow::anyhow!("{}: {error}", path.display())))?;
     Ok(jobs.into())
 }
 
@@ -432,7 +437,7 @@ impl fmt::Display for PlanLine {
 /// The final output record of a backtest.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "ended")]
-struct EndLine<'a> {
+struct BacktestEndRecord<'a> {
     ended: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     why: Option<String>,
@@ -447,7 +452,7 @@ struct EndLine<'a> {
     digest: Digest,
 }
 
-impl<'a> EndLine<'a> {
+impl<'a> BacktestEndRecord<'a> {
     fn from_outcome(followed: &'a BacktestOutcome) -> Self {
         let BacktestOutcome { finished, idle } = followed;
         let (ended, why) = match &finished.ended {
@@ -469,7 +474,7 @@ impl<'a> EndLine<'a> {
     }
 }
 
-impl fmt::Display for EndLine<'_> {
+impl fmt::Display for BacktestEndRecord<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ended = match self.ended {
             "done" => "the plant finished",
@@ -508,7 +513,7 @@ struct ComparisonRow {
 }
 
 impl ComparisonRow {
-    const HEADING: &'static str =
+    const TABLE_HEADER: &'static str =
         "rule                                 violation minutes   worker-hours   longest wait s";
 
     fn new(rule: String, measured: Result<BaselineResult, &'static str>) -> Self {

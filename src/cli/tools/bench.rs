@@ -72,7 +72,7 @@ struct ConsensusArguments {
     #[arg(long, value_name = "COUNT", default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..=13))]
     replicas: u16,
     /// The consensus protocol
-    #[arg(long, value_name = "NAME", value_parser = protocol::name_parser(), default_value = Protocol::default().name())]
+    #[arg(long, value_name = "NAME", value_parser = protocol::protocol_name_parser(), default_value = Protocol::default().name())]
     protocol: Protocol,
     /// Number of commands that the client keeps in flight; each value is measured separately
     #[arg(
@@ -220,7 +220,7 @@ struct BenchReplicaArgs {
     place: u16,
     #[arg(long)]
     replicas: u16,
-    #[arg(long, value_parser = protocol::name_parser())]
+    #[arg(long, value_parser = protocol::protocol_name_parser())]
     protocol: Protocol,
     #[arg(long)]
     journal: PathBuf,
@@ -239,7 +239,7 @@ pub async fn run(arguments: BenchArgs, output: CliOutput) -> Result<ExitCode, Fa
                 "sending events for {seconds} s, then waiting until all are counted"
             ))?;
             let figures = lineage::measure(Duration::from_secs(seconds.into()), rate).await;
-            output.event(&figures.map_err(Failure::failed)?)?;
+            output.event(&figures.map_err(Failure::operation_error)?)?;
             Ok(ExitCode::Done)
         }
         BenchSubcommand::Cycle(arguments) => measure_cycles(arguments, output).await,
@@ -259,12 +259,14 @@ pub async fn run(arguments: BenchArgs, output: CliOutput) -> Result<ExitCode, Fa
         BenchSubcommand::Replica(BenchReplicaArgs { place: index, replicas, protocol, journal }) => {
             let driver = CliOutput::new(OutputFormat::Jsonl);
             let seat = consensus::BenchReplicaConfig { place: index, replicas, protocol, journal };
-            consensus::run(seat, |text| driver.record(text)).await.map_err(Failure::failed)?;
+            consensus::run(seat, |text| driver.record(text)).await.map_err(Failure::operation_error)?;
             Ok(ExitCode::Done)
         }
         BenchSubcommand::Door => {
             let driver = CliOutput::new(OutputFormat::Jsonl);
-            ingest::serve_endpoint(|address| driver.record(address)).await.map_err(Failure::failed)?;
+            ingest::serve_endpoint(|address| driver.record(address))
+                .await
+                .map_err(Failure::operation_error)?;
             Ok(ExitCode::Done)
         }
     }
@@ -281,7 +283,7 @@ async fn measure_consensus(arguments: ConsensusArguments, output: CliOutput) -> 
     let ConsensusArguments { replicas, protocol, outstanding, seconds, command_bytes, one_down, dir } =
         arguments;
     if one_down && replicas < 4 {
-        return Err(Failure::usage(anyhow::anyhow!(
+        return Err(Failure::usage_error(anyhow::anyhow!(
             "{replicas} replicas cannot tolerate a failure: use --replicas 4 or more"
         )));
     }
@@ -305,7 +307,7 @@ async fn measure_consensus(arguments: ConsensusArguments, output: CliOutput) -> 
             measure: Duration::from_secs(seconds.into()),
             folder: dir.clone(),
         };
-        let figures = consensus::measure(&setting).await.map_err(Failure::failed)?;
+        let figures = consensus::measure(&setting).await.map_err(Failure::operation_error)?;
         output.event(&ConsensusBenchRow(figures))?;
     }
     Ok(ExitCode::Done)
@@ -341,23 +343,24 @@ async fn measure_ingest(arguments: &IngestArguments, output: CliOutput) -> Resul
     output.human_line(format_args!(
         "{} points per request, {} series, half of them gauges and half cumulative sums",
         ingest::POINTS_PER_REQUEST,
-        ingest::SERIES
+        ingest::SERIES_COUNT
     ))?;
-    let alone = ingest::measure_decoding(measure).map_err(Failure::failed)?;
+    let alone = ingest::measure_decoding(measure).map_err(Failure::operation_error)?;
     output.event(&alone)?;
-    let endpoint =
-        ingest::measure_endpoint(measure, arguments.connections.into()).await.map_err(Failure::failed)?;
+    let endpoint = ingest::measure_endpoint(measure, arguments.connections.into())
+        .await
+        .map_err(Failure::operation_error)?;
     output.event(&endpoint)?;
     for rate in &arguments.rates {
         let paced = fixed_rate::measure_fixed_rate(measure, *rate, arguments.rate_points.into()).await;
-        output.event(&paced.map_err(Failure::failed)?)?;
+        output.event(&paced.map_err(Failure::operation_error)?)?;
     }
     Ok(ExitCode::Done)
 }
 
 async fn measure_cycles(arguments: CycleArguments, output: CliOutput) -> Result<ExitCode, Failure> {
     let ClusterArguments { replicas, base_port, otlp_port, dir } = arguments.cluster;
-    let directory = BenchTempDir::new(&dir).map_err(Failure::failed)?;
+    let directory = BenchTempDir::new(&dir).map_err(Failure::operation_error)?;
     let setting = cycle::CycleBenchConfig {
         folder: directory.path().to_owned(),
         replicas,
@@ -367,7 +370,7 @@ async fn measure_cycles(arguments: CycleArguments, output: CliOutput) -> Result<
         cycles: arguments.cycles.into(),
         one_down: arguments.one_down,
     };
-    let figures = cycle::measure_cycles(&setting).await.map_err(Failure::failed)?;
+    let figures = cycle::measure_cycles(&setting).await.map_err(Failure::operation_error)?;
     output.event(&CycleReport(figures))?;
     Ok(ExitCode::Done)
 }
@@ -407,7 +410,7 @@ async fn measure_fleet(arguments: FleetArguments, output: CliOutput) -> Result<E
         windows,
         cluster: ClusterArguments { replicas, base_port, otlp_port, dir },
     } = arguments;
-    let directory = BenchTempDir::new(&dir).map_err(Failure::failed)?;
+    let directory = BenchTempDir::new(&dir).map_err(Failure::operation_error)?;
     let (interrupt, interrupted) = tokio::sync::watch::channel(false);
     tokio::spawn(async move {
         wait_for_shutdown_request().await;
@@ -434,14 +437,14 @@ async fn measure_fleet(arguments: FleetArguments, output: CliOutput) -> Result<E
             shown = output.event(figures);
         }
     };
-    fleet::measure(&setting, show).await.map_err(Failure::failed)?;
+    fleet::run_scenarios(&setting, show).await.map_err(Failure::operation_error)?;
     shown?;
     Ok(ExitCode::Done)
 }
 
 async fn measure_history(arguments: HistoryArguments, output: CliOutput) -> Result<ExitCode, Failure> {
     let HistoryArguments { targets, plans, no_database, base_port, dir } = arguments;
-    let directory = BenchTempDir::new(&dir).map_err(Failure::failed)?;
+    let directory = BenchTempDir::new(&dir).map_err(Failure::operation_error)?;
     let setting = history::HistoryBenchConfig {
         directory: directory.path().to_owned(),
         base_port,
@@ -456,8 +459,8 @@ async fn measure_history(arguments: HistoryArguments, output: CliOutput) -> Resu
         }
     };
     tokio::select! {
-        measured = history::measure(&setting, show) => measured.map_err(Failure::failed)?,
-        () = wait_for_shutdown_request() => return Err(Failure::failed(anyhow::anyhow!("the benchmark was interrupted"))),
+        measured = history::measure(&setting, show) => measured.map_err(Failure::operation_error)?,
+        () = wait_for_shutdown_request() => return Err(Failure::operation_error(anyhow::anyhow!("the benchmark was interrupted"))),
     }
     shown?;
     Ok(ExitCode::Done)
@@ -469,7 +472,7 @@ async fn measure_footprint(
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
     let ClusterArguments { replicas, base_port, otlp_port, dir } = arguments.cluster;
-    let directory = BenchTempDir::new(&dir).map_err(Failure::failed)?;
+    let directory = BenchTempDir::new(&dir).map_err(Failure::operation_error)?;
     let setting = footprint::FootprintBenchConfig {
         folder: directory.path().to_owned(),
         replicas,
@@ -479,7 +482,7 @@ async fn measure_footprint(
         telemetry,
     };
     output.human_line("process                     % of a core  resident MB  peak MB")?;
-    let footprints = footprint::measure_footprint(&setting).await.map_err(Failure::failed)?;
+    let footprints = footprint::measure_footprint(&setting).await.map_err(Failure::operation_error)?;
     for footprint in footprints {
         output.event(&FootprintRow(footprint))?;
     }

@@ -66,18 +66,19 @@ pub fn run(arguments: &HazardsArgs, output: CliOutput) -> Result<ExitCode, Failu
         .inputs
         .iter()
         .try_for_each(|input| recording.read_recursively(input))
-        .map_err(Failure::failed)?;
+        .map_err(Failure::operation_error)?;
     let LineageRecording { events, skipped, .. } = recording;
     if events.is_empty() {
         let why = skipped.iter().next().map(|first| format!(" ({})", first.example)).unwrap_or_default();
-        let failure = Failure::failed(anyhow!("the input contains no OpenLineage run event{why}"));
+        let failure = Failure::operation_error(anyhow!("the input contains no OpenLineage run event{why}"));
         return Err(
             failure.with_hint("record events with OpenLineage's file transport, as docs/hazards.md shows")
         );
     }
     let (count, least) =
         (events.len(), if arguments.all { Confidence::Possible } else { Confidence::Observed });
-    let RecordingAnalysis { runs, datasets, hazards, flaws } = quorate_lineage::examine(events, least);
+    let RecordingAnalysis { runs, datasets, hazards, flaws } =
+        quorate_lineage::analyze_recording(events, least);
     for hazard in &hazards {
         output.event(hazard)?;
         output.human_line("")?;
@@ -120,7 +121,7 @@ impl LineageRecording {
     fn read_recursively(&mut self, path: &Path) -> anyhow::Result<()> {
         let unreadable = || format!("cannot read {}", path.display());
         if !path.is_dir() {
-            return self.read(path).with_context(unreadable);
+            return self.read_event_file(path).with_context(unreadable);
         }
         if !self.directories.insert(path.canonicalize().with_context(unreadable)?) {
             return Ok(());
@@ -132,13 +133,13 @@ impl LineageRecording {
                 self.read_recursively(&entry)?;
             } else {
                 self.skipped
-                    .note(Flaw::BadEvent, format_args!("{}: it is not a regular file", entry.display()));
+                    .record(Flaw::BadEvent, format_args!("{}: it is not a regular file", entry.display()));
             }
         }
         Ok(())
     }
 
-    fn read(&mut self, path: &Path) -> io::Result<()> {
+    fn read_event_file(&mut self, path: &Path) -> io::Result<()> {
         let mut input: Box<dyn BufRead> = if path == Path::new(STDIO_PATH) {
             Box::new(io::stdin().lock())
         } else {
@@ -207,7 +208,7 @@ impl LineageRecording {
             return;
         }
         let mut skip =
-            |why: &dyn Display| self.skipped.note(Flaw::BadEvent, format_args!("{location}: {why}"));
+            |why: &dyn Display| self.skipped.record(Flaw::BadEvent, format_args!("{location}: {why}"));
         // Marquez wraps the event list in an object.
         let page = document
             .trim_ascii_start()

@@ -43,7 +43,7 @@ pub struct InspectOtlpArgs {
 /// # Errors
 /// Returns a [`Failure`] if the recording cannot be read or the output cannot be written.
 pub fn run(arguments: &InspectOtlpArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    let requests = recording::read(&arguments.recording).map_err(Failure::failed)?;
+    let requests = recording::read(&arguments.recording).map_err(Failure::operation_error)?;
     let totals = totals::totals(&requests);
     for ((key, kind), summary) in &totals.series {
         output.event(&InspectedSeries::new(

@@ -112,7 +112,7 @@ struct TimeShift {
 impl TimeShift {
     /// Maps a recorded timestamp to replay time. A result before 1970 is clamped to 1 ns, because zero means
     /// "unknown".
-    fn map(self, time: u64) -> u64 {
+    fn to_replay_time(self, time: u64) -> u64 {
         let span = self.speed.scale_nanos(i128::from(time) - i128::from(self.first));
         u64::try_from((i128::from(self.started) + span).max(1)).unwrap_or(u64::MAX)
     }
@@ -140,15 +140,15 @@ fn decode_recorded(request: &RecordedRequest) -> Result<Batch, quorate_ingest::b
 pub async fn run(arguments: ReplayOtlpArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let ReplayOtlpArgs { recording, to, speed, reach } = arguments;
     let client = reach.client(std::slice::from_ref(&to))?;
-    let mut requests = recording::read(&recording).map_err(Failure::failed)?;
+    let mut requests = recording::read(&recording).map_err(Failure::operation_error)?;
     requests.retain(RecordedRequest::is_metrics);
     requests.sort_by_key(|request| request.received_at_ms);
     let Some(first) = estimate_first_request_time(&requests) else {
         let error = anyhow::anyhow!("{} contains no readable metrics request", recording.display());
-        return Err(Failure::failed(error));
+        return Err(Failure::operation_error(error));
     };
     let started = wall_clock().as_millis().saturating_mul(1_000_000);
-    let replay = Replay {
+    let replay = OtlpReplayer {
         client,
         to,
         shift: TimeShift { first, started, speed },
@@ -165,7 +165,7 @@ pub async fn run(arguments: ReplayOtlpArgs, output: CliOutput) -> Result<ExitCod
     })
 }
 
-struct Replay {
+struct OtlpReplayer {
     client: HttpClient,
     to: String,
     shift: TimeShift,
@@ -181,7 +181,7 @@ enum ReplayOutcome {
     Unreadable,
 }
 
-impl Replay {
+impl OtlpReplayer {
     async fn send_all(
         mut self,
         requests: Vec<RecordedRequest>,
@@ -199,12 +199,12 @@ impl Replay {
             let permit = Arc::clone(&permits).acquire_owned().await;
             let (client, to, shift) = (self.client.clone(), self.to.clone(), self.shift);
             sending.spawn(async move {
-                let sent = send(&client, &to, &request, shift).await;
+                let sent = send_recorded_request(&client, &to, &request, shift).await;
                 drop(permit);
                 sent
             });
             while let Some(sent) = sending.try_join_next() {
-                self.record_outcome(sent.map_err(Failure::failed)?)?;
+                self.record_outcome(sent.map_err(Failure::operation_error)?)?;
             }
             while last > 0 && received_at_ms * 100 / last >= next_mark {
                 let progress =
@@ -214,7 +214,7 @@ impl Replay {
             }
         }
         while let Some(sent) = sending.join_next().await {
-            self.record_outcome(sent.map_err(Failure::failed)?)?;
+            self.record_outcome(sent.map_err(Failure::operation_error)?)?;
         }
         self.summary.seconds = self.clock.elapsed().as_millis() / 1_000;
         Ok(self.summary)
@@ -234,7 +234,7 @@ impl Replay {
                 // running.
                 if self.summary.requests == 1 || self.unanswered >= MAX_UNANSWERED_REQUESTS {
                     let next = "is `quorate dev`, a relay or a replica running at that address?";
-                    return Err(Failure::failed(error).with_hint(next));
+                    return Err(Failure::operation_error(error).with_hint(next));
                 }
             }
             ReplayOutcome::Unreadable => self.summary.unreadable += 1,
@@ -243,10 +243,16 @@ impl Replay {
     }
 }
 
-async fn send(client: &HttpClient, to: &str, request: &RecordedRequest, shift: TimeShift) -> ReplayOutcome {
+async fn send_recorded_request(
+    client: &HttpClient,
+    to: &str,
+    request: &RecordedRequest,
+    shift: TimeShift,
+) -> ReplayOutcome {
     let content_type = request.content_type.as_deref();
     let encoding = request.content_encoding.as_deref();
-    let Ok(body) = map_times(&request.body, content_type, encoding, &|time| shift.map(time)) else {
+    let Ok(body) = map_times(&request.body, content_type, encoding, &|time| shift.to_replay_time(time))
+    else {
         return ReplayOutcome::Unreadable;
     };
     match client.post(to, content_type.unwrap_or_default(), body, REQUEST_LIMITS).await {
@@ -320,21 +326,25 @@ mod tests {
     use quorate_ingest::{otlp, recording};
     use std::path::Path;
 
-    const SECOND: u64 = 1_000_000_000;
+    const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
     #[test]
     fn timestamps_are_shifted_and_scaled() {
         let shift = TimeShift {
-            first: 500 * SECOND,
-            started: 9_000 * SECOND,
+            first: 500 * NANOS_PER_SECOND,
+            started: 9_000 * NANOS_PER_SECOND,
             speed: ReplaySpeedFactor { milli: 20_000 },
         };
         let table = [(500, 9_000_000), (520, 9_001_000), (480, 8_999_000), (501, 9_000_050)];
         for (recorded_s, replayed_ms) in table {
-            assert_eq!(shift.map(recorded_s * SECOND), replayed_ms * SECOND / 1_000, "{recorded_s}");
+            assert_eq!(
+                shift.to_replay_time(recorded_s * NANOS_PER_SECOND),
+                replayed_ms * NANOS_PER_SECOND / 1_000,
+                "{recorded_s}"
+            );
         }
         assert_eq!(
-            TimeShift { started: 1, ..shift }.map(0),
+            TimeShift { started: 1, ..shift }.to_replay_time(0),
             1,
             "a timestamp never maps to zero, which means unknown"
         );
@@ -345,15 +355,16 @@ mod tests {
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/airflow-incident.otlp.gz");
         let requests = recording::read(&file).expect("the recording is there");
         let first = estimate_first_request_time(&requests).expect("it holds samples");
-        let shift = TimeShift { first, started: 9_000 * SECOND, speed: ReplaySpeedFactor { milli: 7_300 } };
+        let shift =
+            TimeShift { first, started: 9_000 * NANOS_PER_SECOND, speed: ReplaySpeedFactor { milli: 7_300 } };
         for request in &requests {
             let body = otlp::map_times(&request.body, request.content_type.as_deref(), None, &|time| {
-                shift.map(time)
+                shift.to_replay_time(time)
             });
             let body = body.expect("the engine's bodies are well-formed");
             let batch = otlp::decode(&body, request.content_type.as_deref(), None)
                 .expect("the shifted bodies are well-formed");
-            let sent_at = 9_000 * SECOND + request.received_at_ms * 1_000_000 * 10 / 73;
+            let sent_at = 9_000 * NANOS_PER_SECOND + request.received_at_ms * 1_000_000 * 10 / 73;
             let newest = batch.points().map(|point| point.sample.time.as_nanos()).max();
             assert!(newest.is_none_or(|newest| newest <= sent_at + 1), "request {}", request.n);
         }

@@ -132,7 +132,12 @@ pub(super) fn find_recovery_point(
         return Err(DraftRecoveryError::NobodyStays(newest.height).into());
     }
     let Checkpoint { height, state, .. } = newest;
-    Ok(Some(RecoveryPoint { height, state: state.root(), chunks: state.chunks(), bytes: state.bytes() }))
+    Ok(Some(RecoveryPoint {
+        height,
+        state: state.root(),
+        chunks: state.chunk_count(),
+        bytes: state.size_bytes(),
+    }))
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use super::{DraftError, DraftKey, KeyRole};
 use quorate_documents::root::Root;
-use quorate_types::{Digest, PublicKey, Signature, pae};
+use quorate_types::{Digest, PublicKey, Signature, encode_pae};
 
 /// The payload type that provides domain separation for proofs of possession.
 const PROOF_TYPE: &str = "application/vnd.quorate.draft.v1+text";
@@ -10,7 +10,7 @@ const PROOF_TYPE: &str = "application/vnd.quorate.draft.v1+text";
 /// Returns the bytes that a key signs to prove possession of its secret key in a draft entry. Names contain
 /// no newlines, so different entries always have different bytes.
 pub(super) fn proof_payload(party: &str, role: KeyRole, name: &str, key: Digest) -> Vec<u8> {
-    pae(PROOF_TYPE, format!("{party}\n{role}\n{name}\n{key}").as_bytes())
+    encode_pae(PROOF_TYPE, format!("{party}\n{role}\n{name}\n{key}").as_bytes())
 }
 
 /// Returns whether the current root lists this key for the same party and role.

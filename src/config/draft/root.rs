@@ -26,20 +26,20 @@ impl Draft {
     ///
     /// # Errors
     /// Returns [`DraftError`] if the draft is incomplete or invalid.
-    pub fn root(&self) -> Result<Root, DraftError> {
-        let genesis = self.genesis()?;
+    pub fn build_first_root(&self) -> Result<Root, DraftError> {
+        let genesis = self.parse_genesis()?;
         if self.protocol.is_some() || self.standby {
             return Err(missing_part_error(
                 "the first epoch always uses hotstuff-2; only a later root can set `protocol` or `standby`",
             ));
         }
-        if !self.parameters()?.is_empty() {
+        if !self.epoch_parameters()?.is_empty() {
             return Err(missing_part_error(
                 "a first root takes window, series_limit and checkpoint_interval from the policy file; \
                      set them there, not at the top of the draft",
             ));
         }
-        let DraftMembers { owners, mut replicas, operators } = self.members(None)?;
+        let DraftMembers { owners, mut replicas, operators } = self.verify_members(None)?;
         replicas.iter_mut().for_each(|replica| replica.address = None);
         let root = Root {
             v: 1,
@@ -50,7 +50,7 @@ impl Draft {
             owners,
             operators,
             genesis: genesis.digest(),
-            not_after: self.expiry()?,
+            not_after: self.parse_expiry()?,
             prev: Digest::ZERO,
             rules: None,
             protocol: Protocol::default(),
@@ -67,10 +67,10 @@ impl Draft {
     ///
     /// # Errors
     /// Returns [`DraftError`] if the draft is incomplete or invalid.
-    pub fn next_root(&self, before: &VerifiedRoot) -> Result<Root, DraftError> {
+    pub fn build_next_root(&self, before: &VerifiedRoot) -> Result<Root, DraftError> {
         let (in_force, committee) = (before.root(), before.committee());
-        let DraftMembers { owners, replicas, operators } = self.members(Some(in_force))?;
-        let rules = self.rules.unwrap_or_else(|| Self::default_rules(in_force.rules));
+        let DraftMembers { owners, replicas, operators } = self.verify_members(Some(in_force))?;
+        let rules = self.rules.unwrap_or_else(|| Self::default_rules_version(in_force.rules));
         Rules::from_number(rules).ok_or(DraftError::Rules(rules))?;
         let replicas = assign_indexes(&in_force.replicas, replicas);
         let root = Root {
@@ -83,18 +83,18 @@ impl Draft {
             owners,
             operators,
             genesis: in_force.genesis,
-            not_after: self.expiry()?,
+            not_after: self.parse_expiry()?,
             prev: committee.root(),
             rules: Some(rules),
             protocol: self.protocol.unwrap_or(in_force.protocol),
             standby: self.standby,
-            parameters: self.parameters()?,
+            parameters: self.epoch_parameters()?,
         };
         root.check_as_successor(before.as_predecessor()).map_err(UnsignedRootError::from)?;
         Ok(root)
     }
 
-    fn parameters(&self) -> Result<EpochParameters, DraftError> {
+    fn epoch_parameters(&self) -> Result<EpochParameters, DraftError> {
         let Self { window, series_limit, checkpoint_interval, .. } = self;
         if let Some(interval) = checkpoint_interval.filter(|interval| *interval < MIN_CHECKPOINT_INTERVAL) {
             return Err(DraftError::Interval(interval));
@@ -116,7 +116,7 @@ impl Draft {
 
     /// Returns the owner, replica and operator keys that the draft lists. Each key needs a valid proof of
     /// possession, unless the current root already lists it in the same role.
-    fn members(&self, in_force: Option<&Root>) -> Result<DraftMembers, DraftError> {
+    fn verify_members(&self, in_force: Option<&Root>) -> Result<DraftMembers, DraftError> {
         let (mut owners, mut replicas, mut operators) = (Vec::new(), Vec::new(), Vec::new());
         let proven = |party: &str, role, entry: &DraftKey| verify_entry(party, role, entry, in_force);
         for DraftParty { name: party, owner, replicas: own, operators: acting } in &self.parties {
@@ -156,7 +156,7 @@ impl Draft {
         Ok(DraftMembers { owners, replicas, operators })
     }
 
-    fn expiry(&self) -> Result<UnixMillis, DraftError> {
+    fn parse_expiry(&self) -> Result<UnixMillis, DraftError> {
         let day = self.expires.parse::<Date>().ok().and_then(|day| day.to_zoned_datetime(TimeZone::UTC).ok());
         let ms = day.and_then(|day| u64::try_from(day.timestamp().as_millisecond()).ok());
         let ms = ms.ok_or_else(|| {
@@ -183,7 +183,15 @@ fn assign_indexes(before: &[RootReplica], mut now: Vec<RootReplica>) -> Vec<Root
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl Draft {
+    pub fn root(&self) -> Result<Root, DraftError> {
+        self.build_first_root()
+    }
+
+    pub fn next_root(&self, before: &VerifiedRoot) -> Result<Root, DraftError> {
+        self.build_next_root(before)
+    }
+
     pub fn next(&self, before: &VerifiedRoot) -> Result<Root, DraftError> {
-        self.next_root(before)
+        self.build_next_root(before)
     }
 }

@@ -8,7 +8,7 @@ use super::{Draft, DraftKey, DraftParty, GenesisText};
 use quorate_runtime::config_file::DurationText;
 use quorate_types::format_duration;
 
-const HEADER: &str = "\
+const DRAFT_FILE_HEADER: &str = "\
 # A cluster draft, which each party completes and passes on. See `quorate cluster draft --help`.
 # It contains no secrets. `quorate root show` describes what the owners will sign.
 ";
@@ -28,7 +28,7 @@ impl fmt::Display for Draft {
             closed,
             genesis,
         } = self;
-        writeln!(f, "{HEADER}expires = \"{expires}\"")?;
+        writeln!(f, "{DRAFT_FILE_HEADER}expires = \"{expires}\"")?;
         if let Some(needed) = owners_needed {
             writeln!(f, "owners_needed = {needed}")?;
         }

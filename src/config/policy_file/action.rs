@@ -10,14 +10,14 @@ use super::{
     trust,
 };
 use quorate_documents::{
-    genesis::{LONGEST_EXPIRY, Parameters},
+    genesis::{MAX_PLAN_LIFETIME, Parameters},
     plan::OnStale,
     policy::{ActionKind, ForEach, Policy, PolicyAction, PolicyControls, TargetKind},
 };
-use quorate_runtime::config_file::{ConfigError, ConfigText, did_you_mean};
+use quorate_runtime::config_file::{ConfigError, ConfigText, suggestion_suffix};
 use quorate_types::{Millis, ShortName, TargetId, format_duration};
 
-pub(super) fn check_then(
+pub(super) fn check_then_clause(
     then: Spanned<ThenText>,
     policy: &Policy,
     targets: &[FileTarget],
@@ -39,7 +39,7 @@ pub(super) fn check_then(
     let approvals = trust::check_approvals(&then, source)?;
     let expiry =
         then.expiry.as_ref().map_or(DEFAULT_EXPIRY.plus(approvals.within), |expiry| expiry.get_ref().0);
-    if !(parameters.activation_limit.plus(approvals.within)..=LONGEST_EXPIRY).contains(&expiry) {
+    if !(parameters.activation_limit.plus(approvals.within)..=MAX_PLAN_LIFETIME).contains(&expiry) {
         let error_span = then.expiry.as_ref().map_or(error_span, Spanned::span);
         let limit = format_duration(parameters.activation_limit);
         let after = match approvals.within {
@@ -91,7 +91,7 @@ fn find_target(
     let (span, id) = (id.span(), id.get_ref());
     let index = targets.binary_search_by_key(&id, |target| &target.id).map_err(|_| {
         let known = targets.iter().map(|target| target.id.as_str());
-        source.error(span, format!("there is no target {id}{}", did_you_mean(id.as_str(), known)))
+        source.error(span, format!("there is no target {id}{}", suggestion_suffix(id.as_str(), known)))
     })?;
     Ok((id.clone(), targets[index].kind.clone()))
 }
@@ -174,7 +174,7 @@ fn change_error(change: ActionKind, then: &ThenText, id: &TargetId, kind: &Targe
         }
         (ActionKind::Choose(choice), TargetKind::Choice { values, .. }) if !values.contains(&choice) => {
             let values: Vec<&str> = values.iter().map(ShortName::as_str).collect();
-            let hint = did_you_mean(choice.as_str(), values.iter().copied());
+            let hint = suggestion_suffix(choice.as_str(), values.iter().copied());
             Some(format!("{choice} is not one of the values of {id}: {}{hint}", values.join(", ")))
         }
         (ActionKind::Retry | ActionKind::Notify, TargetKind::Tasks { .. } | TargetKind::Notice)

@@ -1,8 +1,8 @@
-//! Decides whether one discovered item can become a target, so that an unusable item is skipped and does not
-//! invalidate the file.
+//! Decides whether a pool or workflow that was discovered in an engine can become a target, so that an
+//! unusable one is skipped and does not invalidate the file.
 //!
-//! Only the item's name and size are checked. A problem in the table itself, such as an invalid key, is still
-//! an error in the file.
+//! Only its name and number of slots are checked. A problem in the `[[target]]` table, such as an invalid
+//! key, is still an error in the file.
 
 use super::{PolicyFile, text::TargetTableText};
 use quorate_documents::{
@@ -71,7 +71,7 @@ impl<'a> CandidateValidator<'a> {
         if let Some(amount) = table.pool.as_mut().or(table.number.as_mut()) {
             amount.get_mut().initial = slots;
         }
-        let Ok(kind) = table.kind(ConfigText { file: "", text: "" }) else {
+        let Ok(kind) = table.check_target_kind(ConfigText { file: "", text: "" }) else {
             return slots.map(|_| INVALID_SIZE_REASON);
         };
         if self.outline.templates().is_empty() {

@@ -20,7 +20,7 @@ use quorate_types::Quantity;
 const MAX_SUMMED_WINDOWS: u64 = 360;
 
 impl ConservationText {
-    pub(super) fn check(
+    pub(super) fn into_policy(
         self,
         parameters: &Parameters,
         source: ConfigText<'_>,

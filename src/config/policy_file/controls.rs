@@ -22,7 +22,7 @@ pub(super) fn check_controls(
 ) -> Result<PolicyControls, ConfigError> {
     let of_any_target = PolicyControls {
         mode: then.mode,
-        plans_per_hour: check_per_hour(then.plans_per_hour.as_ref(), source)?,
+        plans_per_hour: check_plans_per_hour(then.plans_per_hour.as_ref(), source)?,
         changing_milli: then
             .changing_at_once
             .as_ref()
@@ -51,13 +51,13 @@ pub(super) fn check_controls(
         max_step,
         up: DirectionLimits {
             way: direction_state(then.up.as_ref()),
-            slots_per_hour: check_per_hour(then.up_per_hour.as_ref(), source)?,
+            slots_per_hour: check_plans_per_hour(then.up_per_hour.as_ref(), source)?,
             after_reversal: check_delay(then.up_after_down.as_ref(), source)?,
             dead_band: band(&then.up_dead_band)?,
         },
         down: DirectionLimits {
             way: direction_state(then.down.as_ref()),
-            slots_per_hour: check_per_hour(then.down_per_hour.as_ref(), source)?,
+            slots_per_hour: check_plans_per_hour(then.down_per_hour.as_ref(), source)?,
             after_reversal: check_delay(then.down_after_up.as_ref(), source)?,
             dead_band: band(&then.down_dead_band)?,
         },
@@ -126,7 +126,10 @@ fn check_dead_band(
     Ok(slots)
 }
 
-fn check_per_hour(given: Option<&Spanned<u32>>, source: ConfigText<'_>) -> Result<Option<u32>, ConfigError> {
+fn check_plans_per_hour(
+    given: Option<&Spanned<u32>>,
+    source: ConfigText<'_>,
+) -> Result<Option<u32>, ConfigError> {
     match given.map(|given| (*given.get_ref(), given.span())) {
         Some((0, index)) => {
             let message = "a limit on plans per hour must be at least 1; to pause a policy, set `mode = \"shadow\"` \

@@ -33,7 +33,7 @@ fn apply_sensitivity(
 impl WhenText {
     /// Takes the detector out of the condition and validates it. Returns `None` if there is no detector.
     /// `whole` is the location of the condition.
-    pub(super) fn take_detection(
+    pub(super) fn take_detector_condition(
         &mut self,
         whole: Range<usize>,
         source: ConfigText<'_>,

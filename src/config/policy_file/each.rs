@@ -13,7 +13,7 @@ use super::{
     text::{RowText, TargetTableText},
 };
 use quorate_documents::genesis::format_truncated_names;
-use quorate_runtime::config_file::{ConfigError, ConfigText, did_you_mean};
+use quorate_runtime::config_file::{ConfigError, ConfigText, suggestion_suffix};
 use quorate_types::TargetId;
 
 /// The keys that a row of a `[[target]]` table's `each` list may have, in addition to the `{label}`
@@ -44,7 +44,7 @@ pub(super) fn check_targets(
         let id = table.id.span();
         let rows = match table.each.take() {
             Some(rows) => check_rows(&table, rows.get_ref(), index, source)?,
-            None => vec![table.check(index, source)?],
+            None => vec![table.into_file_target(index, source)?],
         };
         for target in rows {
             let span = target.row.clone().unwrap_or(id.clone());
@@ -68,7 +68,7 @@ fn check_rows(
         let id = text.id.get_ref().clone();
         // Pass an empty text: computing an error's line number scans the whole text, and every row may have
         // an error.
-        let checked = text.check(index, ConfigText { text: "", ..source });
+        let checked = text.into_file_target(index, ConfigText { text: "", ..source });
         let filled = checked.map_err(|error| error.message().to_owned()).and_then(|mut target| {
             target
                 .seen
@@ -96,14 +96,14 @@ struct RowEntry<'a> {
 
 impl RowEntry<'_> {
     fn read<T: DeserializeOwned>(&self) -> Result<T, ConfigError> {
-        T::deserialize(self.value.clone()).map_err(|error| self.error(error.message()))
+        T::deserialize(self.value.clone()).map_err(|error| self.error_at_key(error.message()))
     }
 
     fn parse_spanned<T: DeserializeOwned>(&self) -> Result<Spanned<T>, ConfigError> {
         Ok(Spanned::new(self.key.span(), self.read()?))
     }
 
-    fn error(&self, why: &str) -> ConfigError {
+    fn error_at_key(&self, why: &str) -> ConfigError {
         self.source.error(self.key.span(), format!("`{}`: {why}", self.key.get_ref()))
     }
 }
@@ -133,8 +133,8 @@ impl TargetTableText {
                 "plans_per_hour" => own.plans_per_hour = cell.parse_spanned()?,
                 known if ROW_KEYS.contains(&known) => own.set_state(&cell)?,
                 unknown => {
-                    let near = did_you_mean(unknown, self.placeholders().chain(ROW_KEYS));
-                    return Err(cell.error(&format!(
+                    let near = suggestion_suffix(unknown, self.placeholders().chain(ROW_KEYS));
+                    return Err(cell.error_at_key(&format!(
                         "unknown key in this row; put additional labels in `labels`{near}"
                     )));
                 }
@@ -159,7 +159,7 @@ impl TargetTableText {
             ("max_step", Some(amount), ..) => amount.max_step = cell.read()?,
             ("initially", _, Some(switch), _) => switch.initially = cell.read()?,
             ("initial", _, _, Some(choice)) => choice.get_mut().initial = cell.read()?,
-            _ => return Err(cell.error("this kind of target has no such key")),
+            _ => return Err(cell.error_at_key("this kind of target has no such key")),
         }
         Ok(())
     }

@@ -20,7 +20,7 @@ use quorate_documents::{
         expression::{Comparison, Expression, ExpressionStep, MAX_TEXT_BYTES, is_valid_series_name},
     },
 };
-use quorate_runtime::config_file::{ConfigError, ConfigText, closest_name, did_you_mean};
+use quorate_runtime::config_file::{ConfigError, ConfigText, closest_name, suggestion_suffix};
 use quorate_types::{Millis, Quantity};
 
 /// The maximum length of an expression's source text. It is twice the limit of the canonical text, to allow
@@ -30,7 +30,7 @@ const MAX_SOURCE_BYTES: usize = 2 * MAX_TEXT_BYTES;
 const MAX_NESTING: usize = 16;
 /// The stack size of the parser thread. A debug build uses about 100 KiB per nesting level, and untouched
 /// pages use no memory.
-const STACK_BYTES: usize = 64 * 1024 * 1024;
+const PARSER_STACK_BYTES: usize = 64 * 1024 * 1024;
 
 /// A validated policy condition, with the first series that it reads and the file offset of each evaluation
 /// step of its expression.
@@ -76,7 +76,8 @@ pub(super) fn check_expression(
         return Err(source.error(wrong.span(), message));
     }
     let known: Vec<&str> = inputs.keys().map(|name| name.get_ref().as_str()).collect();
-    let LoweredExpression { names, steps, offsets } = lower(text.get_ref(), &known).map_err(refused)?;
+    let LoweredExpression { names, steps, offsets } =
+        compile_expression(text.get_ref(), &known).map_err(refused)?;
     let offsets: Vec<usize> = offsets.into_iter().map(in_file).collect();
     let expression = Expression::new(names, steps).map_err(|error| {
         let index = offsets.get(error.at).copied().unwrap_or(span.start);
@@ -108,7 +109,7 @@ pub(super) fn check_expression(
 /// Parses an arithmetic formula over one input. An [`Expression`] must be a condition, so the formula is
 /// stored as `formula == input`.
 pub(super) fn parse_formula(text: &str, input: &str) -> Option<Expression> {
-    let mut steps = lower(text, &[input]).ok()?.steps;
+    let mut steps = compile_expression(text, &[input]).ok()?.steps;
     steps.extend([ExpressionStep::Input(0), ExpressionStep::Compare(Comparison::Equal)]);
     Expression::new(vec![input.to_owned()], steps)
         .ok()
@@ -146,7 +147,7 @@ pub(super) fn resolve_policy_references(
                 let message = if known.clone().any(|known| known == name) {
                     why.to_owned()
                 } else {
-                    format!("there is no policy {name}{}", did_you_mean(name, known))
+                    format!("there is no policy {name}{}", suggestion_suffix(name, known))
                 };
                 source.error(index..index, message)
             })?;
@@ -162,7 +163,7 @@ pub(super) fn resolve_policy_references(
 }
 
 /// Parses an expression and lowers it to steps. `known` lists the valid input names.
-fn lower(text: &str, known: &[&str]) -> Result<LoweredExpression, ExpressionParseError> {
+fn compile_expression(text: &str, known: &[&str]) -> Result<LoweredExpression, ExpressionParseError> {
     if let Some(at) = text.find(|character: char| !character.is_ascii()) {
         return Err(ExpressionParseError::new(at, "an expression must contain only ASCII characters"));
     }
@@ -188,7 +189,7 @@ fn lower(text: &str, known: &[&str]) -> Result<LoweredExpression, ExpressionPars
         }
     }
     std::thread::scope(|scope| {
-        let parser = std::thread::Builder::new().stack_size(STACK_BYTES);
+        let parser = std::thread::Builder::new().stack_size(PARSER_STACK_BYTES);
         let parser = parser.spawn_scoped(scope, || parse(text, known));
         let parser = parser.map_err(|error| {
             ExpressionParseError::new(0, format!("cannot start a thread to parse the expression: {error}"))
@@ -207,7 +208,7 @@ fn parse(text: &str, known: &[&str]) -> Result<LoweredExpression, ExpressionPars
         )
     })?;
     let mut lowering = ExpressionCompiler { text, known, info, lowered: LoweredExpression::default() };
-    lowering.lower(&expression)?;
+    lowering.lower_expression(&expression)?;
     Ok(lowering.lowered)
 }
 
@@ -240,7 +241,7 @@ impl ExpressionCompiler<'_> {
         self.lowered.offsets.push(at);
     }
 
-    fn lower(&mut self, expression: &IdedExpr) -> Result<(), ExpressionParseError> {
+    fn lower_expression(&mut self, expression: &IdedExpr) -> Result<(), ExpressionParseError> {
         let at = self.offset_of(expression);
         match &expression.expr {
             Expr::Literal(literal) => {
@@ -351,7 +352,7 @@ impl ExpressionCompiler<'_> {
             (_, _) => return Err(self.unknown_function_error(name, at)),
         };
         for operand in operands {
-            self.lower(operand)?;
+            self.lower_expression(operand)?;
         }
         let at = self.function_name_offset(name, at);
         self.push(step, at);
@@ -395,7 +396,7 @@ impl ExpressionCompiler<'_> {
             }
         }
         for operand in &joined {
-            self.lower(operand)?;
+            self.lower_expression(operand)?;
         }
         let count = check_operand_count(joined.len(), at)?;
         self.push(
@@ -423,7 +424,7 @@ impl ExpressionCompiler<'_> {
 
     /// Lowers a negation. A negated literal is folded into a single number.
     fn negate(&mut self, operands: &[IdedExpr], at: usize) -> Result<(), ExpressionParseError> {
-        operands.iter().try_for_each(|operand| self.lower(operand))?;
+        operands.iter().try_for_each(|operand| self.lower_expression(operand))?;
         match self.lowered.steps.last_mut() {
             Some(ExpressionStep::Number(number)) => *number = number.times(-1),
             Some(_) | None => self.push(ExpressionStep::Negate, at),

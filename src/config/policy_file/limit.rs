@@ -25,10 +25,10 @@ impl LimitText {
             Self::Number(number) => return Some(*number),
             Self::Formula(rule) => rule,
         };
-        let values =
-            rule.evaluate(&[Some(ValueRange::exactly(Quantity::from_u64(initial.into())))], |_| None);
+        let values = rule
+            .evaluate(&[Some(ValueRange::from_exact_value(Quantity::from_u64(initial.into())))], |_| None);
         let [.., StepValue::Number(limit), _initial, _comparison] = values[..] else { return None };
-        u32::try_from(limit.high().as_nanos().div_euclid(Quantity::ONE.as_nanos())).ok()
+        u32::try_from(limit.upper_bound().as_nanos().div_euclid(Quantity::ONE.as_nanos())).ok()
     }
 }
 

@@ -90,7 +90,7 @@ impl EngineListing {
 
     /// Returns the target ID for an item. A name that is too long or has invalid characters is sanitized and
     /// gets a digest suffix to keep it unique.
-    fn id(&self, values: &[String]) -> TargetId {
+    fn sanitized_target_id(&self, values: &[String]) -> TargetId {
         let name = self.unsanitized_id(values);
         TargetId::new(&name).ok().filter(|_| name.len() <= MAX_ID_LENGTH).unwrap_or_else(|| {
             let valid = name.chars().map(|letter| if TargetId::new(letter).is_ok() { letter } else { '_' });
@@ -112,7 +112,7 @@ impl EngineListing {
         let labels = self.labels.iter().zip(values);
         let mut keys: Vec<String> =
             labels.map(|(label, value)| format!("{label} = {}", quoted(value))).collect();
-        let id = self.id(values);
+        let id = self.sanitized_target_id(values);
         keys.extend((id.as_str() != self.unsanitized_id(values)).then(|| format!("id = \"{id}\"")));
         if let Some((key, value)) = self.metric_label_if_needed(&id, values) {
             keys.push(format!("labels = {{ {key} = {} }}", quoted(&value)));
@@ -141,7 +141,7 @@ impl EngineListing {
     /// which `in_scope` is true. If a new `[[target]]` table is added, the keys in `more_keys` are written
     /// into it.
     #[doc(hidden)]
-    pub fn propose(
+    pub fn propose_target_changes(
         &self,
         source: ConfigText<'_>,
         in_scope: impl Fn(&TargetId) -> bool,
@@ -149,14 +149,15 @@ impl EngineListing {
     ) -> Result<DiscoveryProposal, ConfigError> {
         let file = PolicyFile::parse(source.file, source.text)?;
         let mut proposal = DiscoveryProposal::default();
-        let mut new: BTreeMap<TargetId, _> = self.found.iter().map(|one| (self.id(one.0), one)).collect();
+        let mut new: BTreeMap<TargetId, _> =
+            self.found.iter().map(|one| (self.sanitized_target_id(one.0), one)).collect();
         let actions = file.outline.declarations().filter_map(|(policy, _)| policy.action.as_ref());
         let named: BTreeSet<_> = actions.map(|action| &action.target).collect();
         let (mut edits, mut known, prefix) = (Vec::new(), BTreeSet::new(), format!("{}/", self.prefix));
         for target in file.targets.iter().filter(|target| target.id.as_str().starts_with(&prefix)) {
             let values: Option<Vec<String>> =
                 self.labels.iter().map(|label| target.labels.get(*label).cloned()).collect();
-            let listed = values.map_or_else(|| target.id.clone(), |values| self.id(&values));
+            let listed = values.map_or_else(|| target.id.clone(), |values| self.sanitized_target_id(&values));
             let mut keep = |why| proposal.passed_over.entry(why).or_default().push(target.id.clone());
             match target.row.clone().filter(|row| source.text[row.clone()].starts_with('{')) {
                 _ if !in_scope(&target.id) => {}
@@ -236,7 +237,11 @@ impl EngineListing {
 
     /// Returns the first `[[target]]` table to which discovered targets can be added. If there is none,
     /// returns a new table for this kind of target.
-    fn find_destination_table(&self, source: ConfigText<'_>, kind: &str) -> Result<Destination, ConfigError> {
+    fn find_destination_table(
+        &self,
+        source: ConfigText<'_>,
+        kind: &str,
+    ) -> Result<DestinationTable, ConfigError> {
         for table in source.parse::<PolicyFileText>()?.target {
             let table = table.into_inner();
             let open = table.each.as_ref().map(|list| list.span().start + 1);
@@ -244,11 +249,11 @@ impl EngineListing {
                 open.filter(|open| self.can_add_rows_to(&table) && !source.text[*open..].starts_with('['))
             {
                 let position = InsertPosition::InTable(end_of_line(source.text, open).unwrap_or(open));
-                return Ok(Destination { table, position });
+                return Ok(DestinationTable { table, position });
             }
         }
         let keys = format!("id = \"{}\"\n{kind}\ncooldown = \"5m\"\nplans_per_hour = 4\n", self.id_pattern());
-        Ok(Destination {
+        Ok(DestinationTable {
             table: ConfigText { text: &keys, ..source }.parse()?,
             position: InsertPosition::NewTable(keys),
         })
@@ -256,7 +261,7 @@ impl EngineListing {
 }
 
 /// The `[[target]]` table to which newly discovered targets are added as rows.
-struct Destination {
+struct DestinationTable {
     table: TargetTableText,
     position: InsertPosition,
 }
@@ -305,12 +310,14 @@ fn apply_edits(text: &str, mut edits: Vec<(Range<usize>, String)>) -> String {
 mod tests {
     use super::{ConfigText, DiscoveredState, DiscoveryProposal, EngineListing, PolicyFile};
 
-    const TABLE: &str = "[[target]]\nid = 'dag/{d}'\nswitch.initially = 'running'\ncooldown = '1m'\nplans_per_hour = 4\neach = ";
+    const TARGET_TABLE_TOML: &str = "[[target]]\nid = 'dag/{d}'\nswitch.initially = 'running'\ncooldown = '1m'\nplans_per_hour = 4\neach = ";
 
-    fn propose(text: &str, dags: &[&str]) -> DiscoveryProposal {
+    fn proposal_for_dags(text: &str, dags: &[&str]) -> DiscoveryProposal {
         let found = dags.iter().map(|dag| (vec![(*dag).to_owned()], DiscoveredState::Running)).collect();
         let listing = EngineListing { prefix: "dag".to_owned(), labels: &["d"], metric_label: None, found };
-        let proposal = listing.propose(ConfigText { file: "f", text }, |_| true, "").expect("it is valid");
+        let proposal = listing
+            .propose_target_changes(ConfigText { file: "f", text }, |_| true, "")
+            .expect("it is valid");
         PolicyFile::parse("f", &proposal.text).expect(&proposal.text);
         proposal
     }
@@ -325,7 +332,10 @@ mod tests {
         ];
         for (before, after) in rows {
             let after = after.replace("NEW", "  { d = \"c\", mode = \"shadow\" },");
-            assert_eq!(propose(&format!("{TABLE}{before}"), &["b", "c"]).text, format!("{TABLE}{after}"));
+            assert_eq!(
+                proposal_for_dags(&format!("{TARGET_TABLE_TOML}{before}"), &["b", "c"]).text,
+                format!("{TARGET_TABLE_TOML}{after}")
+            );
         }
     }
 
@@ -333,18 +343,18 @@ mod tests {
     fn any_resource_name_becomes_one_target_that_the_next_discovery_recognizes() {
         let long = "x".repeat(250);
         let dags = ["a b", "a_b", "aüb", "\"}{d}", &long];
-        let first = propose("# no end of line", &dags);
-        let second = propose(&first.text, &dags);
+        let first = proposal_for_dags("# no end of line", &dags);
+        let second = proposal_for_dags(&first.text, &dags);
         assert_eq!((first.added.len(), second.unchanged, second.text), (5, 5, first.text));
     }
 
     #[test]
     fn a_target_with_a_separate_table_or_a_policy_is_not_removed() {
-        let own = TABLE.replace("{d}", "own").replace("each = ", "");
+        let own = TARGET_TABLE_TOML.replace("{d}", "own").replace("each = ", "");
         let policy = "[[policy]]\nname = 'p'\nseries.name = 's'\nstatistic = 'last'\nwhen.absent = 2\n\
             then = { target = 'dag/a', pause = true, cooldown = '1m', risk = 'low' }";
-        let text = format!("{own}{TABLE}[{{d='a'}}]\n{policy}");
-        let proposal = propose(&text, &[]);
+        let text = format!("{own}{TARGET_TABLE_TOML}[{{d='a'}}]\n{policy}");
+        let proposal = proposal_for_dags(&text, &[]);
         assert_eq!((proposal.passed_over.len(), proposal.text), (2, text));
     }
 
@@ -374,7 +384,8 @@ mod tests {
                 metric_label: None,
                 found: found.into(),
             };
-            let proposal = listing.propose(ConfigText { file: "f", text }, |_| true, "").expect(name);
+            let proposal =
+                listing.propose_target_changes(ConfigText { file: "f", text }, |_| true, "").expect(name);
             PolicyFile::parse("f", &proposal.text).expect(name);
             assert!(
                 proposal.added.keys().map(super::TargetId::as_str).eq(["pool/good"]),

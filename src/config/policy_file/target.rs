@@ -10,7 +10,10 @@ use super::{
     text::{AmountText, ChoiceText, SeriesText, SwitchState, TargetTableText, TasksText},
 };
 use quorate_documents::{
-    genesis::{MAX_PLANS_PER_HOUR, MAX_SEEN_SERIES, PLAN_HISTORY_RETENTION, check_kind, check_labels},
+    genesis::{
+        MAX_PLANS_PER_HOUR, MAX_TARGET_STATE_SERIES, PLAN_HISTORY_RETENTION, check_labels,
+        check_target_limits,
+    },
     policy::{PolicyMode, Selector, Target, TargetKind, TargetLabels},
 };
 use quorate_runtime::config_file::{ConfigError, ConfigText, DurationText};
@@ -71,7 +74,7 @@ fn check_numeric_target(
 
 impl TargetTableText {
     /// Returns the target's kind after validating its limits.
-    pub(super) fn kind(&self, source: ConfigText<'_>) -> Result<TargetKind, ConfigError> {
+    pub(super) fn check_target_kind(&self, source: ConfigText<'_>) -> Result<TargetKind, ConfigError> {
         let pool = self.pool.as_ref().map(|pool| match pool.get_ref().unit {
             None => Ok((check_numeric_target(pool, source)?, pool.span())),
             Some(_) => Err(source.error(
@@ -107,15 +110,19 @@ impl TargetTableText {
                  true`";
             return Err(source.error(self.id.span(), message));
         };
-        check_kind(&kind).map_err(|why| source.error(span, why))?;
+        check_target_limits(&kind).map_err(|why| source.error(span, why))?;
         Ok(kind)
     }
 
-    pub(super) fn check(self, table: usize, source: ConfigText<'_>) -> Result<FileTarget, ConfigError> {
+    pub(super) fn into_file_target(
+        self,
+        table: usize,
+        source: ConfigText<'_>,
+    ) -> Result<FileTarget, ConfigError> {
         let id = TargetId::new(self.id.get_ref())
             .map_err(|error| source.error(self.id.span(), error.to_string()))?;
         check_labels(&self.labels).map_err(|why| source.error(self.id.span(), why))?;
-        let kind = self.kind(source)?;
+        let kind = self.check_target_kind(source)?;
         let agent = match self.agent {
             Some(key) => Some(
                 PublicKey::from_bytes(key.get_ref().as_bytes())
@@ -164,7 +171,7 @@ fn check_seen_selectors(
     if !matches!(kind, TargetKind::Pool { .. } | TargetKind::Number { .. }) {
         return Err(source.error(seen.span(), "`seen` applies only to pools and numbers"));
     }
-    if !(1..=MAX_SEEN_SERIES).contains(&seen.get_ref().len()) {
+    if !(1..=MAX_TARGET_STATE_SERIES).contains(&seen.get_ref().len()) {
         let message = "`seen` must list 1 to 8 series whose sum is the pool's slots or the number's value";
         return Err(source.error(seen.span(), message));
     }

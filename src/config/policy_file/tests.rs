@@ -25,20 +25,20 @@ use quorate_documents::{
 use quorate_runtime::config_file::FilePosition;
 use quorate_types::{Millis, PublicKey, Quantity, SecretKey, Sensitivity, ShortName, SourceId, TargetId};
 
-const AIRFLOW: &str = include_str!("../../../examples/policies/airflow.toml");
+const AIRFLOW_POLICY_TOML: &str = include_str!("../../../examples/policies/airflow.toml");
 
-fn key() -> PublicKey {
+fn test_public_key() -> PublicKey {
     SecretKey::from_seed(&[9; 32]).public()
 }
 
 fn genesis_defaults_for(file: &PolicyFile) -> GenesisDefaults {
-    let agents = file.targets().map(|target| (target.clone(), key())).collect();
+    let agents = file.targets().map(|target| (target.clone(), test_public_key())).collect();
     GenesisDefaults { rules: Rules::NEWEST, agents, owner: Some("owner-0".to_owned()) }
 }
 
 #[test]
 fn the_demo_policy_parses_to_the_expected_genesis() {
-    let file = PolicyFile::parse("airflow.toml", AIRFLOW).expect("it is valid");
+    let file = PolicyFile::parse("airflow.toml", AIRFLOW_POLICY_TOML).expect("it is valid");
     let genesis = file.genesis(&genesis_defaults_for(&file)).expect("every target has an agent");
     let window = Millis::from_secs(10);
     assert_eq!(genesis.parameters, Parameters::defaults_for_rules(Rules::NEWEST, window));
@@ -110,7 +110,7 @@ fn every_example_round_trips_through_its_text() {
     }
 }
 
-const CHECK: &str = "[[conservation]]
+const CONSERVATION_CHECK_TOML: &str = "[[conservation]]
 name = \"adds-up\"
 source = \"engine\"
 inflow = { name = \"in\", attributes = { queue = \"a\" } }
@@ -122,7 +122,7 @@ over = \"1m\"
 
 #[test]
 fn a_conservation_check_becomes_a_policy_that_reads_one_source_and_has_no_action() {
-    let file = PolicyFile::parse("check.toml", CHECK).expect("it is valid");
+    let file = PolicyFile::parse("check.toml", CONSERVATION_CHECK_TOML).expect("it is valid");
     let part = |name: &str, attributes: &[(&str, &str)]| Selector {
         source: Some(SourceId::new("engine").expect("a valid name")),
         name: name.to_owned(),
@@ -149,7 +149,7 @@ fn a_conservation_check_becomes_a_policy_that_reads_one_source_and_has_no_action
         over: None,
     };
     assert_eq!(file.policies(), [expected]);
-    assert!(file.notes().is_empty());
+    assert!(file.advisory_notes().is_empty());
     let rows = [
         ("source = \"engine\"\n", "", (1, 1), "missing field `source`"),
         ("\"there\"", "\"\"", (6, 18), "a metric name must have 1 to 255 bytes"),
@@ -165,13 +165,14 @@ fn a_conservation_check_becomes_a_policy_that_reads_one_source_and_has_no_action
         ("\"adds-up\"", "\"adds up\"", (2, 8), "a policy name must have 1 to 64 characters"),
     ];
     for (part, instead, position, message) in rows {
-        let error = PolicyFile::parse("check.toml", &CHECK.replacen(part, instead, 1)).expect_err(message);
+        let error = PolicyFile::parse("check.toml", &CONSERVATION_CHECK_TOML.replacen(part, instead, 1))
+            .expect_err(message);
         assert!(error.to_string().contains(message), "{message}: {error}");
         let (line, column) = position;
         assert_eq!(error.position(), Some(FilePosition { line, column }), "{message}");
     }
-    let error =
-        PolicyFile::parse("check.toml", &[CHECK, CHECK].concat()).expect_err("the name appears twice");
+    let error = PolicyFile::parse("check.toml", &[CONSERVATION_CHECK_TOML, CONSERVATION_CHECK_TOML].concat())
+        .expect_err("the name appears twice");
     assert!(
         error.to_string().contains("adds-up is already the name of a policy or another check"),
         "{error}"
@@ -180,7 +181,7 @@ fn a_conservation_check_becomes_a_policy_that_reads_one_source_and_has_no_action
 
 #[test]
 fn every_target_needs_an_owner_and_an_agent_and_defaults_never_override_the_file() {
-    let file = PolicyFile::parse("airflow.toml", AIRFLOW).expect("it is valid");
+    let file = PolicyFile::parse("airflow.toml", AIRFLOW_POLICY_TOML).expect("it is valid");
     let target = TargetId::new("airflow/extract_pool").expect("a valid name");
     let whole = genesis_defaults_for(&file);
     let nobody = GenesisDefaults { rules: Rules::NEWEST, agents: BTreeMap::new(), ..whole.clone() };
@@ -197,7 +198,7 @@ fn every_target_needs_an_owner_and_an_agent_and_defaults_never_override_the_file
 }
 
 /// A valid policy file. Each test case replaces a part of it.
-const VALID_FILE: &str = r#"[cycle]
+const VALID_POLICY_TOML: &str = r#"[cycle]
 window = "10s"
 
 [[target]]
@@ -300,11 +301,11 @@ fn errors_are_reported_with_their_location() {
         ("\"low\"", "\"low\", verify_within = \"0s\"", (21, 89), "verify_within must be more than 0"),
         ("[cycle]", "[cycle", (1, 7), "unclosed table"),
     ];
-    PolicyFile::parse("good.toml", VALID_FILE).expect("the file is valid before it is broken");
+    PolicyFile::parse("good.toml", VALID_POLICY_TOML).expect("the file is valid before it is broken");
     let mut wrong = Vec::new();
     for (part, instead, (line, column), words) in rows {
-        assert!(VALID_FILE.contains(part), "{part:?} is not in the file");
-        let text = VALID_FILE.replacen(part, instead, 1);
+        assert!(VALID_POLICY_TOML.contains(part), "{part:?} is not in the file");
+        let text = VALID_POLICY_TOML.replacen(part, instead, 1);
         let error = PolicyFile::parse("bad.toml", &text).expect_err(instead);
         let position = Some(FilePosition { line: *line, column: *column });
         if error.position() != position || !error.message().contains(words) {
@@ -327,7 +328,8 @@ fn only_pool_and_number_targets_can_have_series_that_report_their_state() {
         ),
     ];
     for (part, instead, (line, column), words) in rows {
-        let error = PolicyFile::parse("bad.toml", &VALID_FILE.replacen(part, instead, 1)).expect_err(instead);
+        let error =
+            PolicyFile::parse("bad.toml", &VALID_POLICY_TOML.replacen(part, instead, 1)).expect_err(instead);
         assert_eq!(error.position(), Some(FilePosition { line, column }), "{error}");
         assert!(error.message().contains(words), "{error}");
     }
@@ -335,7 +337,8 @@ fn only_pool_and_number_targets_can_have_series_that_report_their_state() {
 
 #[test]
 fn retry_is_the_only_action_for_tasks() {
-    let good = VALID_FILE.replace("target = \"pool\", add_slots = 3", "target = \"tasks\", retry = true");
+    let good =
+        VALID_POLICY_TOML.replace("target = \"pool\", add_slots = 3", "target = \"tasks\", retry = true");
     let file = PolicyFile::parse("good.toml", &good).expect("tasks can be retried");
     let action = file.policies()[0].action.as_ref().expect("the policy has an action");
     assert_eq!(action.change, ActionKind::Retry);
@@ -359,7 +362,7 @@ fn detectors_are_parsed_and_incompatible_keys_are_rejected() {
         let policy = format!(
             "\n[[policy]]\nname = \"detects\"\nseries = {{ name = \"jobs.failed\" }}\nstatistic = \"{statistic}\"\nwhen = {{ {when} }}\n"
         );
-        PolicyFile::parse("detects.toml", &(VALID_FILE.to_owned() + &policy))
+        PolicyFile::parse("detects.toml", &(VALID_POLICY_TOML.to_owned() + &policy))
     };
     let burns = "burns = { objective = 0.999, of = { name = \"jobs\" } }";
     let stalls = "stalls_while = { name = \"queue.depth\" }";
@@ -405,8 +408,8 @@ fn detectors_are_parsed_and_incompatible_keys_are_rejected() {
 
 #[test]
 fn every_kind_of_action_round_trips_and_is_rejected_on_the_wrong_target() {
-    const ACTIONS: &str = include_str!("../../../examples/policies/actions.toml");
-    let file = PolicyFile::parse("actions.toml", ACTIONS).expect("the example is valid");
+    const ACTIONS_POLICY_TOML: &str = include_str!("../../../examples/policies/actions.toml");
+    let file = PolicyFile::parse("actions.toml", ACTIONS_POLICY_TOML).expect("the example is valid");
     let genesis = file.genesis(&genesis_defaults_for(&file)).expect("every target has an agent");
     let written = PolicyFile::parse("written.toml", &policy_text(&genesis)).expect("it is valid");
     assert_eq!(written.genesis(&GenesisDefaults::default()), Ok(genesis));
@@ -433,8 +436,9 @@ fn every_kind_of_action_round_trips_and_is_rejected_on_the_wrong_target() {
         ("notify = true", "retry = true", "people/on-call is a notification target: use `notify`"),
     ];
     for (part, instead, words) in rows {
-        assert!(ACTIONS.contains(part), "{part:?} is not in the file");
-        let error = PolicyFile::parse("bad.toml", &ACTIONS.replacen(part, instead, 1)).expect_err(instead);
+        assert!(ACTIONS_POLICY_TOML.contains(part), "{part:?} is not in the file");
+        let error = PolicyFile::parse("bad.toml", &ACTIONS_POLICY_TOML.replacen(part, instead, 1))
+            .expect_err(instead);
         assert!(error.position().is_some() && error.message().contains(words), "{instead}: {error}");
     }
 }
@@ -473,7 +477,7 @@ fn the_scale_action_and_a_capacity_model_require_each_other() {
         let error = PolicyFile::parse("bad.toml", &text.replace(part, instead)).expect_err(instead);
         assert!(error.position().is_some() && error.message().contains(words), "{instead}: {error}");
     }
-    let other = VALID_FILE.replace("add_slots = 3", "scale = true");
+    let other = VALID_POLICY_TOML.replace("add_slots = 3", "scale = true");
     let error =
         PolicyFile::parse("bad.toml", &other).expect_err("a threshold does not determine a slot count");
     assert!(error.message().contains("the `scale` action needs a capacity model"), "{error}");
@@ -499,7 +503,8 @@ fn an_error_is_one_line_with_file_line_and_column() {
     assert_eq!(error.to_string(), "bad.toml:2:1: `windwo` is not known here; did you mean `window`?");
 }
 
-const PAUSED: DirectionLimits = DirectionLimits { way: DirectionState::Paused, ..DirectionLimits::OPEN };
+const PAUSED_DIRECTION_LIMITS: DirectionLimits =
+    DirectionLimits { way: DirectionState::Paused, ..DirectionLimits::OPEN };
 
 /// Each row has additional keys for `then` and the expected controls.
 #[test]
@@ -517,8 +522,11 @@ fn a_policy_is_in_shadow_mode_unless_the_file_sets_mode_to_act() {
         (", mode = \"shadow\"", PolicyControls { mode: PolicyMode::Shadow, ..acting }),
         (", mode = \"act\"", acting),
         (", mode = \"act\", max_step = 3, up = true", PolicyControls { max_step: Some(3), ..acting }),
-        (", mode = \"act\", up = false, down = true", PolicyControls { up: PAUSED, ..acting }),
-        (", down = false", PolicyControls { down: PAUSED, ..PolicyControls::default() }),
+        (
+            ", mode = \"act\", up = false, down = true",
+            PolicyControls { up: PAUSED_DIRECTION_LIMITS, ..acting },
+        ),
+        (", down = false", PolicyControls { down: PAUSED_DIRECTION_LIMITS, ..PolicyControls::default() }),
         (", mode = \"act\", dead_band = 2, if_worse = \"keep\"", keeping),
         (
             ", mode = \"act\", dead_band = 1, down_dead_band = 3",
@@ -537,7 +545,7 @@ fn a_policy_is_in_shadow_mode_unless_the_file_sets_mode_to_act() {
         (", mode = \"act\", up_per_hour = 4, up_after_down = \"10m\"", PolicyControls { up: slow, ..acting }),
     ];
     for (written, expected) in rows {
-        let text = VALID_FILE.replace("risk = \"low\"", &format!("risk = \"low\"{written}"));
+        let text = VALID_POLICY_TOML.replace("risk = \"low\"", &format!("risk = \"low\"{written}"));
         let file = PolicyFile::parse("good.toml", &text).expect(written);
         let action = file.policies()[0].action.as_ref().expect("the policy has an action");
         assert_eq!(action.controls, expected, "{written}");
@@ -555,8 +563,8 @@ fn a_policy_that_cannot_act_gets_an_advisory_note() {
         (", up = false, down = false", Some("never acts")),
     ];
     for (written, words) in rows {
-        let text = VALID_FILE.replace("risk = \"low\"", &format!("risk = \"low\"{written}"));
-        let notes = PolicyFile::parse("good.toml", &text).expect(written).notes();
+        let text = VALID_POLICY_TOML.replace("risk = \"low\"", &format!("risk = \"low\"{written}"));
+        let notes = PolicyFile::parse("good.toml", &text).expect(written).advisory_notes();
         let about: Vec<_> = notes.iter().filter(|note| note.starts_with("policy backlog")).collect();
         assert_eq!(about.len(), usize::from(words.is_some()), "{written}: {notes:?}");
         assert!(about.iter().all(|note| note.contains(words.unwrap_or_default())), "{written}: {notes:?}");
@@ -602,7 +610,7 @@ fn invalid_action_settings_are_rejected_with_their_line_number() {
         (then, ", if_worse = \"shrug\"", "rollback"),
     ];
     for (action, written, words) in rows {
-        let text = VALID_FILE.replace(then, &format!("{action}{written}"));
+        let text = VALID_POLICY_TOML.replace(then, &format!("{action}{written}"));
         let error = PolicyFile::parse("bad.toml", &text).expect_err(written);
         let line = error.position().map(|index| index.line);
         assert!(line == Some(21) && error.message().contains(words), "{written}: {error}");

@@ -14,7 +14,7 @@ use quorate_documents::{
     genesis::{MAX_OPERATORS, MAX_WITNESSES, check_witness},
     policy::{Approvals, BoundSource, OwnersApproval, Policy},
 };
-use quorate_runtime::config_file::{ConfigError, ConfigText, DurationText, did_you_mean};
+use quorate_runtime::config_file::{ConfigError, ConfigText, DurationText, suggestion_suffix};
 use quorate_types::Millis;
 
 /// The default time limit for approvals: about the time that an operator may need to notice a plan.
@@ -59,7 +59,7 @@ pub(super) fn check_witnesses(
             return Err(refused(format!("{name} appears twice in `witness`")));
         }
         let Some(witness) = policies.iter().find(|policy| policy.name == *name) else {
-            let hint = did_you_mean(name, policies.iter().map(|policy| policy.name.as_str()));
+            let hint = suggestion_suffix(name, policies.iter().map(|policy| policy.name.as_str()));
             return Err(refused(format!("there is no policy {name} to use as a `witness`{hint}")));
         };
         check_witness(policy, witness).map_err(|why| refused(why.to_owned()))?;
@@ -100,7 +100,7 @@ mod tests {
     use quorate_documents::policy::{Approvals, OwnersApproval};
     use quorate_types::Millis;
 
-    const VALID_FILE: &str = r#"
+    const VALID_POLICY_TOML: &str = r#"
 [[source]]
 name = "airflow"
 owner = "owner-0"
@@ -131,12 +131,12 @@ when = { above = 1, until = 0 }
 
     fn notes_for_failing_policy(text: &str) -> Vec<String> {
         let file = PolicyFile::parse("good.toml", text).expect("it is valid");
-        file.notes().into_iter().filter(|note| note.starts_with("policy failing")).collect()
+        file.advisory_notes().into_iter().filter(|note| note.starts_with("policy failing")).collect()
     }
 
     #[test]
     fn a_note_explains_why_a_policy_above_low_risk_stays_in_shadow_mode() {
-        assert_eq!(notes_for_failing_policy(VALID_FILE), [""; 0]);
+        assert_eq!(notes_for_failing_policy(VALID_POLICY_TOML), [""; 0]);
         let rows = [
             (", witness = \"complaints\"", "", "it names no `witness`"),
             ("source = \"desk\", ", "", "a series of policy complaints names no `source`"),
@@ -145,7 +145,7 @@ when = { above = 1, until = 0 }
             ("\"owner-1\"", "\"owner-0\"", "sources owned by owner-0"),
         ];
         for (part, instead, words) in rows {
-            let notes = notes_for_failing_policy(&VALID_FILE.replacen(part, instead, 1));
+            let notes = notes_for_failing_policy(&VALID_POLICY_TOML.replacen(part, instead, 1));
             assert!(notes.len() == 1 && notes[0].contains("stays in shadow"), "{instead}: {notes:?}");
             assert!(notes[0].contains(words), "{instead}: {notes:?}");
         }
@@ -171,8 +171,8 @@ when = { above = 1, until = 0 }
             ),
         ];
         for (written, approvals, expiry) in rows {
-            let file =
-                PolicyFile::parse("good.toml", &VALID_FILE.replace("\"high\"", written)).expect(written);
+            let file = PolicyFile::parse("good.toml", &VALID_POLICY_TOML.replace("\"high\"", written))
+                .expect(written);
             let action = file.policies()[0].action.as_ref().expect("the policy has an action");
             assert_eq!((action.controls.approvals, action.expiry), (approvals, expiry), "{written}");
         }
@@ -199,8 +199,8 @@ when = { above = 1, until = 0 }
             ("owner = \"owner-1\"", "owner = \"\"", 8, "one of the root's owners"),
         ];
         for (part, instead, line, words) in rows {
-            let error =
-                PolicyFile::parse("bad.toml", &VALID_FILE.replacen(part, instead, 1)).expect_err(instead);
+            let error = PolicyFile::parse("bad.toml", &VALID_POLICY_TOML.replacen(part, instead, 1))
+                .expect_err(instead);
             let index = error.position().map(|index| index.line);
             assert!(index == Some(line) && error.message().contains(words), "{instead}: {error}");
         }

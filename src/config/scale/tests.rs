@@ -16,7 +16,7 @@ fn genesis() -> Genesis {
     file.genesis(&completion).expect("every target is complete")
 }
 
-fn speed(text: &str) -> ReplaySpeed {
+fn parse_speed(text: &str) -> ReplaySpeed {
     text.parse().expect("a speed")
 }
 
@@ -41,7 +41,11 @@ fn durations_are_divided_and_never_become_zero() {
         ("1000", u64::MAX, u64::MAX / 1000),
     ];
     for (at, before, after) in rows {
-        assert_eq!(speed(at).shorten(Millis::new(before)), Millis::new(after), "{before} ms at {at}");
+        assert_eq!(
+            parse_speed(at).scale_duration(Millis::new(before)),
+            Millis::new(after),
+            "{before} ms at {at}"
+        );
     }
 }
 
@@ -52,7 +56,7 @@ fn scaling_to_real_time_speed_leaves_the_genesis_unchanged() {
 
 #[test]
 fn hardware_and_network_timeouts_are_not_scaled_below_a_minimum() {
-    let genesis = scale_genesis(&genesis(), speed("50"));
+    let genesis = scale_genesis(&genesis(), parse_speed("50"));
     let parameters = genesis.parameters;
     assert_eq!(parameters.window, Millis::new(200));
     assert_eq!(parameters.grace, Millis::new(200));
@@ -70,7 +74,7 @@ fn hardware_and_network_timeouts_are_not_scaled_below_a_minimum() {
 #[test]
 fn a_scaled_genesis_is_still_valid() {
     for at in ["1", "1.001", "3", "10", "30", "60", "100", "333.333", "1000"] {
-        let genesis = scale_genesis(&genesis(), speed(at));
+        let genesis = scale_genesis(&genesis(), parse_speed(at));
         let read = PolicyFile::parse("scaled", &policy_text(&genesis)).expect("it is valid");
         assert_eq!(read.genesis(&GenesisDefaults::default()), Ok(genesis), "at speed {at}");
     }

@@ -1,8 +1,8 @@
 //! Shrinks proposals by referencing command batches by digest, so that a command crosses each link only once.
 //!
-//! [`Batches`] sits between a [`Core`](crate::Core) and the network, for every protocol. Like the core it is
-//! sans-IO, and it persists nothing across a restart. Invariant: the core only receives full proposals, which
-//! it verifies and makes durable as usual. So this module can delay a decision but cannot change it.
+//! [`BatchTracker`] sits between a [`Core`](crate::Core) and the network, for every protocol. Like the core
+//! it is sans-IO, and it persists nothing across a restart. Invariant: the core only receives full proposals,
+//! which it verifies and makes durable as usual. So this module can delay a decision but cannot change it.
 //!
 //! # Rules
 //!
@@ -40,7 +40,7 @@ use crate::{
     voting::slot::Slot,
 };
 use outline::proposed_block;
-pub use outline::{BatchMessage, Outline};
+pub use outline::{BatchMessage, ProposalOutline};
 use quorate_types::{Digest, Height, Millis, ReplicaIndex};
 use store::BatchStore;
 pub use store::CommandRun;
@@ -84,7 +84,7 @@ pub enum BatchOutput {
 
 /// A replica's stored batches, and the proposals that are waiting for a missing batch.
 #[derive(Debug)]
-pub struct Batches {
+pub struct BatchTracker {
     me: ReplicaIndex,
     store: BatchStore,
     committed: Height,
@@ -96,7 +96,7 @@ pub struct Batches {
 struct PeerBatchState {
     /// The peer's queued messages, each with its deadline (BATCH-4). A full message is stored as an
     /// [`Outline`] that references no batches.
-    held: VecDeque<(Millis, Outline)>,
+    held: VecDeque<(Millis, ProposalOutline)>,
     /// The slot of the newest proposal sent to the peer.
     newest: Option<Slot>,
     /// The proposals that were sent to the peer with batch references instead of commands, and that it may
@@ -104,16 +104,16 @@ struct PeerBatchState {
     outlined: BTreeMap<Slot, (Message, BTreeMap<Digest, ReplicaIndex>)>,
     /// For each submitter whose batch this peer missed, the period during which its commands are sent inline
     /// (BATCH-5).
-    penalties: BTreeMap<ReplicaIndex, Penalty>,
+    penalties: BTreeMap<ReplicaIndex, BatchPenalty>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Penalty {
+struct BatchPenalty {
     duration: Millis,
     until: Millis,
 }
 
-impl Penalty {
+impl BatchPenalty {
     fn renew(&mut self, now: Millis) {
         if self.until <= now {
             let doubled = if now < self.until.plus(PENALTY_RESET_INTERVAL) {
@@ -127,7 +127,7 @@ impl Penalty {
     }
 }
 
-impl Batches {
+impl BatchTracker {
     /// Creates an instance that replaces batches of at least `least_bytes` bytes with their digests in
     /// proposals. The usual value is [`MIN_REFERENCED_BATCH_BYTES`]. All replicas of a committee should use
     /// the same value.
@@ -146,7 +146,12 @@ impl Batches {
 
     /// Returns an outline of `message` (a proposal that references batches by digest) to send to a peer
     /// instead. Returns `None` if the message must be sent in full (rule BATCH-2).
-    pub fn outline(&mut self, now: Millis, to: ReplicaIndex, message: &Message) -> Option<BatchMessage> {
+    pub fn outline_proposal(
+        &mut self,
+        now: Millis,
+        to: ReplicaIndex,
+        message: &Message,
+    ) -> Option<BatchMessage> {
         let block = proposed_block(message)?;
         let (slot, peer) = (slot_of(block), self.peers.entry(to).or_default());
         if peer.newest >= Some(slot) {
@@ -166,7 +171,7 @@ impl Batches {
             peer.outlined.pop_first();
         }
         let runs = runs.into_iter().map(|(_, run)| run).collect();
-        Some(BatchMessage::Outline(Box::new(Outline::from_proposal(message, runs))))
+        Some(BatchMessage::Outline(Box::new(ProposalOutline::from_proposal(message, runs))))
     }
 
     /// Handles a peer's message that is addressed to the core.
@@ -176,7 +181,7 @@ impl Batches {
             Message::Vote(_) | Message::Pbft(PbftMessage::Prepare(_) | PbftMessage::Commit(_))
         );
         if is_vote || proposed_block(&message).is_some() {
-            return self.enqueue(now, from, Outline { message, runs: Vec::new() });
+            return self.enqueue(now, from, ProposalOutline { message, runs: Vec::new() });
         }
         if let Message::Commands(commands) = &message {
             // BATCH-1
@@ -238,7 +243,7 @@ impl Batches {
         self.outputs.pop_front()
     }
 
-    fn enqueue(&mut self, now: Millis, from: ReplicaIndex, outline: Outline) {
+    fn enqueue(&mut self, now: Millis, from: ReplicaIndex, outline: ProposalOutline) {
         self.peers.entry(from).or_default().held.push_back((now.plus(BATCH_TIMEOUT), outline));
         self.drain_queues(None);
     }
@@ -280,7 +285,11 @@ const fn slot_of(block: &Block) -> Slot {
 
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
-impl Batches {
+impl BatchTracker {
+    pub fn outline(&mut self, now: Millis, to: ReplicaIndex, message: &Message) -> Option<BatchMessage> {
+        self.outline_proposal(now, to, message)
+    }
+
     pub fn sent(&mut self, now: Millis, message: &Message) {
         self.record_sent(now, message);
     }

@@ -23,7 +23,7 @@ use quorate_types::Digest;
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum BatchMessage {
     /// A proposal that references batches by digest.
-    Outline(Box<Outline>),
+    Outline(Box<ProposalOutline>),
     /// A request for the full proposal (rule BATCH-4).
     Missing {
         /// The view and height of the proposed block.
@@ -36,7 +36,7 @@ pub enum BatchMessage {
 
 /// A proposal in which runs of commands are replaced by references to batches.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Outline {
+pub struct ProposalOutline {
     /// The proposal. Its block contains only the commands that are not referenced in `runs`.
     pub message: Message,
     /// The referenced runs of commands, in block order.
@@ -44,7 +44,7 @@ pub struct Outline {
     pub runs: Vec<CommandRun>,
 }
 
-impl Outline {
+impl ProposalOutline {
     /// Builds a shortened proposal (an outline) from a full one, by removing the commands that `runs`
     /// references in stored batches.
     pub(super) fn from_proposal(whole: &Message, runs: Vec<CommandRun>) -> Self {

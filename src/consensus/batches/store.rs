@@ -11,7 +11,7 @@ use std::{
 };
 
 use crate::{
-    chain::command::{Command, digest_of_all},
+    chain::command::{Command, digest_of_commands},
     limits::{MAX_PENDING_BYTES, MAX_PENDING_COMMANDS},
 };
 use quorate_types::{Digest, Millis, ReplicaIndex};
@@ -19,11 +19,11 @@ use quorate_types::{Digest, Millis, ReplicaIndex};
 /// The distance in bytes between the commands of a batch that are indexed for lookup. A shorter sequence of
 /// commands from the middle of a batch might contain no indexed command, and is then sent in full instead of
 /// by reference.
-const ANCHOR_BYTES: usize = 32 * 1024;
+const INDEX_INTERVAL_BYTES: usize = 32 * 1024;
 
 /// How long a batch is kept if no committed block removes it, for example because it arrived after the
 /// commit. This is longer than the longest view.
-const LIFETIME: Millis = Millis::from_secs(10);
+const BATCH_TTL: Millis = Millis::from_secs(10);
 
 /// A sequence of commands that are consecutive both in a batch and in a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -87,12 +87,12 @@ impl BatchStore {
 
     pub(super) fn insert(&mut self, now: Millis, submitter: ReplicaIndex, commands: &[Command]) {
         let bytes = commands.iter().map(Command::size_bytes).sum();
-        let digest = (bytes >= self.min_batch_bytes.max(1)).then(|| digest_of_all(commands));
+        let digest = (bytes >= self.min_batch_bytes.max(1)).then(|| digest_of_commands(commands));
         let Some(digest) = digest.filter(|digest| !self.batches.contains_key(digest)) else { return };
-        let (mut anchors, mut distance) = (Vec::new(), ANCHOR_BYTES);
+        let (mut anchors, mut distance) = (Vec::new(), INDEX_INTERVAL_BYTES);
         for (index, command) in commands.iter().enumerate() {
             distance += command.size_bytes();
-            let is_due = distance >= ANCHOR_BYTES || index + 1 == commands.len();
+            let is_due = distance >= INDEX_INTERVAL_BYTES || index + 1 == commands.len();
             if is_due && *self.anchors.entry(command.digest()).or_insert((digest, index)) == (digest, index) {
                 anchors.push(command.digest());
             }
@@ -102,7 +102,7 @@ impl BatchStore {
         }
         self.batches.insert(digest, StoredBatch { submitter, commands: commands.to_vec(), bytes, anchors });
         let account = self.accounts.entry(submitter).or_default();
-        account.batches.push_back((now.plus(LIFETIME), digest));
+        account.batches.push_back((now.plus(BATCH_TTL), digest));
         account.commands += commands.len();
         account.bytes += bytes;
         self.evict_expired_and_excess(now);

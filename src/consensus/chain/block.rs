@@ -3,7 +3,7 @@
 use borsh::{BorshDeserialize, BorshSerialize, io};
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::command::{Command, CommandError, compact, digest_of_all, invalid_data_error};
+use super::command::{Command, CommandError, compact, digest_of_commands, invalid_data_error};
 use crate::{
     limits::{MAX_BLOCK_BYTES, MAX_BLOCK_COMMANDS, MAX_COMMAND_BYTES},
     voting::certificate::{BlockId, QuorumCertificate},
@@ -24,7 +24,7 @@ impl Payload {
     #[must_use]
     pub fn new(mut commands: Vec<Command>) -> Self {
         compact(&mut commands);
-        let repeats = repeated_bodies(&commands);
+        let repeats = find_duplicate_bodies(&commands);
         let repeated: usize = repeats.keys().map(|index| commands[*index].body().len()).sum();
         let size_bytes = commands.iter().map(Command::size_bytes).sum::<usize>() - repeated;
         Self { commands, repeats, size_bytes }
@@ -51,14 +51,15 @@ impl Payload {
     /// Returns the digest of the commands, which is part of the block's ID.
     #[must_use]
     pub fn digest(&self) -> Digest {
-        digest_of_all(&self.commands)
+        digest_of_commands(&self.commands)
     }
 }
 
-fn repeated_bodies(commands: &[Command]) -> BTreeMap<usize, usize> {
+fn find_duplicate_bodies(commands: &[Command]) -> BTreeMap<usize, usize> {
     // Large blocks rarely contain duplicates. Sorting digest prefixes rules them out in a tenth of the time
     // that a map takes.
-    let mut words: Vec<_> = commands.iter().map(|command| command.body_digest().first_words()[0]).collect();
+    let mut words: Vec<_> =
+        commands.iter().map(|command| command.body_digest().first_two_u64s()[0]).collect();
     words.sort_unstable();
     if words.windows(2).all(|pair| pair[0] != pair[1]) {
         return BTreeMap::new();
@@ -243,7 +244,7 @@ impl Block {
     #[must_use]
     pub(crate) fn with_justify(mut self, justify: QuorumCertificate) -> Self {
         debug_assert!(
-            justify.same_statement(&self.justify),
+            justify.certifies_same_block(&self.justify),
             "the new certificate must certify the same statement"
         );
         self.justify = justify;

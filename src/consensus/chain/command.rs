@@ -195,7 +195,7 @@ impl BorshDeserialize for Command {
 }
 
 /// Returns the SHA-256 of the commands' digests, in order.
-pub(crate) fn digest_of_all(commands: &[Command]) -> Digest {
+pub(crate) fn digest_of_commands(commands: &[Command]) -> Digest {
     let digests: Vec<_> = commands.iter().map(|command| *command.digest().as_bytes()).collect();
     Digest::of(digests.as_flattened())
 }

@@ -73,12 +73,12 @@ impl BlockTree {
 
     /// Returns the height of the lowest committed block in memory. If there is none, returns the committed
     /// height plus one.
-    pub(crate) fn lowest_in_memory(&self) -> Height {
+    pub(crate) fn lowest_height_in_memory(&self) -> Height {
         self.recent.front().map_or_else(|| self.committed_height.next(), |committed| committed.block.height())
     }
 
     /// Returns the committed blocks in memory above `height`, lowest first.
-    pub(crate) fn recent_above(&self, height: Height) -> impl Iterator<Item = &CommittedBlock> {
+    pub(crate) fn recent_blocks_above(&self, height: Height) -> impl Iterator<Item = &CommittedBlock> {
         self.recent.iter().filter(move |committed| committed.block.height() > height)
     }
 
@@ -124,7 +124,7 @@ impl BlockTree {
     }
 
     /// Moves the tip to a committed block that is not stored locally, skipping all blocks up to it.
-    pub(crate) fn jump_to(&mut self, height: Height, view: View, id: BlockId) {
+    pub(crate) fn skip_to_committed_block(&mut self, height: Height, view: View, id: BlockId) {
         assert!(height > self.committed_height, "the committed chain only grows");
         (self.committed_height, self.committed_view, self.committed_id) = (height, view, id);
         self.recent.clear();
@@ -149,7 +149,7 @@ impl BlockTree {
     }
 
     /// Returns the uncommitted blocks, lowest first.
-    pub(crate) fn uncommitted_by_height(&self) -> Vec<Arc<Block>> {
+    pub(crate) fn uncommitted_blocks(&self) -> Vec<Arc<Block>> {
         let above = |block: &&Arc<Block>| block.height() > self.committed_height;
         let mut blocks: Vec<_> = self.uncommitted.values().filter(above).cloned().collect();
         blocks.sort_by_key(|block| block.height());
@@ -241,7 +241,7 @@ mod tests {
             tree.prune(justify.block);
         }
         assert_eq!(
-            tree.recent_above(Height::ZERO).last().map(|newest| newest.block.id()),
+            tree.recent_blocks_above(Height::ZERO).last().map(|newest| newest.block.id()),
             Some(justify.block)
         );
         assert_eq!(tree.recent_bytes, tree.recent.iter().map(|kept| kept.block.size_bytes()).sum::<usize>());

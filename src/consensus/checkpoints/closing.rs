@@ -11,7 +11,7 @@ use quorate_types::{Committee, View};
 
 /// The highest possible view number, used to mark an epoch as closed. A replica with this marker signs
 /// nothing in any view, and therefore nothing more in that epoch.
-pub const CLOSED: View = View::new(u64::MAX);
+pub const CLOSED_EPOCH_VIEW: View = View::new(u64::MAX);
 
 /// A replica's final statement when it closes an epoch: its newest committed block and the state after that
 /// block.

@@ -31,13 +31,13 @@ impl ContinuingMembers {
     #[must_use]
     pub fn from_committees(committee: &Committee, next: &Committee) -> Self {
         let stays = committee.iter().filter(|(_, key)| next.index_of(key).is_some());
-        Self { members: stays.map(|(index, _)| index).collect(), needed: next.size().one_honest() }
+        Self { members: stays.map(|(index, _)| index).collect(), needed: next.size().weak_quorum() }
     }
 
     /// Returns whether enough of the replicas that stay in the next committee have signed this checkpoint
     /// certificate.
     #[must_use]
-    pub fn have_signed(&self, certificate: &CheckpointCertificate) -> bool {
+    pub fn have_enough_signatures(&self, certificate: &CheckpointCertificate) -> bool {
         let signers = certificate.signatures.iter().filter(|(signer, _)| self.members.contains(signer));
         signers.count() >= self.needed
     }
@@ -46,6 +46,11 @@ impl ContinuingMembers {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl ContinuingMembers {
+    #[must_use]
+    pub fn have_signed(&self, certificate: &CheckpointCertificate) -> bool {
+        self.have_enough_signatures(certificate)
+    }
+
     #[must_use]
     pub fn of(committee: &Committee, next: &Committee) -> Self {
         Self::from_committees(committee, next)

@@ -27,13 +27,13 @@ impl SnapshotId {
 
     /// Returns the number of chunks.
     #[must_use]
-    pub const fn chunks(&self) -> u32 {
+    pub const fn chunk_count(&self) -> u32 {
         self.chunks
     }
 
     /// Returns the total size of all chunks.
     #[must_use]
-    pub const fn bytes(&self) -> u64 {
+    pub const fn size_bytes(&self) -> u64 {
         self.bytes
     }
 
@@ -155,7 +155,7 @@ impl ProvenChunk {
     #[must_use]
     pub fn is_chunk_of(&self, snapshot: &SnapshotId, index: u32) -> bool {
         let (index, chunks) = (u64::from(index), u64::from(snapshot.chunks));
-        self.proof.proves(leaf_hash(&self.bytes), index, chunks, snapshot.root)
+        self.proof.proves_inclusion(leaf_hash(&self.bytes), index, chunks, snapshot.root)
     }
 }
 
@@ -175,6 +175,16 @@ impl BorshDeserialize for ProvenChunk {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl SnapshotId {
+    #[must_use]
+    pub const fn chunks(&self) -> u32 {
+        self.chunk_count()
+    }
+
+    #[must_use]
+    pub const fn bytes(&self) -> u64 {
+        self.size_bytes()
+    }
+
     #[must_use]
     pub const fn of_origin(origin: &EpochOrigin) -> Self {
         Self::from_origin(origin)
@@ -215,20 +225,20 @@ mod tests {
                 (0..bytes).map(|number| u8::try_from(number % 251).expect("small")).collect();
             let snapshot = StateSnapshot::with_chunk_size(&state, 100).expect("small");
             assert_eq!(snapshot.to_bytes(), state);
-            assert_eq!(snapshot.id().chunks() as usize, state.len().div_ceil(100));
-            assert_eq!(snapshot.id().bytes(), state.len() as u64);
+            assert_eq!(snapshot.id().chunk_count() as usize, state.len().div_ceil(100));
+            assert_eq!(snapshot.id().size_bytes(), state.len() as u64);
             let again = StateSnapshot::from_chunks(snapshot.chunks().to_vec()).expect("small");
             assert_eq!(again.id(), snapshot.id());
         }
         let whole = StateSnapshot::from_bytes(&vec![7; SNAPSHOT_CHUNK_BYTES + 1]).expect("small");
-        assert_eq!(whole.id().chunks(), 2);
+        assert_eq!(whole.id().chunk_count(), 2);
     }
 
     #[test]
     fn a_chunk_verifies_only_at_its_own_index() {
         let snapshot = StateSnapshot::with_chunk_size(&[3; 450], 100).expect("small");
         let leaves: Vec<Digest> = snapshot.chunks().iter().map(|chunk| leaf_hash(chunk)).collect();
-        let proof = InclusionProof::for_leaf(&leaves, 4).expect("the index is in range");
+        let proof = InclusionProof::build_for_leaf(&leaves, 4).expect("the index is in range");
         let chunk = ProvenChunk { bytes: Arc::clone(&snapshot.chunks()[4]), proof };
         assert!(chunk.is_chunk_of(&snapshot.id(), 4));
         assert!(!chunk.is_chunk_of(&snapshot.id(), 3));
@@ -246,7 +256,7 @@ mod tests {
         assert!(read(MAX_SNAPSHOT_CHUNKS, MAX_SNAPSHOT_BYTES).is_ok());
         assert!(read(MAX_SNAPSHOT_CHUNKS + 1, 1).is_err());
         assert!(read(1, MAX_SNAPSHOT_BYTES + 1).is_err());
-        let proof = InclusionProof::for_leaf(&[Digest::ZERO], 0).expect("one leaf");
+        let proof = InclusionProof::build_for_leaf(&[Digest::ZERO], 0).expect("one leaf");
         for (bytes, is_read) in [(SNAPSHOT_CHUNK_BYTES, true), (SNAPSHOT_CHUNK_BYTES + 1, false)] {
             let chunk = ProvenChunk { bytes: vec![0; bytes].into(), proof: proof.clone() };
             let encoded = borsh::to_vec(&chunk).expect("in memory");

@@ -144,7 +144,8 @@ impl CheckpointTracker {
     /// checkpoint. Returns `true` for any other checkpoint.
     fn has_required_signers(&self, certificate: &CheckpointCertificate) -> bool {
         let due = self.due.get(&certificate.checkpoint.height);
-        due.and_then(|due| due.continuing_members.as_ref()).is_none_or(|heirs| heirs.have_signed(certificate))
+        due.and_then(|due| due.continuing_members.as_ref())
+            .is_none_or(|heirs| heirs.have_enough_signatures(certificate))
     }
 
     /// Records the application state after a committed block, and returns the checkpoint to sign. Returns

@@ -7,10 +7,10 @@ use crate::voting::slot::Slot;
 use quorate_types::{Millis, ReplicaIndex};
 
 /// How long after its first missed vote a peer counts as not voting.
-const NOT_VOTING_AFTER: Millis = Millis::from_secs(5);
+const NON_VOTING_THRESHOLD: Millis = Millis::from_secs(5);
 
 /// How long a vote may take to arrive.
-const VOTE_DELAY: Millis = Millis::from_secs(1);
+const MAX_VOTE_DELAY: Millis = Millis::from_secs(1);
 
 #[derive(Clone)]
 pub(crate) struct VoteAttendance {
@@ -76,8 +76,8 @@ impl VoteAttendance {
 
     pub(crate) fn non_voting_peers(&self, now: Millis) -> Vec<ReplicaIndex> {
         let is_overdue = |missed: &MissedVotes| {
-            missed.first_at.plus(NOT_VOTING_AFTER) <= now
-                && missed.second_at.map_or(missed.has_view_failed, |at| at.plus(VOTE_DELAY) <= now)
+            missed.first_at.plus(NON_VOTING_THRESHOLD) <= now
+                && missed.second_at.map_or(missed.has_view_failed, |at| at.plus(MAX_VOTE_DELAY) <= now)
         };
         let peers = (0..).map(ReplicaIndex::new).zip(&self.missed);
         peers.filter(|(_, missed)| missed.as_ref().is_some_and(is_overdue)).map(|(peer, _)| peer).collect()
@@ -92,7 +92,7 @@ mod tests {
     #[test]
     fn a_peer_is_not_voting_five_seconds_after_the_first_of_two_missed_slots() {
         let (mut attendance, peer) = (VoteAttendance::new(4), ReplicaIndex::new(3));
-        let (slot, at) = (|view| Slot::view(View::new(view)), Millis::from_secs);
+        let (slot, at) = (|view| Slot::for_view(View::new(view)), Millis::from_secs);
         attendance.expect_vote(peer, slot(7), at(0));
         assert_eq!(attendance.non_voting_peers(at(60)), [], "one slot may be skipped");
         attendance.expect_vote(peer, slot(8), at(1));

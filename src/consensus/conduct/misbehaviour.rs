@@ -91,13 +91,13 @@ impl SlotStatement {
     pub(crate) fn from_proposal(proposal: &Proposal) -> Self {
         let block = &proposal.block;
         let signed = (block.view(), block.id(), proposal.certificates_digest());
-        let slot = Slot::view(block.view());
+        let slot = Slot::for_view(block.view());
         Self::new(StatementKind::Proposal, slot, block.proposer(), &signed, proposal.signature)
     }
 
     pub(crate) fn from_timeout(timeout: &Timeout) -> Self {
         let Timeout { view, high_qc, sender, signature, .. } = timeout;
-        Self::new(StatementKind::Timeout, Slot::view(*view), *sender, &(view, high_qc.view), *signature)
+        Self::new(StatementKind::Timeout, Slot::for_view(*view), *sender, &(view, high_qc.view), *signature)
     }
 
     /// Returns a statement of the given kind for each vote in a quorum certificate.
@@ -115,7 +115,13 @@ impl SlotStatement {
     pub(crate) fn from_timeout_certificate(tc: &TimeoutCertificate) -> impl Iterator<Item = Self> {
         tc.timeouts.iter().map(|timeout| {
             let signed = (tc.view, timeout.high_qc_view);
-            Self::new(StatementKind::Timeout, Slot::view(tc.view), timeout.signer, &signed, timeout.signature)
+            Self::new(
+                StatementKind::Timeout,
+                Slot::for_view(tc.view),
+                timeout.signer,
+                &signed,
+                timeout.signature,
+            )
         })
     }
 
@@ -199,7 +205,7 @@ impl EquivocationDetector {
             return None;
         }
         self.reported.entry((signer, offence)).or_default().insert(slot);
-        Some(Evidence::contradiction(signer, first, second))
+        Some(Evidence::from_contradiction(signer, first, second))
     }
 
     /// Returns evidence for a validly signed proposal whose certificates are invalid or do not entitle the
@@ -237,7 +243,7 @@ impl EquivocationDetector {
             bytes: checkpoint_statement(&self.committee, &vote.checkpoint),
             signature: vote.signature,
         });
-        Some(Evidence::contradiction(first.voter, first_output, second_output))
+        Some(Evidence::from_contradiction(first.voter, first_output, second_output))
     }
 
     fn is_report_suppressed(&self, offender: ReplicaIndex, offence: ConsensusOffence, about: Slot) -> bool {

@@ -26,7 +26,7 @@ pub(crate) type VoteKey = (StatementKind, Slot);
 
 /// The behaviour of peers that this replica has observed since it started.
 #[derive(Clone)]
-pub(crate) struct Observer {
+pub(crate) struct ConductObserver {
     me: ReplicaIndex,
     /// How long after the local vote a peer's missing vote counts as withheld.
     vote_timeout: Millis,
@@ -41,7 +41,7 @@ pub(crate) struct Observer {
 
 /// Omits the counters of peer behaviour from the output. Otherwise model checkers, which compare states by
 /// this output, would treat equivalent replicas as different.
-impl fmt::Debug for Observer {
+impl fmt::Debug for ConductObserver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Observer").finish_non_exhaustive()
     }
@@ -107,7 +107,7 @@ impl ObservedMessage {
     }
 }
 
-impl Observer {
+impl ConductObserver {
     pub(crate) fn new(me: ReplicaIndex, size: CommitteeSize, vote_timeout: Millis) -> Self {
         let (counts, votes) = (ConductCounts::default(), vec![VecDeque::new(); size.replicas()]);
         Self {
@@ -121,7 +121,7 @@ impl Observer {
         }
     }
 
-    pub(crate) const fn counts(&self) -> &ConductCounts {
+    pub(crate) const fn conduct_counts(&self) -> &ConductCounts {
         &self.counts
     }
 
@@ -142,12 +142,12 @@ impl Observer {
             ConductCounter::Messages
         };
         self.counts.add(from, counter, 1);
-        self.counts.extend(refused.map(|refused| (from, refused.counter(), 1)));
+        self.counts.extend(refused.map(|refused| (from, refused.conduct_counter(), 1)));
         if matches!(received, ObservedMessage::GaveUp) {
             self.attendance.record_peer_abandoned_view(from);
         }
         if let ObservedMessage::Vote(ballot) = received
-            && !refused.is_some_and(InputRejection::is_unsound)
+            && !refused.is_some_and(InputRejection::proves_faulty_sender)
         {
             self.close_rounds(now);
             self.remember_vote(from, ballot);
@@ -262,18 +262,18 @@ fn is_late(waited: Millis, timer: Millis) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{ObservedMessage, Observer};
+    use super::{ConductObserver, ObservedMessage};
     use crate::{InputRejection, Slot};
     use quorate_types::{CommitteeSize, ConductCounter, Millis, ReplicaIndex, StatementKind, View};
 
     const PEER: ReplicaIndex = ReplicaIndex::new(1);
-    const TIMER: Millis = Millis::new(1_000);
+    const VIEW_TIMEOUT: Millis = Millis::new(1_000);
 
-    fn observer() -> Observer {
-        Observer::new(
+    fn observer() -> ConductObserver {
+        ConductObserver::new(
             ReplicaIndex::new(0),
             CommitteeSize::new(4).expect("four is a valid committee size"),
-            TIMER,
+            VIEW_TIMEOUT,
         )
     }
 
@@ -294,16 +294,21 @@ mod tests {
         for (name, steps, expected) in cases {
             let mut observer = observer();
             for (now, view, is_own) in steps {
-                let (now, slot) = (Millis::new(*now), (StatementKind::Vote, Slot::view(View::new(*view))));
+                let (now, slot) =
+                    (Millis::new(*now), (StatementKind::Vote, Slot::for_view(View::new(*view))));
                 if *is_own {
                     observer.start_timing_votes(now, slot);
                 } else {
-                    observer.record_message((now, TIMER), PEER, ObservedMessage::Vote(slot), None);
+                    observer.record_message((now, VIEW_TIMEOUT), PEER, ObservedMessage::Vote(slot), None);
                 }
             }
             use ConductCounter::{VoteDelayMs, VotesAwaited, VotesLate, VotesWithheld};
             let counted = [VotesAwaited, VotesWithheld, VotesLate, VoteDelayMs];
-            assert_eq!(counted.map(|counter| observer.counts().get(PEER, counter)), expected, "{name}");
+            assert_eq!(
+                counted.map(|counter| observer.conduct_counts().get(PEER, counter)),
+                expected,
+                "{name}"
+            );
         }
     }
 
@@ -317,28 +322,28 @@ mod tests {
             observer.update_proposal_wait(began.plus(Millis::new(400)), view, true);
             if gives_up {
                 observer.abandon_view(view, PEER);
-                observer.update_proposal_wait(began.plus(TIMER), view, true);
+                observer.update_proposal_wait(began.plus(VIEW_TIMEOUT), view, true);
             }
-            observer.record_proposal((began.plus(Millis::new(waited)), TIMER), view, PEER);
+            observer.record_proposal((began.plus(Millis::new(waited)), VIEW_TIMEOUT), view, PEER);
             observer.abandon_view(view, PEER);
         }
         use ConductCounter::{ProposalsAwaited, ProposalsLate, ProposalsWithheld};
         let counted = [ProposalsAwaited, ProposalsLate, ProposalsWithheld];
-        assert_eq!(counted.map(|counter| observer.counts().get(PEER, counter)), [3, 1, 1]);
+        assert_eq!(counted.map(|counter| observer.conduct_counts().get(PEER, counter)), [3, 1, 1]);
     }
 
     /// Tests CONS-O1.
     #[test]
     fn an_invalid_vote_counts_as_rejected_and_not_as_a_vote() {
-        let (mut observer, slot) = (observer(), (StatementKind::Vote, Slot::view(View::new(1))));
+        let (mut observer, slot) = (observer(), (StatementKind::Vote, Slot::for_view(View::new(1))));
         observer.start_timing_votes(Millis::ZERO, slot);
         observer.record_message(
-            (Millis::ZERO, TIMER),
+            (Millis::ZERO, VIEW_TIMEOUT),
             PEER,
             ObservedMessage::Vote(slot),
             Some(InputRejection::SecondVote),
         );
-        let counted: Vec<_> = observer.counts().iter().map(|(_, counter, _)| counter).collect();
+        let counted: Vec<_> = observer.conduct_counts().iter().map(|(_, counter, _)| counter).collect();
         assert_eq!(counted, [ConductCounter::Messages, ConductCounter::RefusedContradictions]);
     }
 }

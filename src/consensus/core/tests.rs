@@ -14,9 +14,9 @@ use std::{collections::VecDeque, sync::Arc};
 
 use super::{Config, Core, CoreRecovery, Input, InputRejection, Output};
 use crate::{
-    Block, BlockRequest, BlockResponse, CatchUpRequest, Certificates, ChunkRequest, Chunks, Command,
-    CommittedBlock, ConsensusRecord, GoneResponse, Message, Proposal, ProvenChunk, QuorumCertificate,
-    SignedTimeoutView, StableCheckpoint, StateSnapshot, Timeout, TimeoutCertificate, ViewTimes, Vote,
+    Block, BlockRequest, BlockResponse, CatchUpRequest, ChunkRequest, ChunkResponse, Command, CommittedBlock,
+    ConsensusRecord, HighestCertificates, Message, Proposal, ProvenChunk, PrunedResponse, QuorumCertificate,
+    SignedTimeoutView, StableCheckpoint, StateSnapshot, Timeout, TimeoutCertificate, ViewTimeouts, Vote,
     limits::{MAX_BLOCK_BYTES, MAX_GOSSIP_BYTES, MIN_BLOCK_SIZE_LIMIT},
     message::certificates_bytes,
     voting::certificate::{bytes_to_sign, proposal_statement, timeout_statement, vote_statement},
@@ -50,7 +50,7 @@ fn config_with_protocol(protocol: Protocol, replicas: u16, index: u16) -> Config
         committee: committee_with_protocol(protocol, replicas),
         me: ReplicaIndex::new(index),
         key: key(index),
-        times: ViewTimes::default(),
+        times: ViewTimeouts::default(),
         checkpoint_interval: 2,
     }
 }
@@ -155,7 +155,7 @@ impl InMemoryCoreCluster {
                 Output::ServeFromJournal { to, request } => {
                     // The journal no longer has the blocks below a stable checkpoint.
                     let text = match self.stable[usize::from(from)].last().cloned() {
-                        Some(checkpoint) => Some(Message::Gone(GoneResponse {
+                        Some(checkpoint) => Some(Message::Gone(PrunedResponse {
                             asked: CatchUpRequest::Blocks(request),
                             checkpoint,
                         })),
@@ -235,15 +235,15 @@ impl InMemoryCoreCluster {
 }
 
 /// Returns up to two chunks of `snapshot`, starting at the requested index.
-fn chunk_response(snapshot: &StateSnapshot, request: ChunkRequest) -> Chunks {
+fn chunk_response(snapshot: &StateSnapshot, request: ChunkRequest) -> ChunkResponse {
     let ChunkRequest { height, root, first } = request;
     let leaves: Vec<_> = snapshot.chunks().iter().map(|chunk| leaf_hash(chunk)).collect();
     let chunks = snapshot.chunks().iter().enumerate().skip(first as usize).take(2);
     let chunks = chunks.map(|(index, bytes)| ProvenChunk {
         bytes: Arc::clone(bytes),
-        proof: InclusionProof::for_leaf(&leaves, index).expect("the chunk index is in range"),
+        proof: InclusionProof::build_for_leaf(&leaves, index).expect("the chunk index is in range"),
     });
-    Chunks { height, root, first, chunks: chunks.collect() }
+    ChunkResponse { height, root, first, chunks: chunks.collect() }
 }
 
 /// Builds a fetch response that contains the first committed block above the requested height. That block's
@@ -346,7 +346,7 @@ fn the_certificate_in_a_proposal_for_a_past_view_is_still_applied() {
     });
     let tc = TimeoutCertificate { view: View::new(2), timeouts: timeouts.to_vec(), high_qc: genesis.clone() };
     let from = ReplicaIndex::new(2);
-    let over = Certificates { high_qc: genesis, high_tc: Some(tc) };
+    let over = HighestCertificates { high_qc: genesis, high_tc: Some(tc) };
     cluster
         .handle_input(3, Input::Message { from, message: Message::Certificates(over) })
         .expect("the message is valid");
@@ -374,11 +374,11 @@ fn blocks_shrink_when_views_fail_at_the_maximum_timeout_and_grow_with_commits() 
         });
         let high_tc =
             Some(TimeoutCertificate { view, timeouts: timeouts.to_vec(), high_qc: high_qc.clone() });
-        let message = Message::Certificates(Certificates { high_qc: high_qc.clone(), high_tc });
+        let message = Message::Certificates(HighestCertificates { high_qc: high_qc.clone(), high_tc });
         cluster
             .handle_input(0, Input::Message { from: ReplicaIndex::new(1), message })
             .expect("the message is valid");
-        rooms.push(cluster.cores[0].hotstuff().block_size_limit.bytes());
+        rooms.push(cluster.cores[0].hotstuff().block_size_limit.limit_bytes());
     }
     assert_eq!(rooms[..9], [MAX_BLOCK_BYTES; 9], "blocks keep their size while the timeout can still grow");
     assert_eq!(rooms[9..12], [MAX_BLOCK_BYTES / 2, MAX_BLOCK_BYTES / 4, MAX_BLOCK_BYTES / 8]);
@@ -392,7 +392,7 @@ fn blocks_shrink_when_views_fail_at_the_maximum_timeout_and_grow_with_commits() 
             .expect("the command queue has capacity");
         cluster.deliver_all();
     }
-    assert_eq!(cluster.cores[0].hotstuff().block_size_limit.bytes(), MAX_BLOCK_BYTES);
+    assert_eq!(cluster.cores[0].hotstuff().block_size_limit.limit_bytes(), MAX_BLOCK_BYTES);
 }
 
 #[test]
@@ -627,8 +627,8 @@ fn a_replica_with_both_the_qc_and_the_tc_of_a_view_goes_idle() {
     let genesis = QuorumCertificate::genesis(&committee);
     let tc = TimeoutCertificate { view, timeouts: timeouts.to_vec(), high_qc: genesis.clone() };
     let both = [
-        Message::Certificates(Certificates { high_qc: genesis, high_tc: Some(tc) }),
-        Message::Certificates(Certificates { high_qc, high_tc: None }),
+        Message::Certificates(HighestCertificates { high_qc: genesis, high_tc: Some(tc) }),
+        Message::Certificates(HighestCertificates { high_qc, high_tc: None }),
     ];
     for order in [[0, 1], [1, 0]] {
         let mut core = CoreRecovery::new(config(4, 0)).finish();
@@ -658,7 +658,7 @@ fn a_replica_that_entered_the_view_without_the_newest_certificate_is_sent_it() {
     let payload = crate::Payload::new(vec![command("one")]);
     let block = Arc::new(Block::new(View::new(1), ReplicaIndex::new(1), genesis.clone(), payload));
     let high_qc = certificate(4, &block);
-    let certificates = Message::Certificates(Certificates { high_qc: high_qc.clone(), high_tc: None });
+    let certificates = Message::Certificates(HighestCertificates { high_qc: high_qc.clone(), high_tc: None });
     cluster
         .handle_input(3, Input::Message { from: ReplicaIndex::new(1), message: certificates })
         .expect("the message is valid");
@@ -681,7 +681,7 @@ fn a_replica_that_entered_the_view_without_the_newest_certificate_is_sent_it() {
     cluster
         .handle_input(3, Input::Message { from, message: Message::Timeout(behind) })
         .expect("the message is valid");
-    let answer = Message::Certificates(Certificates { high_qc, high_tc: None });
+    let answer = Message::Certificates(HighestCertificates { high_qc, high_tc: None });
     assert!(cluster.in_flight.contains(&(ReplicaIndex::new(3), from, answer)), "{:?}", cluster.in_flight);
 }
 

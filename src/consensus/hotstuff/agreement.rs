@@ -184,7 +184,7 @@ impl Agreement for Machine<HotStuff> {
         qc: &QuorumCertificate,
     ) -> Result<Verified<QuorumCertificate>, ConsensusVerifyError> {
         let known = self.high_qc();
-        if qc.same_statement(known.get()) {
+        if qc.certifies_same_block(known.get()) {
             let known = known.clone();
             // These signatures are unverified, so search them for evidence only if the signer list has a
             // valid size and order.
@@ -211,7 +211,7 @@ impl Agreement for Machine<HotStuff> {
         if !self.protocol.safety.raise_high_qc(qc) {
             return;
         }
-        if self.enter_after(qc.get().view) {
+        if self.enter_view_after(qc.get().view) {
             // HS-P5: a quorum received the leader's proposal in time, even if it arrives here late.
             let leader = self.protocol.pacemaker.leader(qc.get().view);
             self.protocol.pacemaker.mark_responsive(leader);

@@ -10,7 +10,7 @@ use crate::{
     chain::block::Block,
     conduct::misbehaviour::{SignatureVerified, SlotStatement},
     machine::{Agreement, InputRejection, Machine, Output},
-    message::{Certificates, Message, Proposal, Timeout},
+    message::{HighestCertificates, Message, Proposal, Timeout},
     voting::{
         certificate::{ConsensusVerifyError, QuorumCertificate, TallyOutcome, TimeoutCertificate, Verified},
         vote::Vote,
@@ -147,7 +147,7 @@ impl Machine<HotStuff> {
             [SlotStatement::from_vote(StatementKind::Vote, vote.get())],
             SignatureVerified::Yes,
         );
-        match self.protocol.votes.count(vote) {
+        match self.protocol.votes.add_vote(vote) {
             TallyOutcome::Added | TallyOutcome::Duplicate => Ok(()),
             TallyOutcome::Contradiction => Err(InputRejection::SecondVote),
         }
@@ -203,7 +203,10 @@ impl Machine<HotStuff> {
                 && high_qc.signatures.iter().any(|(signer, _)| *signer == self.me)
     }
 
-    pub(super) fn handle_certificates(&mut self, certificates: Certificates) -> Result<(), InputRejection> {
+    pub(super) fn handle_certificates(
+        &mut self,
+        certificates: HighestCertificates,
+    ) -> Result<(), InputRejection> {
         // A QC that is not higher changes nothing, so it need not be verified.
         if certificates.high_qc.view > self.protocol.safety.high_qc().get().view {
             let qc = self.verify_qc(&certificates.high_qc)?;

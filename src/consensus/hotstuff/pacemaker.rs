@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    machine::{TimerAdjustment, ViewTimes},
+    machine::{TimerAdjustment, ViewTimeouts},
     message::Timeout,
     voting::certificate::{SignedTimeoutView, TimeoutCertificate, Verified},
 };
@@ -45,7 +45,7 @@ const MIN_TIMEOUT_DIVISOR: u64 = 5;
 #[derive(Clone, Debug)]
 pub(super) struct Pacemaker {
     size: CommitteeSize,
-    times: ViewTimes,
+    times: ViewTimeouts,
     timer_adjustment: TimerAdjustment,
     /// The number of consecutive successful views that a commit needs.
     pipeline: u64,
@@ -83,7 +83,7 @@ struct SilentLeader {
 }
 
 impl Pacemaker {
-    pub(super) fn new(size: CommitteeSize, times: ViewTimes, pipeline: u64) -> Self {
+    pub(super) fn new(size: CommitteeSize, times: ViewTimeouts, pipeline: u64) -> Self {
         Self {
             size,
             times,
@@ -124,7 +124,7 @@ impl Pacemaker {
 
     /// Enters the view after `certified`, the view of a verified certificate (rule HS-P1). Returns whether
     /// the view increased.
-    pub(super) fn enter(&mut self, certified: View) -> bool {
+    pub(super) fn enter_view_after(&mut self, certified: View) -> bool {
         let next = certified.next();
         let rises = next > self.view;
         if rises {
@@ -267,9 +267,9 @@ impl Pacemaker {
     /// It grows by 50% for each view since the last commit, not counting the views that f dead leaders can
     /// cause to fail. Each dead leader can cause at most `pipeline` views to fail.
     fn timeout_with_backoff(&self) -> Millis {
-        let explained = self.pipeline * (self.size.faults() as u64 + 1);
+        let explained = self.pipeline * (self.size.max_faults() as u64 + 1);
         let usual = self.last_commit_view.number().saturating_add(explained);
-        let times = ViewTimes { base: self.base_timeout(), ..self.times };
+        let times = ViewTimeouts { base: self.base_timeout(), ..self.times };
         let grown = times.timeout_after_failures(self.view.number().saturating_sub(usual));
         self.timer_adjustment.timeout_for_leader(self.leader(self.view), grown) // CONS-O4
     }
@@ -314,8 +314,8 @@ impl Pacemaker {
 
     /// Returns whether f + 1 replicas, and so at least one honest one, have timed out in the current view
     /// (rule HS-P4).
-    pub(super) fn others_timed_out(&self) -> bool {
-        self.current_timeouts().count() >= self.size.one_honest()
+    pub(super) fn has_honest_timeout(&self) -> bool {
+        self.current_timeouts().count() >= self.size.weak_quorum()
     }
 
     /// Returns the current view's TC once a quorum of timeouts has arrived. The QC in each timeout is already
@@ -343,11 +343,15 @@ impl Pacemaker {
 
 #[cfg(test)]
 mod tests {
-    use super::{Pacemaker, TimerAdjustment, ViewTimes};
+    use super::{Pacemaker, TimerAdjustment, ViewTimeouts};
     use quorate_types::{CommitteeSize, Millis, View};
 
     fn pacemaker() -> Pacemaker {
-        Pacemaker::new(CommitteeSize::new(4).expect("4 is a valid committee size"), ViewTimes::default(), 2)
+        Pacemaker::new(
+            CommitteeSize::new(4).expect("4 is a valid committee size"),
+            ViewTimeouts::default(),
+            2,
+        )
     }
 
     /// Tests the timeout backoff (rule HS-P5).
@@ -357,7 +361,7 @@ mod tests {
         let mut durations = Vec::new();
         for view in 1..=11 {
             durations.push(pacemaker.current_view_timeout().as_millis());
-            pacemaker.enter(View::new(view));
+            pacemaker.enter_view_after(View::new(view));
         }
         assert_eq!(durations, [1000, 1000, 1000, 1000, 1500, 2250, 3375, 5062, 7593, 8000, 8000]);
         pacemaker.record_commit(View::new(8));
@@ -384,11 +388,11 @@ mod tests {
         for view in 1..=15 {
             durations.push(pacemaker.current_view_timeout().as_millis());
             pacemaker.mark_silent();
-            pacemaker.enter(View::new(view));
+            pacemaker.enter_view_after(View::new(view));
         }
         let growing = [1000, 1000, 1000, 1000, 1500, 2250, 3375, 5062, 7593, 8000, 8000, 8000, 8000];
         assert_eq!(durations, [&growing[..], &[1000, 1000]].concat());
-        pacemaker.enter(View::new(super::MAX_VIEWS_WITH_SHORT_TURNS));
+        pacemaker.enter_view_after(View::new(super::MAX_VIEWS_WITH_SHORT_TURNS));
         assert_eq!(
             pacemaker.current_view_timeout().as_millis(),
             8000,
@@ -402,7 +406,7 @@ mod tests {
     fn a_silent_leader_gets_a_full_timeout_soon_and_then_at_growing_intervals() {
         for replicas in [4, 7, 10] {
             let size = CommitteeSize::new(replicas).expect("the committee size is valid");
-            let mut pacemaker = Pacemaker::new(size, ViewTimes::default(), 2);
+            let mut pacemaker = Pacemaker::new(size, ViewTimeouts::default(), 2);
             let mut whole = vec![Vec::new(); replicas];
             for view in 1..=2_000 * replicas as u64 {
                 pacemaker.record_commit(pacemaker.view());
@@ -410,7 +414,7 @@ mod tests {
                     whole[pacemaker.leader(pacemaker.view()).as_usize()].push(view / replicas as u64);
                 }
                 pacemaker.mark_silent();
-                pacemaker.enter(View::new(view));
+                pacemaker.enter_view_after(View::new(view));
             }
             for (index, turns) in whole.iter().enumerate() {
                 assert!(turns[0] <= 1 && turns[1] <= 9, "replica {index} of {replicas}: {turns:?}");
@@ -429,7 +433,7 @@ mod tests {
                 pacemaker.start_timer(now);
                 now = now.plus(Millis::new(took));
                 pacemaker.record_commit(pacemaker.view());
-                pacemaker.enter(pacemaker.view());
+                pacemaker.enter_view_after(pacemaker.view());
                 pacemaker.record_view_success();
             }
             pacemaker.start_timer(now);
@@ -450,7 +454,7 @@ mod tests {
         let mut durations = Vec::new();
         for view in 1..=14 {
             durations.push(pacemaker.current_view_timeout().as_millis());
-            pacemaker.enter(View::new(view));
+            pacemaker.enter_view_after(View::new(view));
         }
         assert_eq!(durations[..6], [500, 125, 500, 500, 750, 282]);
         assert_eq!(durations[12..], [8_000, 2_000]);
@@ -480,7 +484,7 @@ mod tests {
         let mut pacemaker = pacemaker();
         pacemaker.start_timer(Millis::new(700));
         assert!(!pacemaker.timer_expired(Millis::new(1_699)));
-        pacemaker.enter(View::new(1));
+        pacemaker.enter_view_after(View::new(1));
         pacemaker.start_timer(Millis::new(1_600));
         assert_eq!(pacemaker.deadline(), Some(Millis::new(2_600)));
         assert!(

@@ -27,7 +27,7 @@ impl Machine<HotStuff> {
             }
             ConsensusRecord::Proposal { block, proposal } => {
                 let block = self.tree.get(block).ok_or(RecoveryError::MissingBlock(block))?;
-                self.signer.recover(StatementKind::Proposal, Slot::view(block.view()));
+                self.signer.recover_signed_slot(StatementKind::Proposal, Slot::for_view(block.view()));
                 let proposal = proposal.with_block(Arc::clone(block));
                 self.recover_certificates([], proposal.entry.clone());
                 self.protocol.own_proposal = Some(proposal);
@@ -36,9 +36,9 @@ impl Machine<HotStuff> {
                 self.check_own_signer(vote.voter)?;
                 let block = self.tree.get(vote.block).ok_or(RecoveryError::MissingBlock(vote.block))?;
                 let (justify, locks) = (block.justify().clone(), self.view_locked_by(block));
-                self.signer.recover(StatementKind::Vote, Slot::view(vote.view));
+                self.signer.recover_signed_slot(StatementKind::Vote, Slot::for_view(vote.view));
                 self.protocol.safety.recover_vote(vote);
-                self.protocol.safety.lock(self.committee.protocol(), locks);
+                self.protocol.safety.raise_lock(self.committee.protocol(), locks);
                 let entry = match entry {
                     VoteEntry::Justification => None,
                     VoteEntry::Timeout(tc) => Some(tc),
@@ -47,7 +47,7 @@ impl Machine<HotStuff> {
             }
             ConsensusRecord::Timeout(timeout) => {
                 self.check_own_signer(timeout.sender)?;
-                self.signer.recover(StatementKind::Timeout, Slot::view(timeout.view));
+                self.signer.recover_signed_slot(StatementKind::Timeout, Slot::for_view(timeout.view));
                 self.protocol.safety.recover_timeout(timeout.clone());
                 self.recover_certificates([timeout.high_qc], timeout.entry);
             }
@@ -63,15 +63,15 @@ impl Machine<HotStuff> {
             safety;
         if let Some(vote) = vote {
             self.check_own_signer(vote.voter)?;
-            self.signer.recover(StatementKind::Vote, Slot::view(vote.view));
+            self.signer.recover_signed_slot(StatementKind::Vote, Slot::for_view(vote.view));
             self.protocol.safety.recover_vote(vote);
         }
         if let Some(timeout) = timeout {
             self.check_own_signer(timeout.sender)?;
-            self.signer.recover(StatementKind::Timeout, Slot::view(timeout.view));
+            self.signer.recover_signed_slot(StatementKind::Timeout, Slot::for_view(timeout.view));
             self.protocol.safety.recover_timeout(timeout);
         }
-        self.signer.recover(StatementKind::Proposal, Slot::view(proposed));
+        self.signer.recover_signed_slot(StatementKind::Proposal, Slot::for_view(proposed));
         checkpoints.into_iter().try_for_each(|vote| self.recover_checkpoint(vote))?;
         self.lost_journal_view = self.lost_journal_view.max(forgotten);
         if let Some((block, proposal)) = proposal
@@ -81,7 +81,7 @@ impl Machine<HotStuff> {
         }
         // HS-V4: lock at the highest QC, because the blocks that determine the exact lock may have been
         // deleted.
-        self.protocol.safety.lock(self.committee.protocol(), high_qc.view);
+        self.protocol.safety.raise_lock(self.committee.protocol(), high_qc.view);
         self.recover_certificates([high_qc], high_tc);
         Ok(())
     }
@@ -104,7 +104,7 @@ impl Machine<HotStuff> {
     pub(super) fn resume_view(&mut self) -> Vec<Message> {
         let HotStuff { safety, pacemaker, votes, candidate, own_proposal } = &mut self.protocol;
         let high_tc_view = pacemaker.high_tc().map_or(View::ZERO, |tc| tc.get().view);
-        pacemaker.enter(safety.high_qc().get().view.max(high_tc_view));
+        pacemaker.enter_view_after(safety.high_qc().get().view.max(high_tc_view));
         let view = pacemaker.view();
         own_proposal.take_if(|proposal| proposal.block.view() != view);
         *candidate = own_proposal.as_ref().map(|proposal| CandidateProposal {
@@ -114,7 +114,7 @@ impl Machine<HotStuff> {
         });
         let vote = safety.last_vote().filter(|vote| vote.view == view).cloned();
         if let Some(vote) = vote.clone() {
-            votes.count(Verified::new_unchecked(vote));
+            votes.add_vote(Verified::new_unchecked(vote));
         }
         if let Some(timeout) = safety.last_timeout().cloned() {
             pacemaker.record_timeout(Verified::new_unchecked(timeout));

@@ -93,16 +93,16 @@ impl SafetyRecord {
             "a leader must not propose twice in a view, or after timing out in it"
         );
         let justify = self.high_qc.get().clone();
-        let block = Arc::new(Block::new(view, signer.me(), justify, payload));
+        let block = Arc::new(Block::new(view, signer.own_index(), justify, payload));
         let certificates = Digest::of(&certificates_bytes(block.justify(), entry.as_ref()));
         let signed = (view, block.id(), certificates);
-        let signature = signer.sign(StatementKind::Proposal, Slot::view(view), &signed);
+        let signature = signer.sign(StatementKind::Proposal, Slot::for_view(view), &signed);
         Proposal { block, entry, signature }
     }
 
     /// Raises the lock to `view` (rule HS-V4). HotStuff-2 needs no separate lock, because its timeout
     /// certificates prove which blocks are safe to vote for (HS-B2).
-    pub(super) fn lock(&mut self, protocol: Protocol, view: View) {
+    pub(super) fn raise_lock(&mut self, protocol: Protocol, view: View) {
         if protocol == Protocol::ChainedHotStuff {
             self.lock = self.lock.max(view);
         }
@@ -126,7 +126,7 @@ impl SafetyRecord {
         if justify.get().view < self.lock {
             return Err(VoteRefusal::Locked);
         }
-        self.lock(signer.committee().protocol(), locks);
+        self.raise_lock(signer.committee().protocol(), locks);
         self.raise_high_qc(justify);
         let vote = signer.vote(StatementKind::Vote, block.view(), block);
         self.last_vote = Some(vote.clone());
@@ -135,7 +135,7 @@ impl SafetyRecord {
 
     /// Signs this replica's only timeout for `view`. Returns `None` if it has already timed out in this or a
     /// later view.
-    pub(super) fn time_out(
+    pub(super) fn sign_timeout(
         &mut self,
         signer: &mut ConsensusSigner,
         view: View,
@@ -145,8 +145,8 @@ impl SafetyRecord {
             return None;
         }
         let high_qc = self.high_qc.get().clone();
-        let signature = signer.sign(StatementKind::Timeout, Slot::view(view), &(view, high_qc.view));
-        let timeout = Timeout { view, high_qc, entry, sender: signer.me(), signature };
+        let signature = signer.sign(StatementKind::Timeout, Slot::for_view(view), &(view, high_qc.view));
+        let timeout = Timeout { view, high_qc, entry, sender: signer.own_index(), signature };
         self.last_timeout = Some(timeout.clone());
         Some(timeout)
     }
@@ -279,7 +279,7 @@ mod tests {
         }
 
         fn try_sign_timeout(&mut self, view: u64) -> bool {
-            self.safety.time_out(&mut self.signer, View::new(view), None).is_some()
+            self.safety.sign_timeout(&mut self.signer, View::new(view), None).is_some()
         }
     }
 
@@ -298,7 +298,7 @@ mod tests {
             "a justification at the lock is accepted, even below the highest QC"
         );
         assert_eq!(vote(&mut replica, 9, 4, 3), Err(VoteRefusal::Locked), "the lock never decreases");
-        replica.safety.lock(Protocol::ChainedHotStuff, View::new(7));
+        replica.safety.raise_lock(Protocol::ChainedHotStuff, View::new(7));
         assert_eq!(vote(&mut replica, 9, 6, 5), Err(VoteRefusal::Locked));
         let mut replica = SafetyFixture::with_protocol(Protocol::HotStuff2);
         assert_eq!(vote(&mut replica, 7, 6, 5), Ok(View::new(7)));
@@ -321,8 +321,8 @@ mod tests {
         replica.safety.recover_vote(vote(4));
         assert!(replica.safety.voted_at_or_after(View::new(5)));
         assert!(!replica.safety.voted_at_or_after(View::new(6)));
-        replica.signer.recover(StatementKind::Proposal, super::Slot::view(View::new(7)));
-        replica.signer.recover(StatementKind::Proposal, super::Slot::view(View::new(6)));
+        replica.signer.recover_signed_slot(StatementKind::Proposal, super::Slot::for_view(View::new(7)));
+        replica.signer.recover_signed_slot(StatementKind::Proposal, super::Slot::for_view(View::new(6)));
         assert!(!replica.may_propose(7) && replica.may_propose(8));
     }
 
@@ -334,9 +334,9 @@ mod tests {
         assert_eq!(vote(&mut replica, 5, 4), Ok(View::new(5)));
         assert_eq!(vote(&mut replica, 5, 3), Err(VoteRefusal::AlreadyVoted));
         assert_eq!(vote(&mut replica, 4, 3), Err(VoteRefusal::AlreadyVoted));
-        assert_eq!(replica.signer.signed_slot().view, View::new(5));
+        assert_eq!(replica.signer.newest_signed_slot().view, View::new(5));
         assert!(replica.try_sign_timeout(7));
-        assert_eq!(replica.signer.signed_slot().view, View::new(7));
+        assert_eq!(replica.signer.newest_signed_slot().view, View::new(7));
         assert!(!replica.try_sign_timeout(7), "only one timeout is signed per view");
         assert!(!replica.may_propose(7) && replica.may_propose(8));
         assert_eq!(vote(&mut replica, 6, 5), Err(VoteRefusal::TimedOut));
@@ -348,6 +348,6 @@ mod tests {
             "the highest QC rises with votes and never decreases"
         );
         replica.safety.propose(&mut replica.signer, View::new(9), None, Payload::default());
-        assert_eq!(replica.signer.signed_slot().view, View::new(9));
+        assert_eq!(replica.signer.newest_signed_slot().view, View::new(9));
     }
 }

@@ -15,7 +15,7 @@ use crate::{
     conduct::misbehaviour::{SignatureVerified, SlotStatement},
     limits::MAX_UNCOMMITTED_BYTES,
     machine::{Agreement, Machine, Output},
-    message::{Certificates, Message},
+    message::{HighestCertificates, Message},
     storage::record::{ConsensusRecord, StoredProposal, VoteEntry},
     voting::{
         certificate::{QuorumCertificate, TimeoutCertificate, Verified},
@@ -104,14 +104,14 @@ impl Machine<HotStuff> {
         };
         self.store_block(&block);
         let high_qc = self.protocol.safety.high_qc().get();
-        let high_qc = (!high_qc.same_statement(justify.get())).then(|| high_qc.clone());
+        let high_qc = (!high_qc.certifies_same_block(justify.get())).then(|| high_qc.clone());
         let entry = match entry {
             Some(tc) => VoteEntry::Timeout(tc.into_inner()),
             None => VoteEntry::Justification,
         };
         self.outputs.push_back(Output::Persist(ConsensusRecord::Vote { vote: vote.clone(), entry, high_qc }));
         self.outputs.push_back(Output::Broadcast(Message::Vote(vote.clone())));
-        self.protocol.votes.count(Verified::new_unchecked(vote));
+        self.protocol.votes.add_vote(Verified::new_unchecked(vote));
         true
     }
 
@@ -125,7 +125,7 @@ impl Machine<HotStuff> {
 
     /// Forms the current view's QC from votes, or its TC from timeouts, and enters the next view.
     pub(super) fn try_certify(&mut self) -> bool {
-        if let Some(qc) = self.protocol.votes.certificate(Slot::view(self.view())) {
+        if let Some(qc) = self.protocol.votes.certificate(Slot::for_view(self.view())) {
             self.apply_qc(&qc);
             return true;
         }
@@ -142,7 +142,7 @@ impl Machine<HotStuff> {
 
     /// Times out if f + 1 replicas have timed out in the current view (rule HS-P4).
     pub(super) fn try_join_timeout(&mut self) -> bool {
-        self.protocol.pacemaker.others_timed_out() && self.time_out()
+        self.protocol.pacemaker.has_honest_timeout() && self.time_out()
     }
 
     /// Signs and broadcasts a timeout for the current view (rule HS-P3). Returns `false` if it has already
@@ -153,7 +153,7 @@ impl Machine<HotStuff> {
         }
         let entry = self.protocol.pacemaker.entry_tc().map(|tc| tc.get().clone());
         let view = self.view();
-        let Some(timeout) = self.protocol.safety.time_out(&mut self.signer, view, entry) else {
+        let Some(timeout) = self.protocol.safety.sign_timeout(&mut self.signer, view, entry) else {
             return false;
         };
         self.observer.abandon_view(view, self.protocol.pacemaker.leader(view));
@@ -170,19 +170,19 @@ impl Machine<HotStuff> {
         self.apply_qc(&tc.high_qc());
         self.protocol.pacemaker.store_tc_if_higher(tc);
         let had_longest_timer = self.protocol.pacemaker.is_timeout_at_maximum();
-        if self.enter_after(tc.get().view) && had_longest_timer {
+        if self.enter_view_after(tc.get().view) && had_longest_timer {
             self.block_size_limit.record_view_failure();
         }
     }
 
     /// Enters the view after `certified`, the view of a verified certificate (rule HS-P1). Returns whether
     /// the view increased.
-    pub(super) fn enter_after(&mut self, certified: View) -> bool {
-        let rises = self.protocol.pacemaker.enter(certified);
+    pub(super) fn enter_view_after(&mut self, certified: View) -> bool {
+        let rises = self.protocol.pacemaker.enter_view_after(certified);
         if rises {
             let view = self.view();
-            self.protocol.votes.prune_before(Slot::view(view));
-            self.equivocation_detector.prune_distant_slots(Slot::view(view));
+            self.protocol.votes.prune_before(Slot::for_view(view));
+            self.equivocation_detector.prune_distant_slots(Slot::for_view(view));
             self.protocol.candidate = None;
             self.protocol.own_proposal = None;
         }
@@ -217,11 +217,11 @@ impl Machine<HotStuff> {
         self.tree.prune(self.protocol.safety.high_qc().get().block);
     }
 
-    pub(super) fn highest_certificates(&self) -> Certificates {
+    pub(super) fn highest_certificates(&self) -> HighestCertificates {
         let high_qc = self.protocol.safety.high_qc().get().clone();
         let high_tc =
             self.protocol.pacemaker.high_tc().map(Verified::get).filter(|tc| tc.view > high_qc.view).cloned();
-        Certificates { high_qc, high_tc }
+        HighestCertificates { high_qc, high_tc }
     }
 
     /// Records signed statements, and emits evidence if they conflict with earlier ones (rule CONS-Y1).
@@ -231,7 +231,7 @@ impl Machine<HotStuff> {
         checked: SignatureVerified,
     ) {
         let current = self.view();
-        self.check_for_equivocation(Slot::view(current), spoken, checked);
+        self.check_for_equivocation(Slot::for_view(current), spoken, checked);
     }
 
     pub(super) fn own_vote_in(&self, view: View) -> Option<&Vote> {

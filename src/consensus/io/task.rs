@@ -30,13 +30,13 @@ pub use interface::{
 pub use startup::{OpenedConsensus, StartError, init_journal, open, serve_past_epoch_reads};
 
 use crate::{
-    task::overflow::Overflow,
-    transport::{Inbound, LinkInbox, LinkSender, SendPriority},
+    task::overflow::CommandRetryQueue,
+    transport::{InboundFrame, LinkInbox, LinkSender, SendPriority},
 };
 use quorate_consensus::{
     ArchiveError, Command, CommandClass, ConsensusHistory, ConsensusRecord, Core, Input, InputRejection,
     Message, Output, PeerAnswer, SavedConsensusState, StableCheckpoint, StateSnapshot,
-    batches::{BatchOutput, Batches, MIN_REFERENCED_BATCH_BYTES},
+    batches::{BatchOutput, BatchTracker, MIN_REFERENCED_BATCH_BYTES},
     certify::MAX_SUBJECT_NAME_BYTES,
     journal::JournalError,
     limits::MAX_GOSSIP_COMMANDS,
@@ -147,7 +147,7 @@ async fn event_loop(
 struct ConsensusTask<D> {
     core: Core,
     history: ConsensusHistory<D>,
-    batches: Batches,
+    batches: BatchTracker,
     peers: Vec<ReplicaIndex>,
     links: LinkSender,
     events: mpsc::Sender<ConsensusEvent>,
@@ -156,7 +156,7 @@ struct ConsensusTask<D> {
     started_at: Instant,
     backlog: EventBacklog,
     /// This replica's own commands that did not fit in the mempool.
-    overflow: Overflow,
+    overflow: CommandRetryQueue,
     /// Whether commands were queued since the core last received `Input::Seal`, which makes it act on them.
     has_new_commands: bool,
     /// Whether the journal has unsynced records that must be durable before any further output is released.
@@ -191,7 +191,7 @@ impl<D: Disk> ConsensusTask<D> {
         Self {
             core: opened.core,
             history: opened.history,
-            batches: Batches::new(
+            batches: BatchTracker::new(
                 opened.me,
                 if opened.keeps_formats_1 { usize::MAX } else { MIN_REFERENCED_BATCH_BYTES },
             ),
@@ -201,7 +201,7 @@ impl<D: Disk> ConsensusTask<D> {
             one_honest: opened.one_honest,
             started_at: Instant::now(),
             backlog: EventBacklog::default(),
-            overflow: Overflow::default(),
+            overflow: CommandRetryQueue::default(),
             has_new_commands: false,
             must_sync: false,
             pending_outputs: Vec::new(),
@@ -232,7 +232,7 @@ impl<D: Disk> ConsensusTask<D> {
         self.backlog.is_full()
     }
 
-    fn receive(&mut self, Inbound { from, frame: bytes, batch }: Inbound) {
+    fn receive(&mut self, InboundFrame { from, frame: bytes, batch }: InboundFrame) {
         if self.faults.is_deaf && self.faults.cut.contains(&from) {
             return;
         }
@@ -284,7 +284,7 @@ impl<D: Disk> ConsensusTask<D> {
                     self.queue_frame(Some(to), PeerPayload::Consensus(whole), SendPriority::Urgent);
                 }
                 BatchOutput::Refuse(from, rejected) => {
-                    self.refused.add(from, rejected.counter(), 1);
+                    self.refused.add(from, rejected.conduct_counter(), 1);
                     self.handle_rejection(from, rejected);
                 }
             }
@@ -301,7 +301,7 @@ impl<D: Disk> ConsensusTask<D> {
     }
 
     fn handle_rejection(&mut self, from: ReplicaIndex, rejected: InputRejection) {
-        if rejected.is_unsound() {
+        if rejected.proves_faulty_sender() {
             self.peer_to_throttle = Some(from);
         }
         self.count_rejection(from, rejected.as_str(), &rejected.to_string());
@@ -342,7 +342,7 @@ impl<D: Disk> ConsensusTask<D> {
         let waiting = std::iter::from_fn(|| requests.try_recv().ok());
         for request in [first].into_iter().chain(waiting).take(MAX_GOSSIP_COMMANDS) {
             let is_command = matches!(request, ConsensusRequest::Submit { .. });
-            self.serve(request)?;
+            self.serve_request(request)?;
             if !is_command {
                 break;
             }
@@ -350,7 +350,7 @@ impl<D: Disk> ConsensusTask<D> {
         Ok(())
     }
 
-    fn serve(&mut self, request: ConsensusRequest) -> Result<(), JournalError> {
+    fn serve_request(&mut self, request: ConsensusRequest) -> Result<(), JournalError> {
         match request {
             ConsensusRequest::Submit { share, command, answer } => {
                 let result = self.submit(share, command);
@@ -363,7 +363,7 @@ impl<D: Disk> ConsensusTask<D> {
                 // Collect the core's earlier outputs first, to preserve their order.
                 self.collect_outputs()?;
                 for note in notes {
-                    self.history.append_note(&note)?;
+                    self.history.append_application_record(&note)?;
                     self.must_sync = true;
                 }
                 let frames = then.into_iter().map(|endorsement| PendingOutput::Frame {
@@ -405,14 +405,14 @@ impl<D: Disk> ConsensusTask<D> {
                     self.handle_reconnect(peer);
                 }
             }
-            ConsensusRequest::KeepAbove(height) => self.history.keep_above(height),
+            ConsensusRequest::KeepAbove(height) => self.history.retain_blocks_above(height),
             ConsensusRequest::ReadBase { for_height, answer } => {
                 // Ignore the error if the requester has dropped its receiver.
                 drop(answer.send(self.history.checkpoint_record_for(for_height)));
             }
             ConsensusRequest::Read { above, answer } => {
                 // Ignore the error if the requester has dropped its receiver.
-                drop(answer.send(self.history.blocks_above(above)));
+                drop(answer.send(self.history.read_blocks_above(above)));
             }
         }
         Ok(())
@@ -474,7 +474,7 @@ impl<D: Disk> ConsensusTask<D> {
                         .push(PendingOutput::Event(ConsensusEvent::Diverged { certified, own }));
                 }
                 Output::Install { checkpoint, snapshot, restated } => {
-                    self.install(checkpoint, snapshot, &restated)?;
+                    self.install_checkpoint(checkpoint, snapshot, &restated)?;
                 }
                 Output::ServeFromJournal { to, request } => {
                     self.send_journal_response(to, self.history.answer_block_request(&request));
@@ -536,7 +536,7 @@ impl<D: Disk> ConsensusTask<D> {
     }
 
     /// Installs a checkpoint fetched from peers and resets the application to it.
-    fn install(
+    fn install_checkpoint(
         &mut self,
         checkpoint: StableCheckpoint,
         snapshot: StateSnapshot,
@@ -555,7 +555,7 @@ impl<D: Disk> ConsensusTask<D> {
     /// Resets the application to a checkpoint, then redelivers the blocks above it that this replica has
     /// already committed.
     fn reset_application_to(&mut self, checkpoint: StableCheckpoint, snapshot: StateSnapshot) {
-        let above = self.history.committed_above(checkpoint.height());
+        let above = self.history.read_all_blocks_above(checkpoint.height());
         self.pending_outputs.push(PendingOutput::Event(ConsensusEvent::Installed { checkpoint, snapshot }));
         match above {
             Ok(above) => {
@@ -599,7 +599,7 @@ impl<D: Disk> ConsensusTask<D> {
         self.batches.record_sent(now, &message);
         let receivers = self.peers.iter().filter(|_| to.is_none());
         let outlines: Vec<_> =
-            receivers.map(|peer| (*peer, self.batches.outline(now, *peer, &message))).collect();
+            receivers.map(|peer| (*peer, self.batches.outline_proposal(now, *peer, &message))).collect();
         if outlines.iter().all(|(_, outline)| outline.is_none()) {
             return self.queue_frame(to, PeerPayload::Consensus(message), class);
         }

@@ -29,7 +29,7 @@ pub(super) const RECORD_CHECKSUM_BYTES: usize = 16;
 pub(super) const RECORD_MAGIC: [u8; 3] = *b"QrJ";
 
 const SEGMENT_MAGIC: [u8; 16] = *b"quorate journal\n";
-const VERSION: u32 = 1;
+const JOURNAL_FORMAT_VERSION: u32 = 1;
 
 /// The location of a journal entry. It is valid for [`Journal::read`](super::Journal::read) until its segment
 /// is removed.
@@ -65,7 +65,7 @@ pub(super) type RecordChecksum = [u8; RECORD_CHECKSUM_BYTES];
 
 /// The cluster and replica that a journal belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Identity {
+pub struct JournalIdentity {
     /// SHA-256 of the cluster's first root.
     pub cluster: Digest,
     /// The replica's key.
@@ -75,7 +75,7 @@ pub struct Identity {
 /// The header at the start of each segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct JournalSegmentHeader {
-    pub(super) identity: Identity,
+    pub(super) identity: JournalIdentity,
     /// The segment number, starting at 1.
     pub(super) segment: u64,
     /// The sequence number of the first record.
@@ -87,13 +87,13 @@ pub(super) struct JournalSegmentHeader {
 
 impl JournalSegmentHeader {
     pub(super) fn encode(&self) -> Vec<u8> {
-        encode_header(SEGMENT_MAGIC, VERSION, self)
+        encode_header(SEGMENT_MAGIC, JOURNAL_FORMAT_VERSION, self)
     }
 
     /// Decodes the header at the start of `bytes`, ignoring any trailing bytes.
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, HeaderError> {
         match decode_header(SEGMENT_MAGIC, SEGMENT_HEADER_BYTES, bytes) {
-            Some((VERSION, header)) => Ok(header),
+            Some((JOURNAL_FORMAT_VERSION, header)) => Ok(header),
             Some((other, _)) => Err(HeaderError::Version(other)),
             None => Err(HeaderError::Malformed),
         }
@@ -146,7 +146,7 @@ impl JournalRecordHeader {
     }
 
     /// Writes the header into the space reserved before the payload, and returns the checksum to append.
-    pub(super) fn encode_before(&self, bytes: &mut [u8], salt: &Salt) -> RecordChecksum {
+    pub(super) fn encode_into(&self, bytes: &mut [u8], salt: &Salt) -> RecordChecksum {
         let (covered, check) = bytes[..RECORD_HEAD_BYTES].split_at_mut(RECORD_HEAD_BYTES - 8);
         borsh::to_writer(&mut *covered, &(RECORD_MAGIC, self)).expect("a record header has a fixed size");
         check.copy_from_slice(&header_checksum(salt, covered));

@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 
 use super::{
     format::{
-        ChecksumMode, EntryLocation, Identity, JournalEntry, JournalRecord, JournalRecordHeader,
+        ChecksumMode, EntryLocation, JournalEntry, JournalIdentity, JournalRecord, JournalRecordHeader,
         JournalSegmentHeader, MAX_ENTRY_BYTES, RECORD_CHECKSUM_BYTES, RECORD_HEAD_BYTES, RecordChecksum,
         SEGMENT_BYTES, SEGMENT_HEADER_BYTES,
     },
     recovery::{JournalOpenError, JournalRecovery, file_name, read_all_segments},
 };
-use quorate_disk::{ALIGNMENT, Disk, DiskError, Salt};
+use quorate_disk::{DIRECT_IO_ALIGNMENT, Disk, DiskError, Salt};
 
 /// The name of the empty marker file that shows that the journal has held durable records (JOURNAL-10).
 pub const JOURNAL_MARKER_FILE: &str = "begun";
@@ -26,7 +26,7 @@ const MIN_FAST_HASH_BYTES: u32 = 16 * 1024;
 #[derive(Clone, Copy, Debug)]
 pub struct JournalConfig {
     /// The cluster and replica that the journal belongs to.
-    pub identity: Identity,
+    pub identity: JournalIdentity,
     /// The checksum salt for new segments.
     pub salt: Salt,
     /// The size at which a new segment is started, capped at [`SEGMENT_BYTES`]. Replicas use that maximum,
@@ -182,7 +182,7 @@ impl<D: Disk> Journal<D> {
         // Growing the buffer or starting a new segment breaks the alignment, which costs this record an extra
         // copy.
         let index = usize::try_from(self.offset).expect("a segment fits into memory");
-        let start = index.wrapping_sub(buffer.as_ptr().addr()) % ALIGNMENT;
+        let start = index.wrapping_sub(buffer.as_ptr().addr()) % DIRECT_IO_ALIGNMENT;
         buffer.resize(start + RECORD_HEAD_BYTES, 0);
         write(&mut buffer);
         let payload = &buffer[start + RECORD_HEAD_BYTES..];
@@ -210,7 +210,7 @@ impl<D: Disk> Journal<D> {
             durable: self.durable,
             previous: self.last_checksum,
         };
-        let seal = head.encode_before(&mut buffer[start..], &self.salt);
+        let seal = head.encode_into(&mut buffer[start..], &self.salt);
         buffer.extend_from_slice(&seal);
         self.disk.append(&self.file, &buffer[start..]).map_err(|error| self.mark_failed(error))?;
         self.offset += record_bytes;
@@ -281,13 +281,13 @@ impl<D: Disk> Journal<D> {
 
     /// Returns an upper bound on the total size of `segment` and all later segments.
     #[must_use]
-    pub fn bytes_from(&self, segment: u64) -> u64 {
+    pub fn max_bytes_from_segment(&self, segment: u64) -> u64 {
         self.salts.range(segment..).count() as u64 * self.config.segment_bytes.min(SEGMENT_BYTES)
     }
 
     /// Returns the number of segments.
     #[must_use]
-    pub fn segments(&self) -> usize {
+    pub fn segment_count(&self) -> usize {
         self.salts.len()
     }
 
@@ -359,5 +359,19 @@ impl<D: Disk> Journal<D> {
     fn mark_failed(&mut self, error: DiskError) -> JournalError {
         self.failed = Some(error.clone());
         JournalError::Failed(error)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl<D: Disk> Journal<D> {
+    #[must_use]
+    pub fn bytes_from(&self, segment: u64) -> u64 {
+        self.max_bytes_from_segment(segment)
+    }
+
+    #[must_use]
+    pub fn segments(&self) -> usize {
+        self.segment_count()
     }
 }

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::format::{
-    EntryLocation, Identity, JournalEntry, JournalRecord, JournalRecordHeader, JournalSegmentHeader,
+    EntryLocation, JournalEntry, JournalIdentity, JournalRecord, JournalRecordHeader, JournalSegmentHeader,
     RECORD_MAGIC, RecordChecksum, SEGMENT_BYTES, SEGMENT_HEADER_BYTES,
 };
 use quorate_disk::{Disk, DiskError, HeaderError, Salt};
@@ -53,9 +53,9 @@ pub enum JournalOpenError {
         /// The name of the segment file.
         file: String,
         /// The cluster and key recorded in the segment.
-        found: Box<Identity>,
+        found: Box<JournalIdentity>,
         /// The cluster and key of this replica.
-        expected: Box<Identity>,
+        expected: Box<JournalIdentity>,
     },
     /// The journal was written by a newer release, which must be used to open it.
     #[error("{file} has format version {version}, which this release does not support: use a newer release")]
@@ -140,7 +140,7 @@ pub(super) fn file_name(segment: u64) -> String {
 /// Reads all segments in order and calls `visit` for every entry.
 pub(super) fn read_all_segments<D: Disk>(
     disk: &D,
-    identity: Identity,
+    identity: JournalIdentity,
     visit: &mut impl FnMut(JournalEntry<'_>),
 ) -> Result<JournalEnd, JournalOpenError> {
     let mut end = JournalEnd::default();

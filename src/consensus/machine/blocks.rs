@@ -51,15 +51,15 @@ where
     /// Serves a block request from memory, or asks the driver to serve it from the journal if the blocks are
     /// older.
     pub(super) fn answer_block_request(&mut self, now: Millis, to: ReplicaIndex, request: BlockRequest) {
-        if !self.rate_limiter.allows(now, to, ResponseKind::Blocks) {
+        if !self.rate_limiter.allows_response(now, to, ResponseKind::Blocks) {
             return;
         }
-        if request.above.next() < self.tree.lowest_in_memory() {
-            self.rate_limiter.charge(now, to, ResponseKind::Blocks, MAX_FETCHED_BYTES);
+        if request.above.next() < self.tree.lowest_height_in_memory() {
+            self.rate_limiter.record_response(now, to, ResponseKind::Blocks, MAX_FETCHED_BYTES);
             self.outputs.push_back(Output::ServeFromJournal { to, request });
             return;
         }
-        let committed = self.tree.recent_above(request.above).map(|recent| Arc::clone(&recent.block));
+        let committed = self.tree.recent_blocks_above(request.above).map(|recent| Arc::clone(&recent.block));
         let mut chain: Vec<Arc<Block>> = committed.collect();
         match self.tree.path_from_tip(request.target) {
             Some(path) => chain.extend(path),
@@ -71,7 +71,7 @@ where
         let chain = truncate_to_response_limit(chain);
         let bytes = chain.iter().map(|block| block.size_bytes()).sum();
         if let Some(message) = self.build_fetch_response(chain) {
-            self.rate_limiter.charge(now, to, ResponseKind::Blocks, bytes);
+            self.rate_limiter.record_response(now, to, ResponseKind::Blocks, bytes);
             self.outputs.push_back(Output::Send { to, message });
         }
     }

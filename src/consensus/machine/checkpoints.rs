@@ -5,13 +5,13 @@ use super::{Agreement, InputRejection, Machine, Output};
 use crate::{
     checkpoints::{
         checkpoint::{Checkpoint, CheckpointCertificate, CheckpointVote, StableCheckpoint},
-        closing::{CLOSED, ClosingStatement},
+        closing::{CLOSED_EPOCH_VIEW, ClosingStatement},
         continuing_members::EpochEnd,
         snapshot::{SnapshotId, StateSnapshot},
         tracker::CheckpointOutcome,
     },
     limits::MAX_SENT_CHUNKS_BYTES,
-    message::{CatchUpRequest, ChunkRequest, Chunks, GoneResponse, Message},
+    message::{CatchUpRequest, ChunkRequest, ChunkResponse, Message, PrunedResponse},
     storage::{checkpoint_record::SavedConsensusState, record::ConsensusRecord},
     sync::{rate_limiter::ResponseKind, transfer::ChunkResponseOutcome},
     voting::certificate::{QuorumCertificate, TallyOutcome, Verified, vote_kind},
@@ -44,10 +44,10 @@ where
     /// The result may be sent only after all outputs so far are durable. Returns `None` if the journal was
     /// lost earlier, because the replica then has no record of its earlier signatures.
     pub(crate) fn close(&mut self, state: SnapshotId) -> Option<ClosingStatement> {
-        if self.lost_journal_view.is_some_and(|view| view != CLOSED) {
+        if self.lost_journal_view.is_some_and(|view| view != CLOSED_EPOCH_VIEW) {
             return None;
         }
-        self.mark_journal_lost(CLOSED);
+        self.mark_journal_lost(CLOSED_EPOCH_VIEW);
         let (height, view, block) =
             (self.tree.committed_height(), self.tree.committed_view(), self.tree.committed_id());
         let checkpoint = Checkpoint { height, view, block, state };
@@ -89,7 +89,7 @@ where
     /// Sends the newest stable checkpoint to a peer that lacks it (rule CONS-K1).
     fn send_stable_checkpoint(&mut self, now: Millis, to: ReplicaIndex) {
         if let Some(stable) = self.checkpoints.stable_checkpoint()
-            && self.rate_limiter.admit(now, to, ResponseKind::Checkpoint, 0)
+            && self.rate_limiter.try_admit_response(now, to, ResponseKind::Checkpoint, 0)
         {
             let message = Message::Checkpoint(stable.get().clone());
             self.outputs.push_back(Output::Send { to, message });
@@ -156,9 +156,9 @@ where
     pub(super) fn handle_pruned_response(
         &mut self,
         from: ReplicaIndex,
-        gone: GoneResponse,
+        gone: PrunedResponse,
     ) -> Result<(), InputRejection> {
-        let GoneResponse { asked, checkpoint } = gone;
+        let PrunedResponse { asked, checkpoint } = gone;
         let height = checkpoint.height();
         match asked {
             CatchUpRequest::Blocks(request) => {
@@ -186,7 +186,7 @@ where
     }
 
     fn handle_pruned_blocks(&mut self, from: ReplicaIndex, checkpoint: Verified<StableCheckpoint>) {
-        let (committed, one_honest) = (self.tree.committed_height(), self.committee.size().one_honest());
+        let (committed, one_honest) = (self.tree.committed_height(), self.committee.size().weak_quorum());
         if let Some(target) = self.fetch.record_pruned(from, checkpoint, committed, one_honest) {
             self.transfer.start_if_idle(target, false);
         }
@@ -204,12 +204,16 @@ where
 
     /// Asks the driver to serve a chunk request from the journal, subject to the rate limit.
     pub(super) fn answer_chunk_request(&mut self, now: Millis, to: ReplicaIndex, request: ChunkRequest) {
-        if self.rate_limiter.admit(now, to, ResponseKind::Chunks, MAX_SENT_CHUNKS_BYTES) {
+        if self.rate_limiter.try_admit_response(now, to, ResponseKind::Chunks, MAX_SENT_CHUNKS_BYTES) {
             self.outputs.push_back(Output::ServeChunks { to, request });
         }
     }
 
-    pub(super) fn handle_chunks(&mut self, from: ReplicaIndex, chunks: Chunks) -> Result<(), InputRejection> {
+    pub(super) fn handle_chunks(
+        &mut self,
+        from: ReplicaIndex,
+        chunks: ChunkResponse,
+    ) -> Result<(), InputRejection> {
         match self.transfer.receive_chunks(from, chunks) {
             ChunkResponseOutcome::Yes | ChunkResponseOutcome::Again => {}
             ChunkResponseOutcome::Unsolicited => return Err(InputRejection::Unsolicited),
@@ -226,7 +230,7 @@ where
         let StableCheckpoint { certificate, qc } = checkpoint.get().clone();
         let Checkpoint { height, view, block, .. } = certificate.checkpoint;
         if height > self.tree.committed_height() {
-            self.tree.jump_to(height, view, block);
+            self.tree.skip_to_committed_block(height, view, block);
             self.on_committed_block_changed();
         }
         self.apply_qc(&Verified::new_unchecked(qc));
@@ -250,7 +254,7 @@ where
     fn state_for_checkpoint_record(&self) -> Box<SavedConsensusState> {
         Box::new(SavedConsensusState {
             safety: self.safety_state_to_store(),
-            uncommitted: self.tree.uncommitted_by_height(),
+            uncommitted: self.tree.uncommitted_blocks(),
         })
     }
 

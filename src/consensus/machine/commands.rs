@@ -76,7 +76,8 @@ where
 
     /// Notifies a peer which of the commands that it sent are already committed (rule CONS-D1).
     fn send_committed_digests(&mut self, now: Millis, to: ReplicaIndex, committed: Vec<Digest>) {
-        if !committed.is_empty() && self.rate_limiter.admit(now, to, ResponseKind::Committed, 0) {
+        if !committed.is_empty() && self.rate_limiter.try_admit_response(now, to, ResponseKind::Committed, 0)
+        {
             let position = self.position();
             let messages = position.into_iter().chain([Message::Committed(committed)]);
             self.outputs.extend(messages.map(|message| Output::Send { to, message }));
@@ -86,7 +87,7 @@ where
     /// Records that peer `by` reports these commands as committed. A pending command is dropped once f + 1
     /// peers have reported it (rule CONS-D1).
     pub(super) fn handle_committed_digests(&mut self, by: ReplicaIndex, digests: Vec<Digest>) {
-        let one_honest = self.committee.size().one_honest();
+        let one_honest = self.committee.size().weak_quorum();
         digests.into_iter().for_each(|digest| self.pending.record_commit_report(digest, by, one_honest));
     }
 }
@@ -104,7 +105,7 @@ impl<P> Machine<P> {
     /// Selects the commands for a block that extends `path`.
     pub(crate) fn select_payload_after(&mut self, path: &[Arc<Block>]) -> Payload {
         let earlier: Vec<_> = path.iter().map(|block| block.payload()).collect();
-        self.pending.next_payload(&earlier, self.block_size_limit.bytes())
+        self.pending.next_payload(&earlier, self.block_size_limit.limit_bytes())
     }
 
     /// Adds a block to the tree and the journal, and its commands to the pending queue. Does nothing if the

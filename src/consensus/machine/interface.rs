@@ -30,7 +30,7 @@ pub struct Config {
     /// This replica's signing key.
     pub key: SecretKey,
     /// The initial and maximum view timeouts.
-    pub times: ViewTimes,
+    pub times: ViewTimeouts,
     /// The number of heights between checkpoints, or zero to disable them. All replicas must use the same
     /// value.
     pub checkpoint_interval: u64,
@@ -40,26 +40,26 @@ impl Config {
     /// Creates a configuration with the default view timeouts and no checkpoints.
     #[must_use]
     pub fn new(committee: impl Into<Arc<Committee>>, me: ReplicaIndex, key: SecretKey) -> Self {
-        Self { committee: committee.into(), me, key, times: ViewTimes::default(), checkpoint_interval: 0 }
+        Self { committee: committee.into(), me, key, times: ViewTimeouts::default(), checkpoint_interval: 0 }
     }
 }
 
 /// The initial and maximum view timeouts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ViewTimes {
+pub struct ViewTimeouts {
     /// The initial view timeout, which applies right after a commit.
     pub base: Millis,
     /// The maximum that the view timeout can grow to.
     pub most: Millis,
 }
 
-impl Default for ViewTimes {
+impl Default for ViewTimeouts {
     fn default() -> Self {
         Self { base: Millis::from_secs(1), most: Millis::from_secs(8) }
     }
 }
 
-impl ViewTimes {
+impl ViewTimeouts {
     /// Returns the view timeout after `failed_views` failures since the last commit. It grows by 50% per
     /// failure, up to the maximum.
     pub(crate) fn timeout_after_failures(self, failed_views: u64) -> Millis {
@@ -79,13 +79,13 @@ impl ViewTimes {
 pub struct TimerAdjustment {
     /// The leaders that get only a quarter of the view timeout.
     pub distrusted: BTreeSet<ReplicaIndex>,
-    /// Whether the view timeout right after a commit is capped at half of [`ViewTimes::base`].
+    /// Whether the view timeout right after a commit is capped at half of [`ViewTimeouts::base`].
     pub halves_timer: bool,
 }
 
 impl TimerAdjustment {
     /// Returns the longest view timeout that may apply right after a commit.
-    pub(crate) const fn max_base_timeout(&self, times: ViewTimes) -> Millis {
+    pub(crate) const fn max_base_timeout(&self, times: ViewTimeouts) -> Millis {
         if self.halves_timer { Millis::new(times.base.as_millis().div_ceil(2)) } else { times.base }
     }
 
@@ -232,13 +232,13 @@ impl InputRejection {
     /// Returns whether the message could only come from a faulty replica, even allowing for delays,
     /// duplicates and outages.
     #[must_use]
-    pub const fn is_unsound(self) -> bool {
-        !matches!(self.counter(), ConductCounter::RefusedUntimely)
+    pub const fn proves_faulty_sender(self) -> bool {
+        !matches!(self.conduct_counter(), ConductCounter::RefusedUntimely)
     }
 
     /// Returns the conduct counter that this rejection increments for the sender.
     #[must_use]
-    pub const fn counter(self) -> ConductCounter {
+    pub const fn conduct_counter(self) -> ConductCounter {
         match self {
             Self::Certificate(_) => ConductCounter::RefusedSignatures,
             Self::Proposal(_) => ConductCounter::RefusedProposals,
@@ -331,4 +331,18 @@ pub enum InputRejection {
     /// The submitter has too many pending commands.
     #[error("too many commands are waiting to be ordered; try again later")]
     PendingFull,
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl InputRejection {
+    #[must_use]
+    pub const fn is_unsound(self) -> bool {
+        self.proves_faulty_sender()
+    }
+
+    #[must_use]
+    pub const fn counter(self) -> ConductCounter {
+        self.conduct_counter()
+    }
 }

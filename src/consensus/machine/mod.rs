@@ -20,7 +20,7 @@ use crate::{
     checkpoints::{checkpoint::StableCheckpoint, tracker::CheckpointTracker},
     conduct::{
         misbehaviour::{EquivocationDetector, SignatureVerified, SlotStatement},
-        observer::{ObservedMessage, Observer},
+        observer::{ConductObserver, ObservedMessage},
     },
     mempool::{
         block_size_limit::BlockSizeLimit,
@@ -42,7 +42,7 @@ use crate::{
 };
 use quorate_types::{Committee, ConductCounts, Height, Millis, ReplicaIndex, StatementKind, View};
 
-pub use interface::{Config, Input, InputRejection, InvalidProposal, Output, TimerAdjustment, ViewTimes};
+pub use interface::{Config, Input, InputRejection, InvalidProposal, Output, TimerAdjustment, ViewTimeouts};
 pub use recovery::RecoveryError;
 
 /// The statement kinds that are votes, across all protocols.
@@ -152,7 +152,7 @@ pub(crate) struct Machine<P> {
     /// segments will be deleted, so the blocks are persisted again.
     blocks_to_rewrite: BTreeSet<BlockId>,
     pub(crate) equivocation_detector: EquivocationDetector,
-    pub(crate) observer: Observer,
+    pub(crate) observer: ConductObserver,
     pub(crate) pending: Mempool,
     /// The free space, in bytes, in the most recent batch of commands that is queued for broadcast.
     batch_bytes_left: usize,
@@ -185,7 +185,7 @@ impl<P> Machine<P> {
             tree: BlockTree::new(&committee),
             blocks_to_rewrite: BTreeSet::new(),
             equivocation_detector: EquivocationDetector::new(Arc::clone(&committee)),
-            observer: Observer::new(me, size, times.base),
+            observer: ConductObserver::new(me, size, times.base),
             block_size_limit: BlockSizeLimit::at_maximum(),
             fetch: BlockFetcher::default(),
             checkpoints: CheckpointTracker::new(size, checkpoint_interval),
@@ -217,11 +217,11 @@ impl<P> Machine<P> {
     }
 
     pub(crate) fn signed_slot(&self) -> Slot {
-        self.signer.signed_slot()
+        self.signer.newest_signed_slot()
     }
 
     pub(crate) const fn conduct_counts(&self) -> &ConductCounts {
-        self.observer.counts()
+        self.observer.conduct_counts()
     }
 
     pub(crate) fn pending_commands(&self) -> usize {
@@ -284,7 +284,7 @@ impl<P> Machine<P> {
         to: ReplicaIndex,
         messages: impl IntoIterator<Item = Message>,
     ) {
-        if self.rate_limiter.admit(now, to, ResponseKind::Certificates, 0) {
+        if self.rate_limiter.try_admit_response(now, to, ResponseKind::Certificates, 0) {
             self.outputs.extend(messages.into_iter().map(|message| Output::Send { to, message }));
         }
     }
@@ -411,9 +411,9 @@ where
             votes,
             timeouts,
             uncommitted_blocks: self.tree.uncommitted_block_count(),
-            committed_blocks: self.tree.recent_above(Height::ZERO).count(),
+            committed_blocks: self.tree.recent_blocks_above(Height::ZERO).count(),
             commands_of_one: self.pending.longest_queue_len(),
-            answers_noted: self.rate_limiter.peers(),
+            answers_noted: self.rate_limiter.peer_count(),
             statements: self.equivocation_detector.len(),
         }
     }

@@ -72,12 +72,12 @@ where
         let RecoveredCheckpointRecord { checkpoint, blocks, safety } = base;
         let Checkpoint { height, view, block, .. } = *checkpoint.checkpoint();
         if height > self.tree.committed_height() {
-            self.tree.jump_to(height, view, block);
+            self.tree.skip_to_committed_block(height, view, block);
             self.on_committed_block_changed();
         }
         self.recover_certificate(&Verified::new_unchecked(checkpoint.qc.clone()));
         self.checkpoints.set_stable(Verified::new_unchecked(checkpoint));
-        self.blocks_to_rewrite = self.tree.uncommitted_by_height().iter().map(|block| block.id()).collect();
+        self.blocks_to_rewrite = self.tree.uncommitted_blocks().iter().map(|block| block.id()).collect();
         for (block, certificate) in blocks {
             if block.height() <= self.tree.committed_height() {
                 continue;
@@ -95,7 +95,7 @@ where
     /// Restores one of this replica's checkpoint votes from the journal.
     pub(crate) fn recover_checkpoint(&mut self, vote: CheckpointVote) -> Result<(), RecoveryError> {
         self.check_own_signer(vote.voter)?;
-        self.signer.recover_checkpoint(vote);
+        self.signer.recover_checkpoint_vote(vote);
         Ok(())
     }
 
@@ -127,7 +127,7 @@ where
     pub(crate) fn finish_recovery(&mut self) {
         let unrestated = std::mem::take(&mut self.blocks_to_rewrite);
         let unstored =
-            self.tree.uncommitted_by_height().into_iter().filter(|block| unrestated.contains(&block.id()));
+            self.tree.uncommitted_blocks().into_iter().filter(|block| unrestated.contains(&block.id()));
         self.outputs.extend(unstored.map(|block| Output::Persist(ConsensusRecord::Block(block))));
         if let Some(genesis) = StableCheckpoint::genesis(&self.committee)
             && self.checkpoints.stable_checkpoint().is_none()

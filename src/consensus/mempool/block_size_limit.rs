@@ -45,14 +45,14 @@ impl BlockSizeLimit {
         }
     }
 
-    pub(crate) const fn bytes(&self) -> usize {
+    pub(crate) const fn limit_bytes(&self) -> usize {
         self.bytes
     }
 
     /// Returns the average number of bytes per block that an honest leader is guaranteed to give to a
     /// submitter with a backlog of commands. `commits` is the number of commits since views last failed. It
     /// bounds the result because the leader's block size limit may have shrunk further than this replica's.
-    pub(crate) fn fair_share(&self, submitters: usize, commits: Option<u64>) -> u64 {
+    pub(crate) fn fair_share_bytes(&self, submitters: usize, commits: Option<u64>) -> u64 {
         let regrown =
             commits.map_or(u64::MAX, |it| it.saturating_add(1).saturating_mul(MIN_BLOCK_SIZE_LIMIT as u64));
         regrown.min(self.bytes.min(NO_COOLDOWN_BYTES) as u64) / (2 * submitters) as u64
@@ -95,11 +95,14 @@ mod tests {
         for outage in [1, 2, 1_000] {
             for failed in 1..=outage {
                 capacity.record_view_failure();
-                assert_eq!(capacity.bytes(), (MAX_BLOCK_BYTES >> failed.min(60)).max(MIN_BLOCK_SIZE_LIMIT));
+                assert_eq!(
+                    capacity.limit_bytes(),
+                    (MAX_BLOCK_BYTES >> failed.min(60)).max(MIN_BLOCK_SIZE_LIMIT)
+                );
             }
             let commits = (1..).find(|_| {
                 capacity.record_commit();
-                capacity.bytes() == MAX_BLOCK_BYTES
+                capacity.limit_bytes() == MAX_BLOCK_BYTES
             });
             let whole = MAX_BLOCK_BYTES / MIN_BLOCK_SIZE_LIMIT;
             assert!(
@@ -114,10 +117,13 @@ mod tests {
         let (mut leader, restarted) = (BlockSizeLimit::at_maximum(), BlockSizeLimit::at_maximum());
         (0..20).for_each(|_| leader.record_view_failure());
         for commits in 0..100 {
-            assert!(restarted.fair_share(4, Some(commits)) <= leader.bytes() as u64 / 8, "after {commits}");
+            assert!(
+                restarted.fair_share_bytes(4, Some(commits)) <= leader.limit_bytes() as u64 / 8,
+                "after {commits}"
+            );
             leader.record_commit();
         }
-        assert_eq!(restarted.fair_share(4, Some(100)), restarted.fair_share(4, None));
+        assert_eq!(restarted.fair_share_bytes(4, Some(100)), restarted.fair_share_bytes(4, None));
     }
 
     /// Simulates a command that is too large for the network and stays pending forever. Views fail whenever
@@ -128,9 +134,9 @@ mod tests {
         let too_large = MAX_BLOCK_BYTES / 3;
         let mut tried = Vec::new();
         for commit in 0..10_000_u32 {
-            if capacity.bytes() >= too_large {
+            if capacity.limit_bytes() >= too_large {
                 tried.push(commit);
-                while capacity.bytes() >= too_large {
+                while capacity.limit_bytes() >= too_large {
                     capacity.record_view_failure();
                 }
             }
@@ -156,11 +162,15 @@ mod tests {
         for round in 0..10_000 {
             capacity.record_view_failure();
             (0..9).for_each(|_| capacity.record_commit());
-            assert!(capacity.bytes() >= 18 * MIN_BLOCK_SIZE_LIMIT, "{} in round {round}", capacity.bytes());
+            assert!(
+                capacity.limit_bytes() >= 18 * MIN_BLOCK_SIZE_LIMIT,
+                "{} in round {round}",
+                capacity.limit_bytes()
+            );
         }
         let commits = (1..).find(|_| {
             capacity.record_commit();
-            capacity.bytes() == MAX_BLOCK_BYTES
+            capacity.limit_bytes() == MAX_BLOCK_BYTES
         });
         assert!(commits <= Some(MAX_COOLDOWN_COMMITS + 100), "{commits:?}");
     }

@@ -15,12 +15,12 @@ pub(crate) struct HashKey([u64; 2]);
 
 impl HashKey {
     pub(crate) fn from_secret_key(key: &SecretKey) -> Self {
-        Self(Digest::of_value(&("quorate hash tables", key.to_seed())).first_words())
+        Self(Digest::of_value(&("quorate hash tables", key.to_seed())).first_two_u64s())
     }
 
     #[expect(clippy::cast_possible_truncation, reason = "the product's halves are folded")]
     fn hash(self, digest: &Digest) -> u64 {
-        let [one, other] = digest.first_words();
+        let [one, other] = digest.first_two_u64s();
         let product = u128::from(one ^ self.0[0]) * u128::from(other ^ self.0[1]);
         (product >> 64) as u64 ^ product as u64
     }

@@ -11,7 +11,7 @@ use std::{
 
 use super::{
     digest_map::{DigestMap, HashKey},
-    recent_commands::{RecentCommands, Ticket},
+    recent_commands::{ArrivalNumber, RecentCommands},
 };
 use crate::{
     chain::{
@@ -32,7 +32,7 @@ const MIN_CHARGED_BYTES: usize = MAX_BLOCK_BYTES / MAX_BLOCK_COMMANDS;
 
 /// The number of bytes of committed commands that triggers a compaction. Compaction copies pending commands
 /// out of mostly committed batches, so that those batches can be freed.
-const MAX_RELEASED_BYTES: usize = MAX_PENDING_BYTES / 4;
+const COMPACTION_THRESHOLD_BYTES: usize = MAX_PENDING_BYTES / 4;
 
 /// The class of a command, which decides the mempool quota that it counts against. The application chooses
 /// the class at the submitting replica. Peers count every command that they receive from that replica as
@@ -96,7 +96,7 @@ struct SubmitterQueue {
 
 #[derive(Clone, Debug)]
 struct PendingCommand {
-    ticket: Ticket,
+    ticket: ArrivalNumber,
     class: CommandClass,
     bytes: usize,
     command: Command,
@@ -121,7 +121,7 @@ pub(crate) struct Mempool {
     /// in no queue is committed.
     recent: RecentCommands,
     /// For each pending command, the peers that have reported it as committed.
-    commit_reports: BTreeMap<Ticket, BTreeSet<ReplicaIndex>>,
+    commit_reports: BTreeMap<ArrivalNumber, BTreeSet<ReplicaIndex>>,
     /// The size in bytes of the commands removed since the mempool was last compacted. Their memory may still
     /// be allocated, because they share buffers with pending commands.
     released: usize,
@@ -175,13 +175,13 @@ impl Mempool {
     }
 
     /// Returns the arrival sequence number of each submitter's newest pending command.
-    pub(crate) fn newest_ticket_per_submitter(&self) -> impl Iterator<Item = (ReplicaIndex, Ticket)> {
+    pub(crate) fn newest_arrival_per_submitter(&self) -> impl Iterator<Item = (ReplicaIndex, ArrivalNumber)> {
         self.queues.iter().filter_map(|(submitter, queue)| Some((*submitter, queue.entries.back()?.ticket)))
     }
 
     /// Returns the total size of a submitter's pending commands up to arrival sequence number `through`. Each
     /// command counts as at least [`MIN_CHARGED_BYTES`].
-    pub(crate) fn charged_bytes_through(&self, submitter: ReplicaIndex, through: Ticket) -> u64 {
+    pub(crate) fn charged_bytes_through(&self, submitter: ReplicaIndex, through: ArrivalNumber) -> u64 {
         let entries = self.queues.get(&submitter).into_iter().flat_map(|queue| &queue.entries);
         entries
             .take_while(|entry| entry.ticket <= through)
@@ -189,8 +189,8 @@ impl Mempool {
             .sum()
     }
 
-    pub(crate) fn ticket(&self, command: &Command) -> Option<Ticket> {
-        self.recent.ticket(&command.digest())
+    pub(crate) fn arrival_number(&self, command: &Command) -> Option<ArrivalNumber> {
+        self.recent.arrival_number(&command.digest())
     }
 
     pub(crate) fn insert(
@@ -199,7 +199,7 @@ impl Mempool {
         share: CommandClass,
         command: Command,
     ) -> MempoolAdmission {
-        match self.recent.ticket(&command.digest()) {
+        match self.recent.arrival_number(&command.digest()) {
             Some(_) => MempoolAdmission::Known,
             None => self.push(submitter, share, command),
         }
@@ -223,7 +223,7 @@ impl Mempool {
         // Avoid cloning here. The atomic reference count would stall each command until the previous
         // command's table writes complete.
         for command in commands {
-            if let Some(ticket) = self.recent.ticket(&command.digest()) {
+            if let Some(ticket) = self.recent.arrival_number(&command.digest()) {
                 admissions.committed.extend(self.position_of(ticket).is_none().then(|| command.digest()));
             } else if !admissions.is_full {
                 admissions.is_full =
@@ -256,7 +256,7 @@ impl Mempool {
         }
     }
 
-    fn position_of(&self, ticket: Ticket) -> Option<QueuePosition> {
+    fn position_of(&self, ticket: ArrivalNumber) -> Option<QueuePosition> {
         self.queues.iter().find_map(|(submitter, queue)| {
             let index = queue.entries.binary_search_by_key(&ticket, |entry| entry.ticket).ok()?;
             Some(QueuePosition { submitter: *submitter, index })
@@ -272,7 +272,7 @@ impl Mempool {
                 .get(position.index)
                 .is_some_and(|it| it.command == *command)
         };
-        likely.filter(is_there).or_else(|| self.position_of(self.recent.ticket(&command.digest())?))
+        likely.filter(is_there).or_else(|| self.position_of(self.recent.arrival_number(&command.digest())?))
     }
 
     fn find_queue_positions<'a>(
@@ -292,7 +292,7 @@ impl Mempool {
     /// Records a peer's report that a command is committed. A pending command is removed once `enough` peers
     /// have reported it.
     pub(crate) fn record_commit_report(&mut self, digest: Digest, by: ReplicaIndex, enough: usize) {
-        let Some(ticket) = self.recent.ticket(&digest) else { return };
+        let Some(ticket) = self.recent.arrival_number(&digest) else { return };
         let Some(position) = self.position_of(ticket) else { return };
         let reporters = self.commit_reports.entry(ticket).or_default();
         reporters.insert(by);
@@ -328,7 +328,7 @@ impl Mempool {
     }
 
     fn record_commits_and_compact(&mut self, blocks: u64, commands: usize) {
-        if self.released > MAX_RELEASED_BYTES {
+        if self.released > COMPACTION_THRESHOLD_BYTES {
             self.released = 0;
             for SubmitterQueue { entries, .. } in self.queues.values_mut() {
                 let mut commands: Vec<_> = entries.iter().map(|entry| entry.command.clone()).collect();
@@ -457,14 +457,14 @@ mod tests {
     use crate::{
         chain::{block::Payload, command::Command},
         limits::{
-            MAX_BLOCK_BYTES, MAX_COMMAND_BYTES, MAX_GOSSIP_BYTES, MAX_GOSSIP_COMMANDS, MAX_ORDINARY_BYTES,
-            MAX_ORDINARY_COMMANDS, MAX_PENDING_COMMANDS, MAX_URGENT_COMMANDS, MIN_BLOCK_SIZE_LIMIT,
-            REMEMBERED_BLOCKS,
+            DEDUP_WINDOW_BLOCKS, MAX_BLOCK_BYTES, MAX_COMMAND_BYTES, MAX_GOSSIP_BYTES, MAX_GOSSIP_COMMANDS,
+            MAX_ORDINARY_BYTES, MAX_ORDINARY_COMMANDS, MAX_PENDING_COMMANDS, MAX_URGENT_COMMANDS,
+            MIN_BLOCK_SIZE_LIMIT,
         },
     };
     use quorate_types::ReplicaIndex;
 
-    const ME: ReplicaIndex = ReplicaIndex::new(0);
+    const LOCAL_REPLICA: ReplicaIndex = ReplicaIndex::new(0);
 
     fn command(name: &str, bytes: usize) -> Command {
         Command::new(name.as_bytes().to_vec(), vec![0; bytes]).expect("the command is within the size limit")
@@ -474,7 +474,9 @@ mod tests {
     fn submit_until_full(pending: &mut Mempool, share: CommandClass, bytes: usize) -> usize {
         let named = |number| command(&format!("{share:?} {number}"), bytes);
         (0..)
-            .take_while(|number| pending.insert(ME, share, named(*number)) == MempoolAdmission::Waits)
+            .take_while(|number| {
+                pending.insert(LOCAL_REPLICA, share, named(*number)) == MempoolAdmission::Waits
+            })
             .count()
     }
 
@@ -487,7 +489,7 @@ mod tests {
             assert!(submit_until_full(&mut pending, CommandClass::Urgent, bytes) > 8, "a flood of {of_what}");
             let report = command("report", MAX_COMMAND_BYTES / 2);
             assert_eq!(
-                pending.insert(ME, CommandClass::Own, report),
+                pending.insert(LOCAL_REPLICA, CommandClass::Own, report),
                 MempoolAdmission::Waits,
                 "a flood of {of_what}"
             );
@@ -501,15 +503,18 @@ mod tests {
     fn committing_a_command_frees_its_quota() {
         let mut pending = Mempool::new(HashKey::default());
         let first = command("first", 0);
-        assert_eq!(pending.insert(ME, CommandClass::Ordinary, first.clone()), MempoolAdmission::Waits);
+        assert_eq!(
+            pending.insert(LOCAL_REPLICA, CommandClass::Ordinary, first.clone()),
+            MempoolAdmission::Waits
+        );
         let others = submit_until_full(&mut pending, CommandClass::Ordinary, 0);
         pending.commit_block(&Payload::new(vec![first]));
         assert_eq!(
-            pending.insert(ME, CommandClass::Ordinary, command("one more", 0)),
+            pending.insert(LOCAL_REPLICA, CommandClass::Ordinary, command("one more", 0)),
             MempoolAdmission::Waits
         );
         assert_eq!(
-            pending.insert(ME, CommandClass::Ordinary, command("too many", 0)),
+            pending.insert(LOCAL_REPLICA, CommandClass::Ordinary, command("too many", 0)),
             MempoolAdmission::Full
         );
         assert_eq!(pending.len(), others + 1);
@@ -607,10 +612,10 @@ mod tests {
     fn committed_commands_are_not_requeued_and_reports_of_unknown_commands_are_dropped() {
         let mut pending = Mempool::new(HashKey::default());
         let first = command("first", 10);
-        assert_eq!(pending.insert(ME, CommandClass::Own, first.clone()), MempoolAdmission::Waits);
+        assert_eq!(pending.insert(LOCAL_REPLICA, CommandClass::Own, first.clone()), MempoolAdmission::Waits);
         pending.commit_block(&Payload::new(vec![first.clone()]));
         assert_eq!(pending.insert(ReplicaIndex::new(1), CommandClass::Own, first), MempoolAdmission::Known);
-        pending.record_commit_report(command("unknown", 10).digest(), ME, 2);
+        pending.record_commit_report(command("unknown", 10).digest(), LOCAL_REPLICA, 2);
         assert!(pending.commit_reports.is_empty());
     }
 
@@ -622,12 +627,12 @@ mod tests {
         let block =
             |indices: &[usize]| Payload::new(indices.iter().map(|index| all[*index].clone()).collect());
         let (first, second) = (block(&[2, 3, 1, 6, 7, 7]), block(&[11, 5]));
-        pending.insert_block(ME, &first);
+        pending.insert_block(LOCAL_REPLICA, &first);
         assert_eq!(pending.len(), 12, "the commands are already pending");
         assert_eq!(pending.next_payload(&[&second, &first], MAX_BLOCK_BYTES), block(&[0, 4, 8, 9, 10]));
         pending.commit_block(&first);
-        pending.insert_block(ME, &first);
-        assert_eq!(pending.oldest_commands_to_gossip(Some(ME)), block(&[0, 4, 5]).commands());
+        pending.insert_block(LOCAL_REPLICA, &first);
+        assert_eq!(pending.oldest_commands_to_gossip(Some(LOCAL_REPLICA)), block(&[0, 4, 5]).commands());
         assert_eq!(pending.len(), 7);
     }
 
@@ -635,13 +640,13 @@ mod tests {
     fn a_long_pending_command_is_deduplicated_before_and_after_its_commit() {
         let mut pending = Mempool::new(HashKey::default());
         let [old, unseen, new] = ["old", "unseen", "new"].map(|name| command(name, 1));
-        assert_eq!(pending.insert(ME, CommandClass::Own, old.clone()), MempoolAdmission::Waits);
-        (0..3 * REMEMBERED_BLOCKS).for_each(|_| pending.commit_block(&Payload::default()));
-        assert_eq!(pending.insert_batch(ME, vec![old.clone()]), BatchAdmission::default());
+        assert_eq!(pending.insert(LOCAL_REPLICA, CommandClass::Own, old.clone()), MempoolAdmission::Waits);
+        (0..3 * DEDUP_WINDOW_BLOCKS).for_each(|_| pending.commit_block(&Payload::default()));
+        assert_eq!(pending.insert_batch(LOCAL_REPLICA, vec![old.clone()]), BatchAdmission::default());
         pending.commit_block(&Payload::new(vec![unseen.clone(), old.clone()]));
-        (0..REMEMBERED_BLOCKS).for_each(|_| pending.commit_block(&Payload::default()));
+        (0..DEDUP_WINDOW_BLOCKS).for_each(|_| pending.commit_block(&Payload::default()));
         let committed = vec![old.digest(), unseen.digest()];
-        let admissions = pending.insert_batch(ME, vec![new.clone(), old, new.clone(), unseen]);
+        let admissions = pending.insert_batch(LOCAL_REPLICA, vec![new.clone(), old, new.clone(), unseen]);
         assert_eq!(admissions, BatchAdmission { new: 1, committed, is_full: false });
         assert_eq!(pending.oldest_commands_to_gossip(None), [new]);
     }
@@ -652,17 +657,23 @@ mod tests {
         submit(&mut pending, 0, MAX_PENDING_COMMANDS - 1, 0);
         let batch =
             Command::new_batch(&[("taken", vec![1]), ("refused", vec![2; 100_000])]).expect("small enough");
-        let admissions = pending.insert_batch(ME, batch.clone());
+        let admissions = pending.insert_batch(LOCAL_REPLICA, batch.clone());
         assert_eq!((admissions.new, admissions.is_full), (1, true));
-        let kept = pending.newest_commands(ME, 1).remove(0);
+        let kept = pending.newest_commands(LOCAL_REPLICA, 1).remove(0);
         assert!(kept == batch[0] && !std::ptr::eq(kept.body(), batch[0].body()));
     }
 
     #[test]
     fn duplicates_are_detected_across_classes() {
         let mut pending = Mempool::new(HashKey::default());
-        assert_eq!(pending.insert(ME, CommandClass::Ordinary, command("one", 1)), MempoolAdmission::Waits);
-        assert_eq!(pending.insert(ME, CommandClass::Own, command("one", 1)), MempoolAdmission::Known);
+        assert_eq!(
+            pending.insert(LOCAL_REPLICA, CommandClass::Ordinary, command("one", 1)),
+            MempoolAdmission::Waits
+        );
+        assert_eq!(
+            pending.insert(LOCAL_REPLICA, CommandClass::Own, command("one", 1)),
+            MempoolAdmission::Known
+        );
         assert_eq!(pending.len(), 1);
     }
 

@@ -5,19 +5,19 @@
 //! generations after its commit.
 
 use super::digest_map::{DigestMap, HashKey};
-use crate::limits::{REMEMBERED_BLOCKS, REMEMBERED_COMMANDS};
+use crate::limits::{DEDUP_WINDOW_BLOCKS, DEDUP_WINDOW_COMMANDS};
 use quorate_types::Digest;
 
 /// A sequence number assigned to each command on arrival.
-pub(crate) type Ticket = u64;
+pub(crate) type ArrivalNumber = u64;
 
-/// A set of recent commands, kept in two generations. A generation ends after [`REMEMBERED_BLOCKS`] committed
-/// blocks or [`REMEMBERED_COMMANDS`] committed commands, whichever comes first.
+/// A set of recent commands, kept in two generations. A generation ends after [`DEDUP_WINDOW_BLOCKS`]
+/// committed blocks or [`DEDUP_WINDOW_COMMANDS`] committed commands, whichever comes first.
 #[derive(Clone, Debug)]
 pub(crate) struct RecentCommands {
-    young: DigestMap<Ticket>,
-    old: DigestMap<Ticket>,
-    next: Ticket,
+    young: DigestMap<ArrivalNumber>,
+    old: DigestMap<ArrivalNumber>,
+    next: ArrivalNumber,
     /// The number of blocks committed since the current generation of this cache started. `commands` counts
     /// the commands in those blocks.
     blocks: u64,
@@ -33,12 +33,12 @@ impl RecentCommands {
         self.young.key()
     }
 
-    pub(crate) fn ticket(&self, digest: &Digest) -> Option<Ticket> {
+    pub(crate) fn arrival_number(&self, digest: &Digest) -> Option<ArrivalNumber> {
         self.young.get(digest).or_else(|| self.old.get(digest)).copied()
     }
 
     /// Records a command that is not yet pending, and returns its arrival sequence number.
-    pub(crate) fn insert(&mut self, digest: Digest) -> Ticket {
+    pub(crate) fn insert(&mut self, digest: Digest) -> ArrivalNumber {
         self.next += 1;
         self.young.insert(digest, self.next);
         self.next
@@ -50,11 +50,11 @@ impl RecentCommands {
         &mut self,
         blocks: u64,
         commands: usize,
-        waiting: impl Iterator<Item = (Digest, Ticket)>,
+        waiting: impl Iterator<Item = (Digest, ArrivalNumber)>,
     ) {
         self.blocks += blocks;
         self.commands += commands;
-        if self.blocks >= REMEMBERED_BLOCKS || self.commands >= REMEMBERED_COMMANDS {
+        if self.blocks >= DEDUP_WINDOW_BLOCKS || self.commands >= DEDUP_WINDOW_COMMANDS {
             std::mem::swap(&mut self.young, &mut self.old);
             self.young.clear();
             waiting.for_each(|(digest, ticket)| self.young.insert(digest, ticket));
@@ -65,20 +65,20 @@ impl RecentCommands {
 
 #[cfg(test)]
 mod tests {
-    use super::{HashKey, REMEMBERED_BLOCKS, REMEMBERED_COMMANDS, RecentCommands};
+    use super::{DEDUP_WINDOW_BLOCKS, DEDUP_WINDOW_COMMANDS, HashKey, RecentCommands};
     use quorate_types::Digest;
 
     #[test]
     fn commands_are_remembered_while_pending_and_for_one_to_two_generations() {
         let mut remembered = RecentCommands::new(HashKey::default());
         let waits = (Digest::ZERO, remembered.insert(Digest::ZERO));
-        for block in 0..3 * REMEMBERED_BLOCKS {
+        for block in 0..3 * DEDUP_WINDOW_BLOCKS {
             remembered.insert(Digest::of_value(&block));
             remembered.record_commits(1, 1, [waits].into_iter());
-            let has = |block: u64| remembered.ticket(&Digest::of_value(&block)).is_some();
-            assert!(has((block + 1).saturating_sub(REMEMBERED_BLOCKS)));
-            assert!(!(block + 1).checked_sub(2 * REMEMBERED_BLOCKS).is_some_and(has));
-            assert_eq!(remembered.ticket(&waits.0), Some(waits.1));
+            let has = |block: u64| remembered.arrival_number(&Digest::of_value(&block)).is_some();
+            assert!(has((block + 1).saturating_sub(DEDUP_WINDOW_BLOCKS)));
+            assert!(!(block + 1).checked_sub(2 * DEDUP_WINDOW_BLOCKS).is_some_and(has));
+            assert_eq!(remembered.arrival_number(&waits.0), Some(waits.1));
         }
     }
 
@@ -86,11 +86,11 @@ mod tests {
     fn the_cache_rotates_early_when_too_many_commands_commit() {
         let mut remembered = RecentCommands::new(HashKey::default());
         let digest = |number: usize| Digest::of_value(&(number as u64));
-        for number in 0..2 * REMEMBERED_COMMANDS {
+        for number in 0..2 * DEDUP_WINDOW_COMMANDS {
             remembered.insert(digest(number));
             remembered.record_commits(0, 1, std::iter::empty());
         }
-        assert_eq!(remembered.ticket(&digest(REMEMBERED_COMMANDS - 1)), None);
-        assert!(remembered.ticket(&digest(REMEMBERED_COMMANDS)).is_some());
+        assert_eq!(remembered.arrival_number(&digest(DEDUP_WINDOW_COMMANDS - 1)), None);
+        assert!(remembered.arrival_number(&digest(DEDUP_WINDOW_COMMANDS)).is_some());
     }
 }

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use super::{
     fairness::FairnessMonitor,
     message::{NewView, PbftMessage, PbftStatus, PreparedBlock, ViewChange},
-    suspicion_table::Suspicions,
+    suspicion_table::SuspicionTable,
     timers::ProgressTimers,
 };
 use crate::{
@@ -54,7 +54,7 @@ pub(crate) struct Pbft {
     pub(super) view_changes: BTreeMap<ReplicaIndex, Verified<ViewChange>>,
     pub(super) timers: ProgressTimers,
     pub(super) fairness: FairnessMonitor,
-    pub(super) suspicions: Suspicions,
+    pub(super) suspicions: SuspicionTable,
 }
 
 impl Pbft {
@@ -75,7 +75,7 @@ impl Pbft {
             view_changes: BTreeMap::new(),
             timers: ProgressTimers::new(size, config.times),
             fairness: FairnessMonitor::default(),
-            suspicions: Suspicions::new(config.times),
+            suspicions: SuspicionTable::new(config.times),
         }
     }
 
@@ -92,7 +92,7 @@ impl Machine<Pbft> {
     }
 
     /// Returns the consensus slot (a view and a height) for `height` in the current view.
-    pub(super) const fn slot(&self, height: Height) -> Slot {
+    pub(super) const fn slot_at_height(&self, height: Height) -> Slot {
         Slot { view: self.protocol.view, height }
     }
 
@@ -110,7 +110,7 @@ impl Machine<Pbft> {
         spoken: impl IntoIterator<Item = SlotStatement>,
         checked: SignatureVerified,
     ) {
-        let current = self.slot(self.tree.committed_height());
+        let current = self.slot_at_height(self.tree.committed_height());
         self.check_for_equivocation(current, spoken, checked);
     }
 
@@ -234,7 +234,7 @@ impl Agreement for Machine<Pbft> {
         &mut self,
         qc: &QuorumCertificate,
     ) -> Result<Verified<QuorumCertificate>, ConsensusVerifyError> {
-        if qc.same_statement(self.protocol.high_qc.get()) {
+        if qc.certifies_same_block(self.protocol.high_qc.get()) {
             return Ok(self.protocol.high_qc.clone());
         }
         let verified = qc.clone().verify(&self.committee)?;

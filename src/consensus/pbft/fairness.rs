@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::mempool::{pending::Mempool, recent_commands::Ticket};
+use crate::mempool::{pending::Mempool, recent_commands::ArrivalNumber};
 use quorate_types::{Height, Millis, ReplicaIndex};
 
 #[derive(Clone, Debug, Default)]
@@ -22,7 +22,7 @@ pub(super) struct FairnessMonitor {
 #[derive(Clone, Copy, Debug)]
 struct BacklogWatch {
     /// The arrival sequence number of the newest command in the monitored backlog.
-    through: Ticket,
+    through: ArrivalNumber,
     /// The committed height at which the primary last ordered a fair share of this submitter's pending
     /// commands. `weight` is the size in bytes of the monitored commands that were still pending then, with
     /// each counted as at least `MIN_CHARGED_BYTES`.
@@ -40,10 +40,10 @@ struct ForwardedCommands {
     at: Millis,
     /// The arrival sequence number of the newest command in the first message that was forwarded to the
     /// primary.
-    through: Ticket,
+    through: ArrivalNumber,
     /// The arrival sequence number of this replica's own newest command when it first forwarded the
     /// submitter's commands. The primary queues the forwarded commands behind that command.
-    behind: Option<Ticket>,
+    behind: Option<ArrivalNumber>,
     /// When this replica first saw that its own commands, which the primary had queued ahead of the forwarded
     /// ones, were committed. From then on, the primary has no reason to delay the forwarded commands.
     due_since: Option<Millis>,
@@ -64,7 +64,7 @@ impl FairnessMonitor {
         now: Millis,
     ) -> Option<Millis> {
         let before = std::mem::take(&mut self.watches);
-        for (submitter, newest) in pending.newest_ticket_per_submitter() {
+        for (submitter, newest) in pending.newest_arrival_per_submitter() {
             let waiting = |through| pending.charged_bytes_through(submitter, through);
             let fresh = |through| BacklogWatch {
                 through,
@@ -125,8 +125,8 @@ impl FairnessMonitor {
     pub(super) fn record_forwarded(
         &mut self,
         submitter: ReplicaIndex,
-        through: Ticket,
-        behind: Option<Ticket>,
+        through: ArrivalNumber,
+        behind: Option<ArrivalNumber>,
         at: Millis,
     ) {
         if let Some(watch) = self.watches.get_mut(&submitter) {
@@ -141,8 +141,8 @@ mod tests {
     use super::{FairnessMonitor, Height, Mempool, Millis, ReplicaIndex};
     use crate::{Command, Payload, mempool::digest_map::HashKey};
 
-    const ME: ReplicaIndex = ReplicaIndex::new(0);
-    const OTHER: ReplicaIndex = ReplicaIndex::new(2);
+    const LOCAL_REPLICA: ReplicaIndex = ReplicaIndex::new(0);
+    const OTHER_REPLICA: ReplicaIndex = ReplicaIndex::new(2);
     const FAIR_SHARE_BYTES: u64 = 20_000;
 
     fn submit(pending: &mut Mempool, submitter: ReplicaIndex, numbers: std::ops::Range<u8>) -> Vec<Command> {
@@ -161,13 +161,19 @@ mod tests {
         height: u64,
     ) -> Option<Millis> {
         pending.commit_block(&Payload::new(commands.to_vec()));
-        fairness.check_backlogs(ME, pending, Height::new(height), FAIR_SHARE_BYTES, Millis::from_secs(height))
+        fairness.check_backlogs(
+            LOCAL_REPLICA,
+            pending,
+            Height::new(height),
+            FAIR_SHARE_BYTES,
+            Millis::from_secs(height),
+        )
     }
 
     #[test]
     fn the_primary_is_blamed_for_a_backlog_only_if_the_backlog_gets_less_than_a_fair_share() {
         let (mut fairness, mut pending) = (FairnessMonitor::default(), Mempool::new(HashKey::default()));
-        let backlog = submit(&mut pending, OTHER, 0..50);
+        let backlog = submit(&mut pending, OTHER_REPLICA, 0..50);
         for (height, block) in (0..).zip(backlog.chunks(2).take(10)) {
             commit(&mut fairness, &mut pending, block, height);
             assert_eq!(
@@ -176,24 +182,30 @@ mod tests {
                 "an overloaded but honest primary is not blamed, at height {height}"
             );
         }
-        let junk = submit(&mut pending, OTHER, 100..110);
+        let junk = submit(&mut pending, OTHER_REPLICA, 100..110);
         commit(&mut fairness, &mut pending, &[&backlog[20..21], &junk].concat(), 10);
-        assert_eq!(fairness.next_to_forward(None), Some(OTHER));
+        assert_eq!(fairness.next_to_forward(None), Some(OTHER_REPLICA));
     }
 
     #[test]
     fn the_timer_for_forwarded_commands_starts_when_the_forwarders_own_commands_commit() {
         let (mut fairness, mut pending) = (FairnessMonitor::default(), Mempool::new(HashKey::default()));
-        let (held, own) = (submit(&mut pending, OTHER, 0..1), submit(&mut pending, ME, 1..9));
+        let (held, own) =
+            (submit(&mut pending, OTHER_REPLICA, 0..1), submit(&mut pending, LOCAL_REPLICA, 1..9));
         commit(&mut fairness, &mut pending, &own[..2], 0);
         commit(&mut fairness, &mut pending, &own[2..4], 1);
-        let through = pending.ticket(&held[0]).expect("the command is pending");
-        fairness.record_forwarded(OTHER, through, pending.ticket(&own[7]), Millis::from_secs(1));
+        let through = pending.arrival_number(&held[0]).expect("the command is pending");
+        fairness.record_forwarded(
+            OTHER_REPLICA,
+            through,
+            pending.arrival_number(&own[7]),
+            Millis::from_secs(1),
+        );
         assert_eq!(fairness.next_to_forward(Some(Millis::ZERO)), None);
         assert_eq!(commit(&mut fairness, &mut pending, &own[4..6], 2), None);
-        assert!(fairness.is_queued_behind_own_commands(OTHER));
+        assert!(fairness.is_queued_behind_own_commands(OTHER_REPLICA));
         assert_eq!(commit(&mut fairness, &mut pending, &own[6..], 3), Some(Millis::from_secs(3)));
-        assert!(!fairness.is_queued_behind_own_commands(OTHER));
+        assert!(!fairness.is_queued_behind_own_commands(OTHER_REPLICA));
         assert_eq!(commit(&mut fairness, &mut pending, &held, 4), None);
     }
 
@@ -202,13 +214,13 @@ mod tests {
         let (mut fairness, mut pending) = (FairnessMonitor::default(), Mempool::new(HashKey::default()));
         let primary = ReplicaIndex::new(1);
         let junk = submit(&mut pending, primary, 0..9);
-        submit(&mut pending, OTHER, 10..20);
+        submit(&mut pending, OTHER_REPLICA, 10..20);
         commit(&mut fairness, &mut pending, &junk[..1], 0);
         commit(&mut fairness, &mut pending, &junk[1..2], 1);
         assert_eq!(fairness.next_to_forward(None), Some(primary));
-        let through = pending.ticket(&junk[2]).expect("the command is pending");
+        let through = pending.arrival_number(&junk[2]).expect("the command is pending");
         fairness.record_forwarded(primary, through, None, Millis::from_secs(1));
         commit(&mut fairness, &mut pending, &junk[2..3], 2);
-        assert_eq!(fairness.next_to_forward(None), Some(OTHER));
+        assert_eq!(fairness.next_to_forward(None), Some(OTHER_REPLICA));
     }
 }

@@ -37,7 +37,12 @@ impl Machine<Pbft> {
             PbftMessage::Status(status) => self.handle_status(now, from, status),
             PbftMessage::Wanted(block) => {
                 if let Some(block) = self.tree.get(block).map(Arc::clone)
-                    && self.rate_limiter.admit(now, from, ResponseKind::Blocks, block.size_bytes())
+                    && self.rate_limiter.try_admit_response(
+                        now,
+                        from,
+                        ResponseKind::Blocks,
+                        block.size_bytes(),
+                    )
                 {
                     let message = Message::Pbft(PbftMessage::Block(block));
                     self.outputs.push_back(Output::Send { to: from, message });
@@ -139,7 +144,7 @@ impl Machine<Pbft> {
         }
         self.record_statements([SlotStatement::from_vote(kind, &vote)], SignatureVerified::Yes);
         let votes = if is_prepare { &mut self.protocol.prepares } else { &mut self.protocol.commits };
-        match votes.count(Verified::new_unchecked(vote)) {
+        match votes.add_vote(Verified::new_unchecked(vote)) {
             TallyOutcome::Added | TallyOutcome::Duplicate => Ok(()),
             TallyOutcome::Contradiction => Err(InputRejection::SecondVote),
         }

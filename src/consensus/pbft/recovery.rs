@@ -26,7 +26,7 @@ impl Machine<Pbft> {
             }
             PbftRecord::ViewChange(change) => {
                 self.check_own_signer(change.sender)?;
-                self.signer.recover(StatementKind::ViewChange, Slot::view(change.view));
+                self.signer.recover_signed_slot(StatementKind::ViewChange, Slot::for_view(change.view));
                 if change.view > self.protocol.target_view() {
                     self.protocol.view_changes.insert(self.me, Verified::new_unchecked(change.clone()));
                     self.protocol.last_view_change = Some(change);
@@ -58,7 +58,7 @@ impl Machine<Pbft> {
 
     fn recover_vote(&mut self, kind: StatementKind, vote: Vote) -> Result<(), RecoveryError> {
         self.check_own_signer(vote.voter)?;
-        self.signer.recover(kind, Slot::for_statement(kind, vote.view, vote.height));
+        self.signer.recover_signed_slot(kind, Slot::for_statement(kind, vote.view, vote.height));
         if vote.view != self.protocol.view || vote.height <= self.tree.committed_height() {
             return Ok(());
         }
@@ -70,7 +70,7 @@ impl Machine<Pbft> {
         };
         self.protocol.proposals.insert(vote.height, Arc::clone(block));
         let votes = if is_prepare { &mut self.protocol.prepares } else { &mut self.protocol.commits };
-        votes.count(Verified::new_unchecked(vote));
+        votes.add_vote(Verified::new_unchecked(vote));
         Ok(())
     }
 
@@ -78,8 +78,9 @@ impl Machine<Pbft> {
     /// (rule CONS-K3).
     pub(super) fn safety_state(&self) -> PbftSafety {
         let Pbft { new_view, last_view_change, proposals, prepares, commits, prepared, .. } = &self.protocol;
-        let own =
-            |votes: &VoteCollector, height: &Height| votes.vote_of(self.slot(*height), self.me).cloned();
+        let own = |votes: &VoteCollector, height: &Height| {
+            votes.find_vote(self.slot_at_height(*height), self.me).cloned()
+        };
         let began = new_view.iter().cloned().map(PbftRecord::NewView);
         let suspected = self.protocol.suspicions.certificate.iter().cloned().map(PbftRecord::Suspected);
         let asked = suspected.chain(last_view_change.iter().cloned().map(PbftRecord::ViewChange));

@@ -58,7 +58,7 @@ impl Machine<Pbft> {
         }
         let newest = self.protocol.proposals.last_key_value().map_or(committed, |(height, _)| *height);
         let height = newest.next();
-        if self.signer.last_signed_slot(StatementKind::Prepare) >= self.slot(height) {
+        if self.signer.last_signed_slot(StatementKind::Prepare) >= self.slot_at_height(height) {
             return false;
         }
         let block = match self.protocol.reproposal {
@@ -103,9 +103,9 @@ impl Machine<Pbft> {
         self.outputs.push_back(Output::Persist(ConsensusRecord::Pbft(record(vote.clone()))));
         let counted = Verified::new_unchecked(vote.clone());
         if kind == StatementKind::Prepare {
-            self.protocol.prepares.count(counted);
+            self.protocol.prepares.add_vote(counted);
         } else {
-            self.protocol.commits.count(counted);
+            self.protocol.commits.add_vote(counted);
         }
         vote
     }
@@ -114,7 +114,8 @@ impl Machine<Pbft> {
     /// `None` if that block does not extend the block at the height below.
     fn next_block_to_vote_for(&self, kind: StatementKind) -> Option<Arc<Block>> {
         let (newest, decided) = (self.signer.last_signed_slot(kind), self.protocol.high_qc.get().height);
-        let is_open = |block: &&Arc<Block>| newest < self.slot(block.height()) && block.height() > decided;
+        let is_open =
+            |block: &&Arc<Block>| newest < self.slot_at_height(block.height()) && block.height() > decided;
         let block = self.protocol.proposals.values().find(is_open).filter(|_| self.may_vote())?;
         let link = self.parent_reference_at(block.height().previous()?)?;
         (block.justify() == &link).then(|| Arc::clone(block))
@@ -134,7 +135,7 @@ impl Machine<Pbft> {
         let next = self.tree.committed_height().next();
         let block = self.next_block_to_vote_for(StatementKind::Commit).filter(|block| block.height() == next);
         let Some(block) = block else { return false };
-        let certificate = self.protocol.prepares.certificate(self.slot(block.height()));
+        let certificate = self.protocol.prepares.certificate(self.slot_at_height(block.height()));
         let Some(certificate) = certificate.filter(|certificate| certificate.get().block == block.id())
         else {
             return false;
@@ -155,8 +156,9 @@ impl Machine<Pbft> {
         let committed = self.tree.committed_height().number();
         let open = (committed + 1..=committed.saturating_add(2 * PBFT_WINDOW)).map(Height::new);
         let undecided = open.filter(|height| !self.protocol.decided.contains_key(height));
-        let decided =
-            undecided.into_iter().find_map(|height| self.protocol.commits.certificate(self.slot(height)));
+        let decided = undecided
+            .into_iter()
+            .find_map(|height| self.protocol.commits.certificate(self.slot_at_height(height)));
         let Some(qc) = decided else { return false };
         self.apply_qc(&qc);
         true
@@ -196,8 +198,8 @@ impl Machine<Pbft> {
 
     /// Returns the messages that this replica has sent for a proposal in the current view.
     pub(super) fn own_messages_for(&self, block: &Arc<Block>) -> Vec<PbftMessage> {
-        let slot = self.slot(block.height());
-        let own = |votes: &VoteCollector| votes.vote_of(slot, self.me).cloned();
+        let slot = self.slot_at_height(block.height());
+        let own = |votes: &VoteCollector| votes.find_vote(slot, self.me).cloned();
         let prepare = own(&self.protocol.prepares).map(|prepare| {
             if self.primary(slot.view) == self.me {
                 PbftMessage::PrePrepare(PrePrepare { block: Arc::clone(block), prepare })

@@ -68,8 +68,10 @@ impl Machine<Pbft> {
             suspicions.signatures_for(view, now).iter().filter(|(signer, _)| *signer != self.me).count();
         // A replica that only joins the others may have no timer running, so it repeats its suspicion when
         // they repeat theirs.
-        let is_due = suspicions.sent_at(self.me, view).is_none_or(|at| at.plus(timers.base_timeout()) <= now);
-        if others >= self.committee.size().one_honest() && is_due {
+        let is_due = suspicions
+            .last_suspicion_time(self.me, view)
+            .is_none_or(|at| at.plus(timers.base_timeout()) <= now);
+        if others >= self.committee.size().weak_quorum() && is_due {
             self.broadcast_suspicion(now, view);
         }
         self.change_view_if_quorum_suspects(now, view);

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::message::{Suspicion, SuspicionCertificate};
-use crate::machine::ViewTimes;
+use crate::machine::ViewTimeouts;
 use quorate_types::{Millis, ReplicaIndex, Signature, View};
 
 /// How long a non-binding view change request stays valid, in multiples of the maximum view timeout. Its
@@ -18,7 +18,7 @@ const LIFETIME_IN_MAX_TIMEOUTS: u64 = 2;
 const LIFETIME_IN_BASE_TIMEOUTS: u64 = 8;
 
 #[derive(Clone, Debug)]
-pub(super) struct Suspicions {
+pub(super) struct SuspicionTable {
     /// Whether the committee uses suspicions (non-binding view change requests). Replicas of earlier releases
     /// cannot decode them.
     pub(super) is_enabled: bool,
@@ -30,8 +30,8 @@ pub(super) struct Suspicions {
     pub(super) certificate: Option<SuspicionCertificate>,
 }
 
-impl Suspicions {
-    pub(super) fn new(times: ViewTimes) -> Self {
+impl SuspicionTable {
+    pub(super) fn new(times: ViewTimeouts) -> Self {
         Self {
             is_enabled: false,
             newest: BTreeMap::new(),
@@ -51,7 +51,7 @@ impl Suspicions {
     }
 
     /// Returns when a replica last sent a suspicion (a non-binding request) for this view.
-    pub(super) fn sent_at(&self, sender: ReplicaIndex, view: View) -> Option<Millis> {
+    pub(super) fn last_suspicion_time(&self, sender: ReplicaIndex, view: View) -> Option<Millis> {
         self.newest.get(&sender).filter(|(suspicion, _)| suspicion.view == view).map(|(_, at)| *at)
     }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::machine::{TimerAdjustment, ViewTimes};
+use crate::machine::{TimerAdjustment, ViewTimeouts};
 use quorate_types::{CommitteeSize, Digest, Millis, ReplicaIndex, View};
 
 /// How many times per view timeout a replica checks for new commits, and resends its messages if there are
@@ -21,7 +21,7 @@ const MAX_COMMAND_WAIT_TIMEOUTS: u64 = 4;
 #[derive(Clone, Debug)]
 pub(super) struct ProgressTimers {
     size: CommitteeSize,
-    times: ViewTimes,
+    times: ViewTimeouts,
     timer_adjustment: TimerAdjustment,
     /// The view of the most recent commit.
     last_commit: View,
@@ -46,7 +46,7 @@ pub(super) struct ProgressCheck {
 }
 
 impl ProgressTimers {
-    pub(super) fn new(size: CommitteeSize, times: ViewTimes) -> Self {
+    pub(super) fn new(size: CommitteeSize, times: ViewTimeouts) -> Self {
         Self {
             size,
             times,
@@ -61,7 +61,7 @@ impl ProgressTimers {
 
     /// Returns the timeout of `view`.
     fn view_timeout(&self, view: View) -> Millis {
-        let times = ViewTimes { base: self.base_timeout(), ..self.times };
+        let times = ViewTimeouts { base: self.base_timeout(), ..self.times };
         let grown =
             times.timeout_after_failures(view.number().saturating_sub(self.last_commit.number().max(1)));
         self.timer_adjustment.timeout_for_leader(self.size.leader(view), grown) // CONS-O4
@@ -160,13 +160,16 @@ fn progress_check_interval(duration: Millis) -> Millis {
 #[cfg(test)]
 mod tests {
     use super::{ProgressCheck, ProgressTimers};
-    use crate::ViewTimes;
+    use crate::ViewTimeouts;
     use quorate_types::{CommitteeSize, Digest, Millis, ReplicaIndex, View};
 
     const VIEW: View = View::new(1);
 
     fn new_timers() -> ProgressTimers {
-        ProgressTimers::new(CommitteeSize::new(4).expect("4 is a valid committee size"), ViewTimes::default())
+        ProgressTimers::new(
+            CommitteeSize::new(4).expect("4 is a valid committee size"),
+            ViewTimeouts::default(),
+        )
     }
 
     fn run_next_check(patience: &mut ProgressTimers, oldest: &[(u16, &str)]) -> ProgressCheck {

@@ -32,7 +32,7 @@ impl Machine<Pbft> {
         let target = self.protocol.target_view();
         let asked = self.protocol.view_changes.values().filter(|change| change.get().view >= target).count();
         if target == self.protocol.view || asked >= self.committee.size().quorum() {
-            let is_repeated = self.protocol.suspicions.sent_at(self.me, target.next()).is_some();
+            let is_repeated = self.protocol.suspicions.last_suspicion_time(self.me, target.next()).is_some();
             if self.protocol.timers.has_max_timeout(target) && !is_repeated {
                 self.block_size_limit.record_view_failure();
             }
@@ -60,7 +60,7 @@ impl Machine<Pbft> {
             return false;
         }
         let commits = self.protocol.started_above.map(|start| height.number().saturating_sub(start.number()));
-        let share = self.block_size_limit.fair_share(self.committee.size().replicas(), commits);
+        let share = self.block_size_limit.fair_share_bytes(self.committee.size().replicas(), commits);
         let Pbft { fairness, timers, .. } = &mut self.protocol;
         let due_since = fairness.check_backlogs(self.me, &self.pending, height, share, now);
         // Forward one submitter at a time, and the same commands at most once per timeout. An honest primary
@@ -70,9 +70,9 @@ impl Machine<Pbft> {
             let commands = self.pending.oldest_commands_to_gossip(Some(submitter));
             let own = self
                 .pending
-                .newest_ticket_per_submitter()
+                .newest_arrival_per_submitter()
                 .find(|(whose, _)| *whose == self.me && submitter != self.me);
-            if let Some(through) = commands.last().and_then(|command| self.pending.ticket(command)) {
+            if let Some(through) = commands.last().and_then(|command| self.pending.arrival_number(command)) {
                 fairness.record_forwarded(submitter, through, own.map(|(_, ticket)| ticket), now);
             }
             self.outputs.push_back(Output::Send { to: primary, message: Message::Commands(commands) });
@@ -117,7 +117,7 @@ impl Machine<Pbft> {
         let prepared =
             self.protocol.prepared.clone().filter(|prepared| prepared.header.height > decided.height);
         let body = view_change_body(view, &decided, prepared.as_ref());
-        let signature = self.signer.sign(StatementKind::ViewChange, Slot::view(view), &body);
+        let signature = self.signer.sign(StatementKind::ViewChange, Slot::for_view(view), &body);
         let change = ViewChange { view, decided, prepared, sender: self.me, signature };
         self.outputs
             .push_back(Output::Persist(ConsensusRecord::Pbft(PbftRecord::ViewChange(change.clone()))));
@@ -134,7 +134,7 @@ impl Machine<Pbft> {
         let mut asked: Vec<_> =
             others.map(|(_, change)| change.get().view).filter(|view| *view > target).collect();
         asked.sort_by_key(|view| Reverse(*view));
-        let Some(view) = asked.get(self.committee.size().faults()).copied() else { return false };
+        let Some(view) = asked.get(self.committee.size().max_faults()).copied() else { return false };
         self.request_view(view);
         self.protocol.target_view() > target
     }
@@ -161,7 +161,7 @@ impl Machine<Pbft> {
         }
         let signed = SlotStatement::new(
             StatementKind::ViewChange,
-            Slot::view(*view),
+            Slot::for_view(*view),
             *sender,
             &view_change_body(*view, decided, prepared.as_ref()),
             *signature,
@@ -217,7 +217,7 @@ impl Machine<Pbft> {
         }
 
         let signature =
-            self.signer.sign(StatementKind::NewView, Slot::view(view), &new_view_body(view, &changes));
+            self.signer.sign(StatementKind::NewView, Slot::for_view(view), &new_view_body(view, &changes));
         let new_view = NewView { view, changes, signature };
         self.outputs.push_back(Output::Persist(ConsensusRecord::Pbft(PbftRecord::NewView(new_view.clone()))));
         self.outputs.push_back(Output::Broadcast(Message::Pbft(PbftMessage::NewView(new_view.clone()))));
@@ -237,8 +237,13 @@ impl Machine<Pbft> {
             return Ok(());
         }
         let body = new_view_body(view, &new_view.changes);
-        let signed =
-            SlotStatement::new(StatementKind::NewView, Slot::view(view), leader, &body, new_view.signature);
+        let signed = SlotStatement::new(
+            StatementKind::NewView,
+            Slot::for_view(view),
+            leader,
+            &body,
+            new_view.signature,
+        );
         self.record_statements([signed], SignatureVerified::Yes);
         self.outputs.push_back(Output::Persist(ConsensusRecord::Pbft(PbftRecord::NewView(new_view.clone()))));
         self.enter_view(new_view);
@@ -269,7 +274,7 @@ impl Machine<Pbft> {
         self.protocol.view_changes.retain(|_, change| change.get().view > view);
         self.protocol.timers.reset_view_timer();
         self.reset_command_waits();
-        let next = self.slot(self.tree.committed_height().next());
+        let next = self.slot_at_height(self.tree.committed_height().next());
         self.protocol.prepares.prune_before(next);
         self.protocol.commits.prune_before(next);
         self.equivocation_detector.prune_distant_slots(next);

@@ -11,7 +11,7 @@ use std::{
 
 use super::{
     checkpoint_record::CheckpointRecordPart,
-    record::{CHECKPOINT_RECORD, ConsensusRecord},
+    record::{CHECKPOINT_ENTRY_KIND, ConsensusRecord},
 };
 use crate::{
     chain::{block::Block, tree::CommittedBlock},
@@ -124,7 +124,7 @@ impl Archive {
 
     /// Makes the index continue with the block after `height`. If the index does not reach `height` yet, its
     /// older blocks are dropped, so that it has no gap.
-    pub(crate) fn continue_above(&mut self, height: Height) {
+    pub(crate) fn resume_index_after(&mut self, height: Height) {
         if height > self.newest_height() {
             self.committed.clear();
             self.below = height;
@@ -182,7 +182,7 @@ impl Archive {
     ///
     /// # Errors
     /// Returns the same errors as [`Self::read_requested_blocks`].
-    pub(crate) fn blocks_above<D: Disk>(
+    pub(crate) fn read_blocks_above<D: Disk>(
         &self,
         journal: &Journal<D>,
         above: Height,
@@ -240,7 +240,7 @@ impl Archive {
             }
         } else {
             let block = match journal.read(block)? {
-                (CHECKPOINT_RECORD, piece) => match borsh::from_slice(&piece) {
+                (CHECKPOINT_ENTRY_KIND, piece) => match borsh::from_slice(&piece) {
                     Ok(CheckpointRecordPart::Block { block, .. }) => Some(block),
                     Ok(_) | Err(_) => None,
                 },
@@ -277,7 +277,10 @@ mod tests {
 
     /// Builds an archive of a chain in which each block has one command of `command_bytes` bytes. All but the
     /// last block are committed.
-    fn chain(blocks: u64, command_bytes: usize) -> (Archive, Journal<MemoryDisk>, Vec<Arc<Block>>) {
+    fn archive_with_chain(
+        blocks: u64,
+        command_bytes: usize,
+    ) -> (Archive, Journal<MemoryDisk>, Vec<Arc<Block>>) {
         let key = SecretKey::from_seed(&[1; 32]).public();
         let committee = Committee::new(Digest::of(b"test"), Epoch::new(1), vec![key]).expect("one key");
         let (mut journal, _) =
@@ -313,7 +316,7 @@ mod tests {
 
     #[test]
     fn a_fetch_is_answered_with_the_blocks_asked_for_each_with_its_certificate() {
-        let (archive, journal, chain) = chain(200, 0);
+        let (archive, journal, chain) = archive_with_chain(200, 0);
         let most = MAX_FETCHED_BLOCKS as u64;
         // Each case is `above`, the target height, and the expected range of heights in the response.
         let cases = [
@@ -344,11 +347,11 @@ mod tests {
     fn all_committed_blocks_are_read_in_order_in_pages() {
         let large = MAX_READ_BYTES / 2 - 1;
         for (blocks, command_bytes, expected_piece) in [(200, 0, MAX_READ_BLOCKS), (9, large, 3)] {
-            let (archive, journal, chain) = chain(blocks, command_bytes);
+            let (archive, journal, chain) = archive_with_chain(blocks, command_bytes);
             let mut read = Vec::new();
             loop {
                 let above = Height::new(read.len() as u64);
-                let piece = archive.blocks_above(&journal, above).expect("the disk works");
+                let piece = archive.read_blocks_above(&journal, above).expect("the disk works");
                 assert!(piece.len() <= expected_piece, "{}", piece.len());
                 if piece.is_empty() {
                     break;
@@ -363,7 +366,7 @@ mod tests {
     #[test]
     fn a_response_respects_the_byte_limit_and_has_at_least_one_block() {
         let command_bytes = MAX_FETCHED_BYTES / 5 * 2;
-        let (archive, journal, _) = chain(5, command_bytes);
+        let (archive, journal, _) = archive_with_chain(5, command_bytes);
         let answer = archive.read_requested_blocks(&journal, &request(0, 4)).expect("the disk works");
         assert_eq!(answer.len(), 2);
     }

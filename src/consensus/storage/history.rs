@@ -12,7 +12,7 @@ use std::{collections::VecDeque, sync::Arc};
 use super::{
     archive::{Archive, ArchiveError},
     checkpoint_record::{CheckpointRecord, CheckpointRecordPart, ProtocolSafetyState, SavedConsensusState},
-    record::{CHECKPOINT_RECORD, ConsensusRecord, NOTE, RECORD},
+    record::{APPLICATION_ENTRY_KIND, CHECKPOINT_ENTRY_KIND, CONSENSUS_ENTRY_KIND, ConsensusRecord},
 };
 use crate::{
     CommittedBlock, Config, Core,
@@ -23,10 +23,12 @@ use crate::{
     },
     journal::{EntryLocation, Journal, JournalConfig, JournalError, TornTail},
     limits::{
-        MAX_CHECKPOINTS_WHILE_SENT, MAX_KEPT_BYTES, MAX_KEPT_CHECKPOINTS, MAX_SENT_CHUNKS,
+        MAX_CHECKPOINTS_DURING_TRANSFER, MAX_CHUNKS_PER_RESPONSE, MAX_KEPT_BYTES, MAX_KEPT_CHECKPOINTS,
         MAX_SENT_CHUNKS_BYTES, MAX_UNCERTIFIED_SNAPSHOTS,
     },
-    message::{BlockRequest, BlockResponse, CatchUpRequest, ChunkRequest, Chunks, GoneResponse, Message},
+    message::{
+        BlockRequest, BlockResponse, CatchUpRequest, ChunkRequest, ChunkResponse, Message, PrunedResponse,
+    },
     pbft::PbftMessage,
     voting::certificate::QuorumCertificate,
 };
@@ -56,9 +58,9 @@ pub enum PeerAnswer {
     /// Blocks that each come with their own certificate.
     Decided(Vec<CommittedBlock>),
     /// The requested data has been pruned.
-    Gone(GoneResponse),
+    Gone(PrunedResponse),
     /// The requested snapshot chunks.
-    Chunks(Chunks),
+    Chunks(ChunkResponse),
     /// No response is sent.
     Nothing,
 }
@@ -169,8 +171,8 @@ impl<D: Disk> ConsensusHistory<D> {
         let base =
             history.checkpoint_records.back().map(|base| history.read_checkpoint_record(base)).transpose()?;
         let above = base.as_ref().map_or(first, |base| base.checkpoint.height());
-        let blocks = history.committed_above(above)?;
-        let notes = history.notes.iter().map(|location| history.read_note(*location));
+        let blocks = history.read_all_blocks_above(above)?;
+        let notes = history.notes.iter().map(|location| history.read_application_record(*location));
         let notes = notes.collect::<Result<_, _>>().map_err(ArchiveError::from)?;
         let recovered = RecoveredHistory { notes, base, blocks, torn };
         Ok((history, core, recovered))
@@ -186,7 +188,7 @@ impl<D: Disk> ConsensusHistory<D> {
     pub fn append(&mut self, record: &ConsensusRecord) -> Result<(), JournalError> {
         let write =
             |bytes: &mut Vec<u8>| borsh::to_writer(bytes, record).expect("writing to memory does not fail");
-        let location = self.journal.append_with(RECORD, write)?;
+        let location = self.journal.append_with(CONSENSUS_ENTRY_KIND, write)?;
         self.archive.index_record(record, location);
         Ok(())
     }
@@ -201,8 +203,8 @@ impl<D: Disk> ConsensusHistory<D> {
     ///
     /// # Errors
     /// Returns the same [`JournalError`]s as [`Journal::append`].
-    pub fn append_note(&mut self, note: &[u8]) -> Result<(), JournalError> {
-        self.notes.push(self.journal.append(NOTE, note)?);
+    pub fn append_application_record(&mut self, note: &[u8]) -> Result<(), JournalError> {
+        self.notes.push(self.journal.append(APPLICATION_ENTRY_KIND, note)?);
         Ok(())
     }
 
@@ -230,7 +232,7 @@ impl<D: Disk> ConsensusHistory<D> {
     }
 
     /// Keeps the blocks above `height`, because the application still needs them.
-    pub const fn keep_above(&mut self, height: Height) {
+    pub const fn retain_blocks_above(&mut self, height: Height) {
         self.keep_above = Some(height);
     }
 
@@ -288,7 +290,7 @@ impl<D: Disk> ConsensusHistory<D> {
         restated: &SavedConsensusState,
     ) -> Result<bool, JournalError> {
         self.pending_snapshots.clear();
-        self.archive.continue_above(checkpoint.height());
+        self.archive.resume_index_after(checkpoint.height());
         let named = PendingSnapshot {
             height: checkpoint.height(),
             snapshot: snapshot.clone(),
@@ -304,7 +306,7 @@ impl<D: Disk> ConsensusHistory<D> {
         named: &PendingSnapshot,
         restated: &SavedConsensusState,
     ) -> Result<bool, JournalError> {
-        let committed = match self.committed_above(checkpoint.height()) {
+        let committed = match self.read_all_blocks_above(checkpoint.height()) {
             Ok(committed) => committed,
             Err(ArchiveError::Journal(error @ JournalError::Failed(_))) => return Err(error),
             Err(_) => return Ok(false),
@@ -317,7 +319,7 @@ impl<D: Disk> ConsensusHistory<D> {
             chunks.push(self.append_checkpoint_part(&CheckpointRecordPart::Chunk(Arc::clone(chunk)))?);
         }
         let proofs = ProofTree::from_leaves(snapshot.chunks().iter().map(|chunk| leaf_hash(chunk)).collect());
-        let notes = self.copy_notes(named)?;
+        let notes = self.copy_application_records(named)?;
         let committed = committed.into_iter().map(|committed| (committed.block, Some(committed.certificate)));
         let uncommitted = restated.uncommitted.iter().map(|block| (Arc::clone(block), None));
         for (block, certificate) in committed.chain(uncommitted) {
@@ -352,21 +354,24 @@ impl<D: Disk> ConsensusHistory<D> {
     ///
     /// An unreadable record is an error. These records show what this replica signed, and would be lost when
     /// the older checkpoint record is pruned.
-    fn copy_notes(&mut self, named: &PendingSnapshot) -> Result<Vec<EntryLocation>, JournalError> {
+    fn copy_application_records(
+        &mut self,
+        named: &PendingSnapshot,
+    ) -> Result<Vec<EntryLocation>, JournalError> {
         let mut locations = Vec::with_capacity(named.notes.len() + self.notes.len() - named.notes_before);
         for note in &named.notes {
             locations.push(self.append_checkpoint_part(&CheckpointRecordPart::Note(note.clone()))?);
         }
         for index in named.notes_before..self.notes.len() {
-            let note = self.read_note(self.notes[index])?;
+            let note = self.read_application_record(self.notes[index])?;
             locations.push(self.append_checkpoint_part(&CheckpointRecordPart::Note(note))?);
         }
         Ok(locations)
     }
 
-    fn read_note(&self, location: EntryLocation) -> Result<Vec<u8>, JournalError> {
+    fn read_application_record(&self, location: EntryLocation) -> Result<Vec<u8>, JournalError> {
         let (kind, payload) = self.journal.read(location)?;
-        if kind == NOTE {
+        if kind == APPLICATION_ENTRY_KIND {
             return Ok(payload);
         }
         match borsh::from_slice(&payload) {
@@ -380,7 +385,7 @@ impl<D: Disk> ConsensusHistory<D> {
         piece: &CheckpointRecordPart,
     ) -> Result<EntryLocation, JournalError> {
         let payload = borsh::to_vec(piece).expect("writing to memory does not fail");
-        self.journal.append(CHECKPOINT_RECORD, &payload)
+        self.journal.append(CHECKPOINT_ENTRY_KIND, &payload)
     }
 
     /// Removes old journal segments, keeping the two newest points from which a replica can restart
@@ -400,11 +405,11 @@ impl<D: Disk> ConsensusHistory<D> {
             } else {
                 self.checkpoint_records.front().map_or(0, |base| base.segment)
             };
-            let is_small = self.journal.bytes_from(oldest) <= MAX_KEPT_BYTES;
+            let is_small = self.journal.max_bytes_from_segment(oldest) <= MAX_KEPT_BYTES;
             if is_needed && is_small && beginnings <= MAX_KEPT_CHECKPOINTS {
                 break;
             }
-            if is_sent && beginnings <= MAX_CHECKPOINTS_WHILE_SENT {
+            if is_sent && beginnings <= MAX_CHECKPOINTS_DURING_TRANSFER {
                 self.retained_for_peers = beginnings - 2;
                 break;
             }
@@ -448,7 +453,7 @@ impl<D: Disk> ConsensusHistory<D> {
                 let newest = self
                     .checkpoint_records
                     .back()
-                    .map(|base| GoneResponse { asked, checkpoint: base.checkpoint.clone() });
+                    .map(|base| PrunedResponse { asked, checkpoint: base.checkpoint.clone() });
                 Ok(newest.map_or(PeerAnswer::Nothing, PeerAnswer::Gone))
             }
             Err(error) => Err(error),
@@ -469,14 +474,14 @@ impl<D: Disk> ConsensusHistory<D> {
         let Some(base) = base else {
             let asked = CatchUpRequest::Chunks(*request);
             let newer = self.checkpoint_records.back().filter(|newest| newest.checkpoint.height() > height);
-            let gone = newer.map(|base| GoneResponse { asked, checkpoint: base.checkpoint.clone() });
+            let gone = newer.map(|base| PrunedResponse { asked, checkpoint: base.checkpoint.clone() });
             return Ok(gone.map_or(PeerAnswer::Nothing, PeerAnswer::Gone));
         };
         base.is_sent = true;
         let base = &*base;
         let (mut chunks, mut bytes) = (Vec::new(), 0);
         let from = usize::try_from(first).unwrap_or(usize::MAX);
-        for (index, location) in base.chunks.iter().enumerate().skip(from).take(MAX_SENT_CHUNKS) {
+        for (index, location) in base.chunks.iter().enumerate().skip(from).take(MAX_CHUNKS_PER_RESPONSE) {
             let chunk = read_chunk(&self.journal, *location)?.ok_or(ArchiveError::NotTheSnapshot(height))?;
             bytes += chunk.len();
             if !chunks.is_empty() && bytes > MAX_SENT_CHUNKS_BYTES {
@@ -488,7 +493,7 @@ impl<D: Disk> ConsensusHistory<D> {
         if chunks.is_empty() {
             return Ok(PeerAnswer::Nothing);
         }
-        Ok(PeerAnswer::Chunks(Chunks { height, root, first, chunks }))
+        Ok(PeerAnswer::Chunks(ChunkResponse { height, root, first, chunks }))
     }
 
     /// Reads the next page of committed blocks above a height, lowest first. The result is empty if `above`
@@ -497,15 +502,15 @@ impl<D: Disk> ConsensusHistory<D> {
     /// # Errors
     /// Returns [`ArchiveError::Pruned`] if the next block was removed. Any other error indicates a disk
     /// fault.
-    pub fn blocks_above(&self, above: Height) -> Result<Vec<Arc<Block>>, ArchiveError> {
-        self.archive.blocks_above(&self.journal, above)
+    pub fn read_blocks_above(&self, above: Height) -> Result<Vec<Arc<Block>>, ArchiveError> {
+        self.archive.read_blocks_above(&self.journal, above)
     }
 
     /// Reads all committed blocks above a height, lowest first.
     ///
     /// # Errors
-    /// Returns the same errors as [`Self::blocks_above`].
-    pub fn committed_above(&self, above: Height) -> Result<Vec<CommittedBlock>, ArchiveError> {
+    /// Returns the same errors as [`Self::read_blocks_above`].
+    pub fn read_all_blocks_above(&self, above: Height) -> Result<Vec<CommittedBlock>, ArchiveError> {
         self.archive.read_all_blocks_above(&self.journal, above)
     }
 
@@ -548,7 +553,7 @@ impl<D: Disk> ConsensusHistory<D> {
             bases: self.checkpoint_records.len(),
             held: self.retained_for_peers,
             notes: self.notes.len(),
-            segments: self.journal.segments(),
+            segments: self.journal.segment_count(),
         }
     }
 }
@@ -583,8 +588,20 @@ pub struct HistoryStats {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl<D: Disk> ConsensusHistory<D> {
+    pub const fn keep_above(&mut self, height: Height) {
+        self.retain_blocks_above(height)
+    }
+
+    pub fn blocks_above(&self, above: Height) -> Result<Vec<Arc<Block>>, ArchiveError> {
+        self.read_blocks_above(above)
+    }
+
+    pub fn committed_above(&self, above: Height) -> Result<Vec<CommittedBlock>, ArchiveError> {
+        self.read_all_blocks_above(above)
+    }
+
     pub fn note(&mut self, note: &[u8]) -> Result<(), JournalError> {
-        self.append_note(note)
+        self.append_application_record(note)
     }
 
     pub fn stable(

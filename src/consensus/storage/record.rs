@@ -16,13 +16,13 @@ use crate::{
 use quorate_types::{Height, View};
 
 /// The journal entry kind for a consensus record.
-pub const RECORD: u8 = 1;
+pub const CONSENSUS_ENTRY_KIND: u8 = 1;
 
 /// The journal entry kind for a note: an opaque record from the application.
-pub const NOTE: u8 = 2;
+pub const APPLICATION_ENTRY_KIND: u8 = 2;
 
 /// The journal entry kind for a part of a checkpoint record.
-pub const CHECKPOINT_RECORD: u8 = 3;
+pub const CHECKPOINT_ENTRY_KIND: u8 = 3;
 
 /// A consensus record in the journal.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]

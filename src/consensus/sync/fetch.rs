@@ -77,7 +77,9 @@ impl BlockFetcher {
         match &mut self.wanted {
             // Keep the pending request and its deadline. Otherwise an unresponsive peer would be asked
             // forever while new certificates keep arriving.
-            Some(wanted) if slot(&wanted.target) < slot(target) => wanted.target = target.clone(),
+            Some(wanted) if target_slot(&wanted.target) < target_slot(target) => {
+                wanted.target = target.clone()
+            }
             Some(_) => {}
             None => {
                 self.wanted = Some(ActiveFetch {
@@ -239,7 +241,7 @@ impl BlockFetcher {
 
 /// Returns the view and height of the certified block to fetch. Both are needed, because in PBFT one view
 /// spans many heights.
-fn slot(target: &Verified<QuorumCertificate>) -> Slot {
+fn target_slot(target: &Verified<QuorumCertificate>) -> Slot {
     Slot { view: target.get().view, height: target.get().height }
 }
 
@@ -252,10 +254,10 @@ mod tests {
     };
     use quorate_types::{Digest, Height, Millis, ReplicaIndex, SecretKey, View};
 
-    const ME: ReplicaIndex = ReplicaIndex::new(6);
+    const LOCAL_REPLICA: ReplicaIndex = ReplicaIndex::new(6);
 
     /// The value of f + 1 for seven replicas.
-    const ONE_HONEST: usize = 3;
+    const F_PLUS_ONE: usize = 3;
 
     fn qc(height: u64) -> QuorumCertificate {
         let signature = SecretKey::from_seed(&[1; 32]).sign(b"any");
@@ -282,7 +284,8 @@ mod tests {
         fetch.set_target(&Verified::new_unchecked(qc(1_000)));
         let (mut now, mut committed) = (Millis::ZERO, Height::ZERO);
         for _ in 0..asked {
-            let (peer, request) = fetch.next_request(ME, committed, now).expect("a request is due");
+            let (peer, request) =
+                fetch.next_request(LOCAL_REPLICA, committed, now).expect("a request is due");
             assert!(fetch.is_awaiting_response(peer, &request));
             assert!(
                 fetch.record_response(peer) && !fetch.is_awaiting_response(peer, &request),
@@ -290,7 +293,7 @@ mod tests {
             );
             match names[peer.as_usize()] {
                 Some(height) => {
-                    let target = fetch.record_pruned(peer, checkpoint(height), committed, ONE_HONEST);
+                    let target = fetch.record_pruned(peer, checkpoint(height), committed, F_PLUS_ONE);
                     if let Some(target) = target {
                         return Some(target.get().height().number());
                     }
@@ -326,7 +329,8 @@ mod tests {
             fetch.set_target(&Verified::new_unchecked(qc(1_000)));
             let mut asked = 0;
             for _ in 0..rounds * 5 {
-                let (peer, _) = fetch.next_request(ME, Height::ZERO, now).expect("a request is due");
+                let (peer, _) =
+                    fetch.next_request(LOCAL_REPLICA, Height::ZERO, now).expect("a request is due");
                 asked += usize::from(peer == silent);
                 if peer != silent || answers {
                     assert!(fetch.record_response(peer));
@@ -351,7 +355,7 @@ mod tests {
             let (mut now, mut reached) = (Millis::ZERO, Height::ZERO);
             let mut coming = std::collections::VecDeque::new();
             for _ in 0..40 {
-                if let Some((peer, request)) = fetch.next_request(ME, Height::ZERO, now) {
+                if let Some((peer, request)) = fetch.next_request(LOCAL_REPLICA, Height::ZERO, now) {
                     coming.push_back((now.plus(delay), peer, request.above.next()));
                 }
                 while let Some((_, peer, height)) = coming.front().copied().filter(|(at, ..)| *at <= now) {
@@ -373,7 +377,7 @@ mod tests {
         fetch.set_target(&Verified::new_unchecked(qc(1_000)));
         let (mut now, mut asked) = (Millis::ZERO, Vec::new());
         while asked.len() < 25 {
-            if fetch.next_request(ME, Height::ZERO, now).is_some() {
+            if fetch.next_request(LOCAL_REPLICA, Height::ZERO, now).is_some() {
                 asked.push(now);
             }
             now = now.plus(FETCH_DEADLINE);
@@ -385,7 +389,7 @@ mod tests {
         );
         fetch.record_progress(ReplicaIndex::new(0), Height::new(1));
         assert!(
-            fetch.next_request(ME, Height::ZERO, now).is_some(),
+            fetch.next_request(LOCAL_REPLICA, Height::ZERO, now).is_some(),
             "progress makes the next request due immediately"
         );
         assert_eq!(fetch.deadline(), Some(now.plus(FETCH_DEADLINE)));
@@ -399,7 +403,7 @@ mod tests {
         let mut now = Millis::ZERO;
         let mut asked = std::collections::BTreeSet::new();
         for _ in 0..200 {
-            let (peer, _) = fetch.next_request(ME, Height::ZERO, now).expect("a request is due");
+            let (peer, _) = fetch.next_request(LOCAL_REPLICA, Height::ZERO, now).expect("a request is due");
             asked.insert(peer);
             now = fetch.deadline().expect("an answer is awaited");
         }
@@ -414,7 +418,7 @@ mod tests {
             for by in helped {
                 fetch.record_progress(ReplicaIndex::new(*by), Height::new(1));
             }
-            fetch.record_pruned(ReplicaIndex::new(index), checkpoint(512), Height::ZERO, ONE_HONEST).is_some()
+            fetch.record_pruned(ReplicaIndex::new(index), checkpoint(512), Height::ZERO, F_PLUS_ONE).is_some()
         };
         assert!(!gone(0, &[]) && !gone(1, &[]));
         assert!(!gone(2, &[1]), "only two of the three required offers remain");

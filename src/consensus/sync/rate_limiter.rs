@@ -6,7 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::limits::{CHUNK_CREDIT, FETCH_ANSWER_BYTES_PER_MS, FETCH_ANSWER_INTERVAL, STALE_ANSWER_INTERVAL};
+use crate::limits::{
+    CHUNK_BURST_ALLOWANCE, FETCH_ANSWER_BYTES_PER_MS, FETCH_ANSWER_INTERVAL, STALE_ANSWER_INTERVAL,
+};
 use quorate_types::{Millis, ReplicaIndex};
 
 /// A kind of response that is rate-limited separately.
@@ -31,20 +33,26 @@ pub(crate) struct RateLimiter(BTreeMap<ReplicaIndex, BTreeMap<ResponseKind, Mill
 
 impl RateLimiter {
     /// Returns the number of peers that have received a response.
-    pub(crate) fn peers(&self) -> usize {
+    pub(crate) fn peer_count(&self) -> usize {
         self.0.len()
     }
 
     /// Returns whether a peer may receive this kind of response now. Chunks have a burst allowance, because
     /// the next chunk request follows each response immediately.
-    pub(crate) fn allows(&self, now: Millis, to: ReplicaIndex, answer: ResponseKind) -> bool {
-        let credit = if answer == ResponseKind::Chunks { CHUNK_CREDIT } else { Millis::ZERO };
+    pub(crate) fn allows_response(&self, now: Millis, to: ReplicaIndex, answer: ResponseKind) -> bool {
+        let credit = if answer == ResponseKind::Chunks { CHUNK_BURST_ALLOWANCE } else { Millis::ZERO };
         let paid = self.0.get(&to).and_then(|answers| answers.get(&answer));
         paid.is_none_or(|paid| *paid <= now.plus(credit))
     }
 
     /// Counts a response with `bytes` bytes of blocks or snapshot chunks against a peer's rate limit.
-    pub(crate) fn charge(&mut self, now: Millis, to: ReplicaIndex, answer: ResponseKind, bytes: usize) {
+    pub(crate) fn record_response(
+        &mut self,
+        now: Millis,
+        to: ReplicaIndex,
+        answer: ResponseKind,
+        bytes: usize,
+    ) {
         let least = match answer {
             ResponseKind::Certificates | ResponseKind::Committed | ResponseKind::Checkpoint => {
                 STALE_ANSWER_INTERVAL
@@ -58,16 +66,16 @@ impl RateLimiter {
 
     /// Returns whether a peer may receive this kind of response now. If so, counts the response against the
     /// peer's rate limit.
-    pub(crate) fn admit(
+    pub(crate) fn try_admit_response(
         &mut self,
         now: Millis,
         to: ReplicaIndex,
         answer: ResponseKind,
         bytes: usize,
     ) -> bool {
-        let allowed = self.allows(now, to, answer);
+        let allowed = self.allows_response(now, to, answer);
         if allowed {
-            self.charge(now, to, answer, bytes);
+            self.record_response(now, to, answer, bytes);
         }
         allowed
     }
@@ -94,10 +102,10 @@ mod tests {
             let mut limiter = RateLimiter::default();
             for peer in [1, 2].map(ReplicaIndex::new) {
                 let asks = (0..10_000).map(|tenth| Millis::new(tenth / 10));
-                let given = asks.filter(|now| limiter.admit(*now, peer, answer, bytes)).count();
+                let given = asks.filter(|now| limiter.try_admit_response(*now, peer, answer, bytes)).count();
                 assert_eq!(given, in_a_second, "{answer:?} of {bytes} bytes");
             }
-            assert_eq!(limiter.peers(), 2);
+            assert_eq!(limiter.peer_count(), 2);
         }
     }
 }

@@ -10,7 +10,7 @@ use super::checkpoint_offers::CheckpointOffers;
 use crate::{
     checkpoints::{checkpoint::StableCheckpoint, snapshot::StateSnapshot},
     limits::TRANSFER_DEADLINE,
-    message::{ChunkRequest, Chunks},
+    message::{ChunkRequest, ChunkResponse},
     voting::certificate::Verified,
 };
 use quorate_types::{CommitteeSize, Height, Millis, ReplicaIndex};
@@ -111,7 +111,7 @@ impl StateTransfer {
         Some(TransferProgress {
             height: target.checkpoint.get().height(),
             here: u32::try_from(here).unwrap_or(u32::MAX),
-            chunks: target.checkpoint.get().checkpoint().state.chunks(),
+            chunks: target.checkpoint.get().checkpoint().state.chunk_count(),
             from: target.asked_last,
         })
     }
@@ -147,7 +147,11 @@ impl StateTransfer {
 
     /// Processes a peer's response with snapshot chunks. If it contains a missing chunk, the next request is
     /// due immediately. Otherwise the next request waits until the current one times out.
-    pub(crate) fn receive_chunks(&mut self, from: ReplicaIndex, answer: Chunks) -> ChunkResponseOutcome {
+    pub(crate) fn receive_chunks(
+        &mut self,
+        from: ReplicaIndex,
+        answer: ChunkResponse,
+    ) -> ChunkResponseOutcome {
         let Some(target) = self.target.as_mut() else { return ChunkResponseOutcome::Unsolicited };
         let checkpoint = *target.checkpoint.get().checkpoint();
         if (answer.height, answer.root) != (checkpoint.height, checkpoint.state.root())
@@ -197,7 +201,8 @@ impl StateTransfer {
         let Some(target) = self.target.as_mut() else { return };
         target.offers.record_offer(from, newer.clone());
         let height = target.checkpoint.get().height();
-        if let Some(newer) = target.offers.highest_trusted_checkpoint(height, self.size.one_honest()).cloned()
+        if let Some(newer) =
+            target.offers.highest_trusted_checkpoint(height, self.size.weak_quorum()).cloned()
         {
             let offers = std::mem::take(&mut target.offers);
             *target =
@@ -221,7 +226,7 @@ impl StateTransfer {
 
 impl SnapshotDownload {
     fn new(checkpoint: Verified<StableCheckpoint>, replaces_diverged_state: bool) -> Self {
-        let chunks = checkpoint.get().checkpoint().state.chunks();
+        let chunks = checkpoint.get().checkpoint().state.chunk_count();
         Self {
             checkpoint,
             replaces_diverged_state,
@@ -239,14 +244,14 @@ impl SnapshotDownload {
 mod tests {
     use super::{ChunkResponseOutcome, StateTransfer};
     use crate::{
-        Checkpoint, CheckpointCertificate, ChunkRequest, Chunks, ProvenChunk, QuorumCertificate,
+        Checkpoint, CheckpointCertificate, ChunkRequest, ChunkResponse, ProvenChunk, QuorumCertificate,
         StableCheckpoint, StateSnapshot, Verified, limits::TRANSFER_DEADLINE,
     };
     use quorate_types::{
         CommitteeSize, Digest, Height, InclusionProof, Millis, ReplicaIndex, View, leaf_hash,
     };
 
-    const ME: ReplicaIndex = ReplicaIndex::new(0);
+    const LOCAL_REPLICA: ReplicaIndex = ReplicaIndex::new(0);
 
     fn snapshot() -> StateSnapshot {
         StateSnapshot::with_chunk_size(&(0..250).collect::<Vec<u8>>(), 40).expect("small")
@@ -262,24 +267,29 @@ mod tests {
     }
 
     fn started_transfer() -> StateTransfer {
-        let mut transfer = StateTransfer::new(ME, CommitteeSize::new(4).expect("a committee"));
+        let mut transfer = StateTransfer::new(LOCAL_REPLICA, CommitteeSize::new(4).expect("a committee"));
         transfer.start_if_idle(checkpoint(8), false);
         transfer
     }
 
     /// Returns an honest response with up to `chunks` chunks.
-    fn honest_response(request: &ChunkRequest, chunks: usize) -> Chunks {
+    fn honest_response(request: &ChunkRequest, chunks: usize) -> ChunkResponse {
         let snapshot = snapshot();
         let leaves: Vec<_> = snapshot.chunks().iter().map(|chunk| leaf_hash(chunk)).collect();
         let first = usize::try_from(request.first).expect("small");
         let chunks = (first..snapshot.chunks().len()).take(chunks).map(|index| ProvenChunk {
             bytes: std::sync::Arc::clone(&snapshot.chunks()[index]),
-            proof: InclusionProof::for_leaf(&leaves, index).expect("the index is in range"),
+            proof: InclusionProof::build_for_leaf(&leaves, index).expect("the index is in range"),
         });
-        Chunks { height: request.height, root: request.root, first: request.first, chunks: chunks.collect() }
+        ChunkResponse {
+            height: request.height,
+            root: request.root,
+            first: request.first,
+            chunks: chunks.collect(),
+        }
     }
 
-    fn invalid_response(request: &ChunkRequest) -> Chunks {
+    fn invalid_response(request: &ChunkRequest) -> ChunkResponse {
         let mut answer = honest_response(request, 2);
         answer.chunks.swap(0, 1);
         answer
@@ -357,7 +367,8 @@ mod tests {
             );
         }
         let beyond = ChunkRequest { first: u32::MAX, ..request };
-        let beyond = Chunks { first: u32::MAX, ..honest_response(&ChunkRequest { first: 0, ..beyond }, 2) };
+        let beyond =
+            ChunkResponse { first: u32::MAX, ..honest_response(&ChunkRequest { first: 0, ..beyond }, 2) };
         assert_eq!(transfer.receive_chunks(peer, beyond), ChunkResponseOutcome::Again);
         assert_eq!(transfer.progress().expect("a target").here, 0);
         assert_eq!(transfer.receive_chunks(peer, honest_response(&request, 3)), ChunkResponseOutcome::Yes);
@@ -414,7 +425,7 @@ mod tests {
     #[test]
     fn a_transfer_is_cancelled_once_its_height_is_committed_unless_the_local_state_diverged() {
         let overtaken = |replaces, committed, stable| {
-            let mut transfer = StateTransfer::new(ME, CommitteeSize::new(4).expect("a committee"));
+            let mut transfer = StateTransfer::new(LOCAL_REPLICA, CommitteeSize::new(4).expect("a committee"));
             transfer.start_if_idle(checkpoint(8), replaces);
             transfer.cancel_if_obsolete(Height::new(committed), Height::new(stable));
             transfer.progress().is_none()

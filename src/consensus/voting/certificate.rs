@@ -132,7 +132,7 @@ impl QuorumCertificate {
 
     /// Returns whether both certificates are for the same block in the same view.
     #[must_use]
-    pub fn same_statement(&self, other: &Self) -> bool {
+    pub fn certifies_same_block(&self, other: &Self) -> bool {
         (self.view, self.height, self.block) == (other.view, other.height, other.block)
     }
 
@@ -261,4 +261,13 @@ pub(crate) enum TallyOutcome {
     Duplicate,
     /// The signer has already signed a different statement for the same slot or height.
     Contradiction,
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl QuorumCertificate {
+    #[must_use]
+    pub fn same_statement(&self, other: &Self) -> bool {
+        self.certifies_same_block(other)
+    }
 }

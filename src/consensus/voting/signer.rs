@@ -35,7 +35,7 @@ impl ConsensusSigner {
         Self { committee, me, key, newest: BTreeMap::new(), checkpoints: BTreeMap::new() }
     }
 
-    pub(crate) const fn me(&self) -> ReplicaIndex {
+    pub(crate) const fn own_index(&self) -> ReplicaIndex {
         self.me
     }
 
@@ -51,7 +51,7 @@ impl ConsensusSigner {
 
     /// Returns the newest consensus slot (view and height) in which this replica signed any message other
     /// than a checkpoint vote.
-    pub(crate) fn signed_slot(&self) -> Slot {
+    pub(crate) fn newest_signed_slot(&self) -> Slot {
         self.newest.values().max().copied().unwrap_or_default()
     }
 
@@ -82,7 +82,7 @@ impl ConsensusSigner {
 
     /// Records, during journal replay, that a statement of `kind` was signed for `slot`. The newest slot
     /// never decreases, because a checkpoint record may repeat earlier records.
-    pub(crate) fn recover(&mut self, kind: StatementKind, slot: Slot) {
+    pub(crate) fn recover_signed_slot(&mut self, kind: StatementKind, slot: Slot) {
         let newest = self.newest.entry(kind).or_default();
         *newest = slot.max(*newest);
     }
@@ -96,8 +96,8 @@ impl ConsensusSigner {
     /// Restores the slots that [`Self::export_signed_slots`] returned.
     pub(crate) fn restore_signed_slots(&mut self, newest: Vec<(u8, Slot)>) {
         for (kind, slot) in newest {
-            if let Some(kind) = StatementKind::numbered(kind) {
-                self.recover(kind, slot);
+            if let Some(kind) = StatementKind::from_number(kind) {
+                self.recover_signed_slot(kind, slot);
             }
         }
     }
@@ -119,7 +119,7 @@ impl ConsensusSigner {
         }
         let signature = self.key.sign(&checkpoint_statement(&self.committee, &checkpoint));
         let vote = CheckpointVote { checkpoint, voter: self.me, signature };
-        self.recover_checkpoint(vote.clone());
+        self.recover_checkpoint_vote(vote.clone());
         Some(vote)
     }
 
@@ -133,7 +133,7 @@ impl ConsensusSigner {
         self.checkpoints.values()
     }
 
-    pub(crate) fn recover_checkpoint(&mut self, vote: CheckpointVote) {
+    pub(crate) fn recover_checkpoint_vote(&mut self, vote: CheckpointVote) {
         self.checkpoints.insert(vote.checkpoint.height, vote);
         while self.checkpoints.len() > KEPT_CHECKPOINT_VOTES {
             self.checkpoints.pop_first();

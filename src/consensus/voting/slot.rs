@@ -18,7 +18,7 @@ pub struct Slot {
 impl Slot {
     /// Returns the slot that covers a whole view.
     #[must_use]
-    pub const fn view(view: View) -> Self {
+    pub const fn for_view(view: View) -> Self {
         Self { view, height: Height::ZERO }
     }
 
@@ -36,7 +36,7 @@ impl Slot {
             | StatementKind::Checkpoint
             | StatementKind::Endorsement
             | StatementKind::ViewChange
-            | StatementKind::NewView => Self::view(view),
+            | StatementKind::NewView => Self::for_view(view),
         }
     }
 }
@@ -44,6 +44,11 @@ impl Slot {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl Slot {
+    #[must_use]
+    pub const fn view(view: View) -> Self {
+        Self::for_view(view)
+    }
+
     #[must_use]
     pub const fn of(kind: StatementKind, view: View, height: Height) -> Self {
         Self::for_statement(kind, view, height)

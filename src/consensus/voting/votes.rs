@@ -35,8 +35,8 @@ impl VoteCollector {
     }
 
     /// Counts a vote. To bound memory, the caller must admit votes for only a few slots.
-    pub(crate) fn count(&mut self, vote: Verified<Vote>) -> TallyOutcome {
-        let votes = self.by_slot.entry(self.slot_of(vote.get())).or_default();
+    pub(crate) fn add_vote(&mut self, vote: Verified<Vote>) -> TallyOutcome {
+        let votes = self.by_slot.entry(self.slot_for_vote(vote.get())).or_default();
         match votes.get(&vote.get().voter) {
             Some(known) if voted_block(known.get()) == voted_block(vote.get()) => TallyOutcome::Duplicate,
             Some(_) => TallyOutcome::Contradiction,
@@ -49,11 +49,11 @@ impl VoteCollector {
 
     /// Returns whether this exact vote is already counted, so that a duplicate need not be verified.
     pub(crate) fn contains_vote(&self, vote: &Vote) -> bool {
-        self.vote_of(self.slot_of(vote), vote.voter).is_some_and(|known| known == vote)
+        self.find_vote(self.slot_for_vote(vote), vote.voter).is_some_and(|known| known == vote)
     }
 
     /// Returns the vote of `voter` in `slot`, if there is one.
-    pub(crate) fn vote_of(&self, slot: Slot, voter: ReplicaIndex) -> Option<&Vote> {
+    pub(crate) fn find_vote(&self, slot: Slot, voter: ReplicaIndex) -> Option<&Vote> {
         self.by_slot.get(&slot)?.get(&voter).map(Verified::get)
     }
 
@@ -75,7 +75,7 @@ impl VoteCollector {
         }))
     }
 
-    const fn slot_of(&self, vote: &Vote) -> Slot {
+    const fn slot_for_vote(&self, vote: &Vote) -> Slot {
         Slot::for_statement(self.kind, vote.view, vote.height)
     }
 }
@@ -102,7 +102,7 @@ mod tests {
     }
 
     const fn slot(view: u64) -> Slot {
-        Slot::view(View::new(view))
+        Slot::for_view(View::new(view))
     }
 
     fn new_collector() -> VoteCollector {
@@ -112,15 +112,15 @@ mod tests {
     #[test]
     fn a_certificate_needs_a_quorum_of_matching_votes_in_one_view() {
         let mut votes = new_collector();
-        assert_eq!(votes.count(vote(0, 7, 5)), TallyOutcome::Added);
-        assert_eq!(votes.count(vote(0, 7, 5)), TallyOutcome::Duplicate);
-        assert_eq!(votes.count(vote(0, 7, 6)), TallyOutcome::Contradiction);
+        assert_eq!(votes.add_vote(vote(0, 7, 5)), TallyOutcome::Added);
+        assert_eq!(votes.add_vote(vote(0, 7, 5)), TallyOutcome::Duplicate);
+        assert_eq!(votes.add_vote(vote(0, 7, 6)), TallyOutcome::Contradiction);
         assert!(votes.contains_vote(vote(0, 7, 5).get()));
         assert!(!votes.contains_vote(vote(0, 7, 6).get()) && !votes.contains_vote(vote(1, 7, 5).get()));
-        assert_eq!(votes.count(vote(1, 7, 5)), TallyOutcome::Added);
-        assert_eq!(votes.count(vote(2, 7, 6)), TallyOutcome::Added);
+        assert_eq!(votes.add_vote(vote(1, 7, 5)), TallyOutcome::Added);
+        assert_eq!(votes.add_vote(vote(2, 7, 6)), TallyOutcome::Added);
         assert!(votes.certificate(slot(7)).is_none(), "only two of the three votes have the same height");
-        assert_eq!(votes.count(vote(3, 7, 5)), TallyOutcome::Added);
+        assert_eq!(votes.add_vote(vote(3, 7, 5)), TallyOutcome::Added);
         let certificate =
             votes.certificate(slot(7)).expect("three matching votes of four are a quorum").into_inner();
         let signers: Vec<_> = certificate.signatures.iter().map(|(signer, _)| signer.as_u16()).collect();
@@ -132,7 +132,7 @@ mod tests {
     fn votes_for_past_views_are_dropped() {
         let mut votes = new_collector();
         for vote in [vote(0, 7, 5), vote(0, 8, 6), vote(1, 8, 6)] {
-            assert_eq!(votes.count(vote), TallyOutcome::Added);
+            assert_eq!(votes.add_vote(vote), TallyOutcome::Added);
         }
         assert_eq!(votes.len(), 3);
         votes.prune_before(slot(8));

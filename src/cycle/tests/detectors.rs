@@ -21,7 +21,7 @@ fn all_replicas_including_a_late_joiner_derive_a_plan_when_a_metric_nears_its_li
     };
     let mut cluster = CycleTestCluster::from_genesis(&genesis);
     for index in 0..60 {
-        cluster.report(FIRST_WINDOW + index, |position| {
+        cluster.commit_reports(FIRST_WINDOW + index, |position| {
             // One of the four replicas reports a value far past the limit.
             summary_with_backlog(if position == 3 { 1000 } else { i64::try_from(index).expect("small") })
         });

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{CycleTestCluster, FIRST_WINDOW, genesis, summary_with_backlog};
-use crate::{Cycle, CycleConfig, EndingError, EpochEndProof};
+use crate::{Cycle, CycleConfig, EpochEndProof, EpochEndProofError};
 use quorate_consensus::{Checkpoint, CheckpointRecord, StableCheckpoint, StateSnapshot};
 use quorate_documents::{
     fixtures::{next_root, owner_keys, replica_keys, root, signed_envelope},
@@ -31,7 +31,7 @@ fn successor_root(days: u64) -> Root {
 fn end_epoch(next: &Root, signers: &[SecretKey]) -> (CycleTestCluster, CheckpointRecord) {
     let committee = first_root().committee().clone();
     let mut cluster = CycleTestCluster::in_epoch(&genesis(), committee);
-    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
+    cluster.commit_reports(FIRST_WINDOW, |_| summary_with_backlog(2));
     let envelope = signed_envelope(ROOT_TYPE, next.to_bytes(), &[owner_keys(), replica_keys()].concat());
     cluster.outputs[0].submitted.push(ControlCommand::Root { envelope }.encode());
     cluster.commit_submitted_commands();
@@ -94,14 +94,14 @@ fn a_root_that_did_not_take_effect_is_rejected_even_if_all_owners_signed_it() {
         EpochEndProof::from_checkpoint_record(&mixed)
             .expect("the proof is well-formed")
             .verify(&first_root()),
-        Err(EndingError::NotAnEnd)
+        Err(EpochEndProofError::NotAnEnd)
     );
 
     let (_, by_two) = end_epoch(&successor_root(0), &replica_keys()[..2]);
     let refused = EpochEndProof::from_checkpoint_record(&by_two)
         .expect("the proof is well-formed")
         .verify(&first_root());
-    assert!(matches!(refused, Err(EndingError::NotCertified { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(EpochEndProofError::NotCertified { .. })), "{refused:?}");
 
     // Even a quorum of replicas cannot appoint a committee. Only the owners can.
     let forged = signed_envelope(ROOT_TYPE, successor_root(0).to_bytes(), &owner_keys()[..2]);
@@ -115,13 +115,13 @@ fn a_root_that_did_not_take_effect_is_rejected_even_if_all_owners_signed_it() {
     };
     let refused =
         EpochEndProof::from_checkpoint_record(&base).expect("the proof is well-formed").verify(&first_root());
-    assert!(matches!(refused, Err(EndingError::Root(RootError::TooFewOwners { .. }))), "{refused:?}");
+    assert!(matches!(refused, Err(EpochEndProofError::Root(RootError::TooFewOwners { .. }))), "{refused:?}");
 }
 
 #[test]
 fn a_checkpoint_within_an_epoch_does_not_end_it() {
     let mut cluster = CycleTestCluster::in_epoch(&genesis(), first_root().committee().clone());
-    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
+    cluster.commit_reports(FIRST_WINDOW, |_| summary_with_backlog(2));
     assert_eq!(EpochEndProof::from_checkpoint_record(&checkpoint_record(&cluster, &replica_keys())), None);
 }
 
@@ -130,15 +130,15 @@ fn after_quorum_loss_a_recovery_root_continues_from_the_newest_surviving_state()
     // Also cover the case where the end was committed but no quorum remains to certify it.
     let (ended, _) = end_epoch(&successor_root(0), &replica_keys());
     let mut going_on = CycleTestCluster::in_epoch(&genesis(), first_root().committee().clone());
-    going_on.report(FIRST_WINDOW, |_| summary_with_backlog(2));
+    going_on.commit_reports(FIRST_WINDOW, |_| summary_with_backlog(2));
     for cluster in [&ended, &going_on] {
         let left = &cluster.cycles[0];
         let state = left.snapshot_in_chunks().expect("it is small").id();
         let recovery = RecoveryPoint {
             height: cluster.tip.height,
             state: state.root(),
-            chunks: state.chunks(),
-            bytes: state.bytes(),
+            chunks: state.chunk_count(),
+            bytes: state.size_bytes(),
         };
         let root = Root { recovery: Some(recovery), ..successor_root(1) };
         let signed = signed_envelope(ROOT_TYPE, root.to_bytes(), &owner_keys()[..3]);
@@ -171,5 +171,8 @@ fn after_quorum_loss_a_recovery_root_continues_from_the_newest_surviving_state()
     let signed = signed_envelope(ROOT_TYPE, successor_root(0).to_bytes(), &owner_keys());
     let other = VerifiedRoot::verify_successor(first_root().as_predecessor(), &signed)
         .expect("all owners have signed");
-    assert_eq!(EpochEndProof::from_recovery_root(&other).verify(&first_root()), Err(EndingError::NotAnEnd));
+    assert_eq!(
+        EpochEndProof::from_recovery_root(&other).verify(&first_root()),
+        Err(EpochEndProofError::NotAnEnd)
+    );
 }

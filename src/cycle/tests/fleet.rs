@@ -34,11 +34,12 @@ fn heads_before_and_after_plans(genesis: &Genesis) -> (Vec<Head>, Vec<Head>) {
         cluster.deliver_endorsements(&[0, 1, 2]);
         cluster.outputs[0].certified_heads.drain(..).map(|head| head.document().clone()).collect()
     };
-    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
+    cluster.commit_reports(FIRST_WINDOW, |_| summary_with_backlog(2));
     heads(&mut cluster);
-    cluster.report(FIRST_WINDOW + 1, |_| summary_with_backlog(37));
+    cluster.commit_reports(FIRST_WINDOW + 1, |_| summary_with_backlog(37));
     let before = heads(&mut cluster);
-    cluster.cycles[0].tick(WindowIndex::new(FIRST_WINDOW + 1).close(WINDOW).plus(Millis::from_secs(9)));
+    cluster.cycles[0]
+        .run_periodic_work(WindowIndex::new(FIRST_WINDOW + 1).end_time(WINDOW).plus(Millis::from_secs(9)));
     cluster.collect_outputs(0);
     cluster.outputs[1..].iter_mut().for_each(|output| output.submitted.clear());
     cluster.commit_submitted_commands();

@@ -82,12 +82,12 @@ impl DagFleetFixture {
             (key, SeriesSummary::Increase { increase: Quantity::from_i64(*tasks), samples: 1 })
         };
         let window = WindowIndex::new(self.window);
-        let close = window.close(self.current_genesis().parameters.window);
+        let close = window.end_time(self.current_genesis().parameters.window);
         let cluster = &mut self.cluster;
         let reported = cluster.outputs[0].changes.len();
         for index in 0..4 {
             let summary = WindowSummary { series: failures.iter().map(series).collect() };
-            cluster.cycles[index].report(
+            cluster.cycles[index].report_window(
                 window,
                 summary,
                 &UnseenSources::default(),
@@ -98,7 +98,7 @@ impl DagFleetFixture {
         cluster.commit_submitted_commands();
         cluster.deliver_endorsements(&[0, 1, 2, 3]);
         for index in 0..4 {
-            cluster.cycles[index].tick(close.plus(Millis::from_secs(9)));
+            cluster.cycles[index].run_periodic_work(close.plus(Millis::from_secs(9)));
             cluster.collect_outputs(index);
         }
         cluster.commit_submitted_commands();

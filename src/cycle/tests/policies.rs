@@ -85,8 +85,8 @@ fn a_symptom_persists_when_its_policy_is_reordered_and_restarts_when_it_is_edite
 #[test]
 fn a_certified_plan_is_not_logged_if_its_policy_was_removed() {
     let mut cluster = CycleTestCluster::new();
-    cluster.report(FIRST_WINDOW, |_| summary_with_backlog(2));
-    cluster.report(FIRST_WINDOW + 1, |_| summary_with_backlog(37));
+    cluster.commit_reports(FIRST_WINDOW, |_| summary_with_backlog(2));
+    cluster.commit_reports(FIRST_WINDOW + 1, |_| summary_with_backlog(37));
     cluster.deliver_endorsements(&[0, 1, 2, 3]);
     assert!(cluster.outputs.iter().all(|output| output.certified_plans.len() == 1));
     // Hold back the submitted certificates so that the policy change is committed first.
@@ -98,7 +98,7 @@ fn a_certified_plan_is_not_logged_if_its_policy_was_removed() {
     }
     let late = UnixMillis::new((FIRST_WINDOW + 2) * 10_000 + 4_000);
     for index in 0..4 {
-        cluster.cycles[index].tick(late);
+        cluster.cycles[index].run_periodic_work(late);
         cluster.collect_outputs(index);
     }
     cluster.commit_submitted_commands();

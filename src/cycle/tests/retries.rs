@@ -87,7 +87,7 @@ fn a_failure_during_the_cooldown_is_retried_when_it_ends_even_without_new_failur
         "the second period starts where the first ended"
     );
     assert!(
-        retried_period(second).1 >= WindowIndex::new(FIRST_WINDOW + 2).close(WINDOW),
+        retried_period(second).1 >= WindowIndex::new(FIRST_WINDOW + 2).end_time(WINDOW),
         "the failure is within the retried period"
     );
     for (plan, before) in [(second, &first), (third, second)] {

@@ -16,8 +16,8 @@ use std::{
 use super::{
     error::{PostgresError, io_error},
     processes::DataLifetime,
-    programs::{Binaries, last_output_lines, run},
-    server::{PREDECESSOR_TIMEOUT, START_POLL, SUPERUSER},
+    programs::{PostgresBinaries, last_output_lines, run_program},
+    server::{OLD_SERVER_EXIT_TIMEOUT, START_POLL_INTERVAL, SUPERUSER},
     user::ServerUser,
 };
 use quorate_types::Digest;
@@ -32,7 +32,7 @@ const MAX_CONNECTIONS: u16 = 200;
 
 /// The file locks that prevent two servers from using the same directory.
 #[derive(Debug)]
-pub(super) struct Locks {
+pub(super) struct DirectoryLocks {
     /// The lock held by the process that starts the Postgres server. It is released when that process dies.
     _owner: File,
     /// The lock that the child processes working on the directory inherit. It is released when the last of
@@ -40,7 +40,7 @@ pub(super) struct Locks {
     workers: File,
 }
 
-impl Locks {
+impl DirectoryLocks {
     /// Returns a duplicate of the `workers` lock file for a child process to inherit, so that the lock is
     /// held until that process exits.
     pub(super) fn clone_worker_lock(&self) -> Result<Stdio, PostgresError> {
@@ -80,20 +80,20 @@ impl PostgresDirectory {
 
     /// Locks the Postgres data directory. Fails if a running process holds the lock. If the previous holder
     /// has died, waits for its remaining child processes to exit.
-    pub(super) async fn lock(&self) -> Result<Locks, PostgresError> {
+    pub(super) async fn lock(&self) -> Result<DirectoryLocks, PostgresError> {
         let owner = self.open_lock("lock")?;
         if !try_lock(&owner, &self.data_dir)? {
             return Err(PostgresError::InUse(self.data_dir.clone()));
         }
         let workers = self.open_lock("workers.lock")?;
-        let until = tokio::time::Instant::now() + PREDECESSOR_TIMEOUT;
+        let until = tokio::time::Instant::now() + OLD_SERVER_EXIT_TIMEOUT;
         while !try_lock(&workers, &self.data_dir)? {
             if tokio::time::Instant::now() >= until {
                 return Err(PostgresError::InUse(self.data_dir.clone()));
             }
-            tokio::time::sleep(START_POLL).await;
+            tokio::time::sleep(START_POLL_INTERVAL).await;
         }
-        Ok(Locks { _owner: owner, workers })
+        Ok(DirectoryLocks { _owner: owner, workers })
     }
 
     pub(super) fn open_lock(&self, name: &str) -> Result<File, PostgresError> {
@@ -106,7 +106,7 @@ impl PostgresDirectory {
     /// If it was killed, its PID and lock files are removed. Otherwise Postgres could mistake an unrelated
     /// process that reuses the PID for a running server. Both actions are safe because this process holds the
     /// directory's locks.
-    pub(super) async fn stop_orphan(&self, binaries: &Binaries) -> Result<(), PostgresError> {
+    pub(super) async fn stop_orphan(&self, binaries: &PostgresBinaries) -> Result<(), PostgresError> {
         let pid_file = self.cluster.join("postmaster.pid");
         let text = fs::read_to_string(&pid_file).unwrap_or_default();
         let pid = text.lines().next().unwrap_or_default().trim().to_owned();
@@ -114,9 +114,9 @@ impl PostgresDirectory {
         // is not readable.
         let works_in = fs::read_link(Path::new("/proc").join(&pid).join("cwd"));
         if !pid.is_empty() && works_in.is_ok_and(|directory| directory == self.cluster) {
-            let mut command = self.user.command_as(&binaries.program("pg_ctl"), &self.data_dir);
+            let mut command = self.user.command_as_user(&binaries.program("pg_ctl"), &self.data_dir);
             command.args(["stop", "--mode", "fast", "--silent", "--pgdata"]).arg(&self.cluster);
-            return run("pg_ctl", command).await;
+            return run_program("pg_ctl", command).await;
         }
         for path in [pid_file, self.socket.join(".s.PGSQL.5432.lock")] {
             match fs::remove_file(&path) {
@@ -132,9 +132,9 @@ impl PostgresDirectory {
     /// when it is complete.
     pub(super) async fn initialise(
         &self,
-        binaries: &Binaries,
+        binaries: &PostgresBinaries,
         lifetime: DataLifetime,
-        locks: &Locks,
+        locks: &DirectoryLocks,
     ) -> Result<(), PostgresError> {
         if self.cluster.exists() {
             return ensure_private_directory(&self.cluster, self.user);
@@ -144,7 +144,7 @@ impl PostgresDirectory {
             fs::remove_dir_all(&unfinished).map_err(io_error("remove", &unfinished))?;
         }
         ensure_private_directory(&unfinished, self.user)?;
-        let mut command = self.user.command_as(&binaries.program("initdb"), &self.data_dir);
+        let mut command = self.user.command_as_user(&binaries.program("initdb"), &self.data_dir);
         command
             .args(["--username", SUPERUSER, "--auth", "trust", "--encoding", "UTF8", "--locale", "C"])
             .args(["--data-checksums", "--no-instructions", "--pgdata"])
@@ -154,13 +154,13 @@ impl PostgresDirectory {
         if lifetime == DataLifetime::Temporary {
             command.arg("--no-sync");
         }
-        run("initdb", command).await?;
+        run_program("initdb", command).await?;
         fs::rename(&unfinished, &self.cluster).map_err(io_error("rename", &unfinished))
     }
 
     pub(super) fn server_command(
         &self,
-        binaries: &Binaries,
+        binaries: &PostgresBinaries,
         lifetime: DataLifetime,
     ) -> Result<Command, PostgresError> {
         let log = self.log_path();
@@ -171,7 +171,7 @@ impl PostgresDirectory {
         }
         let output = File::create(&log).map_err(io_error("create", &log))?;
         let errors = output.try_clone().map_err(io_error("open", &log))?;
-        let mut command = self.user.command_as(&binaries.program("postgres"), &self.data_dir);
+        let mut command = self.user.command_as_user(&binaries.program("postgres"), &self.data_dir);
         command.arg("-D").arg(&self.cluster).arg("-k").arg(&self.socket).args(["-p", "5432"]);
         let max_connections = format!("max_connections={MAX_CONNECTIONS}");
         let fsync = match lifetime {

@@ -9,9 +9,9 @@ use std::{
 };
 
 use super::{
-    directory::{Locks, PostgresDirectory},
+    directory::{DirectoryLocks, PostgresDirectory},
     error::{PostgresError, io_error},
-    programs::Binaries,
+    programs::PostgresBinaries,
 };
 
 /// The shell script of the helper process that shuts Postgres down. It waits until this process closes the
@@ -40,18 +40,18 @@ pub(super) enum DataLifetime {
 /// The Postgres server process and the helper process that shuts it down. Dropping this value closes a pipe
 /// to the helper, which then stops the server and exits.
 #[derive(Debug)]
-pub(super) struct Processes {
+pub(super) struct PostgresProcesses {
     shutdown_pipe: ChildStdin,
     helper: Child,
     server: Child,
 }
 
-impl Processes {
+impl PostgresProcesses {
     pub(super) fn spawn(
         directory: &PostgresDirectory,
-        binaries: &Binaries,
+        binaries: &PostgresBinaries,
         lifetime: DataLifetime,
-        locks: &Locks,
+        locks: &DirectoryLocks,
     ) -> Result<Self, PostgresError> {
         let removed = match lifetime {
             DataLifetime::Persistent => Path::new(""),
@@ -61,7 +61,7 @@ impl Processes {
         // because `pg_ctl` also refuses to run as root.
         let mut helper = directory
             .user
-            .command_as(Path::new("/bin/sh"), &directory.data_dir)
+            .command_as_user(Path::new("/bin/sh"), &directory.data_dir)
             .args(["-c", SHUTDOWN_SCRIPT, "quorate-postgres-lifeline"])
             .args([&binaries.program("pg_ctl"), &directory.cluster, &directory.socket])
             .arg(removed)

@@ -15,9 +15,9 @@ const LOG_TAIL_LINES: usize = 8;
 
 /// The directory that contains the installed Postgres programs.
 #[derive(Debug)]
-pub(super) struct Binaries(PathBuf);
+pub(super) struct PostgresBinaries(PathBuf);
 
-impl Binaries {
+impl PostgresBinaries {
     pub(super) fn find() -> Result<Self, PostgresError> {
         let candidates = [directory_from_pg_config(), directory_from_path()]
             .into_iter()
@@ -55,7 +55,7 @@ fn debian_directories() -> Vec<PathBuf> {
     versions.into_iter().rev().map(|(_, directory)| directory).collect()
 }
 
-pub(super) async fn run(program: &'static str, command: Command) -> Result<(), PostgresError> {
+pub(super) async fn run_program(program: &'static str, command: Command) -> Result<(), PostgresError> {
     let path = PathBuf::from(command.get_program());
     let output = tokio::process::Command::from(command).output().await.map_err(io_error("run", &path))?;
     if output.status.success() {

@@ -13,10 +13,10 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use sqlx::{AssertSqlSafe, Connection as _, PgConnection};
 
 use super::{
-    directory::{Locks, PostgresDirectory, ensure_private_directory},
+    directory::{DirectoryLocks, PostgresDirectory, ensure_private_directory},
     error::{EnsureDatabaseError, PostgresError},
-    processes::{DataLifetime, Processes},
-    programs::Binaries,
+    processes::{DataLifetime, PostgresProcesses},
+    programs::PostgresBinaries,
     user::ServerUser,
 };
 
@@ -28,21 +28,21 @@ pub(super) const SUPERUSER: &str = "quorate";
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The interval between connection attempts while the server starts.
-pub(super) const START_POLL: Duration = Duration::from_millis(20);
+pub(super) const START_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How long starting the server waits for the Postgres processes of an earlier run to exit. It is longer than
 /// [`SHUTDOWN_SCRIPT`] takes.
-pub(super) const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(40);
+pub(super) const OLD_SERVER_EXIT_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// The message that Postgres logs if processes of a killed server are still using the same data directory.
-const PREDECESSOR_RUNNING_MESSAGE: &str = "pre-existing shared memory block";
+const OLD_SERVER_RUNNING_MESSAGE: &str = "pre-existing shared memory block";
 
 /// A running private Postgres server.
 #[derive(Debug)]
 pub struct PrivatePostgres {
     socket_directory: PathBuf,
-    processes: Processes,
-    _locks: Locks,
+    processes: PostgresProcesses,
+    _locks: DirectoryLocks,
 }
 
 impl PrivatePostgres {
@@ -60,7 +60,7 @@ impl PrivatePostgres {
     ///
     /// # Errors
     /// Returns [`PostgresError`], which describes the problem and how to fix it.
-    pub async fn temporary() -> Result<Self, PostgresError> {
+    pub async fn start_temporary() -> Result<Self, PostgresError> {
         let mut suffix = [0; 8];
         getrandom::fill(&mut suffix).map_err(|error| PostgresError::Io {
             doing: "generate a random directory name in",
@@ -72,22 +72,21 @@ impl PrivatePostgres {
     }
 
     async fn start_in(data_dir: &Path, lifetime: DataLifetime) -> Result<Self, PostgresError> {
-        let binaries = Binaries::find()?;
-        let user = ServerUser::choose();
+        let binaries = PostgresBinaries::find()?;
+        let user = ServerUser::for_current_process();
         let directory = PostgresDirectory::prepare(data_dir, user)?;
         let mut locks = directory.lock().await?;
         directory.stop_orphan(&binaries).await?;
         directory.initialise(&binaries, lifetime, &locks).await?;
-        let until = tokio::time::Instant::now() + PREDECESSOR_TIMEOUT;
+        let until = tokio::time::Instant::now() + OLD_SERVER_EXIT_TIMEOUT;
         loop {
             ensure_private_directory(&directory.socket, user)?;
-            let processes = Processes::spawn(&directory, &binaries, lifetime, &locks)?;
+            let processes = PostgresProcesses::spawn(&directory, &binaries, lifetime, &locks)?;
             let mut server = Self { socket_directory: directory.socket.clone(), processes, _locks: locks };
             match server.wait_until_ready(&directory).await {
                 Ok(()) => return Ok(server),
                 Err(PostgresError::Failed { output, .. })
-                    if output.contains(PREDECESSOR_RUNNING_MESSAGE)
-                        && tokio::time::Instant::now() < until =>
+                    if output.contains(OLD_SERVER_RUNNING_MESSAGE) && tokio::time::Instant::now() < until =>
                 {
                     locks = server.stop_processes().await?;
                 }
@@ -98,7 +97,7 @@ impl PrivatePostgres {
 
     async fn wait_until_ready(&mut self, directory: &PostgresDirectory) -> Result<(), PostgresError> {
         let url = self.url("postgres");
-        let attempts = START_TIMEOUT.as_millis() / START_POLL.as_millis();
+        let attempts = START_TIMEOUT.as_millis() / START_POLL_INTERVAL.as_millis();
         let mut attempt = 0;
         loop {
             let refused = match PgConnection::connect(&url).await {
@@ -120,7 +119,7 @@ impl PrivatePostgres {
             if attempt >= attempts {
                 return Err(PostgresError::NotReady { log: directory.log_tail(), source: refused });
             }
-            tokio::time::sleep(START_POLL).await;
+            tokio::time::sleep(START_POLL_INTERVAL).await;
         }
     }
 
@@ -175,7 +174,7 @@ impl PrivatePostgres {
 
     /// Stops the Postgres server and its shutdown helper. Returns the data directory's locks, which are still
     /// held.
-    async fn stop_processes(self) -> Result<Locks, PostgresError> {
+    async fn stop_processes(self) -> Result<DirectoryLocks, PostgresError> {
         let Self { socket_directory, processes, _locks } = self;
         let waited = tokio::task::spawn_blocking(move || processes.stop()).await;
         waited.map_err(io::Error::from).flatten().map_err(|source| PostgresError::Io {
@@ -194,6 +193,10 @@ fn percent_encoded(bytes: &[u8]) -> String {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl PrivatePostgres {
+    pub async fn temporary() -> Result<Self, PostgresError> {
+        Self::start_temporary().await
+    }
+
     pub fn has_ended(&mut self) -> Option<String> {
         self.exit_status()
     }

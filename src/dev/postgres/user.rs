@@ -19,7 +19,7 @@ pub(super) enum ServerUser {
 }
 
 impl ServerUser {
-    pub(super) fn choose() -> Self {
+    pub(super) fn for_current_process() -> Self {
         let uid = rustix::process::geteuid().as_raw();
         if uid != 0 {
             return Self::Same { uid };
@@ -39,7 +39,7 @@ impl ServerUser {
 
     /// Builds a command that runs as this user, in a directory that the user can access. The command gets a
     /// separate process group, because Ctrl-C must not stop the server before its clients have finished.
-    pub(super) fn command_as(self, program: &Path, directory: &Path) -> Command {
+    pub(super) fn command_as_user(self, program: &Path, directory: &Path) -> Command {
         let mut command = Command::new(program);
         command.current_dir(directory).stdin(Stdio::null()).process_group(0);
         match self {

@@ -24,12 +24,12 @@ impl ChangingTargets {
         let (by_template, target_count) =
             (vec![0; genesis.templates().len()], genesis.present_targets().count());
         let mut changing = Self { target_indices: BTreeSet::new(), by_template, target_count };
-        indices.into_iter().for_each(|index| changing.set(genesis, index, true));
+        indices.into_iter().for_each(|index| changing.set_changing(genesis, index, true));
         changing
     }
 
     /// Records whether the target at index `index` is changing.
-    pub fn set(&mut self, genesis: &Genesis, index: usize, is_changing: bool) {
+    pub fn set_changing(&mut self, genesis: &Genesis, index: usize, is_changing: bool) {
         let is_news =
             if is_changing { self.target_indices.insert(index) } else { self.target_indices.remove(&index) };
         let name = |index: &usize| &genesis.targets[*index].id;
@@ -43,15 +43,17 @@ impl ChangingTargets {
     /// Checks whether a plan by `policy` for the target at index `position` would exceed a `changing_at_once`
     /// limit. If so, returns the number of other changing targets and the limit.
     #[must_use]
-    pub fn exceeded_limit(
+    pub fn exceeded_concurrency_limit(
         &self,
         genesis: &Genesis,
         policy: &Policy,
         position: usize,
     ) -> Option<(usize, usize)> {
         let all = (self.target_indices.len(), self.target_count);
-        let set =
-            genesis.template_for(policy).filter(|set| set.policy.acts_on_each_target()).and_then(|set| {
+        let set = genesis
+            .template_for_policy(policy)
+            .filter(|set| set.policy.acts_on_each_target())
+            .and_then(|set| {
                 let index = genesis.templates().iter().position(|template| template.places == set.places)?;
                 Some((*self.by_template.get(index)?, set.targets.len()))
             });
@@ -68,8 +70,12 @@ impl ChangingTargets {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl ChangingTargets {
+    pub fn set(&mut self, genesis: &Genesis, index: usize, is_changing: bool) {
+        self.set_changing(genesis, index, is_changing)
+    }
+
     #[must_use]
     pub fn too_many(&self, genesis: &Genesis, policy: &Policy, index: usize) -> Option<(usize, usize)> {
-        self.exceeded_limit(genesis, policy, index)
+        self.exceeded_concurrency_limit(genesis, policy, index)
     }
 }

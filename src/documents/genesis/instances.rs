@@ -21,13 +21,13 @@ const MAX_LISTED_NAMES: usize = 5;
 /// An index from each policy with `for_each` to the per-target policies that it expands to. The default value
 /// is empty.
 #[derive(Clone, Debug, Default, Eq)]
-pub struct Instances {
+pub struct TemplateInstanceIndex {
     templates: Vec<Template>,
     /// The target indices, sorted by target name. If it is empty, lookups use a slower search.
     by_name: Vec<usize>,
 }
 
-impl PartialEq for Instances {
+impl PartialEq for TemplateInstanceIndex {
     fn eq(&self, other: &Self) -> bool {
         self.templates == other.templates
     }
@@ -48,7 +48,7 @@ pub struct Template {
 impl Template {
     /// Returns an error that describes the first problem in `faults` and lists all targets with that same
     /// problem. Returns `Ok` if `faults` is empty.
-    pub(super) fn check_faults(&self, faults: &[(&TargetId, String)]) -> Result<(), GenesisError> {
+    pub(super) fn check_no_target_errors(&self, faults: &[(&TargetId, String)]) -> Result<(), GenesisError> {
         let Some((_, why)) = faults.first() else { return Ok(()) };
         let alike: Vec<_> = faults.iter().filter(|(_, other)| other == why).map(|(id, _)| id).collect();
         let targets = format!(
@@ -77,7 +77,11 @@ impl Genesis {
     pub fn without_policies(self) -> Self {
         let mut by_name: Vec<usize> = (0..self.targets.len()).collect();
         by_name.sort_by_key(|index| &self.targets[*index].id);
-        Self { policies: Vec::new(), instances: Instances { templates: Vec::new(), by_name }, ..self }
+        Self {
+            policies: Vec::new(),
+            instances: TemplateInstanceIndex { templates: Vec::new(), by_name },
+            ..self
+        }
     }
 
     /// Replaces the policies with `declared` and expands each policy with `for_each` into one instance per
@@ -110,7 +114,7 @@ impl Genesis {
             let (first, mut faults) = (genesis.policies.len(), Vec::new());
             genesis.policies.reserve_exact(targets.len());
             for target in targets.iter().map(|index| &genesis.targets[*index]) {
-                let instance = policy.instance(target, &templates);
+                let instance = policy.instantiate(target, &templates);
                 bytes = bytes.saturating_add(borsh::object_length(&instance).unwrap_or(usize::MAX));
                 at_most(
                     "bytes in the per-target instances of `for_each` policies",
@@ -124,7 +128,7 @@ impl Genesis {
             }
             let template =
                 Template { policy: policy.clone(), places: first..genesis.policies.len(), targets };
-            template.check_faults(&faults)?;
+            template.check_no_target_errors(&faults)?;
             genesis.instances.templates.push(template);
         }
         Ok(genesis)
@@ -159,11 +163,11 @@ impl Genesis {
 
     /// Returns the policy with `for_each` from which `policy` was generated, if any.
     #[must_use]
-    pub fn template_for(&self, policy: &Policy) -> Option<&Template> {
-        self.template_of(&policy.name)
+    pub fn template_for_policy(&self, policy: &Policy) -> Option<&Template> {
+        self.template_for_instance_name(&policy.name)
     }
 
-    fn template_of(&self, instance: &str) -> Option<&Template> {
+    fn template_for_instance_name(&self, instance: &str) -> Option<&Template> {
         let (name, _) = split_instance_name(instance)?;
         self.templates().iter().find(|template| template.policy.name == name)
     }
@@ -178,7 +182,7 @@ impl Genesis {
     /// `for_each`.
     #[must_use]
     pub fn policy_index(&self, name: &str) -> Option<usize> {
-        let indices = match self.template_of(name) {
+        let indices = match self.template_for_instance_name(name) {
             Some(template) => template.places.clone(),
             None => self.declarations().find(|(policy, _)| policy.name == name)?.1,
         };
@@ -211,7 +215,7 @@ impl Genesis {
 
     #[must_use]
     pub fn set_of(&self, policy: &Policy) -> Option<&Template> {
-        self.template_for(policy)
+        self.template_for_policy(policy)
     }
 
     #[must_use]

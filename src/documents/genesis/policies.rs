@@ -1,7 +1,7 @@
 //! Validation of the policies in a genesis.
 
 use super::{
-    Genesis, GenesisError, LONGEST_EXPIRY, MAX_CONSERVATION_WINDOWS, MAX_OPERATORS, MAX_POLICIES,
+    Genesis, GenesisError, MAX_CONSERVATION_WINDOWS, MAX_OPERATORS, MAX_PLAN_LIFETIME, MAX_POLICIES,
     MAX_POLICIES_BYTES, MAX_POLICY_NAME_BYTES, PLAN_HISTORY_RETENTION, Parameters, Template,
 };
 use crate::{
@@ -20,10 +20,10 @@ use quorate_types::{Millis, Quantity, Sensitivity, ShortName};
 pub const MAX_WITNESSES: usize = 8;
 /// The maximum horizon of a forecast of when a series will reach a limit. A trend fitted to recent values
 /// cannot predict further ahead.
-const LONGEST_FORECAST: Millis = Millis::from_secs(30 * 24 * 3600);
+const MAX_FORECAST_HORIZON: Millis = Millis::from_secs(30 * 24 * 3600);
 /// The maximum period (`over`) across which a policy may sum events. It is long enough to include one run of
 /// a monthly job.
-const MAX_OVER_PERIOD: Millis = Millis::from_secs(31 * 24 * 3600);
+const MAX_EVENT_COUNT_PERIOD: Millis = Millis::from_secs(31 * 24 * 3600);
 
 impl Genesis {
     /// Validates all policies, including the per-target policies that `for_each` generates.
@@ -65,7 +65,7 @@ impl Genesis {
         let instances = self.policies[template.places.clone()].iter().zip(&template.targets);
         let faults =
             instances.filter_map(|(instance, target)| Some((&self.targets[*target].id, fault(instance)?)));
-        template.check_faults(&faults.collect::<Vec<_>>())
+        template.check_no_target_errors(&faults.collect::<Vec<_>>())
     }
 }
 
@@ -109,7 +109,7 @@ impl ActionKind {
 ///
 /// # Errors
 /// Returns a message that describes the conflicting settings.
-pub fn check_over_period(policy: &Policy) -> Result<(), &'static str> {
+pub fn check_event_count_period(policy: &Policy) -> Result<(), &'static str> {
     if matches!(policy.condition, Condition::Inactivity { .. })
         && policy.indicator.statistic != Statistic::Increase
     {
@@ -126,7 +126,7 @@ pub fn check_over_period(policy: &Policy) -> Result<(), &'static str> {
              `combine`",
         );
     }
-    if over == Millis::ZERO || over > MAX_OVER_PERIOD {
+    if over == Millis::ZERO || over > MAX_EVENT_COUNT_PERIOD {
         return Err("`over` must be more than 0 and at most 31 days");
     }
     if policy.evaluates_plan_effects()
@@ -170,7 +170,7 @@ fn check_policy(genesis: &Genesis, policies: &[Policy], index: usize) -> Result<
     check_capacity(policy).map_err(refused)?;
     check_detection(policy).map_err(refused)?;
     check_rules(genesis.rules, policy).map_err(refused)?;
-    check_over_period(policy).map_err(refused)?;
+    check_event_count_period(policy).map_err(refused)?;
     check_templates(genesis, policy).map_err(refused)?;
     check_conservation(policy, &genesis.parameters).map_err(refused)?;
     check_expression(policies, index).map_err(refused)?;
@@ -382,7 +382,7 @@ pub fn check_detection(policy: &Policy) -> Result<(), &'static str> {
             Err("`frozen` applies to gauges, because a steady counter always has the same increase; use \
                  `stalls_while` for a counter")
         }
-        DetectorSpec::Limit { within, .. } if *within == Millis::ZERO || *within > LONGEST_FORECAST => {
+        DetectorSpec::Limit { within, .. } if *within == Millis::ZERO || *within > MAX_FORECAST_HORIZON => {
             Err("the forecast period of a limit must be more than 0 and at most 30 days")
         }
         DetectorSpec::Novelty
@@ -556,7 +556,7 @@ fn check_action(action: &PolicyAction, kind: &TargetKind) -> Result<(), &'static
     if action.cooldown > PLAN_HISTORY_RETENTION {
         return Err("cooldown must be at most 1 hour");
     }
-    if !(Millis::new(1)..=LONGEST_EXPIRY).contains(&action.expiry) {
+    if !(Millis::new(1)..=MAX_PLAN_LIFETIME).contains(&action.expiry) {
         return Err("expiry must be more than 0 and at most 24 hours");
     }
     if action.verify_within == Millis::ZERO {
@@ -567,12 +567,16 @@ fn check_action(action: &PolicyAction, kind: &TargetKind) -> Result<(), &'static
     }
     check_controls(&action.controls, kind)?;
     if let Some(fallback) = action.controls.fallback {
-        check_change(fallback.change, action.on_stale, kind)?;
+        check_action_fits_target(fallback.change, action.on_stale, kind)?;
     }
-    check_change(action.change, action.on_stale, kind)
+    check_action_fits_target(action.change, action.on_stale, kind)
 }
 
-fn check_change(change: ActionKind, on_stale: OnStale, kind: &TargetKind) -> Result<(), &'static str> {
+fn check_action_fits_target(
+    change: ActionKind,
+    on_stale: OnStale,
+    kind: &TargetKind,
+) -> Result<(), &'static str> {
     match (change, kind) {
         (ActionKind::AddSlots(0), TargetKind::Pool { .. } | TargetKind::Number { .. }) => {
             Err("the action adds 0, which changes nothing; use a non-zero amount")

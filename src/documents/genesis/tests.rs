@@ -1,6 +1,6 @@
 //! Tests that violate each constraint of a genesis in turn.
 
-use super::{Genesis, GenesisError, LONGEST_EXPIRY, PLAN_HISTORY_RETENTION, Parameters};
+use super::{Genesis, GenesisError, MAX_PLAN_LIFETIME, PLAN_HISTORY_RETENTION, Parameters};
 use crate::{
     plan::OnStale,
     policy::{
@@ -188,7 +188,10 @@ fn each_invalid_policy_has_a_specific_error() {
             }),
         ),
         ("expiry must be", Box::new(|g| first_policy_action(g).expiry = Millis::ZERO)),
-        ("expiry must be", Box::new(|g| first_policy_action(g).expiry = LONGEST_EXPIRY.plus(Millis::new(1)))),
+        (
+            "expiry must be",
+            Box::new(|g| first_policy_action(g).expiry = MAX_PLAN_LIFETIME.plus(Millis::new(1))),
+        ),
         ("verify_within must be", Box::new(|g| first_policy_action(g).verify_within = Millis::ZERO)),
         (
             "at most 18 digits to fit into a plan",

@@ -13,8 +13,8 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{cmp::Ordering, io, sync::LazyLock};
 
-use super::ranges::{BucketBound, Ranges};
-use crate::finding::UNBOUNDED;
+use super::ranges::{BucketBound, ExplicitBuckets};
+use crate::finding::UNBOUNDED_SENTINEL;
 use quorate_types::Quantity;
 
 /// The maximum number of buckets that the monitor stores per series. It matches the default of the
@@ -27,7 +27,7 @@ pub const MAX_REPORTED_BUCKETS: usize = 64;
 
 /// The exponential histogram scale that is used to approximate explicit bucket bounds. At this scale, each
 /// bucket is 0.3% wide.
-const BOUNDS_SCALE: i8 = 8;
+const APPROXIMATION_SCALE: i8 = 8;
 
 const VALID_SCALES: std::ops::RangeInclusive<i8> = -10..=20;
 
@@ -35,7 +35,7 @@ const VALID_SCALES: std::ops::RangeInclusive<i8> = -10..=20;
 const MAX_BINARY_EXPONENT: i64 = 1_100;
 
 /// The maximum number of bucket counts in one data point. It is about 100 times what SDKs send.
-pub const MAX_COUNTS: usize = 16_384;
+pub const MAX_BUCKETS_PER_DATA_POINT: usize = 16_384;
 
 /// An exponential bucket's index and count.
 type ExponentialBucket = (i32, u64);
@@ -53,7 +53,7 @@ pub struct Buckets {
     negative: Vec<ExponentialBucket>,
     positive: Vec<ExponentialBucket>,
     /// The buckets with explicit bounds (since rules version 3).
-    ranges: Ranges,
+    ranges: ExplicitBuckets,
     /// The minimum and maximum of the values in all buckets. Present only if every data point reported its
     /// minimum and maximum (since rules version 3).
     extremes: Option<(BucketBound, BucketBound)>,
@@ -89,7 +89,7 @@ impl Default for Buckets {
             zero: 0,
             negative,
             positive,
-            ranges: Ranges::EMPTY,
+            ranges: ExplicitBuckets::EMPTY,
             extremes: None,
         }
     }
@@ -113,7 +113,7 @@ impl Buckets {
             .filter(|scale| VALID_SCALES.contains(scale))
             .ok_or(BucketsError::Scale)?;
         let side = |(offset, counts): (i64, &[u64])| {
-            if counts.len() > MAX_COUNTS {
+            if counts.len() > MAX_BUCKETS_PER_DATA_POINT {
                 return Err(BucketsError::Index);
             }
             let mut buckets = Vec::new();
@@ -147,10 +147,11 @@ impl Buckets {
         let fits = counts.is_empty() || counts.len() == bounds.len() + 1;
         let rising =
             bounds.iter().all(|bound| bound.is_finite()) && bounds.is_sorted_by(|one, next| one < next);
-        if !fits || !rising || counts.len() > MAX_COUNTS {
+        if !fits || !rising || counts.len() > MAX_BUCKETS_PER_DATA_POINT {
             return Err(BucketsError::Bounds);
         }
-        let ranges = if bounds.is_empty() { Ranges::EMPTY } else { Ranges::new(bounds, counts) };
+        let ranges =
+            if bounds.is_empty() { ExplicitBuckets::EMPTY } else { ExplicitBuckets::new(bounds, counts) };
         Ok(Self { ranges, ..Self::default() })
     }
 
@@ -163,7 +164,7 @@ impl Buckets {
             |(min, max): &(f64, f64)| count > 0 && min.is_finite() && max.is_finite() && min <= max;
         if let Some((min, max)) = min.zip(max).filter(is_valid) {
             if self.is_empty() {
-                self.ranges = Ranges::new(&[], &[count]);
+                self.ranges = ExplicitBuckets::new(&[], &[count]);
             }
             self.extremes = Some((BucketBound::new(min), BucketBound::new(max)));
         }
@@ -181,10 +182,10 @@ impl Buckets {
     /// explicit bounds to exponential buckets as [`Self::approximate_from_bounds`] does.
     #[must_use]
     pub fn round_to_exponential(&self) -> Self {
-        let exponential = Self { ranges: Ranges::EMPTY, extremes: None, ..self.clone() };
-        let mut explicit = Self { scale: BOUNDS_SCALE, ..Self::default() };
+        let exponential = Self { ranges: ExplicitBuckets::EMPTY, extremes: None, ..self.clone() };
+        let mut explicit = Self { scale: APPROXIMATION_SCALE, ..Self::default() };
         for ((lower, upper), count) in &self.ranges.0 {
-            let bound = if *upper == BucketBound::HIGHEST { lower.to_f64() } else { upper.to_f64() };
+            let bound = if *upper == BucketBound::INFINITY { lower.to_f64() } else { upper.to_f64() };
             match bucket_index_of(bound.abs(), bound < 0.0) {
                 _ if bound.is_infinite() => {}
                 None => explicit.zero = explicit.zero.saturating_add(*count),
@@ -197,7 +198,7 @@ impl Buckets {
             *side = downscale(side, 0);
         }
         let explicit = explicit.limit_buckets(MAX_BUCKETS);
-        if exponential.is_empty() { explicit } else { exponential.plus(&explicit) }
+        if exponential.is_empty() { explicit } else { exponential.merge(&explicit) }
     }
 
     /// Returns whether the histogram contains no values.
@@ -218,7 +219,7 @@ impl Buckets {
 
     /// Merges two histograms.
     #[must_use]
-    pub fn plus(&self, other: &Self) -> Self {
+    pub fn merge(&self, other: &Self) -> Self {
         let extremes = match (self.extremes, other.extremes) {
             (Some((min, max)), Some((other_min, other_max))) => {
                 Some((min.min(other_min), max.max(other_max)))
@@ -227,7 +228,7 @@ impl Buckets {
             (None, extremes) if self.is_empty() => extremes,
             (_, _) => None,
         };
-        let ranges = self.ranges.plus(&other.ranges);
+        let ranges = self.ranges.merge(&other.ranges);
         Self { ranges, extremes, ..self.combine(other, u64::saturating_add) }.limit_buckets(MAX_BUCKETS)
     }
 
@@ -247,7 +248,7 @@ impl Buckets {
     fn combine(&self, other: &Self, join: fn(u64, u64) -> u64) -> Self {
         let scale = self.scale.min(other.scale);
         let [(left_negative, left_positive), (right_negative, right_positive)] =
-            [self, other].map(|buckets| buckets.at_scale(scale));
+            [self, other].map(|buckets| buckets.buckets_at_scale(scale));
         Self {
             scale,
             zero: join(self.zero, other.zero),
@@ -262,7 +263,7 @@ impl Buckets {
     #[must_use]
     pub fn limit_buckets(mut self, most: usize) -> Self {
         while self.exponential_bucket_count() > most && self.scale > *VALID_SCALES.start() {
-            (self.negative, self.positive) = self.at_scale(self.scale - 1);
+            (self.negative, self.positive) = self.buckets_at_scale(self.scale - 1);
             self.scale -= 1;
         }
         // Without buckets the scale has no meaning. Reset it, so that equal histograms compare equal.
@@ -273,7 +274,7 @@ impl Buckets {
     }
 
     /// Returns the negative and the positive buckets at a coarser scale.
-    fn at_scale(&self, scale: i8) -> (Vec<ExponentialBucket>, Vec<ExponentialBucket>) {
+    fn buckets_at_scale(&self, scale: i8) -> (Vec<ExponentialBucket>, Vec<ExponentialBucket>) {
         let shift = u32::from(self.scale.abs_diff(scale));
         (downscale(&self.negative, shift), downscale(&self.positive, shift))
     }
@@ -282,7 +283,7 @@ impl Buckets {
     /// is in a bucket.
     ///
     /// If `count` exceeds the total of the buckets, the remaining values may have any size. An end of the
-    /// range that has no bound is plus or minus [`UNBOUNDED`].
+    /// range that has no bound is plus or minus [`UNBOUNDED_SENTINEL`].
     #[must_use]
     pub fn quantile_range(&self, thousandths: u64, count: u64) -> Option<(Quantity, Quantity)> {
         let mut spans = self.intervals();
@@ -291,7 +292,7 @@ impl Buckets {
             return None;
         }
         let unplaced = count.saturating_sub(u64::try_from(placed).unwrap_or(u64::MAX));
-        spans.push((Quantity::ZERO.minus(UNBOUNDED), UNBOUNDED, unplaced));
+        spans.push((Quantity::ZERO.minus(UNBOUNDED_SENTINEL), UNBOUNDED_SENTINEL, unplaced));
         let rank = ((placed + u128::from(unplaced)) * u128::from(thousandths)).div_ceil(1_000).max(1);
         let mut at_rank = |end: fn(&BucketInterval) -> Quantity| {
             spans.sort_by_key(end);
@@ -318,7 +319,7 @@ impl Buckets {
             // OTLP allows a sum only for values that are not negative, and a histogram without a sum is
             // refused.
             let starts_at_zero =
-                *lower == BucketBound::LOWEST && high >= Quantity::ZERO && self.extremes.is_none();
+                *lower == BucketBound::NEG_INFINITY && high >= Quantity::ZERO && self.extremes.is_none();
             (if starts_at_zero { Quantity::ZERO } else { lower.to_quantity().plus(step) }, high, *count)
         });
         let narrow = |(low, high, count): BucketInterval| {
@@ -450,7 +451,7 @@ fn merge_buckets(
 }
 
 /// The binary exponents that a quantity can represent. Smaller values become zero, and larger ones saturate.
-const EXPONENTS: std::ops::RangeInclusive<i64> = -64..=97;
+const REPRESENTABLE_EXPONENTS: std::ops::RangeInclusive<i64> = -64..=97;
 const MAX_BOUNDARY_VALUE: f64 = 1e29;
 
 /// Returns 2^(index / 2^scale), clamped to the range of a quantity. It uses only square roots and products,
@@ -471,23 +472,23 @@ fn bucket_boundary(index: i64, scale: i8) -> Quantity {
 
 fn power_of_two(exponent: i64) -> f64 {
     const F64_EXPONENT_BIAS: i64 = 1_023;
-    let exponent = exponent.clamp(*EXPONENTS.start(), *EXPONENTS.end());
+    let exponent = exponent.clamp(*REPRESENTABLE_EXPONENTS.start(), *REPRESENTABLE_EXPONENTS.end());
     f64::from_bits((exponent + F64_EXPONENT_BIAS).unsigned_abs() << 52)
 }
 
-/// The bucket boundaries between 1 and 2 at [`BOUNDS_SCALE`].
+/// The bucket boundaries between 1 and 2 at [`APPROXIMATION_SCALE`].
 static BOUNDARIES_FROM_ONE_TO_TWO: LazyLock<Vec<f64>> = LazyLock::new(|| {
     let step = |fraction: u32| {
-        (0..BOUNDS_SCALE).rev().fold((1.0, 2.0_f64), |(value, root), bit| {
+        (0..APPROXIMATION_SCALE).rev().fold((1.0, 2.0_f64), |(value, root), bit| {
             let root = root.sqrt();
             (if fraction >> bit & 1 == 1 { value * root } else { value }, root)
         })
     };
-    (0..1 << BOUNDS_SCALE).map(|fraction| step(fraction).0).collect()
+    (0..1 << APPROXIMATION_SCALE).map(|fraction| step(fraction).0).collect()
 });
 
-/// Returns the bucket index at [`BOUNDS_SCALE`] for the magnitude `size`, or `None` if it is effectively
-/// zero.
+/// Returns the bucket index at [`APPROXIMATION_SCALE`] for the magnitude `size`, or `None` if it is
+/// effectively zero.
 ///
 /// For a positive value, this is the bucket with the smallest upper bound that is at least `size`. For a
 /// negative value, it is the bucket with the largest lower bound that is at most `size`.
@@ -495,11 +496,11 @@ fn bucket_index_of(size: f64, negative: bool) -> Option<i32> {
     const F64_FRACTION_MASK: u64 = (1 << 52) - 1;
     let bits = size.to_bits();
     let exponent = i64::try_from(bits >> 52).unwrap_or(0) - 1_023;
-    if exponent < *EXPONENTS.start() {
+    if exponent < *REPRESENTABLE_EXPONENTS.start() {
         return None;
     }
-    if exponent > *EXPONENTS.end() {
-        return i32::try_from((EXPONENTS.end() + 1) << BOUNDS_SCALE).ok();
+    if exponent > *REPRESENTABLE_EXPONENTS.end() {
+        return i32::try_from((REPRESENTABLE_EXPONENTS.end() + 1) << APPROXIMATION_SCALE).ok();
     }
     let mantissa = f64::from_bits(bits & F64_FRACTION_MASK | 1_023 << 52);
     // Count the boundaries below the mantissa. For a negative value, include one that equals it.
@@ -508,12 +509,17 @@ fn bucket_index_of(size: f64, negative: bool) -> Option<i32> {
     } else {
         BOUNDARIES_FROM_ONE_TO_TWO.partition_point(|step| *step < mantissa)
     };
-    i32::try_from((exponent << BOUNDS_SCALE) + i64::try_from(steps).ok()? - 1).ok()
+    i32::try_from((exponent << APPROXIMATION_SCALE) + i64::try_from(steps).ok()? - 1).ok()
 }
 
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl Buckets {
+    #[must_use]
+    pub fn plus(&self, other: &Self) -> Self {
+        self.merge(other)
+    }
+
     pub fn of_counts(
         scale: i64,
         zero: u64,

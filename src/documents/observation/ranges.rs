@@ -5,7 +5,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use crate::finding::UNBOUNDED;
+use crate::finding::UNBOUNDED_SENTINEL;
 use quorate_types::Quantity;
 
 /// A bucket bound: an `f64` stored as an integer that sorts in the same order.
@@ -13,8 +13,8 @@ use quorate_types::Quantity;
 pub(super) struct BucketBound(i64);
 
 impl BucketBound {
-    pub(super) const LOWEST: Self = Self::new(f64::NEG_INFINITY);
-    pub(super) const HIGHEST: Self = Self::new(f64::INFINITY);
+    pub(super) const NEG_INFINITY: Self = Self::new(f64::NEG_INFINITY);
+    pub(super) const INFINITY: Self = Self::new(f64::INFINITY);
 
     pub(super) const fn new(value: f64) -> Self {
         // Adding zero turns -0.0 into 0.0.
@@ -26,15 +26,15 @@ impl BucketBound {
     }
 
     /// Converts this bound to the nearest quantity. An infinite or huge bound becomes plus or minus
-    /// `UNBOUNDED`.
+    /// `UNBOUNDED_SENTINEL`.
     pub(super) fn to_quantity(self) -> Quantity {
-        let open = if self.0 < 0 { Quantity::ZERO.minus(UNBOUNDED) } else { UNBOUNDED };
+        let open = if self.0 < 0 { Quantity::ZERO.minus(UNBOUNDED_SENTINEL) } else { UNBOUNDED_SENTINEL };
         Quantity::from_f64(self.to_f64()).unwrap_or(open)
     }
 
     /// Returns whether this bound is not NaN. NaN sorts below negative infinity or above positive infinity.
     pub(super) fn is_number(self) -> bool {
-        (Self::LOWEST..=Self::HIGHEST).contains(&self)
+        (Self::NEG_INFINITY..=Self::INFINITY).contains(&self)
     }
 }
 
@@ -49,9 +49,9 @@ pub(super) type BucketRange = (BucketBound, BucketBound);
 
 /// The buckets of a histogram with explicit bounds: each value range with its count.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(super) struct Ranges(pub(super) Vec<(BucketRange, u64)>);
+pub(super) struct ExplicitBuckets(pub(super) Vec<(BucketRange, u64)>);
 
-impl Ranges {
+impl ExplicitBuckets {
     pub(super) const EMPTY: Self = Self(Vec::new());
 
     /// Builds histogram buckets from increasing bounds and their counts. There must be one more count than
@@ -59,8 +59,8 @@ impl Ranges {
     pub(super) fn new(bounds: &[f64], counts: &[u64]) -> Self {
         let bound = |index: usize| bounds.get(index).copied().map(BucketBound::new);
         let range = |index: usize| {
-            let lower = index.checked_sub(1).and_then(bound).unwrap_or(BucketBound::LOWEST);
-            (lower, bound(index).unwrap_or(BucketBound::HIGHEST))
+            let lower = index.checked_sub(1).and_then(bound).unwrap_or(BucketBound::NEG_INFINITY);
+            (lower, bound(index).unwrap_or(BucketBound::INFINITY))
         };
         let filled = counts.iter().enumerate().filter(|(_, count)| **count > 0);
         Self(filled.map(|(index, count)| (range(index), *count)).collect())
@@ -78,7 +78,7 @@ impl Ranges {
         Self(ranges)
     }
 
-    pub(super) fn plus(&self, other: &Self) -> Self {
+    pub(super) fn merge(&self, other: &Self) -> Self {
         Self::from_unsorted([&self.0[..], &other.0[..]].concat())
     }
 

@@ -201,7 +201,7 @@ impl Expression {
             )),
             [(_, ValueType::Condition)] if first_reads == self.names.len() => self.check_constants(),
             [(_, ValueType::Condition)] => Err(whole("a series is declared but not used in the expression")),
-            [(at, ValueType::Number)] => Err(ExpressionError { at, why: NOT_A_CONDITION }),
+            [(at, ValueType::Number)] => Err(ExpressionError { at, why: EXPECTED_CONDITION_MESSAGE }),
             _ => Err(whole("the encoded values and operators do not form exactly one expression")),
         }
     }
@@ -216,8 +216,8 @@ impl Expression {
         let refused = |why| Err(ExpressionError { at, why });
         let all_are = |kind: ValueType, operands: &[(usize, ValueType)]| {
             let why = match kind {
-                ValueType::Number => NOT_A_NUMBER,
-                ValueType::Condition => NOT_A_CONDITION,
+                ValueType::Number => EXPECTED_NUMBER_MESSAGE,
+                ValueType::Condition => EXPECTED_CONDITION_MESSAGE,
             };
             let wrong = operands.iter().find(|(_, other)| *other != kind);
             wrong.map_or(Ok(()), |(at, _)| Err(ExpressionError { at: *at, why }))
@@ -272,7 +272,7 @@ impl Expression {
     /// Rejects comparisons that are always true or always false, and divisions by a constant zero.
     fn check_constants(&self) -> Result<(), ExpressionError> {
         // The range of all possible series values. With larger bounds, adding two values could overflow.
-        let anything = ValueRange::between(
+        let anything = ValueRange::from_endpoints(
             Quantity::from_nanos(-(10_i128.pow(37))),
             Quantity::from_nanos(10_i128.pow(37)),
         );
@@ -288,7 +288,7 @@ impl Expression {
                 }
                 // The divisor is the step just before.
                 (ExpressionStep::Divide, _)
-                    if values[at - 1] == StepValue::Number(ValueRange::exactly(Quantity::ZERO)) =>
+                    if values[at - 1] == StepValue::Number(ValueRange::from_exact_value(Quantity::ZERO)) =>
                 {
                     "this divides by zero"
                 }
@@ -323,8 +323,8 @@ impl Expression {
     }
 }
 
-const NOT_A_NUMBER: &str = "expected a number, but found a condition";
-const NOT_A_CONDITION: &str = "expected a condition, but found a number";
+const EXPECTED_NUMBER_MESSAGE: &str = "expected a number, but found a condition";
+const EXPECTED_CONDITION_MESSAGE: &str = "expected a condition, but found a number";
 
 /// Returns whether `name` is a valid series name in an expression.
 #[must_use]

@@ -51,7 +51,7 @@ impl DerefMut for TargetLabels {
 }
 
 /// The start of a `{target.KEY}` placeholder in a policy with `for_each`.
-const PLACEHOLDER: &str = "{target.";
+const PLACEHOLDER_PREFIX: &str = "{target.";
 /// The maximum number of `except` patterns that contain a `*`. Each is matched against every target.
 const MAX_EXCEPTED_PATTERNS: usize = 16;
 
@@ -92,9 +92,9 @@ impl ForEach {
     pub fn target_matcher(&self) -> impl Fn(&TargetId) -> bool {
         let patterns: Vec<&String> = self.wildcard_exceptions().collect();
         move |id| {
-            matches(&self.target, id)
+            matches_glob(&self.target, id)
                 && !self.except.contains(id.as_str())
-                && !patterns.iter().any(|pattern| matches(pattern, id))
+                && !patterns.iter().any(|pattern| matches_glob(pattern, id))
         }
     }
 
@@ -108,7 +108,7 @@ impl ForEach {
 /// The fold calls this for every pattern and target, so it runs in linear time. Glob crates that backtrack
 /// take quadratic time.
 #[must_use]
-pub fn matches(pattern: &str, id: &TargetId) -> bool {
+pub fn matches_glob(pattern: &str, id: &TargetId) -> bool {
     let mut parts = pattern.split('*');
     let Some(rest) = parts.next().and_then(|first| id.as_str().strip_prefix(first)) else { return false };
     let Some(last) = parts.next_back() else { return rest.is_empty() };
@@ -160,8 +160,8 @@ impl Selector {
     /// Returns whether the metric name or an attribute contains a `{target.KEY}` placeholder.
     #[must_use]
     pub fn has_placeholder(&self) -> bool {
-        let has = |value: &AttributeValue| matches!(value, AttributeValue::Text(text) if text.contains(PLACEHOLDER));
-        self.name.contains(PLACEHOLDER) || self.attributes.values().any(has)
+        let has = |value: &AttributeValue| matches!(value, AttributeValue::Text(text) if text.contains(PLACEHOLDER_PREFIX));
+        self.name.contains(PLACEHOLDER_PREFIX) || self.attributes.values().any(has)
     }
 
     /// Replaces each `{target.KEY}` placeholder with its value for a target.
@@ -170,7 +170,7 @@ impl Selector {
     /// Returns a message if a placeholder is not closed or has no value.
     pub fn fill_placeholders(&mut self, id: &TargetId, labels: &TargetLabels) -> Result<(), String> {
         let fill = |text: &str| {
-            let mut parts = text.split(PLACEHOLDER);
+            let mut parts = text.split(PLACEHOLDER_PREFIX);
             let mut filled = parts.next().unwrap_or_default().to_owned();
             for part in parts {
                 let (key, rest) = part.split_once('}').ok_or("a placeholder is missing its closing `}`")?;
@@ -217,7 +217,7 @@ impl Policy {
     ///
     /// # Errors
     /// Returns a message if a placeholder is not closed or has no value.
-    pub fn instance(&self, target: &Target, templates: &BTreeSet<&str>) -> Result<Self, String> {
+    pub fn instantiate(&self, target: &Target, templates: &BTreeSet<&str>) -> Result<Self, String> {
         let mut instance = Self {
             name: instance_name(&self.name, &target.id),
             indicator: self.indicator.clone(),
@@ -283,6 +283,10 @@ impl Selector {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl Policy {
+    pub fn instance(&self, target: &Target, templates: &BTreeSet<&str>) -> Result<Self, String> {
+        self.instantiate(target, templates)
+    }
+
     #[must_use]
     pub fn acts_on_each(&self) -> bool {
         self.acts_on_each_target()
@@ -295,7 +299,7 @@ impl Policy {
 
 #[cfg(test)]
 mod tests {
-    use super::{TargetLabels, matches, notification_name, resolve_placeholder};
+    use super::{TargetLabels, matches_glob, notification_name, resolve_placeholder};
     use quorate_types::TargetId;
 
     fn etl_target_id() -> TargetId {
@@ -305,10 +309,10 @@ mod tests {
     #[test]
     fn a_star_matches_any_text() {
         for pattern in ["*", "airflow/*", "airflow/dag/etl", "airflow/dag/etl*", "*/dag/*", "a**l", "*l*l"] {
-            assert!(matches(pattern, &etl_target_id()), "{pattern}");
+            assert!(matches_glob(pattern, &etl_target_id()), "{pattern}");
         }
         for pattern in ["airflow/dag", "dag/*", "*/pool/*", "airflow/dag/et*tl", "*l*l*l"] {
-            assert!(!matches(pattern, &etl_target_id()), "{pattern}");
+            assert!(!matches_glob(pattern, &etl_target_id()), "{pattern}");
         }
     }
 

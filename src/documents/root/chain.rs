@@ -7,7 +7,9 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use super::{Operators, ROOT_TYPE, RecoveryPoint, Root, RootError, VerifiedRoot};
-use quorate_types::{Committee, Digest, Envelope, Epoch, KeyId, PublicKey, SecretKey, from_strict_json, pae};
+use quorate_types::{
+    Committee, Digest, Envelope, Epoch, KeyId, PublicKey, SecretKey, encode_pae, from_strict_json,
+};
 
 /// The maximum length of a replica's address, in bytes. A host name has at most 253.
 const MAX_ADDRESS_BYTES: usize = 260;
@@ -135,7 +137,7 @@ impl VerifiedRoot {
         let own =
             envelope.signatures().iter().filter(|(signer, _)| owners.contains(signer)).copied().collect();
         let own = Envelope::new(ROOT_TYPE, envelope.unverified_body().to_vec(), own);
-        own.verify(ROOT_TYPE, operators.owner_keys(), operators.owners_needed())?;
+        own.verify(ROOT_TYPE, operators.owner_keys(), operators.required_owner_count())?;
         Ok(Self { root, committee, operators, envelope })
     }
 
@@ -154,8 +156,10 @@ impl VerifiedRoot {
         let all = before.operators.owner_keys().chain(operators.owner_keys()).chain(replicas);
         let signers: BTreeSet<KeyId> = envelope.verify(ROOT_TYPE, all, 1)?.signers.into_iter().collect();
         for (whose, operators) in [("the current", before.operators), ("the next root's", &operators)] {
-            let (got, needed) =
-                (signers.iter().filter(|key| operators.is_owner(**key)).count(), operators.owners_needed());
+            let (got, needed) = (
+                signers.iter().filter(|key| operators.is_owner(**key)).count(),
+                operators.required_owner_count(),
+            );
             if got < needed {
                 return Err(RootError::TooFewOwners { whose, got, needed });
             }
@@ -175,7 +179,7 @@ impl VerifiedRoot {
     #[must_use]
     pub fn add_replica_signature(&self, key: &SecretKey) -> Envelope {
         let body = self.root.to_bytes();
-        let own = (key.public().id(), key.sign(&pae(ROOT_TYPE, &body)));
+        let own = (key.public().id(), key.sign(&encode_pae(ROOT_TYPE, &body)));
         let others = self.envelope.signatures().iter().filter(|(signer, _)| *signer != own.0).copied();
         Envelope::new(ROOT_TYPE, body, others.chain([own]).collect())
     }
@@ -211,7 +215,7 @@ impl Roots {
     /// # Errors
     /// Returns [`RootError`] and leaves the chain unchanged if verification fails.
     pub fn prepend_predecessor(&mut self, envelope_bytes: &[u8]) -> Result<(), RootError> {
-        let (earlier, oldest) = (VerifiedRoot::verify_pinned(envelope_bytes)?, &self.oldest().root);
+        let (earlier, oldest) = (VerifiedRoot::verify_pinned(envelope_bytes)?, &self.oldest_root().root);
         if earlier.committee.root() != oldest.prev {
             return Err(RootError::NotThePredecessor(oldest.epoch));
         }
@@ -221,7 +225,7 @@ impl Roots {
 
     /// Returns the oldest root in the chain.
     #[must_use]
-    pub fn oldest(&self) -> &Arc<VerifiedRoot> {
+    pub fn oldest_root(&self) -> &Arc<VerifiedRoot> {
         self.former.first().unwrap_or(&self.newest)
     }
 
@@ -232,7 +236,7 @@ impl Roots {
 
     /// Returns the newest root in the chain.
     #[must_use]
-    pub const fn newest(&self) -> &Arc<VerifiedRoot> {
+    pub const fn newest_root(&self) -> &Arc<VerifiedRoot> {
         &self.newest
     }
 
@@ -249,7 +253,7 @@ impl Roots {
 
     /// Returns the root that started `epoch`.
     #[must_use]
-    pub fn for_epoch(&self, epoch: Epoch) -> Option<&Arc<VerifiedRoot>> {
+    pub fn root_for_epoch(&self, epoch: Epoch) -> Option<&Arc<VerifiedRoot>> {
         self.iter().find(|root| root.committee.epoch() == epoch)
     }
 
@@ -307,6 +311,11 @@ impl Root {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl Roots {
+    #[must_use]
+    pub const fn newest(&self) -> &Arc<VerifiedRoot> {
+        self.newest_root()
+    }
+
     pub fn follow(&mut self, envelope_bytes: &[u8]) -> Result<(), RootError> {
         self.append_successor(envelope_bytes)
     }
@@ -318,7 +327,7 @@ impl Roots {
 
     #[must_use]
     pub fn of(&self, epoch: Epoch) -> Option<&Arc<VerifiedRoot>> {
-        self.for_epoch(epoch)
+        self.root_for_epoch(epoch)
     }
 }
 

@@ -43,7 +43,7 @@ impl EpochParameters {
 
     /// Fills each absent field with its value from `earlier`.
     #[must_use]
-    pub fn or(self, earlier: Self) -> Self {
+    pub fn with_defaults_from(self, earlier: Self) -> Self {
         Self {
             window: self.window.or(earlier.window),
             series_limit: self.series_limit.or(earlier.series_limit),
@@ -75,6 +75,11 @@ impl Genesis {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl EpochParameters {
+    #[must_use]
+    pub fn or(self, earlier: Self) -> Self {
+        self.with_defaults_from(earlier)
+    }
+
     #[must_use]
     pub const fn of(parameters: &Parameters) -> Self {
         Self::from_parameters(parameters)

@@ -104,7 +104,7 @@ pub fn admit_head(
 /// # Errors
 /// Returns [`HeadRefusal::NotCertified`] or [`HeadRefusal::OtherEpoch`].
 pub fn verify_head(roots: &Roots, envelope: &[u8]) -> Result<Certified<Head>, HeadRefusal> {
-    let committee = roots.newest().committee();
+    let committee = roots.newest_root().committee();
     Certified::<Head>::verify(envelope, committee).map_err(|error| {
         let other = plausible_other_epoch(roots, envelope);
         other.map_or(error.into(), |got| HeadRefusal::OtherEpoch { got, newest: committee.epoch() })
@@ -139,8 +139,8 @@ pub fn check_high_water_mark(
 fn plausible_other_epoch(roots: &Roots, envelope: &[u8]) -> Option<Epoch> {
     let envelope = Envelope::from_json(envelope).ok()?;
     let Head { cluster, epoch, .. } = from_strict_json(envelope.unverified_body()).ok()?;
-    let newest = roots.newest().committee();
-    let is_right = match roots.for_epoch(epoch) {
+    let newest = roots.newest_root().committee();
+    let is_right = match roots.root_for_epoch(epoch) {
         Some(root) => Certified::<Head>::verify_envelope(envelope, root.committee()).is_ok(),
         // The agent has no root for that epoch yet, so it cannot check the signatures.
         None => cluster == newest.cluster() && epoch > newest.epoch(),
@@ -176,7 +176,7 @@ pub fn find_head_entry<'a>(head: &'a Head, target: &TargetId) -> Option<&'a Head
 
 /// Tracks when the agent last received a head with a higher number, on the monotonic clock (AGENT-3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Freshness {
+pub struct HeadFreshnessTracker {
     newest: Option<(Epoch, HeadNumber)>,
     advanced_at: Millis,
     /// How many times the agent has received a head with a higher number since it started. The first head may
@@ -184,7 +184,7 @@ pub struct Freshness {
     advances: u32,
 }
 
-impl Freshness {
+impl HeadFreshnessTracker {
     /// Creates a staleness timer that starts at time `monotonic`. `newest` is the newest head that the agent
     /// accepted before it restarted.
     #[must_use]
@@ -217,7 +217,7 @@ pub struct DecisionInputs<'a> {
     /// The target's state, if it has been read.
     pub observed: Option<DesiredState>,
     /// When the agent last received a head with a higher number.
-    pub freshness: Freshness,
+    pub freshness: HeadFreshnessTracker,
     /// The monotonic clock.
     pub monotonic: Millis,
     /// The wall clock.
@@ -332,7 +332,7 @@ impl IdleReason {
     /// Returns whether the agent is able to apply plans but has none to apply. An agent in this state keeps
     /// reading its target's state (AGENT-9).
     #[must_use]
-    pub const fn is_at_rest(self) -> bool {
+    pub const fn has_nothing_to_apply(self) -> bool {
         match self {
             Self::NoPlan
             | Self::UpToDate
@@ -440,11 +440,14 @@ pub fn decide_next_step(trust: &TrustConfig, state: &AgentState, now: &DecisionI
         return step_when_stale(trust, state, now.observed);
     }
     let Some(head) = now.head else { return AgentStep::Wait(IdleReason::NoHead) };
-    match (check_clock_and_root_expiry(trust, head.document(), now), check_sequence(trust, state, head)) {
+    match (
+        check_clock_and_root_expiry(trust, head.document(), now),
+        check_sequence_and_mode(trust, state, head),
+    ) {
         // The interval between heads can exceed the clock tolerance. Keep observing the target, since a new
         // plan always comes with a new head.
         (Some(IdleReason::HeadOld { .. }), Err(AgentStep::Wait(idle)))
-            if idle.is_at_rest() && now.freshness.advances > 1 =>
+            if idle.has_nothing_to_apply() && now.freshness.advances > 1 =>
         {
             AgentStep::Wait(idle)
         }
@@ -459,7 +462,7 @@ pub fn decide_next_step(trust: &TrustConfig, state: &AgentState, now: &DecisionI
 fn step_when_stale(trust: &TrustConfig, state: &AgentState, observed: Option<DesiredState>) -> AgentStep {
     let Some(mark) = state.plan() else { return AgentStep::Wait(IdleReason::Stale) };
     let document = mark.plan.document();
-    match (document.on_stale, mark.is_in_force()) {
+    match (document.on_stale, mark.is_applied()) {
         (OnStale::Hold, _) | (OnStale::Rollback, false) => return AgentStep::Wait(IdleReason::Stale),
         (OnStale::Rollback, true) => {}
     }
@@ -511,7 +514,7 @@ fn check_clock_and_root_expiry(
         } else {
             IdleReason::HeadOld { age: ahead }
         })
-    } else if wall.max(head.time) > trust.roots.newest().root().not_after {
+    } else if wall.max(head.time) > trust.roots.newest_root().root().not_after {
         Some(IdleReason::RootExpired)
     } else {
         None
@@ -520,7 +523,7 @@ fn check_clock_and_root_expiry(
 
 /// Checks the sequence number and the mode in the head's entry for the target (AGENT-5 and AGENT-6). Returns
 /// that entry if its plan must be checked next. Otherwise the error holds the agent's next step.
-fn check_sequence<'a>(
+fn check_sequence_and_mode<'a>(
     trust: &TrustConfig,
     state: &AgentState,
     head: &'a Certified<Head>,
@@ -698,7 +701,7 @@ fn is_step_within_limits([from, to, back]: [u32; 3], [min, max, max_step]: [u32;
 
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
-impl Freshness {
+impl HeadFreshnessTracker {
     pub fn notice(&mut self, head: &Certified<Head>, monotonic: Millis) {
         self.record_head(head, monotonic);
     }

@@ -43,6 +43,6 @@ pub fn check_entitlement(
 /// its own `stale_after` setting and the cluster's (AGENT-3). With a shorter time than the cluster's, each
 /// head would become stale before the next one arrives.
 #[must_use]
-pub fn stale_after(explicit: Option<Millis>, cluster: Option<Millis>) -> Option<Millis> {
+pub fn effective_stale_timeout(explicit: Option<Millis>, cluster: Option<Millis>) -> Option<Millis> {
     explicit.max(cluster)
 }

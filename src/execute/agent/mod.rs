@@ -51,11 +51,11 @@ mod entitlement;
 mod state;
 
 pub use decide::{
-    AgentStep, DecisionInputs, DocumentRefusal, Freshness, HeadRefusal, IdleReason, TrustConfig, admit_head,
-    check_high_water_mark, decide_next_step, find_head_entry, newest_head, verify_head,
+    AgentStep, DecisionInputs, DocumentRefusal, HeadFreshnessTracker, HeadRefusal, IdleReason, TrustConfig,
+    admit_head, check_high_water_mark, decide_next_step, find_head_entry, newest_head, verify_head,
 };
 pub(crate) use decide::{check_time_order, is_within_limits};
-pub use entitlement::{EntitlementError, check_entitlement, stale_after};
+pub use entitlement::{EntitlementError, check_entitlement, effective_stale_timeout};
 pub use state::{
     AcceptedPlan, AgentState, ApplyGoal, Equivocation, HeadHighWaterMark, PlanAttempt, PlanProgress,
     ReadBackResult, ReceiptDetails, StateError,

@@ -15,8 +15,8 @@ use quorate_documents::{
     root::Roots,
 };
 use quorate_types::{
-    Digest, Envelope, Epoch, HeadNumber, SecretKey, Shard, StrictJsonError, TargetId, UnixMillis,
-    from_strict_json, pae,
+    Digest, Envelope, Epoch, HeadNumber, SecretKey, Shard, StrictJsonError, TargetId, UnixMillis, encode_pae,
+    from_strict_json,
 };
 
 /// The maximum number of receipts that an agent queues for sending. Plans arrive at most every few seconds,
@@ -156,7 +156,7 @@ impl AcceptedPlan {
     /// Returns whether the target was set to the plan's desired state, or was already in it, and has not been
     /// rolled back since.
     #[must_use]
-    pub const fn is_in_force(&self) -> bool {
+    pub const fn is_applied(&self) -> bool {
         match &self.progress {
             PlanProgress::Done { outcome: ReceiptOutcome::Applied {} | ReceiptOutcome::Noop {} } => true,
             PlanProgress::Done {
@@ -173,7 +173,7 @@ impl AcceptedPlan {
     /// such as a task retry or a notification, leave no lasting state and return `None`.
     #[must_use]
     pub fn expected_idle_state(&self) -> Option<DesiredState> {
-        Some(self.plan.document().desired).filter(|desired| desired.is_lasting() && self.is_in_force())
+        Some(self.plan.document().desired).filter(|desired| desired.is_persistent() && self.is_applied())
     }
 }
 
@@ -311,7 +311,7 @@ impl AgentState {
     /// a plan that fails verification.
     pub fn from_bytes(bytes: &[u8], roots: &Roots, target: &TargetId) -> Result<Self, StateError> {
         let record: StateRecord = from_strict_json(bytes)?;
-        if record.cluster != roots.newest().committee().cluster() || record.target != *target {
+        if record.cluster != roots.newest_root().committee().cluster() || record.target != *target {
             return Err(StateError::Foreign { target: record.target.into(), cluster: record.cluster });
         }
         let verified = |plan: PlanRecord| {
@@ -401,13 +401,13 @@ impl AgentState {
 
     /// Stores this head as the newest accepted head (the high-water mark), unless the stored one is for the
     /// same shard and at least as new. Returns whether the stored head changed.
-    pub fn raise_head(&mut self, head: &Certified<Head>) -> bool {
-        self.raise_shared_head(&Arc::new(HeadHighWaterMark::from_head(head)))
+    pub fn store_head_if_newer(&mut self, head: &Certified<Head>) -> bool {
+        self.store_shared_head_if_newer(&Arc::new(HeadHighWaterMark::from_head(head)))
     }
 
-    /// Stores the newest accepted head like [`Self::raise_head`], but shares it with other targets instead of
-    /// copying it.
-    pub fn raise_shared_head(&mut self, mark: &Arc<HeadHighWaterMark>) -> bool {
+    /// Stores the newest accepted head like [`Self::store_head_if_newer`], but shares it with other targets
+    /// instead of copying it.
+    pub fn store_shared_head_if_newer(&mut self, mark: &Arc<HeadHighWaterMark>) -> bool {
         // AGENT-12: a target can be added again in another shard, whose heads are numbered independently.
         if self.head().is_some_and(|own| {
             own.shard == mark.shard && (own.epoch, own.number) >= (mark.epoch, mark.number)
@@ -424,7 +424,7 @@ impl AgentState {
     }
 
     /// Stops the agent until [`Self::clear_equivocation`] is called.
-    pub fn stop(&mut self, equivocation: Equivocation) {
+    pub fn stop_on_equivocation(&mut self, equivocation: Equivocation) {
         self.equivocation = Some(equivocation);
     }
 
@@ -527,7 +527,7 @@ impl AgentState {
 }
 
 fn sign_receipt(receipt: Vec<u8>, key: &SecretKey) -> Envelope {
-    let signature = key.sign(&pae(RECEIPT_TYPE, &receipt));
+    let signature = key.sign(&encode_pae(RECEIPT_TYPE, &receipt));
     Envelope::new(RECEIPT_TYPE, receipt, vec![(key.public().id(), signature)])
 }
 
@@ -547,12 +547,20 @@ pub struct ReceiptDetails {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl AgentState {
+    pub fn raise_head(&mut self, head: &Certified<Head>) -> bool {
+        self.store_head_if_newer(head)
+    }
+
+    pub fn stop(&mut self, equivocation: Equivocation) {
+        self.stop_on_equivocation(equivocation)
+    }
+
     pub fn sign_outbox(&mut self, key: &SecretKey) -> bool {
         self.sign_pending_receipts_again(key)
     }
 
     pub fn raise_mark(&mut self, mark: &Arc<HeadHighWaterMark>) -> bool {
-        self.raise_shared_head(mark)
+        self.store_shared_head_if_newer(mark)
     }
 
     pub fn clear(&mut self, contradiction: Digest) -> bool {
@@ -603,6 +611,11 @@ impl ApplyGoal {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl AcceptedPlan {
+    #[must_use]
+    pub const fn is_in_force(&self) -> bool {
+        self.is_applied()
+    }
+
     #[must_use]
     pub fn resting_state(&self) -> Option<DesiredState> {
         self.expected_idle_state()
@@ -661,7 +674,7 @@ mod tests {
         let mut state = new_state();
         let read = |state: &AgentState| AgentState::from_bytes(&state.to_bytes(), &roots(), &target());
         assert_eq!(read(&state), Ok(state.clone()));
-        assert!(state.raise_head(&certified_head(&head(7, Mode::Act))));
+        assert!(state.store_head_if_newer(&certified_head(&head(7, Mode::Act))));
         state.count_refused_documents(1);
         state.start_applying(certified_plan(&plan()), SLOTS_STATE(3), ApplyGoal::Desired);
         assert_eq!(read(&state), Ok(state.clone()));
@@ -670,21 +683,21 @@ mod tests {
         record_applied_plan(&mut state);
         assert_eq!(read(&state), Ok(state.clone()));
         let envelope = certified_plan(&plan()).envelope().clone();
-        state.stop(Equivocation { kept: envelope.clone(), other: envelope });
+        state.stop_on_equivocation(Equivocation { kept: envelope.clone(), other: envelope });
         assert_eq!(read(&state), Ok(state.clone()));
     }
 
     #[test]
     fn clearing_an_equivocation_needs_its_digest_and_keeps_the_high_water_marks() {
         let mut state = new_state();
-        assert!(state.raise_head(&certified_head(&head(7, Mode::Act))));
+        assert!(state.store_head_if_newer(&certified_head(&head(7, Mode::Act))));
         record_applied_plan(&mut state);
         let before = state.clone();
         let proof = Equivocation {
             kept: certified_head(&head(7, Mode::Act)).envelope().clone(),
             other: certified_head(&head(7, Mode::Hold)).envelope().clone(),
         };
-        state.stop(proof.clone());
+        state.stop_on_equivocation(proof.clone());
         assert!(!state.clear_equivocation(Digest::ZERO));
         assert_eq!(state.equivocation(), Some(&proof));
         assert!(state.clear_equivocation(proof.digest()));
@@ -709,9 +722,9 @@ mod tests {
     #[test]
     fn the_head_high_water_mark_never_decreases() {
         let mut state = new_state();
-        assert!(state.raise_head(&certified_head(&head(7, Mode::Act))));
-        assert!(!state.raise_head(&certified_head(&head(7, Mode::Hold))));
-        assert!(!state.raise_head(&certified_head(&head(6, Mode::Act))));
+        assert!(state.store_head_if_newer(&certified_head(&head(7, Mode::Act))));
+        assert!(!state.store_head_if_newer(&certified_head(&head(7, Mode::Hold))));
+        assert!(!state.store_head_if_newer(&certified_head(&head(6, Mode::Act))));
         assert_eq!(state.head().map(|mark| mark.number.number()), Some(7));
     }
 

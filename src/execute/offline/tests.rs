@@ -13,7 +13,7 @@ use quorate_documents::{
     plan::{DesiredState, Limits, PLAN_TYPE, Plan, Preconditions},
     root::{ROOT_TYPE, Root},
 };
-use quorate_types::{Digest, Envelope, Epoch, SecretKey, Signature, TargetId, UnixMillis, pae};
+use quorate_types::{Digest, Envelope, Epoch, SecretKey, Signature, TargetId, UnixMillis, encode_pae};
 
 #[derive(Clone)]
 struct DocumentSet {
@@ -325,7 +325,7 @@ print(signature.hex())
 #[test]
 fn both_verifiers_reject_a_signature_with_a_small_order_point_that_openssl_accepts() {
     let body = plan().to_bytes();
-    let message = pae(PLAN_TYPE, &body);
+    let message = encode_pae(PLAN_TYPE, &body);
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let key = &replica_keys()[0];
     let forged = Command::new("python3")

@@ -17,7 +17,7 @@ use super::{
 use crate::evidence::{EvidenceError, EvidenceKind, VerifiedEvidence};
 use quorate_types::{
     Committee, ConductCounter, Digest, Envelope, EnvelopeError, Epoch, KeyId, Millis, Protocol, ReplicaIndex,
-    SecretKey, UnixMillis, from_strict_json, on_off, pae,
+    SecretKey, UnixMillis, encode_pae, from_strict_json, on_off,
 };
 
 /// The DSSE payload type of a case: a signed document about one replica's conduct.
@@ -177,7 +177,7 @@ impl ConductCase {
     #[must_use]
     pub fn sign(&self, key: &SecretKey) -> Envelope {
         let body = serde_json::to_vec(self).expect("integers and strings are valid JSON");
-        let signature = key.sign(&pae(CASE_TYPE, &body));
+        let signature = key.sign(&encode_pae(CASE_TYPE, &body));
         Envelope::new(CASE_TYPE, body, vec![(key.public().id(), signature)])
     }
 }
@@ -258,7 +258,7 @@ impl VerifiedCase {
         let signed = envelope.verify(
             CASE_TYPE,
             committee.iter().map(|(_, key)| key),
-            committee.size().one_honest(),
+            committee.size().weak_quorum(),
         )?;
         let case: ConductCase =
             from_strict_json(&signed.body).map_err(|error| CaseError::Body(error.to_string()))?;

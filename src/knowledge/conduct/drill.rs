@@ -12,11 +12,11 @@ use quorate_types::{CommitteeSize, Digest, Millis, ReplicaIndex, UnixMillis, for
 
 /// The maximum duration of a fault-injection drill. It is limited because the committee tolerates fewer real
 /// faults during a drill.
-pub const LONGEST_DRILL: Millis = Millis::from_secs(600);
+pub const MAX_DRILL_DURATION: Millis = Millis::from_secs(600);
 
 /// The maximum network or disk delay that a drill may inject. It is limited because a delay beyond the
 /// initial view timeout acts like a broken link. Delayed messages also use memory.
-pub const LONGEST_DELAY: Millis = Millis::from_secs(2);
+pub const MAX_INJECTED_DELAY: Millis = Millis::from_secs(2);
 
 /// The fault that a fault-injection drill causes on the replicas that take part in it.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
@@ -76,21 +76,21 @@ impl Drill {
         if let Some(stranger) = named.iter().find(|replica| replica.as_usize() >= size.replicas()) {
             return Err(format!("there is no replica {stranger}"));
         }
-        if !(1..=size.faults()).contains(&self.replicas.len()) {
-            let (bears, named) = (size.faults(), self.replicas.len());
+        if !(1..=size.max_faults()).contains(&self.replicas.len()) {
+            let (bears, named) = (size.max_faults(), self.replicas.len());
             return Err(format!(
                 "the drill names {named} replicas; it must name at least one, and at most the {bears} \
                      that this committee can tolerate as faulty"
             ));
         }
-        if !(Millis::from_secs(1)..=LONGEST_DRILL).contains(&self.lasts_ms) {
+        if !(Millis::from_secs(1)..=MAX_DRILL_DURATION).contains(&self.lasts_ms) {
             return Err(format!(
                 "the drill duration must be between 1s and {}",
-                format_duration(LONGEST_DRILL)
+                format_duration(MAX_DRILL_DURATION)
             ));
         }
-        if delay.is_some_and(|delay| delay == Millis::ZERO || delay > LONGEST_DELAY) {
-            return Err(format!("the delay must be between 1ms and {}", format_duration(LONGEST_DELAY)));
+        if delay.is_some_and(|delay| delay == Millis::ZERO || delay > MAX_INJECTED_DELAY) {
+            return Err(format!("the delay must be between 1ms and {}", format_duration(MAX_INJECTED_DELAY)));
         }
         Ok(())
     }

@@ -22,7 +22,7 @@ pub use case::{
     StandbyRootSummary, VerifiedCase,
 };
 pub use comma_list::comma_separated;
-pub use drill::{Drill, DrillEnd, DrillFault, DrillRecord, LONGEST_DELAY, LONGEST_DRILL};
+pub use drill::{Drill, DrillEnd, DrillFault, DrillRecord, MAX_DRILL_DURATION, MAX_INJECTED_DELAY};
 pub use fact::ConductFact;
 pub use motion::{Motion, OpenMotion};
 pub use pattern::{ActivePattern, ConductPattern};

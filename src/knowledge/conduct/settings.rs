@@ -63,7 +63,7 @@ impl ConductSettings {
     /// configured number is clamped to the committee size, which may have changed since it was set.
     #[must_use]
     pub fn required_observers(&self, size: CommitteeSize) -> usize {
-        usize::from(self.witnesses).min(size.replicas() - 1).max(size.one_honest())
+        usize::from(self.witnesses).min(size.replicas() - 1).max(size.weak_quorum())
     }
 
     /// Checks that every setting is within its allowed range.
@@ -71,7 +71,7 @@ impl ConductSettings {
     /// # Errors
     /// Returns a message that describes the violated range.
     pub fn check(&self, size: CommitteeSize) -> Result<(), String> {
-        let (least, most) = (size.one_honest(), size.replicas() - 1);
+        let (least, most) = (size.weak_quorum(), size.replicas() - 1);
         if self.witnesses != 0 && !(least..=most).contains(&usize::from(self.witnesses)) {
             return Err(format!(
                 "witnesses must be between {least} and {most} in this committee, so that at least one \

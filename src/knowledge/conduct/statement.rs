@@ -13,7 +13,7 @@ use quorate_types::{
 };
 
 /// The encoded size of one conduct counter: a peer index, a counter kind and a count.
-const COUNT_BYTES: usize = 2 + 1 + 8;
+const ENCODED_COUNTER_BYTES: usize = 2 + 1 + 8;
 
 /// The signed part of a replica's message with its counters about its peers' conduct.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -93,7 +93,8 @@ impl ConductStatement {
     /// they are too large or malformed, or are about the signer itself or a replica outside the committee.
     #[must_use]
     pub fn decode_totals(&self, size: CommitteeSize) -> Option<ConductCounts> {
-        let most = size_of::<u32>() + size.replicas() * ConductCounter::VARIANTS.len() * COUNT_BYTES;
+        let most =
+            size_of::<u32>() + size.replicas() * ConductCounter::VARIANTS.len() * ENCODED_COUNTER_BYTES;
         let totals: ConductCounts =
             borsh::from_slice(self.totals.get(..).filter(|it| it.len() <= most)?).ok()?;
         let is_peer =

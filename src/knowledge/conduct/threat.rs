@@ -57,7 +57,7 @@ impl ThreatLevel {
     /// `Critical`: if more than f replicas are suspect, a network fault is the more likely cause, and every
     /// vote is needed.
     #[must_use]
-    pub const fn halves_timer(self) -> bool {
+    pub const fn halves_view_timeout(self) -> bool {
         matches!(self, Self::High)
     }
 }
@@ -96,5 +96,14 @@ impl std::fmt::Display for ThreatChange {
             None if self.reasons.is_empty() => f.write_str(": no replica is suspect"),
             None => write!(f, ": {}", self.reasons.join("; ")),
         }
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ThreatLevel {
+    #[must_use]
+    pub const fn halves_timer(self) -> bool {
+        self.halves_view_timeout()
     }
 }

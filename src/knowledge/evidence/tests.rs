@@ -5,7 +5,7 @@ use borsh::BorshSerialize;
 use super::{EvidenceError, EvidenceKind, StatementSlot, VerifiedEvidence, signatures_to_verify};
 use quorate_documents::{
     fixtures::{committee, double_report, replica_keys},
-    observation::{MissedSamples, ReportHeader, Tick},
+    observation::{ClockReading, MissedSamples, ReportHeader},
 };
 use quorate_types::{
     Committee, Digest, Domain, Epoch, EpochOrigin, Evidence, Height, ReplicaIndex, SecretKey, Signature,
@@ -60,7 +60,7 @@ fn verify_contradiction(
     one: SignedStatement,
     other: SignedStatement,
 ) -> Result<(EvidenceKind, StatementSlot), EvidenceError> {
-    let evidence = Evidence::contradiction(OFFENDER, one, other);
+    let evidence = Evidence::from_contradiction(OFFENDER, one, other);
     VerifiedEvidence::verify(evidence, &committee())
         .map(|verified| (verified.kind(), verified.slot().clone()))
 }
@@ -110,7 +110,7 @@ fn two_conflicting_signed_messages_prove_an_offence() {
 #[test]
 fn statements_of_an_honest_replica_prove_no_offence() {
     let tick = |at| {
-        let tick = Tick { replica: OFFENDER, signed_at: UnixMillis::new(at) };
+        let tick = ClockReading { replica: OFFENDER, signed_at: UnixMillis::new(at) };
         sign_as_offender(StatementKind::Tick, &committee().domain(0), &tick)
     };
     let cases = [
@@ -134,7 +134,7 @@ fn statements_of_an_honest_replica_prove_no_offence() {
 fn statements_with_the_wrong_signer_or_domain_are_refused() {
     let (one, other) = (vote(7, 3, b"a"), vote(7, 3, b"b"));
     let against = |offender: u16| {
-        let evidence = Evidence::contradiction(ReplicaIndex::new(offender), one.clone(), other.clone());
+        let evidence = Evidence::from_contradiction(ReplicaIndex::new(offender), one.clone(), other.clone());
         VerifiedEvidence::verify(evidence, &committee()).map(|verified| verified.offender())
     };
     assert_eq!(against(1), Ok(OFFENDER));

@@ -28,7 +28,7 @@ impl AgreedTime {
     }
 
     /// Returns whether there is one timestamp entry for each member of a committee of this size.
-    pub(super) fn matches_size(&self, size: CommitteeSize) -> bool {
+    pub(super) fn matches_committee_size(&self, size: CommitteeSize) -> bool {
         self.size == size && self.newest.len() == size.replicas()
     }
 
@@ -48,7 +48,7 @@ impl AgreedTime {
     }
 
     /// Records a replica's signed time. Returns the new agreed time if it advanced.
-    pub(super) fn record(
+    pub(super) fn record_replica_time(
         &mut self,
         replica: ReplicaIndex,
         time: UnixMillis,
@@ -60,7 +60,7 @@ impl AgreedTime {
         times.sort_unstable_by(|earlier, later| later.cmp(earlier));
         // FOLD-T2: the k-th largest time is at index k - 1. The lookup fails until a quorum of replicas has a
         // time.
-        let reached = *times.get(self.size.one_honest() - 1)?;
+        let reached = *times.get(self.size.weak_quorum() - 1)?;
         let quorum = *times.get(self.size.quorum() - 1)?;
         let candidate = Some(reached.min(quorum.plus(window.times(2))));
         if candidate <= self.now {

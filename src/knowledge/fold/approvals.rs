@@ -67,7 +67,7 @@ impl PlanApprovals {
 
     /// Returns the SHA-256 digest of the plan's body.
     #[must_use]
-    pub const fn plan(&self) -> Digest {
+    pub const fn plan_digest(&self) -> Digest {
         self.plan
     }
 
@@ -112,7 +112,9 @@ impl PlanApprovals {
         owner: &str,
         operators: &'a Operators,
     ) -> Option<&'a Operator> {
-        self.approver_keys().filter_map(|key| operators.by_key(key)).find(|operator| operator.owner == owner)
+        self.approver_keys()
+            .filter_map(|key| operators.find_by_key(key))
+            .find(|operator| operator.owner == owner)
     }
 
     /// Records a valid approval. Returns whether the plan is now fully approved (FOLD-G1).
@@ -136,23 +138,23 @@ impl PlanApprovals {
 
     /// Cancels the wait for approvals because the target was stopped (FOLD-G5).
     pub(super) fn stop(&mut self) {
-        self.end_waiting(ApprovalState::Stopped);
+        self.resolve_if_pending(ApprovalState::Stopped);
     }
 
     /// Cancels the wait for approvals because the plan's policy is no longer in effect (FOLD-G7).
     pub(super) fn mark_outdated(&mut self) {
-        self.end_waiting(ApprovalState::Outdated);
+        self.resolve_if_pending(ApprovalState::Outdated);
     }
 
     /// If the plan is still waiting for approvals, drops each approval for whose operator key `stays` returns
     /// false (FOLD-N5).
-    pub(super) fn keep_approvals(&mut self, stays: impl Fn(KeyId) -> bool) {
+    pub(super) fn retain_approvals(&mut self, stays: impl Fn(KeyId) -> bool) {
         if self.state == ApprovalState::Awaited {
             self.approvers.retain(|key| stays(*key));
         }
     }
 
-    fn end_waiting(&mut self, answer: ApprovalState) {
+    fn resolve_if_pending(&mut self, answer: ApprovalState) {
         if self.state == ApprovalState::Awaited {
             self.state = answer;
         }
@@ -175,6 +177,11 @@ impl PlanApprovals {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl PlanApprovals {
+    #[must_use]
+    pub const fn plan(&self) -> Digest {
+        self.plan_digest()
+    }
+
     #[must_use]
     pub const fn asked(&self) -> Approvals {
         self.required_approvals()

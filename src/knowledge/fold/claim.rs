@@ -26,18 +26,18 @@ use quorate_types::{CommitteeSize, CycleNumber, Digest, Quantity, UnixMillis};
 /// The newest receipt in which an agent reported its target's state. That state is checked against the
 /// target's metrics.
 #[derive(Clone, Copy, Debug, BorshSerialize, BorshDeserialize)]
-pub(super) struct AgentClaim {
+pub(super) struct AgentReportedState {
     /// The sequence number of the plan that the receipt is for.
     seq: CycleNumber,
     /// The SHA-256 digest of the receipt's body.
     receipt: Digest,
-    dispute: Option<ClaimDispute>,
+    dispute: Option<StateMismatchStart>,
 }
 
 /// The start of an unbroken run of windows in which the metrics disagree with the target state that an agent
 /// reported.
 #[derive(Clone, Copy, Debug, BorshSerialize, BorshDeserialize)]
-struct ClaimDispute {
+struct StateMismatchStart {
     /// The end of the first window in which the metrics disagreed with the target state that the agent
     /// reported.
     from: UnixMillis,
@@ -46,7 +46,7 @@ struct ClaimDispute {
     since: UnixMillis,
 }
 
-impl AgentClaim {
+impl AgentReportedState {
     pub(super) const fn new(seq: CycleNumber, receipt: Digest) -> Self {
         Self { seq, receipt, dispute: None }
     }
@@ -59,14 +59,14 @@ impl AgentClaim {
 
     /// Clears any recorded disagreement between the metrics and the agent's reported state, after an operator
     /// has resumed the target (FOLD-E6).
-    pub(super) const fn clear_dispute(&mut self) {
+    pub(super) const fn clear_mismatch(&mut self) {
         self.dispute = None;
     }
 
     /// Compares the target `state` that the agent reported with `seen`, this window's value of the metric
     /// that measures that state. Returns the details of the mismatch if the two have disagreed for long
     /// enough. If there is nothing to compare, returns the previous result, `before`.
-    pub(super) fn compare(
+    pub(super) fn compare_with_metrics(
         &mut self,
         state: DesiredState,
         before: Option<Contradiction>,
@@ -75,7 +75,7 @@ impl AgentClaim {
         closed: &MergedWindow,
         parameters: &Parameters,
     ) -> Option<Contradiction> {
-        let (Some(seen), Some(amount)) = (seen, state.amount()) else {
+        let (Some(seen), Some(amount)) = (seen, state.numeric_value()) else {
             return before; // FOLD-D2
         };
         let claimed = Quantity::from_u64(u64::from(amount));
@@ -83,8 +83,8 @@ impl AgentClaim {
             self.dispute = None; // FOLD-D2
             return None;
         }
-        let end = closed.window.close(parameters.window);
-        let denied = *self.dispute.get_or_insert(ClaimDispute { from: end, since: closed.closed_at });
+        let end = closed.window.end_time(parameters.window);
+        let denied = *self.dispute.get_or_insert(StateMismatchStart { from: end, since: closed.closed_at });
         let patience = target.cooldown.max(parameters.longest_hold);
         (end.since(denied.from) >= patience).then_some(Contradiction {
             receipt: self.receipt,
@@ -94,7 +94,7 @@ impl AgentClaim {
     }
 
     /// Builds the finding that the metrics contradict the target state that an agent reported (FOLD-D4).
-    pub(super) fn finding(
+    pub(super) fn build_mismatch_finding(
         &self,
         contradiction: &Contradiction,
         state: DesiredState,
@@ -114,7 +114,7 @@ impl AgentClaim {
             window: closed.window,
             since: contradiction.since,
             observed: Some(contradiction.seen),
-            against: state.amount().map(|amount| Quantity::from_u64(u64::from(amount))),
+            against: state.numeric_value().map(|amount| Quantity::from_u64(u64::from(amount))),
         }
     }
 }

@@ -104,7 +104,7 @@ pub(super) fn evaluate_symptom(
         Finality::Confirmed => closed.readings.get(index),
         Finality::Unconfirmed => None,
     };
-    let newest = seen.last().map(|seen| seen.window.close(genesis.parameters.window));
+    let newest = seen.last().map(|seen| seen.window.end_time(genesis.parameters.window));
     if let (Condition::Threshold { .. }, Some(IndicatorReading::Held { since, .. })) =
         (&policy.condition, reading)
         && newest.is_some_and(|newest| *since <= newest)
@@ -122,7 +122,7 @@ pub(super) fn evaluate_symptom(
         ) => evaluate_threshold_effect(*side, *leave, IndicatorObservation { window: closed.window, value: *value }, seen),
         (Condition::Absence { .. } | Condition::Inactivity { .. }, Some(IndicatorReading::Fresh(_) | IndicatorReading::Held { .. })) => PlanEffect::Better,
         (Condition::Absence { after_milli_intervals } | Condition::Inactivity { after_milli_intervals }, Some(reading @ IndicatorReading::NoSamples { .. })) => {
-            let close = closed.window.close(genesis.parameters.window);
+            let close = closed.window.end_time(genesis.parameters.window);
             // After windows without observations, the next sample may not be due yet.
             let absent = reading.detect_absence(close, *after_milli_intervals).is_some();
             if absent { PlanEffect::Worse } else { PlanEffect::Inconclusive }
@@ -162,7 +162,7 @@ pub(super) fn has_worsened(
 /// cannot show whether the symptom has weakened.
 fn evaluate_expression_effect(expression: &Expression, readings: &[IndicatorReading]) -> PlanEffect {
     let inputs: Vec<_> = readings.iter().map(|reading| reading.value().map(Into::into)).collect();
-    match expression.value(&inputs, |_| None) {
+    match expression.evaluate_final_value(&inputs, |_| None) {
         StepValue::Condition(Truth::None) => PlanEffect::Better,
         StepValue::Condition(Truth::Every | Truth::Some) | StepValue::Number(_) | StepValue::Unknown(_) => {
             PlanEffect::Inconclusive

@@ -475,16 +475,16 @@ mod windows;
 mod tests;
 
 pub use approvals::PlanApprovals;
-pub use conduct::{ConductState, is_standby};
+pub use conduct::{ConductState, contains_standby_root};
 pub use epoch_context::EpochContext;
 pub use next_root::{check_root_may_be_ordered, check_succession, verify_next_root};
-pub use offences::{EvidenceLog, Proof, ProvenOffence};
+pub use offences::{EvidenceLog, EvidenceLogEntry, ProvenOffence};
 pub use operations::{MAX_COUNTER_JUMP, NewestOperatorRequest, OperatorState};
 pub use policies::{
-    PolicyAdoption, PolicySignature, PolicySignatures, owners_needed, requested_change_digest,
+    PolicyAdoption, PolicySignature, PolicySignatures, requested_change_digest, required_owner_count,
 };
 pub use restore_error::RestoreError;
 pub use roster::build_roster;
 pub use state::{AppliedChanges, MAX_REPORT_BODY_BYTES, ReplicatedState};
-pub use target_controls::{MAX_BOUND_KEYS, MAX_KEYS_EVER_BOUND, Stop, TargetControls};
+pub use target_controls::{MAX_BOUND_KEYS, MAX_KEYS_EVER_BOUND, OperatorStop, TargetControls};
 pub use tracking::TargetView;

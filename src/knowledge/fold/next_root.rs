@@ -101,7 +101,7 @@ pub fn verify_next_root(
         |key: &PublicKey| replicas.contains(&key.id()) || next.operators().is_operator_or_owner(key);
     let targets = genesis.targets.iter().zip(0..).filter(|(target, _)| target.kind != TargetKind::Removed);
     for (target, index) in targets {
-        if operations.target(index).is_some_and(|permit| permit.agents().any(has_role)) {
+        if operations.target(index).is_some_and(|permit| permit.bound_agent_keys().any(has_role)) {
             return Err(RootRefusal::AgentKeyTaken(target.id.clone()));
         }
     }

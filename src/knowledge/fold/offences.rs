@@ -1,14 +1,14 @@
 //! The log of evidence in the replicated state. It records which replicas are proven to have broken a rule
 //! (rules FOLD-V1 to FOLD-V3).
 //!
-//! [`super::conduct`] decides the consequences. Invariant: at most [`MAX_PROOFS`] proofs are kept for each
-//! replica and kind of offence.
+//! [`super::conduct`] decides the consequences. Invariant: at most [`MAX_PROOFS_PER_KIND`] proofs are kept
+//! for each replica and kind of offence.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeMap;
 
 use crate::{
-    evidence::{EvidenceClaim, EvidenceKind, MAX_PROOFS, StatementSlot, VerifiedEvidence},
+    evidence::{AllegedOffence, EvidenceKind, MAX_PROOFS_PER_KIND, StatementSlot, VerifiedEvidence},
     log::refusal::EvidenceRefusal,
 };
 use quorate_types::{Committee, Digest, Evidence, ReplicaIndex, UnixMillis};
@@ -16,12 +16,12 @@ use quorate_types::{Committee, Digest, Evidence, ReplicaIndex, UnixMillis};
 /// The logged proofs of offences, indexed by replica, kind of offence and subject.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct EvidenceLog {
-    proofs: BTreeMap<(ReplicaIndex, EvidenceKind), BTreeMap<StatementSlot, Proof>>,
+    proofs: BTreeMap<(ReplicaIndex, EvidenceKind), BTreeMap<StatementSlot, EvidenceLogEntry>>,
 }
 
 /// One logged piece of evidence.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Proof {
+pub struct EvidenceLogEntry {
     /// The signed statements that prove the offence.
     pub evidence: Evidence,
     /// The digest of the evidence.
@@ -40,7 +40,7 @@ pub struct ProvenOffence<'a> {
     /// The subject of the offending statements, such as a view or a window.
     pub slot: &'a StatementSlot,
     /// The logged evidence.
-    pub proof: &'a Proof,
+    pub proof: &'a EvidenceLogEntry,
 }
 
 impl EvidenceLog {
@@ -48,10 +48,10 @@ impl EvidenceLog {
     ///
     /// # Errors
     /// Returns an [`EvidenceRefusal`] if the evidence would prove nothing new.
-    pub fn check(&self, claim: &EvidenceClaim) -> Result<(), EvidenceRefusal> {
+    pub fn check(&self, claim: &AllegedOffence) -> Result<(), EvidenceRefusal> {
         match self.proofs.get(&(claim.offender, claim.kind)) {
             Some(proofs) if proofs.contains_key(&claim.slot) => Err(EvidenceRefusal::Duplicate),
-            Some(proofs) if proofs.len() >= MAX_PROOFS => Err(EvidenceRefusal::Enough),
+            Some(proofs) if proofs.len() >= MAX_PROOFS_PER_KIND => Err(EvidenceRefusal::Enough),
             Some(_) | None => Ok(()),
         }
     }
@@ -69,9 +69,9 @@ impl EvidenceLog {
     /// Logs new evidence against a replica. If the replica already has the maximum number of proofs for this
     /// kind of offence, the oldest proof is dropped.
     pub(super) fn log(&mut self, evidence: &VerifiedEvidence, at: Option<UnixMillis>) {
-        let proof = Proof { evidence: evidence.evidence().clone(), digest: evidence.digest(), at };
+        let proof = EvidenceLogEntry { evidence: evidence.evidence().clone(), digest: evidence.digest(), at };
         let proofs = self.proofs.entry((evidence.offender(), evidence.kind())).or_default();
-        if proofs.len() >= MAX_PROOFS
+        if proofs.len() >= MAX_PROOFS_PER_KIND
             && let Some(oldest) =
                 proofs.iter().min_by_key(|(_, proof)| proof.at).map(|(slot, _)| slot.clone())
         {
@@ -82,7 +82,7 @@ impl EvidenceLog {
 
     /// Returns whether every proof verifies and the number of proofs is within the limit.
     pub(super) fn is_valid(&self, committee: &Committee) -> bool {
-        let few = self.proofs.values().all(|proofs| (1..=MAX_PROOFS).contains(&proofs.len()));
+        let few = self.proofs.values().all(|proofs| (1..=MAX_PROOFS_PER_KIND).contains(&proofs.len()));
         few && self.iter().all(|proven| {
             let ProvenOffence { offender, kind, slot, proof } = proven;
             VerifiedEvidence::verify(proof.evidence.clone(), committee).is_ok_and(|verified| {

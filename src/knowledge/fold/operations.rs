@@ -131,8 +131,8 @@ impl OperatorState {
     /// Drops the pending approvals and policy signatures of the operators that do not carry over to the next
     /// epoch (FOLD-N5).
     pub(super) fn start_next_epoch(&mut self, stays: impl Fn(KeyId) -> bool) {
-        self.targets.iter_mut().for_each(|permit| Arc::make_mut(permit).keep_approvals(&stays));
-        self.policies.retain_pending(&stays);
+        self.targets.iter_mut().for_each(|permit| Arc::make_mut(permit).retain_approvals(&stays));
+        self.policies.retain_pending_signatures(&stays);
     }
 
     /// Puts every target on hold after recovery from a lost quorum (FOLD-N8).
@@ -162,7 +162,7 @@ impl OperatorState {
 
     /// Returns the newest counter of an operator's key, or zero before its first request.
     #[must_use]
-    pub fn counter(&self, key: KeyId) -> u64 {
+    pub fn request_counter(&self, key: KeyId) -> u64 {
         self.newest.get(&key).map_or(0, |newest| newest.counter)
     }
 
@@ -198,7 +198,7 @@ impl OperatorState {
                 self.check_unbind_agent_key(target, *keyid, operator, parties.genesis).map(drop)
             }
             OperatorAction::ChangeAgents { targets, bind, unbind } => {
-                self.with_agent_keys_changed(targets, *bind, *unbind, operator, parties).map(drop)
+                self.controls_after_agent_key_change(targets, *bind, *unbind, operator, parties).map(drop)
             }
             OperatorAction::ChangePolicies { in_force, policies, targets, sources, times } => {
                 let (targets, sources, times) = (targets.as_ref(), sources.as_deref(), times.as_deref());
@@ -209,7 +209,7 @@ impl OperatorState {
                 .map(drop)
             }
             OperatorAction::Conduct { .. } => Ok(()),
-            OperatorAction::WithdrawPolicies {} => self.policies.may_withdraw(operator.key.id()),
+            OperatorAction::WithdrawPolicies {} => self.policies.check_can_withdraw(operator.key.id()),
             OperatorAction::Approve { target, plan } => {
                 self.check_approval(target, *plan, operator, parties, None).map(drop)
             }
@@ -289,7 +289,7 @@ impl OperatorState {
             }
             OperatorAction::ChangeAgents { targets, bind, unbind } => {
                 for (index, changed) in
-                    self.with_agent_keys_changed(targets, *bind, *unbind, operator, parties)?
+                    self.controls_after_agent_key_change(targets, *bind, *unbind, operator, parties)?
                 {
                     if let Some(permit) = self.targets.get_mut(index) {
                         *permit = Arc::new(changed);
@@ -480,7 +480,7 @@ impl OperatorState {
     }
 
     /// Returns the index and the new state of each target after a bulk change of agent keys (FOLD-O19).
-    fn with_agent_keys_changed(
+    fn controls_after_agent_key_change(
         &self,
         targets: &BTreeSet<TargetId>,
         bind: Option<Digest>,
@@ -491,7 +491,7 @@ impl OperatorState {
         let bind = bind.map(|raw| parse_agent_key(raw, parties)).transpose()?;
         let changed = |target| {
             let (index, permit) = self.check_ownership(target, operator, parties.genesis)?;
-            Ok((index, permit.with_agents(bind, unbind)?))
+            Ok((index, permit.with_agent_key_change(bind, unbind)?))
         };
         targets.iter().map(changed).collect()
     }
@@ -590,7 +590,7 @@ fn target_indexes(targets: &TargetSelection, genesis: &Genesis) -> Result<BTreeS
 }
 
 fn stopped_later_refusal(target: &Target, by: KeyId, operators: &Operators) -> OperatorRefusal {
-    let name = operators.by_key(by).map_or_else(|| by.to_string(), |operator| operator.name.clone());
+    let name = operators.find_by_key(by).map_or_else(|| by.to_string(), |operator| operator.name.clone());
     OperatorRefusal::StoppedLater { target: target.id.clone(), operator: name }
 }
 
@@ -623,7 +623,7 @@ fn initial_target_controls<'a>(
     targets: impl Iterator<Item = &'a Target>,
 ) -> impl Iterator<Item = Arc<TargetControls>> {
     let mut last: Option<Arc<TargetControls>> = None;
-    targets.map(TargetControls::initial).map(move |permit| {
+    targets.map(TargetControls::for_new_target).map(move |permit| {
         let shared = last.take().filter(|last| **last == permit).unwrap_or_else(|| Arc::new(permit));
         Arc::clone(last.insert(shared))
     })
@@ -632,6 +632,11 @@ fn initial_target_controls<'a>(
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl OperatorState {
+    #[must_use]
+    pub fn counter(&self, key: KeyId) -> u64 {
+        self.request_counter(key)
+    }
+
     pub fn newest(&self) -> impl Iterator<Item = (KeyId, NewestOperatorRequest)> {
         self.newest_requests()
     }

@@ -55,7 +55,7 @@ pub struct PolicySignature {
 impl PolicySignatures {
     /// Returns how the current policies were adopted, or `None` if they are still those of the genesis.
     #[must_use]
-    pub const fn adoption(&self) -> Option<&PolicyAdoption> {
+    pub const fn latest_adoption(&self) -> Option<&PolicyAdoption> {
         self.adopted.as_ref()
     }
 
@@ -68,12 +68,12 @@ impl PolicySignatures {
     /// Returns whether every signature for a pending policy change is from one of `operators`. The signatures
     /// for the policies in effect are not checked, because they may be from operators of an earlier epoch.
     pub(super) fn is_consistent_with(&self, operators: &Operators) -> bool {
-        self.waiting.keys().all(|key| operators.by_key(*key).is_some())
+        self.waiting.keys().all(|key| operators.find_by_key(*key).is_some())
     }
 
     /// Keeps a signature for a pending policy change only if `stays` returns `true` for its operator's key
     /// (FOLD-N5).
-    pub(super) fn retain_pending(&mut self, stays: impl Fn(KeyId) -> bool) {
+    pub(super) fn retain_pending_signatures(&mut self, stays: impl Fn(KeyId) -> bool) {
         self.waiting.retain(|key, _| stays(*key));
     }
 
@@ -91,7 +91,7 @@ impl PolicySignatures {
         self.waiting.retain(|_, other| now.is_none_or(|now| now <= other.until)); // FOLD-O14
         let alike = self.waiting.iter().filter(|(_, other)| other.policies == signature.policies);
         let requests: BTreeMap<KeyId, Digest> = alike.map(|(key, other)| (*key, other.request)).collect();
-        let signers = requests.keys().filter_map(|key| parties.operators.by_key(*key));
+        let signers = requests.keys().filter_map(|key| parties.operators.find_by_key(*key));
         let owners: BTreeSet<&str> = signers.map(|operator| operator.owner.as_str()).collect();
         if !has_enough_owners(&owners, &wanted.required_owners, parties) {
             return None;
@@ -106,7 +106,7 @@ impl PolicySignatures {
     }
 
     /// Checks that the operator has a pending signature to withdraw (FOLD-O16).
-    pub(super) fn may_withdraw(&self, by: KeyId) -> Result<(), OperatorRefusal> {
+    pub(super) fn check_can_withdraw(&self, by: KeyId) -> Result<(), OperatorRefusal> {
         if self.waiting.contains_key(&by) { Ok(()) } else { Err(OperatorRefusal::NothingSigned) }
     }
 
@@ -119,10 +119,10 @@ impl PolicySignatures {
 /// Returns the number of different owners whose operators must sign a change to the policies `in_force`
 /// (FOLD-O15).
 #[must_use]
-pub fn owners_needed(operators: &Operators, in_force: &[Policy]) -> usize {
+pub fn required_owner_count(operators: &Operators, in_force: &[Policy]) -> usize {
     let actions = in_force.iter().filter_map(|policy| policy.action.as_ref());
     let approvals = actions.map(|action| action.controls.approvals.needed).max().unwrap_or(0);
-    operators.owners_needed().max(usize::try_from(approvals).unwrap_or(usize::MAX))
+    operators.required_owner_count().max(usize::try_from(approvals).unwrap_or(usize::MAX))
 }
 
 /// Returns whether signatures from these owners are enough to adopt the change (FOLD-O15, FOLD-O18).
@@ -131,7 +131,7 @@ fn has_enough_owners(owners: &BTreeSet<&str>, asked: &RequiredOwners, parties: E
     if asked.of_wider.is_empty() && !asked.of_narrower.is_empty() {
         return asked.of_narrower.iter().all(has);
     }
-    owners.len() >= owners_needed(parties.operators, &parties.genesis.policies)
+    owners.len() >= required_owner_count(parties.operators, &parties.genesis.policies)
         && asked.of_wider.iter().all(has)
 }
 
@@ -330,7 +330,7 @@ fn validate_timing_change(change: &TimingChange, genesis: &Genesis) -> Result<Pa
 impl PolicySignatures {
     #[must_use]
     pub const fn adopted(&self) -> Option<&PolicyAdoption> {
-        self.adoption()
+        self.latest_adoption()
     }
 
     pub fn waiting(&self) -> impl Iterator<Item = (KeyId, PolicySignature)> {

@@ -24,7 +24,7 @@ const MAX_STORED_INTERVALS: usize = 8;
 
 /// The number of recent values that are stored per metric that a policy watches. Four values show three
 /// successive changes, which is enough to distinguish a trend from noise (FOLD-E3).
-pub(super) const REMEMBERED_VALUES: usize = 4;
+pub(super) const MAX_RECENT_VALUES: usize = 4;
 
 /// Treats a counter that did not increase as having no samples (FOLD-R8).
 pub(super) fn treat_zero_increase_as_no_samples(increase: MergeOutcome) -> MergeOutcome {
@@ -85,7 +85,7 @@ pub(super) struct IndicatorHistory {
 impl IndicatorHistory {
     /// Returns whether the numbers of stored sample intervals and values are within their limits.
     pub(super) fn is_within_limits(&self) -> bool {
-        self.distances.len() <= MAX_STORED_INTERVALS && self.values.len() <= REMEMBERED_VALUES
+        self.distances.len() <= MAX_STORED_INTERVALS && self.values.len() <= MAX_RECENT_VALUES
     }
 
     /// Returns the newest values, oldest first.
@@ -144,8 +144,8 @@ impl IndicatorHistory {
         let Some(IndicatorObservation { window: last, value }) = self.values.back().copied() else {
             return IndicatorReading::NoSamples { since: None, learned_interval_ms };
         };
-        let since = last.close(parameters.window);
-        let age = window.close(parameters.window).since(since);
+        let since = last.end_time(parameters.window);
+        let age = window.end_time(parameters.window).since(since);
         // With staggered exports, the interval is learned only after two rounds. Until then, use the recent
         // distances, so that a condition's hold time does not restart in every gap.
         let is_learning =
@@ -157,7 +157,7 @@ impl IndicatorHistory {
             IndicatorReading::Held { value, since }
         } else {
             // FOLD-R5: an uncertain window may contain a sample that was not observed.
-            let unsure = self.last_uncertain.map(|unsure| unsure.close(parameters.window));
+            let unsure = self.last_uncertain.map(|unsure| unsure.end_time(parameters.window));
             IndicatorReading::NoSamples { since: unsure.max(Some(since)), learned_interval_ms }
         }
     }
@@ -171,14 +171,14 @@ impl IndicatorHistory {
         is_staggered: bool,
         parameters: &Parameters,
     ) {
-        if let Some(distance) = self.interval_to_learn(window, is_staggered, parameters) {
+        if let Some(distance) = self.measure_export_interval(window, is_staggered, parameters) {
             self.distances.push_back(distance.as_millis());
             if self.distances.len() > MAX_STORED_INTERVALS {
                 self.distances.pop_front();
             }
         }
         self.values.push_back(IndicatorObservation { window, value });
-        if self.values.len() > REMEMBERED_VALUES {
+        if self.values.len() > MAX_RECENT_VALUES {
             self.values.pop_front();
         }
         self.last_uncertain = None;
@@ -186,7 +186,7 @@ impl IndicatorHistory {
 
     /// Returns the measurement of a metric's export interval that a window with samples provides. Returns
     /// `None` if there is no usable measurement, for example after an outage.
-    fn interval_to_learn(
+    fn measure_export_interval(
         &self,
         window: WindowIndex,
         is_staggered: bool,
@@ -200,7 +200,7 @@ impl IndicatorHistory {
         }
         // Use the longest distance. Workers that export 10 s apart once a minute are silent for 50 s in every
         // round, although half of the distances are 10 s.
-        distances.max().filter(|longest| self.values.len() == REMEMBERED_VALUES && is_cadence(longest))
+        distances.max().filter(|longest| self.values.len() == MAX_RECENT_VALUES && is_cadence(longest))
     }
 
     /// Returns the time between each two successive windows in which a value was stored. If `next` is given,
@@ -211,7 +211,7 @@ impl IndicatorHistory {
         parameters: &Parameters,
     ) -> impl Iterator<Item = Millis> + Clone {
         let closes =
-            self.values.iter().map(|seen| seen.window).chain(next).map(|it| it.close(parameters.window));
+            self.values.iter().map(|seen| seen.window).chain(next).map(|it| it.end_time(parameters.window));
         closes.clone().skip(1).zip(closes).map(|(next, one)| next.since(one))
     }
 
@@ -268,7 +268,7 @@ mod tests {
             [(&[0][..], 34), (&[0, 1], 33), (&[0, 3], 32), (&[0, 1, 2], 33), (&[0, 1, 2, 3], 32)]
         {
             let absent = (0..).zip(staggered_export_readings(phases)).filter_map(|(number, reading)| {
-                reading.detect_absence(WindowIndex::new(number).close(WINDOW), 1_500).map(|_| number)
+                reading.detect_absence(WindowIndex::new(number).end_time(WINDOW), 1_500).map(|_| number)
             });
             assert_eq!(Vec::from_iter(absent), Vec::from_iter(first..40), "{phases:?}");
         }

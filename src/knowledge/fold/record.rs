@@ -10,7 +10,7 @@ use std::{
 };
 
 use super::{
-    claim::AgentClaim, effect::PlanAwaitingEvaluation, readings::REMEMBERED_VALUES,
+    claim::AgentReportedState, effect::PlanAwaitingEvaluation, readings::MAX_RECENT_VALUES,
     target_controls::TargetControls, tracking::TargetTrackingState,
 };
 use crate::{
@@ -57,7 +57,7 @@ pub(super) struct TargetRecord {
     /// The body digests of the newest logged receipts, oldest first.
     pub(super) receipt_digests: VecDeque<Digest>,
     /// The newest receipt that reports the target's state.
-    pub(super) claim: Option<AgentClaim>,
+    pub(super) claim: Option<AgentReportedState>,
     /// The target's observed states, manual changes and withdrawn plans. They are encoded separately, after
     /// the records of all targets, and only under rules 3.
     #[borsh(skip)]
@@ -66,7 +66,7 @@ pub(super) struct TargetRecord {
 
 impl TargetRecord {
     /// Returns the record of a target that has no plan yet.
-    pub(super) fn initial(target: &Target) -> Self {
+    pub(super) fn for_new_target(target: &Target) -> Self {
         let state = TargetState {
             state: target.kind.initial_state(),
             newest_plan: Digest::ZERO,
@@ -95,7 +95,7 @@ impl TargetRecord {
     /// Resets the record of a target that was added again (FOLD-F7). The newest plan is kept, because the
     /// next plan must have a higher sequence number.
     pub(super) fn reset_for_readded_target(&mut self, target: &Target) {
-        let Self { state, newest, .. } = std::mem::replace(self, Self::initial(target));
+        let Self { state, newest, .. } = std::mem::replace(self, Self::for_new_target(target));
         self.newest = newest;
         (self.state.newest_plan, self.state.newest_seq) = (state.newest_plan, state.newest_seq);
     }
@@ -111,7 +111,7 @@ impl TargetRecord {
             None => (self.state.newest_seq, self.state.newest_plan) == (CycleNumber::ZERO, Digest::ZERO),
         };
         let knows_policy = self.pending.as_ref().is_none_or(|pending| {
-            pending.policy < genesis.policies.len() && pending.baseline.len() <= REMEMBERED_VALUES
+            pending.policy < genesis.policies.len() && pending.baseline.len() <= MAX_RECENT_VALUES
         });
         is_newest
             && knows_policy
@@ -132,7 +132,7 @@ impl TargetRecord {
         };
         let newest = self.newest.as_ref().map(|newest| to_failed_plan(newest.document()));
         let remembers_enough = |record: &AdviceRecord| {
-            record.standing.as_ref().is_none_or(|advice| advice.seen.len() <= REMEMBERED_VALUES)
+            record.standing.as_ref().is_none_or(|advice| advice.seen.len() <= MAX_RECENT_VALUES)
         };
         self.state.records.keys().chain(self.state.advice.keys()).all(acts_here)
             && self.state.advice.values().all(remembers_enough)
@@ -152,21 +152,21 @@ impl TargetRecord {
     pub(super) fn evaluation_due_at(&self, permit: Option<&TargetControls>) -> Option<UnixMillis> {
         let (pending, newest) = self.pending.as_ref().zip(self.newest.as_ref())?;
         let expires = newest.document().expires_at;
-        let by = pending.by.max(self.tracking.withdrawn_until().unwrap_or_default()); // FOLD-S7
+        let by = pending.by.max(self.tracking.withdrawal_deadline().unwrap_or_default()); // FOLD-S7
         Some(if pending.may_be_applied(permit) { by.max(expires) } else { by })
     }
 
     /// Returns the time until which the target counts towards the limit on the number of targets that may
     /// change at the same time (FOLD-P6). Notifications and plans that wait for approvals do not count. An
     /// agent that is down does not block other targets for the whole lifetime of its plan; see FOLD-S7.
-    pub(super) fn changing_until(
+    pub(super) fn change_in_progress_until(
         &self,
         target: &Target,
         permit: Option<&TargetControls>,
         now: UnixMillis,
     ) -> Option<UnixMillis> {
         let is_acting = permit.is_some_and(|permit| permit.mode() == Mode::Act);
-        let withdrawn = self.tracking.withdrawn_until().filter(|until| now < *until);
+        let withdrawn = self.tracking.withdrawal_deadline().filter(|until| now < *until);
         let withdrawn = withdrawn.filter(|_| target.kind != TargetKind::Removed);
         if let Some(until) = self.tracking.withdraw_at.filter(|_| is_acting).or(withdrawn) {
             return Some(until); // FOLD-S7

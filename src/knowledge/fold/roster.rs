@@ -15,7 +15,7 @@ use quorate_types::PublicKey;
 pub fn build_roster(shard: usize, genesis: &Genesis, operations: &OperatorState) -> Roster {
     let targets = genesis.targets.iter().enumerate().skip(shard * SHARD_TARGETS).take(SHARD_TARGETS);
     let entries = targets.filter(|(_, target)| target.kind != TargetKind::Removed).map(|(index, target)| {
-        let agents = operations.target(index).into_iter().flat_map(TargetControls::agents);
+        let agents = operations.target(index).into_iter().flat_map(TargetControls::bound_agent_keys);
         let entry = RosterEntry {
             owner: target.owner.clone(),
             agents: agents.map(PublicKey::id).collect(),

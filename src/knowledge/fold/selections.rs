@@ -37,7 +37,7 @@ impl SeriesSelectionHistory {
         Self { ages: vec![0; current.selectors().len()], earlier: Vec::new(), current }
     }
 
-    pub(super) const fn current(&self) -> &Arc<SeriesSelection> {
+    pub(super) const fn current_selection(&self) -> &Arc<SeriesSelection> {
         &self.current
     }
 

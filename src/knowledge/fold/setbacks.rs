@@ -40,7 +40,7 @@ impl TemplateFailures {
         now: UnixMillis,
         genesis: &Genesis,
     ) {
-        let template = genesis.policy(policy).and_then(|policy| genesis.template_for(policy));
+        let template = genesis.policy(policy).and_then(|policy| genesis.template_for_policy(policy));
         if let Some(Template { policy, .. }) =
             template.filter(|template| template.policy.acts_on_each_target())
         {

@@ -62,7 +62,7 @@ impl SlidingCounts {
             (_, MergeOutcome::Value(events)) => events,
         };
         let length = genesis.parameters.window;
-        let (start, close) = (window.start(length), window.close(length));
+        let (start, close) = (window.start(length), window.end_time(length));
         let is_bound = side == ThresholdSide::Above && genesis.rules.partial_values_are_bounds();
         // A series had no events before its first sample, so the earlier windows do not count as a gap.
         let first = SlidingCount {

@@ -109,7 +109,7 @@ impl AppliedChanges {
     /// Returns the newest of the windows that this command closed. Plans are made only from that window, not
     /// from the older ones.
     #[must_use]
-    pub fn newest_closed(&self) -> Option<&MergedWindow> {
+    pub fn newest_closed_window(&self) -> Option<&MergedWindow> {
         self.changes.iter().rev().find_map(as_closed_window)
     }
 }
@@ -188,7 +188,7 @@ impl ReplicatedState {
         // Reuse the decoded summary of an identical report. Such reports are large and arrive in consecutive
         // blocks.
         if body.size_bytes() > 0
-            && let Some(known) = self.windows.summary(body.digest())
+            && let Some(known) = self.windows.find_summary(body.digest())
         {
             body.cache_summary(known);
         }
@@ -247,7 +247,7 @@ impl ReplicatedState {
     pub fn record_advice(&mut self, policy: &str, advice: &Advice) -> Option<FoldChange> {
         let index = self.genesis.target_index(&advice.plan().target)?;
         let indicator = self.genesis.policy_index(policy)?;
-        let seen = newest_values(&self.histories)(indicator); // FOLD-E3
+        let seen = recent_values_lookup(&self.histories)(indicator); // FOLD-E3
         self.targets.record_shadow_plan(index, policy, advice, seen)
     }
 
@@ -267,7 +267,7 @@ impl ReplicatedState {
     /// several windows, detectors get a snapshot for each, but only the newest is used for planning.
     #[must_use]
     pub fn snapshot(&self, closed: &MergedWindow) -> Snapshot<'_> {
-        let states = self.targets.states(closed.closed_at, &self.genesis, &self.operations);
+        let states = self.targets.target_states(closed.closed_at, &self.genesis, &self.operations);
         let targets = self.genesis.targets.iter().zip(states);
         let targets = targets.filter(|(target, _)| target.kind != TargetKind::Removed); // FOLD-F7
         Snapshot {
@@ -293,7 +293,7 @@ impl ReplicatedState {
         let permits = self.genesis.targets.iter().zip(0..);
         let stopped = permits.filter_map(|(target, index)| {
             let permit = self.operations.target(index).filter(|permit| permit.is_stopped())?;
-            let names = permit.stops().filter_map(|(key, _)| self.operators.by_key(key));
+            let names = permit.stops().filter_map(|(key, _)| self.operators.find_by_key(key));
             Some((target.id.clone(), names.map(|operator| operator.name.clone()).collect()))
         });
         stopped.collect()
@@ -314,14 +314,19 @@ impl ReplicatedState {
     /// time (rule FOLD-W10). `clock` is its local time, and `reported` is the newest time that it has
     /// submitted.
     #[must_use]
-    pub fn should_submit_tick(&self, replica: ReplicaIndex, reported: UnixMillis, clock: UnixMillis) -> bool {
+    pub fn should_submit_clock_reading(
+        &self,
+        replica: ReplicaIndex,
+        reported: UnixMillis,
+        clock: UnixMillis,
+    ) -> bool {
         let (size, parameters) = (self.committee.size(), &self.genesis.parameters);
-        self.windows.should_submit_tick(replica, reported, clock, size, &self.agreed, parameters)
+        self.windows.should_submit_clock_reading(replica, reported, clock, size, &self.agreed, parameters)
     }
 
     /// Returns the state root: the digest of the canonical encoding of the whole state.
     #[must_use]
-    pub fn root(&self) -> Digest {
+    pub fn state_digest(&self) -> Digest {
         Digest::of_value(self)
     }
 
@@ -339,8 +344,8 @@ impl ReplicatedState {
     /// Returns the newest window that was closed or skipped, or `None` if the replicas have not yet agreed on
     /// a first time.
     #[must_use]
-    pub fn newest_closed(&self) -> Option<WindowIndex> {
-        self.windows.newest_closed()
+    pub fn newest_closed_window(&self) -> Option<WindowIndex> {
+        self.windows.newest_closed_window()
     }
 
     /// Returns the time on which the replicas have agreed, or `None` until clock readings from a quorum of
@@ -359,7 +364,7 @@ impl ReplicatedState {
 
     /// Returns whether the target has a logged plan with this sequence number or a higher one.
     #[must_use]
-    pub fn is_logged(&self, target: &TargetId, seq: CycleNumber) -> bool {
+    pub fn is_plan_logged(&self, target: &TargetId, seq: CycleNumber) -> bool {
         self.newest_seq(target).is_some_and(|newest| newest >= seq)
     }
 
@@ -378,12 +383,12 @@ impl ReplicatedState {
     /// Returns the selection of series that the current policies and targets refer to.
     #[must_use]
     pub const fn selection(&self) -> &Arc<SeriesSelection> {
-        self.selections.current()
+        self.selections.current_selection()
     }
 
     /// Returns the state that operators control: stops, agent keys, approvals and policy signatures.
     #[must_use]
-    pub const fn operations(&self) -> &OperatorState {
+    pub const fn operator_state(&self) -> &OperatorState {
         &self.operations
     }
 
@@ -424,14 +429,14 @@ impl ReplicatedState {
             changes.push(FoldChange::OperatorRequestRefused { request: None, why }); // FOLD-O1
             return;
         }
-        let check = |motion: &Motion| self.conduct.check_motion(motion, request.operator(), parties);
+        let check = |motion: &Motion| self.conduct.check_operator_vote(motion, request.operator(), parties);
         let now = self.agreed.now();
         match self.operations.apply_request(&request, parties, check, (now, self.cycle), has_plan) {
             Ok(RequestEffects { target_indexes, adopted }) => {
                 let mut facts = Vec::new();
                 match &request.request().request {
                     OperatorAction::Conduct { motion } => {
-                        facts = self.conduct.sign_motion(motion, &request, parties, now);
+                        facts = self.conduct.record_operator_vote(motion, &request, parties, now);
                     }
                     OperatorAction::Resume { .. } => self.resume_targets(&target_indexes),
                     OperatorAction::Approve { .. } => {
@@ -485,7 +490,7 @@ impl ReplicatedState {
     fn start_plan_evaluation(&mut self, index: usize) {
         let may_act = self.operations.target(index).is_some_and(|permit| permit.mode() == Mode::Act);
         if let Some(now) = self.agreed.now().filter(|_| may_act) {
-            self.targets.start_evaluation(index, now, &self.genesis, newest_values(&self.histories));
+            self.targets.start_evaluation(index, now, &self.genesis, recent_values_lookup(&self.histories));
         }
     }
 
@@ -511,13 +516,18 @@ impl ReplicatedState {
 }
 
 /// Returns a function that maps an indicator's index to its newest values, oldest first.
-fn newest_values(memories: &[IndicatorHistory]) -> impl Fn(usize) -> Vec<IndicatorObservation> {
+fn recent_values_lookup(memories: &[IndicatorHistory]) -> impl Fn(usize) -> Vec<IndicatorObservation> {
     |index| memories.get(index).map_or_else(Vec::new, IndicatorHistory::recent_values)
 }
 
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl AppliedChanges {
+    #[must_use]
+    pub fn newest_closed(&self) -> Option<&MergedWindow> {
+        self.newest_closed_window()
+    }
+
     pub fn closed(&self) -> impl Iterator<Item = &MergedWindow> {
         self.closed_windows()
     }
@@ -526,6 +536,26 @@ impl AppliedChanges {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl ReplicatedState {
+    #[must_use]
+    pub fn root(&self) -> Digest {
+        self.state_digest()
+    }
+
+    #[must_use]
+    pub fn newest_closed(&self) -> Option<WindowIndex> {
+        self.newest_closed_window()
+    }
+
+    #[must_use]
+    pub fn is_logged(&self, target: &TargetId, seq: CycleNumber) -> bool {
+        self.is_plan_logged(target, seq)
+    }
+
+    #[must_use]
+    pub const fn operations(&self) -> &OperatorState {
+        self.operator_state()
+    }
+
     pub fn advise(&mut self, policy: &str, advice: &Advice) -> Option<FoldChange> {
         self.record_advice(policy, advice)
     }
@@ -537,6 +567,6 @@ impl ReplicatedState {
 
     #[must_use]
     pub fn wants_tick(&self, replica: ReplicaIndex, reported: UnixMillis, clock: UnixMillis) -> bool {
-        self.should_submit_tick(replica, reported, clock)
+        self.should_submit_clock_reading(replica, reported, clock)
     }
 }

@@ -28,7 +28,7 @@ pub const MAX_KEYS_EVER_BOUND: usize = 256;
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct TargetControls {
     mode: Mode,
-    stops: BTreeMap<KeyId, Stop>,
+    stops: BTreeMap<KeyId, OperatorStop>,
     /// The control cycle in which the last stop was lifted, or zero if no stop was ever lifted.
     resumed_in_cycle: CycleNumber,
     /// The approvals of the newest plan, if it needs any.
@@ -40,7 +40,7 @@ pub struct TargetControls {
 
 /// One operator's stop of a target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Stop {
+pub struct OperatorStop {
     /// The mode that the stop imposes on the target's newest plan.
     pub mode: Mode,
     /// The agreed time of the operator's first stop request, or `None` if there was no agreed time yet.
@@ -61,7 +61,7 @@ struct AgentKey {
 }
 
 impl TargetControls {
-    pub(super) fn initial(target: &Target) -> Self {
+    pub(super) fn for_new_target(target: &Target) -> Self {
         Self {
             mode: Mode::Act,
             stops: BTreeMap::new(),
@@ -83,13 +83,14 @@ impl TargetControls {
     /// on hold (FOLD-F7).
     pub(super) fn reset_for_readded_target(&mut self, target: &Target, has_plan: bool) {
         let mode = if has_plan { self.mode } else { Mode::Act };
-        *self = Self { mode, resumed_in_cycle: self.resumed_in_cycle, ..Self::initial(target) };
+        *self = Self { mode, resumed_in_cycle: self.resumed_in_cycle, ..Self::for_new_target(target) };
     }
 
     /// Resets the state for a target that was added in this cycle (FOLD-F9). A returning target keeps the
     /// receipt counters of its keys.
     pub(super) fn reset_for_added_target(&mut self, target: &Target, cycle: CycleNumber, is_returning: bool) {
-        let former = std::mem::replace(self, Self { resumed_in_cycle: cycle, ..Self::initial(target) });
+        let former =
+            std::mem::replace(self, Self { resumed_in_cycle: cycle, ..Self::for_new_target(target) });
         if is_returning {
             let first = target.agent.id();
             let (own, others): (Vec<_>, Vec<_>) = former.agents.into_iter().partition(|(id, _)| *id == first);
@@ -106,7 +107,7 @@ impl TargetControls {
     }
 
     /// Returns the active stops, each with its operator's key. There are none if the target is not stopped.
-    pub fn stops(&self) -> impl Iterator<Item = (KeyId, Stop)> {
+    pub fn stops(&self) -> impl Iterator<Item = (KeyId, OperatorStop)> {
         self.stops.iter().map(|(key, stop)| (*key, *stop))
     }
 
@@ -117,7 +118,7 @@ impl TargetControls {
     }
 
     /// Returns the bound agent keys, whose receipts are accepted.
-    pub fn agents(&self) -> impl Iterator<Item = &PublicKey> {
+    pub fn bound_agent_keys(&self) -> impl Iterator<Item = &PublicKey> {
         self.agents.values().filter(|agent| agent.bound).map(|agent| &agent.key)
     }
 
@@ -150,7 +151,7 @@ impl TargetControls {
     /// Returns whether the agent keys and the approvals are well-formed and within their limits.
     pub(super) fn is_valid(&self) -> bool {
         self.agents.iter().all(|(id, agent)| *id == agent.key.id())
-            && (1..=MAX_BOUND_KEYS).contains(&self.agents().count())
+            && (1..=MAX_BOUND_KEYS).contains(&self.bound_agent_keys().count())
             && self.agents.len() <= MAX_KEYS_EVER_BOUND
             && self.approvals.as_ref().is_none_or(PlanApprovals::is_valid)
     }
@@ -202,9 +203,9 @@ impl TargetControls {
     }
 
     /// Keeps an approval of the waiting plan only if `stays` returns `true` for its operator's key (FOLD-N5).
-    pub(super) fn keep_approvals(&mut self, stays: impl Fn(KeyId) -> bool) {
+    pub(super) fn retain_approvals(&mut self, stays: impl Fn(KeyId) -> bool) {
         if let Some(consent) = &mut self.approvals {
-            consent.keep_approvals(stays);
+            consent.retain_approvals(stays);
         }
     }
 
@@ -220,7 +221,7 @@ impl TargetControls {
         }
         let mode = mode.mode();
         self.mode = self.mode.max(mode);
-        let stop = self.stops.entry(by).or_insert(Stop { mode, since: now, counter });
+        let stop = self.stops.entry(by).or_insert(OperatorStop { mode, since: now, counter });
         stop.mode = stop.mode.max(mode);
         stop.counter = counter;
     }
@@ -256,7 +257,7 @@ impl TargetControls {
         if let Some(replaced) = replaces.filter(|replaced| !self.is_bound(*replaced)) {
             return Err(OperatorRefusal::NotBound(replaced));
         }
-        if replaces.is_none() && self.agents().count() >= MAX_BOUND_KEYS {
+        if replaces.is_none() && self.bound_agent_keys().count() >= MAX_BOUND_KEYS {
             return Err(OperatorRefusal::TooManyKeys { most: MAX_BOUND_KEYS, when: "are bound" });
         }
         if !self.agents.contains_key(&key) && self.agents.len() >= MAX_KEYS_EVER_BOUND {
@@ -278,7 +279,7 @@ impl TargetControls {
     pub(super) fn check_can_unbind_key(&self, key: KeyId) -> Result<(), OperatorRefusal> {
         if !self.is_bound(key) {
             Err(OperatorRefusal::NotBound(key))
-        } else if self.agents().count() == 1 {
+        } else if self.bound_agent_keys().count() == 1 {
             Err(OperatorRefusal::LastKey)
         } else {
             Ok(())
@@ -302,7 +303,7 @@ impl TargetControls {
 
     /// Returns a copy in which the agent key `bind` is bound to the target and the key `unbind` is not. A key
     /// that is already in the requested state is left as it is (FOLD-O19).
-    pub(super) fn with_agents(
+    pub(super) fn with_agent_key_change(
         &self,
         bind: Option<PublicKey>,
         unbind: Option<KeyId>,
@@ -329,7 +330,7 @@ impl TargetControls {
         &self,
         operator: &Operator,
         owner: &str,
-    ) -> impl Iterator<Item = (KeyId, Stop)> {
+    ) -> impl Iterator<Item = (KeyId, OperatorStop)> {
         let (own, may_all) = (operator.key.id(), operator.owner == owner);
         self.stops().filter(move |(by, _)| may_all || *by == own)
     }
@@ -379,6 +380,10 @@ const fn replay_window_bit(distance: u64) -> Option<u64> {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl TargetControls {
+    pub fn agents(&self) -> impl Iterator<Item = &PublicKey> {
+        self.bound_agent_keys()
+    }
+
     #[must_use]
     pub fn receipt_turn(&self, key: KeyId, counter: u64) -> Option<ReceiptOrder> {
         self.classify_receipt_counter(key, counter)

@@ -15,7 +15,7 @@ use std::{
 };
 
 use super::{
-    claim::{self, AgentClaim},
+    claim::{self, AgentReportedState},
     effect::{PlanAwaitingEvaluation, evaluate_symptom, has_worsened},
     operations::OperatorState,
     record::{MAX_PLANS_ACCEPTING_RECEIPTS, MAX_RECEIPT_DIGESTS, TargetRecord},
@@ -85,7 +85,7 @@ impl BorshSerialize for TargetTable {
 
 impl TargetTable {
     pub(super) fn new(genesis: &Genesis) -> Self {
-        let records: Vec<TargetRecord> = genesis.targets.iter().map(TargetRecord::initial).collect();
+        let records: Vec<TargetRecord> = genesis.targets.iter().map(TargetRecord::for_new_target).collect();
         let shards = records.len().div_ceil(SHARD_TARGETS);
         Self {
             records,
@@ -100,7 +100,8 @@ impl TargetTable {
 
     /// Adds records for the targets that were appended to the genesis (FOLD-F5).
     pub(super) fn add_targets(&mut self, genesis: &Genesis) {
-        self.records.extend(genesis.targets.iter().skip(self.records.len()).map(TargetRecord::initial));
+        self.records
+            .extend(genesis.targets.iter().skip(self.records.len()).map(TargetRecord::for_new_target));
         self.numbers.resize(self.records.len().div_ceil(SHARD_TARGETS), HeadNumber::ZERO);
     }
 
@@ -115,7 +116,7 @@ impl TargetTable {
     /// Clears all state of the target that previously had this index (FOLD-F9).
     pub(super) fn reset(&mut self, index: usize, target: &Target) {
         if let Some(record) = self.records.get_mut(index) {
-            *record = TargetRecord::initial(target);
+            *record = TargetRecord::for_new_target(target);
         }
     }
 
@@ -149,7 +150,7 @@ impl TargetTable {
             };
             if !record.is_consistent_with(target, genesis) {
                 return Err(RestoreError::Unsound(
-                    "a target's record does not match its newest plan, or has too many plans",
+                    "the stored plan history of a target is too long, or does not match its newest plan",
                 ));
             }
         }
@@ -171,7 +172,7 @@ impl TargetTable {
     }
 
     /// Returns the state of each target at agreed time `now` (FOLD-P5).
-    pub(super) fn states(
+    pub(super) fn target_states(
         &self,
         now: UnixMillis,
         genesis: &Genesis,
@@ -181,7 +182,7 @@ impl TargetTable {
             let mut state = record.state.clone();
             drop_old_plans(&mut state.recent_plans, now);
             state.judging = record.pending_evaluation(genesis);
-            state.changing_until = record.changing_until(target, operations.target(index), now);
+            state.changing_until = record.change_in_progress_until(target, operations.target(index), now);
             state
         })
     }
@@ -230,7 +231,7 @@ impl TargetTable {
     }
 
     /// Builds the newest head of a shard (FOLD-H1).
-    pub(super) fn head(
+    pub(super) fn build_head(
         &self,
         shard: usize,
         genesis: &Genesis,
@@ -283,7 +284,7 @@ impl TargetTable {
     ) -> bool {
         let known = self.records.get(index).zip(genesis.targets.get(index));
         known.is_some_and(|(record, target)| {
-            record.changing_until(target, operations.target(index), now).is_some()
+            record.change_in_progress_until(target, operations.target(index), now).is_some()
         })
     }
 
@@ -315,7 +316,7 @@ impl TargetTable {
     ) {
         let is_changing = self.has_change_in_progress(index, genesis, operations, now);
         if let Some(changing) = &mut self.changing {
-            changing.set(genesis, index, is_changing);
+            changing.set_changing(genesis, index, is_changing);
         }
     }
 
@@ -340,7 +341,8 @@ impl TargetTable {
         now: UnixMillis,
     ) -> Result<Option<FoldChange>, PlanRefusal> {
         let by = genesis.policies.get(policy).ok_or(PlanRefusal::UnknownPolicy)?;
-        let too_many = self.changing_targets(genesis, operations, now).exceeded_limit(genesis, by, index);
+        let too_many =
+            self.changing_targets(genesis, operations, now).exceeded_concurrency_limit(genesis, by, index);
         let record = self.records.get_mut(index).ok_or(PlanRefusal::UnknownTarget)?;
         let (plan, digest) = (certified.document(), certified.digest());
         if digest == record.state.newest_plan {
@@ -445,7 +447,7 @@ impl TargetTable {
                 }
                 Some(_) | None => {
                     record.state.contradiction = None; // FOLD-D2
-                    Some(AgentClaim::new(receipt.seq, body))
+                    Some(AgentReportedState::new(receipt.seq, body))
                 }
             };
             record.state.state = receipt.after; // FOLD-A4
@@ -511,7 +513,7 @@ impl TargetTable {
         genesis: &Genesis,
         operations: &OperatorState,
     ) -> Vec<FoldChange> {
-        let end = closed.window.close(genesis.parameters.window);
+        let end = closed.window.end_time(genesis.parameters.window);
         let mut changes = Vec::new();
         for (index, (record, target)) in self.records.iter_mut().zip(&genesis.targets).enumerate() {
             let permit = operations.target(index);
@@ -603,7 +605,7 @@ impl TargetTable {
         closed: &MergedWindow,
         genesis: &Genesis,
     ) -> Vec<FoldChange> {
-        let end = closed.window.close(genesis.parameters.window);
+        let end = closed.window.end_time(genesis.parameters.window);
         let mut changes = Vec::new();
         for (TargetRecord { state, .. }, target) in self.records.iter_mut().zip(&genesis.targets) {
             let present = (state.state, state.newest_plan, state.contradiction);
@@ -639,9 +641,9 @@ impl TargetTable {
             let seen =
                 is_reported.then(|| claim::observed_sum(&target.seen, &series, closed, size)).flatten();
             state.contradiction =
-                claimed.compare(state.state, before, seen, target, closed, &genesis.parameters);
+                claimed.compare_with_metrics(state.state, before, seen, target, closed, &genesis.parameters);
             if let Some(contradiction) = &state.contradiction {
-                let finding = claimed.finding(contradiction, state.state, target, closed);
+                let finding = claimed.build_mismatch_finding(contradiction, state.state, target, closed);
                 changes.push(FoldChange::Found { cycle: closed.cycle, finding }); // FOLD-D4
             }
         }
@@ -693,12 +695,12 @@ impl TargetTable {
 
     /// Clears the target's failed plans, and any disagreement between its reported state and its metrics,
     /// after an operator resumes it (FOLD-E6).
-    pub(super) fn clear_on_resume(&mut self, index: usize) {
+    pub(super) fn clear_failures_on_resume(&mut self, index: usize) {
         let Some(record) = self.records.get_mut(index) else { return };
         record.state.failed = None;
         record.tracking.resume(); // FOLD-S10
         record.state.contradiction = None;
-        record.claim.iter_mut().for_each(AgentClaim::clear_dispute);
+        record.claim.iter_mut().for_each(AgentReportedState::clear_mismatch);
         record.state.records.values_mut().for_each(|record| record.failures_in_a_row = 0);
     }
 }

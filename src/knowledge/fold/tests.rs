@@ -19,7 +19,7 @@ use quorate_documents::{
     fixtures::operators,
     genesis::{Genesis, Parameters},
     head::{Head, Mode},
-    observation::{MissedSamples, ReportHeader, SeriesKey, SeriesSummary, Tick, WindowSummary},
+    observation::{ClockReading, MissedSamples, ReportHeader, SeriesKey, SeriesSummary, WindowSummary},
     plan::{
         DecimalValue, DesiredState, Limits, OnStale, PLAN_TYPE, Plan, PlanReason, PlanVerification,
         Preconditions, VerifyElse, VerifyOp,
@@ -34,7 +34,7 @@ use quorate_documents::{
 };
 use quorate_types::{
     Committee, CycleNumber, Digest, Envelope, Epoch, HeadNumber, Millis, Quantity, ReplicaIndex, SecretKey,
-    ShortName, SourceId, TargetId, UnixMillis, WindowIndex, pae,
+    ShortName, SourceId, TargetId, UnixMillis, WindowIndex, encode_pae,
 };
 
 mod approvals;
@@ -98,12 +98,12 @@ impl FoldHarness {
     }
 
     fn clock_command(&self, replica: usize, time: UnixMillis) -> ControlCommand {
-        let tick = Tick { replica: replica_index(replica), signed_at: time };
+        let tick = ClockReading { replica: replica_index(replica), signed_at: time };
         ControlCommand::Tick(tick.sign(&self.state.committee().domain(0), &self.keys[replica]))
     }
 
     fn submit_clock(&mut self, replica: usize, seconds: u64) -> AppliedChanges {
-        self.apply(self.clock_command(replica, at(seconds)))
+        self.apply(self.clock_command(replica, unix_secs(seconds)))
     }
 
     fn report_command(
@@ -138,12 +138,12 @@ impl FoldHarness {
         let applied =
             (0..self.keys.len()).map(|replica| self.submit_report(replica, window, seconds, summary));
         let last = applied.last().expect("there is a replica");
-        last.newest_closed().expect("all reports close the window").clone()
+        last.newest_closed_window().expect("all reports close the window").clone()
     }
 
     fn certify(&self, plan: &Plan, signers: usize) -> Vec<u8> {
         let body = plan.to_bytes();
-        let bytes = pae(PLAN_TYPE, &body);
+        let bytes = encode_pae(PLAN_TYPE, &body);
         let sign = |key: &SecretKey| (key.public().id(), key.sign(&bytes));
         Envelope::new(PLAN_TYPE, body, self.keys.iter().take(signers).map(sign).collect()).to_json()
     }
@@ -166,7 +166,7 @@ fn replica_index(replica: usize) -> ReplicaIndex {
     ReplicaIndex::new(u16::try_from(replica).expect("a small number"))
 }
 
-const fn at(seconds: u64) -> UnixMillis {
+const fn unix_secs(seconds: u64) -> UnixMillis {
     UnixMillis::new(seconds * 1000)
 }
 
@@ -176,7 +176,7 @@ fn report_header(replica: usize, window: u64, seconds: u64, summary: &WindowSumm
         window: WindowIndex::new(window),
         selection: None,
         missed: MissedSamples::Nothing,
-        signed_at: at(seconds),
+        signed_at: unix_secs(seconds),
         body: Digest::of_value(summary),
     }
 }
@@ -249,7 +249,7 @@ fn genesis() -> Genesis {
     }
 }
 
-fn summary(values: &[(&str, i64)]) -> WindowSummary {
+fn window_summary(values: &[(&str, i64)]) -> WindowSummary {
     let series = values.iter().map(|(name, value)| {
         let key = SeriesKey {
             source: SourceId::new("airflow").expect("a valid name"),
@@ -271,9 +271,9 @@ fn plan(state: &ReplicatedState, seq: u64, prev: Digest, issued: u64) -> Plan {
         target: target_id("pool"),
         seq: CycleNumber::new(seq),
         prev,
-        issued_at: at(issued),
-        not_before: at(issued),
-        expires_at: at(issued + 900),
+        issued_at: unix_secs(issued),
+        not_before: unix_secs(issued),
+        expires_at: unix_secs(issued + 900),
         desired: DesiredState::Slots { slots: 12 },
         preconditions: Preconditions { state: DesiredState::Slots { slots: 8 } },
         limits: Limits::Slots { min: 1, max: 64, max_step: 16 },
@@ -281,7 +281,7 @@ fn plan(state: &ReplicatedState, seq: u64, prev: Digest, issued: u64) -> Plan {
             series: "queue".to_owned(),
             op: VerifyOp::AtMost,
             value: DecimalValue { value: 50, scale: 0, unit: String::new() },
-            by: at(issued + 20),
+            by: unix_secs(issued + 20),
             otherwise: VerifyElse::Finding,
         },
         rollback: DesiredState::Slots { slots: 8 },
@@ -312,11 +312,11 @@ fn receipt(plan: &Plan, counter: u64) -> Receipt {
 
 fn signed_receipt(receipt: &Receipt, key: &SecretKey) -> Vec<u8> {
     let body = receipt.to_bytes();
-    let signature = (key.public().id(), key.sign(&pae(RECEIPT_TYPE, &body)));
+    let signature = (key.public().id(), key.sign(&encode_pae(RECEIPT_TYPE, &body)));
     Envelope::new(RECEIPT_TYPE, body, vec![signature]).to_json()
 }
 
-fn digest(plan: &Plan) -> Digest {
+fn plan_digest(plan: &Plan) -> Digest {
     Digest::of(&plan.to_bytes())
 }
 
@@ -367,8 +367,8 @@ fn closed_windows(applied: &AppliedChanges) -> Vec<(u64, u64, Finality)> {
 #[test]
 fn malformed_commands_change_nothing() {
     let mut replicas = FoldHarness::with_agreed_time(4);
-    let root = replicas.state.root();
-    let tick = replicas.clock_command(0, at(START_SECS + 1)).encode();
+    let root = replicas.state.state_digest();
+    let tick = replicas.clock_command(0, unix_secs(START_SECS + 1)).encode();
     let cases: [(&[u8], &[u8]); 5] = [
         (b"", b""),
         (b"\xff", b""),
@@ -378,7 +378,7 @@ fn malformed_commands_change_nothing() {
     ];
     for (head, body) in cases {
         assert_eq!(replicas.state.apply(head, &SharedBody::new(body)).changes, [FoldChange::Malformed]);
-        assert_eq!(replicas.state.root(), root);
+        assert_eq!(replicas.state.state_digest(), root);
     }
 }
 
@@ -386,7 +386,7 @@ fn malformed_commands_change_nothing() {
 #[test]
 fn a_non_canonical_body_is_malformed() {
     let mut replicas = FoldHarness::with_agreed_time(1);
-    let seen = summary(&[("heartbeat", 1), ("queue", 1)]);
+    let seen = window_summary(&[("heartbeat", 1), ("queue", 1)]);
     let reversed: Vec<_> = seen.series.iter().rev().collect();
     let body = borsh::to_vec(&reversed).expect("writing to memory does not fail");
     let header = ReportHeader { body: Digest::of(&body), ..report_header(0, 100, 1012, &seen) };
@@ -400,11 +400,11 @@ fn a_non_canonical_body_is_malformed() {
 #[test]
 fn a_command_with_a_wrong_signature_changes_neither_state_nor_agreed_time() {
     let mut replicas = FoldHarness::with_agreed_time(4);
-    let root = replicas.state.root();
-    let seen = summary(&[]);
+    let root = replicas.state.state_digest();
+    let seen = window_summary(&[]);
     let other_protocol = replicas.state.committee().domain(1);
-    let tick = Tick { replica: replica_index(0), signed_at: at(2000) };
-    let stranger = Tick { replica: replica_index(4), signed_at: at(2000) };
+    let tick = ClockReading { replica: replica_index(0), signed_at: unix_secs(2000) };
+    let stranger = ClockReading { replica: replica_index(4), signed_at: unix_secs(2000) };
     let commands = [
         ControlCommand::Tick(tick.clone().sign(&other_protocol, &replicas.keys[0])),
         ControlCommand::Tick(tick.sign(&replicas.state.committee().domain(0), &replicas.keys[1])),
@@ -416,7 +416,7 @@ fn a_command_with_a_wrong_signature_changes_neither_state_nor_agreed_time() {
     ];
     for command in commands {
         assert_eq!(first_report_refusal(&replicas.apply(command)), Some(ReportRefusal::BadSignature));
-        assert_eq!(replicas.state.root(), root);
+        assert_eq!(replicas.state.state_digest(), root);
     }
 }
 
@@ -424,11 +424,11 @@ fn a_command_with_a_wrong_signature_changes_neither_state_nor_agreed_time() {
 #[test]
 fn a_report_whose_body_does_not_match_its_header_is_refused_but_advances_time() {
     let mut replicas = FoldHarness::with_agreed_time(1);
-    let header = report_header(0, 100, 1012, &summary(&[("queue", 1)]));
-    let forged = replicas.signed_report(header.clone(), &summary(&[("queue", 2)]));
+    let header = report_header(0, 100, 1012, &window_summary(&[("queue", 1)]));
+    let forged = replicas.signed_report(header.clone(), &window_summary(&[("queue", 2)]));
     assert_eq!(first_report_refusal(&replicas.apply(forged)), Some(ReportRefusal::BadBody));
-    assert_eq!(replicas.state.now(), Some(at(1012)));
-    let true_body = replicas.signed_report(header, &summary(&[("queue", 1)]));
+    assert_eq!(replicas.state.now(), Some(unix_secs(1012)));
+    let true_body = replicas.signed_report(header, &window_summary(&[("queue", 1)]));
     assert_eq!(first_report_refusal(&replicas.apply(true_body)), None, "the slot is still free");
 }
 
@@ -439,12 +439,15 @@ fn a_report_with_too_many_series_is_refused() {
     genesis.parameters.series_limit = 1;
     let mut replicas = FoldHarness::with_genesis(1, genesis);
     replicas.submit_all_clocks(START_SECS);
-    let two = summary(&[("queue", 1), ("heartbeat", 1)]);
+    let two = window_summary(&[("queue", 1), ("heartbeat", 1)]);
     assert_eq!(
         first_report_refusal(&replicas.submit_report(0, 100, 1012, &two)),
         Some(ReportRefusal::BadBody)
     );
-    assert_eq!(first_report_refusal(&replicas.submit_report(0, 100, 1012, &summary(&[("queue", 1)]))), None);
+    assert_eq!(
+        first_report_refusal(&replicas.submit_report(0, 100, 1012, &window_summary(&[("queue", 1)]))),
+        None
+    );
 }
 
 // T: agreed time
@@ -453,8 +456,8 @@ fn a_report_with_too_many_series_is_refused() {
 #[test]
 fn agreed_time_is_bounded_by_an_honest_clock_and_by_the_quorum() {
     /// Rows of (replica, the time it submits, the resulting agreed time or 0 for none), in seconds.
-    type Steps<'a> = &'a [(usize, u64, u64)];
-    let tables: [(u8, Steps<'_>); 8] = [
+    type ClockSubmissions<'a> = &'a [(usize, u64, u64)];
+    let tables: [(u8, ClockSubmissions<'_>); 8] = [
         (1, &[(0, 50, 50), (0, 40, 50), (0, 70, 70)]),
         (2, &[(0, 50, 0), (1, 90, 70), (0, 80, 90)]),
         (4, &[(0, 100, 0), (0, 200, 0), (1, 100, 0), (2, 100, 100), (3, 150, 120), (1, 160, 160)]),
@@ -493,6 +496,6 @@ fn agreed_time_is_bounded_by_an_honest_clock_and_by_the_quorum() {
 fn an_advance_of_agreed_time_is_reported_once() {
     let mut replicas = FoldHarness::with_agreed_time(4);
     assert_eq!(replicas.submit_clock(0, 1001).changes, []);
-    assert_eq!(replicas.submit_clock(1, 1001).changes, [FoldChange::TimeMoved(at(1001))]);
+    assert_eq!(replicas.submit_clock(1, 1001).changes, [FoldChange::TimeMoved(unix_secs(1001))]);
     assert_eq!(replicas.submit_clock(2, 1001).changes, []);
 }

@@ -4,7 +4,7 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeMap;
 
-use crate::windows::restraints::TargetRestraints;
+use crate::windows::restraints::TargetBlockers;
 use quorate_documents::{
     genesis::Genesis,
     plan::DesiredState,
@@ -25,14 +25,14 @@ pub(super) struct TargetTrackingState {
     /// Whether an agent has ever reported the target's state.
     pub(super) is_observed: bool,
     pub(super) unreadable_since: Option<UnixMillis>,
-    pub(super) restraints: TargetRestraints,
+    pub(super) restraints: TargetBlockers,
     /// For each policy that has changed the target, the time up to which the events that the policy counts
     /// have already been acted on.
     pub(super) answered: BTreeMap<String, UnixMillis>,
     /// The time at which the target's plan is withdrawn if no agent has sent a receipt by then. Logging a
     /// newer plan does not postpone this time.
     pub(super) withdraw_at: Option<UnixMillis>,
-    pub(super) withdrawal: Option<Withdrawal>,
+    pub(super) withdrawal: Option<PlanWithdrawal>,
     /// The time of the newest plan that a manual change undid. It is stored so that a plan that is reverted
     /// in several steps counts as undone only once.
     pub(super) undone: Option<UnixMillis>,
@@ -41,7 +41,7 @@ pub(super) struct TargetTrackingState {
 /// A record that a target's newest plan was withdrawn because it had no receipt. An agent may still have
 /// applied the plan.
 #[derive(Clone, Copy, Debug, BorshSerialize, BorshDeserialize)]
-pub(super) struct Withdrawal {
+pub(super) struct PlanWithdrawal {
     /// The time until which the target still counts towards the limit on concurrent changes.
     pub(super) until: UnixMillis,
     pub(super) was_unreadable: bool,
@@ -60,7 +60,7 @@ pub struct TargetView {
     /// the target since.
     pub withdrawn: Option<CycleNumber>,
     /// The conditions that restrict planning for the target.
-    pub restraints: TargetRestraints,
+    pub restraints: TargetBlockers,
     pub(super) as_of: UnixMillis,
     pub(super) reported: CycleNumber,
 }
@@ -74,11 +74,11 @@ impl TargetView {
         let differs = match observation.found {
             TargetReadResult::Unreadable => !is_unreadable,
             TargetReadResult::Served => {
-                is_unreadable || follows_withdrawal && !kind.initial_state().is_lasting()
+                is_unreadable || follows_withdrawal && !kind.initial_state().is_persistent()
             }
             TargetReadResult::State(state) => {
                 let differs = is_unreadable || follows_withdrawal || self.state != Some(state);
-                differs && state.is_lasting() && kind.accepts_state_kind(state)
+                differs && state.is_persistent() && kind.accepts_state_kind(state)
             }
         };
         differs && observation.seq >= self.reported && observation.at > self.as_of
@@ -105,7 +105,7 @@ impl ObservationTime {
 
     /// Returns the later of agreed time and the agent's timestamp. This is the best estimate of the real
     /// time, because agreed time lags and an observation may be old.
-    pub(super) fn latest(self) -> UnixMillis {
+    pub(super) fn later_of_agreed_and_agent_time(self) -> UnixMillis {
         self.agreed.max(self.stated)
     }
 }
@@ -113,14 +113,14 @@ impl ObservationTime {
 impl TargetTrackingState {
     /// Returns the time until which a target with a withdrawn plan counts towards the limit on concurrent
     /// changes.
-    pub(super) fn withdrawn_until(&self) -> Option<UnixMillis> {
+    pub(super) fn withdrawal_deadline(&self) -> Option<UnixMillis> {
         self.withdrawal.map(|withdrawal| withdrawal.until)
     }
 
     /// Returns whether the target gets no plans because it is in backoff, or because its plans were
     /// repeatedly undone by hand. An operator can end both conditions by resuming the target (FOLD-S10).
     pub(super) const fn needs_resume(&self) -> bool {
-        self.restraints.is_contested() || self.restraints.backoff_until.is_some()
+        self.restraints.has_too_many_undone_plans() || self.restraints.backoff_until.is_some()
     }
 
     /// Clears the backoff and the counts of manual resets and unapplied plans (FOLD-S10).

@@ -37,7 +37,7 @@ pub(super) struct StoredReport {
 }
 
 /// The reports for one window, by replica.
-pub(super) type Reports = BTreeMap<ReplicaIndex, StoredReport>;
+pub(super) type ReportsByReplica = BTreeMap<ReplicaIndex, StoredReport>;
 
 /// A window that has just closed, with its reports and any gap that precedes it.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ pub(super) struct ClosingWindow {
     /// The first and last index of the windows without reports that directly precede this window.
     pub(super) gap: Option<(WindowIndex, WindowIndex)>,
     pub(super) window: WindowIndex,
-    pub(super) reports: Reports,
+    pub(super) reports: ReportsByReplica,
 }
 
 /// All windows that are not closed.
@@ -54,19 +54,19 @@ pub(super) struct OpenWindows {
     /// The oldest open window; `None` before the first agreed time.
     next: Option<WindowIndex>,
     /// The reports of each window that has any. The inner maps are never empty.
-    reported: BTreeMap<WindowIndex, Reports>,
+    reported: BTreeMap<WindowIndex, ReportsByReplica>,
 }
 
 impl OpenWindows {
     /// Opens the cluster's first window, whose index is `first`, unless a window has already been opened
     /// (FOLD-W1).
-    pub(super) fn open_first(&mut self, first: WindowIndex) {
+    pub(super) fn open_first_window(&mut self, first: WindowIndex) {
         self.next.get_or_insert(first);
     }
 
     /// Returns the summary of a stored report whose body has this digest.
-    pub(super) fn summary(&self, body: Digest) -> Option<&Arc<WindowSummary>> {
-        let mut held = self.reported.values().flat_map(Reports::values);
+    pub(super) fn find_summary(&self, body: Digest) -> Option<&Arc<WindowSummary>> {
+        let mut held = self.reported.values().flat_map(ReportsByReplica::values);
         held.find(|held| held.header.body == body).map(|held| &held.summary)
     }
 
@@ -82,7 +82,7 @@ impl OpenWindows {
         if closed || agreed.has_passed(window_deadline(window, parameters)) {
             return Err(ReportRefusal::OutsideOpenWindows); // FOLD-W2
         }
-        if report.header.signed_at < window.close(parameters.window) {
+        if report.header.signed_at < window.end_time(parameters.window) {
             return Err(ReportRefusal::OutsideOpenWindows); // FOLD-W3
         }
         let mut held = self.reported.iter().filter(|(_, reports)| reports.contains_key(&replica));
@@ -113,8 +113,8 @@ impl OpenWindows {
 
     /// Switches to a new window length (FOLD-N9). The first new window is the first one that starts after all
     /// closed windows.
-    pub(super) fn resize(&mut self, resized: impl Fn(WindowIndex) -> WindowIndex) {
-        self.next = self.newest_closed().map(|closed| resized(closed).next()).or(self.next);
+    pub(super) fn change_window_length(&mut self, resized: impl Fn(WindowIndex) -> WindowIndex) {
+        self.next = self.newest_closed_window().map(|closed| resized(closed).next()).or(self.next);
     }
 
     fn evict_report(&mut self, replica: ReplicaIndex, window: WindowIndex) {
@@ -133,7 +133,7 @@ impl OpenWindows {
         agreed: &AgreedTime,
         parameters: &Parameters,
     ) -> Vec<ClosingWindow> {
-        let is_final = |window: WindowIndex, reports: &Reports| {
+        let is_final = |window: WindowIndex, reports: &ReportsByReplica| {
             reports.len() == size.replicas() // FOLD-W6a
                 // FOLD-W6b
                 || (reports.len() >= size.quorum() && agreed.has_passed(quorum_close_time(window, parameters)))
@@ -160,7 +160,7 @@ impl OpenWindows {
     /// Returns whether `replica` should submit a tick (its signed clock reading), because a window with a
     /// quorum of reports is only waiting for agreed time to advance (FOLD-W10). `reported` is the newest time
     /// that the replica has already submitted.
-    pub(super) fn should_submit_tick(
+    pub(super) fn should_submit_clock_reading(
         &self,
         replica: ReplicaIndex,
         reported: UnixMillis,
@@ -194,7 +194,7 @@ impl OpenWindows {
     }
 
     /// Returns the window before the oldest open one, or `None` before the first agreed time.
-    pub(super) fn newest_closed(&self) -> Option<WindowIndex> {
+    pub(super) fn newest_closed_window(&self) -> Option<WindowIndex> {
         self.next?.index().checked_sub(1).map(WindowIndex::new)
     }
 }
@@ -203,11 +203,11 @@ impl OpenWindows {
 /// headers.
 impl BorshSerialize for OpenWindows {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
-        let held = self.reported.values().flat_map(Reports::values);
+        let held = self.reported.values().flat_map(ReportsByReplica::values);
         let bodies: BTreeMap<Digest, &WindowSummary> =
             held.map(|held| (held.header.body, &*held.summary)).collect();
         let headers: Vec<&ReportHeader> =
-            self.reported.values().flat_map(Reports::values).map(|held| &held.header).collect();
+            self.reported.values().flat_map(ReportsByReplica::values).map(|held| &held.header).collect();
         (self.next, bodies, headers).serialize(writer)
     }
 }
@@ -220,7 +220,7 @@ impl BorshDeserialize for OpenWindows {
         if bodies.iter().any(|(digest, body)| *digest != Digest::of_value(body)) {
             return Err(refused("a report's body does not match its digest"));
         }
-        let mut reported: BTreeMap<WindowIndex, Reports> = BTreeMap::new();
+        let mut reported: BTreeMap<WindowIndex, ReportsByReplica> = BTreeMap::new();
         for header in headers {
             let summary =
                 bodies.get(&header.body).cloned().ok_or_else(|| refused("a report's body is missing"))?;
@@ -233,19 +233,19 @@ impl BorshDeserialize for OpenWindows {
 
 /// Returns the time from which a quorum of reports is enough to close the window.
 fn quorum_close_time(window: WindowIndex, parameters: &Parameters) -> UnixMillis {
-    window.close(parameters.window).plus(parameters.grace).plus(parameters.settle)
+    window.end_time(parameters.window).plus(parameters.grace).plus(parameters.settle)
 }
 
 /// Returns the deadline at which the window closes, however few reports it has.
 fn window_deadline(window: WindowIndex, parameters: &Parameters) -> UnixMillis {
-    window.close(parameters.window).plus(parameters.deadline)
+    window.end_time(parameters.window).plus(parameters.deadline)
 }
 
 /// Groups the reports that have the same body, missed sources and series selection, and returns each group's
 /// summary with its number of reports. Skips reports that are not usable for any source (MERGE-1, MERGE-9,
 /// MERGE-12).
 pub(super) fn weighted_summaries<'a>(
-    reports: &'a Reports,
+    reports: &'a ReportsByReplica,
     genesis: &Genesis,
     selections: &'a SeriesSelectionHistory,
 ) -> Vec<ReportGroup<'a>> {
@@ -269,7 +269,7 @@ pub(super) fn weighted_summaries<'a>(
 /// it. A report that was built without the selector may lack some of the series that it matches (MERGE-12).
 pub(super) fn is_selector_too_new(
     selector: &Selector,
-    reports: &Reports,
+    reports: &ReportsByReplica,
     selections: &SeriesSelectionHistory,
     size: CommitteeSize,
 ) -> bool {
@@ -283,7 +283,7 @@ pub(super) fn is_selector_too_new(
 
 /// Returns, for each report, the series that are still active but did not export a sample in the report's
 /// window.
-pub(super) fn awaited_series(reports: &Reports, rules: Rules) -> Vec<AwaitedSeries<'_>> {
+pub(super) fn awaited_series(reports: &ReportsByReplica, rules: Rules) -> Vec<AwaitedSeries<'_>> {
     reports.values().map(|held| AwaitedSeries::new(rules, &held.summary)).collect()
 }
 
@@ -291,7 +291,7 @@ pub(super) fn awaited_series(reports: &Reports, rules: Rules) -> Vec<AwaitedSeri
 /// MERGE-17). Applies only under rules 3.
 pub(super) fn is_sum_incomplete(
     selector: &Selector,
-    reports: &Reports,
+    reports: &ReportsByReplica,
     awaited: &[AwaitedSeries<'_>],
     genesis: &Genesis,
     size: CommitteeSize,

@@ -167,7 +167,7 @@ impl From<PlanEffect> for AdviceOutcome {
 /// An update about a target that does not come from a plan or its receipt (since rules version 3).
 #[derive(Clone, Debug, PartialEq, Eq, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
-pub enum TargetFact {
+pub enum TargetUpdate {
     /// The agent observed the target in this state, and this does not count as a manual change.
     Observed(DesiredState),
     /// Something other than a plan changed the target.
@@ -281,7 +281,7 @@ pub enum FoldChange {
         /// The affected target.
         target: TargetId,
         /// The update about the target.
-        fact: Box<TargetFact>,
+        fact: Box<TargetUpdate>,
     },
     /// The policies were replaced. This entry comes after the `OperatorRequestLogged` entry of the request
     /// that supplied the last required signature.
@@ -315,7 +315,7 @@ pub enum FoldChange {
 impl FoldChange {
     /// Returns whether this change may affect the conduct state.
     #[must_use]
-    pub const fn touches_conduct(&self) -> bool {
+    pub const fn may_affect_conduct(&self) -> bool {
         matches!(
             self,
             Self::WindowClosed(_)
@@ -329,5 +329,14 @@ impl FoldChange {
 impl From<ConductFact> for FoldChange {
     fn from(fact: ConductFact) -> Self {
         Self::Conduct(Box::new(fact))
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl FoldChange {
+    #[must_use]
+    pub const fn touches_conduct(&self) -> bool {
+        self.may_affect_conduct()
     }
 }

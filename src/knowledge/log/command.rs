@@ -5,7 +5,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use std::{cell::OnceCell, sync::Arc};
 
 use crate::conduct::ConductStatement;
-use quorate_documents::observation::{SignedReport, SignedTick, WindowSummary};
+use quorate_documents::observation::{SignedClockReading, SignedReport, WindowSummary};
 use quorate_types::{Digest, Evidence};
 
 /// A command that the control loop submits to consensus.
@@ -19,7 +19,7 @@ pub enum ControlCommand {
         summary: Arc<WindowSummary>,
     },
     /// One replica's signed clock reading.
-    Tick(SignedTick),
+    Tick(SignedClockReading),
     /// A plan's envelope with a quorum of signatures.
     Certified {
         /// The signed envelope as JSON.
@@ -112,7 +112,7 @@ impl<'a> SharedBody<'a> {
         self.summary.get_or_init(|| Some(Arc::clone(summary)));
     }
 
-    fn summary(&self) -> Option<Arc<WindowSummary>> {
+    fn cached_summary(&self) -> Option<Arc<WindowSummary>> {
         self.summary.get_or_init(|| borsh::from_slice(self.bytes).ok().map(Arc::new)).clone()
     }
 }
@@ -127,7 +127,7 @@ pub struct MalformedCommand {
 #[derive(BorshSerialize, BorshDeserialize)]
 enum CommandHead {
     Report(SignedReport),
-    Tick(SignedTick),
+    Tick(SignedClockReading),
     Certified(Vec<u8>),
     Receipt(Vec<u8>),
     OperatorRequest(Vec<u8>),
@@ -195,7 +195,7 @@ impl ControlCommand {
         let head: CommandHead = borsh::from_slice(head).map_err(|_| malformed("head"))?;
         let command = match head {
             CommandHead::Report(report) => {
-                let summary = body.summary().ok_or(malformed("body"))?;
+                let summary = body.cached_summary().ok_or(malformed("body"))?;
                 return Ok(Self::Report { report, summary });
             }
             CommandHead::Tick(tick) => Self::Tick(tick),
@@ -250,7 +250,7 @@ mod tests {
     };
     use quorate_types::{Digest, ReplicaIndex, UnixMillis, WindowIndex};
 
-    fn report(replica: u16) -> super::EncodedCommand {
+    fn encoded_report_command(replica: u16) -> super::EncodedCommand {
         let summary = WindowSummary::default();
         let header = ReportHeader {
             replica: ReplicaIndex::new(replica),
@@ -266,7 +266,7 @@ mod tests {
 
     #[test]
     fn a_body_that_many_commands_share_is_decoded_once() {
-        let (one, other) = (report(0), report(1));
+        let (one, other) = (encoded_report_command(0), encoded_report_command(1));
         assert_eq!(one.body, other.body);
         let body = SharedBody::new(&one.body);
         let summary = |head: &[u8]| match ControlCommand::decode(head, &body) {

@@ -3,7 +3,7 @@
 
 use strum::IntoStaticStr;
 
-use crate::evidence::{MAX_PROOFS, StatementSlot};
+use crate::evidence::{MAX_PROOFS_PER_KIND, StatementSlot};
 use quorate_types::{Digest, Epoch, KeyError, KeyId, TargetId, UnixMillis, Utc};
 
 /// The reason that a certified plan was refused.
@@ -413,7 +413,7 @@ pub enum EvidenceRefusal {
     Duplicate,
     /// The limit of proofs of this kind against the replica has been reached.
     #[error(
-        "{MAX_PROOFS} offences of this kind have already been proven against the replica, which is the \
+        "{MAX_PROOFS_PER_KIND} offences of this kind have already been proven against the replica, which is the \
          maximum that is recorded"
     )]
     Enough,

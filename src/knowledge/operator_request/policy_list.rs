@@ -62,7 +62,7 @@ impl PolicyList {
 
     /// Returns the number of unchanged policies and the number of new or changed ones.
     #[must_use]
-    pub fn counts(&self) -> (usize, usize) {
+    pub fn count_unchanged_and_changed(&self) -> (usize, usize) {
         let kept = self.0.iter().filter(|item| matches!(item, PolicyListEntry::Kept(_))).count();
         (kept, self.0.len() - kept)
     }
@@ -95,6 +95,11 @@ impl TryFrom<String> for PolicyList {
 #[doc(hidden)]
 impl PolicyList {
     #[must_use]
+    pub fn counts(&self) -> (usize, usize) {
+        self.count_unchanged_and_changed()
+    }
+
+    #[must_use]
     pub fn between(in_force: &[Policy], wanted: &[Policy]) -> Self {
         Self::from_difference(in_force, wanted)
     }
@@ -125,7 +130,7 @@ mod tests {
             assert_eq!(PolicyList::try_from(text), Ok(list.clone()));
             assert_eq!(list.resolve(&in_force), Some(wanted));
         }
-        assert_eq!(PolicyList::from_difference(&in_force, &in_force).counts(), (2, 0));
+        assert_eq!(PolicyList::from_difference(&in_force, &in_force).count_unchanged_and_changed(), (2, 0));
         assert_ne!(policies_digest(&in_force), policies_digest(&in_force[..1]));
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::{
     error::{ApplyError, StatementError, StoreReadError},
-    values::{RowDecoder, counter_column, time_ms},
+    values::{RowDecoder, to_bigint_checked, to_timestamp_ms},
 };
 use quorate_types::{Digest, Epoch, Height, UnixMillis, View};
 
@@ -52,7 +52,7 @@ pub(crate) struct NewestStoredBlock {
 }
 
 impl AppliedHeight {
-    pub(crate) const fn advanced_to(self, newest: NewestStoredBlock) -> Self {
+    pub(crate) const fn with_newest_block(self, newest: NewestStoredBlock) -> Self {
         Self { height: newest.height, digest: newest.digest, agreed_time: newest.agreed_time, ..self }
     }
 }
@@ -67,15 +67,15 @@ pub(crate) async fn read_applied_height(
     )
     .fetch_one(connection)
     .await
-    .map_err(StatementError::for_table("applied_height"))?;
+    .map_err(StatementError::error_mapper_for_table("applied_height"))?;
     let row = RowDecoder::new("applied_height", "singleton");
     Ok(AppliedHeight {
-        height: Height::new(row.counter("height", applied.height)?),
-        digest: row.digest("digest", &applied.digest)?,
-        agreed_time: row.time("agreed_time", applied.agreed_time_ms)?,
-        signed_epoch: Epoch::new(row.counter("signed_epoch", applied.signed_epoch)?),
-        signed_view: View::new(row.counter("signed_view", applied.signed_view)?),
-        signed_height: Height::new(row.counter("signed_height", applied.signed_height.unwrap_or(0))?),
+        height: Height::new(row.decode_counter("height", applied.height)?),
+        digest: row.decode_digest("digest", &applied.digest)?,
+        agreed_time: row.decode_time("agreed_time", applied.agreed_time_ms)?,
+        signed_epoch: Epoch::new(row.decode_counter("signed_epoch", applied.signed_epoch)?),
+        signed_view: View::new(row.decode_counter("signed_view", applied.signed_view)?),
+        signed_height: Height::new(row.decode_counter("signed_height", applied.signed_height.unwrap_or(0))?),
     })
 }
 
@@ -90,15 +90,15 @@ pub(crate) async fn lock_applied_height(
     )
     .fetch_one(connection)
     .await
-    .map_err(StatementError::for_table("applied_height"))?;
+    .map_err(StatementError::error_mapper_for_table("applied_height"))?;
     if newest.generation != generation {
         return Err(ApplyError::Superseded);
     }
     let row = RowDecoder::new("applied_height", "singleton");
     Ok(NewestStoredBlock {
-        height: Height::new(row.counter("height", newest.height)?),
-        digest: row.digest("digest", &newest.digest)?,
-        agreed_time: row.time("agreed_time", newest.agreed_time_ms)?,
+        height: Height::new(row.decode_counter("height", newest.height)?),
+        digest: row.decode_digest("digest", &newest.digest)?,
+        agreed_time: row.decode_time("agreed_time", newest.agreed_time_ms)?,
     })
 }
 
@@ -109,16 +109,16 @@ pub(crate) async fn update_applied_height(
     sqlx::query!(
         "UPDATE applied_height SET height = $1, digest = $2, agreed_time = from_unix_ms($3),
                                    signed_epoch = $4, signed_view = $5, signed_height = $6, signed_height_at = $1",
-        counter_column("applied_height", "height", to.height.number())?,
+        to_bigint_checked("applied_height", "height", to.height.number())?,
         to.digest.as_bytes().as_slice(),
-        time_ms(to.agreed_time),
-        counter_column("applied_height", "signed_epoch", to.signed_epoch.number())?,
-        counter_column("applied_height", "signed_view", to.signed_view.number())?,
-        counter_column("applied_height", "signed_height", to.signed_height.number())?,
+        to_timestamp_ms(to.agreed_time),
+        to_bigint_checked("applied_height", "signed_epoch", to.signed_epoch.number())?,
+        to_bigint_checked("applied_height", "signed_view", to.signed_view.number())?,
+        to_bigint_checked("applied_height", "signed_height", to.signed_height.number())?,
     )
     .execute(connection)
     .await
-    .map_err(StatementError::for_table("applied_height"))?;
+    .map_err(StatementError::error_mapper_for_table("applied_height"))?;
     Ok(())
 }
 
@@ -128,11 +128,11 @@ pub(crate) async fn read_newest_gap(connection: &mut PgConnection) -> Result<Opt
         sqlx::query!("SELECT first_height, last_height FROM log_gaps ORDER BY first_height DESC LIMIT 1")
             .fetch_optional(connection)
             .await
-            .map_err(StatementError::for_table("log_gaps"))?;
+            .map_err(StatementError::error_mapper_for_table("log_gaps"))?;
     let Some(newest) = newest else { return Ok(None) };
     let row = RowDecoder::new("log_gaps", newest.first_height);
     Ok(Some(LogGap {
-        first: Height::new(row.counter("first_height", newest.first_height)?),
-        last: Height::new(row.counter("last_height", newest.last_height)?),
+        first: Height::new(row.decode_counter("first_height", newest.first_height)?),
+        last: Height::new(row.decode_counter("last_height", newest.last_height)?),
     }))
 }

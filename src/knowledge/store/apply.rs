@@ -12,7 +12,7 @@ use crate::{
     connect::StoreWriter,
     decisions::{self, RefusalRows},
     error::{ApplyError, StatementError},
-    values::{ChangePosition, RowDecoder, counter_column},
+    values::{ChangePosition, RowDecoder, to_bigint_checked},
     windows::{self, FindingRows},
 };
 use quorate_knowledge::log::change::FoldChange;
@@ -93,9 +93,12 @@ impl StoreWriter {
         blocks: &[&AppliedBlock],
         signed: View,
     ) -> Result<ApplyOutcome, ApplyError> {
-        let applied = self.applied_with_signed_view(signed);
-        let mut transaction =
-            self.connection.begin().await.map_err(StatementError::for_table("applied_height"))?;
+        let applied = self.applied_height_with_signed_view(signed);
+        let mut transaction = self
+            .connection
+            .begin()
+            .await
+            .map_err(StatementError::error_mapper_for_table("applied_height"))?;
         let mut newest = lock_applied_height(&mut transaction, self.generation).await?;
         let mut next = Vec::with_capacity(blocks.len());
         for block in blocks {
@@ -124,9 +127,9 @@ impl StoreWriter {
                 decisions::insert_bundle(&mut transaction, block.header.height, bundle).await?;
             }
         }
-        let applied = applied.advanced_to(newest);
+        let applied = applied.with_newest_block(newest);
         update_applied_height(&mut transaction, &applied).await?;
-        transaction.commit().await.map_err(StatementError::for_table("applied_height"))?;
+        transaction.commit().await.map_err(StatementError::error_mapper_for_table("applied_height"))?;
         self.applied = applied;
         Ok(ApplyOutcome::Applied)
     }
@@ -162,20 +165,20 @@ async fn is_next_block(
 }
 
 async fn read_digest(connection: &mut PgConnection, height: Height) -> Result<Option<Digest>, ApplyError> {
-    let height = counter_column("block_headers", "height", height.number())?;
+    let height = to_bigint_checked("block_headers", "height", height.number())?;
     let stored = sqlx::query_scalar!("SELECT digest FROM block_headers WHERE height = $1", height)
         .fetch_optional(connection)
         .await
-        .map_err(StatementError::for_table("block_headers"))?;
+        .map_err(StatementError::error_mapper_for_table("block_headers"))?;
     let row = RowDecoder::new("block_headers", height);
-    Ok(stored.map(|stored| row.digest("digest", &stored)).transpose()?)
+    Ok(stored.map(|stored| row.decode_digest("digest", &stored)).transpose()?)
 }
 
 async fn insert_headers(connection: &mut PgConnection, blocks: &[&AppliedBlock]) -> Result<(), ApplyError> {
     let headers = || blocks.iter().map(|block| &block.header);
     let counters = |column, of: fn(&BlockHeader) -> u64| {
         headers()
-            .map(|header| counter_column("block_headers", column, of(header)))
+            .map(|header| to_bigint_checked("block_headers", column, of(header)))
             .collect::<Result<Vec<_>, _>>()
     };
     let digests =
@@ -197,7 +200,7 @@ async fn insert_headers(connection: &mut PgConnection, blocks: &[&AppliedBlock])
     )
     .execute(connection)
     .await
-    .map_err(StatementError::for_table("block_headers"))?;
+    .map_err(StatementError::error_mapper_for_table("block_headers"))?;
     Ok(())
 }
 
@@ -209,7 +212,7 @@ async fn insert_changes(
     window: Millis,
     may_pack: bool,
 ) -> Result<UnixMillis, ApplyError> {
-    let height = counter_column("block_headers", "height", block.header.height.number())?;
+    let height = to_bigint_checked("block_headers", "height", block.header.height.number())?;
     let mut findings = FindingRows::default();
     let mut refusals = RefusalRows::default();
     let mut position = ChangePosition { height, ordinal: 0, agreed_time, window };

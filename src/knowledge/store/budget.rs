@@ -9,7 +9,7 @@ use quorate_documents::rules::Rules;
 
 /// The default size limit of a replica's database, in GB. That is enough for three to four days of history
 /// with 10,000 series, or two weeks with 2,500 series.
-const DEFAULT_GB: u32 = 15;
+const DEFAULT_BUDGET_GB: u32 = 15;
 
 /// The disk space limit of a database, and whether it may use compact storage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,13 +26,13 @@ impl StorageBudget {
     #[must_use]
     pub fn new(rules: Rules, max_gb: Option<NonZeroU32>) -> Self {
         let may_pack = rules.packs_large_windows();
-        let gb = max_gb.map(NonZeroU32::get).or(may_pack.then_some(DEFAULT_GB));
+        let gb = max_gb.map(NonZeroU32::get).or(may_pack.then_some(DEFAULT_BUDGET_GB));
         Self { may_pack, most_bytes: gb.map(|gb| i64::from(gb) * 1_000_000_000) }
     }
 
     /// Returns the database size above which the oldest day of data is dropped. This is 90% of the size
     /// limit, which leaves headroom until old data is next deleted.
-    pub(crate) fn drop_threshold(self) -> Option<i64> {
+    pub(crate) fn eviction_threshold_bytes(self) -> Option<i64> {
         self.most_bytes.map(|most| most / 10 * 9)
     }
 

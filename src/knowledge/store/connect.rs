@@ -15,7 +15,7 @@ use crate::{
     applied_height::{AppliedHeight, LogGap, read_applied_height, read_newest_gap},
     budget::StorageBudget,
     error::{ConnectError, StatementError, StoreReadError},
-    values::{RowDecoder, column_i64},
+    values::{RowDecoder, to_bigint_saturating},
 };
 use quorate_types::{Digest, Epoch, Height, KeyId, Millis, ReplicaIndex, View};
 
@@ -23,7 +23,7 @@ use quorate_types::{Digest, Epoch, Height, KeyId, Millis, ReplicaIndex, View};
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The timeout for the checks on a new connection, which read only single rows.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
+const CONNECTION_CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The timeout for migrations. A migration may copy the findings table, which grows by a few thousand rows a
 /// day.
@@ -63,12 +63,12 @@ const POOLER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The supported URL parameters. Unknown ones are rejected, because sqlx would log them with their values,
 /// which could leak a mistyped `password` parameter.
-const URL_PARAMETERS: [&str; 10] =
+const SUPPORTED_URL_PARAMETERS: [&str; 10] =
     ["host", "hostaddr", "port", "dbname", "user", "password", "sslmode", "sslrootcert", "sslcert", "sslkey"];
 
 /// The libpq parameters that hosting providers add to their URLs. They are accepted but ignored, because this
 /// program sets its own application name, timeouts and keepalives.
-const LIBPQ_PARAMETERS: [&str; 15] = [
+const IGNORED_LIBPQ_PARAMETERS: [&str; 15] = [
     "application_name",
     "channel_binding",
     "client_encoding",
@@ -87,7 +87,7 @@ const LIBPQ_PARAMETERS: [&str; 15] = [
 ];
 
 /// The ID of the advisory lock that the database's writer holds. It is "quorate" in ASCII.
-const WRITER_LOCK: i64 = 0x0071_756f_7261_7465;
+const WRITER_LOCK_ID: i64 = 0x0071_756f_7261_7465;
 
 /// The database migrations known to versions of quorate that support only rules 1. Those versions reject a
 /// database with any other migration, so this set must never grow.
@@ -186,20 +186,22 @@ impl StoreWriter {
             options.connect().await.map_err(ConnectError::from_connect_error)
         });
         let mut connection = connection.await?;
-        with_timeout(CHECK_TIMEOUT, refuse_transaction_pooler(&mut connection, &options)).await?;
+        with_timeout(CONNECTION_CHECK_TIMEOUT, refuse_transaction_pooler(&mut connection, &options)).await?;
         let settled = async {
             sqlx::raw_sql(SESSION_SETTINGS)
                 .execute(&mut connection)
                 .await
                 .map_err(ConnectError::from_connect_error)
         };
-        with_timeout(CHECK_TIMEOUT, settled).await?;
-        let pending = with_timeout(CHECK_TIMEOUT, check_and_lock(&mut connection, identity, found)).await?;
+        with_timeout(CONNECTION_CHECK_TIMEOUT, settled).await?;
+        let pending =
+            with_timeout(CONNECTION_CHECK_TIMEOUT, check_database_and_lock(&mut connection, identity, found))
+                .await?;
         if pending {
             with_timeout(MIGRATE_TIMEOUT, migrate(&mut connection)).await?;
         }
-        with_timeout(CHECK_TIMEOUT, async {
-            let generation = claim_database(&mut connection, identity).await?;
+        with_timeout(CONNECTION_CHECK_TIMEOUT, async {
+            let generation = register_database_owner(&mut connection, identity).await?;
             link_epoch_genesis(&mut connection, identity).await?;
             let refused = |error| match error {
                 StoreReadError::Statement(error) => ConnectError::Statement(error),
@@ -225,13 +227,13 @@ impl StoreWriter {
 
     /// Returns the most recent range of missing heights below the applied height, if any.
     #[must_use]
-    pub const fn gap(&self) -> Option<LogGap> {
+    pub const fn newest_log_gap(&self) -> Option<LogGap> {
         self.gap
     }
 
     /// Returns the applied height, as last read or written by this connection.
     #[must_use]
-    pub const fn applied(&self) -> AppliedHeight {
+    pub const fn applied_height(&self) -> AppliedHeight {
         self.applied
     }
 
@@ -243,7 +245,7 @@ impl StoreWriter {
 
     /// Returns the stored log position, updated with any newer view and height that the replica has signed
     /// since. The signed view and height never decrease within an epoch.
-    pub(crate) fn applied_with_signed_view(&self, signed: View) -> AppliedHeight {
+    pub(crate) fn applied_height_with_signed_view(&self, signed: View) -> AppliedHeight {
         let stored = Some(self.applied).filter(|stored| stored.signed_epoch == self.epoch);
         let stored = stored.map(|it| (it.signed_view, it.signed_height)).unwrap_or_default();
         let (signed_view, signed_height) = stored.max(self.signed).max((signed, Height::ZERO));
@@ -294,10 +296,10 @@ fn parse_url(url: &str, nobody_named: Option<String>) -> Result<PgConnectOptions
     let mut used = Vec::new();
     for pair in parameters.split('&').filter(|pair| !pair.is_empty()) {
         let name = pair.split('=').next().unwrap_or_default();
-        if URL_PARAMETERS.contains(&name) {
+        if SUPPORTED_URL_PARAMETERS.contains(&name) {
             used.push(pair);
-        } else if !LIBPQ_PARAMETERS.contains(&name) {
-            return Err(ConnectError::UrlParameter(&URL_PARAMETERS));
+        } else if !IGNORED_LIBPQ_PARAMETERS.contains(&name) {
+            return Err(ConnectError::UrlParameter(&SUPPORTED_URL_PARAMETERS));
         }
     }
     let options: PgConnectOptions =
@@ -345,7 +347,7 @@ async fn backend_pid(connection: &mut PgConnection) -> Result<i32, sqlx::Error> 
 
 /// Runs all checks without modifying the database, and takes the writer lock. Returns whether migrations are
 /// pending.
-async fn check_and_lock(
+async fn check_database_and_lock(
     connection: &mut PgConnection,
     identity: StoreIdentity,
     found: ExpectedContents,
@@ -357,10 +359,10 @@ async fn check_and_lock(
         | has_pending_migrations(connection, &ADDITIVE_MIGRATIONS, ADDITIVE_MIGRATIONS_TABLE).await?;
     // A backend that waits for a lock then notices within 2 s that its client is gone. Not every system can.
     let _ = sqlx::raw_sql("SET client_connection_check_interval = '2s'").execute(&mut *connection).await;
-    let is_free = sqlx::query_scalar!(r#"SELECT pg_try_advisory_lock($1) AS "free!""#, WRITER_LOCK)
+    let is_free = sqlx::query_scalar!(r#"SELECT pg_try_advisory_lock($1) AS "free!""#, WRITER_LOCK_ID)
         .fetch_one(&mut *connection)
         .await
-        .map_err(StatementError::for_table("replica_meta"))?;
+        .map_err(StatementError::error_mapper_for_table("replica_meta"))?;
     if is_free {
         Ok(pending)
     } else {
@@ -391,7 +393,7 @@ async fn check_tables_complete(
     let has_key: bool = sqlx::query_scalar(query)
         .fetch_one(connection)
         .await
-        .map_err(StatementError::for_table("pg_index"))?;
+        .map_err(StatementError::error_mapper_for_table("pg_index"))?;
     if has_key { Ok(()) } else { Err(ConnectError::Restoring) }
 }
 
@@ -425,14 +427,14 @@ async fn check_owner(connection: &mut PgConnection, identity: StoreIdentity) -> 
     )
     .fetch_optional(connection)
     .await
-    .map_err(StatementError::for_table("replica_meta"))?;
+    .map_err(StatementError::error_mapper_for_table("replica_meta"))?;
     let Some(owner) = owner else { return Ok(()) };
     let row = RowDecoder::new("replica_meta", "singleton");
-    let cluster = row.digest("cluster", &owner.cluster)?;
-    let epoch = Epoch::new(row.counter("epoch", owner.epoch)?);
-    let replica = row.replica("replica", owner.replica)?;
+    let cluster = row.decode_digest("cluster", &owner.cluster)?;
+    let epoch = Epoch::new(row.decode_counter("epoch", owner.epoch)?);
+    let replica = row.decode_replica_index("replica", owner.replica)?;
     let is_this = match owner.keyid {
-        Some(keyid) => row.digest("keyid", &keyid)? == identity.key,
+        Some(keyid) => row.decode_digest("keyid", &keyid)? == identity.key,
         None => replica == identity.replica,
     };
     let is_ours = cluster == identity.cluster && is_this && epoch <= identity.epoch;
@@ -453,8 +455,10 @@ async fn has_pending_migrations(
     }
     // sqlx creates this table, so it does not exist in the database used for compile-time query checks.
     let query = AssertSqlSafe(format!("SELECT version, success, checksum FROM {table} ORDER BY version"));
-    let mut stored: Vec<(i64, bool, Vec<u8>)> =
-        sqlx::query_as(query).fetch_all(connection).await.map_err(StatementError::for_table(table))?;
+    let mut stored: Vec<(i64, bool, Vec<u8>)> = sqlx::query_as(query)
+        .fetch_all(connection)
+        .await
+        .map_err(StatementError::error_mapper_for_table(table))?;
     if migrations.ignore_missing {
         stored.retain(|(version, ..)| *version <= known);
     }
@@ -474,7 +478,7 @@ async fn has_table(connection: &mut PgConnection, table: &'static str) -> Result
     sqlx::query_scalar!(r#"SELECT to_regclass($1) IS NOT NULL AS "there!""#, table)
         .fetch_one(connection)
         .await
-        .map_err(StatementError::for_table(table))
+        .map_err(StatementError::error_mapper_for_table(table))
         .map_err(ConnectError::from)
 }
 
@@ -489,11 +493,11 @@ async fn describe_lock_holder(connection: &mut PgConnection) -> Result<String, C
            WHERE l.locktype = 'advisory' AND l.granted AND l.objsubid = 1
                AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database())
                AND (l.classid::bigint << 32) | l.objid::bigint = $1"#,
-        WRITER_LOCK,
+        WRITER_LOCK_ID,
     )
     .fetch_optional(connection)
     .await
-    .map_err(StatementError::for_table("pg_locks"))?;
+    .map_err(StatementError::error_mapper_for_table("pg_locks"))?;
     Ok(session.map_or_else(
         || "a process that has just exited".to_owned(),
         |session| {
@@ -526,20 +530,23 @@ async fn link_epoch_genesis(
     sqlx::query!(
         "UPDATE applied_height SET digest = $1 WHERE height = $2",
         block.as_bytes().as_slice(),
-        column_i64(height.number()),
+        to_bigint_saturating(height.number()),
     )
     .execute(connection)
     .await
-    .map_err(StatementError::for_table("applied_height"))?;
+    .map_err(StatementError::error_mapper_for_table("applied_height"))?;
     Ok(())
 }
 
 /// Records or verifies the database's owner, and returns this process's generation number.
-async fn claim_database(connection: &mut PgConnection, identity: StoreIdentity) -> Result<i64, ConnectError> {
+async fn register_database_owner(
+    connection: &mut PgConnection,
+    identity: StoreIdentity,
+) -> Result<i64, ConnectError> {
     let cluster = identity.cluster.as_bytes().as_slice();
     let replica = i32::from(identity.replica.as_u16());
     // An epoch above 2^63 is rejected by the comparison below, like any other mismatched epoch.
-    let epoch = column_i64(identity.epoch.number());
+    let epoch = to_bigint_saturating(identity.epoch.number());
     let generation = sqlx::query_scalar!(
         r#"INSERT INTO replica_meta AS mine (cluster, epoch, replica, keyid, generation) VALUES ($1, $2, $3, $4, 1)
            ON CONFLICT (singleton) DO UPDATE
@@ -555,13 +562,27 @@ async fn claim_database(connection: &mut PgConnection, identity: StoreIdentity) 
     )
     .fetch_optional(&mut *connection)
     .await
-    .map_err(StatementError::for_table("replica_meta"))?;
+    .map_err(StatementError::error_mapper_for_table("replica_meta"))?;
     match generation {
         Some(generation) => Ok(generation),
         // Another process claimed the database after the ownership check.
         None => Err(check_owner(connection, identity).await.err().unwrap_or_else(|| ConnectError::InUse {
             holder: "another process that connected at the same time".to_owned(),
         })),
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl StoreWriter {
+    #[must_use]
+    pub const fn gap(&self) -> Option<LogGap> {
+        self.newest_log_gap()
+    }
+
+    #[must_use]
+    pub const fn applied(&self) -> AppliedHeight {
+        self.applied_height()
     }
 }
 

@@ -7,7 +7,10 @@ use crate::{
     applied_height::APPLY_TIMEOUT,
     connect::StoreWriter,
     error::{ApplyError, RecordHeadError, StatementError},
-    values::{ChangePosition, RowDecoder, column_i64, counter_column, sanitize_text, state_json, time_ms},
+    values::{
+        ChangePosition, RowDecoder, sanitize_text, state_json, to_bigint_checked, to_bigint_saturating,
+        to_timestamp_ms,
+    },
 };
 use quorate_documents::{
     certified::Certified,
@@ -51,27 +54,27 @@ pub(crate) async fn insert_plan(
                  from_unix_ms($11), from_unix_ms($12), $13, from_unix_ms($14), $15)",
         digest,
         plan.target.as_str(),
-        counter_column("plans", "seq", plan.seq.number())?,
-        counter_column("plans", "epoch", plan.epoch.number())?,
+        to_bigint_checked("plans", "seq", plan.seq.number())?,
+        to_bigint_checked("plans", "epoch", plan.epoch.number())?,
         plan.prev.as_bytes().as_slice(),
         plan.policy.as_bytes().as_slice(),
         plan.evidence.as_bytes().as_slice(),
         state_json(&plan.desired),
         state_json(&plan.rollback),
-        time_ms(plan.issued_at),
-        time_ms(plan.not_before),
-        time_ms(plan.expires_at),
+        to_timestamp_ms(plan.issued_at),
+        to_timestamp_ms(plan.not_before),
+        to_timestamp_ms(plan.expires_at),
         envelope.unverified_body(),
-        time_ms(position.agreed_time),
+        to_timestamp_ms(position.agreed_time),
         position.height,
     )
     .execute(&mut *connection)
     .await
-    .map_err(StatementError::for_table("plans"))?;
+    .map_err(StatementError::error_mapper_for_table("plans"))?;
     sqlx::query!("INSERT INTO certificates (plan, envelope) VALUES ($1, $2)", digest, envelope.to_json())
         .execute(&mut *connection)
         .await
-        .map_err(StatementError::for_table("certificates"))?;
+        .map_err(StatementError::error_mapper_for_table("certificates"))?;
     let (keys, signatures): (Vec<_>, Vec<_>) = envelope
         .signatures()
         .iter()
@@ -86,7 +89,7 @@ pub(crate) async fn insert_plan(
     )
     .execute(connection)
     .await
-    .map_err(StatementError::for_table("certificate_signatures"))?;
+    .map_err(StatementError::error_mapper_for_table("certificate_signatures"))?;
     Ok(())
 }
 
@@ -100,12 +103,12 @@ pub(crate) async fn insert_bundle(
     sqlx::query!(
         "INSERT INTO evidence_bundles (digest, height, bundle) VALUES ($1, $2, $3) ON CONFLICT (digest) DO NOTHING",
         digest.as_bytes().as_slice(),
-        counter_column("evidence_bundles", "height", height.number())?,
+        to_bigint_checked("evidence_bundles", "height", height.number())?,
         bundle,
     )
     .execute(connection)
     .await
-    .map_err(StatementError::for_table("evidence_bundles"))?;
+    .map_err(StatementError::error_mapper_for_table("evidence_bundles"))?;
     Ok(())
 }
 
@@ -115,7 +118,7 @@ pub(crate) async fn has_plan(connection: &mut PgConnection, plan: Digest) -> Res
         r#"SELECT EXISTS (SELECT FROM plans WHERE digest = $1) AS "stored!""#,
         plan.as_bytes().as_slice()
     );
-    Ok(stored.fetch_one(connection).await.map_err(StatementError::for_table("plans"))?)
+    Ok(stored.fetch_one(connection).await.map_err(StatementError::error_mapper_for_table("plans"))?)
 }
 
 /// Stores a head that this replica derived from the log. If the head's certificate was stored first, the
@@ -132,18 +135,18 @@ pub(crate) async fn insert_head(
          VALUES ($1, $2, $3, $4, from_unix_ms($5), $6, $7)
          ON CONFLICT (shard, epoch, number) DO UPDATE SET height = excluded.height
          RETURNING h.digest",
-        counter_column("heads", "epoch", head.epoch.number())?,
+        to_bigint_checked("heads", "epoch", head.epoch.number())?,
         i32::from(head.shard.number()),
-        counter_column("heads", "number", head.number.number())?,
+        to_bigint_checked("heads", "number", head.number.number())?,
         digest.as_bytes().as_slice(),
-        time_ms(head.time),
+        to_timestamp_ms(head.time),
         body,
         position.height,
     )
     .fetch_one(connection)
     .await
-    .map_err(StatementError::for_table("heads"))?;
-    let stored = RowDecoder::new("heads", head.number).digest("digest", &stored)?;
+    .map_err(StatementError::error_mapper_for_table("heads"))?;
+    let stored = RowDecoder::new("heads", head.number).decode_digest("digest", &stored)?;
     if stored == digest {
         return Ok(());
     }
@@ -189,13 +192,13 @@ impl StoreWriter {
             i32::from(head.shard.number()),
             counter("number", head.number.number())?,
             digest.as_bytes().as_slice(),
-            time_ms(head.time),
+            to_timestamp_ms(head.time),
             certified.envelope().unverified_body(),
             certified.envelope().to_json(),
         )
         .fetch_one(&mut self.connection)
         .await
-        .map_err(StatementError::for_table("heads"))?;
+        .map_err(StatementError::error_mapper_for_table("heads"))?;
         if same { Ok(()) } else { Err(RecordHeadError::Diverged { certified: digest }) }
     }
 }
@@ -226,20 +229,20 @@ pub(crate) async fn insert_receipt(
         position.height,
         position.ordinal,
         receipt.target.as_str(),
-        column_i64(receipt.seq.number()),
+        to_bigint_saturating(receipt.seq.number()),
         receipt.plan.as_bytes().as_slice(),
         outcome,
         refusal,
         state_json(&receipt.before),
         state_json(&receipt.after),
-        time_ms(receipt.at),
-        column_i64(receipt.counter),
-        column_i64(receipt.refused_documents),
+        to_timestamp_ms(receipt.at),
+        to_bigint_saturating(receipt.counter),
+        to_bigint_saturating(receipt.refused_documents),
         envelope,
     )
     .execute(&mut *connection)
     .await
-    .map_err(StatementError::for_table("receipts"))?;
+    .map_err(StatementError::error_mapper_for_table("receipts"))?;
     match turn {
         ReceiptOrder::Newest => {}
         // A newer receipt from this agent has already set the plan's state.
@@ -256,7 +259,7 @@ pub(crate) async fn insert_receipt(
     )
     .execute(connection)
     .await
-    .map_err(StatementError::for_table("plans"))?;
+    .map_err(StatementError::error_mapper_for_table("plans"))?;
     Ok(())
 }
 
@@ -275,14 +278,14 @@ pub(crate) async fn insert_operator_request(
         digest.as_bytes().as_slice(),
         request.operator().name,
         signed.request.kind(),
-        column_i64(signed.counter),
-        time_ms(position.agreed_time),
+        to_bigint_saturating(signed.counter),
+        to_timestamp_ms(position.agreed_time),
         request.envelope().unverified_body(),
         request.envelope().to_json(),
     )
     .execute(connection)
     .await
-    .map_err(StatementError::for_table("operator_requests"))?;
+    .map_err(StatementError::error_mapper_for_table("operator_requests"))?;
     Ok(())
 }
 
@@ -302,7 +305,7 @@ pub(crate) async fn insert_policy_change(
          VALUES ($1, $2, from_unix_ms($3), $4, $5, $6, $7, $8, $9)",
         position.height,
         position.ordinal,
-        time_ms(position.agreed_time),
+        to_timestamp_ms(position.agreed_time),
         replaced.as_bytes().as_slice(),
         in_force.as_bytes().as_slice(),
         &names,
@@ -312,7 +315,7 @@ pub(crate) async fn insert_policy_change(
     )
     .execute(connection)
     .await
-    .map_err(StatementError::for_table("policy_changes"))?;
+    .map_err(StatementError::error_mapper_for_table("policy_changes"))?;
     Ok(())
 }
 
@@ -332,12 +335,12 @@ pub(crate) async fn insert_evidence(
         i32::from(evidence.offender().as_u16()),
         evidence.kind().as_str(),
         about,
-        time_ms(position.agreed_time),
+        to_timestamp_ms(position.agreed_time),
         evidence.to_json(),
     )
     .execute(connection)
     .await
-    .map_err(StatementError::for_table("evidence"))?;
+    .map_err(StatementError::error_mapper_for_table("evidence"))?;
     Ok(())
 }
 
@@ -352,7 +355,7 @@ pub(crate) async fn insert_conduct_event(
          VALUES ($1, $2, from_unix_ms($3), $4, $5, $6, $7::text::jsonb)",
         position.height,
         position.ordinal,
-        time_ms(position.agreed_time),
+        to_timestamp_ms(position.agreed_time),
         fact.kind(),
         fact.replica().map(|replica| i32::from(replica.as_u16())),
         sanitize_text(&fact.to_string()),
@@ -360,7 +363,7 @@ pub(crate) async fn insert_conduct_event(
     )
     .execute(connection)
     .await
-    .map_err(StatementError::for_table("conduct_facts"))?;
+    .map_err(StatementError::error_mapper_for_table("conduct_facts"))?;
     Ok(())
 }
 
@@ -374,15 +377,15 @@ pub(crate) async fn insert_epoch(
     sqlx::query!(
         "INSERT INTO epochs (epoch, last_height, agreed_time, replicas, root)
          VALUES ($1, $2, from_unix_ms($3), $4, $5)",
-        counter_column("epochs", "epoch", committee.epoch().number())?,
+        to_bigint_checked("epochs", "epoch", committee.epoch().number())?,
         position.height,
-        time_ms(position.agreed_time),
+        to_timestamp_ms(position.agreed_time),
         i32::try_from(committee.size().replicas()).unwrap_or(i32::MAX),
         next.envelope().to_json(),
     )
     .execute(connection)
     .await
-    .map_err(StatementError::for_table("epochs"))?;
+    .map_err(StatementError::error_mapper_for_table("epochs"))?;
     Ok(())
 }
 
@@ -397,11 +400,11 @@ pub(crate) async fn update_plan_effect(
         "UPDATE plans SET effect = $2, settled_at = from_unix_ms($3) WHERE digest = $1",
         plan.as_bytes().as_slice(),
         effect.as_str(),
-        time_ms(position.agreed_time),
+        to_timestamp_ms(position.agreed_time),
     )
     .execute(connection)
     .await
-    .map_err(StatementError::for_table("plans"))?;
+    .map_err(StatementError::error_mapper_for_table("plans"))?;
     Ok(())
 }
 
@@ -421,15 +424,15 @@ pub(crate) async fn insert_shadow_plan_outcome(
         advice.digest.as_bytes().as_slice(),
         sanitize_text(policy),
         target.as_str(),
-        counter_column("advice", "seq", advice.seq.number())?,
+        to_bigint_checked("advice", "seq", advice.seq.number())?,
         state_json(&advice.from),
         state_json(&advice.to),
         regret.as_str(),
-        time_ms(position.agreed_time),
+        to_timestamp_ms(position.agreed_time),
     )
     .execute(connection)
     .await
-    .map_err(StatementError::for_table("advice"))?;
+    .map_err(StatementError::error_mapper_for_table("advice"))?;
     Ok(())
 }
 
@@ -587,7 +590,7 @@ impl RefusalRows {
         )
         .execute(connection)
         .await
-        .map_err(StatementError::for_table("refusals"))?;
+        .map_err(StatementError::error_mapper_for_table("refusals"))?;
         Ok(())
     }
 }

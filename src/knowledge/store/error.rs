@@ -313,7 +313,7 @@ impl StatementError {
     }
 
     /// Returns a closure for `map_err` that classifies the error of a statement on this table.
-    pub(crate) fn for_table(table: &'static str) -> impl FnOnce(sqlx::Error) -> Self {
+    pub(crate) fn error_mapper_for_table(table: &'static str) -> impl FnOnce(sqlx::Error) -> Self {
         move |source| {
             if classify(&source).is_transient() {
                 Self::Unavailable { table, source }

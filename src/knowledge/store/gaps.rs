@@ -12,7 +12,7 @@ use crate::{
     connect::StoreWriter,
     decisions,
     error::{ApplyError, StatementError},
-    values::{ChangePosition, counter_column, time_ms},
+    values::{ChangePosition, to_bigint_checked, to_timestamp_ms},
 };
 use quorate_documents::{certified::Certified, plan::Plan};
 use quorate_types::{Digest, Height, UnixMillis, View};
@@ -59,16 +59,19 @@ impl StoreWriter {
         base: &StoreCheckpoint,
         signed: View,
     ) -> Result<ApplyOutcome, ApplyError> {
-        let applied = self.applied_with_signed_view(signed);
-        let mut transaction =
-            self.connection.begin().await.map_err(StatementError::for_table("applied_height"))?;
+        let applied = self.applied_height_with_signed_view(signed);
+        let mut transaction = self
+            .connection
+            .begin()
+            .await
+            .map_err(StatementError::error_mapper_for_table("applied_height"))?;
         let below = lock_applied_height(&mut transaction, self.generation).await?;
         if base.height <= below.height {
             return Ok(ApplyOutcome::AlreadyApplied);
         }
         let gap = LogGap { first: below.height.next(), last: base.height };
         insert_gap(&mut transaction, gap.first, base).await?;
-        let height = counter_column("log_gaps", "last_height", base.height.number())?;
+        let height = to_bigint_checked("log_gaps", "last_height", base.height.number())?;
         let position =
             ChangePosition { height, ordinal: 0, agreed_time: base.agreed_time, window: self.window };
         for plan in &base.plans {
@@ -78,9 +81,9 @@ impl StoreWriter {
         }
         let newest =
             NewestStoredBlock { height: base.height, digest: base.block, agreed_time: base.agreed_time };
-        let applied = applied.advanced_to(newest);
+        let applied = applied.with_newest_block(newest);
         update_applied_height(&mut transaction, &applied).await?;
-        transaction.commit().await.map_err(StatementError::for_table("applied_height"))?;
+        transaction.commit().await.map_err(StatementError::error_mapper_for_table("applied_height"))?;
         self.applied = applied;
         self.gap = Some(gap);
         Ok(ApplyOutcome::Applied)
@@ -95,15 +98,15 @@ async fn insert_gap(
     sqlx::query!(
         "INSERT INTO log_gaps (first_height, last_height, block, state, agreed_time)
          VALUES ($1, $2, $3, $4, from_unix_ms($5))",
-        counter_column("log_gaps", "first_height", first.number())?,
-        counter_column("log_gaps", "last_height", base.height.number())?,
+        to_bigint_checked("log_gaps", "first_height", first.number())?,
+        to_bigint_checked("log_gaps", "last_height", base.height.number())?,
         base.block.as_bytes().as_slice(),
         base.state.as_bytes().as_slice(),
-        time_ms(base.agreed_time),
+        to_timestamp_ms(base.agreed_time),
     )
     .execute(connection)
     .await
-    .map_err(StatementError::for_table("log_gaps"))?;
+    .map_err(StatementError::error_mapper_for_table("log_gaps"))?;
     Ok(())
 }
 

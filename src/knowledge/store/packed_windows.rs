@@ -32,7 +32,7 @@ impl SparseArray {
         self.length = position + 1;
     }
 
-    fn literal(&self) -> String {
+    fn to_sql_literal(&self) -> String {
         format!("{{{}}}", self.text.trim_end_matches(','))
     }
 }
@@ -61,7 +61,7 @@ impl PackedRow {
 }
 
 fn column_literals<K>(rows: &BTreeMap<K, PackedRow>, of: fn(&PackedRow) -> &SparseArray) -> Vec<String> {
-    rows.values().map(|row| of(row).literal()).collect()
+    rows.values().map(|row| of(row).to_sql_literal()).collect()
 }
 
 /// Stores a window's values in packed rows, indexed by series ID.
@@ -95,7 +95,7 @@ pub(crate) async fn insert_values(
     )
     .execute(connection)
     .await
-    .map_err(StatementError::for_table("packed_values"))?;
+    .map_err(StatementError::error_mapper_for_table("packed_values"))?;
     Ok(())
 }
 
@@ -137,7 +137,7 @@ pub(crate) async fn insert_readings(
     )
     .execute(connection)
     .await
-    .map_err(StatementError::for_table("packed_readings"))?;
+    .map_err(StatementError::error_mapper_for_table("packed_readings"))?;
     Ok(())
 }
 
@@ -151,6 +151,6 @@ async fn ensure_day_partition(
     sqlx::query!("SELECT ensure_day_partition($1, from_unix_ms($2))", table, start_ms)
         .execute(connection)
         .await
-        .map_err(StatementError::for_table(table))?;
+        .map_err(StatementError::error_mapper_for_table(table))?;
     Ok(())
 }

@@ -13,7 +13,7 @@ use tokio::{
 use crate::{
     connect::{SESSION_SETTINGS, connect_options},
     error::{ConnectError, StatementError},
-    values::column_i64,
+    values::to_bigint_saturating,
 };
 use quorate_types::{CycleNumber, Digest, TargetId};
 
@@ -23,7 +23,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long reads fail immediately after a timeout. Without this backoff, listing all targets would wait for
 /// the timeout once per target.
-const BACKOFF: Duration = Duration::from_secs(5);
+const BACKOFF_AFTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A read-only client of a replica's database. It connects on first use.
 pub struct ArchiveReader {
@@ -57,7 +57,7 @@ impl ArchiveReader {
     ///
     /// # Errors
     /// [`ConnectError`] if the database fails or is too slow.
-    pub async fn plans(
+    pub async fn fetch_plans(
         &self,
         target: &TargetId,
         before: CycleNumber,
@@ -70,14 +70,14 @@ impl ArchiveReader {
     ///
     /// # Errors
     /// [`ConnectError`] if the database fails or is too slow.
-    pub async fn bundle(&self, digest: Digest) -> Result<Option<Vec<u8>>, ConnectError> {
+    pub async fn fetch_bundle(&self, digest: Digest) -> Result<Option<Vec<u8>>, ConnectError> {
         Ok(self.read(ArchiveQuery::Bundle(digest)).await?.pop())
     }
 
     async fn read(&self, query: ArchiveQuery<'_>) -> Result<Vec<Vec<u8>>, ConnectError> {
         let (deadline, timed_out) = (Instant::now() + READ_TIMEOUT, || ConnectError::TimedOut(READ_TIMEOUT));
         let mut session = timeout_at(deadline, self.session.lock()).await.map_err(|_| timed_out())?;
-        if session.timed_out_at.is_some_and(|at| at.elapsed() < BACKOFF) {
+        if session.timed_out_at.is_some_and(|at| at.elapsed() < BACKOFF_AFTER_TIMEOUT) {
             return Err(timed_out());
         }
         // The connection leaves the session while it is in use, so a cancelled request closes it.
@@ -128,19 +128,27 @@ impl ArchiveQuery<'_> {
                      AND p.seq <= coalesce((SELECT min(seq) FROM plans WHERE target = $1 AND seq >= $2), $2)
                  ORDER BY p.seq DESC LIMIT $3",
                 target.as_str(),
-                column_i64(before.number()),
+                to_bigint_saturating(before.number()),
                 i64::try_from(limit).unwrap_or(i64::MAX),
             )
             .fetch_all(connection)
             .await
-            .map_err(StatementError::for_table("plans")),
+            .map_err(StatementError::error_mapper_for_table("plans")),
             Self::Bundle(digest) => sqlx::query_scalar!(
                 "SELECT bundle FROM evidence_bundles WHERE digest = $1",
                 digest.as_bytes().as_slice(),
             )
             .fetch_all(connection)
             .await
-            .map_err(StatementError::for_table("evidence_bundles")),
+            .map_err(StatementError::error_mapper_for_table("evidence_bundles")),
         }
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ArchiveReader {
+    pub async fn bundle(&self, digest: Digest) -> Result<Option<Vec<u8>>, ConnectError> {
+        self.fetch_bundle(digest).await
     }
 }

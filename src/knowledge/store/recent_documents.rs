@@ -31,10 +31,10 @@ impl StoreWriter {
     /// # Errors
     /// Returns an [`ApplyError`] if a query fails or times out.
     pub async fn newest_documents(&mut self, bundles: usize) -> Result<NewestDocuments, ApplyError> {
-        with_apply_timeout(self.read_newest(i64::try_from(bundles).unwrap_or(i64::MAX))).await
+        with_apply_timeout(self.query_newest_documents(i64::try_from(bundles).unwrap_or(i64::MAX))).await
     }
 
-    async fn read_newest(&mut self, bundles: i64) -> Result<NewestDocuments, StatementError> {
+    async fn query_newest_documents(&mut self, bundles: i64) -> Result<NewestDocuments, StatementError> {
         let mut plans = sqlx::query_scalar!(
             "SELECT c.envelope FROM plans p JOIN certificates c ON c.plan = p.digest
              ORDER BY p.height DESC, p.target LIMIT $1",
@@ -42,7 +42,7 @@ impl StoreWriter {
         )
         .fetch_all(&mut self.connection)
         .await
-        .map_err(StatementError::for_table("plans"))?;
+        .map_err(StatementError::error_mapper_for_table("plans"))?;
         let mut bundles = sqlx::query_scalar!(
             "SELECT bundle FROM evidence_bundles JOIN (
                  SELECT digest, row_number() OVER newest AS rank, sum(octet_length(bundle)) OVER newest AS bytes
@@ -53,7 +53,7 @@ impl StoreWriter {
         )
         .fetch_all(&mut self.connection)
         .await
-        .map_err(StatementError::for_table("evidence_bundles"))?;
+        .map_err(StatementError::error_mapper_for_table("evidence_bundles"))?;
         plans.reverse();
         bundles.reverse();
         Ok(NewestDocuments { plans, bundles })

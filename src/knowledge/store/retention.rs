@@ -17,7 +17,7 @@ use crate::{
     budget::StorageBudget,
     connect::StoreWriter,
     error::{ApplyError, StatementError},
-    values::time_ms,
+    values::to_timestamp_ms,
 };
 use quorate_types::{Millis, UnixMillis};
 
@@ -88,7 +88,7 @@ impl StoreWriter {
         let mut swept = self.drop_partitions_before(oldest).await?;
         let heads = with_apply_timeout(self.remove_heads(oldest)).await?;
         if !swept.has_more
-            && let Some(day) = with_apply_timeout(self.day_over_budget(now)).await?
+            && let Some(day) = with_apply_timeout(self.oldest_day_if_over_budget(now)).await?
         {
             oldest = oldest.max(day.plus(DAY));
             let dropped = self.drop_partitions_before(oldest).await?.dropped;
@@ -102,8 +102,11 @@ impl StoreWriter {
 
     /// Returns the start of the oldest stored day if the database is over its size budget. It never returns
     /// the current day.
-    async fn day_over_budget(&mut self, now: UnixMillis) -> Result<Option<UnixMillis>, StatementError> {
-        let Some(most) = self.budget.drop_threshold() else { return Ok(None) };
+    async fn oldest_day_if_over_budget(
+        &mut self,
+        now: UnixMillis,
+    ) -> Result<Option<UnixMillis>, StatementError> {
+        let Some(most) = self.budget.eviction_threshold_bytes() else { return Ok(None) };
         let found = sqlx::query!(
             r#"SELECT sum(pg_total_relation_size(oid))::bigint AS "bytes!",
                       to_date(min(substring(relname::text, $1::text)), 'YYYYMMDD') - date '1970-01-01' AS day
@@ -112,7 +115,7 @@ impl StoreWriter {
         )
         .fetch_one(&mut self.connection)
         .await
-        .map_err(StatementError::for_table("merged_windows"))?;
+        .map_err(StatementError::error_mapper_for_table("merged_windows"))?;
         if found.bytes <= most {
             return Ok(None);
         }
@@ -149,13 +152,13 @@ impl StoreWriter {
                            FROM heads WHERE agreed_time >= from_unix_ms($1)) AS newest
                      WHERE bytes > $2 ORDER BY agreed_time DESC LIMIT 1))
                  ORDER BY agreed_time LIMIT $3)",
-            time_ms(oldest),
+            to_timestamp_ms(oldest),
             self.budget.max_head_bytes(),
             HEADS_PER_SWEEP,
         )
         .execute(&mut self.connection)
         .await
-        .map_err(StatementError::for_table("heads"))?;
+        .map_err(StatementError::error_mapper_for_table("heads"))?;
         Ok(removed.rows_affected())
     }
 
@@ -190,12 +193,12 @@ impl StoreWriter {
                SELECT greatest((SELECT count(*) FROM old_refusals), (SELECT count(*) FROM old_facts),
                                (SELECT count(*) FROM old_advice), (SELECT count(*) FROM old_gaps),
                                (SELECT count(*) FROM old_headers)) AS "rows!""#,
-            time_ms(oldest_day_ends),
+            to_timestamp_ms(oldest_day_ends),
             ROWS_PER_SWEEP,
         )
         .fetch_one(&mut self.connection)
         .await
-        .map_err(StatementError::for_table("refusals, conduct_facts, advice, window_gaps or block_headers"))
+        .map_err(StatementError::error_mapper_for_table("refusals, conduct_facts, advice, window_gaps or block_headers"))
     }
 
     /// Deletes the series that no stored window uses, and returns their number. Nothing is deleted while the
@@ -212,7 +215,7 @@ impl StoreWriter {
         )
         .execute(&mut self.connection)
         .await
-        .map_err(StatementError::for_table("series"))?;
+        .map_err(StatementError::error_mapper_for_table("series"))?;
         Ok(removed.rows_affected().cast_signed())
     }
 
@@ -240,12 +243,12 @@ impl StoreWriter {
         sqlx::query!(
             "SELECT ensure_day_partitions(from_unix_ms($1) + day * interval '24 hours')
              FROM generate_series(0, $2::integer) AS day",
-            time_ms(now),
+            to_timestamp_ms(now),
             i32::try_from(PRECREATED_DAYS).unwrap_or_default(),
         )
         .execute(&mut self.connection)
         .await
-        .map_err(StatementError::for_table("merged_windows"))?;
+        .map_err(StatementError::error_mapper_for_table("merged_windows"))?;
         Ok(())
     }
 
@@ -264,13 +267,13 @@ impl StoreWriter {
                    AND (p.oid IS NULL OR i.inhdetachpending
                         OR right(c.relname, 8) < to_char(from_unix_ms($1) AT TIME ZONE 'UTC', 'YYYYMMDD'))
                ORDER BY right(c.relname, 8), c.relname LIMIT $2"#,
-            time_ms(day),
+            to_timestamp_ms(day),
             TABLES_PER_SWEEP,
             DAY_PARTITION_PATTERN,
         )
         .fetch_all(&mut self.connection)
         .await
-        .map_err(StatementError::for_table("merged_windows"))
+        .map_err(StatementError::error_mapper_for_table("merged_windows"))
     }
 
     async fn drop_day_partition(&mut self, table: OldTable) -> Result<(), ApplyError> {
@@ -292,7 +295,7 @@ impl StoreWriter {
         sqlx::raw_sql(AssertSqlSafe(statement))
             .execute(&mut self.connection)
             .await
-            .map_err(StatementError::for_table("merged_windows"))?;
+            .map_err(StatementError::error_mapper_for_table("merged_windows"))?;
         Ok(())
     }
 }

@@ -26,18 +26,18 @@ pub(crate) struct ChangePosition {
 }
 
 /// Converts a time to Unix milliseconds for a timestamp column, clamped to the year 9999.
-pub(crate) fn time_ms(time: UnixMillis) -> i64 {
-    column_i64(time.as_millis().min(MAX_TIMESTAMP_MS))
+pub(crate) fn to_timestamp_ms(time: UnixMillis) -> i64 {
+    to_bigint_saturating(time.as_millis().min(MAX_TIMESTAMP_MS))
 }
 
 /// Converts an untrusted number for a `bigint` column, saturating at the maximum.
-pub(crate) fn column_i64(number: u64) -> i64 {
+pub(crate) fn to_bigint_saturating(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
 /// Converts a log counter for a `bigint` column. It fails on overflow, because counters must be stored
 /// exactly.
-pub(crate) fn counter_column(
+pub(crate) fn to_bigint_checked(
     table: &'static str,
     column: &'static str,
     value: u64,
@@ -101,11 +101,11 @@ impl<'a> ReadingRow<'a> {
             IndicatorReading::Fresh(value) => ("fresh", Some(value), None, None),
             IndicatorReading::Held { value, since } => ("held", Some(value), Some(*since), None),
             IndicatorReading::NoSamples { since, learned_interval_ms } => {
-                ("no_samples", None, *since, Some(column_i64(*learned_interval_ms)))
+                ("no_samples", None, *since, Some(to_bigint_saturating(*learned_interval_ms)))
             }
             IndicatorReading::Unknown => ("unknown", None, None, None),
         };
-        Self { kind, value, since_ms: since.map(time_ms), learned_interval_ms: learned }
+        Self { kind, value, since_ms: since.map(to_timestamp_ms), learned_interval_ms: learned }
     }
 }
 
@@ -124,22 +124,26 @@ impl RowDecoder {
         CorruptRow { table: self.table, row: self.key.clone(), column, problem: problem.to_string() }
     }
 
-    pub(crate) fn digest(&self, column: &'static str, bytes: &[u8]) -> Result<Digest, CorruptRow> {
+    pub(crate) fn decode_digest(&self, column: &'static str, bytes: &[u8]) -> Result<Digest, CorruptRow> {
         let bytes: [u8; 32] = bytes
             .try_into()
             .map_err(|_| self.corrupt_column_error(column, "the value is not 32 bytes long"))?;
         Ok(Digest::from_bytes(bytes))
     }
 
-    pub(crate) fn counter(&self, column: &'static str, number: i64) -> Result<u64, CorruptRow> {
+    pub(crate) fn decode_counter(&self, column: &'static str, number: i64) -> Result<u64, CorruptRow> {
         u64::try_from(number).map_err(|_| self.corrupt_column_error(column, "the value is negative"))
     }
 
-    pub(crate) fn time(&self, column: &'static str, ms: i64) -> Result<UnixMillis, CorruptRow> {
-        self.counter(column, ms).map(UnixMillis::new)
+    pub(crate) fn decode_time(&self, column: &'static str, ms: i64) -> Result<UnixMillis, CorruptRow> {
+        self.decode_counter(column, ms).map(UnixMillis::new)
     }
 
-    pub(crate) fn replica(&self, column: &'static str, position: i32) -> Result<ReplicaIndex, CorruptRow> {
+    pub(crate) fn decode_replica_index(
+        &self,
+        column: &'static str,
+        position: i32,
+    ) -> Result<ReplicaIndex, CorruptRow> {
         u16::try_from(position)
             .map(ReplicaIndex::new)
             .map_err(|_| self.corrupt_column_error(column, "the value is not a valid replica index"))

@@ -7,7 +7,8 @@ use crate::{
     error::{ApplyError, StatementError},
     packed_windows,
     values::{
-        ChangePosition, IntervalColumns, ReadingRow, attributes_json, counter_column, sanitize_text, time_ms,
+        ChangePosition, IntervalColumns, ReadingRow, attributes_json, sanitize_text, to_bigint_checked,
+        to_timestamp_ms,
     },
 };
 use quorate_documents::{
@@ -39,11 +40,11 @@ pub(crate) async fn insert_window(
     closed: &MergedWindow,
     may_pack: bool,
 ) -> Result<(), ApplyError> {
-    let start_ms = time_ms(closed.window.start(position.window));
+    let start_ms = to_timestamp_ms(closed.window.start(position.window));
     sqlx::query!("SELECT ensure_day_partitions(from_unix_ms($1))", start_ms)
         .execute(&mut *connection)
         .await
-        .map_err(StatementError::for_table("merged_windows"))?;
+        .map_err(StatementError::error_mapper_for_table("merged_windows"))?;
     let indices = |partial: bool| -> Vec<i32> {
         let of_kind =
             closed.reporters.iter().filter(|(_, missed)| (*missed == MissedSamples::Anything) == partial);
@@ -61,9 +62,9 @@ pub(crate) async fn insert_window(
               marks_series)
          VALUES (from_unix_ms($1), $2, $3, from_unix_ms($4), $5, $6, $7, $8::text::jsonb, $9, true)",
         start_ms,
-        counter_column("merged_windows", "window_index", closed.window.index())?,
-        counter_column("merged_windows", "cycle", closed.cycle.number())?,
-        time_ms(closed.closed_at),
+        to_bigint_checked("merged_windows", "window_index", closed.window.index())?,
+        to_bigint_checked("merged_windows", "cycle", closed.cycle.number())?,
+        to_timestamp_ms(closed.closed_at),
         closed.finality.as_str(),
         &indices(false),
         &indices(true),
@@ -72,7 +73,7 @@ pub(crate) async fn insert_window(
     )
     .execute(&mut *connection)
     .await
-    .map_err(StatementError::for_table("merged_windows"))?;
+    .map_err(StatementError::error_mapper_for_table("merged_windows"))?;
     if may_pack && closed.readings.len() > MAX_UNPACKED_READINGS {
         packed_windows::insert_readings(connection, start_ms, &closed.readings).await?;
     } else {
@@ -121,7 +122,7 @@ async fn insert_readings(
     )
     .execute(connection)
     .await
-    .map_err(StatementError::for_table("readings"))?;
+    .map_err(StatementError::error_mapper_for_table("readings"))?;
     Ok(())
 }
 
@@ -180,7 +181,7 @@ async fn insert_value_rows(
     )
     .execute(connection)
     .await
-    .map_err(StatementError::for_table("window_values"))?;
+    .map_err(StatementError::error_mapper_for_table("window_values"))?;
     Ok(())
 }
 
@@ -212,7 +213,7 @@ async fn series_ids(
         )
         .fetch_all(&mut *connection)
         .await
-        .map_err(StatementError::for_table("series"))?;
+        .map_err(StatementError::error_mapper_for_table("series"))?;
         let unknown: Vec<_> =
             keys.iter().zip(&ids).filter(|(_, id)| id.is_none()).map(|(key, _)| *key).collect();
         if unknown.is_empty() {
@@ -249,7 +250,7 @@ async fn insert_series(
     )
     .execute(connection)
     .await
-    .map_err(StatementError::for_table("series"))?;
+    .map_err(StatementError::error_mapper_for_table("series"))?;
     Ok(())
 }
 
@@ -273,14 +274,14 @@ pub(crate) async fn insert_gap(
 ) -> Result<(), ApplyError> {
     sqlx::query!(
         "INSERT INTO window_gaps (cycle, first_window, last_window, height) VALUES ($1, $2, $3, $4)",
-        counter_column("window_gaps", "cycle", cycle.number())?,
-        counter_column("window_gaps", "first_window", first.index())?,
-        counter_column("window_gaps", "last_window", last.index())?,
+        to_bigint_checked("window_gaps", "cycle", cycle.number())?,
+        to_bigint_checked("window_gaps", "first_window", first.index())?,
+        to_bigint_checked("window_gaps", "last_window", last.index())?,
         position.height,
     )
     .execute(connection)
     .await
-    .map_err(StatementError::for_table("window_gaps"))?;
+    .map_err(StatementError::error_mapper_for_table("window_gaps"))?;
     Ok(())
 }
 
@@ -313,12 +314,12 @@ impl FindingRows {
         finding: &Finding,
     ) -> Result<(), ApplyError> {
         self.ordinal.push(position.ordinal);
-        self.cycle.push(counter_column("findings", "cycle", cycle.number())?);
+        self.cycle.push(to_bigint_checked("findings", "cycle", cycle.number())?);
         self.policy.push(finding.policy.as_deref().map(sanitize_text));
         self.symptom.push(finding.symptom.as_str().to_owned());
-        self.window_index.push(counter_column("findings", "window_index", finding.window.index())?);
-        self.window_start_ms.push(time_ms(finding.window.start(position.window)));
-        self.since_ms.push(time_ms(finding.since));
+        self.window_index.push(to_bigint_checked("findings", "window_index", finding.window.index())?);
+        self.window_start_ms.push(to_timestamp_ms(finding.window.start(position.window)));
+        self.since_ms.push(to_timestamp_ms(finding.since));
         self.observed.push(finding.observed.as_ref());
         self.against.push(finding.against.map(|quantity| quantity.to_string()));
         self.claim.push(finding.claim.as_deref().map(contradicted_state_json));
@@ -338,7 +339,7 @@ impl FindingRows {
         )
         .execute(&mut *connection)
         .await
-        .map_err(StatementError::for_table("findings"))?;
+        .map_err(StatementError::error_mapper_for_table("findings"))?;
         sqlx::query!(
             "INSERT INTO findings (height, ordinal, cycle, policy, symptom, window_index, window_start, since,
                                    observed_low, observed_median, observed_high, against, claim)
@@ -365,7 +366,7 @@ impl FindingRows {
         )
         .execute(connection)
         .await
-        .map_err(StatementError::for_table("findings"))?;
+        .map_err(StatementError::error_mapper_for_table("findings"))?;
         Ok(())
     }
 }

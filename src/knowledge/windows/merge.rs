@@ -68,9 +68,9 @@ use std::{
     iter::Peekable,
 };
 
-pub use super::selection::selects;
+pub use super::selection::selector_matches;
 use super::{
-    report::{IncreaseMode, IndexedReport, statistic_of},
+    report::{IncreaseMode, IndexedReport, compute_statistic},
     selection::EarlierSelection,
 };
 use quorate_documents::{
@@ -182,19 +182,19 @@ impl<'a> CountedReports<'a> {
 
     /// Merges an indicator's value across all reports that cover its source and its series.
     #[must_use]
-    pub fn indicator(&self, indicator: &Indicator) -> MergeOutcome {
+    pub fn merge_in_window(&self, indicator: &Indicator) -> MergeOutcome {
         self.merge_indicator(indicator, IncreaseMode::InWindow)
     }
 
-    /// Merges an indicator's value like [`Self::indicator`]. `rises` selects which counter increases are
-    /// included.
+    /// Merges an indicator's value like [`Self::merge_in_window`]. `rises` selects which counter increases
+    /// are included.
     pub(crate) fn merge_indicator(&self, indicator: &Indicator, rises: IncreaseMode) -> MergeOutcome {
         let (mut values, mut silent) = (Vec::with_capacity(self.counted), 0);
         let reports = self.distinct.iter().zip(&self.indexed);
         for (weighted, indexed) in
             reports.filter(|(weighted, _)| self.is_usable_for_selector(weighted, &indicator.selector))
         {
-            match indexed.value(indicator, rises) {
+            match indexed.indicator_value(indicator, rises) {
                 Some(value) => values.extend(std::iter::repeat_n(value, weighted.reports)),
                 None if indexed.proves_no_samples(&indicator.selector) => silent += weighted.reports,
                 None => {}
@@ -217,7 +217,7 @@ impl<'a> CountedReports<'a> {
 
     /// Returns whether this subset of a window's reports is large enough to merge wherever the full set `all`
     /// is (MERGE-2). This is checked for the window as a whole and for each indicator.
-    pub fn is_as_conclusive_as<'i>(
+    pub fn can_merge_as_much_as<'i>(
         &self,
         all: &Self,
         mut indicators: impl Iterator<Item = &'i Indicator>,
@@ -235,16 +235,16 @@ impl<'a> CountedReports<'a> {
 
     /// Returns the groups of identical reports that disagree significantly with the merged value of any of
     /// these indicators (MERGE-13).
-    pub fn outliers<'i>(&self, indicators: impl Iterator<Item = &'i Indicator>) -> Vec<ReportGroup<'a>> {
+    pub fn find_outliers<'i>(&self, indicators: impl Iterator<Item = &'i Indicator>) -> Vec<ReportGroup<'a>> {
         let mut outlying = BTreeSet::new();
         for indicator in indicators {
-            let (merged, selector) = (self.indicator(indicator), &indicator.selector);
+            let (merged, selector) = (self.merge_in_window(indicator), &indicator.selector);
             let reports = self.distinct.iter().zip(&self.indexed).enumerate();
             for (index, (weighted, indexed)) in
                 reports.filter(|(_, (it, _))| self.is_usable_for_selector(it, selector))
             {
-                let is_outlying = match (merged, indexed.value(indicator, IncreaseMode::InWindow)) {
-                    (MergeOutcome::Value(interval), Some(value)) => is_far_from(interval, value),
+                let is_outlying = match (merged, indexed.indicator_value(indicator, IncreaseMode::InWindow)) {
+                    (MergeOutcome::Value(interval), Some(value)) => is_outside_tolerance(interval, value),
                     (MergeOutcome::Value(_), None) => indexed.proves_no_samples(selector),
                     (MergeOutcome::NoSamples, value) => value.is_some(),
                     (MergeOutcome::Unknown, _) => false,
@@ -273,8 +273,9 @@ impl<'a> CountedReports<'a> {
                 self.distinct.iter().filter(|other| other.summary.series.get(key).is_some_and(counts));
             2 * holders.map(|other| other.reports).sum::<usize>() <= self.counted
         };
-        let has_rare_series = indexed.keys(selector).any(|key| is_rare(key, |it| !it.is_awaited()))
-            || indexed.awaited_keys(selector).any(|key| is_rare(key, |_| true));
+        let has_rare_series =
+            indexed.matching_keys(selector).any(|key| is_rare(key, |it| !it.is_awaiting_sample()))
+                || indexed.awaited_keys(selector).any(|key| is_rare(key, |_| true));
         let has_source = || match &selector.source {
             Some(source) => has_source(&weighted.summary.series, source),
             None => !weighted.summary.series.is_empty(),
@@ -299,18 +300,18 @@ impl<'a> CountedReports<'a> {
             })
             .map(|(weighted, indexed)| {
                 let median = |indicator: &&Indicator| {
-                    indexed.value(indicator, IncreaseMode::InWindow).map(|value| value.median)
+                    indexed.indicator_value(indicator, IncreaseMode::InWindow).map(|value| value.median)
                 };
                 (indicators.iter().map(median).collect(), weighted.reports)
             })
             .collect();
-        Some(PerReportValues { reports, one_honest: self.size.one_honest() })
+        Some(PerReportValues { reports, one_honest: self.size.weak_quorum() })
     }
 
     /// Merges each statistic of every series separately. Statistics and series without a merged value are
     /// omitted.
     #[must_use]
-    pub fn all_series(&self) -> BTreeMap<SeriesKey, BTreeMap<Statistic, Interval>> {
+    pub fn merge_all_series(&self) -> BTreeMap<SeriesKey, BTreeMap<Statistic, Interval>> {
         if self.has_too_few_reports() {
             return BTreeMap::new();
         }
@@ -332,12 +333,12 @@ impl<'a> CountedReports<'a> {
             let mut silent = 0;
             for cursor in &mut cursors {
                 let (summary, weighted) =
-                    (cursor.take_if_next(key).filter(|it| !it.is_awaited()), cursor.weighted);
+                    (cursor.take_if_next(key).filter(|it| !it.is_awaiting_sample()), cursor.weighted);
                 match summary {
                     Some(_) | None if !self.is_usable_for_source(weighted.missed, source) => {}
                     Some(summary) if summary.is_partial() && self.rules.partial_values_are_bounds() => {}
                     Some(summary) => here.push((summary, weighted.reports)),
-                    None if weighted.earlier.is_some_and(|earlier| !earlier.has(key)) => {} // MERGE-12
+                    None if weighted.earlier.is_some_and(|earlier| !earlier.includes_series(key)) => {} // MERGE-12
                     None if cursor.indexed.is_complete(source) => silent += weighted.reports,
                     None => {}
                 }
@@ -347,7 +348,7 @@ impl<'a> CountedReports<'a> {
                 values.clear();
                 let mut without = 0;
                 for (summary, reports) in &here {
-                    match statistic_of(self.rules, statistic, summary) {
+                    match compute_statistic(self.rules, statistic, summary) {
                         Some(value) => values.extend(std::iter::repeat_n(value, *reports)),
                         None => without += reports,
                     }
@@ -370,7 +371,7 @@ impl<'a> CountedReports<'a> {
     /// Merges one value per report into a median and an interval. `values` comes from the reports that have
     /// samples, and `silent` is the number of usable reports without samples.
     fn merge(&self, values: &mut [Interval], silent: usize) -> MergeOutcome {
-        let (faults, counted) = (self.size.faults(), values.len() + silent);
+        let (faults, counted) = (self.size.max_faults(), values.len() + silent);
         if !has_enough_reports(self.size, counted) {
             return MergeOutcome::Unknown; // MERGE-2
         }
@@ -379,7 +380,7 @@ impl<'a> CountedReports<'a> {
             Ordering::Equal => return MergeOutcome::Unknown,     // MERGE-4
             Ordering::Less => {}
         }
-        let Some(last) = values.len().checked_sub(self.size.honest_majority()) else {
+        let Some(last) = values.len().checked_sub(self.size.honest_majority_size()) else {
             return MergeOutcome::Unknown; // MERGE-4
         };
         let trimmed = faults.saturating_sub(self.size.replicas().saturating_sub(counted)); // MERGE-6
@@ -399,15 +400,15 @@ impl<'a> CountedReports<'a> {
 /// Returns whether `counted` reports are enough to produce a merged result (MERGE-2).
 #[must_use]
 pub const fn has_enough_reports(size: CommitteeSize, counted: usize) -> bool {
-    counted >= size.honest_majority()
+    counted >= size.honest_majority_size()
 }
 
 /// Returns whether `value` is outside the interval `merged` by more than a tenth of that interval's magnitude
 /// (MERGE-13). Without this tolerance, small differences from missed samples would always turn two of four
 /// replicas into outliers.
-fn is_far_from(merged: Interval, value: Interval) -> bool {
+fn is_outside_tolerance(merged: Interval, value: Interval) -> bool {
     let (low, high) =
-        if merged.is_open() { (merged.median, merged.median) } else { (merged.low, merged.high) };
+        if merged.is_unbounded() { (merged.median, merged.median) } else { (merged.low, merged.high) };
     let slack = high.max(Quantity::ZERO.minus(low)).divided_by(10).unwrap_or(Quantity::ZERO);
     value.high < merged.low.minus(slack) || merged.high.plus(slack) < value.low
 }
@@ -441,12 +442,26 @@ impl<'a> SeriesCursor<'a, '_> {
 #[doc(hidden)]
 impl<'a> CountedReports<'a> {
     #[must_use]
+    pub fn indicator(&self, indicator: &Indicator) -> MergeOutcome {
+        self.merge_in_window(indicator)
+    }
+
+    pub fn outliers<'i>(&self, indicators: impl Iterator<Item = &'i Indicator>) -> Vec<ReportGroup<'a>> {
+        self.find_outliers(indicators)
+    }
+
+    #[must_use]
+    pub fn all_series(&self) -> BTreeMap<SeriesKey, BTreeMap<Statistic, Interval>> {
+        self.merge_all_series()
+    }
+
+    #[must_use]
     pub fn by_report(&self, indicators: &[&Indicator]) -> Option<PerReportValues> {
         self.values_per_report(indicators)
     }
 
     pub fn says_as_much_as<'i>(&self, all: &Self, indicators: impl Iterator<Item = &'i Indicator>) -> bool {
-        self.is_as_conclusive_as(all, indicators)
+        self.can_merge_as_much_as(all, indicators)
     }
 }
 

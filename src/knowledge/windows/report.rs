@@ -31,7 +31,7 @@ pub(crate) struct AwaitedSeries<'a> {
 
 impl<'a> AwaitedSeries<'a> {
     pub(crate) fn new(rules: Rules, summary: &'a WindowSummary) -> Self {
-        let awaited = || summary.series.iter().filter(|(_, summary)| summary.is_awaited());
+        let awaited = || summary.series.iter().filter(|(_, summary)| summary.is_awaiting_sample());
         let mut unseen: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
         for (key, _) in awaited()
             .filter(|(key, _)| key.resource.iter().any(|(name, _)| name == PendingSeries::ANY_SERIES))
@@ -83,7 +83,8 @@ pub(super) struct IndexedReport<'a> {
 
 impl<'a> IndexedReport<'a> {
     pub(super) fn new(rules: Rules, summary: &'a WindowSummary, unheard: UnconfirmedSources) -> Self {
-        let series = SeriesLookup::new(rules, summary.series.iter().filter(|(_, it)| !it.is_awaited()));
+        let series =
+            SeriesLookup::new(rules, summary.series.iter().filter(|(_, it)| !it.is_awaiting_sample()));
         Self {
             rules,
             series,
@@ -105,7 +106,7 @@ impl<'a> IndexedReport<'a> {
     }
 
     /// Returns the keys of the series that match the selector.
-    pub(super) fn keys(&self, selector: &Selector) -> impl Iterator<Item = &'a SeriesKey> {
+    pub(super) fn matching_keys(&self, selector: &Selector) -> impl Iterator<Item = &'a SeriesKey> {
         self.series.entries(selector).map(|(key, _)| key)
     }
 
@@ -127,7 +128,7 @@ impl<'a> IndexedReport<'a> {
     }
 
     /// Returns an indicator's value, or `None` if the report has no samples for it.
-    pub(super) fn value(&self, indicator: &Indicator, rises: IncreaseMode) -> Option<Interval> {
+    pub(super) fn indicator_value(&self, indicator: &Indicator, rises: IncreaseMode) -> Option<Interval> {
         let Indicator { selector, statistic, .. } = indicator;
         let selected = self.series.matching_values(selector);
         let awaited = self.awaited.series.matching_values(selector);
@@ -145,7 +146,7 @@ impl<'a> IndexedReport<'a> {
             if awaits || rises == IncreaseMode::Rate {
                 is_exact &= !self.awaited.may_have_unreceived_series(selector);
             }
-            Some(if is_exact { value } else { as_bound(value, indicator) })
+            Some(if is_exact { value } else { to_one_sided_interval(value, indicator) })
         };
         let candidates = selected.clone().chain(awaited.clone()).size_hint().1;
         if candidates.is_some_and(|candidates| candidates < CACHE_THRESHOLD_SERIES) {
@@ -174,7 +175,7 @@ fn combine_with_awaited<'a>(
 
 /// Turns a value into a one-sided interval, which is unbounded in the direction in which missing samples
 /// could move the value (MERGE-14).
-fn as_bound(value: Interval, indicator: &Indicator) -> Interval {
+fn to_one_sided_interval(value: Interval, indicator: &Indicator) -> Interval {
     match (indicator.combine, indicator.statistic) {
         (SeriesAggregation::Sum | SeriesAggregation::Max, _) => value.without_upper_bound(),
         // A missing series may be smaller, and a series that is present may have increased further.
@@ -196,7 +197,7 @@ fn combine_series<'a>(
     selected: &(impl Iterator<Item = &'a SeriesSummary> + Clone),
 ) -> Option<Interval> {
     let matching = || selected.clone();
-    let each = || matching().filter_map(|series| statistic_of(rules, indicator.statistic, series));
+    let each = || matching().filter_map(|series| compute_statistic(rules, indicator.statistic, series));
     let by_ends = |pick: fn(Quantity, Quantity) -> Quantity| {
         each().reduce(|one, other| Interval {
             low: pick(one.low, other.low),
@@ -215,9 +216,10 @@ fn combine_series<'a>(
             sum.divided_by(count).map(Interval::point)
         }
         (SeriesAggregation::Sum, Statistic::P50 | Statistic::P90 | Statistic::P99) => {
-            let (all, count) =
-                matching().filter_map(buckets_of).fold((Buckets::default(), 0_u64), |(all, count), one| {
-                    (all.plus(one.0), count.saturating_add(one.1))
+            let (all, count) = matching()
+                .filter_map(buckets_and_count)
+                .fold((Buckets::default(), 0_u64), |(all, count), one| {
+                    (all.merge(one.0), count.saturating_add(one.1))
                 });
             quantile(rules, indicator.statistic, &all, count)
         }
@@ -228,7 +230,11 @@ fn combine_series<'a>(
 }
 
 /// Returns a statistic of one series, or `None` if the series has no such statistic.
-pub(super) fn statistic_of(rules: Rules, statistic: Statistic, summary: &SeriesSummary) -> Option<Interval> {
+pub(super) fn compute_statistic(
+    rules: Rules,
+    statistic: Statistic,
+    summary: &SeriesSummary,
+) -> Option<Interval> {
     let value = match (summary, statistic) {
         (SeriesSummary::Level { last, .. }, Statistic::Last) => *last,
         (SeriesSummary::Level { min, .. }, Statistic::Min) => *min,
@@ -266,7 +272,7 @@ pub(super) fn statistic_of(rules: Rules, statistic: Statistic, summary: &SeriesS
 fn quantile(rules: Rules, statistic: Statistic, buckets: &Buckets, count: u64) -> Option<Interval> {
     let thousandths = statistic.quantile()?;
     if rules.quantiles_are_intervals() {
-        buckets.quantile_range(thousandths, count).map(|(low, high)| Interval::between(low, high))
+        buckets.quantile_range(thousandths, count).map(|(low, high)| Interval::from_bounds(low, high))
     } else {
         buckets.quantile(thousandths).map(Interval::point)
     }
@@ -286,7 +292,7 @@ const fn sum_and_count(summary: &SeriesSummary) -> Option<(Quantity, u64)> {
 }
 
 /// Returns a distribution's buckets and its number of values.
-const fn buckets_of(summary: &SeriesSummary) -> Option<(&Buckets, u64)> {
+const fn buckets_and_count(summary: &SeriesSummary) -> Option<(&Buckets, u64)> {
     match summary {
         SeriesSummary::Distribution { buckets, count, .. } => Some((buckets, *count)),
         SeriesSummary::Level { .. } | SeriesSummary::Increase { .. } | SeriesSummary::Awaited(_) => None,

@@ -7,15 +7,15 @@ use quorate_types::{TargetId, UnixMillis};
 
 /// The number of a target's plans that may be undone by hand or by another tool before the target receives no
 /// more plans.
-pub const MAX_RESETS: u32 = 3;
+pub const MAX_UNDONE_PLANS: u32 = 3;
 
 /// The conditions that block planning, such as manual changes, backoffs and halted policy templates. Target
 /// limits and operators' stops are not included.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct Restraints {
+pub struct PlanningBlockers {
     /// The conditions that block planning, such as a manual change or a backoff, for each target that has
     /// any.
-    pub targets: BTreeMap<TargetId, TargetRestraints>,
+    pub targets: BTreeMap<TargetId, TargetBlockers>,
     /// The halted policy templates, by name (FOLD-S9).
     pub halts: BTreeMap<String, TemplateHalt>,
     /// The policies whose event count reaches their threshold only if it includes events that a plan or
@@ -25,7 +25,7 @@ pub struct Restraints {
 
 /// The conditions that block planning for one target.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct TargetRestraints {
+pub struct TargetBlockers {
     /// The time at which something other than a plan last changed the target (FOLD-S3).
     pub changed_by_hand: Option<UnixMillis>,
     /// Whether the target was paused by something other than a plan (FOLD-S4).
@@ -38,12 +38,12 @@ pub struct TargetRestraints {
     pub backoff_until: Option<UnixMillis>,
 }
 
-impl TargetRestraints {
+impl TargetBlockers {
     /// Returns whether so many of the target's plans were undone by hand or by another tool that it receives
     /// no more plans.
     #[must_use]
-    pub const fn is_contested(&self) -> bool {
-        self.resets >= MAX_RESETS
+    pub const fn has_too_many_undone_plans(&self) -> bool {
+        self.resets >= MAX_UNDONE_PLANS
     }
 }
 

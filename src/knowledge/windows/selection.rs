@@ -2,8 +2,8 @@
 //! for a selector, and [`SeriesSelection`] finds the policy and target selectors for a series.
 //!
 //! Both are inverted indexes keyed by *terms*, which are hashes of the properties that a series must have. A
-//! term only yields candidates, and [`selects`] makes the final decision. Invariant: the results and their
-//! order equal those of a linear scan, for any hash function.
+//! term only yields candidates, and [`selector_matches`] makes the final decision. Invariant: the results and
+//! their order equal those of a linear scan, for any hash function.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +20,7 @@ use quorate_types::{Digest, SourceId};
 
 /// Returns whether the selector matches this series (MERGE-10).
 #[must_use]
-pub fn selects(rules: Rules, selector: &Selector, key: &SeriesKey) -> bool {
+pub fn selector_matches(rules: Rules, selector: &Selector, key: &SeriesKey) -> bool {
     let is = |found: &AttributeValue, value| {
         if rules.selectors_compare_as_text() { found.has_same_text(value) } else { found == value }
     };
@@ -68,7 +68,7 @@ impl<'a, V> SeriesLookup<'a, V> {
             .map(|term| self.index.lookup(term))
             .min_by_key(|filed| filed.len());
         let candidates = fewest.unwrap_or_default().iter().map(|(_, index)| self.series[*index]);
-        candidates.filter(move |(key, _)| selects(self.rules, selector, key))
+        candidates.filter(move |(key, _)| selector_matches(self.rules, selector, key))
     }
 }
 
@@ -118,12 +118,12 @@ impl SeriesSelection {
 
     /// Returns whether reports include this series.
     #[must_use]
-    pub fn has(&self, key: &SeriesKey) -> bool {
+    pub fn includes_series(&self, key: &SeriesKey) -> bool {
         self.includes_with_selector_filter(key, |_| true)
     }
 
-    /// Returns whether a policy or target reads this series. Unlike [`Self::has`], it returns `false` for a
-    /// heartbeat that no selector matches.
+    /// Returns whether a policy or target reads this series. Unlike [`Self::includes_series`], it returns
+    /// `false` for a heartbeat that no selector matches.
     #[must_use]
     pub fn is_read_by_selector(&self, key: &SeriesKey) -> bool {
         self.matches_with_selector_filter(key, |_| true)
@@ -131,13 +131,13 @@ impl SeriesSelection {
 
     /// Returns whether a policy or target reads this metric from this source, ignoring attributes.
     #[must_use]
-    pub fn names_metric(&self, source: &SourceId, name: &str) -> bool {
-        self.has_selector_for_metric(Some(source), name) || self.names_metric_of_any_source(name)
+    pub fn selects_metric(&self, source: &SourceId, name: &str) -> bool {
+        self.has_selector_for_metric(Some(source), name) || self.selects_metric_from_any_source(name)
     }
 
     /// Returns whether a policy or target reads a metric without naming a source.
     #[must_use]
-    pub fn names_metric_of_any_source(&self, name: &str) -> bool {
+    pub fn selects_metric_from_any_source(&self, name: &str) -> bool {
         self.has_selector_for_metric(None, name)
     }
 
@@ -147,8 +147,8 @@ impl SeriesSelection {
         self.selectors.binary_search_by(order).is_ok()
     }
 
-    /// Returns whether reports include this series, like [`Self::has`], but considers only some selectors.
-    /// `counts` receives a selector's index and returns whether to consider it.
+    /// Returns whether reports include this series, like [`Self::includes_series`], but considers only some
+    /// selectors. `counts` receives a selector's index and returns whether to consider it.
     fn includes_with_selector_filter(&self, key: &SeriesKey, counts: impl Fn(usize) -> bool) -> bool {
         is_heartbeat(key) || self.matches_with_selector_filter(key, counts)
     }
@@ -156,7 +156,7 @@ impl SeriesSelection {
     fn matches_with_selector_filter(&self, key: &SeriesKey, counts: impl Fn(usize) -> bool) -> bool {
         let mut candidates = series_index_terms(key).flat_map(|term| self.index.lookup(term));
         candidates.any(|(_, index)| {
-            counts(*index) && selects(Rules::OLDEST_WITH_SELECTION, &self.selectors[*index], key)
+            counts(*index) && selector_matches(Rules::OLDEST_WITH_SELECTION, &self.selectors[*index], key)
         })
     }
 }
@@ -181,7 +181,7 @@ impl EarlierSelection<'_> {
 
     /// Returns whether the earlier selection is known to have included this series.
     #[must_use]
-    pub fn has(&self, key: &SeriesKey) -> bool {
+    pub fn includes_series(&self, key: &SeriesKey) -> bool {
         self.in_force.includes_with_selector_filter(key, |index| self.ages[index] >= self.age)
     }
 }
@@ -254,6 +254,11 @@ impl<'a, V> SeriesLookup<'a, V> {
 #[doc(hidden)]
 impl SeriesSelection {
     #[must_use]
+    pub fn has(&self, key: &SeriesKey) -> bool {
+        self.includes_series(key)
+    }
+
+    #[must_use]
     pub fn of(genesis: &Genesis) -> Self {
         Self::from_genesis(genesis)
     }
@@ -264,16 +269,25 @@ impl SeriesSelection {
     }
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl EarlierSelection<'_> {
+    #[must_use]
+    pub fn has(&self, key: &SeriesKey) -> bool {
+        self.includes_series(key)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::{collection::vec, option, prelude::*};
 
     use super::{
         AttributeValue, Attributes, Rules, Selector, SeriesKey, SeriesLookup, SeriesSelection, SourceId,
-        selects, series_index_terms,
+        selector_matches, series_index_terms,
     };
 
-    fn attributes() -> impl Strategy<Value = Attributes> {
+    fn arbitrary_attributes() -> impl Strategy<Value = Attributes> {
         let value = prop_oneof![
             "0|1|true".prop_map(AttributeValue::Text),
             (0..2_i64).prop_map(AttributeValue::Integer),
@@ -282,35 +296,32 @@ mod tests {
         vec(("[xy]", value), 0..3).prop_map(Attributes::from_iter)
     }
 
-    fn source() -> impl Strategy<Value = SourceId> {
+    fn arbitrary_source() -> impl Strategy<Value = SourceId> {
         "[st]".prop_map(|name| SourceId::new(name).expect("a valid name"))
     }
 
-    fn key() -> impl Strategy<Value = SeriesKey> {
-        (source(), "[ab]", attributes(), attributes())
+    fn arbitrary_series_key() -> impl Strategy<Value = SeriesKey> {
+        (arbitrary_source(), "[ab]", arbitrary_attributes(), arbitrary_attributes())
             .prop_map(|(source, name, attributes, resource)| SeriesKey { source, name, attributes, resource })
     }
 
-    fn selector() -> impl Strategy<Value = Selector> {
-        (option::of(source()), "[ab]", attributes()).prop_map(|(source, name, attributes)| Selector {
-            source,
-            name,
-            attributes,
-        })
+    fn arbitrary_selector() -> impl Strategy<Value = Selector> {
+        (option::of(arbitrary_source()), "[ab]", arbitrary_attributes())
+            .prop_map(|(source, name, attributes)| Selector { source, name, attributes })
     }
 
     proptest! {
         #[test]
-        fn the_index_returns_the_same_results_as_a_linear_scan(keys in vec(key(), 0..20), selectors in vec(selector(), 0..5)) {
+        fn the_index_returns_the_same_results_as_a_linear_scan(keys in vec(arbitrary_series_key(), 0..20), selectors in vec(arbitrary_selector(), 0..5)) {
             for rules in [Rules::One, Rules::Two] {
                 let lookup = SeriesLookup::new(rules, keys.iter().zip(&keys));
                 for selector in &selectors {
-                    prop_assert!(lookup.matching_values(selector).eq(keys.iter().filter(|key| selects(rules, selector, key))));
+                    prop_assert!(lookup.matching_values(selector).eq(keys.iter().filter(|key| selector_matches(rules, selector, key))));
                 }
             }
             let selection = SeriesSelection::new(&selectors);
             for key in &keys {
-                prop_assert_eq!(selection.has(key), selectors.iter().any(|selector| selects(Rules::Two, selector, key)));
+                prop_assert_eq!(selection.includes_series(key), selectors.iter().any(|selector| selector_matches(Rules::Two, selector, key)));
             }
             prop_assert_eq!(selection.digest(), SeriesSelection::new(selectors.iter().rev().chain(&selectors)).digest());
         }

@@ -5,7 +5,7 @@ use borsh::{BorshDeserialize, BorshSerialize, io};
 use std::collections::BTreeMap;
 use strum::IntoStaticStr;
 
-use super::restraints::Restraints;
+use super::restraints::PlanningBlockers;
 use quorate_documents::{
     finding::Interval,
     genesis::Genesis,
@@ -204,7 +204,7 @@ pub struct Snapshot<'a> {
     pub genesis: &'a Genesis,
     /// The conditions that block planning, such as manual changes and backoffs. Before rules 3 this is empty
     /// and is not encoded.
-    pub restraints: Restraints,
+    pub restraints: PlanningBlockers,
 }
 
 impl BorshSerialize for Snapshot<'_> {

@@ -46,7 +46,7 @@ pub(crate) fn compare(
     for key in reports.iter().flat_map(|(_, summary)| sampled_keys(summary)).filter(|key| is_read(key)) {
         *series.entry(key).or_default() += 1;
     }
-    let is_common = |key: &SeriesKey| series.get(key).is_none_or(|reports| *reports > size.faults());
+    let is_common = |key: &SeriesKey| series.get(key).is_none_or(|reports| *reports > size.max_faults());
     let common: BTreeSet<&SourceId> =
         series.keys().filter(|key| is_common(key)).map(|key| &key.source).collect();
     let mut uneven = Vec::new();
@@ -66,5 +66,5 @@ pub(crate) fn compare(
 }
 
 fn sampled_keys(summary: &WindowSummary) -> impl Iterator<Item = &SeriesKey> {
-    summary.series.iter().filter(|(_, series)| !series.is_awaited()).map(|(key, _)| key)
+    summary.series.iter().filter(|(_, series)| !series.is_awaiting_sample()).map(|(key, _)| key)
 }

@@ -38,8 +38,10 @@ pub(super) fn matching_rows(
 ) -> Option<(Vec<NameHash>, RowSet)> {
     let TableFactor::Table { name, alias, .. } = table else { return None };
     let name = hash_table_name(name);
-    let qualifier =
-        alias.as_ref().map(|alias| NameHash::case_insensitive(&alias.name.value)).or(name.last().copied());
+    let qualifier = alias
+        .as_ref()
+        .map(|alias| NameHash::hash_case_insensitive(&alias.name.value))
+        .or(name.last().copied());
     let columns = ColumnResolver { qualifier, has_others };
     Some((name, condition.map(|condition| columns.rows_matching(condition, MAX_DEPTH)).unwrap_or_default()))
 }
@@ -56,7 +58,7 @@ pub(super) fn partition_rows(conditions: Option<&Vec<Expr>>) -> RowSet {
         .into_iter()
         .flatten()
         .map(|it| columns.rows_matching(it, MAX_DEPTH))
-        .fold(RowSet::default(), RowSet::and)
+        .fold(RowSet::default(), RowSet::intersection)
 }
 
 /// Returns the rows that an insert adds, constrained by the named columns that have constant values.
@@ -67,15 +69,15 @@ pub(super) fn inserted_rows(insert: &Insert) -> RowSet {
         let known = columns
             .iter()
             .zip(values)
-            .filter_map(|(name, value)| Some(RowSet::where_equal((*name)?, &constant_text(value)?)));
-        known.fold(RowSet::default(), RowSet::and)
+            .filter_map(|(name, value)| Some(RowSet::rows_equal_to((*name)?, &constant_text(value)?)));
+        known.fold(RowSet::default(), RowSet::intersection)
     };
     match insert.source.as_ref().map(|query| &*query.body) {
         Some(SetExpr::Values(values)) => values
             .rows
             .iter()
             .map(|values| row(&mut values.content.iter()))
-            .reduce(RowSet::or)
+            .reduce(RowSet::union)
             .unwrap_or_default(),
         Some(SetExpr::Select(select)) => row(&mut select.projection.iter().map_while(|item| match item {
             SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => Some(expr),
@@ -99,19 +101,19 @@ impl ColumnResolver {
         match condition {
             Expr::Nested(inner) => self.rows_matching(inner, depth),
             Expr::BinaryOp { left, op: And, right } => {
-                self.rows_matching(left, depth).and(self.rows_matching(right, depth))
+                self.rows_matching(left, depth).intersection(self.rows_matching(right, depth))
             }
             Expr::BinaryOp { left, op: Or, right } => {
-                self.rows_matching(left, depth).or(self.rows_matching(right, depth))
+                self.rows_matching(left, depth).union(self.rows_matching(right, depth))
             }
             Expr::BinaryOp { left, op, right } => self.comparison_rows(left, op, right),
             Expr::Between { expr, negated: false, low, high } => {
-                self.comparison_rows(expr, &GtEq, low).and(self.comparison_rows(expr, &LtEq, high))
+                self.comparison_rows(expr, &GtEq, low).intersection(self.comparison_rows(expr, &LtEq, high))
             }
             Expr::In { expr, target: InTarget::List(list), negated: false, .. } => list
                 .iter()
                 .map(|value| self.comparison_rows(expr, &Eq, value))
-                .reduce(RowSet::or)
+                .reduce(RowSet::union)
                 .unwrap_or_default(),
             _ => RowSet::default(),
         }
@@ -126,22 +128,22 @@ impl ColumnResolver {
             return RowSet::default();
         };
         match (operator, is_mirrored) {
-            (Eq, _) => RowSet::where_equal(name, &value),
-            (Gt, false) | (Lt, true) => RowSet::where_above(name, Excluded(&value)),
-            (GtEq, false) | (LtEq, true) => RowSet::where_above(name, Included(&value)),
-            (Lt, false) | (Gt, true) => RowSet::where_below(name, Excluded(&value)),
-            (LtEq, false) | (GtEq, true) => RowSet::where_below(name, Included(&value)),
+            (Eq, _) => RowSet::rows_equal_to(name, &value),
+            (Gt, false) | (Lt, true) => RowSet::rows_above(name, Excluded(&value)),
+            (GtEq, false) | (LtEq, true) => RowSet::rows_above(name, Included(&value)),
+            (Lt, false) | (Gt, true) => RowSet::rows_below(name, Excluded(&value)),
+            (LtEq, false) | (GtEq, true) => RowSet::rows_below(name, Included(&value)),
             _ => RowSet::default(),
         }
     }
 
     fn resolve_column(&self, expression: &Expr) -> Option<NameHash> {
         match expression {
-            Expr::Identifier(name) if !self.has_others => Some(NameHash::case_insensitive(&name.value)),
+            Expr::Identifier(name) if !self.has_others => Some(NameHash::hash_case_insensitive(&name.value)),
             Expr::CompoundIdentifier(names) => {
                 let [table, name] = names.last_chunk()?;
-                (self.qualifier == Some(NameHash::case_insensitive(&table.value)))
-                    .then(|| NameHash::case_insensitive(&name.value))
+                (self.qualifier == Some(NameHash::hash_case_insensitive(&table.value)))
+                    .then(|| NameHash::hash_case_insensitive(&name.value))
             }
             _ => None,
         }

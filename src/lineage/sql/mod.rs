@@ -39,7 +39,7 @@ const MAX_RECURSION: usize = 16;
 
 /// How a table is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
-pub(crate) enum Write {
+pub(crate) enum WriteKind {
     Unknown,
     /// Rows are added.
     Append,
@@ -57,7 +57,7 @@ pub(crate) struct TableEffect {
     /// The rows of the table that the run read before its last write to it. If the run does not write the
     /// table, these are all the rows that it read. An in-place change such as `SET n = n + 1` is not a read.
     pub(crate) read: Option<RowSet>,
-    pub(crate) write: Option<(Write, RowSet)>,
+    pub(crate) write: Option<(WriteKind, RowSet)>,
     /// Whether other runs may see an intermediate state between two writes.
     pub(crate) is_stepwise: bool,
     /// Whether all accesses happen in one transaction that the SQL text starts.
@@ -68,8 +68,8 @@ pub(crate) struct TableEffect {
 
 impl TableEffect {
     /// Adds a later write.
-    pub(crate) fn add_write(&mut self, how: Write, rows: RowSet) {
-        use Write::{Append, Change, Delete, Replace, Unknown};
+    pub(crate) fn add_write(&mut self, how: WriteKind, rows: RowSet) {
+        use WriteKind::{Append, Change, Delete, Replace, Unknown};
         let Some((earlier, before)) = self.write.take() else {
             self.write = Some((how, rows));
             return;
@@ -78,8 +78,8 @@ impl TableEffect {
         self.write = Some(match (earlier, how) {
             (Unknown, _) | (_, Unknown) => (Unknown, RowSet::default()),
             (Delete | Replace, Append | Change) => (Replace, before.with_reinserted_rows(rows)),
-            (Append, Delete) => (Replace, before.or(rows)),
-            (Append | Change | Delete | Replace, _) => (earlier.max(how), before.or(rows)),
+            (Append, Delete) => (Replace, before.union(rows)),
+            (Append | Change | Delete | Replace, _) => (earlier.max(how), before.union(rows)),
         });
     }
 }
@@ -155,7 +155,7 @@ impl SqlEffects {
                     });
                     continue;
                 };
-                table.read = table.read.take().into_iter().chain(effect.read.clone()).reduce(RowSet::or);
+                table.read = table.read.take().into_iter().chain(effect.read.clone()).reduce(RowSet::union);
                 if let Some((how, rows)) = effect.write.clone() {
                     table.effect.read.clone_from(&table.read);
                     (table.effect.is_atomic, table.effect.is_stepwise) =
@@ -168,7 +168,7 @@ impl SqlEffects {
     }
 
     /// Returns the effect on the table with this fully qualified name. The SQL may omit leading qualifiers.
-    pub(crate) fn effect(&self, name: &str) -> Option<&TableEffect> {
+    pub(crate) fn effect_on_table(&self, name: &str) -> Option<&TableEffect> {
         let name: Vec<NameHash> = tokens::hash_name_parts(name).collect();
         self.tables
             .iter()
@@ -263,16 +263,15 @@ impl StatementAnalyzer {
                     AssignmentTarget::ColumnName(column) => std::slice::from_ref(column),
                     AssignmentTarget::Tuple(columns) => columns,
                 });
-                let rows = columns
-                    .filter_map(|column| hash_table_name(column).pop())
-                    .fold(rows, RowSet::without_column);
-                self.record_table_write(Write::Change, (name, rows))?;
+                let columns = columns.filter_map(|column| hash_table_name(column).pop());
+                let rows = columns.fold(rows, RowSet::without_column);
+                self.record_table_write(WriteKind::Change, (name, rows))?;
             }
             Statement::Delete(delete) => {
                 let (FromTable::WithFromKeyword(from) | FromTable::WithoutKeyword(from)) = &delete.from;
                 let has_others = from.len() > 1 || delete.using.is_some();
                 let rows = selected_rows(from.first()?, has_others, delete.selection.as_ref())?;
-                self.record_table_write(Write::Delete, rows)?;
+                self.record_table_write(WriteKind::Delete, rows)?;
             }
             Statement::Merge(merge) => {
                 let (name, rows) = matching_rows(&merge.table, true, Some(&merge.on))?;
@@ -280,26 +279,26 @@ impl StatementAnalyzer {
                 if merge.clauses.iter().any(|clause| matches!(clause.action, MergeAction::Insert(_))) {
                     self.record_table_read(name.clone(), rows.clone(), false)?;
                 }
-                self.record_table_write(Write::Change, (name, rows))?;
+                self.record_table_write(WriteKind::Change, (name, rows))?;
             }
             Statement::Truncate(truncate) => {
                 for table in &truncate.table_names {
                     self.table_state_mut(hash_table_name(&table.name), true)?;
                     let rows = partition_rows(truncate.partitions.as_ref());
-                    self.record_table_write(Write::Delete, (hash_table_name(&table.name), rows))?;
+                    self.record_table_write(WriteKind::Delete, (hash_table_name(&table.name), rows))?;
                 }
             }
             Statement::Drop { names, .. } => {
-                names.iter().try_for_each(|name| self.record_table_write(Write::Delete, all(name)))?;
+                names.iter().try_for_each(|name| self.record_table_write(WriteKind::Delete, all(name)))?;
             }
             Statement::CreateTable(create) if !create.temporary && !create.if_not_exists => {
-                self.record_table_write(Write::Replace, all(&create.name))?;
+                self.record_table_write(WriteKind::Replace, all(&create.name))?;
             }
-            Statement::Copy { source: CopySource::Table { table_name, .. }, to: false, .. } => {
-                self.record_table_write(Write::Append, all(table_name))?;
+            Statement::Copy { source: CopySource::Table { table_name: into, .. }, to: false, .. }
+            | Statement::CopyIntoSnowflake { into, .. } => {
+                self.record_table_write(WriteKind::Append, all(into))?;
             }
-            Statement::CopyIntoSnowflake { into, .. } => self.record_table_write(Write::Append, all(into))?,
-            Statement::AlterTable(alter) => self.record_table_write(Write::Unknown, all(&alter.name))?,
+            Statement::AlterTable(alter) => self.record_table_write(WriteKind::Unknown, all(&alter.name))?,
             Statement::Lock(lock) => {
                 use LockTableMode::{AccessExclusive, Exclusive, ShareRowExclusive};
                 let excludes =
@@ -350,22 +349,25 @@ impl StatementAnalyzer {
             None | Some(OnInsert::OnConflict(OnConflict { action: OnConflictAction::DoNothing, .. }))
         );
         if insert.overwrite {
-            self.record_table_write(Write::Replace, (hash_table_name(name), rows))
+            self.record_table_write(WriteKind::Replace, (hash_table_name(name), rows))
         } else if only_adds && !insert.replace_into {
-            self.record_table_write(Write::Append, (hash_table_name(name), rows.and(inserted_rows(insert))))
+            self.record_table_write(
+                WriteKind::Append,
+                (hash_table_name(name), rows.intersection(inserted_rows(insert))),
+            )
         } else {
             // The updated row may differ from the inserted one in every column except its key.
-            self.record_table_write(Write::Change, (hash_table_name(name), rows))
+            self.record_table_write(WriteKind::Change, (hash_table_name(name), rows))
         }
     }
 
     fn record_table_read(&mut self, name: Vec<NameHash>, rows: RowSet, locks: bool) -> Option<()> {
         let table = self.table_state_mut(name, locks)?;
-        table.read = table.read.take().into_iter().chain([rows]).reduce(RowSet::or);
+        table.read = table.read.take().into_iter().chain([rows]).reduce(RowSet::union);
         Some(())
     }
 
-    fn record_table_write(&mut self, how: Write, (name, rows): (Vec<NameHash>, RowSet)) -> Option<()> {
+    fn record_table_write(&mut self, how: WriteKind, (name, rows): (Vec<NameHash>, RowSet)) -> Option<()> {
         let transaction = self.transaction;
         let table = self.table_state_mut(name, false)?;
         table.effect.read.clone_from(&table.read);

@@ -25,7 +25,7 @@ pub(super) fn keyword(token: &Token) -> Keyword {
 
 /// Returns the hashed parts of a dotted name. BigQuery puts the whole name in one pair of quotes.
 pub(super) fn hash_name_parts(name: &str) -> impl Iterator<Item = NameHash> {
-    name.split('.').map(NameHash::case_insensitive)
+    name.split('.').map(NameHash::hash_case_insensitive)
 }
 
 /// Removes whitespace, and converts the `%s` and `%(name)s` parameters of Python drivers into placeholders.

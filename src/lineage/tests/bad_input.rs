@@ -2,35 +2,50 @@
 
 use serde_json::{Value, json};
 
-use super::{Edit as _, REBUILD, analyze_events, at, decode_events, end, event, hazard_summary, start};
+use super::{
+    Edit as _, REBUILD_SQL, analyze_events, complete_event, decode_events, hazard_summary, run_event,
+    start_event, time_at_second,
+};
 use crate::{BadBody, BadEvent, Confidence, Flaw, decode};
 
 #[test]
 fn runs_with_inconsistent_events_are_reported_and_cause_no_observed_race() {
-    let a = |second| start(second, "a", REBUILD);
-    let workflow = |from| [event(from, "START", "w"), event(from + 20, "FAIL", "w")];
-    let beside = [a(3_990).task("w", "a", "[]"), end(4_020, "a")];
-    let retry = start(20, "again", REBUILD).with("job.name", "a").within("w");
+    let a = |second| start_event(second, "a", REBUILD_SQL);
+    let workflow = |from| [run_event(from, "START", "w"), run_event(from + 20, "FAIL", "w")];
+    let beside = [a(3_990).task("w", "a", "[]"), complete_event(4_020, "a")];
+    let retry = start_event(20, "again", REBUILD_SQL).with("job.name", "a").within("w");
     let rows = [
         (vec![a(4_005).with("eventType", "COMPLETE")], Flaw::NoStart),
         (vec![a(0)], Flaw::NoEnd),
         ([&workflow(3_975)[..], &[a(3_980).within("w")]].concat(), Flaw::NoEnd),
-        (vec![a(0).within("w"), retry, end(25, "again").with("job.name", "a"), end(5_000, "w")], Flaw::NoEnd),
-        (vec![a(4_005), end(4_001, "a")], Flaw::EndBeforeStart),
+        (
+            vec![
+                a(0).within("w"),
+                retry,
+                complete_event(25, "again").with("job.name", "a"),
+                complete_event(5_000, "w"),
+            ],
+            Flaw::NoEnd,
+        ),
+        (vec![a(4_005), complete_event(4_001, "a")], Flaw::EndBeforeStart),
         ([workflow(400), beside.clone()].concat(), Flaw::ClockOff),
         ([workflow(7_600), beside].concat(), Flaw::ClockOff),
         (
-            vec![a(500), json!({"received": at(510).as_millis() / 1_000, "event": end(4_110, "a")})],
+            vec![
+                a(500),
+                json!({"received": time_at_second(510).as_millis() / 1_000, "event": complete_event(4_110, "a")}),
+            ],
             Flaw::ClockOff,
         ),
-        (vec![a(0), end(5_000, "a").with("job.name", "other")], Flaw::ReusedRunId),
-        (vec![a(0), end(5, "a"), a(5_000), end(5_005, "a")], Flaw::ReusedRunId),
-        (vec![a(0), a(0), end(5, "a")], Flaw::Repeated),
-        (vec![a(4_001).with("outputs", Value::Null), end(4_005, "a")], Flaw::NoOutputs),
+        (vec![a(0), complete_event(5_000, "a").with("job.name", "other")], Flaw::ReusedRunId),
+        (vec![a(0), complete_event(5, "a"), a(5_000), complete_event(5_005, "a")], Flaw::ReusedRunId),
+        (vec![a(0), a(0), complete_event(5, "a")], Flaw::Repeated),
+        (vec![a(4_001).with("outputs", Value::Null), complete_event(4_005, "a")], Flaw::NoOutputs),
     ];
     for (events, flaw) in rows {
-        let examined =
-            analyze_events(&[&events[..], &[start(4_000, "b", REBUILD), end(4_010, "b")]].concat());
+        let examined = analyze_events(
+            &[&events[..], &[start_event(4_000, "b", REBUILD_SQL), complete_event(4_010, "b")]].concat(),
+        );
         assert!(
             examined.hazards.iter().all(|it| it.confidence == Confidence::Possible),
             "{flaw:?}: {examined:?}"
@@ -46,13 +61,18 @@ fn runs_with_inconsistent_events_are_reported_and_cause_no_observed_race() {
 
 #[test]
 fn a_task_that_outlives_its_workflow_can_race_until_it_ends() {
-    let events =
-        [start(0, "a", REBUILD).within("w"), end(5, "w"), start(6, "b", REBUILD), end(7, "a"), end(9, "b")];
+    let events = [
+        start_event(0, "a", REBUILD_SQL).within("w"),
+        complete_event(5, "w"),
+        start_event(6, "b", REBUILD_SQL),
+        complete_event(7, "a"),
+        complete_event(9, "b"),
+    ];
     assert_eq!(hazard_summary(&events), "observed two_writers");
 }
 
 #[test]
-fn two_names_are_one_data_set_only_where_that_is_certain() {
+fn ambiguous_names_are_not_merged_into_one_data_set() {
     let link =
         json!({"symlinks": {"identifiers": [{"namespace": "postgres://db", "name": "shop.public.t"}]}});
     let rows = [
@@ -66,15 +86,20 @@ fn two_names_are_one_data_set_only_where_that_is_certain() {
         (json!({"namespace": "postgres://db", "name": "shop.public.T"}), 0, Flaw::SimilarNames),
     ];
     for (other, races, flaw) in rows {
-        let b = start(1, "b", REBUILD).with("outputs", json!([other, null, other]));
-        let examined = analyze_events(&[start(0, "a", REBUILD), b, end(5, "a"), end(6, "b")]);
+        let b = start_event(1, "b", REBUILD_SQL).with("outputs", json!([other, null, other]));
+        let examined = analyze_events(&[
+            start_event(0, "a", REBUILD_SQL),
+            b,
+            complete_event(5, "a"),
+            complete_event(6, "b"),
+        ]);
         assert_eq!((examined.hazards.len(), examined.flaws.count(flaw)), (races, 1), "{other}");
     }
 }
 
 #[test]
 fn unused_fields_may_have_any_type_and_depth() {
-    let plain = event(0, "START", "a");
+    let plain = run_event(0, "START", "a");
     let odd = plain
         .clone()
         .with("inputs", Value::Null)
@@ -87,7 +112,7 @@ fn unused_fields_may_have_any_type_and_depth() {
 
 #[test]
 fn an_invalid_event_does_not_block_other_events() {
-    let with = |path, value: Value| event(0, "START", "a").with(path, value);
+    let with = |path, value: Value| run_event(0, "START", "a").with(path, value);
     let body = json!([
         with("eventTime", json!("today")),
         with("eventType", json!("BEGIN")),
@@ -123,7 +148,7 @@ fn deeply_nested_or_long_sql_does_not_overflow_the_stack() {
         for times in [4, 15, 31, 1_000, 2_000] {
             for before in ["", "SELECT * FROM ", "SELECT 1 FROM t WHERE "] {
                 let sql = format!("{before}{} t; FROBNICATE", piece.repeat(times));
-                assert_eq!(analyze_events(&[start(0, "a", &sql)]).flaws.count(Flaw::UnreadableSql), 1);
+                assert_eq!(analyze_events(&[start_event(0, "a", &sql)]).flaws.count(Flaw::UnreadableSql), 1);
             }
         }
     }

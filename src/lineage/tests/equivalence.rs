@@ -8,16 +8,24 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 use super::{
-    APPEND, Edit as _, READ, READ_THEN_UPDATE, REBUILD, at, decode_events, end, event,
+    APPEND_SQL, Edit as _, READ_SQL, READ_THEN_UPDATE_SQL, REBUILD_SQL, complete_event, decode_events,
     lost::{LineagePipeline, unknown_dataset_names},
-    start,
+    run_event, start_event, time_at_second,
 };
 use crate::{
-    Confidence, Hazard, HazardKind, examine, offline::examine_with_options, races::RaceSearchOptions,
+    Confidence, Hazard, HazardKind, analyze_recording, offline::analyze_with_options,
+    races::RaceSearchOptions,
 };
 
-const SAMPLE_STATEMENTS: [&str; 7] =
-    [REBUILD, READ_THEN_UPDATE, APPEND, READ, "", "DELETE FROM t", "UPDATE t SET n = 1 WHERE day = 1"];
+const SAMPLE_STATEMENTS: [&str; 7] = [
+    REBUILD_SQL,
+    READ_THEN_UPDATE_SQL,
+    APPEND_SQL,
+    READ_SQL,
+    "",
+    "DELETE FROM t",
+    "UPDATE t SET n = 1 WHERE day = 1",
+];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum WorkflowShape {
@@ -65,68 +73,67 @@ impl Workflow {
     fn events(&self, name: &str, scale: u64) -> Vec<(u64, Value)> {
         let [t0, t1, t2, t3] = [0, 1, 2, 3].map(|step| (self.begin + step * self.length) * scale + 1);
         let ([first, second], [a, b]) = (self.sql, ["a", "b"].map(|run| format!("{name}.{run}")));
-        let last = |second, run: &str| self.ending.map(|kind| (second, event(second, kind, run)));
-        let starts = |second, run: &str, sql| (second, start(second, run, sql));
+        let last = |second, run: &str| self.ending.map(|kind| (second, run_event(second, kind, run)));
+        let starts = |second, run: &str, sql| (second, start_event(second, run, sql));
         let task = |(second, event): (u64, Value), id, upstream| (second, event.task(name, id, upstream));
         let within = |(second, event): (u64, Value), parent| (second, event.within(parent));
-        let (opens, closes) = ((t0, event(t0, "START", name)), (t3, end(t3, name)));
+        let (opens, closes) = ((t0, run_event(t0, "START", name)), (t3, complete_event(t3, name)));
         let mut events = match self.shape {
             WorkflowShape::Plain => {
                 return [Some(starts(t0, &a, first)), last(t3, &a)].into_iter().flatten().collect();
             }
             WorkflowShape::NamedAtEnd => {
-                return vec![opens, (t3, start(t3, name, first).with("eventType", "COMPLETE"))];
+                return vec![opens, (t3, start_event(t3, name, first).with("eventType", "COMPLETE"))];
             }
             WorkflowShape::Versioned => {
                 let table = |version| {
-                    let table = start(0, "", "")["outputs"].clone();
+                    let table = start_event(0, "", "")["outputs"].clone();
                     table.with("0.facets.version.datasetVersion", version)
                 };
-                let ends = end(t3, &a).with("outputs", table(name));
-                return vec![(t0, start(t0, &a, READ_THEN_UPDATE).with("inputs", table("1"))), (t3, ends)];
+                let ends = complete_event(t3, &a).with("outputs", table(name));
+                let reads = start_event(t0, &a, READ_THEN_UPDATE_SQL).with("inputs", table("1"));
+                return vec![(t0, reads), (t3, ends)];
             }
             WorkflowShape::Tasks => {
-                vec![
-                    task(starts(t0, &a, first), "a", "[]"),
-                    (t1, end(t1, &a)),
-                    task(starts(t2, &b, second), "b", "['a']"),
-                ]
+                let later = task(starts(t2, &b, second), "b", "['a']");
+                vec![task(starts(t0, &a, first), "a", "[]"), (t1, complete_event(t1, &a)), later]
             }
             WorkflowShape::Retried => {
                 let attempt = |(second, event): (u64, Value)| {
                     (second, event.with("job.name", "retried").task(name, "a", "[]"))
                 };
-                let events = [starts(t0, &a, first), starts(t1, &b, first), (t2, end(t2, &b))];
+                let events = [starts(t0, &a, first), starts(t1, &b, first), (t2, complete_event(t2, &b))];
                 let events = events.into_iter().chain(last(t3, &a)).map(attempt);
                 return [opens].into_iter().chain(events).chain([closes]).collect();
             }
             WorkflowShape::Wrapped => {
-                vec![
-                    task(starts(t0, &b, ""), "b", "[]"),
-                    within(starts(t0, &a, first), &b),
-                    (t1, end(t1, &a)),
-                ]
+                let wrapper = task(starts(t0, &b, ""), "b", "[]");
+                vec![wrapper, within(starts(t0, &a, first), &b), (t1, complete_event(t1, &a))]
             }
             WorkflowShape::Dbt | WorkflowShape::DbtAtEnd => {
-                let models = [start(t0, &a, first), start(t2, &b, second), end(t1, &a), end(t3, &b)];
+                let models = [
+                    start_event(t0, &a, first),
+                    start_event(t2, &b, second),
+                    complete_event(t1, &a),
+                    complete_event(t3, &b),
+                ];
                 let late = models.into_iter().map(|event| (t3, event.within(name)));
                 let opens = (if self.shape == WorkflowShape::Dbt { t0 } else { t3 }, opens.1);
                 let events = [opens].into_iter().chain(late).chain([closes]);
-                return events
-                    .map(|(at, it)| (at, it.with("job.facets.jobType.integration", "DBT")))
-                    .collect();
+                let as_dbt = |event: Value| event.with("job.facets.jobType.integration", "DBT");
+                return events.map(|(at, event)| (at, as_dbt(event))).collect();
             }
             WorkflowShape::DbtStatements => {
                 let statement = |second, run: &str, sql| {
-                    (second, event(second, "START", run).within(&b).with("job.facets.sql.query", sql))
+                    (second, run_event(second, "START", run).within(&b).with("job.facets.sql.query", sql))
                 };
                 let (one, other) = (format!("{name}.1"), format!("{name}.2"));
                 vec![
                     within(starts(t0, &b, ""), name),
                     statement(t0, &one, first),
-                    (t1, end(t1, &one)),
+                    (t1, complete_event(t1, &one)),
                     statement(t2, &other, second),
-                    (t2, end(t2, &other)),
+                    (t2, complete_event(t2, &other)),
                 ]
             }
         };
@@ -170,12 +177,12 @@ fn race_identities(hazards: &[Hazard]) -> BTreeSet<RaceIdentity> {
 }
 
 fn restart(replica: &LineagePipeline) -> LineagePipeline {
-    let state = (&replica.inbox, &replica.tracker, replica.tracker.history(), replica.inbox.seen());
+    let state = (&replica.inbox, &replica.tracker, replica.tracker.history(), replica.inbox.seen_events());
     let bytes = borsh::to_vec(&state).expect("it is in memory");
     let (inbox, tracker, history, seen) = borsh::from_slice(&bytes).expect("it is whole");
     let mut replica = LineagePipeline { inbox, tracker };
     replica.tracker.restore_history(history);
-    replica.inbox.restore_seen(seen);
+    replica.inbox.restore_seen_events(seen);
     replica.inbox.sync_with_tracker(&replica.tracker);
     replica
 }
@@ -221,22 +228,22 @@ proptest! {
             if window == restart_at {
                 replica = restart(&replica);
             }
-            let events = replica.inbox.take_before(at(close - 10));
+            let events = replica.inbox.take_before(time_at_second(close - 10));
             counted.extend(events.iter().cloned());
-            let measured = replica.tracker.advance(events, at(close - 10));
+            let measured = replica.tracker.advance(events, time_at_second(close - 10));
             replica.inbox.sync_with_tracker(&replica.tracker);
             // A window reports at most eight example hazards.
             prop_assume!(measured.witnesses.len() < 8);
             let (new, is_unknown) = (race_identities(&measured.witnesses), !unknown_dataset_names(&measured).is_empty());
             prop_assert!(!is_unknown || !is_within_limits, "unknown at {close} s");
             if !new.is_empty() && !is_unknown {
-                let so_far = examine_with_options(counted.clone(), RaceSearchOptions { least: Confidence::Observed, is_live: true });
+                let so_far = analyze_with_options(counted.clone(), RaceSearchOptions { least: Confidence::Observed, is_live: true });
                 prop_assert!(new.is_subset(&race_identities(&so_far.hazards)), "{new:?} is a false race at {close} s");
             }
             was_unknown |= is_unknown;
             live.extend(new);
         }
-        let offline = race_identities(&examine(decode_events(&sent), Confidence::Observed).hazards);
+        let offline = race_identities(&analyze_recording(decode_events(&sent), Confidence::Observed).hazards);
         prop_assert!(was_unknown || offline.is_subset(&live), "{:?} is missed", offline.difference(&live));
     }
 }

@@ -3,7 +3,7 @@
 use proptest::{collection::vec, prop_assert_eq, proptest};
 use serde_json::Value;
 
-use super::{Edit as _, analyze_events, end, event, hazard_summary};
+use super::{Edit as _, analyze_events, complete_event, hazard_summary, run_event};
 
 /// Parses a compact notation into steps one second apart. Run `a` acquires with `a+L`, releases with `a-L`,
 /// reads with `a?x`, writes with `a!x`, starts as a child of `b` with `a<b`, and ends with `a.`.
@@ -15,10 +15,10 @@ pub(super) fn parse_program_steps(text: &str) -> Vec<Value> {
             "-" => "release",
             "?" => "read",
             "!" => "write",
-            "<" => return event(second, "START", run).within(name),
-            _ => return end(second, run),
+            "<" => return run_event(second, "START", run).within(name),
+            _ => return complete_event(second, run),
         };
-        event(second, kind, run).with("resource", name)
+        run_event(second, kind, run).with("resource", name)
     };
     (0..).zip(text.split_whitespace()).map(step).collect()
 }

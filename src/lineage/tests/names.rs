@@ -2,26 +2,29 @@
 
 use serde_json::{Value, json};
 
-use super::{Edit as _, analyze_events, at, decode_events, end, event, hazard_summary};
+use super::{
+    Edit as _, analyze_events, complete_event, decode_events, hazard_summary, run_event, time_at_second,
+};
 use crate::{
-    Flaw, Gauge, LineageMeasurement, Tracker, Version, copy_gauges_to_spellings, names::canonicalize_name,
+    Flaw, Gauge, LineageMeasurement, RulesVersion, Tracker, copy_gauges_to_alternate_names,
+    names::canonicalize_name,
 };
 
 const TWO_WRITERS_HAZARD: &str = "observed two_writers";
 
 /// Builds a data set from a `NAMESPACE NAME` string.
-fn dataset(spelling: &str) -> Value {
+fn dataset_json(spelling: &str) -> Value {
     let (namespace, name) = spelling.split_once(' ').expect("it has both");
     json!({"namespace": namespace, "name": name})
 }
 
 fn dataset_with_symlink(path: &str, table: &str) -> Value {
-    dataset(path).with("facets.symlinks.identifiers", json!([dataset(table)]))
+    dataset_json(path).with("facets.symlinks.identifiers", json!([dataset_json(table)]))
 }
 
 fn overlapping_writers([one, other]: [Value; 2]) -> [Value; 4] {
-    let writes = |second, run, output| event(second, "START", run).with("outputs", json!([output]));
-    [writes(1, "a", one), writes(2, "b", other), end(5, "a"), end(6, "b")]
+    let writes = |second, run, output| run_event(second, "START", run).with("outputs", json!([output]));
+    [writes(1, "a", one), writes(2, "b", other), complete_event(5, "a"), complete_event(6, "b")]
 }
 
 #[test]
@@ -43,7 +46,11 @@ fn writes_to_different_spellings_of_one_data_set_race() {
         ["hdfs://nn wh/t", "hdfs://nn:8020 /wh/t"],
         ["file:// /wh/t", "file /wh/t"],
     ] {
-        assert_eq!(hazard_summary(&overlapping_writers(pair.map(dataset))), TWO_WRITERS_HAZARD, "{pair:?}");
+        assert_eq!(
+            hazard_summary(&overlapping_writers(pair.map(dataset_json))),
+            TWO_WRITERS_HAZARD,
+            "{pair:?}"
+        );
     }
     let table = "hive://meta wh.t";
     assert_eq!(
@@ -65,7 +72,7 @@ fn similar_data_set_names_are_reported() {
         (["s3://lake wh/t/day=1", "s3://lake wh/t/day=2"], 0),
         (["kafka://broker t", "kafka://broker t"], 0),
     ] {
-        let examined = analyze_events(&overlapping_writers(pair.map(dataset)));
+        let examined = analyze_events(&overlapping_writers(pair.map(dataset_json)));
         assert_eq!(
             (examined.hazards.len(), examined.flaws.count(Flaw::SimilarNames)),
             (0, similar),
@@ -79,13 +86,17 @@ fn paths_and_symlinks_neither_invent_nor_hide_a_race() {
     for ends in [["env=prod/orders", "env=prod/users"], ["env=prod", "env=dev"]] {
         let tables = ends
             .map(|end| dataset_with_symlink(&format!("s3://lake data/{end}"), &format!("hive://meta {end}")));
-        let mut events = overlapping_writers(ends.map(|end| dataset(&format!("hive://meta {end}")))).to_vec();
-        events.push(event(9, "COMPLETE", "reader").with("inputs", json!(tables)));
+        let mut events =
+            overlapping_writers(ends.map(|end| dataset_json(&format!("hive://meta {end}")))).to_vec();
+        events.push(run_event(9, "COMPLETE", "reader").with("inputs", json!(tables)));
         assert_eq!(hazard_summary(&events), "", "{ends:?}");
     }
     let path = "s3://lake data/env=prod";
     assert_eq!(
-        hazard_summary(&overlapping_writers([dataset_with_symlink(path, "hive://meta t"), dataset(path)])),
+        hazard_summary(&overlapping_writers([
+            dataset_with_symlink(path, "hive://meta t"),
+            dataset_json(path)
+        ])),
         TWO_WRITERS_HAZARD
     );
     assert_eq!(
@@ -101,14 +112,14 @@ fn paths_and_symlinks_neither_invent_nor_hide_a_race() {
     let days = [1, 2].map(|day| dataset_with_symlink(&format!("s3://lake t/day={day}"), "hive://meta t"));
     assert_eq!(hazard_summary(&overlapping_writers(days.clone())), "");
     assert_eq!(
-        hazard_summary(&overlapping_writers([table(), dataset("s3a://lake/warehouse wh.t")])),
+        hazard_summary(&overlapping_writers([table(), dataset_json("s3a://lake/warehouse wh.t")])),
         TWO_WRITERS_HAZARD
     );
-    let mut events = overlapping_writers(["s3://lake t/day=1", "s3://lake t"].map(dataset)).to_vec();
-    events.push(event(9, "COMPLETE", "reader").with("inputs", json!(days)));
+    let mut events = overlapping_writers(["s3://lake t/day=1", "s3://lake t"].map(dataset_json)).to_vec();
+    events.push(run_event(9, "COMPLETE", "reader").with("inputs", json!(days)));
     assert_eq!(hazard_summary(&events), TWO_WRITERS_HAZARD, "a linked read changes nothing");
-    let mut events = overlapping_writers(["s3://lake t/day=1", "s3://lake t/day=2"].map(dataset));
-    events[2]["outputs"] = json!([dataset("s3://lake t")]);
+    let mut events = overlapping_writers(["s3://lake t/day=1", "s3://lake t/day=2"].map(dataset_json));
+    events[2]["outputs"] = json!([dataset_json("s3://lake t")]);
     assert_eq!(hazard_summary(&events), TWO_WRITERS_HAZARD);
 }
 
@@ -120,7 +131,10 @@ fn data_set_names_are_unchanged_under_rules_2() {
         (["sqlserver://db", "[t]"], "[t] (sqlserver://db)"),
         (["bigquery", "`p:d.t`"], "p:d.t (bigquery)"),
     ] {
-        assert_eq!(canonicalize_name(spelling[0], spelling[1], Version::Two).dataset.to_string(), expected);
+        assert_eq!(
+            canonicalize_name(spelling[0], spelling[1], RulesVersion::Two).dataset.to_string(),
+            expected
+        );
     }
 }
 
@@ -144,8 +158,9 @@ fn every_kind_of_openlineage_subset_condition_can_show_that_rows_are_disjoint() 
         ([day("EQUAL", 5), both("OR", day("EQUAL", 1), day("GREATER_EQUAL_THAN", 5))], TWO_WRITERS_HAZARD),
         ([day("EQUAL", 5), day("UNKNOWN", 1)], TWO_WRITERS_HAZARD),
     ] {
-        let outputs =
-            pair.clone().map(|it| dataset("s3://lake t").with("outputFacets.subset.outputCondition", it));
+        let outputs = pair
+            .clone()
+            .map(|it| dataset_json("s3://lake t").with("outputFacets.subset.outputCondition", it));
         assert_eq!(hazard_summary(&overlapping_writers(outputs)), expected, "{pair:?}");
     }
 }
@@ -158,12 +173,12 @@ fn datasets_with_races(measured: &LineageMeasurement) -> Vec<String> {
 #[test]
 fn a_race_is_reported_under_every_alias_of_a_data_set_long_after_the_aliases_were_linked() {
     let (mut tracker, table) = (Tracker::default(), "hive://meta:9083 wh.t");
-    let read =
-        event(1, "COMPLETE", "spark").with("inputs", json!([dataset_with_symlink("s3://lake wh/t", table)]));
-    tracker.advance(decode_events(&[read]), at(10));
-    tracker.advance(Vec::new(), at(20_000));
-    let writes = |run| event(20_001, "START", run).with("outputs", json!([dataset(table)]));
-    let mut measured = tracker.advance(decode_events(&[writes("a"), writes("b")]), at(20_010));
+    let read = run_event(1, "COMPLETE", "spark")
+        .with("inputs", json!([dataset_with_symlink("s3://lake wh/t", table)]));
+    tracker.advance(decode_events(&[read]), time_at_second(10));
+    tracker.advance(Vec::new(), time_at_second(20_000));
+    let writes = |run| run_event(20_001, "START", run).with("outputs", json!([dataset_json(table)]));
+    let mut measured = tracker.advance(decode_events(&[writes("a"), writes("b")]), time_at_second(20_010));
     assert_eq!(datasets_with_races(&measured), [table, "s3://lake wh/t"]);
     let wanted = [
         (None, Some("WH.T")),
@@ -172,16 +187,16 @@ fn a_race_is_reported_under_every_alias_of_a_data_set_long_after_the_aliases_wer
         (Some("hive://other"), Some("wh.t")),
     ];
     tracker.advance(
-        decode_events(&[event(20_011, "COMPLETE", "a"), event(20_011, "COMPLETE", "b")]),
-        at(20_020),
+        decode_events(&[run_event(20_011, "COMPLETE", "a"), run_event(20_011, "COMPLETE", "b")]),
+        time_at_second(20_020),
     );
-    let read = event(20_021, "COMPLETE", "later")
+    let read = run_event(20_021, "COMPLETE", "later")
         .with("inputs", json!([dataset_with_symlink("gs://lake t", table)]));
     assert_eq!(
-        datasets_with_races(&tracker.advance(decode_events(&[read]), at(20_030))),
+        datasets_with_races(&tracker.advance(decode_events(&[read]), time_at_second(20_030))),
         [""; 0],
         "a new name repeats no race"
     );
-    copy_gauges_to_spellings(&mut measured.gauges, &wanted.into());
+    copy_gauges_to_alternate_names(&mut measured.gauges, &wanted.into());
     assert_eq!(datasets_with_races(&measured)[2..], ["hive://meta:9083 WH.T", "s3a://lake wh/t"]);
 }

@@ -3,14 +3,15 @@
 use serde_json::{Value, json};
 
 use super::{
-    APPEND, Edit as _, READ, READ_THEN_UPDATE, REBUILD, analyze_events, end, event, hazard_summary, start,
+    APPEND_SQL, Edit as _, READ_SQL, READ_THEN_UPDATE_SQL, REBUILD_SQL, analyze_events, complete_event,
+    hazard_summary, run_event, start_event,
 };
 
 const TWO_WRITERS_HAZARD: &str = "observed two_writers";
 const LOST_UPDATE_HAZARD: &str = "observed lost_update";
 
 fn overlapping_runs(a: &str, b: &str) -> [Value; 4] {
-    [start(0, "a", a), start(1, "b", b), end(5, "a"), end(6, "b")]
+    [start_event(0, "a", a), start_event(1, "b", b), complete_event(5, "a"), complete_event(6, "b")]
 }
 
 #[test]
@@ -18,34 +19,38 @@ fn the_sql_determines_whether_an_overlap_is_harmful() {
     let in_place = "UPDATE public.t SET n = n - %(count)s";
     let only_new = "INSERT INTO t SELECT * FROM u WHERE id NOT IN (SELECT id FROM v, \"t\")";
     let merge = "MERGE INTO t USING u ON t.id = u.id WHEN NOT MATCHED THEN INSERT VALUES (u.id)";
-    let locked = &format!("BEGIN; LOCK TABLE t; {READ_THEN_UPDATE}; COMMIT");
-    let unlocked = &format!("BEGIN; LOCK TABLE t; COMMIT; {READ_THEN_UPDATE}");
+    let locked = &format!("BEGIN; LOCK TABLE t; {READ_THEN_UPDATE_SQL}; COMMIT");
+    let unlocked = &format!("BEGIN; LOCK TABLE t; COMMIT; {READ_THEN_UPDATE_SQL}");
     let overwrite = |day| format!("INSERT OVERWRITE TABLE t PARTITION (day = '{day}') SELECT * FROM u");
     let rows: &[(&str, &str, &str)] = &[
-        (APPEND, APPEND, ""),
-        (APPEND, &format!("INSERT INTO t VALUES (0){}", ", (1)".repeat(5_000)), ""),
-        (APPEND, "WITH w AS (SELECT 1) INSERT INTO t SELECT * FROM w; SELECT count(*) FROM t; ANALYZE t", ""),
-        (APPEND, &format!("{APPEND}{}", " LEFT JOIN v ON (v.k = u.k) CROSS JOIN w".repeat(16)), ""),
+        (APPEND_SQL, APPEND_SQL, ""),
+        (APPEND_SQL, &format!("INSERT INTO t VALUES (0){}", ", (1)".repeat(5_000)), ""),
+        (
+            APPEND_SQL,
+            "WITH w AS (SELECT 1) INSERT INTO t SELECT * FROM w; SELECT count(*) FROM t; ANALYZE t",
+            "",
+        ),
+        (APPEND_SQL, &format!("{APPEND_SQL}{}", " LEFT JOIN v ON (v.k = u.k) CROSS JOIN w".repeat(16)), ""),
         (only_new, only_new, TWO_WRITERS_HAZARD),
-        (REBUILD, REBUILD, TWO_WRITERS_HAZARD),
-        (REBUILD, APPEND, TWO_WRITERS_HAZARD),
-        ("TRUNCATE t; COPY t FROM '/f'", APPEND, TWO_WRITERS_HAZARD),
+        (REBUILD_SQL, REBUILD_SQL, TWO_WRITERS_HAZARD),
+        (REBUILD_SQL, APPEND_SQL, TWO_WRITERS_HAZARD),
+        ("TRUNCATE t; COPY t FROM '/f'", APPEND_SQL, TWO_WRITERS_HAZARD),
         (&overwrite("mon"), &overwrite("tue"), ""),
         (&overwrite("mon"), &overwrite("mon"), TWO_WRITERS_HAZARD),
         (&overwrite("mon"), "INSERT INTO t (n, day) VALUES (1, 'tue')", ""),
         (&overwrite("mon"), "SELECT * FROM t WHERE day = 'tue'", ""),
         (&overwrite("mon"), "UPDATE t SET day = 'mon' WHERE day = 'tue'", TWO_WRITERS_HAZARD),
-        (READ_THEN_UPDATE, READ_THEN_UPDATE, LOST_UPDATE_HAZARD),
-        (READ_THEN_UPDATE, in_place, LOST_UPDATE_HAZARD),
+        (READ_THEN_UPDATE_SQL, READ_THEN_UPDATE_SQL, LOST_UPDATE_HAZARD),
+        (READ_THEN_UPDATE_SQL, in_place, LOST_UPDATE_HAZARD),
         (merge, merge, LOST_UPDATE_HAZARD),
         (in_place, in_place, "possible two_writers"),
         (locked, locked, ""),
-        (locked, READ_THEN_UPDATE, LOST_UPDATE_HAZARD),
+        (locked, READ_THEN_UPDATE_SQL, LOST_UPDATE_HAZARD),
         (unlocked, unlocked, LOST_UPDATE_HAZARD),
-        (REBUILD, READ, "observed read_while_written"),
-        (&format!("BEGIN; {REBUILD}; COMMIT"), READ, "possible read_while_written"),
-        (APPEND, READ, "possible read_while_written"),
-        (READ, READ, ""),
+        (REBUILD_SQL, READ_SQL, "observed read_while_written"),
+        (&format!("BEGIN; {REBUILD_SQL}; COMMIT"), READ_SQL, "possible read_while_written"),
+        (APPEND_SQL, READ_SQL, "possible read_while_written"),
+        (READ_SQL, READ_SQL, ""),
     ];
     for (a, b, expected) in rows {
         assert_eq!(
@@ -56,10 +61,10 @@ fn the_sql_determines_whether_an_overlap_is_harmful() {
     }
     assert_eq!(
         hazard_summary(&[
-            start(0, "a", READ_THEN_UPDATE),
-            end(5, "a"),
-            start(5, "b", READ_THEN_UPDATE),
-            end(9, "b")
+            start_event(0, "a", READ_THEN_UPDATE_SQL),
+            complete_event(5, "a"),
+            start_event(5, "b", READ_THEN_UPDATE_SQL),
+            complete_event(9, "b")
         ]),
         ""
     );
@@ -69,7 +74,7 @@ fn the_sql_determines_whether_an_overlap_is_harmful() {
 fn a_task_without_autocommit_is_one_transaction() {
     let reload = "TRUNCATE t; INSERT INTO t SELECT * FROM u";
     for (sql, autocommit, expected) in
-        [(reload, true, TWO_WRITERS_HAZARD), (reload, false, ""), (REBUILD, false, TWO_WRITERS_HAZARD)]
+        [(reload, true, TWO_WRITERS_HAZARD), (reload, false, ""), (REBUILD_SQL, false, TWO_WRITERS_HAZARD)]
     {
         let events = overlapping_runs(sql, sql)
             .map(|event| event.with("run.facets.airflow.task.autocommit", autocommit));
@@ -106,7 +111,7 @@ fn writes_that_replace_rows_race_unless_their_rows_are_certainly_disjoint() {
         ("land = 'DE'", "land = 'de'", TWO_WRITERS_HAZARD),
     ];
     for (a, b, expected) in rows {
-        let [one, other] = [a, b].map(|rows| format!("DELETE FROM t WHERE {rows}; {APPEND}"));
+        let [one, other] = [a, b].map(|rows| format!("DELETE FROM t WHERE {rows}; {APPEND_SQL}"));
         assert_eq!(hazard_summary(&overlapping_runs(&one, &other)), expected, "{a} beside {b}");
     }
     let partition = |event: Value, day| {
@@ -134,7 +139,7 @@ fn a_hazard_notes_unparsable_sql_and_never_quotes_it() {
 
 #[test]
 fn runs_ordered_by_the_task_graph_never_race() {
-    let [a, b, a_end, b_end] = overlapping_runs(REBUILD, REBUILD);
+    let [a, b, a_end, b_end] = overlapping_runs(REBUILD_SQL, REBUILD_SQL);
     let (a, b) = (a.task("w", "a", "[]"), || b.clone());
     let after = |dependency| b().with("run.facets.jobDependencies.upstream", json!([dependency]));
     let rows = [
@@ -155,7 +160,7 @@ fn runs_ordered_by_the_task_graph_never_race() {
         ),
     ];
     for (b, expected) in rows {
-        let middle = event(1, "START", "middle").task("w", "middle", "['a']");
+        let middle = run_event(1, "START", "middle").task("w", "middle", "['a']");
         assert_eq!(
             hazard_summary(&[a.clone(), middle, b.clone(), a_end.clone(), b_end.clone()]),
             expected,
@@ -168,17 +173,18 @@ fn runs_ordered_by_the_task_graph_never_race() {
 fn a_change_that_spans_two_tasks_races_though_no_tasks_overlap() {
     let workflow = |name: &str, second, [first, then]: [&str; 2]| {
         let [one, two] = [1, 2].map(|task| format!("{name}{task}"));
-        let (first, then) = (start(second, &one, first), start(second + 10, &two, then));
+        let (first, then) = (start_event(second, &one, first), start_event(second + 10, &two, then));
         [
             first.task(name, "one", "[]"),
-            end(second + 1, &one),
+            complete_event(second + 1, &one),
             then.task(name, "two", "['one']"),
-            end(second + 11, &two),
+            complete_event(second + 11, &two),
         ]
     };
-    for (tasks, expected) in
-        [([READ, "UPDATE t SET n = 99"], LOST_UPDATE_HAZARD), (["DELETE FROM t", APPEND], TWO_WRITERS_HAZARD)]
-    {
+    for (tasks, expected) in [
+        ([READ_SQL, "UPDATE t SET n = 99"], LOST_UPDATE_HAZARD),
+        (["DELETE FROM t", APPEND_SQL], TWO_WRITERS_HAZARD),
+    ] {
         assert!(
             hazard_summary(&[workflow("a", 0, tasks), workflow("b", 2, tasks)].concat())
                 .matches(expected)
@@ -194,8 +200,8 @@ fn two_writes_from_one_version_are_a_proven_lost_update() {
     let table = |version: u8| json!([{"namespace": "file", "name": "/delta/t", "facets": {"version": {"datasetVersion": version}}}]);
     let run = |name, second, from, ending, to| {
         [
-            event(second, "START", name).with("inputs", table(from)),
-            event(second + 5, ending, name).with("outputs", table(to)),
+            run_event(second, "START", name).with("inputs", table(from)),
+            run_event(second + 5, ending, name).with("outputs", table(to)),
         ]
     };
     let rows = [

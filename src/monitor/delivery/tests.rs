@@ -8,7 +8,7 @@ use quorate_types::{Millis, Quantity};
 type TestRelayedSources = super::RelayedSources<&'static str>;
 type TestDeliveryTracker = super::DeliveryTracker<&'static str>;
 
-fn at(second: u64) -> UnixMillis {
+fn time_at_second(second: u64) -> UnixMillis {
     UnixMillis::ZERO.plus(Millis::from_secs(second))
 }
 
@@ -24,7 +24,7 @@ fn send_point(carried: &mut TestRelayedSources, sender: &'static str, second: u6
     let (start, time, measure) = (UnixNanos::ZERO, UnixNanos::new(5), SampleValue::Level(Quantity::ONE));
     let mut batch = Batch::default();
     batch.push(&key, MetricSample { kind: MetricKind::Gauge, start, time, measure });
-    carried.record_batch(&batch, &sender, at(second));
+    carried.record_batch(&batch, &sender, time_at_second(second));
 }
 
 /// Returns, for each named source, the period for which a relay's heartbeat confirms delivery, in seconds
@@ -37,14 +37,15 @@ fn confirmed_periods<const N: usize>(
     names: [&str; N],
 ) -> [(u64, u64); N] {
     let progress = senders.map(|(sender, next, lost)| SenderProgress { sender, next, lost }).into();
-    let heartbeat = delivery.heartbeat("a", at(second), durable, progress, carried);
+    let heartbeat = delivery.build_heartbeat("a", time_at_second(second), durable, progress, carried);
     let of = |name: &str| heartbeat.sources.get(name).map_or(heartbeat.delivered, |source| source.delivered);
     names.map(of).map(|DeliveryConfirmation { since_ms, until_ms }| (since_ms / 1_000, until_ms / 1_000))
 }
 
 #[test]
 fn delivery_is_confirmed_up_to_a_time_once_the_replica_has_answered_every_earlier_request() {
-    let (mut delivery, mut carried) = (TestDeliveryTracker::new(at(100)), TestRelayedSources::default());
+    let (mut delivery, mut carried) =
+        (TestDeliveryTracker::new(time_at_second(100)), TestRelayedSources::default());
     let names = ["quick", "slow"];
     names.into_iter().for_each(|name| send_point(&mut carried, name, 101));
     let mut confirmed = |moment, next: [u64; 2], lost| {
@@ -74,21 +75,23 @@ fn delivery_is_confirmed_up_to_a_time_once_the_replica_has_answered_every_earlie
 
 #[test]
 fn a_lost_request_restarts_the_confirmed_delivery_period_of_each_source_it_may_contain() {
-    let (mut delivery, mut carried) = (TestDeliveryTracker::new(at(100)), TestRelayedSources::default());
+    let (mut delivery, mut carried) =
+        (TestDeliveryTracker::new(time_at_second(100)), TestRelayedSources::default());
     let names = ["quiet", "loud"];
     names.into_iter().for_each(|name| send_point(&mut carried, name, 101));
     let senders = names.map(|name| (name, 6, 0));
-    carried.record_loss_for_sender(Some(&"loud"), at(108));
+    carried.record_loss_for_sender(Some(&"loud"), time_at_second(108));
     assert_eq!(confirmed_periods(&mut delivery, &mut carried, (110, 5), senders, names), [(10, 0), (2, 0)]);
-    carried.record_loss_for_sender(None, at(111));
+    carried.record_loss_for_sender(None, time_at_second(111));
     assert_eq!(confirmed_periods(&mut delivery, &mut carried, (112, 5), senders, names), [(1, 0), (1, 0)]);
-    carried.record_loss_for_sources(&SourceId::new("quiet").into_iter().collect(), None, at(114));
+    carried.record_loss_for_sources(&SourceId::new("quiet").into_iter().collect(), None, time_at_second(114));
     assert_eq!(confirmed_periods(&mut delivery, &mut carried, (115, 5), senders, names), [(1, 0), (4, 0)]);
 }
 
 #[test]
 fn bodies_queued_before_a_restart_delay_confirmation_of_unlisted_sources() {
-    let (mut delivery, mut carried) = (TestDeliveryTracker::new(at(100)), TestRelayedSources::default());
+    let (mut delivery, mut carried) =
+        (TestDeliveryTracker::new(time_at_second(100)), TestRelayedSources::default());
     send_point(&mut carried, "new", 105);
     let mut confirmed = |second, next| {
         confirmed_periods(
@@ -105,12 +108,16 @@ fn bodies_queued_before_a_restart_delay_confirmation_of_unlisted_sources() {
 
 #[test]
 fn a_relay_confirms_delivery_only_as_far_as_it_has_read_its_kafka_topic() {
-    let (mut delivery, mut carried) = (TestDeliveryTracker::new(at(0)), TestRelayedSources::default());
+    let (mut delivery, mut carried) =
+        (TestDeliveryTracker::new(time_at_second(0)), TestRelayedSources::default());
     for (read, now, behind_ms) in [(4, 5, 1_000), (4, 60, 56_000), (61, 61, 0)] {
-        carried.record_topic_position(at(read));
+        carried.record_topic_position(time_at_second(read));
         delivery.copy_topic_position(&carried);
         assert_eq!(
-            delivery.heartbeat("a", at(now), 0, Vec::new(), &mut carried).delivered.until_ms,
+            delivery
+                .build_heartbeat("a", time_at_second(now), 0, Vec::new(), &mut carried)
+                .delivered
+                .until_ms,
             behind_ms
         );
     }
@@ -118,7 +125,8 @@ fn a_relay_confirms_delivery_only_as_far_as_it_has_read_its_kafka_topic() {
 
 #[test]
 fn a_suspended_relay_confirms_nothing_from_before_it_resumed() {
-    let (mut delivery, mut carried) = (TestDeliveryTracker::new(at(100)), TestRelayedSources::default());
+    let (mut delivery, mut carried) =
+        (TestDeliveryTracker::new(time_at_second(100)), TestRelayedSources::default());
     send_point(&mut carried, "engine", 101);
     let mut confirmed =
         |second| confirmed_periods(&mut delivery, &mut carried, (second, 5), [("engine", 6, 0)], ["engine"]);

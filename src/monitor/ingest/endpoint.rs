@@ -31,18 +31,21 @@ use std::{
 use self::{
     decoding::{DecodeFailure, DecoderPool, EncodedBody},
     reading::BodyReadError,
-    response::{IngestProgress, OVERLOADED, overloaded, refusal, status_of, success},
+    response::{
+        IngestProgress, OVERLOADED_MESSAGE, error_response, http_status_for_error, overloaded_response,
+        success_response,
+    },
 };
 use crate::{
     body::{DecodeError, MAX_BODY_BYTES},
     form::{BodyFormat, IngestProtocol},
     lineage::{self, EventsOutcome},
-    origins::{LossGuard, client_of},
-    otlp::DROPPED_PATHS,
+    origins::{LossGuard, identify_client},
+    otlp::TRACE_AND_LOG_PATHS,
     permits::PermitPool,
     relays::{
-        FORGET_PATH, ForgetRelay, ForgetRelayResponse, HEARTBEATS_PATH, Heartbeat, HeartbeatAnswer,
-        MAX_RELAY_BYTES,
+        FORGET_RELAY_PATH, ForgetRelay, ForgetRelayResponse, HEARTBEATS_PATH, Heartbeat, HeartbeatAnswer,
+        MAX_RELAY_ID_BYTES,
     },
     task::{LogThrottle, MonitorHandle},
 };
@@ -51,13 +54,13 @@ use quorate_types::{Millis, SourceId};
 
 pub use crate::permits::AllowedSources;
 
-pub use self::{decoding::QUICK_BYTES, reading::BODY_TIMEOUT};
+pub use self::{decoding::MAX_SMALL_BODY_BYTES, reading::BODY_TIMEOUT};
 
 const LOG_TARGET: &str = "quorate::monitor::door";
 
 /// The maximum bytes of undecoded bodies that one tenant (the clients whose tokens permit the same sources)
 /// may hold in memory: 16 bodies of the maximum size.
-pub const MAX_BODIES_BYTES: usize = 16 * MAX_BODY_BYTES;
+pub const MAX_TENANT_BODY_BYTES: usize = 16 * MAX_BODY_BYTES;
 
 /// How long a response waits for the monitor to report which points it rejected. After this timeout the
 /// request is reported as accepted, and later rejections appear only in the metrics and the log.
@@ -85,19 +88,19 @@ impl EndpointCounters {
 
     /// Returns the number of trace and log requests, which are dropped without being decoded.
     #[must_use]
-    pub fn dropped(&self) -> u64 {
+    pub fn dropped_requests(&self) -> u64 {
         self.dropped.load(Relaxed)
     }
 
     /// Returns the number of requests rejected as malformed or too large.
     #[must_use]
-    pub fn refused(&self) -> u64 {
+    pub fn refused_requests(&self) -> u64 {
         self.refused.load(Relaxed)
     }
 
     /// Returns the number of requests rejected because of overload.
     #[must_use]
-    pub fn overloaded(&self) -> u64 {
+    pub fn overload_rejections(&self) -> u64 {
         self.overloaded.load(Relaxed)
     }
 }
@@ -133,7 +136,7 @@ fn build_router(endpoint: IngestEndpoint) -> Router {
                                headers: HeaderMap,
                                by: Extensions,
                                body: Body| {
-            let client = client_of(&headers, &by);
+            let client = identify_client(&headers, &by);
             let refused = LossGuard::new(|| endpoint.record_refused_request(protocol, &client, by.get()));
             let mut answer = endpoint.handle_request(protocol, &headers, &by, &client, body).await;
             match &mut answer {
@@ -142,7 +145,7 @@ fn build_router(endpoint: IngestEndpoint) -> Router {
                 }
                 IngestResponse::Refused { why, .. } => {
                     if endpoint.is_lineage_event_loss(protocol, &client, by.get()) {
-                        lineage::explain_unreadable(why);
+                        lineage::append_data_loss_warning(why);
                     }
                     drop(refused);
                 }
@@ -152,16 +155,16 @@ fn build_router(endpoint: IngestEndpoint) -> Router {
         };
         routes = protocol.paths().iter().fold(routes, |all, path| all.route(path, post(take)));
     }
-    let all = DROPPED_PATHS.iter().fold(routes, |all, path| all.route(path, post(drop_traces_or_logs)));
+    let all = TRACE_AND_LOG_PATHS.iter().fold(routes, |all, path| all.route(path, post(drop_traces_or_logs)));
     all.route(HEARTBEATS_PATH, post(handle_heartbeat))
-        .route(FORGET_PATH, post(handle_forget_relay))
+        .route(FORGET_RELAY_PATH, post(handle_forget_relay))
         .with_state(endpoint)
 }
 
 /// Handles a relay's heartbeat, which confirms what the relay has delivered. It does not wait for the monitor
 /// task, because all requests that were acknowledged earlier are already in that task's queue.
 async fn handle_heartbeat(State(endpoint): State<IngestEndpoint>, by: Extensions, body: Body) -> Response {
-    let refused = |status, why: &str| refusal(Some(BodyFormat::Samples), status, why);
+    let refused = |status, why: &str| error_response(Some(BodyFormat::Samples), status, why);
     let (body, _capacity) = match reading::read(body, Some(&endpoint.body_memory.quota_for(by.get()))).await {
         Ok(read) => read,
         Err(unread) => {
@@ -169,18 +172,18 @@ async fn handle_heartbeat(State(endpoint): State<IngestEndpoint>, by: Extensions
             return refused(status, &why);
         }
     };
-    if body.len() > QUICK_BYTES {
-        let why = format!("a heartbeat must be at most {QUICK_BYTES} bytes");
+    if body.len() > MAX_SMALL_BODY_BYTES {
+        let why = format!("a heartbeat must be at most {MAX_SMALL_BODY_BYTES} bytes");
         return refused(StatusCode::PAYLOAD_TOO_LARGE, &why);
     }
     match serde_json::from_slice::<Heartbeat>(&body) {
-        Ok(heartbeat) if !(1..=MAX_RELAY_BYTES).contains(&heartbeat.relay.len()) => refused(
+        Ok(heartbeat) if !(1..=MAX_RELAY_ID_BYTES).contains(&heartbeat.relay.len()) => refused(
             StatusCode::BAD_REQUEST,
-            &format!("a relay's name must be 1 to {MAX_RELAY_BYTES} bytes long"),
+            &format!("a relay's name must be 1 to {MAX_RELAY_ID_BYTES} bytes long"),
         ),
         Ok(heartbeat) => {
             let again_in_ms = endpoint.monitor.record_heartbeat(&heartbeat, by.get()).as_millis();
-            let mut over_quota = endpoint.monitor.counters().over_quota().as_ref().clone();
+            let mut over_quota = endpoint.monitor.counters().sources_over_quota().as_ref().clone();
             let may_know =
                 |source: &SourceId| by.get().is_none_or(|AllowedSources(own)| own.contains(source));
             over_quota.retain(|source, _| heartbeat.sources.contains_key(source) && may_know(source));
@@ -201,7 +204,7 @@ async fn handle_forget_relay(
 ) -> Response {
     let relay = match serde_json::from_slice(&body) {
         Ok(ForgetRelay { relay }) if relay.is_empty() => {
-            return refusal(
+            return error_response(
                 Some(BodyFormat::Samples),
                 StatusCode::BAD_REQUEST,
                 "the relay's identifier is empty",
@@ -209,7 +212,7 @@ async fn handle_forget_relay(
         }
         Ok(ForgetRelay { relay }) => relay,
         Err(error) => {
-            return refusal(
+            return error_response(
                 Some(BodyFormat::Samples),
                 StatusCode::BAD_REQUEST,
                 &format!("the body does not name a relay: {error}"),
@@ -217,7 +220,8 @@ async fn handle_forget_relay(
         }
     };
     let permitted = by.get().map(|AllowedSources(sources)| &**sources);
-    let sources = endpoint.monitor.origins.with(|origins| origins.forget_relay(&relay, permitted));
+    let sources =
+        endpoint.monitor.origins.with_locked_origins(|origins| origins.forget_relay(&relay, permitted));
     if !sources.is_empty() {
         tracing::info!(target: LOG_TARGET, ?relay, sources = sources.len(), "forgot a relay as requested; this replica no longer waits for its telemetry");
     }
@@ -236,9 +240,9 @@ async fn drop_traces_or_logs(
 /// Drains a trace or log request and responds. Read errors are ignored, because the body is dropped anyway.
 pub async fn drain_and_acknowledge(headers: &HeaderMap, body: Body) -> Response {
     reading::drain(body).await;
-    match IngestProtocol::Otlp.form(content_type(headers)) {
-        Ok(form) => success(form, &IngestProgress::Queued(IngestOutcome::default())),
-        Err(error) => refusal(None, status_of(&error), &error.to_string()),
+    match IngestProtocol::Otlp.body_format(content_type(headers)) {
+        Ok(form) => success_response(form, &IngestProgress::Queued(IngestOutcome::default())),
+        Err(error) => error_response(None, http_status_for_error(&error), &error.to_string()),
     }
 }
 
@@ -249,7 +253,7 @@ pub fn read_error_response(unread: &BodyReadError) -> (StatusCode, String) {
             let error = DecodeError::TooLarge { most: MAX_BODY_BYTES, decompressed: false };
             (StatusCode::PAYLOAD_TOO_LARGE, error.to_string())
         }
-        BodyReadError::BudgetExhausted => (StatusCode::SERVICE_UNAVAILABLE, OVERLOADED.to_owned()),
+        BodyReadError::BudgetExhausted => (StatusCode::SERVICE_UNAVAILABLE, OVERLOADED_MESSAGE.to_owned()),
         BodyReadError::Broken(why) => (StatusCode::BAD_REQUEST, format!("the body cannot be read: {why}")),
         BodyReadError::TooSlow => {
             let seconds = BODY_TIMEOUT.as_secs();
@@ -265,7 +269,7 @@ impl AllowedSources {
     /// # Errors
     /// Returns the HTTP status and error message for the client.
     #[doc(hidden)]
-    pub fn check(extensions: &Extensions, batch: &Batch) -> Result<(), (StatusCode, String)> {
+    pub fn check_sources_allowed(extensions: &Extensions, batch: &Batch) -> Result<(), (StatusCode, String)> {
         let Some(Self(sources)) = extensions.get() else { return Ok(()) };
         let Some(other) = batch.first_source_not_in(sources) else { return Ok(()) };
         let known: Vec<&str> = sources.iter().map(SourceId::as_str).collect();
@@ -290,7 +294,7 @@ impl IngestEndpoint {
     fn new(monitor: MonitorHandle, result_timeout: Duration) -> Self {
         Self {
             result_timeout,
-            body_memory: reading::memory_budget(MAX_BODIES_BYTES),
+            body_memory: reading::memory_budget(MAX_TENANT_BODY_BYTES),
             decoding: DecoderPool::new(monitor.rules()),
             monitor,
             counters: Arc::default(),
@@ -308,13 +312,13 @@ impl IngestEndpoint {
         body: Body,
     ) -> IngestResponse {
         let encoding = content_encoding(headers);
-        let form = protocol.form(content_type(headers));
+        let form = protocol.body_format(content_type(headers));
         let refused = |status, why| IngestResponse::Refused { form: form.clone().ok(), status, why };
         let tenant = by.get();
         let read = reading::read(body, Some(&self.body_memory.quota_for(tenant))).await;
         let form = match &form {
             Ok(form) => *form,
-            Err(error) => return refused(status_of(error), error.to_string()),
+            Err(error) => return refused(http_status_for_error(error), error.to_string()),
         };
         let (body, capacity) = match read {
             Ok(read) => read,
@@ -330,12 +334,14 @@ impl IngestEndpoint {
         };
         let content_encoding = encoding.map(str::to_owned);
         let encoded = EncodedBody { body, form, content_encoding, reservation: capacity.map(Arc::new) };
-        let batch = match self.decoding.decode_with(encoded, tenant, self.monitor.type_hints()).await {
+        let batch = match self.decoding.decode_with_hints(encoded, tenant, self.monitor.type_hints()).await {
             Ok(batch) => batch,
             Err(DecodeFailure::Overloaded) => return self.reject_overloaded(form, client, tenant),
-            Err(DecodeFailure::Refused(error)) => return refused(status_of(&error), error.to_string()),
+            Err(DecodeFailure::Refused(error)) => {
+                return refused(http_status_for_error(&error), error.to_string());
+            }
         };
-        if let Err((status, why)) = AllowedSources::check(by, &batch) {
+        if let Err((status, why)) = AllowedSources::check_sources_allowed(by, &batch) {
             return refused(status, why);
         }
         self.monitor.record_request(client, tenant, &batch);
@@ -345,9 +351,9 @@ impl IngestEndpoint {
         if batch.has_unattributed_loss() {
             self.monitor.record_unread_request(client, tenant, LossCause::InvalidPoint, self.monitor.now());
         }
-        let as_decoded = IngestOutcome::as_decoded(&batch);
-        let over_quota = batch.over_quota(&self.monitor.counters().over_quota());
-        let Ok(counted) = self.monitor.queue(batch, tenant) else {
+        let as_decoded = IngestOutcome::from_decoded_batch(&batch);
+        let over_quota = batch.filter_quota_losses(&self.monitor.counters().sources_over_quota());
+        let Ok(counted) = self.monitor.enqueue_batch(batch, tenant) else {
             return IngestResponse::Overloaded(form);
         };
         match tokio::time::timeout(self.result_timeout, counted).await {
@@ -389,7 +395,7 @@ impl IngestEndpoint {
             // Only rejections remain in the batch, for the monitor's counters. Their placeholder events mark
             // the affected data sets as incomplete, instead of the whole source.
             batch.ignore_losses();
-            drop(self.monitor.queue(batch, tenant));
+            drop(self.monitor.enqueue_batch(batch, tenant));
         }
         IngestResponse::Events(outcome)
     }
@@ -480,10 +486,10 @@ impl IngestEndpoint {
 impl IntoResponse for IngestResponse {
     fn into_response(self) -> Response {
         match self {
-            Self::Accepted(form, reported) => success(form, &reported),
+            Self::Accepted(form, reported) => success_response(form, &reported),
             Self::Events(outcome) => response::events_response(&outcome, None),
-            Self::Refused { form, status, why } => refusal(form, status, &why),
-            Self::Overloaded(form) => overloaded(form),
+            Self::Refused { form, status, why } => error_response(form, status, &why),
+            Self::Overloaded(form) => overloaded_response(form),
         }
     }
 }
@@ -503,8 +509,31 @@ pub fn content_encoding(headers: &HeaderMap) -> Option<&str> {
 #[doc(hidden)]
 impl EndpointCounters {
     #[must_use]
+    pub fn dropped(&self) -> u64 {
+        self.dropped_requests()
+    }
+
+    #[must_use]
+    pub fn refused(&self) -> u64 {
+        self.refused_requests()
+    }
+
+    #[must_use]
+    pub fn overloaded(&self) -> u64 {
+        self.overload_rejections()
+    }
+
+    #[must_use]
     pub fn taken(&self) -> u64 {
         self.accepted_requests()
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl AllowedSources {
+    pub fn check(extensions: &Extensions, batch: &Batch) -> Result<(), (StatusCode, String)> {
+        Self::check_sources_allowed(extensions, batch)
     }
 }
 

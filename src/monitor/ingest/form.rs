@@ -47,9 +47,9 @@ impl IngestProtocol {
     ///
     /// # Errors
     /// Returns [`DecodeError::UnsupportedType`] if the protocol does not support the content type.
-    pub fn form(self, content_type: Option<&str>) -> Result<BodyFormat, DecodeError> {
+    pub fn body_format(self, content_type: Option<&str>) -> Result<BodyFormat, DecodeError> {
         match self {
-            Self::Otlp => OtlpFormat::of_content_type(content_type).map(BodyFormat::Otlp),
+            Self::Otlp => OtlpFormat::from_content_type(content_type).map(BodyFormat::Otlp),
             Self::RemoteWrite => {
                 remote_write::check_content_type(content_type).map(|()| BodyFormat::RemoteWrite)
             }
@@ -121,10 +121,18 @@ impl BodyFormat {
         most: usize,
     ) -> Result<Batch, DecodeError> {
         match self {
-            Self::Otlp(format) => otlp::decode_within(body, format, content_encoding, most),
+            Self::Otlp(format) => otlp::decode_with_limit(body, format, content_encoding, most),
             Self::RemoteWrite => remote_write::decode(body, content_encoding, most, context),
             Self::Samples => plain_json::decode(body, content_encoding, most),
             Self::Lineage => lineage::decode(body, content_encoding, most, context.rules),
         }
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl IngestProtocol {
+    pub fn form(self, content_type: Option<&str>) -> Result<BodyFormat, DecodeError> {
+        self.body_format(content_type)
     }
 }

@@ -25,8 +25,8 @@ use quorate_documents::{
     rules::Rules,
 };
 use quorate_lineage::{
-    BadEvent, EventInbox, EventTimeError, Flaws, Gauge, LAG, LineageEvent, LossSummary, Rejection,
-    RejectionCause, Tracker, UNKNOWN_METRIC, Version, copy_gauges_to_spellings,
+    BadEvent, EventInbox, EventTimeError, Flaws, Gauge, LineageEvent, LossSummary, PROCESSING_DELAY,
+    Rejection, RejectionCause, RulesVersion, Tracker, UNKNOWN_METRIC, copy_gauges_to_alternate_names,
 };
 use quorate_monitor::{
     Batch, IngestOutcome, LINEAGE_SOURCE, MetricKind, MetricSample, Monitor, RefusalReason, SampleValue,
@@ -42,12 +42,12 @@ const MAGIC: &[u8] = b"quorate lineage 1\n";
 /// Returns the source ID under which all gauges about lineage hazards are reported.
 #[must_use]
 #[expect(clippy::missing_panics_doc, reason = "the name is a valid constant")]
-pub fn source() -> SourceId {
+pub fn lineage_source_id() -> SourceId {
     SourceId::new(LINEAGE_SOURCE).expect("it is a valid name")
 }
 
-const fn lineage_rules_version(rules: Rules) -> Version {
-    if rules.joins_lineage_names_and_runs() { Version::Three } else { Version::Two }
+const fn lineage_rules_version(rules: Rules) -> RulesVersion {
+    if rules.joins_lineage_names_and_runs() { RulesVersion::Three } else { RulesVersion::Two }
 }
 
 /// Decodes the lineage events in a body that is at most `most` bytes after decompression.
@@ -57,8 +57,8 @@ pub(crate) fn decode(
     most: usize,
     rules: Rules,
 ) -> Result<Batch, DecodeError> {
-    let plain = decompress(body, Encoding::of_header(content_encoding)?, most)?;
-    let events = quorate_lineage::decode_by(&plain, lineage_rules_version(rules))
+    let plain = decompress(body, Encoding::from_header(content_encoding)?, most)?;
+    let events = quorate_lineage::decode_with_version(&plain, lineage_rules_version(rules))
         .map_err(|error| malformed_body_error(&error))?;
     let mut batch = Batch::default();
     if let [Err(rejection)] = &events[..] {
@@ -75,7 +75,7 @@ pub(crate) fn decode(
                     RejectionCause::Invalid(BadEvent::List(_)) => RefusalReason::IdentityTooLarge,
                     RejectionCause::TooMuchSql => RefusalReason::TooManyPoints,
                 };
-                batch.refuse(Some(&source()), reason, 1, || format!("event {number}: {cause}"));
+                batch.refuse(Some(&lineage_source_id()), reason, 1, || format!("event {number}: {cause}"));
                 batch.events.extend(placeholder.map(|event| *event));
             }
         }
@@ -87,14 +87,15 @@ pub(crate) fn decode(
 /// by a client that is allowed to post them.
 #[must_use]
 pub fn may_hold_events(protocol: IngestProtocol, client: Option<&AllowedSources>) -> bool {
-    protocol == IngestProtocol::Lineage && client.is_none_or(|AllowedSources(own)| own.contains(&source()))
+    protocol == IngestProtocol::Lineage
+        && client.is_none_or(|AllowedSources(own)| own.contains(&lineage_source_id()))
 }
 
 /// Extends `why`, the error message for an unreadable request, with a warning that hazards may have been
 /// missed on any data set.
-pub fn explain_unreadable(why: &mut String) {
+pub fn append_data_loss_warning(why: &mut String) {
     let mut losses = LossSummary::default();
-    losses.add(&LineageEvent::gap());
+    losses.add(&LineageEvent::unreadable_request_placeholder());
     *why = format!("{why}; {losses}");
 }
 
@@ -116,19 +117,19 @@ pub struct EventsOutcome {
 impl EventsOutcome {
     /// Returns the outcome after decoding, before the event times are checked.
     #[must_use]
-    pub fn as_decoded(batch: &Batch) -> Self {
+    pub fn from_decoded_batch(batch: &Batch) -> Self {
         let mut losses = LossSummary::default();
         batch.events.iter().filter(|event| event.is_placeholder()).for_each(|event| losses.add(event));
         let invalid = batch.invalid_event.as_ref().map(malformed_body_error);
-        Self { ingested: IngestOutcome::as_decoded(batch), invalid, losses }
+        Self { ingested: IngestOutcome::from_decoded_batch(batch), invalid, losses }
     }
 }
 
 /// A replica's lineage state: pending events and their analysis. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub struct Lineage {
+pub struct SharedLineageState {
     arrivals: Arc<Mutex<IncomingEvents>>,
-    analysis: Arc<Mutex<Analysis>>,
+    analysis: Arc<Mutex<AnalysisState>>,
 }
 
 #[derive(Debug, Default, BorshSerialize, BorshDeserialize)]
@@ -140,7 +141,7 @@ struct IncomingEvents {
 }
 
 #[derive(Debug, Default, BorshSerialize, BorshDeserialize)]
-struct Analysis {
+struct AnalysisState {
     tracker: Tracker,
     /// The time up to which relays have confirmed delivery of all events.
     delivered_until: Option<UnixMillis>,
@@ -158,7 +159,7 @@ type GaugeAttributes = Vec<(&'static str, String)>;
 
 /// Whether the replica was still accepting events when its lineage state was saved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub enum SavePoint {
+pub enum IngestStateAtSave {
     /// The ingest endpoint was accepting events, so a crash may have lost later ones.
     Running,
     /// The ingest endpoint had stopped.
@@ -170,21 +171,21 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Lineage {
+impl SharedLineageState {
     /// Restores the state from the output of [`Self::save`]. Returns `None` if the bytes are corrupt or from
     /// another version.
     #[must_use]
     pub fn restore(bytes: &[u8], now: UnixMillis) -> Option<Self> {
         let (digest, state) = bytes.strip_prefix(MAGIC)?.split_first_chunk()?;
         let mut state = (Digest::of(state).as_bytes() == digest).then_some(state)?;
-        let (saved, mut analysis, mut arrivals): (SavePoint, Analysis, IncomingEvents) =
+        let (saved, mut analysis, mut arrivals): (IngestStateAtSave, AnalysisState, IncomingEvents) =
             BorshDeserialize::deserialize(&mut state).ok()?;
         let (history, seen) = (!state.is_empty()).then(|| borsh::from_slice(state)).transpose().ok()?.unzip();
         analysis.tracker.restore_history(history);
-        arrivals.inbox.restore_seen(seen.unwrap_or_default());
+        arrivals.inbox.restore_seen_events(seen.unwrap_or_default());
         match saved {
-            SavePoint::Running => analysis.tracker.record_missed_events(now),
-            SavePoint::Stopped => arrivals.last_unavailable_at = Some(now),
+            IngestStateAtSave::Running => analysis.tracker.record_missed_events(now),
+            IngestStateAtSave::Stopped => arrivals.last_unavailable_at = Some(now),
         }
         Some(Self { arrivals: Arc::new(arrivals.into()), analysis: Arc::new(analysis.into()) })
     }
@@ -194,7 +195,7 @@ impl Lineage {
     /// # Panics
     /// Never panics, because writing to memory cannot fail.
     #[must_use]
-    pub fn save(&self, saved: SavePoint) -> Option<Vec<u8>> {
+    pub fn save(&self, saved: IngestStateAtSave) -> Option<Vec<u8>> {
         let state = {
             let (analysis, arrivals) = (lock(&self.analysis), lock(&self.arrivals));
             let has_events = analysis.tracker.has_events() || !arrivals.inbox.is_empty();
@@ -202,7 +203,7 @@ impl Lineage {
                 let state = (saved, &*analysis, &*arrivals);
                 // Rules version 2 keeps no history, so an earlier release can read state saved under it.
                 let bytes = match analysis.tracker.history() {
-                    Some(history) => borsh::to_vec(&(state, history, arrivals.inbox.seen())),
+                    Some(history) => borsh::to_vec(&(state, history, arrivals.inbox.seen_events())),
                     None => borsh::to_vec(&state),
                 };
                 bytes.expect("writing to memory does not fail")
@@ -212,9 +213,9 @@ impl Lineage {
     }
 
     /// Switches to the rules version of a new monitor.
-    pub(crate) fn use_rules(&self, rules: Rules) {
+    pub(crate) fn set_rules(&self, rules: Rules) {
         let tracker = &mut lock(&self.analysis).tracker;
-        tracker.use_rules(lineage_rules_version(rules));
+        tracker.set_rules_version(lineage_rules_version(rules));
         lock(&self.arrivals).inbox.sync_with_tracker(tracker);
     }
 
@@ -226,13 +227,14 @@ impl Lineage {
         now: UnixMillis,
         rules: Rules,
     ) -> Option<EventsOutcome> {
-        let EventsOutcome { ingested, invalid, mut losses } = EventsOutcome::as_decoded(batch);
+        let EventsOutcome { ingested, invalid, mut losses } = EventsOutcome::from_decoded_batch(batch);
         let inbox = &mut lock(&self.arrivals).inbox;
         let mut accepted = inbox.has_capacity_for(&batch.events).then_some(ingested.accepted)?;
         // Add the newest events first, because a run's on-time end event accounts for its older events.
-        batch.events.sort_by_key(|event| Reverse(event.at()));
+        batch.events.sort_by_key(|event| Reverse(event.timestamp()));
         for event in std::mem::take(&mut batch.events) {
-            if lineage_rules_version(rules) >= Version::Three && inbox.check_time(&event, now).is_some() {
+            if lineage_rules_version(rules) >= RulesVersion::Three && inbox.check_time(&event, now).is_some()
+            {
                 losses.add(&event);
             }
             let Err(why) = inbox.add(event, now) else { continue };
@@ -240,11 +242,11 @@ impl Lineage {
                 EventTimeError::Late(_) => RefusalReason::Late,
                 EventTimeError::Future(_) => RefusalReason::Future,
             };
-            batch.refuse(Some(&source()), reason, 1, || why.to_string());
+            batch.refuse(Some(&lineage_source_id()), reason, 1, || why.to_string());
             accepted -= 1;
         }
         Some(EventsOutcome {
-            ingested: IngestOutcome { accepted, ..IngestOutcome::as_decoded(batch) },
+            ingested: IngestOutcome { accepted, ..IngestOutcome::from_decoded_batch(batch) },
             invalid,
             losses,
         })
@@ -253,7 +255,7 @@ impl Lineage {
     /// Records the loss of a request that could not be read. Requires rules version 3.
     pub(crate) fn record_unreadable_request(&self, now: UnixMillis) {
         // A placeholder is never rejected as late or early, and at most one is stored per second.
-        let _ = lock(&self.arrivals).inbox.add(LineageEvent::gap(), now);
+        let _ = lock(&self.arrivals).inbox.add(LineageEvent::unreadable_request_placeholder(), now);
     }
 
     pub(crate) fn record_overload(&self, now: UnixMillis) {
@@ -268,30 +270,32 @@ impl Lineage {
         window: WindowIndex,
         origins: &SharedOrigins,
     ) -> bool {
-        if window < monitor.oldest_open() {
+        if window < monitor.oldest_open_window() {
             return false;
         }
-        let (start, close) = (window.start(monitor.window()), window.close(monitor.window()));
+        let (start, close) =
+            (window.start(monitor.window_length()), window.end_time(monitor.window_length()));
         let mut analysis = lock(&self.analysis);
         let mut arrivals = lock(&self.arrivals);
-        let events = arrivals.inbox.take_before(close.minus(LAG));
+        let events = arrivals.inbox.take_before(close.minus(PROCESSING_DELAY));
         let is_behind = analysis.record_lost_events(
             &mut arrivals.last_unavailable_at,
-            origins.with(|it| it.confirmed_period(&source())),
+            origins.with_locked_origins(|it| it.confirmed_period(&lineage_source_id())),
             close,
         );
         drop(arrivals);
-        let mut measured = analysis.tracker.advance(events, close.minus(LAG));
+        let mut measured = analysis.tracker.advance(events, close.minus(PROCESSING_DELAY));
         if !analysis.tracker.has_events() {
             return false;
         }
         lock(&self.arrivals).inbox.sync_with_tracker(&analysis.tracker);
-        if let Some(selection) =
-            monitor.selection(window).filter(|_| lineage_rules_version(monitor.rules()) >= Version::Three)
+        if let Some(selection) = monitor
+            .selection(window)
+            .filter(|_| lineage_rules_version(monitor.rules()) >= RulesVersion::Three)
         {
             let of_lineage =
                 selection.selectors().iter().filter(|selector| selector.name.starts_with("lineage."));
-            copy_gauges_to_spellings(
+            copy_gauges_to_alternate_names(
                 &mut measured.gauges,
                 &of_lineage
                     .map(|it| (text_attribute(it, "namespace"), text_attribute(it, "dataset")))
@@ -303,7 +307,7 @@ impl Lineage {
         if is_partial {
             // Under rules version 3, a confirmed race still counts, unless a relay is lagging: it may hold
             // the end event of any run.
-            let keeps_races = !is_behind && lineage_rules_version(monitor.rules()) >= Version::Three;
+            let keeps_races = !is_behind && lineage_rules_version(monitor.rules()) >= RulesVersion::Three;
             measured.gauges.retain(|gauge| keeps_races && is_race(gauge));
             for gauge in &measured.gauges {
                 monitor.mark_as_lower_bound(gauge_series_key(gauge.name, gauge.attributes.clone()));
@@ -319,13 +323,13 @@ impl Lineage {
             value: is_partial.into(),
         });
         analysis.mark_uncertain_gauges(&measured.gauges, monitor);
-        monitor.reserve_partition(&source());
+        monitor.reserve_partition(&lineage_source_id());
         monitor.ingest(&gauges_to_batch(measured.gauges, start), close);
         is_partial
     }
 }
 
-impl Analysis {
+impl AnalysisState {
     /// Notifies the hazard tracker of periods in which lineage events were lost. Returns whether more events
     /// for the closing window may still be in flight.
     fn record_lost_events(
@@ -335,8 +339,8 @@ impl Analysis {
         close: UnixMillis,
     ) -> bool {
         let Some((since, until)) = delivered else {
-            // After a restart, relays have `LAG` to send their first heartbeat.
-            if let Some(at) = turned_away_at.take_if(|at| at.plus(LAG) < close) {
+            // After a restart, relays have `PROCESSING_DELAY` to send their first heartbeat.
+            if let Some(at) = turned_away_at.take_if(|at| at.plus(PROCESSING_DELAY) < close) {
                 self.tracker.record_missed_events(at);
             }
             return turned_away_at.is_some();
@@ -401,7 +405,12 @@ fn is_race(gauge: &Gauge) -> bool {
 fn gauge_series_key(name: &str, attributes: GaugeAttributes) -> SeriesKey {
     let attributes =
         attributes.into_iter().map(|(key, value)| (key.to_owned(), AttributeValue::Text(value))).collect();
-    SeriesKey { source: source(), name: name.to_owned(), attributes, resource: Attributes::default() }
+    SeriesKey {
+        source: lineage_source_id(),
+        name: name.to_owned(),
+        attributes,
+        resource: Attributes::default(),
+    }
 }
 
 fn gauges_to_batch(gauges: Vec<Gauge>, at: UnixMillis) -> Batch {
@@ -413,6 +422,15 @@ fn gauges_to_batch(gauges: Vec<Gauge>, at: UnixMillis) -> Batch {
         batch.push(&series, MetricSample { kind: MetricKind::Gauge, start, time, measure });
     }
     batch
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl EventsOutcome {
+    #[must_use]
+    pub fn as_decoded(batch: &Batch) -> Self {
+        Self::from_decoded_batch(batch)
+    }
 }
 
 #[cfg(test)]

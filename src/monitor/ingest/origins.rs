@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 
 use crate::{
     permits::AllowedSources,
-    relays::{MAX_RELAY_BYTES, RELAY_HEADER},
+    relays::{MAX_RELAY_ID_BYTES, RELAY_HEADER},
 };
 use quorate_monitor::{Origins, RequestOrigin};
 use quorate_runtime::{durable::replace_private_file, http::server::ClientName};
@@ -51,31 +51,31 @@ impl SharedOrigins {
                 path = %path.display(), %error, "cannot read the saved list of relays and clients that send telemetry for each source; \
                      it will be rebuilt from incoming requests"
             );
-            Origins::after_corruption()
+            Origins::new_after_corruption()
         });
         Self(Arc::new((Mutex::new(origins), Notify::new())))
     }
 
     /// Calls `access` with the shared [`Origins`] locked, and schedules a save if `access` changed it.
-    pub fn with<T>(&self, access: impl FnOnce(&mut Origins) -> T) -> T {
+    pub fn with_locked_origins<T>(&self, access: impl FnOnce(&mut Origins) -> T) -> T {
         // Every change leaves the origins valid, so a poisoned lock is safe to use.
         let mut origins = self.0.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let was_unsaved = origins.is_unsaved();
+        let was_unsaved = origins.has_unsaved_changes();
         let result = access(&mut origins);
-        if origins.is_unsaved() && !was_unsaved {
+        if origins.has_unsaved_changes() && !was_unsaved {
             self.0.1.notify_one();
         }
         result
     }
 
     /// Saves the shared [`Origins`] to `directory` whenever it changes, until the future is dropped.
-    pub async fn keep_saved(self, directory: PathBuf) {
+    pub async fn save_on_change(self, directory: PathBuf) {
         let (path, mut has_failed) = (directory.join(ORIGINS_FILE_NAME), false);
         loop {
             if !has_failed {
                 self.0.1.notified().await;
             }
-            let (bytes, target) = (self.with(Origins::save), path.clone());
+            let (bytes, target) = (self.with_locked_origins(Origins::save), path.clone());
             let written = tokio::task::spawn_blocking(move || replace_private_file(&target, &bytes)).await;
             let error = written.map_err(io::Error::other).flatten().err();
             if let (Some(error), false) = (&error, has_failed) {
@@ -98,7 +98,7 @@ impl SharedOrigins {
         client: &RequestOrigin,
         tenant: Option<&AllowedSources>,
     ) -> BTreeSet<SourceId> {
-        self.with(|origins| {
+        self.with_locked_origins(|origins| {
             origins.possible_sources(client, tenant.map(|AllowedSources(sources)| &**sources))
         })
     }
@@ -106,9 +106,9 @@ impl SharedOrigins {
 
 /// Identifies the client of a request.
 #[must_use]
-pub fn client_of(headers: &HeaderMap, extensions: &Extensions) -> RequestOrigin {
+pub fn identify_client(headers: &HeaderMap, extensions: &Extensions) -> RequestOrigin {
     let relay = headers.get(RELAY_HEADER).and_then(|relay| relay.to_str().ok());
-    match relay.filter(|relay| (1..=MAX_RELAY_BYTES).contains(&relay.len())) {
+    match relay.filter(|relay| (1..=MAX_RELAY_ID_BYTES).contains(&relay.len())) {
         Some(relay) => RequestOrigin::Relay(relay.to_owned()),
         None => direct_client(extensions),
     }
@@ -143,5 +143,13 @@ impl<F: FnOnce()> Drop for LossGuard<F> {
         if let Some(mark_loss) = self.0.take() {
             mark_loss();
         }
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl SharedOrigins {
+    pub fn with<T>(&self, access: impl FnOnce(&mut Origins) -> T) -> T {
+        self.with_locked_origins(access)
     }
 }

@@ -29,7 +29,9 @@ use std::{borrow::Cow, fmt, marker::PhantomData};
 
 use crate::body::{
     DecodeError, Encoding, MAX_ATTRIBUTES,
-    assemble::{Assembler, DecodedAttribute, MetricShape, PointHeader, PointValue, SERVICE_NAME},
+    assemble::{
+        BatchAssembler, DecodedAttribute, MetricShape, PointHeader, PointValue, SERVICE_NAME_ATTRIBUTE,
+    },
     decompress,
 };
 use quorate_monitor::{Batch, MAX_POINTS, MetricKind, Temporality};
@@ -37,7 +39,7 @@ use quorate_types::{Quantity, SourceId};
 
 /// The maximum number of colons in a body, which limits its number of JSON object members to ten per allowed
 /// sample. A member can be as short as four bytes, yet needs about 60 bytes of memory besides its text.
-const MAX_COLONS: usize = 10 * MAX_POINTS;
+const MAX_COLONS_PER_BODY: usize = 10 * MAX_POINTS;
 
 /// The maximum length of an error message. Only messages that quote client input reach it.
 const MAX_ERROR_CHARACTERS: usize = 240;
@@ -61,17 +63,17 @@ pub(crate) fn check_content_type(content_type: Option<&str>) -> Result<(), Decod
 
 /// Decodes a body that is at most `most` bytes after decompression.
 pub(crate) fn decode(body: &[u8], content_encoding: Option<&str>, most: usize) -> Result<Batch, DecodeError> {
-    let plain = decompress(body, Encoding::of_header(content_encoding)?, most)?;
+    let plain = decompress(body, Encoding::from_header(content_encoding)?, most)?;
     let malformed = |why: String| DecodeError::Malformed { expected: EXPECTED_BODY_DESCRIPTION, why };
-    if plain.iter().filter(|byte| **byte == b':').count() > MAX_COLONS {
+    if plain.iter().filter(|byte| **byte == b':').count() > MAX_COLONS_PER_BODY {
         return Err(malformed(format!(
-            "it has more than {MAX_COLONS} object members; split it into smaller requests"
+            "it has more than {MAX_COLONS_PER_BODY} object members; split it into smaller requests"
         )));
     }
     let text = String::from_utf8_lossy(&plain);
-    let Object(request) = serde_json::from_str::<Object<SampleBatch>>(&text)
+    let StrictJsonObject(request) = serde_json::from_str::<StrictJsonObject<SampleBatch>>(&text)
         .map_err(|error| malformed(describe_json_error(&error)))?;
-    let mut assembler = Assembler::for_text(text.len(), matches!(text, Cow::Owned(_)));
+    let mut assembler = BatchAssembler::for_text(text.len(), matches!(text, Cow::Owned(_)));
     request.add_to_batch(&mut assembler);
     Ok(assembler.finish())
 }
@@ -129,11 +131,11 @@ impl PlainSampleKind {
 }
 
 impl SampleBatch {
-    fn add_to_batch<'a>(&'a self, into: &mut Assembler<'a>) {
+    fn add_to_batch<'a>(&'a self, into: &mut BatchAssembler<'a>) {
         into.begin_attributes();
-        into.add_attribute(SERVICE_NAME, &DecodedAttribute::Text(self.source.as_str()));
+        into.add_attribute(SERVICE_NAME_ATTRIBUTE, &DecodedAttribute::Text(self.source.as_str()));
         into.end_resource();
-        for Object(sample) in &self.samples.0 {
+        for StrictJsonObject(sample) in &self.samples.0 {
             into.begin_metric(&sample.name);
             into.begin_attributes();
             if sample.attributes.has_duplicate {
@@ -152,9 +154,9 @@ impl SampleBatch {
 
 /// A wrapper that accepts only a JSON object. Serde's derived code would also accept a list of the struct's
 /// fields.
-struct Object<T>(T);
+struct StrictJsonObject<T>(T);
 
-impl<'de, T: Deserialize<'de> + JsonObjectSchema> Deserialize<'de> for Object<T> {
+impl<'de, T: Deserialize<'de> + JsonObjectSchema> Deserialize<'de> for StrictJsonObject<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_map(ObjectVisitor(PhantomData))
     }
@@ -194,20 +196,20 @@ impl JsonObjectSchema for PlainSample {
 struct ObjectVisitor<T>(PhantomData<T>);
 
 impl<'de, T: Deserialize<'de> + JsonObjectSchema> Visitor<'de> for ObjectVisitor<T> {
-    type Value = Object<T>;
+    type Value = StrictJsonObject<T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(T::EXPECTED)
     }
-    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Object<T>, A::Error> {
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<StrictJsonObject<T>, A::Error> {
         let value = T::deserialize(MapAccessDeserializer::new(map))?;
         value.check().map_err(A::Error::custom)?;
-        Ok(Object(value))
+        Ok(StrictJsonObject(value))
     }
 }
 
 /// The samples of a request, limited to `MAX_POINTS`.
-struct PlainSampleList(Vec<Object<PlainSample>>);
+struct PlainSampleList(Vec<StrictJsonObject<PlainSample>>);
 
 impl<'de> Deserialize<'de> for PlainSampleList {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {

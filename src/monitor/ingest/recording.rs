@@ -20,7 +20,7 @@ use std::{
 use crate::{body::MAX_BODY_BYTES, otlp::METRICS_PATHS};
 
 /// The format identifier in the first line of a packed recording.
-const FORMAT: &str = "quorate-otlp-recording/1";
+const FORMAT_IDENTIFIER: &str = "quorate-otlp-recording/1";
 
 /// The first byte of every gzip stream.
 const GZIP_MAGIC_BYTE: u8 = 0x1f;
@@ -76,7 +76,7 @@ pub enum RecordingError {
     },
 }
 
-const TRUNCATED: &str = "the recording is truncated";
+const TRUNCATED_MESSAGE: &str = "the recording is truncated";
 
 #[derive(Serialize, Deserialize)]
 struct RecordingHeader {
@@ -162,8 +162,10 @@ pub fn parse(path: &Path, mut packed: impl BufRead) -> Result<Vec<RecordedReques
     };
     let header = read_line(&mut reader, path)?.ok_or_else(|| refused("the file is empty"))?;
     match serde_json::from_slice(&header) {
-        Ok(RecordingHeader { format }) if format == FORMAT => {}
-        Ok(_) | Err(_) => return Err(refused(&format!("it is not a recording of format {FORMAT}"))),
+        Ok(RecordingHeader { format }) if format == FORMAT_IDENTIFIER => {}
+        Ok(_) | Err(_) => {
+            return Err(refused(&format!("it is not a recording of format {FORMAT_IDENTIFIER}")));
+        }
     }
     let mut requests = Vec::new();
     while let Some(line) = read_line(&mut reader, path)? {
@@ -180,7 +182,7 @@ pub fn parse(path: &Path, mut packed: impl BufRead) -> Result<Vec<RecordedReques
         let mut body = vec![0; line.bytes];
         reader.read_exact(&mut body).map_err(|error| {
             let is_cut = error.kind() == ErrorKind::UnexpectedEof;
-            at_request(if is_cut { TRUNCATED.to_owned() } else { error.to_string() })
+            at_request(if is_cut { TRUNCATED_MESSAGE.to_owned() } else { error.to_string() })
         })?;
         requests.push(line.with_body(body));
     }
@@ -192,7 +194,7 @@ fn read_line(reader: &mut impl BufRead, path: &Path) -> Result<Option<Vec<u8>>, 
     let mut line = Vec::new();
     let read = reader.take(MAX_LINE_BYTES).read_until(b'\n', &mut line).map_err(|error| {
         if error.kind() == ErrorKind::UnexpectedEof {
-            malformed_error(path, TRUNCATED.to_owned())
+            malformed_error(path, TRUNCATED_MESSAGE.to_owned())
         } else {
             RecordingError::File { path: path.to_owned(), source: error }
         }
@@ -213,7 +215,7 @@ fn read_line(reader: &mut impl BufRead, path: &Path) -> Result<Option<Vec<u8>>, 
 /// Returns any I/O error from `writer`.
 pub fn pack(requests: &[RecordedRequest], writer: impl Write) -> std::io::Result<()> {
     let mut writer = GzEncoder::new(writer, Compression::best());
-    serde_json::to_writer(&mut writer, &RecordingHeader { format: FORMAT.to_owned() })?;
+    serde_json::to_writer(&mut writer, &RecordingHeader { format: FORMAT_IDENTIFIER.to_owned() })?;
     writer.write_all(b"\n")?;
     for request in requests {
         let line = RecordingEntry {
@@ -248,7 +250,7 @@ mod tests {
     use flate2::read::GzDecoder;
     use std::io::Read as _;
 
-    fn requests() -> Vec<RecordedRequest> {
+    fn sample_requests() -> Vec<RecordedRequest> {
         let request = |n: u64, body: &[u8], content_encoding: Option<&str>| RecordedRequest {
             n,
             received_at_ms: n * 10,
@@ -266,17 +268,17 @@ mod tests {
         let directory = tempfile::tempdir().expect("a temporary directory can be created");
         let file = directory.path().join("packed.gz");
         let mut bytes = Vec::new();
-        pack(&requests(), &mut bytes).expect("memory can be written");
+        pack(&sample_requests(), &mut bytes).expect("memory can be written");
         std::fs::write(&file, &bytes).expect("the file can be written");
-        assert_eq!(read(&file).expect("it is a recording"), requests());
+        assert_eq!(read(&file).expect("it is a recording"), sample_requests());
         let mut plain = Vec::new();
         GzDecoder::new(bytes.as_slice()).read_to_end(&mut plain).expect("it is gzip");
         std::fs::write(&file, plain).expect("the file can be written");
-        assert_eq!(read(&file).expect("it is the same, unpacked"), requests());
+        assert_eq!(read(&file).expect("it is the same, unpacked"), sample_requests());
 
         std::fs::write(&file, &bytes[..bytes.len() / 2]).expect("the file can be written");
         let cut = read(&file).expect_err("half of it is missing").to_string();
-        assert!(cut.contains("packed.gz: ") && cut.ends_with(super::TRUNCATED), "{cut}");
+        assert!(cut.contains("packed.gz: ") && cut.ends_with(super::TRUNCATED_MESSAGE), "{cut}");
         std::fs::write(&file, b"").expect("the file can be written");
         let empty = read(&file).expect_err("there is nothing in it").to_string();
         assert!(empty.ends_with("packed.gz: the file is empty"), "{empty}");

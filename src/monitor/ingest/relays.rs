@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 pub use quorate_monitor::heartbeat::{
-    CarriedSource, DeliveryConfirmation, Heartbeat, HeartbeatAnswer, MAX_RELAY_BYTES, MAX_RELAYED_SOURCES,
+    CarriedSource, DeliveryConfirmation, Heartbeat, HeartbeatAnswer, MAX_RELAY_ID_BYTES, MAX_RELAYED_SOURCES,
     SOURCE_LISTING_TTL,
 };
 use quorate_types::SourceId;
@@ -13,7 +13,7 @@ use quorate_types::SourceId;
 pub const HEARTBEATS_PATH: &str = "/v1/heartbeats";
 
 /// The HTTP path on which an operator asks a replica to stop waiting for a relay's delivery confirmations.
-pub const FORGET_PATH: &str = "/v1/relays/forget";
+pub const FORGET_RELAY_PATH: &str = "/v1/relays/forget";
 
 /// The header that identifies the relay in the requests that it forwards.
 pub const RELAY_HEADER: &str = "quorate-relay";

@@ -38,7 +38,8 @@ use self::{labels::SeriesLabels, types::DeclaredTypes};
 use crate::body::{
     DecodeError,
     assemble::{
-        Assembler, DecodedAttribute, MetricShape, NO_RECORDED_VALUE, PointHeader, PointValue, SERVICE_NAME,
+        BatchAssembler, DecodedAttribute, MetricShape, NO_RECORDED_VALUE_FLAG, PointHeader, PointValue,
+        SERVICE_NAME_ATTRIBUTE,
     },
     decompress_snappy,
     wire::{Field, FieldReader, ProtobufError},
@@ -109,7 +110,7 @@ pub(crate) fn decode(
         return Err(DecodeError::unsupported_encoding(given, "snappy, the block format"));
     }
     let plain = decompress_snappy(body, most)?;
-    let mut assembler = Assembler::for_body_size(plain.len());
+    let mut assembler = BatchAssembler::for_body_size(plain.len());
     let mut reader = WriteRequestReader {
         into: &mut assembler,
         source: None,
@@ -167,7 +168,7 @@ impl<'a> PositionedMessage<'a> {
     /// Returns the message embedded in `field`, which must be the field just read. `byte` is the field's
     /// offset, for errors.
     fn embedded_message(&self, field: Field<'a>, byte: usize) -> Result<Self, RemoteWriteError> {
-        let fields = field.message().map_err(|error| error_at(byte, error))?;
+        let fields = field.as_message().map_err(|error| error_at(byte, error))?;
         Ok(Self { fields, end: self.offset() })
     }
 }
@@ -177,7 +178,7 @@ fn error_at(byte: usize, why: impl Into<RemoteWriteErrorKind>) -> RemoteWriteErr
 }
 
 struct WriteRequestReader<'r, 'a> {
-    into: &'r mut Assembler<'a>,
+    into: &'r mut BatchAssembler<'a>,
     /// The `job` label of the previous series, or `Some(None)` if it had none.
     source: Option<Option<&'a str>>,
     context: &'r DecodeContext,
@@ -213,19 +214,19 @@ impl<'a> WriteRequestReader<'_, 'a> {
         mut metadata: PositionedMessage<'a>,
         byte: usize,
     ) -> Result<(), RemoteWriteError> {
-        const COUNTER: u64 = 1;
-        const GAUGE: u64 = 2;
+        const COUNTER_TYPE_CODE: u64 = 1;
+        const GAUGE_TYPE_CODE: u64 = 2;
         let (mut kind, mut name) = (0, "");
         while let Some(field) = metadata.next()? {
             match field.number {
-                1 => kind = field.varint().map_err(|error| error_at(byte, error))?,
-                2 => name = field.text().unwrap_or_default(),
+                1 => kind = field.as_varint().map_err(|error| error_at(byte, error))?,
+                2 => name = field.as_str().unwrap_or_default(),
                 _ => {}
             }
         }
-        if matches!(kind, COUNTER | GAUGE) {
-            self.declared_types.insert(name, kind == COUNTER);
-            self.into.record_metric_type(name, kind == COUNTER);
+        if matches!(kind, COUNTER_TYPE_CODE | GAUGE_TYPE_CODE) {
+            self.declared_types.insert(name, kind == COUNTER_TYPE_CODE);
+            self.into.record_metric_type(name, kind == COUNTER_TYPE_CODE);
         }
         Ok(())
     }
@@ -237,7 +238,7 @@ impl<'a> WriteRequestReader<'_, 'a> {
         if self.source != Some(job) {
             self.into.begin_attributes();
             if let Some(job) = job {
-                self.into.add_attribute(SERVICE_NAME, &DecodedAttribute::Text(job));
+                self.into.add_attribute(SERVICE_NAME_ATTRIBUTE, &DecodedAttribute::Text(job));
             }
             self.into.end_resource();
             self.source = Some(job);
@@ -290,12 +291,12 @@ impl<'a> WriteRequestReader<'_, 'a> {
         let (mut value, mut time_ms) = (0.0_f64, 0_i64);
         while let Some(field) = sample.next()? {
             match field.number {
-                1 => value = field.double().map_err(|error| error_at(byte, error))?,
-                2 => time_ms = field.varint().map_err(|error| error_at(byte, error))?.cast_signed(),
+                1 => value = field.as_double().map_err(|error| error_at(byte, error))?,
+                2 => time_ms = field.as_varint().map_err(|error| error_at(byte, error))?.cast_signed(),
                 _ => {}
             }
         }
-        let flags = if value.to_bits() == STALE_MARKER_BITS { NO_RECORDED_VALUE } else { 0 }; // REMOTE-4
+        let flags = if value.to_bits() == STALE_MARKER_BITS { NO_RECORDED_VALUE_FLAG } else { 0 }; // REMOTE-4
         // A time before 1970 is treated as missing.
         let time = u64::try_from(time_ms).unwrap_or(0).saturating_mul(NANOS_PER_MILLI);
         self.into.add_number(shape, PointHeader { start: 0, time, flags }, Some(PointValue::Double(value)));

@@ -19,7 +19,7 @@ use tokio::{
 
 use crate::{
     dropped::{AffectedSources, DroppedSamples},
-    lineage::{self, Lineage},
+    lineage::{self, SharedLineageState},
     origins::SharedOrigins,
     permits::{AllowedSources, PermitPool, QuotaPermit},
     relays::Heartbeat,
@@ -28,8 +28,8 @@ use crate::{
 use quorate_documents::{genesis::Genesis, rules::Rules};
 use quorate_knowledge::windows::selection::SeriesSelection;
 use quorate_monitor::{
-    AlreadyClosed, Batch, Catalog, IngestOutcome, IngestTally, LossCause, Monitor, Origins, OverQuotas,
-    RefusalReason, RequestOrigin, SourceCounts, UnselectedSeries, WindowResult,
+    AlreadyClosed, Batch, Catalog, IngestOutcome, IngestTally, LossCause, Monitor, Origins,
+    QuotaLossesBySource, RefusalReason, RequestOrigin, SourceCounts, UnselectedSeries, WindowResult,
 };
 use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
 
@@ -44,7 +44,7 @@ pub const MAX_QUEUED_BYTES: usize = 64 * 1024 * 1024;
 
 /// The number of queue slots reserved for requests to close a window. It exceeds the maximum number of open
 /// windows.
-const MAX_QUEUED_CLOSINGS: usize = 64;
+const MAX_QUEUED_CLOSE_REQUESTS: usize = 64;
 
 /// The minimum interval between repeated log warnings about rejected or dropped telemetry.
 const LOG_INTERVAL: Millis = Millis::from_secs(60);
@@ -56,7 +56,7 @@ const MIN_HEARTBEAT_INTERVAL_MS: u64 = 20;
 const MAX_HEARTBEAT_INTERVAL_MS: u64 = 500;
 
 /// The number of bytes of queued memory that one permit represents.
-const MEMORY_UNIT: usize = 1_024;
+const BYTES_PER_PERMIT: usize = 1_024;
 
 #[derive(Debug)]
 enum MonitorRequest {
@@ -81,7 +81,7 @@ pub struct MonitorCounters {
     series: AtomicU64,
     streams: AtomicU64,
     sources: Mutex<IngestTally>,
-    over_quota: Mutex<Arc<OverQuotas>>,
+    over_quota: Mutex<Arc<QuotaLossesBySource>>,
     unselected: Mutex<Arc<Vec<UnselectedSeries>>>,
     catalog: Mutex<Arc<Catalog>>,
 }
@@ -106,38 +106,38 @@ impl MonitorCounters {
 
     /// Returns the number of batches dropped because the queue was full.
     #[must_use]
-    pub fn overloads(&self) -> u64 {
+    pub fn dropped_batch_count(&self) -> u64 {
         self.overloaded.load(Relaxed)
     }
 
     /// Returns the number of known series, as of the newest closed window.
     #[must_use]
-    pub fn series(&self) -> u64 {
+    pub fn series_count(&self) -> u64 {
         self.series.load(Relaxed)
     }
 
     /// Returns the number of tracked cumulative streams, as of the newest closed window.
     #[must_use]
-    pub fn streams(&self) -> u64 {
+    pub fn stream_count(&self) -> u64 {
         self.streams.load(Relaxed)
     }
 
     /// Returns the counts for each source, as of the newest closed window.
     #[must_use]
-    pub fn sources(&self) -> IngestTally {
+    pub fn counts_by_source(&self) -> IngestTally {
         // The tally is always replaced as a whole, so a poisoned lock is safe to use.
         self.sources.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Returns the sources that recently reached a quota, as of the newest closed window.
     #[must_use]
-    pub fn over_quota(&self) -> Arc<OverQuotas> {
+    pub fn sources_over_quota(&self) -> Arc<QuotaLossesBySource> {
         Arc::clone(&self.over_quota.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Returns the series that no policy or target selects, as of the newest closed window.
     #[must_use]
-    pub fn unselected(&self) -> Arc<Vec<UnselectedSeries>> {
+    pub fn unselected_series(&self) -> Arc<Vec<UnselectedSeries>> {
         Arc::clone(&self.unselected.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -212,7 +212,7 @@ pub struct MonitorHandle {
     pub(crate) origins: SharedOrigins,
     type_hints: watch::Sender<Arc<TypeHints>>,
     heartbeat: Millis,
-    pub(crate) lineage: Lineage,
+    pub(crate) lineage: SharedLineageState,
     /// The sources that the active policies name.
     named_sources: watch::Sender<BTreeSet<SourceId>>,
     selection: watch::Sender<Option<Arc<SeriesSelection>>>,
@@ -222,14 +222,14 @@ pub struct MonitorHandle {
 /// Starts the task that owns a monitor. `clock` is used to reject samples that are too far in the future.
 #[must_use]
 pub fn spawn(monitor: Monitor, clock: fn() -> UnixMillis) -> (MonitorHandle, JoinHandle<()>) {
-    spawn_with(monitor, Lineage::default(), clock)
+    spawn_with_lineage(monitor, SharedLineageState::default(), clock)
 }
 
 /// Starts the task like [`spawn`], with existing lineage state.
 #[must_use]
-pub fn spawn_with(
+pub fn spawn_with_lineage(
     monitor: Monitor,
-    lineage: Lineage,
+    lineage: SharedLineageState,
     clock: fn() -> UnixMillis,
 ) -> (MonitorHandle, JoinHandle<()>) {
     spawn_resumed(monitor, lineage, SharedOrigins::default(), clock)
@@ -240,33 +240,33 @@ pub fn spawn_with(
 #[must_use]
 pub fn spawn_resumed(
     monitor: Monitor,
-    lineage: Lineage,
+    lineage: SharedLineageState,
     origins: SharedOrigins,
     clock: fn() -> UnixMillis,
 ) -> (MonitorHandle, JoinHandle<()>) {
-    let (mut handle, mut owner) = prepare(monitor, clock);
+    let (mut handle, mut owner) = create_task(monitor, clock);
     (handle.origins, owner.origins) = (origins.clone(), origins);
-    lineage.use_rules(handle.rules);
+    lineage.set_rules(handle.rules);
     (handle.lineage, owner.lineage) = (lineage.clone(), lineage);
     (handle, tokio::spawn(owner.run()))
 }
 
 /// Creates the monitor task and its handle, without starting the task.
-pub(crate) fn prepare(monitor: Monitor, clock: fn() -> UnixMillis) -> (MonitorHandle, MonitorTask) {
+pub(crate) fn create_task(monitor: Monitor, clock: fn() -> UnixMillis) -> (MonitorHandle, MonitorTask) {
     // Permits limit the number of batches, so the channel is never full when a batch is sent.
-    let (sender, messages) = mpsc::channel(2 * MAX_QUEUED_BATCHES + MAX_QUEUED_CLOSINGS);
+    let (sender, messages) = mpsc::channel(2 * MAX_QUEUED_BATCHES + MAX_QUEUED_CLOSE_REQUESTS);
     let handle = MonitorHandle {
         rules: monitor.rules(),
         messages: sender,
         batches: PermitPool::new(MAX_QUEUED_BATCHES),
-        memory: PermitPool::new(MAX_QUEUED_BYTES / MEMORY_UNIT),
+        memory: PermitPool::new(MAX_QUEUED_BYTES / BYTES_PER_PERMIT),
         counters: Arc::default(),
         dropped: Arc::default(),
         origins: SharedOrigins::default(),
         type_hints: watch::Sender::default(),
-        lineage: Lineage::default(),
+        lineage: SharedLineageState::default(),
         heartbeat: Millis::new(
-            (monitor.window().as_millis() / HEARTBEATS_PER_WINDOW)
+            (monitor.window_length().as_millis() / HEARTBEATS_PER_WINDOW)
                 .clamp(MIN_HEARTBEAT_INTERVAL_MS, MAX_HEARTBEAT_INTERVAL_MS),
         ),
         named_sources: watch::Sender::default(),
@@ -300,7 +300,7 @@ pub(crate) struct MonitorTask {
     counters: Arc<MonitorCounters>,
     dropped: Arc<DroppedSamples>,
     origins: SharedOrigins,
-    lineage: Lineage,
+    lineage: SharedLineageState,
     named_sources: watch::Receiver<BTreeSet<SourceId>>,
     selection: watch::Receiver<Option<Arc<SeriesSelection>>>,
     /// The log rate limits for each source. The key `None` covers all sources that are not tracked
@@ -372,14 +372,15 @@ impl MonitorTask {
     }
 
     fn close(&mut self, window: WindowIndex) -> Result<WindowResult, AlreadyClosed> {
-        self.origins
-            .with(|origins| self.monitor.record_unconfirmed_deliveries(window, origins, (self.clock)()));
+        self.origins.with_locked_origins(|origins| {
+            self.monitor.record_unconfirmed_deliveries(window, origins, (self.clock)())
+        });
         let is_partial = self.lineage.add_gauges_to_window(&mut self.monitor, window, &self.origins);
         // Mark lineage as incomplete only if a policy names it, because the mark also affects every policy
         // that names no source.
-        if is_partial && self.named_sources.borrow().contains(&lineage::source()) {
-            let start = window.start(self.monitor.window());
-            self.monitor.record_loss(&lineage::source(), LossCause::MissingEvents, start, start);
+        if is_partial && self.named_sources.borrow().contains(&lineage::lineage_source_id()) {
+            let start = window.start(self.monitor.window_length());
+            self.monitor.record_loss(&lineage::lineage_source_id(), LossCause::MissingEvents, start, start);
         }
         self.monitor.close(window)
     }
@@ -390,13 +391,13 @@ impl MonitorTask {
             let sources = self.named_sources.borrow_and_update().clone();
             for source in &sources {
                 self.reserve_quota(source);
-                self.origins.with(|origins| origins.register_named_source(source));
+                self.origins.with_locked_origins(|origins| origins.register_named_source(source));
             }
             self.monitor.set_named_sources(sources);
         }
         if self.selection.has_changed().unwrap_or(false) {
             let selection = self.selection.borrow_and_update().clone();
-            selection.into_iter().for_each(|selection| self.monitor.select(selection));
+            selection.into_iter().for_each(|selection| self.monitor.set_selection(selection));
         }
     }
 
@@ -432,7 +433,7 @@ impl MonitorTask {
     fn publish_statistics(&mut self) {
         self.counters.series.store(self.monitor.series_count() as u64, Relaxed);
         self.counters.streams.store(self.monitor.stream_count() as u64, Relaxed);
-        let tally = self.monitor.sources().clone();
+        let tally = self.monitor.counts_by_source().clone();
         if self.counters.catalog().version() != self.monitor.catalog().version() {
             *self.counters.catalog.lock().unwrap_or_else(PoisonError::into_inner) =
                 Arc::new(self.monitor.catalog().clone());
@@ -450,8 +451,8 @@ impl MonitorTask {
         self.log_state.entry(None).or_default().log_warnings("sources without series", &tally.others, now);
         *self.counters.sources.lock().unwrap_or_else(PoisonError::into_inner) = tally;
         *self.counters.over_quota.lock().unwrap_or_else(PoisonError::into_inner) =
-            Arc::new(self.monitor.over_quota());
-        let unselected = Arc::new(self.monitor.unselected().cloned().collect());
+            Arc::new(self.monitor.sources_over_quota());
+        let unselected = Arc::new(self.monitor.unselected_series().cloned().collect());
         *self.counters.unselected.lock().unwrap_or_else(PoisonError::into_inner) = unselected;
     }
 }
@@ -498,7 +499,7 @@ impl MonitorHandle {
     /// # Errors
     /// Returns [`IngestError`] if the batch cannot be queued. Its points are then not counted.
     pub async fn ingest(&self, batch: Batch) -> Result<IngestOutcome, IngestError> {
-        self.queue(batch, None)?.await.map_err(|_| IngestError::Ended)
+        self.enqueue_batch(batch, None)?.await.map_err(|_| IngestError::Ended)
     }
 
     /// Queues a batch and returns a receiver for the result. The batch is processed even if the receiver is
@@ -509,14 +510,14 @@ impl MonitorHandle {
     ///
     /// # Errors
     /// Returns [`IngestError`] if the batch cannot be queued. Its points are then not counted.
-    pub fn queue(
+    pub fn enqueue_batch(
         &self,
         batch: Batch,
         client: Option<&AllowedSources>,
     ) -> Result<oneshot::Receiver<IngestOutcome>, IngestError> {
         let named = client.is_none().then(|| self.sole_named_source(&batch)).flatten();
         let client = client.or(named.as_ref());
-        let units = batch.memory_bytes().div_ceil(MEMORY_UNIT);
+        let units = batch.memory_bytes().div_ceil(BYTES_PER_PERMIT);
         let held =
             (self.batches.quota_for(client).try_acquire(1), self.memory.quota_for(client).try_acquire(units));
         let (permit, memory, capacity) = match (held, self.messages.try_reserve()) {
@@ -566,7 +567,7 @@ impl MonitorHandle {
     }
 
     /// Sets the series to include in reports. The change applies before any later request.
-    pub fn select(&self, selection: Arc<SeriesSelection>) {
+    pub fn set_selection(&self, selection: Arc<SeriesSelection>) {
         self.selection.send_replace(Some(selection));
     }
 
@@ -602,8 +603,9 @@ impl MonitorHandle {
     pub(crate) fn record_heartbeat(&self, heartbeat: &Heartbeat, client: Option<&AllowedSources>) -> Millis {
         let named = self.named_sources.borrow();
         let (permitted, now) = (client.map(|client| &*client.0), self.now());
-        self.origins
-            .with(|origins| origins.record_heartbeat(heartbeat, permitted, |it| named.contains(it), now));
+        self.origins.with_locked_origins(|origins| {
+            origins.record_heartbeat(heartbeat, permitted, |it| named.contains(it), now)
+        });
         self.heartbeat
     }
 
@@ -615,7 +617,7 @@ impl MonitorHandle {
         batch: &Batch,
     ) {
         let (named, now) = (self.named_sources.borrow(), self.now());
-        self.origins.with(|origins| {
+        self.origins.with_locked_origins(|origins| {
             let record = if tenant.is_some() { Origins::record_route } else { Origins::record_request };
             batch
                 .sources_without_repeats()
@@ -660,8 +662,8 @@ impl MonitorHandle {
 
     /// Returns the number of queued batches and their memory use in bytes.
     #[must_use]
-    pub fn queued(&self) -> (usize, usize) {
-        (self.batches.in_use(), self.memory.in_use() * MEMORY_UNIT)
+    pub fn queued_batches_and_bytes(&self) -> (usize, usize) {
+        (self.batches.in_use(), self.memory.in_use() * BYTES_PER_PERMIT)
     }
 
     /// Returns the monitor's counters.
@@ -674,6 +676,36 @@ impl MonitorHandle {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl MonitorCounters {
+    #[must_use]
+    pub fn overloads(&self) -> u64 {
+        self.dropped_batch_count()
+    }
+
+    #[must_use]
+    pub fn series(&self) -> u64 {
+        self.series_count()
+    }
+
+    #[must_use]
+    pub fn streams(&self) -> u64 {
+        self.stream_count()
+    }
+
+    #[must_use]
+    pub fn sources(&self) -> IngestTally {
+        self.counts_by_source()
+    }
+
+    #[must_use]
+    pub fn over_quota(&self) -> Arc<QuotaLossesBySource> {
+        self.sources_over_quota()
+    }
+
+    #[must_use]
+    pub fn unselected(&self) -> Arc<Vec<UnselectedSeries>> {
+        self.unselected_series()
+    }
+
     #[cfg(any(test, feature = "testing"))]
     pub fn of(sources: IngestTally) -> Self {
         Self::from_tally(sources)
@@ -691,6 +723,23 @@ impl PendingClose {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl MonitorHandle {
+    pub fn queue(
+        &self,
+        batch: Batch,
+        client: Option<&AllowedSources>,
+    ) -> Result<oneshot::Receiver<IngestOutcome>, IngestError> {
+        self.enqueue_batch(batch, client)
+    }
+
+    pub fn select(&self, selection: Arc<SeriesSelection>) {
+        self.set_selection(selection)
+    }
+
+    #[must_use]
+    pub fn queued(&self) -> (usize, usize) {
+        self.queued_batches_and_bytes()
+    }
+
     pub fn note_missed(&self, client: Option<&AllowedSources>, from: UnixMillis, to: UnixMillis) {
         self.record_missed_samples(client, from, to);
     }

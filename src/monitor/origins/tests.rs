@@ -4,7 +4,7 @@ use super::{Origins, RequestOrigin};
 use crate::heartbeat::{CarriedSource, DeliveryConfirmation, Heartbeat, MAX_RELAYED_SOURCES};
 use quorate_types::{Millis, SourceId, UnixMillis};
 
-fn source(name: &str) -> SourceId {
+fn source_id(name: &str) -> SourceId {
     SourceId::new(name).expect("a valid name")
 }
 
@@ -15,7 +15,7 @@ fn time_at_second(second: u64) -> UnixMillis {
 fn heartbeat(relay: &str, carried: &[&str], since_ms: u64, until_ms: u64) -> Heartbeat {
     let delivered = DeliveryConfirmation { since_ms, until_ms };
     let sources =
-        carried.iter().map(|name| (source(name), CarriedSource { carried_ms: 0, delivered })).collect();
+        carried.iter().map(|name| (source_id(name), CarriedSource { carried_ms: 0, delivered })).collect();
     Heartbeat { relay: relay.to_owned(), delivered, sources }
 }
 
@@ -76,7 +76,7 @@ fn a_window_is_confirmed_only_if_every_relay_covers_all_of_it() {
 #[test]
 fn a_lagging_source_does_not_delay_other_sources() {
     let (mut origins, mut beat) = (Origins::default(), heartbeat("a", &["airflow", "loud"], 15_000, 0));
-    beat.sources.get_mut(&source("loud")).expect("it is listed").delivered.until_ms = 9_000;
+    beat.sources.get_mut(&source_id("loud")).expect("it is listed").delivered.until_ms = 9_000;
     receive_heartbeat(&mut origins, 21, &beat);
     assert_eq!(unconfirmed_source_names(&mut origins, 20), ["loud"]);
 }
@@ -85,15 +85,15 @@ fn a_lagging_source_does_not_delay_other_sources() {
 fn a_dead_relay_is_tracked_across_a_week_and_a_restart_until_an_operator_removes_it() {
     let mut origins = Origins::default();
     origins.record_request(&RequestOrigin::Relay("a".to_owned()), "airflow", true, time_at_second(100));
-    assert!(origins.is_unsaved());
+    assert!(origins.has_unsaved_changes());
     let mut origins = Origins::restore(&origins.save()).expect("it was just saved");
     let week = 7 * 86_400;
     assert_eq!(
         origins.unconfirmed_sources(time_at_second(week - 10), time_at_second(week)),
-        [(source("airflow"), "a".to_owned())].into()
+        [(source_id("airflow"), "a".to_owned())].into()
     );
-    assert!(origins.forget_relay("a", Some(&[source("etl")].into())).is_empty(), "another source's token");
-    assert_eq!(origins.forget_relay("a", None), [source("airflow")]);
+    assert!(origins.forget_relay("a", Some(&[source_id("etl")].into())).is_empty(), "another source's token");
+    assert_eq!(origins.forget_relay("a", None), [source_id("airflow")]);
     assert!(unconfirmed_source_names(&mut origins, week).is_empty());
 }
 
@@ -132,8 +132,8 @@ fn after_corrupt_saved_state_a_source_is_unconfirmed_until_its_data_arrives() {
     let mut bytes = Origins::default().save();
     *bytes.last_mut().expect("it is not empty") ^= 1;
     assert!(Origins::restore(&bytes).is_none());
-    let mut origins = Origins::after_corruption();
-    origins.register_named_source(&source("airflow"));
+    let mut origins = Origins::new_after_corruption();
+    origins.register_named_source(&source_id("airflow"));
     assert_eq!(unconfirmed_source_names(&mut origins, 100), ["airflow"]);
     origins.record_request(&direct_origin(), "airflow", true, time_at_second(105));
     assert!(unconfirmed_source_names(&mut origins, 120).is_empty());
@@ -144,14 +144,14 @@ fn the_sources_of_a_client_persist_across_a_restart() {
     let mut origins = Origins::default();
     origins.record_request(&direct_origin(), "airflow", true, time_at_second(100));
     let origins = Origins::restore(&origins.save()).expect("it was just saved");
-    assert_eq!(origins.sources_of(&direct_origin()), [source("airflow")].into());
-    assert!(origins.sources_of(&RequestOrigin::Direct("10.0.0.8".to_owned())).is_empty());
+    assert_eq!(origins.sources_of_client(&direct_origin()), [source_id("airflow")].into());
+    assert!(origins.sources_of_client(&RequestOrigin::Direct("10.0.0.8".to_owned())).is_empty());
 }
 
 #[test]
 fn a_relay_cannot_register_sources_outside_its_token_or_exhaust_memory() {
     let (mut origins, beat) = (Origins::default(), heartbeat("a", &["airflow", "etl"], 0, 0));
-    origins.record_heartbeat(&beat, Some(&[source("etl")].into()), |_| false, time_at_second(21));
+    origins.record_heartbeat(&beat, Some(&[source_id("etl")].into()), |_| false, time_at_second(21));
     assert_eq!(unconfirmed_source_names(&mut origins, 20), ["etl"]);
     for number in 0..MAX_RELAYED_SOURCES + 10 {
         receive_heartbeat(&mut origins, 21, &heartbeat("a", &[&format!("invented-{number}")], 0, 0));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{
     Batch, Monitor, RefusalReason, STARTED_AT, UnixNanos, WINDOW, WindowResult, batch, cumulative_sample,
-    gauge_sample, parameters, series_key, window,
+    gauge_sample, parameters, series_key, window_at_offset,
 };
 use crate::{
     LossCause, MAX_SERIES_PER_SOURCE, MissingValueDiagnosis, MonitorParameters, Origins,
@@ -19,44 +19,47 @@ use quorate_documents::{
 use quorate_knowledge::windows::selection::SeriesSelection;
 use quorate_types::{Millis, Quantity, SourceId};
 
-fn source(name: &str) -> SourceId {
+fn source_id(name: &str) -> SourceId {
     SourceId::new(name).expect("a valid name")
 }
 
 fn selector(source_name: &str, name: &str) -> Selector {
-    Selector { source: Some(source(source_name)), name: name.to_owned(), attributes: Attributes::new() }
+    Selector { source: Some(source_id(source_name)), name: name.to_owned(), attributes: Attributes::new() }
 }
 
 /// Returns a monitor whose policies read the metric `queue` from `airflow` and `shop`, with its first window
 /// closed.
-fn monitor(rules: Rules, series_limit: usize) -> Monitor {
+fn new_monitor(rules: Rules, series_limit: usize) -> Monitor {
     let mut monitor = Monitor::new(MonitorParameters { rules, series_limit, ..parameters() }, STARTED_AT);
-    monitor.set_named_sources([source("airflow"), source("shop")].into());
-    monitor
-        .select(Arc::new(SeriesSelection::new(&[selector("airflow", "queue"), selector("shop", "queue")])));
-    monitor.close(window(0)).expect("the window is open");
+    monitor.set_named_sources([source_id("airflow"), source_id("shop")].into());
+    monitor.set_selection(Arc::new(SeriesSelection::new(&[
+        selector("airflow", "queue"),
+        selector("shop", "queue"),
+    ])));
+    monitor.close(window_at_offset(0)).expect("the window is open");
     monitor
 }
 
 fn post_and_close(monitor: &mut Monitor, batch: &Batch, offset: u64) -> WindowResult {
     monitor.ingest(batch, STARTED_AT.plus(WINDOW.times(offset)).plus(Millis::new(500)));
-    monitor.close(window(offset)).expect("the window is open")
+    monitor.close(window_at_offset(offset)).expect("the window is open")
 }
 
 fn reported_loss_cause(monitor: &Monitor) -> Option<LossCause> {
-    Some(monitor.sources().by_source.get("airflow")?.incomplete.as_ref()?.cause)
+    Some(monitor.counts_by_source().by_source.get("airflow")?.incomplete.as_ref()?.cause)
 }
 
 #[test]
 fn a_suspended_replica_records_a_loss_until_it_resumes() {
     for (rules, is_marked) in [(Rules::One, false), (Rules::Two, true), (Rules::Three, true)] {
-        let mut monitor = monitor(rules, 100);
+        let mut monitor = new_monitor(rules, 100);
         // The replica runs until 25 s with 5 s between ticks, and resumes at 45 s.
         for second in [5, 10, 15, 20, 25, 45, 50, 55, 60] {
             monitor.record_process_running(STARTED_AT.plus(Millis::from_secs(second)));
         }
-        let missed =
-            (1..6).map(|offset| monitor.close(window(offset)).expect("the window is open").unseen.anything);
+        let missed = (1..6).map(|offset| {
+            monitor.close(window_at_offset(offset)).expect("the window is open").unseen.anything
+        });
         // Requests that were lost from 25 s on can contain samples of the previous window.
         assert_eq!(
             missed.collect::<Vec<_>>(),
@@ -81,7 +84,7 @@ fn queue_series_keys(count: usize) -> impl Iterator<Item = SeriesKey> {
 
 fn batch_with_refused_point(metric: Option<&str>) -> Batch {
     let mut batch = Batch::default();
-    batch.refuse_metric(Some(&source("airflow")), metric, RefusalReason::NotFinite, 1, String::new);
+    batch.refuse_metric(Some(&source_id("airflow")), metric, RefusalReason::NotFinite, 1, String::new);
     batch
 }
 
@@ -102,15 +105,15 @@ fn a_loss_is_reported_only_for_its_source_and_window_and_not_under_rules_1() {
     ];
     for (batch, series_limit, loss) in rows {
         for rules in [Rules::Two, Rules::Three] {
-            let mut monitor = monitor(rules, series_limit);
+            let mut monitor = new_monitor(rules, series_limit);
             let unseen = post_and_close(&mut monitor, &batch, 1).unseen;
-            assert_eq!((unseen.unheard, unseen.anything), ([source("airflow")].into(), false), "{loss:?}");
+            assert_eq!((unseen.unheard, unseen.anything), ([source_id("airflow")].into(), false), "{loss:?}");
             assert_eq!(reported_loss_cause(&monitor), Some(loss));
             assert!(post_and_close(&mut monitor, &Batch::default(), 2).unseen.is_empty(), "{loss:?}");
             assert_eq!(reported_loss_cause(&monitor), None);
         }
         assert!(
-            post_and_close(&mut monitor(Rules::One, series_limit), &batch, 1).unseen.is_empty(),
+            post_and_close(&mut new_monitor(Rules::One, series_limit), &batch, 1).unseen.is_empty(),
             "{loss:?}"
         );
     }
@@ -119,10 +122,11 @@ fn a_loss_is_reported_only_for_its_source_and_window_and_not_under_rules_1() {
 #[test]
 fn a_loss_without_a_usable_time_also_marks_the_window_that_is_in_its_grace_period() {
     for lost in [batch(&[("queue", gauge_sample(90_000, 1))]), batch_with_refused_point(Some("queue"))] {
-        let mut monitor = monitor(Rules::Three, 10);
-        monitor.ingest(&lost, window(2).start(WINDOW).plus(Millis::new(500)));
-        let is_complete = [1, 2, 3]
-            .map(|offset| monitor.close(window(offset)).expect("the window is open").unseen.is_empty());
+        let mut monitor = new_monitor(Rules::Three, 10);
+        monitor.ingest(&lost, window_at_offset(2).start(WINDOW).plus(Millis::new(500)));
+        let is_complete = [1, 2, 3].map(|offset| {
+            monitor.close(window_at_offset(offset)).expect("the window is open").unseen.is_empty()
+        });
         assert_eq!(is_complete, [false, false, true]);
     }
 }
@@ -130,14 +134,17 @@ fn a_loss_without_a_usable_time_also_marks_the_window_that_is_in_its_grace_perio
 #[test]
 fn a_relay_that_fails_early_in_the_grace_period_has_not_confirmed_the_window() {
     for (last_heartbeat, is_confirmed) in [(1, false), (5, true)] {
-        let (mut monitor, mut origins) = (monitor(Rules::Three, 10), Origins::default());
-        let after = |seconds| window(1).close(WINDOW).plus(Millis::from_secs(seconds));
+        let (mut monitor, mut origins) = (new_monitor(Rules::Three, 10), Origins::default());
+        let after = |seconds| window_at_offset(1).end_time(WINDOW).plus(Millis::from_secs(seconds));
         let delivered = DeliveryConfirmation { since_ms: 60_000, until_ms: 0 };
-        let sources = [(source("airflow"), CarriedSource { carried_ms: 0, delivered })].into();
+        let sources = [(source_id("airflow"), CarriedSource { carried_ms: 0, delivered })].into();
         let heartbeat = Heartbeat { relay: "a".to_owned(), delivered, sources };
         origins.record_heartbeat(&heartbeat, None, |_| true, after(last_heartbeat));
-        monitor.record_unconfirmed_deliveries(window(1), &mut origins, after(6));
-        assert_eq!(monitor.close(window(1)).expect("the window is open").unseen.is_empty(), is_confirmed);
+        monitor.record_unconfirmed_deliveries(window_at_offset(1), &mut origins, after(6));
+        assert_eq!(
+            monitor.close(window_at_offset(1)).expect("the window is open").unseen.is_empty(),
+            is_confirmed
+        );
     }
 }
 
@@ -147,13 +154,13 @@ fn refused_points_that_no_policy_reads_are_not_recorded_as_a_loss() {
         batch(&[("other", gauge_sample(0, 1)), ("other.heartbeat", gauge_sample(0, 1))]),
         batch_with_refused_point(Some("other")),
     ] {
-        assert!(post_and_close(&mut monitor(Rules::Three, 10), &batch, 1).unseen.is_empty());
+        assert!(post_and_close(&mut new_monitor(Rules::Three, 10), &batch, 1).unseen.is_empty());
     }
 }
 
 #[test]
 fn the_status_keeps_showing_data_loss_between_exports_that_are_always_late() {
-    let mut monitor = monitor(Rules::Three, 10);
+    let mut monitor = new_monitor(Rules::Three, 10);
     let (late, empty) = (batch(&[("queue", gauge_sample(0, 1))]), Batch::default());
     let shown: Vec<bool> = (1..=24)
         .map(|offset| {
@@ -166,11 +173,11 @@ fn the_status_keeps_showing_data_loss_between_exports_that_are_always_late() {
 
 #[test]
 fn the_status_keeps_showing_a_relay_failure_only_if_it_recurs() {
-    let mut monitor = monitor(Rules::Three, 10);
+    let mut monitor = new_monitor(Rules::Three, 10);
     let shown = (1..=8).filter(|offset| {
         if [1, 2, 3, 6].contains(offset) {
-            let start = window(*offset).start(WINDOW);
-            monitor.record_loss(&source("airflow"), LossCause::RelayUnconfirmed, start, start);
+            let start = window_at_offset(*offset).start(WINDOW);
+            monitor.record_loss(&source_id("airflow"), LossCause::RelayUnconfirmed, start, start);
         }
         post_and_close(&mut monitor, &Batch::default(), *offset);
         reported_loss_cause(&monitor).is_some()
@@ -182,14 +189,19 @@ fn the_status_keeps_showing_a_relay_failure_only_if_it_recurs() {
 fn heartbeats_displace_no_series_that_a_policy_reads() {
     for (sender, count) in [("shop", 12), ("airflow", MAX_SERIES_PER_SOURCE)] {
         let beats = (0..count)
-            .map(|nth| SeriesKey { source: source(sender), ..series_key(&format!("a{nth}.heartbeat")) });
+            .map(|nth| SeriesKey { source: source_id(sender), ..series_key(&format!("a{nth}.heartbeat")) });
         let closed = post_and_close(
-            &mut monitor(Rules::Three, 16),
+            &mut new_monitor(Rules::Three, 16),
             &batch_of_series(beats.chain(queue_series_keys(12))),
             1,
         );
         assert_eq!(
-            closed.summary.series.iter().filter(|(key, it)| key.name == "queue" && !it.is_awaited()).count(),
+            closed
+                .summary
+                .series
+                .iter()
+                .filter(|(key, it)| key.name == "queue" && !it.is_awaiting_sample())
+                .count(),
             12
         );
         assert_eq!(closed.summary.series.len(), 16);
@@ -200,16 +212,16 @@ fn heartbeats_displace_no_series_that_a_policy_reads() {
 #[test]
 fn a_counter_that_has_only_set_its_baseline_is_not_treated_as_silent() {
     let first = batch(&[("queue", cumulative_sample(UnixNanos::ZERO, 10_000, 40))]);
-    let closed = post_and_close(&mut monitor(Rules::Three, 10), &first, 1);
+    let closed = post_and_close(&mut new_monitor(Rules::Three, 10), &first, 1);
     assert!(closed.summary.series[&series_key("queue")].is_partial() && closed.unseen.is_empty());
-    let closed = post_and_close(&mut monitor(Rules::Two, 10), &first, 1);
+    let closed = post_and_close(&mut new_monitor(Rules::Two, 10), &first, 1);
     assert!(!closed.summary.series.contains_key(&series_key("queue")));
-    assert_eq!(closed.unseen.unheard, [source("airflow")].into());
+    assert_eq!(closed.unseen.unheard, [source_id("airflow")].into());
 }
 
 #[test]
 fn the_catalog_explains_why_an_indicator_has_no_value() {
-    let mut monitor = monitor(Rules::Three, 10);
+    let mut monitor = new_monitor(Rules::Three, 10);
     let points = [
         ("count", cumulative_sample(UnixNanos::ZERO, 10_000, 1)),
         ("old", gauge_sample(0, 1)),
@@ -222,7 +234,7 @@ fn the_catalog_explains_why_an_indicator_has_no_value() {
             statistic: Statistic::Last,
             combine: SeriesAggregation::Sum,
         };
-        monitor.catalog().explain(&indicator)
+        monitor.catalog().explain_missing_value(&indicator)
     };
     let unusable = |text: &str| MissingValueDiagnosis::Unusable(text.to_owned());
     assert_eq!(explain("airflow", "none"), MissingValueDiagnosis::Nothing);

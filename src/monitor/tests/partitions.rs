@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 
 use super::{
     Batch, MetricSample, Monitor, RefusalReason, STARTED_AT, SampleValue, SeriesKey, SeriesSummary, SourceId,
-    WINDOW, WindowResult, cumulative_sample, gauge_sample, parameters, series_key, time_after_start, window,
+    WINDOW, WindowResult, cumulative_sample, gauge_sample, parameters, series_key, time_after_start,
+    window_at_offset,
 };
 use crate::{MAX_SERIES_PER_SOURCE, MAX_SOURCES, MonitorParameters, PartitionLimits, UnseenSources};
 use quorate_documents::{observation::WindowSummary, rules::Rules};
@@ -13,7 +14,7 @@ use quorate_documents::{observation::WindowSummary, rules::Rules};
 /// Small quotas, so that a few samples exceed them.
 const SMALL_LIMITS: PartitionLimits = PartitionLimits { streams: 20, samples: 300 };
 
-fn source(name: &str) -> SourceId {
+fn source_id(name: &str) -> SourceId {
     SourceId::new(name).expect("a valid name")
 }
 
@@ -24,11 +25,11 @@ fn series_of_source(source: SourceId, name: &str) -> SeriesKey {
 /// Returns a monitor with a dedicated partition for each source in `named`.
 fn monitor_with_sources(parameters: MonitorParameters, named: &[&str]) -> Monitor {
     let mut monitor = Monitor::new(parameters, STARTED_AT);
-    monitor.set_named_sources(named.iter().map(|name| source(name)).collect());
+    monitor.set_named_sources(named.iter().map(|name| source_id(name)).collect());
     monitor
 }
 
-fn increase_of(closed: &WindowResult, key: &SeriesKey) -> Option<i64> {
+fn series_increase(closed: &WindowResult, key: &SeriesKey) -> Option<i64> {
     match closed.summary.series.get(key) {
         Some(SeriesSummary::Increase { increase, .. }) => increase.to_i64(),
         Some(
@@ -43,7 +44,7 @@ fn batch_over_stream_quota(time_ms: u64) -> Batch {
     let mut batch = Batch::default();
     for start in 0..SMALL_LIMITS.samples as u64 {
         batch.push(
-            &series_of_source(source("loud"), "done"),
+            &series_of_source(source_id("loud"), "done"),
             cumulative_sample(time_after_start(start), time_ms, 1),
         );
     }
@@ -58,7 +59,7 @@ fn a_flood_of_streams_evicts_only_streams_of_the_same_source() {
             &["quiet", "loud"],
         );
         let (quiet, flooded) =
-            (series_of_source(source("quiet"), "done"), series_of_source(source(loud), "done"));
+            (series_of_source(source_id("quiet"), "done"), series_of_source(source_id(loud), "done"));
         for offset in 0..3 {
             let (now, time_ms) = (STARTED_AT.plus(WINDOW.times(offset)), offset * 10_000 + 5_000);
             let mut batch = Batch::default();
@@ -75,15 +76,18 @@ fn a_flood_of_streams_evicts_only_streams_of_the_same_source() {
             }
             monitor.ingest(&batch, now);
             assert_eq!(
-                batch.over_quota(&monitor.over_quota()).values().any(|over| over.forgotten > 0),
+                batch
+                    .filter_quota_losses(&monitor.sources_over_quota())
+                    .values()
+                    .any(|over| over.forgotten > 0),
                 offset == 2,
                 "the next response reports the quota to the client"
             );
-            let closed = monitor.close(window(offset)).expect("windows close in order");
-            assert_eq!(increase_of(&closed, &quiet), Some(7), "window {offset}, flooded by {loud}");
+            let closed = monitor.close(window_at_offset(offset)).expect("windows close in order");
+            assert_eq!(series_increase(&closed, &quiet), Some(7), "window {offset}, flooded by {loud}");
             assert_eq!(closed.unseen, UnseenSources::default());
         }
-        let tally = monitor.sources();
+        let tally = monitor.counts_by_source();
         assert!(tally.by_source[loud].forgotten > 0);
         assert_eq!(tally.by_source["quiet"].forgotten, 0);
     }
@@ -99,12 +103,12 @@ fn samples_over_the_quota_are_refused_and_mark_only_their_source() {
     assert!(ingested.rejected[&RefusalReason::TooManySamples] > 0);
     assert!(ingested.accepted >= SMALL_LIMITS.streams as u64, "samples are accepted up to the quota");
     let mut batch = Batch::default();
-    batch.push(&series_of_source(source("quiet"), "depth"), gauge_sample(ahead - 1, 5));
+    batch.push(&series_of_source(source_id("quiet"), "depth"), gauge_sample(ahead - 1, 5));
     assert_eq!(monitor.ingest(&batch, STARTED_AT).accepted, 1, "other sources still have capacity");
-    let closed = monitor.close(window(1)).expect("the window is open");
-    let sources = BTreeSet::from([source("loud")]);
+    let closed = monitor.close(window_at_offset(1)).expect("the window is open");
+    let sources = BTreeSet::from([source_id("loud")]);
     assert_eq!(closed.unseen, UnseenSources { sources, ..UnseenSources::default() });
-    assert!(closed.summary.series.contains_key(&series_of_source(source("quiet"), "depth")));
+    assert!(closed.summary.series.contains_key(&series_of_source(source_id("quiet"), "depth")));
 }
 
 #[test]
@@ -117,13 +121,13 @@ fn a_flooding_source_leaves_capacity_for_others_in_the_shared_partition() {
         let mut batch = Batch::default();
         for name in ["quiet", "calm"] {
             batch.push(
-                &series_of_source(source(name), "done"),
+                &series_of_source(source_id(name), "done"),
                 cumulative_sample(time_after_start(0), next, 1),
             );
-            batch.push(&series_of_source(source(name), "depth"), gauge_sample(next, 5));
+            batch.push(&series_of_source(source_id(name), "depth"), gauge_sample(next, 5));
         }
         assert_eq!(monitor.ingest(&batch, now).accepted, 4, "window {offset}");
-        monitor.close(window(offset)).expect("windows close in order");
+        monitor.close(window_at_offset(offset)).expect("windows close in order");
     }
 }
 
@@ -132,12 +136,13 @@ fn exceeding_the_source_limit_marks_all_sources_in_the_shared_partition() {
     let mut monitor = monitor_with_sources(parameters(), &["quiet"]);
     let mut batch = Batch::default();
     for name in 0..=MAX_SOURCES {
-        batch.push(&series_of_source(source(&format!("invented-{name}")), "depth"), gauge_sample(5_000, 1));
+        batch
+            .push(&series_of_source(source_id(&format!("invented-{name}")), "depth"), gauge_sample(5_000, 1));
     }
-    batch.push(&series_of_source(source("quiet"), "depth"), gauge_sample(5_000, 5));
+    batch.push(&series_of_source(source_id("quiet"), "depth"), gauge_sample(5_000, 5));
     let ingested = monitor.ingest(&batch, STARTED_AT);
     assert_eq!(ingested.rejected, [(RefusalReason::TooManySources, 1)].into());
-    let closed = monitor.close(window(0)).expect("the window is open");
+    let closed = monitor.close(window_at_offset(0)).expect("the window is open");
     assert_eq!(closed.unseen, UnseenSources { others: true, ..UnseenSources::default() });
 }
 
@@ -152,7 +157,7 @@ fn identities_of_unnamed_sources_share_one_size_limit() {
     for name in ["invented-1", "invented-2"] {
         let mut batch = Batch::default();
         for n in 0..MAX_SERIES_PER_SOURCE {
-            batch.push(&series_of_source(source(name), &format!("{long}-{n}")), gauge_sample(5_000, 1));
+            batch.push(&series_of_source(source_id(name), &format!("{long}-{n}")), gauge_sample(5_000, 1));
         }
         refused += monitor
             .ingest(&batch, STARTED_AT)
@@ -163,7 +168,7 @@ fn identities_of_unnamed_sources_share_one_size_limit() {
     }
     assert!((8_000..9_000).contains(&refused), "{refused}: 40 MiB holds about 11,700 identities");
     let mut batch = Batch::default();
-    batch.push(&series_of_source(source("quiet"), "depth"), gauge_sample(5_000, 5));
+    batch.push(&series_of_source(source_id("quiet"), "depth"), gauge_sample(5_000, 5));
     assert_eq!(monitor.ingest(&batch, STARTED_AT).accepted, 1);
 }
 
@@ -177,18 +182,24 @@ fn a_source_keeps_its_state_when_it_gets_a_dedicated_partition() {
     };
     let mut monitor = Monitor::new(parameters(), STARTED_AT);
     post(&mut monitor, 0, 3);
-    assert_eq!(increase_of(&monitor.close(window(0)).expect("the window is open"), &key), Some(3));
+    assert_eq!(
+        series_increase(&monitor.close(window_at_offset(0)).expect("the window is open"), &key),
+        Some(3)
+    );
     post(&mut monitor, 1, 5);
     monitor.record_shared_partition_overload(STARTED_AT.plus(WINDOW), STARTED_AT.plus(WINDOW));
     monitor.set_named_sources([key.source.clone()].into());
-    let closed = monitor.close(window(1)).expect("the window is open");
-    assert_eq!(increase_of(&closed, &key), Some(2), "neither its stream nor its open window is lost");
+    let closed = monitor.close(window_at_offset(1)).expect("the window is open");
+    assert_eq!(series_increase(&closed, &key), Some(2), "neither its stream nor its open window is lost");
     assert!(
         closed.unseen.sources.contains(&key.source),
         "the shared partition's loss may have affected this source"
     );
     post(&mut monitor, 2, 9);
-    assert_eq!(increase_of(&monitor.close(window(2)).expect("the window is open"), &key), Some(4));
+    assert_eq!(
+        series_increase(&monitor.close(window_at_offset(2)).expect("the window is open"), &key),
+        Some(4)
+    );
     assert_eq!((monitor.series_count(), monitor.stream_count()), (1, 1));
 }
 
@@ -200,7 +211,7 @@ enum IsolationStep {
 
 const SOURCE_NAMES: [&str; 5] = ["a", "b", "loud", "invented-1", "invented-2"];
 
-fn any_isolation_steps() -> impl Strategy<Value = Vec<IsolationStep>> {
+fn arbitrary_isolation_steps() -> impl Strategy<Value = Vec<IsolationStep>> {
     let post = (0..SOURCE_NAMES.len(), 0..12_usize, 0..3_u64, 0..20_000_u64, -3..40_i64, 0..4_u8).prop_map(
         |(source, name, start, time_ms, value, what)| {
             // Sources `a` and `b` stay within their fair share of the report, whose capacity is ten series.
@@ -230,12 +241,12 @@ fn results_of_quiet_sources(
                     _ => cumulative_sample(time_after_start(*start), time_ms.max(*start), *value),
                 };
                 let mut batch = Batch::default();
-                batch.push(&series_of_source(source(SOURCE_NAMES[*index]), &format!("m{name}")), sample);
+                batch.push(&series_of_source(source_id(SOURCE_NAMES[*index]), &format!("m{name}")), sample);
                 monitor.ingest(&batch, STARTED_AT.plus(WINDOW.times(offset)));
             }
             IsolationStep::Close => {
                 let WindowResult { mut summary, mut unseen, .. } =
-                    monitor.close(window(offset)).expect("windows close in order");
+                    monitor.close(window_at_offset(offset)).expect("windows close in order");
                 summary.series.retain(|key, _| QUIET_SOURCE_NAMES.contains(&key.source.as_str()));
                 // Ignore the losses of the remaining sources and of the shared partition, which do not affect
                 // `a` and `b`.
@@ -253,7 +264,7 @@ fn results_of_quiet_sources(
 
 proptest! {
     #[test]
-    fn one_source_never_changes_the_summaries_of_other_sources(steps in any_isolation_steps()) {
+    fn one_source_never_changes_the_summaries_of_other_sources(steps in arbitrary_isolation_steps()) {
         let parameters = MonitorParameters { series_limit: 10, share: SMALL_LIMITS, ..parameters() };
         let alone: Vec<IsolationStep> =
             steps.iter().filter(|step| !matches!(step, IsolationStep::Post { source: 2.., .. })).cloned().collect();
@@ -266,5 +277,5 @@ fn under_rules_1_a_source_over_its_quota_is_not_marked_as_incomplete() {
     let parameters = MonitorParameters { rules: Rules::One, share: SMALL_LIMITS, ..parameters() };
     let mut monitor = monitor_with_sources(parameters, &["loud"]);
     assert!(!monitor.ingest(&batch_over_stream_quota(5_000), STARTED_AT).rejected.is_empty());
-    assert!(monitor.close(window(0)).expect("the window is open").unseen.is_empty());
+    assert!(monitor.close(window_at_offset(0)).expect("the window is open").unseen.is_empty());
 }

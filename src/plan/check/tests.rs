@@ -4,9 +4,9 @@ use super::PlanViolation;
 use crate::{
     plan,
     testing::{
-        self, NOW, POOL, SnapshotMutation, TASKS, backlog_genesis, finding, genesis,
-        high_risk_backlog_genesis, id, name, owner_name, point_interval, policy, recent_plan, snapshot,
-        target, version_choice_kind, with_earlier_plans, with_targets_in_state,
+        self, NOW, POOL, SnapshotMutation, TASKS_KIND, backlog_genesis, finding, genesis,
+        high_risk_backlog_genesis, owner_name, point_interval, policy, recent_plan, short_name, snapshot,
+        target, target_id, version_choice_kind, with_earlier_plans, with_targets_in_state,
     },
 };
 use quorate_documents::{
@@ -23,7 +23,8 @@ use quorate_knowledge::windows::snapshot::{
 };
 use quorate_types::{CycleNumber, Digest, Epoch, Millis, WindowIndex};
 
-const PAUSED: DirectionLimits = DirectionLimits { way: DirectionState::Paused, ..DirectionLimits::OPEN };
+const PAUSED_LIMITS: DirectionLimits =
+    DirectionLimits { way: DirectionState::Paused, ..DirectionLimits::OPEN };
 
 const fn slots_state(slots: u32) -> DesiredState {
     DesiredState::Slots { slots }
@@ -76,7 +77,7 @@ fn a_plan_with_the_wrong_identity_target_or_predecessor_is_refused() {
             }),
             vec![PlanViolation::Identity],
         ),
-        ("target", Box::new(|plan| plan.target = id("nobody")), vec![PlanViolation::UnknownTarget]),
+        ("target", Box::new(|plan| plan.target = target_id("nobody")), vec![PlanViolation::UnknownTarget]),
         ("prev", Box::new(|plan| plan.prev = Digest::of(b"other")), vec![PlanViolation::Order]),
     ]);
 }
@@ -123,7 +124,8 @@ fn a_plan_that_retries_tasks_from_a_disallowed_period_is_refused() {
     use PlanViolation::{Bounds, Kind, Limits as OtherLimits, Rollback, Step};
     let ago = |secs| NOW.minus(Millis::from_secs(secs));
     let retried = move |after, until| DesiredState::Retried { after: ago(after), until: ago(until) };
-    let genesis = genesis(vec![target("tasks", TASKS)], vec![policy("failures", "tasks", ActionKind::Retry)]);
+    let genesis =
+        genesis(vec![target("tasks", TASKS_KIND)], vec![policy("failures", "tasks", ActionKind::Retry)]);
     let mut snapshot = snapshot(&genesis);
     with_targets_in_state(retried(400, 100))(&mut snapshot);
     let planned = plan(&snapshot, &[finding("failures", Symptom::Threshold)]);
@@ -161,8 +163,8 @@ fn a_plan_that_retries_tasks_from_a_disallowed_period_is_refused() {
 fn number_choice_and_notification_plans_are_checked_against_their_targets_bounds() {
     use PlanViolation::{Bounds, Kind, Limits as OtherLimits, Notice, Precondition, Rollback, Step};
     let number = |value| DesiredState::Number { value };
-    let chosen = |choice| DesiredState::Chosen { choice: name(choice) };
-    let reported = |policy, since| DesiredState::Told { policy: name(policy), since };
+    let chosen = |choice| DesiredState::Chosen { choice: short_name(choice) };
+    let reported = |policy, since| DesiredState::Told { policy: short_name(policy), since };
     let later = NOW.plus(Millis::new(1));
     let rows: Vec<(TargetKind, ActionKind, Vec<ViolationCase>)> = vec![
         (
@@ -181,12 +183,12 @@ fn number_choice_and_notification_plans_are_checked_against_their_targets_bounds
         ),
         (
             version_choice_kind(),
-            ActionKind::Choose(name("v11")),
+            ActionKind::Choose(short_name("v11")),
             vec![
                 (Box::new(move |plan| plan.desired = chosen("v13")), vec![Bounds]),
                 (Box::new(move |plan| plan.rollback = chosen("v11")), vec![Rollback]),
                 (
-                    Box::new(|plan| plan.limits = Limits::Choice { values: vec![name("v11")] }),
+                    Box::new(|plan| plan.limits = Limits::Choice { values: vec![short_name("v11")] }),
                     vec![OtherLimits],
                 ),
             ],
@@ -236,7 +238,7 @@ fn a_plan_within_the_jitter_of_a_cooldown_is_refused() {
     let genesis = backlog_genesis();
     for (parts, before, by, expected) in rows {
         let mut snapshot = snapshot(&genesis);
-        let newest = testing::plan_digest_with_jitter(&id("pool"), parts);
+        let newest = testing::plan_digest_with_jitter(&target_id("pool"), parts);
         for state in snapshot.targets.values_mut() {
             state.newest_plan = newest;
             let logged = |(secs, from, to): &(u64, u32, u32)| {
@@ -309,7 +311,7 @@ fn a_plan_that_the_snapshot_does_not_allow_is_refused() {
         (
             "an operator has stopped the target",
             Box::new(|snapshot| {
-                snapshot.stopped.insert(id("pool"), vec!["ana".to_owned()]);
+                snapshot.stopped.insert(target_id("pool"), vec!["ana".to_owned()]);
             }),
             vec![PlanViolation::Stopped],
         ),
@@ -387,7 +389,7 @@ fn a_plan_above_low_risk_needs_a_confirming_policy_and_approvals() {
     let findings = ["backlog", "complaints"].map(|policy| finding(policy, Symptom::Threshold));
     let mut snapshot = snapshot(&genesis);
     let planned = plan(&snapshot, &findings);
-    snapshot.awaiting.insert(id("pool"), NOW);
+    snapshot.awaiting.insert(target_id("pool"), NOW);
     let overtakes = super::check(&planned.plans[0], &snapshot, &findings);
     assert_eq!(overtakes, Err(vec![PlanViolation::Approvals]), "another plan awaits approval");
 }
@@ -400,7 +402,7 @@ fn first_action_mut(genesis: &mut Genesis) -> &mut PolicyAction {
 fn a_plan_by_another_targets_policy_is_refused() {
     let mut genesis = backlog_genesis();
     genesis.targets.push(target("other", POOL));
-    genesis.policies[0].action.as_mut().expect("the policy acts").target = id("other");
+    genesis.policies[0].action.as_mut().expect("the policy acts").target = target_id("other");
     let plan = Plan { policy: Digest::of_value(&genesis.policies[0]), ..valid_plan() };
     assert_eq!(check(&plan, &snapshot(&genesis)), Err(vec![PlanViolation::Policy]));
 }
@@ -424,10 +426,15 @@ fn a_plan_that_its_policys_controls_forbid_is_refused() {
             Err(vec![PlanViolation::PolicyStep]),
         ),
         ("at its own step down", PolicyControls { max_step: Some(1), ..acting }, 2, Ok(())),
-        ("paused up", PolicyControls { up: PAUSED, ..acting }, 6, Err(vec![PlanViolation::Direction])),
-        ("paused up, moving down", PolicyControls { up: PAUSED, ..acting }, 2, Ok(())),
-        ("paused down", PolicyControls { down: PAUSED, ..acting }, 2, Err(vec![PlanViolation::Direction])),
-        ("paused down, moving up", PolicyControls { down: PAUSED, ..acting }, 6, Ok(())),
+        ("paused up", PolicyControls { up: PAUSED_LIMITS, ..acting }, 6, Err(vec![PlanViolation::Direction])),
+        ("paused up, moving down", PolicyControls { up: PAUSED_LIMITS, ..acting }, 2, Ok(())),
+        (
+            "paused down",
+            PolicyControls { down: PAUSED_LIMITS, ..acting },
+            2,
+            Err(vec![PlanViolation::Direction]),
+        ),
+        ("paused down, moving up", PolicyControls { down: PAUSED_LIMITS, ..acting }, 6, Ok(())),
         ("a new policy", PolicyControls::default(), 6, Err(vec![PlanViolation::Shadow])),
     ];
     for (what, controls, to, expected) in rows {
@@ -520,7 +527,7 @@ fn a_plan_from_a_state_that_the_metrics_contradict_is_refused() {
     let genesis = backlog_genesis();
     let mut snapshot = snapshot(&genesis);
     let contradiction = Contradiction { receipt: Digest::ZERO, seen: point_interval(5), since: NOW };
-    snapshot.targets.get_mut(&id("pool")).expect("it is there").contradiction = Some(contradiction);
+    snapshot.targets.get_mut(&target_id("pool")).expect("it is there").contradiction = Some(contradiction);
     assert_eq!(check(&valid_plan(), &snapshot), Err(vec![PlanViolation::Contradicted]));
 }
 

@@ -12,15 +12,15 @@ use super::{PlanningResult, plan};
 use crate::{
     ChangeLimit, HoldReason, PlanViolation, PolicyDecision, Precedence, QuietReason, ShadowReason, check,
     testing::{
-        self, NOW, POOL, SWITCH, SnapshotMutation, TASKS, backlog_genesis, finding, genesis,
-        high_risk_backlog_genesis, id, name, owner_name, point_interval, policy, recent_plan, snapshot,
-        target, version_choice_kind, with_earlier_plans, with_targets_in_state,
+        self, NOW, POOL, SWITCH, SnapshotMutation, TASKS_KIND, backlog_genesis, finding, genesis,
+        high_risk_backlog_genesis, owner_name, point_interval, policy, recent_plan, short_name, snapshot,
+        target, target_id, version_choice_kind, with_earlier_plans, with_targets_in_state,
     },
 };
 use quorate_documents::{
     advice::Advice,
     finding::{Finding, Interval, Symptom},
-    genesis::{Genesis, LONGEST_EXPIRY, PLAN_HISTORY_RETENTION},
+    genesis::{Genesis, MAX_PLAN_LIFETIME, PLAN_HISTORY_RETENTION},
     plan::{DesiredState, OnStale, Plan, PlanReason, VerifyOp},
     policy::{
         ActionKind, Approvals, BoundSource, Condition, DirectionLimits, DirectionState, Fallback, IfWorse,
@@ -36,7 +36,8 @@ use quorate_types::{
     CycleNumber, Digest, Epoch, Millis, Quantity, ShortName, SourceId, UnixMillis, WindowIndex,
 };
 
-const PAUSED: DirectionLimits = DirectionLimits { way: DirectionState::Paused, ..DirectionLimits::OPEN };
+const PAUSED_DIRECTION: DirectionLimits =
+    DirectionLimits { way: DirectionState::Paused, ..DirectionLimits::OPEN };
 
 const fn with_dead_band(dead_band: u32) -> PolicyControls {
     let direction = DirectionLimits { dead_band, ..DirectionLimits::OPEN };
@@ -56,7 +57,7 @@ fn held_decision(why: HoldReason) -> PolicyDecision {
 }
 
 fn fired_decision(from: DesiredState, to: DesiredState, limited_by: Option<ChangeLimit>) -> PolicyDecision {
-    PolicyDecision::Fired { target: id("pool"), from, to, limited_by }
+    PolicyDecision::Fired { target: target_id("pool"), from, to, limited_by }
 }
 
 /// Marks the pool's newest plan, made by the first policy, as having made things worse.
@@ -74,7 +75,7 @@ fn a_plan_has_all_fields_set_and_an_absolute_desired_state() {
     let genesis = backlog_genesis();
     let mut snapshot = snapshot(&genesis);
     let prev = Digest::of(b"the newest plan");
-    let state = snapshot.targets.get_mut(&id("pool")).expect("the pool is there");
+    let state = snapshot.targets.get_mut(&target_id("pool")).expect("the pool is there");
     (state.newest_plan, state.newest_seq) = (prev, CycleNumber::new(7));
     let findings = [finding("backlog", Symptom::Threshold)];
     let planned = plan(&snapshot, &findings);
@@ -100,7 +101,7 @@ fn nothing_is_planned_for_a_target_that_operators_have_stopped() {
     let genesis = backlog_genesis();
     let mut snapshot = snapshot(&genesis);
     let by = vec!["ana".to_owned(), "bea".to_owned()];
-    snapshot.stopped.insert(id("pool"), by.clone());
+    snapshot.stopped.insert(target_id("pool"), by.clone());
     let planned = plan(&snapshot, &[finding("backlog", Symptom::Threshold)]);
     assert_eq!(planned.plans, []);
     let decision = held_decision(HoldReason::Stopped { by });
@@ -114,12 +115,13 @@ fn nothing_is_planned_or_rolled_back_while_the_metrics_contradict_the_agent() {
     for failed in [false, true] {
         let mut snapshot = snapshot(&genesis);
         let policy = Digest::of_value(&genesis.policies[0]);
-        let pool = snapshot.targets.get_mut(&id("pool")).expect("the pool is there");
+        let pool = snapshot.targets.get_mut(&target_id("pool")).expect("the pool is there");
         pool.failed = failed.then_some(FailedPlan { policy, made: slots_state(3), back: slots_state(4) });
         let findings = [finding("backlog", Symptom::Threshold)];
         assert_eq!(plan(&snapshot, &findings).plans.len(), 1);
         let contradiction = Contradiction { receipt: Digest::ZERO, seen: point_interval(5), since: NOW };
-        snapshot.targets.get_mut(&id("pool")).expect("it is there").contradiction = Some(contradiction);
+        snapshot.targets.get_mut(&target_id("pool")).expect("it is there").contradiction =
+            Some(contradiction);
         let planned = plan(&snapshot, &findings);
         assert_eq!(planned.plans, []);
         let why = HoldReason::Contradicted { said: slots_state(3), seen: "5".to_owned(), since: NOW };
@@ -232,15 +234,15 @@ fn a_policy_without_an_action_produces_only_a_finding() {
 fn above_low_risk_a_policy_needs_findings_from_sources_of_two_owners() {
     let fires = || fired_decision(slots_state(3), slots_state(6), None);
     let unwitnessed = || PolicyDecision::Advised {
-        target: id("pool"),
+        target: target_id("pool"),
         from: slots_state(3),
         to: slots_state(6),
         limited_by: None,
         why: ShadowReason::Unwitnessed,
     };
     let waits = || held_decision(HoldReason::Unwitnessed { by: "complaints".to_owned() });
-    type Row = (&'static str, fn(&mut Genesis), Option<Symptom>, PolicyDecision);
-    let rows: [Row; 7] = [
+    type WitnessCase = (&'static str, fn(&mut Genesis), Option<Symptom>, PolicyDecision);
+    let rows: [WitnessCase; 7] = [
         ("both agree", |_| {}, Some(Symptom::Threshold), fires()),
         ("the witness is silent", |_| {}, None, waits()),
         ("the witness is not sure", |_| {}, Some(Symptom::Disputed), waits()),
@@ -296,12 +298,12 @@ fn a_plan_leaves_time_for_approvals_and_blocks_other_plans_that_need_approval() 
     let made = planned.plans.first().expect("both agree");
     assert_eq!(made.verify.by, NOW.plus(Millis::from_secs(600 + 300)), "it is judged after its approvals");
     let until = NOW.plus(Millis::from_secs(10));
-    snapshot.awaiting.insert(id("pool"), until);
+    snapshot.awaiting.insert(target_id("pool"), until);
     assert_eq!(decisions(plan(&snapshot, &findings))[0], held_decision(HoldReason::Awaiting { until }));
     // A plan that needs no approval does not wait.
     let quick = backlog_genesis();
     let mut quick = testing::snapshot(&quick);
-    quick.awaiting.insert(id("pool"), until);
+    quick.awaiting.insert(target_id("pool"), until);
     assert_eq!(
         decisions(plan(&quick, &findings[..1])),
         [fired_decision(slots_state(3), slots_state(6), None)]
@@ -404,7 +406,7 @@ fn a_threshold_with_too_many_digits_to_encode_produces_no_plan() {
 }
 
 fn shadow_decision(from: DesiredState, to: DesiredState, limited_by: Option<ChangeLimit>) -> PolicyDecision {
-    PolicyDecision::Advised { target: id("pool"), from, to, limited_by, why: ShadowReason::Mode }
+    PolicyDecision::Advised { target: target_id("pool"), from, to, limited_by, why: ShadowReason::Mode }
 }
 
 /// Each row has the shadow-mode plan that awaits evaluation, and whether a new one is issued. The policy
@@ -431,7 +433,7 @@ fn a_new_shadow_plan_is_issued_only_if_it_differs_from_the_pending_one() {
             seen: Vec::new(),
         });
         let record = AdviceRecord { standing, ..AdviceRecord::default() };
-        let pool = snapshot.targets.get_mut(&id("pool")).expect("the pool is there");
+        let pool = snapshot.targets.get_mut(&target_id("pool")).expect("the pool is there");
         pool.advice.insert("backlog".to_owned(), record);
         let planned = plan(&snapshot, &[finding("backlog", Symptom::Threshold)]);
         assert_eq!((planned.plans.len(), planned.bundle.is_some()), (0, is_new), "{says:?}");
@@ -445,7 +447,10 @@ fn a_new_shadow_plan_is_issued_only_if_it_differs_from_the_pending_one() {
 fn a_policys_controls_limit_its_plans() {
     let acting = PolicyControls::ACTING;
     let shadow = PolicyControls::default();
-    let (up, down) = (PolicyControls { up: PAUSED, ..acting }, PolicyControls { down: PAUSED, ..acting });
+    let (up, down) = (
+        PolicyControls { up: PAUSED_DIRECTION, ..acting },
+        PolicyControls { down: PAUSED_DIRECTION, ..acting },
+    );
     let (add, set) = (ActionKind::AddSlots, ActionKind::SetSlots);
     // Each row has the requested change from 3 slots (bounds 2 to 10, maximum step 4), the controls, and the
     // expected decision.
@@ -476,7 +481,7 @@ fn a_policys_controls_limit_its_plans() {
         (
             "shadow and paused",
             add(1),
-            PolicyControls { up: PAUSED, ..shadow },
+            PolicyControls { up: PAUSED_DIRECTION, ..shadow },
             held_decision(HoldReason::UpPaused),
         ),
     ];

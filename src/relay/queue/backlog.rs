@@ -18,7 +18,7 @@ use quorate_types::UnixMillis;
 
 /// A request body that was handed to a sender, which has not yet reported a final delivery outcome for it.
 #[derive(Clone, Debug)]
-struct UnsettledBody {
+struct InFlightBody {
     client: QueueClient,
     bytes: u64,
     at: UnixMillis,
@@ -55,23 +55,23 @@ impl ClientBacklog {
 
 /// The bodies that were handed to a sender and have no final delivery outcome yet, by sequence number.
 #[derive(Debug, Default)]
-struct UnsettledBodies {
-    bodies: BTreeMap<u64, UnsettledBody>,
+struct InFlightBodies {
+    bodies: BTreeMap<u64, InFlightBody>,
     bytes: u64,
     /// A map from new to original sequence number, for each request body that was copied to the end of the
     /// queue to save it from eviction.
     rewritten: BTreeMap<u64, u64>,
 }
 
-impl UnsettledBodies {
-    fn insert(&mut self, sequence: u64, body: UnsettledBody) {
+impl InFlightBodies {
+    fn insert(&mut self, sequence: u64, body: InFlightBody) {
         self.bytes += body.bytes;
         if let Some(before) = self.bodies.insert(sequence, body) {
             self.bytes -= before.bytes;
         }
     }
 
-    fn remove(&mut self, sequence: u64) -> Option<UnsettledBody> {
+    fn remove(&mut self, sequence: u64) -> Option<InFlightBody> {
         let body = self.bodies.remove(&sequence)?;
         self.bytes -= body.bytes;
         if let Some(again) = body.rewritten {
@@ -86,7 +86,7 @@ impl UnsettledBodies {
 pub(super) struct ReplicaBacklog {
     pub(super) name: String,
     backlogs: BTreeMap<QueueClient, ClientBacklog>,
-    unsettled: UnsettledBodies,
+    unsettled: InFlightBodies,
     /// The client that was served last.
     last: QueueClient,
     pub(super) sent: u64,
@@ -106,7 +106,7 @@ impl ReplicaBacklog {
         for segment in segments {
             for client in segment.parts.keys() {
                 let from = from(client);
-                let (bodies, bytes) = segment.count_from(client, from);
+                let (bodies, bytes) = segment.count_and_bytes_from(client, from);
                 let backlog = sender.backlogs.entry(client.clone()).or_insert_with(|| {
                     let first = find_first_sequence(segments, client, from);
                     ClientBacklog { from: first.unwrap_or(from), ..ClientBacklog::default() }
@@ -130,7 +130,7 @@ impl ReplicaBacklog {
 
     /// Returns the next client in round-robin order that `may` allows, and the sequence number of its next
     /// body.
-    pub(super) fn next(&self, may: impl Fn(&QueueClient) -> bool) -> Option<(QueueClient, u64)> {
+    pub(super) fn peek_next_body(&self, may: impl Fn(&QueueClient) -> bool) -> Option<(QueueClient, u64)> {
         let after = self.backlogs.range((Bound::Excluded(&self.last), Bound::Unbounded));
         let mut all = after.chain(self.backlogs.range(..=&self.last));
         let (client, backlog) = all.find(|(client, backlog)| !backlog.is_empty() && may(client))?;
@@ -162,7 +162,7 @@ impl ReplicaBacklog {
         match in_hand {
             Some(at) => {
                 self.unsettled
-                    .insert(sequence, UnsettledBody { client: client.clone(), bytes, at, rewritten: None });
+                    .insert(sequence, InFlightBody { client: client.clone(), bytes, at, rewritten: None });
                 self.last = client.clone();
             }
             None => {
@@ -211,10 +211,10 @@ impl ReplicaBacklog {
     /// Returns whether this replica still needs a request body. `is_again` marks a copy that was written to
     /// the end of the queue to save the body from eviction. Only the replicas that were waiting for the
     /// original need the copy.
-    pub(super) fn needs(&self, client: &QueueClient, sequence: u64, is_again: bool) -> bool {
+    pub(super) fn needs_body(&self, client: &QueueClient, sequence: u64, is_again: bool) -> bool {
         let backlog = self.backlogs.get(client);
         let waits = backlog.is_some_and(|backlog| backlog.bodies > 0 && sequence >= backlog.from);
-        let UnsettledBodies { bodies, rewritten, .. } = &self.unsettled;
+        let InFlightBodies { bodies, rewritten, .. } = &self.unsettled;
         bodies.contains_key(&sequence) || rewritten.contains_key(&sequence) || (waits && !is_again)
     }
 
@@ -242,7 +242,7 @@ impl ReplicaBacklog {
         BodyLocation { sequence, bytes, at, .. }: BodyLocation,
     ) {
         self.backlogs.entry(client.clone()).or_default().returned.insert(sequence);
-        self.unsettled.insert(sequence, UnsettledBody { client: client.clone(), bytes, at, rewritten: None });
+        self.unsettled.insert(sequence, InFlightBody { client: client.clone(), bytes, at, rewritten: None });
     }
 
     /// Drops the pending bodies of a segment that was removed from `segments`, and returns their number.
@@ -250,7 +250,7 @@ impl ReplicaBacklog {
         let mut lost = 0;
         for (client, backlog) in &mut self.backlogs {
             if backlog.from <= gone.last {
-                let (bodies, bytes) = gone.count_from(client, backlog.from);
+                let (bodies, bytes) = gone.count_and_bytes_from(client, backlog.from);
                 lost += bodies;
                 backlog.lost += bodies;
                 backlog.bodies = backlog.bodies.saturating_sub(bodies);

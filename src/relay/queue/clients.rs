@@ -26,7 +26,7 @@ pub struct QueueClient(pub(super) Option<Arc<str>>);
 impl QueueClient {
     /// Returns the client with this name.
     #[must_use]
-    pub fn named(name: &str) -> Self {
+    pub fn from_name(name: &str) -> Self {
         Self(Some(name.into()))
     }
 }
@@ -69,6 +69,15 @@ impl ClientSlots {
     }
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl QueueClient {
+    #[must_use]
+    pub fn named(name: &str) -> Self {
+        Self::from_name(name)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::{ClientSlots, MAX_QUEUE_CLIENTS, MIN_IDLE_TIMEOUT, QueueClient};
@@ -78,9 +87,9 @@ mod tests {
     fn clients_beyond_the_limit_share_one_slot_and_evict_no_active_client() {
         let now = UnixMillis::new(10_000_000);
         let mut clients = ClientSlots::new(Millis::from_secs(1));
-        let known = QueueClient::named("known");
+        let known = QueueClient::from_name("known");
         assert_eq!(clients.assign_slot(&known, now), known);
-        let invented = |number: usize| QueueClient::named(&format!("invented {number}"));
+        let invented = |number: usize| QueueClient::from_name(&format!("invented {number}"));
         let later = now.plus(MIN_IDLE_TIMEOUT);
         let own = (0..10_000).filter(|n| clients.assign_slot(&invented(*n), later) != QueueClient::default());
         assert_eq!(own.count(), MAX_QUEUE_CLIENTS - 1);

@@ -112,7 +112,7 @@ impl<D: Disk> RelayQueue<D> {
         for client in segment.parts.keys().filter(|client| !large.contains(client)) {
             for (sequence, is_again) in segment.sequence_numbers(client) {
                 let replicas = self.replicas.iter().enumerate();
-                let needing = replicas.filter(|(_, sender)| sender.needs(client, sequence, is_again));
+                let needing = replicas.filter(|(_, sender)| sender.needs_body(client, sequence, is_again));
                 let replicas: Vec<usize> = needing.map(|(sender, _)| sender).collect();
                 if !replicas.is_empty() {
                     needed.push(PreservedBody { client: client.clone(), sequence, replicas });

@@ -69,7 +69,7 @@ impl QueueSegmentHeader {
 pub(super) enum RecordKind {
     /// One request body, encoded as a [`QueuedRequest`].
     Body,
-    /// The replicas' delivery progress as a list of [`ReplicaCursor`], or a [`Note`].
+    /// The replicas' delivery progress as a list of [`ReplicaCursor`], or a [`MetadataRecord`].
     Cursors,
 }
 
@@ -99,24 +99,25 @@ pub(super) struct ReplicaCursor {
     pub(super) next: u64,
 }
 
-/// The marker in the first four payload bytes that identifies a [`Note`] (a metadata record). The same record
-/// type also holds lists of delivery cursors, but those start with their length, which is never this large.
+/// The marker in the first four payload bytes that identifies a [`MetadataRecord`] (a metadata record). The
+/// same record type also holds lists of delivery cursors, but those start with their length, which is never
+/// this large.
 const METADATA_RECORD_MARKER: u32 = u32::MAX;
 
 /// A metadata record in the relay's queue. It holds per-client data that request bodies and delivery cursors
 /// do not store (RELAY-14).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(super) enum Note {
+pub(super) enum MetadataRecord {
     /// The client that sent the following bodies in the segment.
     Speaker(QueueClient),
     /// Per-client delivery progress, which the single cursor of each replica cannot express.
-    Progress(ProgressNote),
+    Progress(ProgressRecord),
 }
 
 /// A metadata record with each client's delivery progress beyond the replicas' cursors, and with the sequence
 /// numbers whose segments were deleted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub(super) struct ProgressNote {
+pub(super) struct ProgressRecord {
     /// Entries of (replica, client, sequence number of the client's first undelivered body), listed only
     /// where that number is ahead of the replica's cursor.
     pub(super) ahead: Vec<(String, QueueClient, u64)>,
@@ -124,9 +125,9 @@ pub(super) struct ProgressNote {
     pub(super) missing: Vec<(u64, u64)>,
 }
 
-impl Note {
-    /// Decodes the payload of a cursor record as a [`Note`] (a metadata record). Returns `None` if it holds
-    /// anything else.
+impl MetadataRecord {
+    /// Decodes the payload of a cursor record as a [`MetadataRecord`] (a metadata record). Returns `None` if
+    /// it holds anything else.
     pub(super) fn decode(payload: &[u8]) -> Option<Self> {
         let (mark, note) = borsh::from_slice::<(u32, Self)>(payload).ok()?;
         (mark == METADATA_RECORD_MARKER).then_some(note)

@@ -86,10 +86,10 @@ mod tests;
 pub use clients::{MAX_QUEUE_CLIENTS, QueueClient};
 pub(crate) use format::MAX_HEADER_BYTES;
 pub use format::QueuedRequest;
-pub use reading::{QueueEntry, TakeLimits};
+pub use reading::{DequeueLimits, QueueEntry};
 pub use recovery::{DamagedRange, QueueOpenError, QueueRecovery};
 pub use stats::{ClientProgress, DeliveryOutcome, DroppedBodies, Lag, QueueStatus, ReplicaQueueStatus};
-pub use store::{LEAST_QUEUE_BYTES, QueueConfig, RelayQueue};
+pub use store::{MIN_QUEUE_BYTES, QueueConfig, RelayQueue};
 
 #[cfg(doc)]
 use quorate_disk::Disk;

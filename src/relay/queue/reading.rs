@@ -38,7 +38,7 @@ pub struct QueueEntry {
 
 /// The limits on what a sender takes from the queue in one call.
 #[derive(Clone, Debug)]
-pub struct TakeLimits {
+pub struct DequeueLimits {
     /// The maximum number of bodies.
     pub bodies: usize,
     /// The approximate maximum total size in bytes.
@@ -68,20 +68,20 @@ impl<D: Disk> RelayQueue<D> {
     ///
     /// # Errors
     /// Returns [`DiskError`] if the disk cannot be read. The caller may retry.
-    pub fn take(
+    pub fn dequeue(
         &mut self,
         sender: usize,
-        wanted: TakeLimits,
+        wanted: DequeueLimits,
         now: UnixMillis,
     ) -> Result<Vec<QueueEntry>, DiskError> {
-        let TakeLimits { bodies, bytes, of: mut left } = wanted;
+        let DequeueLimits { bodies, bytes, of: mut left } = wanted;
         let oldest = now.minus(self.max_age());
         let (mut taken, mut taken_bytes) = (Vec::new(), 0);
         while taken.len() < bodies && taken_bytes < bytes {
             let next = self
                 .replicas
                 .get(sender)
-                .and_then(|sender| sender.next(|client| left.get(client) != Some(&0)));
+                .and_then(|sender| sender.peek_next_body(|client| left.get(client) != Some(&0)));
             let Some((client, sequence)) = next else { break };
             let (record_bytes, read) = match self.read_body(&client, sequence) {
                 Ok(read) => read,
@@ -183,5 +183,18 @@ impl<D: Disk> RelayQueue<D> {
     fn can_read_any_header(&self) -> bool {
         let reads = |segment: &Segment| self.disk.read(&file_name(segment.number), 0, SEGMENT_HEADER_BYTES);
         self.segments.iter().any(|segment| reads(segment).is_ok())
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl<D: Disk> RelayQueue<D> {
+    pub fn take(
+        &mut self,
+        sender: usize,
+        wanted: DequeueLimits,
+        now: UnixMillis,
+    ) -> Result<Vec<QueueEntry>, DiskError> {
+        self.dequeue(sender, wanted, now)
     }
 }

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use super::{
     clients::QueueClient,
     format::{
-        MAX_RECORD_BYTES, Note, ProgressNote, QueueRecord, QueueSegmentHeader, RecordKind, RecordScanner,
-        ReplicaCursor, SEGMENT_HEADER_BYTES, ScanItem,
+        MAX_RECORD_BYTES, MetadataRecord, ProgressRecord, QueueRecord, QueueSegmentHeader, RecordKind,
+        RecordScanner, ReplicaCursor, SEGMENT_HEADER_BYTES, ScanItem,
     },
     pieces::read_pieces,
     segment::{BodyLocation, Segment},
@@ -248,7 +248,7 @@ impl RecoveredQueueState {
                 // is safe to use (RELAY-9).
                 if let Ok(cursors) = borsh::from_slice::<Vec<ReplicaCursor>>(record.payload) {
                     self.cursors = cursors.into_iter().map(|cursor| (cursor.replica, cursor.next)).collect();
-                } else if let Some(note) = Note::decode(record.payload) {
+                } else if let Some(note) = MetadataRecord::decode(record.payload) {
                     self.apply_metadata_record(note, segment);
                 }
             }
@@ -256,10 +256,10 @@ impl RecoveredQueueState {
     }
 
     /// Applies a metadata record to the recovered state (RELAY-14).
-    fn apply_metadata_record(&mut self, note: Note, segment: &mut Segment) {
+    fn apply_metadata_record(&mut self, note: MetadataRecord, segment: &mut Segment) {
         match note {
-            Note::Speaker(client) => segment.current_client = client,
-            Note::Progress(ProgressNote { ahead, missing }) => {
+            MetadataRecord::Speaker(client) => segment.current_client = client,
+            MetadataRecord::Progress(ProgressRecord { ahead, missing }) => {
                 // Settled bodies stay settled, so older entries remain valid for a replica that is configured
                 // again.
                 self.ahead.extend(ahead.into_iter().map(|(replica, client, next)| ((replica, client), next)));

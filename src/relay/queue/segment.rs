@@ -132,10 +132,10 @@ impl Segment {
     /// Returns the sequence number of a client's first body at or after `from`, excluding bodies copied from
     /// an evicted segment.
     fn first_sequence_from(&self, client: &QueueClient, from: u64) -> Option<u64> {
-        self.from(client, from).next().map(|spot| self.first + u64::from(spot.number))
+        self.entries_from(client, from).next().map(|spot| self.first + u64::from(spot.number))
     }
 
-    fn from(&self, client: &QueueClient, from: u64) -> impl Iterator<Item = &BodyIndexEntry> {
+    fn entries_from(&self, client: &QueueClient, from: u64) -> impl Iterator<Item = &BodyIndexEntry> {
         let from = from.saturating_sub(self.first);
         let spots = self.parts.get(client).map_or(&[][..], |part| &part.entries);
         spots[spots.partition_point(|spot| u64::from(spot.number) < from)..].iter()
@@ -143,8 +143,8 @@ impl Segment {
 
     /// Returns the number and total size of a client's bodies at or after `from`, excluding bodies copied
     /// from an evicted segment.
-    pub(super) fn count_from(&self, client: &QueueClient, from: u64) -> (u64, u64) {
-        self.from(client, from)
+    pub(super) fn count_and_bytes_from(&self, client: &QueueClient, from: u64) -> (u64, u64) {
+        self.entries_from(client, from)
             .fold((0, 0), |(bodies, bytes), spot| (bodies + 1, bytes + u64::from(spot.bytes)))
     }
 

@@ -9,7 +9,8 @@ use super::{
     backlog::ReplicaBacklog,
     clients::{ClientSlots, QueueClient},
     format::{
-        Note, ProgressNote, QueueSegmentHeader, QueuedRequest, RecordKind, ReplicaCursor, encode_record,
+        MetadataRecord, ProgressRecord, QueueSegmentHeader, QueuedRequest, RecordKind, ReplicaCursor,
+        encode_record,
     },
     reading::ReadAheadCache,
     recovery::{
@@ -22,7 +23,7 @@ use quorate_disk::{Disk, DiskError, Salt};
 use quorate_types::{Millis, UnixMillis};
 
 /// The minimum size limit of a queue: 16 segments, each able to hold one body of the maximum size.
-pub const LEAST_QUEUE_BYTES: u64 = 64 * 1024 * 1024;
+pub const MIN_QUEUE_BYTES: u64 = 64 * 1024 * 1024;
 
 /// The maximum segment size, which bounds memory use during recovery. Below this cap, a segment is 1/16 of
 /// the queue's size limit, so that dropping one loses little.
@@ -307,7 +308,7 @@ impl<D: Disk> RelayQueue<D> {
         let before =
             staged.bodies.last().map_or(&self.current_segment().current_client, |(client, _)| client);
         if *before != client {
-            Note::Speaker(client.clone()).encode(&mut staged.bytes, self.next, at, &self.salt);
+            MetadataRecord::Speaker(client.clone()).encode(&mut staged.bytes, self.next, at, &self.salt);
         }
         let offset = self.current_segment().end + staged.bytes.len() as u64;
         let located = BodyLocation { sequence: self.next, offset, bytes: record.len() as u64, at };
@@ -422,15 +423,15 @@ impl<D: Disk> RelayQueue<D> {
                 .collect::<Vec<_>>()
         };
         let segments = self.segments.iter().zip(self.segments.iter().skip(1));
-        let progress = ProgressNote {
+        let progress = ProgressRecord {
             ahead: self.replicas.iter().flat_map(ahead).collect(),
             missing: segments
                 .map(|(segment, next)| (segment.last + 1, next.first))
                 .filter(|(from, to)| from < to)
                 .collect(),
         };
-        if progress != ProgressNote::default() {
-            Note::Progress(progress).encode(bytes, self.next, now, &self.salt);
+        if progress != ProgressRecord::default() {
+            MetadataRecord::Progress(progress).encode(bytes, self.next, now, &self.salt);
         }
         (self.progress_moved, self.is_gap_new) = (false, false);
     }

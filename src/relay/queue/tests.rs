@@ -8,8 +8,8 @@ use std::{
 };
 
 use super::{
-    DamagedRange, DeliveryOutcome, QueueClient, QueueConfig, QueueEntry, QueueOpenError, QueueRecovery,
-    QueuedRequest, RelayQueue, TakeLimits,
+    DamagedRange, DeliveryOutcome, DequeueLimits, QueueClient, QueueConfig, QueueEntry, QueueOpenError,
+    QueueRecovery, QueuedRequest, RelayQueue,
     format::{QueueSegmentHeader, RecordKind, RecordScanner, ReplicaCursor, SEGMENT_HEADER_BYTES, ScanItem},
 };
 use quorate_disk::{
@@ -45,7 +45,7 @@ fn protocol_of_body(number: usize) -> IngestProtocol {
     IngestProtocol::ALL[number % IngestProtocol::ALL.len()]
 }
 
-fn body(number: usize) -> QueuedRequest {
+fn test_request(number: usize) -> QueuedRequest {
     let content_encoding = number.is_multiple_of(3).then(|| "gzip".to_owned());
     let body = number.to_string().repeat(number * 37 % 60).into_bytes();
     QueuedRequest {
@@ -57,13 +57,13 @@ fn body(number: usize) -> QueuedRequest {
     }
 }
 
-fn take_limits(bodies: usize, bytes: u64) -> TakeLimits {
-    TakeLimits { bodies, bytes, of: BTreeMap::new() }
+fn dequeue_limits(bodies: usize, bytes: u64) -> DequeueLimits {
+    DequeueLimits { bodies, bytes, of: BTreeMap::new() }
 }
 
 /// Takes up to `most` pending bodies for a replica.
-fn take<D: Disk>(queue: &mut RelayQueue<D>, sender: usize, most: usize) -> Vec<QueueEntry> {
-    queue.take(sender, take_limits(most, u64::MAX), NOW).expect("the disk works")
+fn dequeue_up_to<D: Disk>(queue: &mut RelayQueue<D>, sender: usize, most: usize) -> Vec<QueueEntry> {
+    queue.dequeue(sender, dequeue_limits(most, u64::MAX), NOW).expect("the disk works")
 }
 
 fn into_requests(taken: Vec<QueueEntry>) -> Vec<QueuedRequest> {
@@ -78,7 +78,7 @@ fn mark_delivered<D: Disk>(queue: &mut RelayQueue<D>, sender: usize, taken: &[Qu
 
 /// Commits the test bodies in `range`, `batch` at a time.
 fn commit_test_bodies(queue: &mut RelayQueue<MemoryDisk>, range: Range<usize>, batch: usize) {
-    let all: Vec<QueuedRequest> = range.map(body).collect();
+    let all: Vec<QueuedRequest> = range.map(test_request).collect();
     for bodies in all.chunks(batch) {
         queue.commit(bodies, NOW).expect("the disk works");
     }
@@ -89,7 +89,7 @@ fn a_body_that_a_replica_refuses_counts_as_lost_for_that_replica_only() {
     let (mut queue, _) = open(&MemoryDisk::default(), LARGE_QUEUE_BYTES);
     commit_test_bodies(&mut queue, 0..1, 1);
     for (sender, outcome, lost) in [(0, DeliveryOutcome::Refused, 1), (1, DeliveryOutcome::Sent, 0)] {
-        let sequence = take(&mut queue, sender, 1)[0].sequence;
+        let sequence = dequeue_up_to(&mut queue, sender, 1)[0].sequence;
         queue.record_outcome(sender, sequence, outcome);
         assert_eq!(queue.progress(sender).iter().map(|client| client.lost).sum::<u64>(), lost);
     }
@@ -100,18 +100,18 @@ fn each_replica_gets_every_body_in_order_and_delivered_segments_are_removed() {
     let disk = MemoryDisk::default();
     let (mut queue, _) = open(&disk, LARGE_QUEUE_BYTES.min(16 * 1_000));
     commit_test_bodies(&mut queue, 0..40, 3);
-    let all: Vec<QueuedRequest> = (0..40).map(body).collect();
+    let all: Vec<QueuedRequest> = (0..40).map(test_request).collect();
     assert!(disk.file_names().len() > 5, "{:?}", disk.file_names());
     assert_eq!(queue.status().lanes[0].lag.bodies, 40);
 
     let mut first = Vec::new();
-    while let [taken] = &take(&mut queue, 0, 1)[..] {
+    while let [taken] = &dequeue_up_to(&mut queue, 0, 1)[..] {
         queue.record_outcome(0, taken.sequence, DeliveryOutcome::Sent);
         first.push(taken.kept.clone());
     }
     assert_eq!(first, all);
     assert!(disk.file_names().len() > 5, "the other replica still needs all segments");
-    let second = take(&mut queue, 1, usize::MAX);
+    let second = dequeue_up_to(&mut queue, 1, usize::MAX);
     assert_eq!(into_requests(second.clone()), all);
     assert_eq!(queue.status().lanes[1].lag.bodies, 40, "unsettled bodies count as lag");
     mark_delivered(&mut queue, 1, &second);
@@ -155,15 +155,22 @@ fn acknowledged_bodies_survive_a_kill_at_any_byte() {
             let (mut again, recovery) = open(&state, SMALL_QUEUE_BYTES);
             assert_eq!((&recovery.damage, recovery.lost_bodies), (&vec![], 0), "cut {cut} of {number}");
             for sender in 0..2 {
-                let found = into_requests(take(&mut again, sender, usize::MAX));
+                let found = into_requests(dequeue_up_to(&mut again, sender, usize::MAX));
                 assert!(found.len() >= number, "cut {cut}: {} of {number}", found.len());
-                assert_eq!(found, (0..found.len()).map(body).collect::<Vec<_>>(), "cut {cut} of {number}");
+                assert_eq!(
+                    found,
+                    (0..found.len()).map(test_request).collect::<Vec<_>>(),
+                    "cut {cut} of {number}"
+                );
             }
-            again.commit(&[body(99)], NOW).expect("the disk works");
+            again.commit(&[test_request(99)], NOW).expect("the disk works");
             drop(again);
             let (mut again, recovery) = open(&state, SMALL_QUEUE_BYTES);
             assert_eq!((recovery.torn_bytes, recovery.lost_bodies), (0, 0));
-            assert_eq!(into_requests(take(&mut again, 1, usize::MAX)).last(), Some(&body(99)));
+            assert_eq!(
+                into_requests(dequeue_up_to(&mut again, 1, usize::MAX)).last(),
+                Some(&test_request(99))
+            );
         }
     }
 }
@@ -182,8 +189,8 @@ fn a_disk_that_fails_at_any_operation_and_a_crash_lose_nothing_that_was_acknowle
             let mut acknowledged = Vec::new();
             let mut refused = 0;
             for number in 0..12 {
-                match queue.commit(&[body(number)], NOW) {
-                    Ok(()) => acknowledged.push(body(number)),
+                match queue.commit(&[test_request(number)], NOW) {
+                    Ok(()) => acknowledged.push(test_request(number)),
                     Err(_) => refused += 1,
                 }
                 assert_eq!(queue.is_broken(), queue.status().broken.is_some());
@@ -197,12 +204,12 @@ fn a_disk_that_fails_at_any_operation_and_a_crash_lose_nothing_that_was_acknowle
             copy.crash(torn);
             let (mut again, recovery) = open(&copy, SMALL_QUEUE_BYTES);
             assert_eq!(recovery.lost_bodies, 0);
-            let found = into_requests(take(&mut again, 0, usize::MAX));
+            let found = into_requests(dequeue_up_to(&mut again, 0, usize::MAX));
             let kept: Vec<QueuedRequest> =
                 found.iter().filter(|body| acknowledged.contains(body)).cloned().collect();
             assert_eq!(kept, acknowledged, "fails after {fails_after}, {torn:?}");
             disk.fail_after(usize::MAX);
-            let live = into_requests(take(&mut queue, 1, usize::MAX));
+            let live = into_requests(dequeue_up_to(&mut queue, 1, usize::MAX));
             assert_eq!(live, acknowledged, "fails after {fails_after}");
         }
     }
@@ -226,7 +233,7 @@ fn a_corrupt_byte_loses_at_most_one_body_and_the_loss_is_counted() {
                 Err(QueueOpenError::Version { .. }) if (16..20).contains(&at) => continue,
                 Err(error) => panic!("byte {at} of {name}: {error}"),
             };
-            let found = into_requests(take(&mut again, 0, usize::MAX));
+            let found = into_requests(dequeue_up_to(&mut again, 0, usize::MAX));
             assert!(found.len() >= 8, "byte {at} of {name}: {} bodies", found.len());
             let missing = 9 - found.len() as u64;
             let is_torn = recovery.torn_bytes > 0;
@@ -243,14 +250,14 @@ fn a_corrupt_byte_loses_at_most_one_body_and_the_loss_is_counted() {
 fn damage_after_startup_is_skipped_and_counted_per_replica() {
     let disk = MemoryDisk::default();
     let (mut queue, _) = open(&disk, LARGE_QUEUE_BYTES);
-    let large = QueuedRequest { body: vec![b'x'; 400_000], ..body(1) };
-    queue.commit(&[body(1), large, body(2), body(4)], NOW).expect("the disk works");
+    let large = QueuedRequest { body: vec![b'x'; 400_000], ..test_request(1) };
+    queue.commit(&[test_request(1), large, test_request(2), test_request(4)], NOW).expect("the disk works");
     let name = disk.file_names().pop().expect("there is a file");
     let mut bytes = disk.file_contents(&name);
     bytes[200_000] ^= 1;
     disk.overwrite_file(&name, bytes);
-    assert_eq!(into_requests(take(&mut queue, 0, 2)), [body(1), body(2)]);
-    assert_eq!(into_requests(take(&mut queue, 0, 2)), [body(4)]);
+    assert_eq!(into_requests(dequeue_up_to(&mut queue, 0, 2)), [test_request(1), test_request(2)]);
+    assert_eq!(into_requests(dequeue_up_to(&mut queue, 0, 2)), [test_request(4)]);
     let status = queue.status();
     assert_eq!((status.lanes[0].dropped.damage, status.lanes[1].dropped.damage), (1, 0));
     assert_eq!(status.lanes[0].lag.bodies, 3);
@@ -328,13 +335,14 @@ fn queue_on_bad_sector_disk() -> (BadSectorDisk, RelayQueue<BadSectorDisk>, Stri
 fn an_unreadable_sector_is_reported_and_loses_only_its_bodies() {
     let (disk, mut queue, file) = queue_on_bad_sector_disk();
     disk.bad_ranges.borrow_mut().push((file.clone(), 20_500..20_501));
-    let before = take(&mut queue, 0, usize::MAX);
+    let before = dequeue_up_to(&mut queue, 0, usize::MAX);
     assert!((10..25).contains(&before.len()), "{}", before.len());
-    let error = queue.take(0, take_limits(usize::MAX, u64::MAX), NOW).expect_err("it is tried again first");
+    let error =
+        queue.dequeue(0, dequeue_limits(usize::MAX, u64::MAX), NOW).expect_err("it is tried again first");
     assert!(error.to_string().contains(&file), "{error}");
     let mut given = Vec::new();
     for (sender, mut taken) in [before, Vec::new()].into_iter().enumerate() {
-        taken.extend(take(&mut queue, sender, usize::MAX));
+        taken.extend(dequeue_up_to(&mut queue, sender, usize::MAX));
         let lost = 60 - taken.len() as u64;
         assert!((1..=6).contains(&lost), "{lost}");
         assert_eq!(queue.status().lanes[sender].dropped.damage, lost);
@@ -347,8 +355,8 @@ fn an_unreadable_sector_is_reported_and_loses_only_its_bodies() {
     let status = queue.status();
     assert!(status.read_failures >= 3, "{status:?}");
     assert_eq!(status.unreadable, Some(DamagedRange { file, offset: 20_480, bytes: 4_096 }));
-    queue.commit(&[body(1)], NOW).expect("the disk works");
-    assert_eq!(into_requests(take(&mut queue, 0, usize::MAX)), [body(1)]);
+    queue.commit(&[test_request(1)], NOW).expect("the disk works");
+    assert_eq!(into_requests(dequeue_up_to(&mut queue, 0, usize::MAX)), [test_request(1)]);
     assert_eq!(queue.status().lanes[0].lag.bodies, 1);
 }
 
@@ -357,14 +365,14 @@ fn a_disk_that_can_read_nothing_for_a_while_loses_nothing() {
     let (disk, mut queue, _) = queue_on_bad_sector_disk();
     disk.is_unavailable.set(true);
     for _ in 0..10 {
-        queue.take(0, take_limits(usize::MAX, u64::MAX), NOW).expect_err("the disk is unavailable");
+        queue.dequeue(0, dequeue_limits(usize::MAX, u64::MAX), NOW).expect_err("the disk is unavailable");
     }
     assert!(matches!(
         RelayQueue::open(disk.clone(), config(LARGE_QUEUE_BYTES)),
         Err(QueueOpenError::Disk(_))
     ));
     disk.is_unavailable.set(false);
-    assert_eq!(take(&mut queue, 0, usize::MAX).len(), 60);
+    assert_eq!(dequeue_up_to(&mut queue, 0, usize::MAX).len(), 60);
     let status = queue.status();
     assert_eq!((status.lanes[0].dropped.total(), status.unreadable), (0, None));
 }
@@ -378,7 +386,7 @@ fn an_unreadable_sector_does_not_prevent_startup() {
         disk.bad_ranges.borrow_mut().push((file.clone(), at..at + 1));
         let (mut queue, recovery) = RelayQueue::open(disk.clone(), config(LARGE_QUEUE_BYTES))
             .expect("damage does not prevent startup");
-        let tries = (0..3).filter_map(|_| queue.take(0, take_limits(usize::MAX, u64::MAX), NOW).ok());
+        let tries = (0..3).filter_map(|_| queue.dequeue(0, dequeue_limits(usize::MAX, u64::MAX), NOW).ok());
         let taken: Vec<QueueEntry> = tries.flatten().collect();
         assert!(left.contains(&taken.len()), "{at}: {}", taken.len());
         assert!(recovery.damage.iter().all(|damage| damage.file == file), "{at}: {recovery:?}");
@@ -397,7 +405,9 @@ fn client_bytes_are_never_mistaken_for_records() {
 
     let disk = MemoryDisk::default();
     let (mut queue, _) = open(&disk, LARGE_QUEUE_BYTES);
-    queue.commit(&[QueuedRequest { body: forged, ..body(0) }, body(2)], NOW).expect("the disk works");
+    queue
+        .commit(&[QueuedRequest { body: forged, ..test_request(0) }, test_request(2)], NOW)
+        .expect("the disk works");
     let name = disk.file_names().pop().expect("there is a file");
     let mut bytes = disk.file_contents(&name);
     // Destroy the first body's record header, so that recovery scans through its payload.
@@ -406,7 +416,7 @@ fn client_bytes_are_never_mistaken_for_records() {
     disk.overwrite_file(&name, bytes);
     let (mut again, recovery) = open(&disk, LARGE_QUEUE_BYTES);
     assert_eq!(recovery.lost_bodies, 1);
-    assert_eq!(into_requests(take(&mut again, 0, usize::MAX)), [body(2)]);
+    assert_eq!(into_requests(dequeue_up_to(&mut again, 0, usize::MAX)), [test_request(2)]);
 }
 
 #[test]
@@ -433,7 +443,7 @@ fn a_full_queue_drops_the_oldest_bodies_and_counts_them_for_lagging_replicas() {
     let mut sent = 0;
     for number in 0..400 {
         commit_test_bodies(&mut queue, number..number + 1, 1);
-        let taken = take(&mut queue, 0, usize::MAX);
+        let taken = dequeue_up_to(&mut queue, 0, usize::MAX);
         sent += taken.len() as u64;
         mark_delivered(&mut queue, 0, &taken);
         assert!(queue.status().bytes <= SMALL_QUEUE_BYTES, "{:?}", queue.status());
@@ -443,9 +453,9 @@ fn a_full_queue_drops_the_oldest_bodies_and_counts_them_for_lagging_replicas() {
     assert_eq!((sent, keen.sent, keen.dropped.total(), keen.lag.bodies), (400, 400, 0, 0));
     assert!(away.dropped.bytes > 100, "{away:?}");
     assert_eq!(away.dropped.bytes + away.lag.bodies, 400);
-    let rest = into_requests(take(&mut queue, 1, usize::MAX));
+    let rest = into_requests(dequeue_up_to(&mut queue, 1, usize::MAX));
     let first = 400 - rest.len();
-    assert_eq!(rest, (first..400).map(body).collect::<Vec<_>>(), "the newest are there");
+    assert_eq!(rest, (first..400).map(test_request).collect::<Vec<_>>(), "the newest are there");
     assert_eq!(queue.status().lanes[1].lag.bodies, rest.len() as u64);
 }
 
@@ -455,15 +465,15 @@ fn expired_bodies_are_dropped_and_counted_even_without_a_read() {
     let (mut queue, _) = open(&disk, SMALL_QUEUE_BYTES);
     commit_test_bodies(&mut queue, 0..10, 2);
     let later = NOW.plus(Millis::from_secs(500));
-    queue.commit(&[body(50)], later).expect("the disk works");
+    queue.commit(&[test_request(50)], later).expect("the disk works");
     let files = disk.file_names().len();
     let too_late = NOW.plus(Millis::from_secs(601));
     queue.run_maintenance(too_late);
     assert!(disk.file_names().len() < files, "whole segments were deleted");
     let dropped = queue.status().lanes[0].dropped.age;
     assert!(dropped > 0);
-    let taken = queue.take(0, take_limits(usize::MAX, u64::MAX), too_late).expect("the disk works");
-    assert_eq!(into_requests(taken), [body(50)]);
+    let taken = queue.dequeue(0, dequeue_limits(usize::MAX, u64::MAX), too_late).expect("the disk works");
+    assert_eq!(into_requests(taken), [test_request(50)]);
     let status = queue.status();
     assert_eq!(status.lanes[0].dropped.age, 10);
     assert_eq!(status.lanes[1].dropped.age + status.lanes[1].lag.bodies, 11);
@@ -475,23 +485,27 @@ fn delivery_resumes_at_the_durable_cursor() {
     let disk = MemoryDisk::default();
     let (mut queue, _) = open(&disk, SMALL_QUEUE_BYTES);
     commit_test_bodies(&mut queue, 0..12, 4);
-    let taken = take(&mut queue, 0, 8);
+    let taken = dequeue_up_to(&mut queue, 0, 8);
     mark_delivered(&mut queue, 0, &taken[..5]);
     mark_delivered(&mut queue, 0, &taken[6..]);
     queue.run_maintenance(NOW);
     let (mut again, recovery) = open(&disk.copy(), SMALL_QUEUE_BYTES);
     assert_eq!((recovery.bodies, recovery.waiting), (12, 12));
     assert_eq!(again.status().lanes[0].lag.bodies, 7);
-    let rest = into_requests(take(&mut again, 0, usize::MAX));
-    assert_eq!(rest, (5..12).map(body).collect::<Vec<_>>(), "from the first body that was not settled");
-    assert_eq!(take(&mut again, 1, usize::MAX).len(), 12);
+    let rest = into_requests(dequeue_up_to(&mut again, 0, usize::MAX));
+    assert_eq!(
+        rest,
+        (5..12).map(test_request).collect::<Vec<_>>(),
+        "from the first body that was not settled"
+    );
+    assert_eq!(dequeue_up_to(&mut again, 1, usize::MAX).len(), 12);
 
     mark_delivered(&mut queue, 0, &taken[5..6]);
-    let rest = take(&mut queue, 0, usize::MAX);
+    let rest = dequeue_up_to(&mut queue, 0, usize::MAX);
     mark_delivered(&mut queue, 0, &rest);
     let (mut again, _) = open(&disk.copy(), SMALL_QUEUE_BYTES);
     assert_eq!(
-        take(&mut again, 0, usize::MAX).len(),
+        dequeue_up_to(&mut again, 0, usize::MAX).len(),
         7,
         "what was settled since the last tick is sent again"
     );
@@ -502,15 +516,18 @@ fn a_new_replica_starts_at_the_oldest_body_and_a_removed_one_is_reported() {
     let disk = MemoryDisk::default();
     let (mut queue, _) = open(&disk, SMALL_QUEUE_BYTES);
     commit_test_bodies(&mut queue, 0..12, 4);
-    let taken = take(&mut queue, 0, 9);
+    let taken = dequeue_up_to(&mut queue, 0, 9);
     mark_delivered(&mut queue, 0, &taken);
     queue.run_maintenance(NOW);
     drop(queue);
     let other = QueueConfig { replicas: vec!["r0".to_owned(), "r2".to_owned()], ..config(SMALL_QUEUE_BYTES) };
     let (mut queue, recovery) = RelayQueue::open(disk.clone(), other.clone()).expect("the queue is sound");
     assert_eq!(recovery.forgotten, [("r1".to_owned(), 12)]);
-    assert_eq!(into_requests(take(&mut queue, 0, usize::MAX)), (9..12).map(body).collect::<Vec<_>>());
-    assert_eq!(take(&mut queue, 1, usize::MAX).len(), 12);
+    assert_eq!(
+        into_requests(dequeue_up_to(&mut queue, 0, usize::MAX)),
+        (9..12).map(test_request).collect::<Vec<_>>()
+    );
+    assert_eq!(dequeue_up_to(&mut queue, 1, usize::MAX).len(), 12);
     drop(queue);
     let (_, recovery) = RelayQueue::open(disk, other).expect("the queue is sound");
     assert_eq!(recovery.forgotten, []);
@@ -521,7 +538,7 @@ fn repeated_restarts_leave_no_empty_segment_files() {
     let disk = MemoryDisk::default();
     for _ in 0..5 {
         let (mut queue, _) = open(&disk, SMALL_QUEUE_BYTES);
-        let taken = take(&mut queue, 0, usize::MAX);
+        let taken = dequeue_up_to(&mut queue, 0, usize::MAX);
         assert!(taken.is_empty());
     }
     assert_eq!(disk.file_names().len(), 1);
@@ -559,7 +576,7 @@ fn acknowledged_bodies_are_resent_until_delivered_despite_failures_and_crashes()
                     let filling = "x".repeat(dice.next_below(90));
                     let body = |number| QueuedRequest {
                         body: format!("{step}.{number}{filling}").into_bytes(),
-                        ..body(step)
+                        ..test_request(step)
                     };
                     let bodies: Vec<QueuedRequest> = (0..dice.next_below(4)).map(body).collect();
                     if queue.commit(&bodies, NOW).is_ok() {
@@ -567,7 +584,8 @@ fn acknowledged_bodies_are_resent_until_delivered_despite_failures_and_crashes()
                     }
                 }
                 3..=5 => {
-                    held[sender].extend(queue.take(sender, take_limits(4, 300), NOW).unwrap_or_default());
+                    held[sender]
+                        .extend(queue.dequeue(sender, dequeue_limits(4, 300), NOW).unwrap_or_default());
                 }
                 6..=8 if !held[sender].is_empty() => {
                     let chosen = dice.next_below(held[sender].len());
@@ -597,7 +615,7 @@ fn acknowledged_bodies_are_resent_until_delivered_despite_failures_and_crashes()
         let (mut queue, recovery) = open(&disk, bytes);
         assert_eq!(recovery.lost_bodies, 0, "seed {seed}: {recovery:?} {:?}", disk.file_names());
         for (sender, settled) in settled.iter().enumerate() {
-            let given = into_requests(take(&mut queue, sender, usize::MAX));
+            let given = into_requests(dequeue_up_to(&mut queue, sender, usize::MAX));
             let lost: Vec<&QueuedRequest> =
                 acknowledged.iter().filter(|body| !settled.contains(body) && !given.contains(body)).collect();
             assert!(lost.is_empty(), "seed {seed}, replica {sender}: {lost:?}");
@@ -614,7 +632,7 @@ const BUSY_CLIENT: &str = "loud";
 const QUIET_CLIENT: &str = "quiet";
 
 fn client_body(client: &str, number: usize) -> QueuedRequest {
-    QueuedRequest { speaker: QueueClient::named(client), ..long_body(number) }
+    QueuedRequest { speaker: QueueClient::from_name(client), ..long_body(number) }
 }
 
 fn client_bodies(client: &str, numbers: Range<usize>) -> Vec<QueuedRequest> {
@@ -623,7 +641,7 @@ fn client_bodies(client: &str, numbers: Range<usize>) -> Vec<QueuedRequest> {
 
 /// Returns one client's bodies, sorted by their test number.
 fn filter_by_client(taken: &[QueueEntry], client: &str) -> Vec<QueuedRequest> {
-    let client = QueueClient::named(client);
+    let client = QueueClient::from_name(client);
     let of = taken.iter().map(|taken| &taken.kept).filter(|kept| kept.speaker == client);
     let mut found: Vec<QueuedRequest> = of.cloned().collect();
     found.sort_by_key(|kept| kept.body.len());
@@ -631,9 +649,9 @@ fn filter_by_client(taken: &[QueueEntry], client: &str) -> Vec<QueuedRequest> {
 }
 
 /// Returns limits that exclude the given clients and do not restrict the others.
-fn limits_excluding(bodies: usize, clients: &[&str]) -> TakeLimits {
-    let of = clients.iter().map(|client| (QueueClient::named(client), 0)).collect();
-    TakeLimits { of, ..take_limits(bodies, u64::MAX) }
+fn limits_excluding(bodies: usize, clients: &[&str]) -> DequeueLimits {
+    let of = clients.iter().map(|client| (QueueClient::from_name(client), 0)).collect();
+    DequeueLimits { of, ..dequeue_limits(bodies, u64::MAX) }
 }
 
 #[test]
@@ -669,15 +687,15 @@ fn clients_are_served_round_robin_one_body_at_a_time() {
                 }
                 _ => {
                     let wanted = limits_excluding(1 + dice.next_below(4), &[loud.as_str()]);
-                    for body in queue.take(0, wanted, NOW).expect("the disk works") {
+                    for body in queue.dequeue(0, wanted, NOW).expect("the disk works") {
                         assert_ne!(
                             body.kept.speaker,
-                            QueueClient::named(loud),
+                            QueueClient::from_name(loud),
                             "seed {seed}: it was left out"
                         );
                         let so_far = turns.map(|turns| turns + 1);
                         assert!(so_far <= Some(others.len() + 1), "seed {seed}, step {step}: {so_far:?}");
-                        if body.kept.speaker == QueueClient::named(QUIET_CLIENT) {
+                        if body.kept.speaker == QueueClient::from_name(QUIET_CLIENT) {
                             queue.record_outcome(0, body.sequence, DeliveryOutcome::Sent);
                             turns = None;
                             waited += 1;
@@ -699,15 +717,15 @@ fn requeued_bodies_stay_on_disk_and_are_handed_out_first() {
     let (mut queue, _) = open(&disk, LARGE_QUEUE_BYTES);
     let flood: Vec<QueuedRequest> = (0..9).map(|number| client_body(BUSY_CLIENT, number)).collect();
     queue.commit(&flood, NOW).expect("the disk works");
-    let taken = take(&mut queue, 0, 5);
+    let taken = dequeue_up_to(&mut queue, 0, 5);
     mark_delivered(&mut queue, 0, &taken[..1]);
     // The last requeued body may have caused the failure, so another body is handed out first.
     queue.requeue(0, &[taken[3].sequence, taken[1].sequence]);
     assert_eq!(queue.status().lanes[0].lag.bodies, 8);
     queue.commit(&[client_body(QUIET_CLIENT, 0)], NOW).expect("the disk works");
-    let others = queue.take(0, limits_excluding(usize::MAX, &[BUSY_CLIENT]), NOW).expect("the disk works");
+    let others = queue.dequeue(0, limits_excluding(usize::MAX, &[BUSY_CLIENT]), NOW).expect("the disk works");
     assert_eq!(into_requests(others), [client_body(QUIET_CLIENT, 0)]);
-    let again = into_requests(take(&mut queue, 0, usize::MAX));
+    let again = into_requests(dequeue_up_to(&mut queue, 0, usize::MAX));
     assert_eq!(again, [3, 1, 5, 6, 7, 8].map(|number| client_body(BUSY_CLIENT, number)));
 }
 
@@ -720,14 +738,14 @@ fn per_client_progress_survives_a_restart() {
             .commit(&[client_body(BUSY_CLIENT, number), client_body(QUIET_CLIENT, number)], NOW)
             .expect("the disk works");
     }
-    let sent = queue.take(0, limits_excluding(20, &[BUSY_CLIENT]), NOW).expect("the disk works");
+    let sent = queue.dequeue(0, limits_excluding(20, &[BUSY_CLIENT]), NOW).expect("the disk works");
     mark_delivered(&mut queue, 0, &sent);
     queue.run_maintenance(NOW);
     let (mut again, recovery) = open(&disk.copy(), MEDIUM_QUEUE_BYTES);
     assert_eq!((recovery.lost_bodies, &recovery.damage), (0, &vec![]));
     for (sender, first) in [(0, sent.len()), (1, 0)] {
         let lag = again.status().lanes[sender].lag.bodies;
-        let given = take(&mut again, sender, usize::MAX);
+        let given = dequeue_up_to(&mut again, sender, usize::MAX);
         assert_eq!(lag, given.len() as u64);
         assert_eq!(
             filter_by_client(&given, QUIET_CLIENT),
@@ -752,7 +770,7 @@ fn a_full_queue_drops_only_the_bodies_of_the_client_that_fills_it() {
         if number % 40 == 7 {
             queue.commit(&[client_body(QUIET_CLIENT, number / 40)], NOW).expect("the disk works");
         }
-        let taken = take(&mut queue, 0, usize::MAX);
+        let taken = dequeue_up_to(&mut queue, 0, usize::MAX);
         mark_delivered(&mut queue, 0, &taken);
         sent.extend(taken);
         assert!(queue.status().bytes <= MEDIUM_QUEUE_BYTES, "{:?}", queue.status());
@@ -769,7 +787,7 @@ fn a_full_queue_drops_only_the_bodies_of_the_client_that_fills_it() {
     let (again, recovery) = open(&disk.copy(), MEDIUM_QUEUE_BYTES);
     assert_eq!((recovery.lost_bodies, recovery.damage.len()), (0, 0), "what was dropped is not damaged");
     for mut queue in [queue, again] {
-        let given = take(&mut queue, 1, usize::MAX);
+        let given = dequeue_up_to(&mut queue, 1, usize::MAX);
         let loud = filter_by_client(&given, BUSY_CLIENT);
         assert!((30..120).contains(&loud.len()), "{}", loud.len());
         assert!(loud.ends_with(&client_bodies(BUSY_CLIENT, 570..600)), "the newest are there");
@@ -794,7 +812,7 @@ fn every_body_in_a_full_queue_is_handed_out_or_counted_as_dropped() {
             committed += flood.len();
             queue.commit(&flood, NOW).expect("the disk works");
             match dice.next_below(8) {
-                0 => held.extend(take(&mut queue, 1, 3)),
+                0 => held.extend(dequeue_up_to(&mut queue, 1, 3)),
                 1 if !held.is_empty() => {
                     let body = held.swap_remove(dice.next_below(held.len()));
                     queue.requeue(1, &[body.sequence]);
@@ -805,7 +823,7 @@ fn every_body_in_a_full_queue_is_handed_out_or_counted_as_dropped() {
         held.iter().for_each(|body| queue.requeue(1, &[body.sequence]));
         let sender = queue.status().lanes[1];
         assert_eq!(sender.dropped.total() + sender.lag.bodies, committed as u64, "seed {seed}: {sender:?}");
-        let given = take(&mut queue, 1, usize::MAX);
+        let given = dequeue_up_to(&mut queue, 1, usize::MAX);
         assert_eq!(given.len() as u64, sender.lag.bodies, "seed {seed}: {sender:?}");
     }
 }
@@ -820,7 +838,7 @@ fn the_previous_release_reads_every_body_and_cursor_and_skips_metadata_records()
             NOW,
         )
         .expect("the disk works");
-    let sent = queue.take(0, limits_excluding(1, &[BUSY_CLIENT]), NOW).expect("the disk works");
+    let sent = queue.dequeue(0, limits_excluding(1, &[BUSY_CLIENT]), NOW).expect("the disk works");
     mark_delivered(&mut queue, 0, &sent);
     queue.run_maintenance(NOW);
     let name = disk.file_names().pop().expect("there is a file");
@@ -848,7 +866,7 @@ fn a_queue_written_by_the_released_version_opens_without_loss() {
     let (mut queue, recovery) = open(&disk, LARGE_QUEUE_BYTES);
     assert_eq!(recovery, QueueRecovery { bodies: 4, waiting: 4, ..QueueRecovery::default() });
     let mut given = |sender| {
-        queue.take(sender, take_limits(usize::MAX, u64::MAX), UnixMillis::ZERO).expect("the disk works")
+        queue.dequeue(sender, dequeue_limits(usize::MAX, u64::MAX), UnixMillis::ZERO).expect("the disk works")
     };
     assert!(given(0).is_empty(), "r0 had taken all");
     let given = given(1);

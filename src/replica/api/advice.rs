@@ -18,8 +18,10 @@ pub(super) fn router() -> Router<AgentApi> {
 #[cfg(test)]
 pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     let operation = document.get("/v1/advice", "The actions that policies in shadow mode would have taken");
-    operation
-        .json::<AllAdvice>(200, "The newest advice (shadow-mode plan) of each policy, certified by a quorum");
+    operation.json_response::<AllAdvice>(
+        200,
+        "The newest advice (shadow-mode plan) of each policy, certified by a quorum",
+    );
 }
 
 #[derive(Serialize)]

@@ -22,15 +22,15 @@ use quorate_types::{KeyId, Millis, TargetId, UnixMillis};
 
 /// The maximum number of stored agent names, which exceeds the number of targets in a cluster. Further names
 /// are dropped.
-const MAX_NAMES: usize = 32_768;
+const MAX_AGENT_NAMES: usize = 32_768;
 
 /// The time without a request after which an agent counts as silent. A working agent sends its next request
 /// within a third of the time for which a head stays valid, and a response takes at most 30 s.
-pub(super) const SILENT_AFTER: Millis = Millis::from_secs(60);
+pub(super) const SILENCE_TIMEOUT: Millis = Millis::from_secs(60);
 
 /// The minimum interval between lookups of the targets that an agent key is bound to. While plans are being
 /// logged, an agent sends a request after every block.
-const LOOK_UP_EVERY: Millis = Millis::from_secs(5);
+const KEY_LOOKUP_INTERVAL: Millis = Millis::from_secs(5);
 
 /// The time of the last request from each target's agent, by this replica's clock.
 #[derive(Clone, Debug)]
@@ -38,7 +38,7 @@ pub struct AgentActivity(Arc<Mutex<AgentActivityState>>);
 
 impl Default for AgentActivity {
     fn default() -> Self {
-        Self::started_at(wall_clock())
+        Self::with_start_time(wall_clock())
     }
 }
 
@@ -82,7 +82,7 @@ pub(super) fn declared_rules_version(headers: &HeaderMap) -> u32 {
 
 impl AgentActivity {
     /// Creates an empty record of agent activity that starts at `started`.
-    pub(super) fn started_at(started: UnixMillis) -> Self {
+    pub(super) fn with_start_time(started: UnixMillis) -> Self {
         Self(Arc::new(Mutex::new(AgentActivityState { started, ..AgentActivityState::default() })))
     }
 
@@ -102,21 +102,21 @@ impl AgentActivity {
         let Some(name) = key.or(target).or(unnamed) else { return };
         let mut received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let entry = (name, rules);
-        let fits = received.outdated.len() < MAX_NAMES || received.outdated.contains_key(&entry);
+        let fits = received.outdated.len() < MAX_AGENT_NAMES || received.outdated.contains_key(&entry);
         received.outdated.insert(if fits { entry } else { (AgentName::Unnamed, rules) }, now);
     }
 
     /// Returns the active agents that do not support `rules`.
     pub(super) fn outdated_agents(&self, rules: Rules, now: UnixMillis) -> BTreeSet<AgentName> {
         let received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let active = received.outdated.iter().filter(|(_, last)| now.since(**last) < SILENT_AFTER);
+        let active = received.outdated.iter().filter(|(_, last)| now.since(**last) < SILENCE_TIMEOUT);
         active.filter(|((_, known), _)| *known < rules.number()).map(|((name, _), _)| name.clone()).collect()
     }
 
     /// Returns whether agent activity has been recorded for long enough for every active agent to have sent a
     /// request.
-    pub(super) fn is_complete(&self, now: UnixMillis) -> bool {
-        now.since(self.0.lock().unwrap_or_else(PoisonError::into_inner).started) >= SILENT_AFTER
+    pub(super) fn is_warmed_up(&self, now: UnixMillis) -> bool {
+        now.since(self.0.lock().unwrap_or_else(PoisonError::into_inner).started) >= SILENCE_TIMEOUT
     }
 
     /// Records a request from the agent of the target named in `headers`, or an anonymous request if none is
@@ -125,7 +125,9 @@ impl AgentActivity {
         let target = headers.get(TARGET_HEADER).and_then(|name| TargetId::new(name.to_str().ok()?).ok());
         let mut received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match target {
-            Some(target) if received.named.len() < MAX_NAMES || received.named.contains_key(&target) => {
+            Some(target)
+                if received.named.len() < MAX_AGENT_NAMES || received.named.contains_key(&target) =>
+            {
                 received.named.insert(target, now);
             }
             Some(_) => {}
@@ -141,7 +143,7 @@ impl AgentActivity {
         now: UnixMillis,
     ) {
         let received = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if received().keys.get(&key).is_some_and(|last| now.since(*last) < LOOK_UP_EVERY) {
+        if received().keys.get(&key).is_some_and(|last| now.since(*last) < KEY_LOOKUP_INTERVAL) {
             return;
         }
         let asked: Vec<_> = targets.map(|target| (target.clone(), now)).collect();
@@ -165,7 +167,7 @@ impl AgentActivity {
         if can_read {
             reported.insert(target.clone(), (key, now));
         }
-        reported.get(target).is_none_or(|(reader, at)| *reader == key || now.since(*at) >= SILENT_AFTER)
+        reported.get(target).is_none_or(|(reader, at)| *reader == key || now.since(*at) >= SILENCE_TIMEOUT)
     }
 
     /// Drops the entries of removed targets and of keys and agents that have gone silent.
@@ -173,8 +175,8 @@ impl AgentActivity {
         let mut received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         received.named.retain(|target, _| is_present(target));
         received.reported.retain(|target, _| is_present(target));
-        received.keys.retain(|_, last| now.since(*last) < SILENT_AFTER);
-        received.outdated.retain(|_, last| now.since(*last) < SILENT_AFTER);
+        received.keys.retain(|_, last| now.since(*last) < SILENCE_TIMEOUT);
+        received.outdated.retain(|_, last| now.since(*last) < SILENCE_TIMEOUT);
     }
 
     /// Returns the time of the last request or report from this target's agent.
@@ -196,7 +198,7 @@ impl AgentActivity {
     ) -> Option<UnixMillis> {
         let received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let unheard = unheard.map(|unheard| received.unnamed.map_or(unheard, |unnamed| unnamed.max(unheard)));
-        received.last_seen(target).or(unheard).filter(|last| now.since(*last) >= SILENT_AFTER)
+        received.last_seen(target).or(unheard).filter(|last| now.since(*last) >= SILENCE_TIMEOUT)
     }
 }
 
@@ -211,7 +213,7 @@ impl AgentActivity {
 
 #[cfg(test)]
 mod tests {
-    use super::{AgentActivity, AgentName, MAX_NAMES, RULES_HEADER, Rules, TARGET_HEADER};
+    use super::{AgentActivity, AgentName, MAX_AGENT_NAMES, RULES_HEADER, Rules, TARGET_HEADER};
     use axum::http::HeaderMap;
     use quorate_types::{TargetId, UnixMillis};
 
@@ -293,7 +295,7 @@ mod tests {
     #[test]
     fn outdated_agents_beyond_the_name_limit_count_as_unnamed() {
         let received = AgentActivity::default();
-        for index in 0..MAX_NAMES + 10 {
+        for index in 0..MAX_AGENT_NAMES + 10 {
             let name = format!("pool-{index}");
             received.record_supported_rules(
                 &headers(&[(TARGET_HEADER, name.as_str())]),
@@ -302,6 +304,6 @@ mod tests {
             );
         }
         let names = outdated_names(&received, Rules::NEWEST, 0);
-        assert_eq!((names.len(), names.last()), (MAX_NAMES + 1, Some(&AgentName::Unnamed)));
+        assert_eq!((names.len(), names.last()), (MAX_AGENT_NAMES + 1, Some(&AgentName::Unnamed)));
     }
 }

@@ -17,7 +17,7 @@ use axum::{
 
 use super::{AgentApi, ApiError};
 use quorate_api::routes;
-use quorate_runtime::causes::with_causes;
+use quorate_runtime::causes::error_chain;
 use quorate_store::ArchiveReader;
 use quorate_types::Digest;
 
@@ -30,7 +30,7 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     document
         .get("/v1/bundles/{digest}", "The evidence that a plan was derived from")
         .path_parameter::<Digest>("digest", "The digest in the plan's `evidence` field")
-        .response(
+        .add_response(
             200,
             "The bundle, whose SHA-256 is the digest",
             serde_json::json!({"application/octet-stream": {}}),
@@ -50,11 +50,11 @@ async fn get_bundle(
     let in_memory = api.feed.borrow().bundle(digest).cloned();
     let found = match (in_memory, archive) {
         (Some(bundle), _) => Ok(Bytes::from_owner(bundle)),
-        (None, Some(Extension(archive))) => match archive.bundle(digest).await {
+        (None, Some(Extension(archive))) => match archive.fetch_bundle(digest).await {
             Ok(stored) => stored
                 .map(Bytes::from)
                 .ok_or_else(|| "the bundle is not in the replica's database".to_owned()),
-            Err(error) => Err(format!("cannot read the replica's database: {}", with_causes(&error))),
+            Err(error) => Err(format!("cannot read the replica's database: {}", error_chain(&error))),
         },
         (None, None) => Err("the replica has no database".to_owned()),
     };
@@ -83,7 +83,7 @@ mod tests {
     async fn a_bundle_is_served_unchanged_by_its_digest() {
         let replica = ApiHarness::new();
         let bundle = [0, 255, 7];
-        replica.update_feed(|feed| feed.keep_bundle(bundle.as_slice().into()));
+        replica.update_feed(|feed| feed.insert_bundle(bundle.as_slice().into()));
         let (status, body) = replica.get_bytes(&format!("/v1/bundles/{}", Digest::of(&bundle))).await;
         assert_eq!((status, body.as_slice()), (StatusCode::OK, bundle.as_slice()));
         let (status, body) = replica.get(&format!("/v1/bundles/{}", Digest::ZERO)).await;

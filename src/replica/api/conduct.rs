@@ -30,12 +30,12 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
             "Each replica's standing, its misbehaviour patterns and the measures taken against it, the \
                  connectivity between replicas, and the cluster-wide threat level",
         )
-        .json::<ConductOverview>(200, "The conduct of all replicas as of the newest closed window")
+        .json_response::<ConductOverview>(200, "The conduct of all replicas as of the newest closed window")
         .error_responses(&[(404, "The cluster runs rules 1, which do not track conduct")]);
     document
         .get("/v1/replicas/{replica}/case", "All observed and proven misbehaviour of one replica")
         .path_parameter::<ReplicaIndex>("replica", "The replica's name, such as `r2`")
-        .json::<Envelope>(
+        .json_response::<Envelope>(
             200,
             "The named replica's conduct record, signed by the responding replica. `quorate replica \
                  show --out` collects signatures from f+1 replicas, so that at least one is honest",
@@ -47,7 +47,7 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
 }
 
 impl AgentApi {
-    pub(super) fn conduct(&self) -> Result<Arc<ConductState>, ApiError> {
+    pub(super) fn conduct_state(&self) -> Result<Arc<ConductState>, ApiError> {
         let why = "this cluster runs rules 1, which do not track conduct: start an epoch with rules 2, see \
              docs/upgrade.md";
         self.conduct.borrow().clone().ok_or_else(|| ApiError::NotFound(why.to_owned()))
@@ -55,7 +55,7 @@ impl AgentApi {
 }
 
 async fn get_conduct_overview(State(api): State<AgentApi>) -> Result<Json<ConductOverview>, ApiError> {
-    Ok(Json(api.conduct()?.overview(&api.members.committee, &api.members.operators)))
+    Ok(Json(api.conduct_state()?.overview(&api.members.committee, &api.members.operators)))
 }
 
 async fn get_conduct_record(
@@ -63,8 +63,8 @@ async fn get_conduct_record(
     path: Result<Path<ReplicaIndex>, PathRejection>,
 ) -> Result<Json<Envelope>, ApiError> {
     let (Path(replica), EpochMembers { operators, committee, key }) = (path?, &*api.members);
-    let (conduct, log) = (api.conduct()?, Arc::clone(&api.evidence.borrow()));
-    let case = conduct.case(replica, committee, operators, &log);
+    let (conduct, log) = (api.conduct_state()?, Arc::clone(&api.evidence.borrow()));
+    let case = conduct.build_conduct_case(replica, committee, operators, &log);
     case.map(|case| Json(case.sign(key)))
         .ok_or_else(|| ApiError::NotFound(format!("there is no replica {replica}")))
 }

@@ -18,7 +18,7 @@ use quorate_runtime::clock::wall_clock;
 use quorate_types::{HeadNumber, Shard};
 
 pub(super) fn router() -> Router<AgentApi> {
-    Router::new().route(routes::HEADS, get(heads))
+    Router::new().route(routes::HEADS, get(get_heads))
 }
 
 #[cfg(test)]
@@ -31,8 +31,8 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
              those shards' heads with higher numbers. Agents also send the header `quorate-rules` with \
              the newest rules version that they support.",
         )
-        .query::<HeadsQuery>()
-        .json::<Heads>(200, "The heads, ordered by shard. Empty if there is no newer head")
+        .query_parameters::<HeadsQuery>()
+        .json_response::<Heads>(200, "The heads, ordered by shard. Empty if there is no newer head")
         .error_responses(&[(400, "A parameter is unknown or malformed")]);
 }
 
@@ -48,7 +48,7 @@ struct HeadsQuery {
     wait: Option<u64>,
 }
 
-async fn heads(
+async fn get_heads(
     State(api): State<AgentApi>,
     headers: HeaderMap,
     query: Result<Query<HeadsQuery>, QueryRejection>,

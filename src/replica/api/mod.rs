@@ -43,14 +43,14 @@ use quorate_knowledge::fold::{ConductState, EpochContext, EvidenceLog, OperatorS
 use quorate_types::{Committee, SecretKey};
 
 pub use agent_activity::AgentActivity;
-pub use openapi::OPENAPI;
+pub use openapi::OPENAPI_JSON;
 pub use pending::PendingDocuments;
 pub use policies::ActivePolicies;
 pub use rejections::{RefusedDocuments, RejectionStage, SubmissionKind};
 pub use request_log::RequestLog;
 pub use roots::ClosedEpoch;
 pub use series::KnownSeries;
-pub use submissions::{CommandSubmission, Submissions, Submitter, queues};
+pub use submissions::{CommandSubmission, SubmissionReceiver, Submitter, create_queues};
 
 /// The maximum long-poll time in seconds. A larger `wait` parameter is capped to this, because proxies
 /// between an agent and a replica usually time out after 60 s.

@@ -31,11 +31,11 @@ pub(super) fn router() -> Router<AgentApi> {
 pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     document
         .get("/v1/evidence", "Proven offences of replicas")
-        .json::<ProvenOffences>(200, "One entry for each proof");
+        .json_response::<ProvenOffences>(200, "One entry for each proof");
     document
         .get("/v1/evidence/{digest}", "The proof of one offence")
         .path_parameter::<Digest>("digest", "The proof's `digest` from `GET /v1/evidence`")
-        .json_as::<quorate_knowledge::evidence::EvidenceDocument>(
+        .json_response_as::<quorate_knowledge::evidence::EvidenceDocument>(
             EVIDENCE_TYPE,
             200,
             "The proof; `quorate evidence verify` checks it",

@@ -14,7 +14,7 @@ use axum::{
 use quorate_api::routes;
 
 /// The OpenAPI document of the replica's HTTP API.
-pub const OPENAPI: &str = include_str!("../../../docs/openapi.json");
+pub const OPENAPI_JSON: &str = include_str!("../../../docs/openapi.json");
 
 /// Builds the router for `GET /v1/openapi.json`.
 pub(super) fn router() -> Router {
@@ -24,7 +24,7 @@ pub(super) fn router() -> Router {
 #[cfg(test)]
 fn describe(document: &mut super::OpenApiBuilder) {
     let json = serde_json::json!({"application/json": {}});
-    document.get("/v1/openapi.json", "This OpenAPI document").response(
+    document.get("/v1/openapi.json", "This OpenAPI document").add_response(
         200,
         "The same document that `quorate api` prints",
         json,
@@ -32,7 +32,7 @@ fn describe(document: &mut super::OpenApiBuilder) {
 }
 
 async fn get_openapi() -> Response {
-    ([(header::CONTENT_TYPE, "application/json")], OPENAPI).into_response()
+    ([(header::CONTENT_TYPE, "application/json")], OPENAPI_JSON).into_response()
 }
 
 #[cfg(test)]

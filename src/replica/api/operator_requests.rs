@@ -20,7 +20,8 @@ use serde::{Deserialize, Serialize};
 use std::{sync::Arc, time::Duration};
 
 use super::{
-    AgentApi, ApiError, LONGEST_WAIT_SECONDS, RejectionStage, SubmissionKind, request_log::OUTCOMES_KEPT,
+    AgentApi, ApiError, LONGEST_WAIT_SECONDS, RejectionStage, SubmissionKind,
+    request_log::MAX_RETAINED_OUTCOMES,
 };
 use quorate_api::{RequestOutcome, routes};
 use quorate_knowledge::{
@@ -43,11 +44,11 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     document
         .post("/v1/operator-requests", "Post an operator's request")
         .json_request_body::<quorate_types::Envelope>("The signed request")
-        .json::<RequestOutcome>(
+        .json_response::<RequestOutcome>(
             200,
             "The request was already committed by consensus. The response body is its outcome",
         )
-        .json::<QueuedRequestResponse>(
+        .json_response::<QueuedRequestResponse>(
             202,
             "The request is queued for consensus. Use its digest to poll for the outcome",
         )
@@ -67,8 +68,8 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     document
         .get("/v1/operator-requests/{digest}", "The outcome of an operator's request")
         .path_parameter::<Digest>("digest", "SHA-256 of the request's body")
-        .query::<RequestOutcomeQuery>()
-        .json::<RequestOutcome>(
+        .query_parameters::<RequestOutcomeQuery>()
+        .json_response::<RequestOutcome>(
             200,
             "The request was committed by consensus. The response body is its outcome",
         )
@@ -97,7 +98,7 @@ async fn post_operator_request(
     let request =
         VerifiedOperatorRequest::verify_with_rules(rules, &envelope, &api.members.operators, cluster, epoch)
             .map_err(|error| {
-                api.refused.count(
+                api.refused.increment(
                     SubmissionKind::OperatorRequest,
                     RejectionStage::Api,
                     rejection_label(&error),
@@ -121,7 +122,7 @@ async fn post_operator_request(
         // The request was ordered. Its outcome is about to be published or has been evicted.
         Err(OperatorRefusal::Duplicate { .. }) => return Ok(queued()),
         Err(why) => {
-            api.refused.count(SubmissionKind::OperatorRequest, RejectionStage::Api, why.as_str());
+            api.refused.increment(SubmissionKind::OperatorRequest, RejectionStage::Api, why.as_str());
             return Err(rejection_error(&why));
         }
     }
@@ -153,7 +154,7 @@ async fn get_request_outcome(
     found.map(Json).ok_or_else(|| {
         ApiError::NotFound(format!(
             "this replica has no outcome for request {digest}: it is still pending, was never \
-                 committed, is older than the newest {OUTCOMES_KEPT} requests, or was committed before this \
+                 committed, is older than the newest {MAX_RETAINED_OUTCOMES} requests, or was committed before this \
                  replica started"
         ))
     })

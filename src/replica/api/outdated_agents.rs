@@ -17,7 +17,7 @@ use quorate_runtime::clock::wall_clock;
 
 /// The maximum number of targets in a response. One agent may serve thousands of targets, and a few names are
 /// enough to find it.
-const MAX_LISTED: usize = 100;
+const MAX_LISTED_TARGETS: usize = 100;
 
 pub(super) fn router() -> Router<AgentApi> {
     Router::new().route(routes::OUTDATED_AGENTS, get(get_outdated_agents))
@@ -27,8 +27,8 @@ pub(super) fn router() -> Router<AgentApi> {
 pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     document
         .get("/v1/outdated-agents", "The active agents that do not support a given rules version")
-        .query::<OutdatedAgentsQuery>()
-        .json::<OutdatedAgents>(
+        .query_parameters::<OutdatedAgentsQuery>()
+        .json_response::<OutdatedAgents>(
             200,
             "The outdated agents that requested heads from this replica in the last 60 s",
         )
@@ -50,7 +50,7 @@ async fn get_outdated_agents(
     let Query(OutdatedAgentsQuery { rules }) = query?;
     let unknown = || ApiError::BadRequest(format!("this replica does not support rules {rules}"));
     let mut outdated = find_outdated_agents(&api, Rules::from_number(rules).ok_or_else(unknown)?);
-    outdated.targets.truncate(MAX_LISTED);
+    outdated.targets.truncate(MAX_LISTED_TARGETS);
     Ok(Json(outdated))
 }
 
@@ -63,9 +63,9 @@ pub(super) fn find_outdated_agents(api: &AgentApi, rules: Rules) -> OutdatedAgen
     let now = wall_clock();
     let outdated = api.heard.outdated_agents(rules, now);
     let has_outdated_key = |index| {
-        operations
-            .target(index)
-            .is_some_and(|permit| permit.agents().any(|key| outdated.contains(&AgentName::Key(key.id()))))
+        operations.target(index).is_some_and(|permit| {
+            permit.bound_agent_keys().any(|key| outdated.contains(&AgentName::Key(key.id())))
+        })
     };
     let targets: Vec<_> = in_force
         .genesis
@@ -76,5 +76,5 @@ pub(super) fn find_outdated_agents(api: &AgentApi, rules: Rules) -> OutdatedAgen
         .map(|(_, target)| target.id.clone())
         .collect();
     let unnamed = outdated.contains(&AgentName::Unnamed);
-    OutdatedAgents { count: targets.len(), targets, unnamed, complete: api.heard.is_complete(now) }
+    OutdatedAgents { count: targets.len(), targets, unnamed, complete: api.heard.is_warmed_up(now) }
 }

@@ -24,7 +24,7 @@ pub(super) const MAX_PENDING_PER_SIGNER: usize = 512;
 /// The number of recently ordered commands that are kept to detect duplicates. When a client sends the same
 /// command to all replicas, the copies arrive within seconds, and a replica orders far fewer commands than
 /// this per minute.
-const ORDERED_KEPT: usize = 4_096;
+const MAX_RECENT_COMMANDS: usize = 4_096;
 
 /// The unit to which a quota of pending documents applies: a document kind and a signer's key ID.
 type SignerQuotaKey = (SubmissionKind, KeyId);
@@ -66,7 +66,7 @@ impl PendingDocuments {
         target: Option<TargetId>,
         digest: Digest,
     ) -> PendingAdmission {
-        let mut table = self.table();
+        let mut table = self.lock_table();
         if table.waiting.contains_key(&digest) {
             return PendingAdmission::Waits;
         }
@@ -85,18 +85,18 @@ impl PendingDocuments {
 
     /// Releases this command's quota slot, if it holds one.
     pub(super) fn release(&self, digest: &Digest) {
-        self.table().release(digest);
+        self.lock_table().release(digest);
     }
 
     /// Marks these commands as ordered and releases their slots, regardless of which replica received them.
     pub fn mark_ordered(&self, digests: impl IntoIterator<Item = Digest>) {
-        let mut table = self.table();
+        let mut table = self.lock_table();
         for digest in digests {
             table.release(&digest);
             if table.ordered.insert(digest) {
                 table.order.push_back(digest);
             }
-            if table.order.len() > ORDERED_KEPT
+            if table.order.len() > MAX_RECENT_COMMANDS
                 && let Some(oldest) = table.order.pop_front()
             {
                 table.ordered.remove(&oldest);
@@ -107,12 +107,12 @@ impl PendingDocuments {
     /// Releases all quota slots. Call this after the replica skips blocks, because it cannot know which
     /// pending commands they contained.
     pub fn clear(&self) {
-        let mut table = self.table();
+        let mut table = self.lock_table();
         table.waiting.clear();
         table.targets_by_signer.clear();
     }
 
-    fn table(&self) -> MutexGuard<'_, PendingDocumentTable> {
+    fn lock_table(&self) -> MutexGuard<'_, PendingDocumentTable> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -18,7 +18,7 @@ use super::{AgentApi, ApiError, poll_feed};
 use quorate_api::{PlanPage, routes};
 use quorate_documents::{certified::Certified, plan::Plan};
 use quorate_execute::feed::{MAX_PLANS_PER_RESPONSE, PLANS_KEPT_PER_TARGET};
-use quorate_runtime::causes::with_causes;
+use quorate_runtime::causes::error_chain;
 use quorate_store::ArchiveReader;
 use quorate_types::{CycleNumber, Digest, TargetId};
 
@@ -27,7 +27,7 @@ use quorate_types::{CycleNumber, Digest, TargetId};
 const UNAVAILABLE_HEADER: &str = "quorate-plans-unavailable";
 
 pub(super) fn router() -> Router<AgentApi> {
-    Router::new().route(routes::PLANS, get(plans))
+    Router::new().route(routes::PLANS, get(get_plans))
 }
 
 #[cfg(test)]
@@ -41,8 +41,8 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
                  read from the database. If some requested plans may be missing, the response has the \
                  header `quorate-plans-unavailable: true`.",
         )
-        .query::<PlansQuery>()
-        .json::<PlanPage>(
+        .query_parameters::<PlansQuery>()
+        .json_response::<PlanPage>(
             200,
             "The plans, oldest first. Empty if there is no newer plan. For the next page, set `after` to \
              the last plan's sequence number",
@@ -70,7 +70,7 @@ struct PlansQuery {
 /// A target's plans by sequence number.
 type PlansBySequence = BTreeMap<CycleNumber, Arc<Certified<Plan>>>;
 
-async fn plans(
+async fn get_plans(
     State(api): State<AgentApi>,
     archive: Option<Extension<Arc<ArchiveReader>>>,
     query: Result<Query<PlansQuery>, QueryRejection>,
@@ -108,7 +108,7 @@ async fn plans(
     if !is_present && known.is_empty() {
         return Err(ApiError::NotFound(format!("there is no target {:?}", target.as_str())));
     }
-    let plans = range.page(&known).map(|plan| plan.envelope().clone()).collect();
+    let plans = range.select_page(&known).map(|plan| plan.envelope().clone()).collect();
     let header = reason.as_ref().map(|_| [(UNAVAILABLE_HEADER, "true")]);
     Ok((header, Json(PlanPage { plans, unavailable: reason.filter(|_| after.is_none()) })).into_response())
 }
@@ -124,9 +124,9 @@ async fn read_stored_plans(
 ) -> Result<(), String> {
     // After a restart the database can be ahead of the feed.
     let before = known.last_key_value().map_or(range.before, |(newest, _)| range.before.min(*newest));
-    let rows = archive.plans(target, before, range.limit + 1).await;
+    let rows = archive.fetch_plans(target, before, range.limit + 1).await;
     let rows =
-        rows.map_err(|error| format!("cannot read this replica's database: {}", with_causes(&error)))?;
+        rows.map_err(|error| format!("cannot read this replica's database: {}", error_chain(&error)))?;
     let roots = api.feed.borrow().roots().clone();
     let verified = rows
         .iter()
@@ -156,7 +156,7 @@ impl PlanRange {
     }
 
     /// Returns one page of plans: the oldest plans in `known` that lie in this range and fit in one response.
-    fn page(self, known: &PlansBySequence) -> impl Iterator<Item = &Arc<Certified<Plan>>> {
+    fn select_page(self, known: &PlansBySequence) -> impl Iterator<Item = &Arc<Certified<Plan>>> {
         let newest_first = known.range(..self.before).rev().take_while(|(seq, _)| **seq > self.after);
         let plans: Vec<_> = newest_first.take(self.limit).map(|(_, plan)| plan).collect();
         plans.into_iter().rev().take(MAX_PLANS_PER_RESPONSE)

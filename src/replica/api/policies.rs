@@ -52,11 +52,11 @@ pub(super) fn router() -> Router<AgentApi> {
 pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     let operation =
         document.get("/v1/policies", "The policies in force, and the signatures on proposed changes");
-    operation.json::<ServedPolicies>(200, "The policies. `text` is a valid policy file");
+    operation.json_response::<ServedPolicies>(200, "The policies. `text` is a valid policy file");
     document
         .get("/v1/policies/text", "The same as `/v1/policies`, but with the policy text split into pages")
-        .query::<PoliciesPageQuery>()
-        .json::<PoliciesPage>(200, "One page of the policy text")
+        .query_parameters::<PoliciesPageQuery>()
+        .json_response::<PoliciesPage>(200, "One page of the policy text")
         .error_responses(&[(
             400,
             "A parameter is unknown or malformed, or the offset is not at a character boundary in the \

@@ -33,7 +33,7 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     document
         .post("/v1/receipts", "Post an agent's receipt")
         .json_request_body::<quorate_types::Envelope>("The signed receipt")
-        .json::<QueuedReceiptResponse>(
+        .json_response::<QueuedReceiptResponse>(
             202,
             "The receipt is queued for consensus on this replica. Send it to f+1 replicas, so that at \
                  least one honest replica has it",
@@ -66,7 +66,7 @@ async fn post_receipt(
 ) -> Result<(StatusCode, Json<QueuedReceiptResponse>), ApiError> {
     let envelope = body?;
     let receipt = check_receipt(&api, &envelope).map_err(|(reason, error)| {
-        api.refused.count(SubmissionKind::Receipt, RejectionStage::Api, reason);
+        api.refused.increment(SubmissionKind::Receipt, RejectionStage::Api, reason);
         error
     })?;
     let (signer, envelope) = (receipt.signer(), receipt.envelope().to_json());
@@ -87,9 +87,12 @@ fn check_receipt(api: &AgentApi, envelope: &[u8]) -> Result<VerifiedReceipt, (&'
     let index = api.in_force.borrow().genesis.target_index(&target);
     let permit = index.and_then(|index| operations.target(index));
     let permit = permit.ok_or_else(unknown)?;
-    let receipt =
-        VerifiedReceipt::verify_with_any_key(envelope, permit.agents(), api.members.committee.cluster())
-            .map_err(|error| (rejection_label(&error), rejection_error(&error, Some(&target))))?;
+    let receipt = VerifiedReceipt::verify_with_any_key(
+        envelope,
+        permit.bound_agent_keys(),
+        api.members.committee.cluster(),
+    )
+    .map_err(|error| (rejection_label(&error), rejection_error(&error, Some(&target))))?;
     let (got, signer) = (receipt.receipt().counter, receipt.signer());
     if permit.classify_receipt_counter(signer, got).is_none() {
         let last = permit.receipt_counter(signer);

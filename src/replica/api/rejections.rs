@@ -58,7 +58,7 @@ pub struct RefusedDocuments(Arc<Mutex<RejectionCounts>>);
 
 impl RefusedDocuments {
     /// Increments the counter for this kind, stage and reason.
-    pub fn count(&self, kind: SubmissionKind, stage: RejectionStage, reason: &'static str) {
+    pub fn increment(&self, kind: SubmissionKind, stage: RejectionStage, reason: &'static str) {
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let count = counts.entry((kind, stage, reason)).or_default();
         *count = count.saturating_add(1);
@@ -69,5 +69,13 @@ impl RefusedDocuments {
     pub fn counts(&self) -> Vec<(SubmissionKind, RejectionStage, &'static str, u64)> {
         let counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         counts.iter().map(|((kind, stage, reason), count)| (*kind, *stage, *reason, *count)).collect()
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl RefusedDocuments {
+    pub fn count(&self, kind: SubmissionKind, stage: RejectionStage, reason: &'static str) {
+        self.increment(kind, stage, reason)
     }
 }

@@ -14,7 +14,7 @@ use serde::Deserialize;
 
 use super::{AgentApi, ApiError};
 use quorate_api::{
-    pages::{RemovedPage, page_after},
+    pages::{RemovedPage, page_after_cursor},
     routes,
 };
 use quorate_documents::policy::TargetKind;
@@ -28,8 +28,8 @@ pub(super) fn router() -> Router<AgentApi> {
 pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     document
         .get("/v1/removed-targets", "The tombstone entries of removed targets, in pages")
-        .query::<RemovedTargetsQuery>()
-        .json::<RemovedPage>(200, "One page of removed targets")
+        .query_parameters::<RemovedTargetsQuery>()
+        .json_response::<RemovedPage>(200, "One page of removed targets")
         .error_responses(&[(400, "A parameter is unknown or malformed")]);
 }
 
@@ -50,6 +50,6 @@ async fn get_removed_targets(
         after.map(TargetId::new).transpose().map_err(|error| ApiError::BadRequest(error.to_string()))?;
     let in_force = Arc::clone(&api.in_force.borrow());
     let removed = in_force.genesis.targets.iter().filter(|target| target.kind == TargetKind::Removed);
-    let (targets, next) = page_after(removed, |target| &target.id, after.as_ref());
+    let (targets, next) = page_after_cursor(removed, |target| &target.id, after.as_ref());
     Ok(Json(RemovedPage { targets: targets.into(), next }))
 }

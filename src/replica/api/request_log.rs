@@ -17,7 +17,7 @@ use quorate_types::{Digest, Height};
 
 /// The number of most recent outcomes to keep. Operators query an outcome within minutes, and together they
 /// send far fewer requests than this per hour.
-pub(super) const OUTCOMES_KEPT: usize = 1_024;
+pub(super) const MAX_RETAINED_OUTCOMES: usize = 1_024;
 
 /// The most recent outcomes of operator requests, by request digest.
 #[derive(Clone, Debug, Default)]
@@ -45,7 +45,7 @@ impl RequestLog {
     pub fn restore(&mut self, operations: &OperatorState, operators: &Operators) -> bool {
         let mut is_news = false;
         for (key, NewestOperatorRequest { digest, took_effect, .. }) in operations.newest_requests() {
-            let Some(operator) = operators.by_key(key).map(|operator| operator.name.clone()) else {
+            let Some(operator) = operators.find_by_key(key).map(|operator| operator.name.clone()) else {
                 continue;
             };
             let outcome = RequestEffect::OrderedBefore { took_effect };
@@ -58,7 +58,7 @@ impl RequestLog {
         if self.outcomes.contains_key(&outcome.digest) {
             return false;
         }
-        if self.order.len() == OUTCOMES_KEPT
+        if self.order.len() == MAX_RETAINED_OUTCOMES
             && let Some(oldest) = self.order.pop_front()
         {
             self.outcomes.remove(&oldest);
@@ -99,7 +99,7 @@ impl RequestLog {
 
 #[cfg(test)]
 mod tests {
-    use super::{OUTCOMES_KEPT, RequestEffect, RequestLog};
+    use super::{MAX_RETAINED_OUTCOMES, RequestEffect, RequestLog};
     use quorate_knowledge::log::{change::FoldChange, refusal::OperatorRefusal};
     use quorate_types::{Digest, Height};
 
@@ -121,10 +121,10 @@ mod tests {
         let first = log.outcome(digest(0)).expect("it is kept");
         assert_eq!(first.height, Some(Height::new(2)));
         assert!(matches!(&first.outcome, RequestEffect::Refused { reason, .. } if reason == "last_key"));
-        for number in 1..=OUTCOMES_KEPT {
+        for number in 1..=MAX_RETAINED_OUTCOMES {
             assert!(log.record_outcome(&refusal_change(number, OperatorRefusal::LastKey), Height::new(4)));
         }
         assert!(log.outcome(digest(0)).is_none());
-        assert!(log.outcome(digest(OUTCOMES_KEPT)).is_some());
+        assert!(log.outcome(digest(MAX_RETAINED_OUTCOMES)).is_some());
     }
 }

@@ -19,10 +19,10 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use super::{
-    AgentApi, ApiError, RejectionStage, SubmissionKind, agent_activity::SILENT_AFTER, outdated_agents,
+    AgentApi, ApiError, RejectionStage, SubmissionKind, agent_activity::SILENCE_TIMEOUT, outdated_agents,
 };
 use quorate_api::routes;
-use quorate_consensus::CLOSED;
+use quorate_consensus::CLOSED_EPOCH_VIEW;
 use quorate_consensus_io::task::ConsensusStatus;
 use quorate_cycle::EpochEndProof;
 use quorate_documents::{
@@ -32,7 +32,7 @@ use quorate_documents::{
 };
 use quorate_knowledge::{
     conduct::StandbyRootSummary,
-    fold::{check_root_may_be_ordered, is_standby, verify_next_root},
+    fold::{check_root_may_be_ordered, contains_standby_root, verify_next_root},
     log::{command::ControlCommand, refusal::RootRefusal},
 };
 use quorate_runtime::clock;
@@ -50,18 +50,18 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     document
         .get("/v1/roots/{epoch}", "The signed root that started an epoch")
         .path_parameter::<Epoch>("epoch", "The epoch's number; the first is 1")
-        .json::<Envelope>(200, "The root")
+        .json_response::<Envelope>(200, "The root")
         .error_responses(&[(400, "The epoch is not a number"), (404, "This replica has no such root")]);
     document
         .post("/v1/roots", "Post the root for the next epoch")
-        .query::<SubmitRootQuery>()
+        .query_parameters::<SubmitRootQuery>()
         .json_request_body::<Envelope>("The root, signed by owners of both the current and the next epoch")
-        .json::<QueuedRootResponse>(
+        .json_response::<QueuedRootResponse>(
             200,
             "This replica has accepted and co-signed the root, or the root is already committed as the \
                  current root or as a standby root (a pre-signed next root that switches the consensus protocol)",
         )
-        .json::<QueuedRootResponse>(
+        .json_response::<QueuedRootResponse>(
             202,
             "The root is queued for consensus, or it was accepted as a recovery root, which restarts \
                  the cluster after a lost quorum. The new epoch has started once `GET /v1/roots/EPOCH` \
@@ -127,7 +127,7 @@ impl ClosedEpoch {
     /// Ends the current epoch with a recovery root, which the owners sign to restart the cluster after a lost
     /// quorum. Fails unless this replica has closed the epoch (permanently stopped signing in it).
     fn end_with_recovery_root(&self, next: &VerifiedRoot, committee: &Committee) -> Result<(), RootRefusal> {
-        if self.consensus.borrow().forgotten != Some(CLOSED) {
+        if self.consensus.borrow().forgotten != Some(CLOSED_EPOCH_VIEW) {
             return Err(RootRefusal::NotClosed(committee.epoch()));
         }
         let ending =
@@ -154,7 +154,7 @@ async fn post_root(
             Json(QueuedRootResponse { epoch, digest, status: "committed", envelope: None }).into_response()
         );
     }
-    if is_standby(&envelope) {
+    if contains_standby_root(&envelope) {
         return submit_standby_root(&api, &envelope, newest.root().genesis).await;
     }
     let (in_force, operations) = (Arc::clone(&api.in_force.borrow()), Arc::clone(&api.operations.borrow()));
@@ -197,7 +197,7 @@ fn check_agents_support_rules(api: &AgentApi, genesis: &Genesis, rules: Rules) -
         return Ok(());
     }
     let (outdated, seconds) =
-        (outdated_agents::find_outdated_agents(api, rules), SILENT_AFTER.as_millis() / 1_000);
+        (outdated_agents::find_outdated_agents(api, rules), SILENCE_TIMEOUT.as_millis() / 1_000);
     let mut targets: Vec<String> = outdated.targets.iter().map(ToString::to_string).collect();
     if outdated.unnamed {
         targets.push("an unnamed target (see `quorate cluster show`)".to_owned());
@@ -216,7 +216,7 @@ fn check_agents_support_rules(api: &AgentApi, genesis: &Genesis, rules: Rules) -
                  for {rules} may not have contacted it yet. Check that all agents are upgraded"
         )
     };
-    api.refused.count(SubmissionKind::Root, RejectionStage::Api, "outdated_agents");
+    api.refused.increment(SubmissionKind::Root, RejectionStage::Api, "outdated_agents");
     Err(ApiError::Conflict(format!(
         "{why}, wait {seconds} s and submit the root again, or override this check with `quorate cluster submit --force`"
     )))
@@ -225,7 +225,7 @@ fn check_agents_support_rules(api: &AgentApi, genesis: &Genesis, rules: Rules) -
 /// Validates a standby root (a pre-signed next root that switches the consensus protocol) and queues it for
 /// ordering (rule COND-T3).
 async fn submit_standby_root(api: &AgentApi, envelope: &[u8], genesis: Digest) -> Result<Response, ApiError> {
-    let conduct = api.conduct().map_err(|_| reject_root(api, &RootRefusal::STANDBY_TOO_SOON))?;
+    let conduct = api.conduct_state().map_err(|_| reject_root(api, &RootRefusal::STANDBY_TOO_SOON))?;
     let digest = Envelope::from_json(envelope).map(|it| Digest::of(it.unverified_body())).ok();
     if let Some(StandbyRootSummary { epoch, digest, .. }) =
         conduct.standby_roots().find(|root| Some(root.digest) == digest)
@@ -236,7 +236,7 @@ async fn submit_standby_root(api: &AgentApi, envelope: &[u8], genesis: Digest) -
     }
     let (in_force, operations) = (Arc::clone(&api.in_force.borrow()), Arc::clone(&api.operations.borrow()));
     let parties = (api.members.epoch_context(&in_force), &*operations);
-    let checked = conduct.check_standby(envelope, parties, genesis, Some(clock::wall_clock()));
+    let checked = conduct.check_standby_root(envelope, parties, genesis, Some(clock::wall_clock()));
     let StandbyRootSummary { epoch, digest, .. } = checked.map_err(|why| reject_root(api, &why))?;
     let command = ControlCommand::Root { envelope: envelope.to_vec() };
     api.submitter.submit(SubmissionKind::Root, KeyId::ZERO, command).await?;
@@ -245,7 +245,7 @@ async fn submit_standby_root(api: &AgentApi, envelope: &[u8], genesis: Digest) -
 }
 
 fn reject_root(api: &AgentApi, why: &RootRefusal) -> ApiError {
-    api.refused.count(SubmissionKind::Root, RejectionStage::Api, why.as_str());
+    api.refused.increment(SubmissionKind::Root, RejectionStage::Api, why.as_str());
     match why {
         RootRefusal::NotVerified(_) => ApiError::Refused(why.to_string()),
         RootRefusal::AlreadyEnded
@@ -277,7 +277,7 @@ mod tests {
     use tokio::sync::watch;
 
     use crate::api::{ActivePolicies, AgentActivity, testing::ApiHarness};
-    use quorate_consensus::CLOSED;
+    use quorate_consensus::CLOSED_EPOCH_VIEW;
     use quorate_consensus_io::task::ConsensusStatus;
     use quorate_cycle::EpochEndProof;
     use quorate_documents::{
@@ -294,14 +294,14 @@ mod tests {
     use quorate_types::{Digest, Height, UnixMillis};
 
     /// The request with which an agent of the first release polls for heads.
-    const UNNAMED_POLL: &str = "/v1/heads?shard=0&after=0&wait=0";
+    const ANONYMOUS_POLL_URI: &str = "/v1/heads?shard=0&after=0&wait=0";
 
     /// Creates a replica that has run under these rules for a long time.
     fn replica_with_rules(rules: Rules) -> ApiHarness {
         let mut replica = ApiHarness::new();
         let genesis = Genesis { rules, ..replica.api.in_force.borrow().genesis.clone() };
         replica.api.in_force = watch::channel(ActivePolicies::new(&genesis)).1;
-        replica.api.heard = AgentActivity::started_at(UnixMillis::new(0));
+        replica.api.heard = AgentActivity::with_start_time(UnixMillis::new(0));
         replica
     }
 
@@ -348,7 +348,7 @@ mod tests {
         let mut replica = replica_with_rules(Rules::Two);
         replica.get("/v1/heads").await;
         assert_eq!(replica.post("/v1/roots", root_with_rules(Rules::Three)).await.0, StatusCode::OK);
-        replica.get(UNNAMED_POLL).await;
+        replica.get(ANONYMOUS_POLL_URI).await;
         assert_needs_force(&mut replica, "an unnamed target").await;
     }
 
@@ -365,7 +365,7 @@ mod tests {
             [(Rules::One, Rules::Two), (Rules::Two, Rules::Two), (Rules::Three, Rules::Three)]
         {
             let mut replica = replica_with_rules(before);
-            replica.get(UNNAMED_POLL).await;
+            replica.get(ANONYMOUS_POLL_URI).await;
             let (status, body) = replica.post("/v1/roots", root_with_rules(after)).await;
             assert!(status.is_success(), "{before} to {after}: {body}");
         }
@@ -404,7 +404,7 @@ mod tests {
         // If replicas may run older binaries, a quorum of them must co-sign the root, one after another.
         let genesis = Genesis { rules: Rules::One, ..replica.api.in_force.borrow().genesis.clone() };
         replica.api.in_force = watch::channel(ActivePolicies::new(&genesis)).1;
-        replica.api.heard = AgentActivity::started_at(UnixMillis::new(0));
+        replica.api.heard = AgentActivity::with_start_time(UnixMillis::new(0));
         let mut envelope = signed(&next_root(), 3);
         let (status, body) = replica.post("/v1/roots", envelope.clone()).await;
         assert_eq!((status, &body["status"]), (StatusCode::OK, &json!("accepted")));
@@ -440,7 +440,7 @@ mod tests {
         assert_eq!(status, StatusCode::CONFLICT);
         assert!(body["error"].as_str().is_some_and(|why| why.contains("cluster close")), "{body}");
 
-        let consensus = ConsensusStatus { forgotten: Some(CLOSED), ..ConsensusStatus::default() };
+        let consensus = ConsensusStatus { forgotten: Some(CLOSED_EPOCH_VIEW), ..ConsensusStatus::default() };
         replica.api.closed.consensus = watch::channel(consensus).1;
         let (status, body) = replica.post("/v1/roots", envelope).await;
         assert_eq!((status, &body["status"]), (StatusCode::ACCEPTED, &json!("queued")));

@@ -21,7 +21,7 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     document
         .get("/v1/rosters/{shard}", "The owners, agent keys and labels of a shard's targets")
         .path_parameter::<u16>("shard", "The shard's number")
-        .response(
+        .add_response(
             200,
             "The shard's current list of target owners, agent keys and labels. Under rules 3, the \
                  shard's heads contain the SHA-256 of this response body",

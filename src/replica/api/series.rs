@@ -58,9 +58,9 @@ impl SeriesActivity {
     /// Builds the activity record of a series that no policy or target selects, as if the series had been
     /// reported.
     fn from_unselected(series: &UnselectedSeries, window: Millis) -> Self {
-        let statistics = series.kind.statistics().iter().copied().collect();
+        let statistics = series.kind.supported_statistics().iter().copied().collect();
         let before = (series.apart > Millis::ZERO).then(|| series.last.minus(series.apart.max(window)));
-        let of = |time| WindowIndex::containing(time, window);
+        let of = |time| WindowIndex::from_time(time, window);
         Self { last: of(series.last), before: before.map(of), statistics }
     }
 }
@@ -101,7 +101,7 @@ fn served_series(key: &SeriesKey, known: &SeriesActivity, window: Millis) -> Ser
     let attributes =
         attributes.filter_map(|(name, value)| Some((name.clone(), attribute_to_json(value)?))).collect();
     let statistics = known.statistics.iter().map(|statistic| statistic.as_str().to_owned()).collect();
-    let apart = known.before.map(|before| known.last.close(window).since(before.close(window)));
+    let apart = known.before.map(|before| known.last.end_time(window).since(before.end_time(window)));
     let (source, name) = (key.source.clone(), key.name.clone());
     ServedSeries { source, name, attributes, statistics, apart_ms: apart.map(Millis::as_millis) }
 }
@@ -122,7 +122,7 @@ pub(super) fn router() -> Router<AgentApi> {
 #[cfg(test)]
 pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     let operation = document.get("/v1/series", "Recently ingested series");
-    operation.json::<quorate_api::SeriesList>(
+    operation.json_response::<quorate_api::SeriesList>(
         200,
         "The series, with the names and attributes that a policy can select",
     );
@@ -279,7 +279,7 @@ mod tests {
                 MonitorParameters::from_cluster_parameters(Rules::Two, &Parameters::for_window(window)),
                 UnixMillis::ZERO,
             );
-            monitor.select(Arc::new(SeriesSelection::new([])));
+            monitor.set_selection(Arc::new(SeriesSelection::new([])));
             let (mut batch, measure) = (Batch::default(), SampleValue::Level(Quantity::ONE));
             let sample = MetricSample {
                 kind: MetricKind::Gauge,
@@ -290,7 +290,7 @@ mod tests {
             (0..posted).for_each(|nth| batch.push(&key(&nth.to_string()), sample.clone()));
             monitor.ingest(&batch, UnixMillis::ZERO);
             let mut known = KnownSeries {
-                unselected: Arc::new(monitor.unselected().cloned().collect()),
+                unselected: Arc::new(monitor.unselected_series().cloned().collect()),
                 ..KnownSeries::default()
             };
             known.record_window(&closed_window(1, &["0", "reported"]), 3);

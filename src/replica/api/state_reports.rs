@@ -33,12 +33,12 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     document
         .post("/v1/state-reports", "Post the target states that an agent observed")
         .json_request_body::<quorate_types::Envelope>("The signed state report")
-        .json::<StateReportResponse>(
+        .json_response::<StateReportResponse>(
             200,
             "The report was not queued. If the response's `news` field lists targets whose state has \
                  changed, send a new report with only those targets",
         )
-        .json::<StateReportResponse>(
+        .json_response::<StateReportResponse>(
             202,
             "Every target in the report has changed, so the report is queued for consensus on this \
                  replica",
@@ -59,11 +59,12 @@ async fn post_state_report(
 ) -> Result<(StatusCode, Json<StateReportResponse>), ApiError> {
     let (in_force, operations) = (Arc::clone(&api.in_force.borrow()), Arc::clone(&api.operations.borrow()));
     let (genesis, beliefs, now) = (&in_force.genesis, Arc::clone(&api.beliefs.borrow()), wall_clock());
-    let agents =
-        |target: &TargetId| operations.target(genesis.target_index(target)?).map(TargetControls::agents);
+    let agents = |target: &TargetId| {
+        operations.target(genesis.target_index(target)?).map(TargetControls::bound_agent_keys)
+    };
     let verified =
         VerifiedStateReport::verify(&body?, agents, api.members.committee.cluster()).map_err(|error| {
-            api.refused.count(
+            api.refused.increment(
                 SubmissionKind::Receipt,
                 RejectionStage::Api,
                 receipts::rejection_label(&error),

@@ -45,14 +45,14 @@ pub struct Submitter {
 
 /// The receiving side of the submission queues, held by the control task.
 #[derive(Debug)]
-pub struct Submissions {
+pub struct SubmissionReceiver {
     receipts: mpsc::Receiver<CommandSubmission>,
     operator_requests: mpsc::Receiver<CommandSubmission>,
 }
 
 /// Creates the submission queues. Documents rejected for lack of capacity are counted in `refused`.
 #[must_use]
-pub fn queues(refused: RefusedDocuments) -> (Submitter, Submissions) {
+pub fn create_queues(refused: RefusedDocuments) -> (Submitter, SubmissionReceiver) {
     let (receipt_sender, receipts) = mpsc::channel(QUEUE_CAPACITY);
     let (request_sender, operator_requests) = mpsc::channel(QUEUE_CAPACITY);
     let submitter = Submitter {
@@ -61,10 +61,10 @@ pub fn queues(refused: RefusedDocuments) -> (Submitter, Submissions) {
         waiting: PendingDocuments::default(),
         refused,
     };
-    (submitter, Submissions { receipts, operator_requests })
+    (submitter, SubmissionReceiver { receipts, operator_requests })
 }
 
-impl Submissions {
+impl SubmissionReceiver {
     /// Returns the next submission. Operator requests always have priority over receipts. Returns `None` once
     /// all senders are dropped. This method is cancel safe.
     pub async fn next(&mut self) -> Option<CommandSubmission> {
@@ -113,7 +113,7 @@ impl Submitter {
             }
         };
         let refused = |reason, error| {
-            self.refused.count(kind, RejectionStage::Api, reason);
+            self.refused.increment(kind, RejectionStage::Api, reason);
             error
         };
         // A change to thousands of targets must not use the capacity reserved for stop requests.
@@ -177,21 +177,21 @@ impl Submitter {
 mod tests {
     use tokio::task::JoinSet;
 
-    use super::{CommandSubmission, Submissions, Submitter, queues};
+    use super::{CommandSubmission, SubmissionReceiver, Submitter, create_queues};
     use crate::api::{ApiError, RefusedDocuments, SubmissionKind, pending::MAX_PENDING_PER_TARGET};
     use quorate_consensus::{CommandClass, InputRejection};
     use quorate_knowledge::log::command::ControlCommand;
     use quorate_types::{Digest, KeyId};
 
-    fn receipt(number: usize) -> ControlCommand {
+    fn receipt_command(number: usize) -> ControlCommand {
         ControlCommand::Receipt { envelope: number.to_le_bytes().to_vec() }
     }
 
-    fn request(number: usize) -> ControlCommand {
+    fn operator_command(number: usize) -> ControlCommand {
         ControlCommand::OperatorRequest { envelope: number.to_le_bytes().to_vec() }
     }
 
-    fn key(number: usize) -> KeyId {
+    fn test_key_id(number: usize) -> KeyId {
         Digest::of(&number.to_le_bytes())
     }
 
@@ -200,7 +200,7 @@ mod tests {
     }
 
     /// Simulates consensus accepting `count` submissions without ordering them.
-    async fn accept_submissions(submissions: &mut Submissions, count: usize) {
+    async fn accept_submissions(submissions: &mut SubmissionReceiver, count: usize) {
         for _ in 0..count {
             let CommandSubmission { answer, .. } = submissions.next().await.expect("a submission is queued");
             answer.send(Ok(())).expect("the submitter is waiting");
@@ -209,7 +209,7 @@ mod tests {
 
     async fn submit_many(
         submitter: &Submitter,
-        submissions: &mut Submissions,
+        submissions: &mut SubmissionReceiver,
         kind: SubmissionKind,
         signer: KeyId,
         numbers: std::ops::Range<usize>,
@@ -217,8 +217,8 @@ mod tests {
         let mut answers = Vec::new();
         for number in numbers {
             let command = match kind {
-                SubmissionKind::Receipt => receipt(number),
-                SubmissionKind::OperatorRequest | SubmissionKind::Root => request(number),
+                SubmissionKind::Receipt => receipt_command(number),
+                SubmissionKind::OperatorRequest | SubmissionKind::Root => operator_command(number),
             };
             tokio::select! {
                 answer = submitter.submit(kind, signer, command) => answers.push(answer),
@@ -231,18 +231,19 @@ mod tests {
     #[tokio::test]
     async fn an_operator_request_overtakes_receipts_and_has_reserved_capacity() {
         let refused = RefusedDocuments::default();
-        let (submitter, mut submissions) = queues(refused.clone());
+        let (submitter, mut submissions) = create_queues(refused.clone());
         let mut flood = JoinSet::new();
         for number in 0..300 {
             let submitter = submitter.clone();
             flood.spawn(async move {
-                submitter.submit(SubmissionKind::Receipt, key(number), receipt(number)).await
+                submitter.submit(SubmissionKind::Receipt, test_key_id(number), receipt_command(number)).await
             });
         }
         while refused.counts().is_empty() || refused.counts()[0].3 < 44 {
             tokio::task::yield_now().await;
         }
-        let submitted = submitter.submit(SubmissionKind::OperatorRequest, key(0), request(0));
+        let submitted =
+            submitter.submit(SubmissionKind::OperatorRequest, test_key_id(0), operator_command(0));
         let control = async {
             let CommandSubmission { share, answer, .. } =
                 submissions.next().await.expect("a submission is queued");
@@ -267,11 +268,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_submission_fails_if_the_control_task_does_not_receive_it() {
-        let (submitter, submissions) = queues(RefusedDocuments::default());
-        let unanswered = submitter.submit(SubmissionKind::Receipt, key(0), receipt(0)).await;
+        let (submitter, submissions) = create_queues(RefusedDocuments::default());
+        let unanswered = submitter.submit(SubmissionKind::Receipt, test_key_id(0), receipt_command(0)).await;
         assert_eq!(unanswered, Err(ApiError::Busy));
         drop(submissions);
-        let gone = submitter.submit(SubmissionKind::OperatorRequest, key(0), request(0)).await;
+        let gone =
+            submitter.submit(SubmissionKind::OperatorRequest, test_key_id(0), operator_command(0)).await;
         assert_eq!(gone, Err(ApiError::Stopping));
     }
 
@@ -279,25 +281,25 @@ mod tests {
     async fn one_key_flooding_the_api_does_not_block_others() {
         for kind in [SubmissionKind::Receipt, SubmissionKind::OperatorRequest] {
             let refused = RefusedDocuments::default();
-            let (submitter, mut submissions) = queues(refused.clone());
-            let answers = submit_many(&submitter, &mut submissions, kind, key(0), 0..300).await;
+            let (submitter, mut submissions) = create_queues(refused.clone());
+            let answers = submit_many(&submitter, &mut submissions, kind, test_key_id(0), 0..300).await;
             let taken = answers.iter().filter(|answer| answer.is_ok()).count();
             assert_eq!(taken, MAX_PENDING_PER_TARGET);
             assert!(answers[taken..].iter().all(|answer| matches!(answer, Err(ApiError::TooMany(_)))));
             assert_eq!(rejection_counts(&refused), [("signer_full", 300 - MAX_PENDING_PER_TARGET as u64)]);
-            let others = submit_many(&submitter, &mut submissions, kind, key(1), 300..301).await;
+            let others = submit_many(&submitter, &mut submissions, kind, test_key_id(1), 300..301).await;
             assert_eq!(others, [Ok(())]);
         }
     }
 
     #[tokio::test]
     async fn a_quota_slot_is_released_when_a_document_is_ordered_or_rejected() {
-        let (submitter, mut submissions) = queues(RefusedDocuments::default());
+        let (submitter, mut submissions) = create_queues(RefusedDocuments::default());
         let kind = SubmissionKind::Receipt;
         let most = MAX_PENDING_PER_TARGET;
         let mut digests = Vec::new();
         for number in 0..most {
-            let submitted = submitter.submit(kind, key(0), receipt(number));
+            let submitted = submitter.submit(kind, test_key_id(0), receipt_command(number));
             let control = async {
                 let CommandSubmission { command, answer, .. } =
                     submissions.next().await.expect("a submission is queued");
@@ -307,23 +309,25 @@ mod tests {
             assert_eq!(tokio::join!(submitted, control).0, Ok(()));
         }
         // A duplicate of a pending document needs no second slot. A new document exceeds the quota.
-        assert_eq!(submit_many(&submitter, &mut submissions, kind, key(0), 0..1).await, [Ok(())]);
-        assert!(submit_many(&submitter, &mut submissions, kind, key(0), most..most + 1).await[0].is_err());
+        assert_eq!(submit_many(&submitter, &mut submissions, kind, test_key_id(0), 0..1).await, [Ok(())]);
+        assert!(
+            submit_many(&submitter, &mut submissions, kind, test_key_id(0), most..most + 1).await[0].is_err()
+        );
         submitter.pending_documents().mark_ordered([digests[0]]);
         // A duplicate of an ordered document needs no slot.
-        assert_eq!(submit_many(&submitter, &mut submissions, kind, key(0), 0..1).await, [Ok(())]);
-        let rejected = submitter.submit(kind, key(0), receipt(most));
+        assert_eq!(submit_many(&submitter, &mut submissions, kind, test_key_id(0), 0..1).await, [Ok(())]);
+        let rejected = submitter.submit(kind, test_key_id(0), receipt_command(most));
         let control = async {
             let next = submissions.next().await.expect("a submission is queued");
             next.answer.send(Err(InputRejection::PendingFull)).expect("the submitter is waiting");
         };
         assert_eq!(tokio::join!(rejected, control).0, Err(ApiError::Busy));
-        let again = submit_many(&submitter, &mut submissions, kind, key(0), most..most + 2).await;
+        let again = submit_many(&submitter, &mut submissions, kind, test_key_id(0), most..most + 2).await;
         assert_eq!((again[0].is_ok(), again[1].is_ok()), (true, false));
         // A state transferred from peers covers blocks that this replica never applied.
         submitter.pending_documents().clear();
         assert_eq!(
-            submit_many(&submitter, &mut submissions, kind, key(0), most + 1..most + 2).await,
+            submit_many(&submitter, &mut submissions, kind, test_key_id(0), most + 1..most + 2).await,
             [Ok(())]
         );
     }

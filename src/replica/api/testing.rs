@@ -13,7 +13,7 @@ use tower::ServiceExt as _;
 
 use super::{
     ActivePolicies, AgentActivity, AgentApi, ClosedEpoch, CommandSubmission, EpochMembers, RefusedDocuments,
-    RequestLog, Submissions, queues, router,
+    RequestLog, SubmissionReceiver, create_queues, router,
 };
 use quorate_consensus::InputRejection;
 use quorate_documents::{
@@ -40,7 +40,7 @@ pub(super) struct ApiHarness {
     pub(super) taken: Vec<ControlCommand>,
     /// The reply that the mock consensus gives to each submission.
     pub(super) answer: Result<(), InputRejection>,
-    submissions: Option<Submissions>,
+    submissions: Option<SubmissionReceiver>,
     operations: watch::Sender<Arc<OperatorState>>,
     requests: watch::Sender<Arc<RequestLog>>,
 }
@@ -71,18 +71,18 @@ pub(crate) fn genesis() -> Genesis {
 }
 
 /// Creates the API state of a replica that has not committed any block.
-pub fn api_with_feed(feed: watch::Receiver<Arc<Feed>>) -> (AgentApi, Submissions) {
+pub fn api_with_feed(feed: watch::Receiver<Arc<Feed>>) -> (AgentApi, SubmissionReceiver) {
     let operators = verified_root().operators().clone();
     let state =
         ReplicatedState::new(genesis(), committee(), operators.clone()).expect("the genesis is valid");
     let refused = RefusedDocuments::default();
-    let (submitter, submissions) = queues(refused.clone());
+    let (submitter, submissions) = create_queues(refused.clone());
     let api = AgentApi {
         feed,
         members: Arc::new(EpochMembers { operators, committee: committee(), key: replica_keys()[0].clone() }),
         in_force: watch::channel(ActivePolicies::new(&genesis())).1,
         // A watch channel's value stays readable after its sender is dropped.
-        operations: watch::channel(Arc::new(state.operations().clone())).1,
+        operations: watch::channel(Arc::new(state.operator_state().clone())).1,
         beliefs: watch::channel(Arc::new(state.target_view(0).into_iter().collect())).1,
         requests: watch::channel(Arc::default()).1,
         series: watch::channel(Arc::default()).1,
@@ -129,7 +129,7 @@ impl ApiHarness {
             ReplicatedState::new(genesis(), committee(), operators).expect("the genesis is valid");
         let command = ControlCommand::OperatorRequest { envelope: envelope.to_vec() }.encode();
         state.apply(&command.head, &SharedBody::new(&command.body));
-        self.operations.send_replace(Arc::new(state.operations().clone()));
+        self.operations.send_replace(Arc::new(state.operator_state().clone()));
     }
 
     /// Simulates a restart by rebuilding the request log from the current state.

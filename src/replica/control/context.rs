@@ -11,9 +11,9 @@ use super::{
     oversight::DrillAndHealthTracker, store::StoreHandle, windows::WindowCloser,
 };
 use crate::{
-    api::Submissions, event::ReplicaEvent, external::ExternalState, gate::Gate, metrics::Metrics,
-    publisher::StatePublisher, status_builder::ReplicaStatusBuilder, storing::StoreChannels,
-    tracing_cycle::CycleTimes,
+    api::SubmissionReceiver, event::ReplicaEvent, external::ExternalState, gate::SafetyGate,
+    metrics::Metrics, publisher::StatePublisher, status_builder::ReplicaStatusBuilder,
+    storing::StoreChannels, tracing_cycle::CycleTimes,
 };
 use quorate_api::status::StatusSnapshot;
 use quorate_consensus_io::{
@@ -36,7 +36,7 @@ pub(crate) struct ControlContext {
     pub(crate) consensus: watch::Receiver<ConsensusStatus>,
     pub(crate) links: LinkSender,
     pub(crate) monitor: MonitorHandle,
-    pub(crate) submissions: Submissions,
+    pub(crate) submissions: SubmissionReceiver,
     pub(crate) store: Option<StoreChannels>,
     /// The number of blocks by which the database may lag before the replica stops signing plans.
     pub(crate) store_lag_max: u64,
@@ -56,7 +56,7 @@ pub(crate) struct ControlContext {
 /// The channels that the control task receives from.
 pub(super) struct ControlInputs {
     pub(super) consensus: mpsc::Receiver<ConsensusEvent>,
-    pub(super) submissions: Submissions,
+    pub(super) submissions: SubmissionReceiver,
     pub(super) stop: watch::Receiver<bool>,
 }
 
@@ -73,7 +73,7 @@ impl ControlContext {
         let first = status.borrow().clone();
         let control = ControlTask {
             me,
-            gate: Gate::new(committee.size().quorum(), tolerance, self.store_lag_max),
+            gate: SafetyGate::new(committee.size().quorum(), tolerance, self.store_lag_max),
             windows: WindowCloser::new(monitor, parameters, clock::wall_clock()),
             endorsements: ConsensusRequestSender(requests),
             published,

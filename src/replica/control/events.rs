@@ -12,7 +12,7 @@ use quorate_documents::{certified::Certified, finding::Finding, genesis::policie
 use quorate_knowledge::{
     evidence::VerifiedEvidence,
     log::{
-        change::{FoldChange, MergedWindow, TargetFact},
+        change::{FoldChange, MergedWindow, TargetUpdate},
         refusal::OperatorRefusal,
     },
     windows::snapshot::Finality,
@@ -191,7 +191,7 @@ impl ReplicaEventEmitter {
             replica: self.replica.clone(),
             cycle: closed.cycle,
             window: closed.window,
-            close_ms: closed.window.close(self.window),
+            close_ms: closed.window.end_time(self.window),
             agreed_ms: closed.closed_at,
             confirmed: closed.finality == Finality::Confirmed,
             reports: closed.reporters.len(),
@@ -208,7 +208,7 @@ impl ReplicaEventEmitter {
             symptom: finding.symptom.as_str().to_owned(),
             observed: finding.observed.map(|seen| seen.to_string()),
             against: finding.against.map(|against| against.to_string()),
-            close_ms: finding.window.close(self.window),
+            close_ms: finding.window.end_time(self.window),
         });
     }
 
@@ -238,7 +238,7 @@ impl ReplicaEventEmitter {
 
     fn emit_evidence(&mut self, evidence: &VerifiedEvidence) {
         if !self.is_replaying {
-            trace_evidence(evidence);
+            log_evidence_warning(evidence);
         }
         self.push(ReplicaEvent::Evidence {
             replica: self.replica.clone(),
@@ -270,7 +270,7 @@ impl ReplicaEventEmitter {
         digest = %evidence.digest(),
     )
 )]
-fn trace_evidence(evidence: &VerifiedEvidence) {
+fn log_evidence_warning(evidence: &VerifiedEvidence) {
     let (offender, kind) = (evidence.offender(), evidence.kind().as_str());
     tracing::warn!(
         target: LOG_TARGET,
@@ -278,22 +278,22 @@ fn trace_evidence(evidence: &VerifiedEvidence) {
     );
 }
 
-fn log_target_change(target: &quorate_types::TargetId, fact: &TargetFact) {
+fn log_target_change(target: &quorate_types::TargetId, fact: &TargetUpdate) {
     match fact {
-        TargetFact::Observed(state) => {
+        TargetUpdate::Observed(state) => {
             tracing::debug!(target: LOG_TARGET, %target, %state, "an agent reported the state of a target");
         }
-        TargetFact::ChangedByHand { from, to } => {
+        TargetUpdate::ChangedByHand { from, to } => {
             tracing::info!(target: LOG_TARGET, %target, %from, %to, "a target was changed by hand");
         }
         // An engine's outage affects thousands of targets at once, and the status lists them.
-        TargetFact::Unreadable | TargetFact::Readable => {
+        TargetUpdate::Unreadable | TargetUpdate::Readable => {
             tracing::debug!(target: LOG_TARGET, %target, ?fact, "an agent lost or regained the ability to read a target");
         }
-        TargetFact::PlanWithdrawn(seq) => {
+        TargetUpdate::PlanWithdrawn(seq) => {
             tracing::warn!(target: LOG_TARGET, %target, %seq, "no agent has sent a receipt for a plan, so the plan is on hold");
         }
-        TargetFact::HaltedTemplate(template) => tracing::warn!(
+        TargetUpdate::HaltedTemplate(template) => tracing::warn!(
             target: LOG_TARGET, %target, template, "a policy template (a policy with `for_each`) was halted for all its targets because its \
                  plans made things worse or were undone"
         ),

@@ -59,7 +59,7 @@ impl FeedPublisher {
 
     /// Adds the evidence bundle that plans were derived from.
     pub(super) fn add_bundle(&self, bundle: &Arc<[u8]>) {
-        self.publish(|feed| feed.keep_bundle(Arc::clone(bundle)));
+        self.publish(|feed| feed.insert_bundle(Arc::clone(bundle)));
     }
 
     pub(super) fn publish_head(&self, head: Certified<Head>) {

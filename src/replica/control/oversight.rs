@@ -68,7 +68,7 @@ impl DrillAndHealthTracker {
         self.pace.record_commit(&folded.block, now);
         for change in &folded.changes {
             if let FoldChange::WindowClosed(closed) = change {
-                self.pace.record_cycle(now.since(closed.window.close(parameters.window)), now);
+                self.pace.record_cycle(now.since(closed.window.end_time(parameters.window)), now);
             } else if let FoldChange::PlanLogged(plan) = change {
                 self.pace.record_logged_plan(since_close(plan.document().seq), now);
             } else if let FoldChange::PlanRefused { why: PlanRefusal::Late, .. } = change {
@@ -123,7 +123,7 @@ impl DrillAndHealthTracker {
     }
 
     /// Measures the health indicators once per window. Returns `None` if no measurement is due.
-    pub(super) fn measure(
+    pub(super) fn measure_health(
         &mut self,
         state: &ReplicatedState,
         consensus: &ConsensusStatus,
@@ -142,6 +142,6 @@ impl DrillAndHealthTracker {
             disk_free_bytes: disk.map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize)),
             clock_tolerance: genesis.parameters.clock_tolerance(genesis.rules),
         };
-        Some(self.vitals.measure(&measured, now))
+        Some(self.vitals.record_measurements(&measured, now))
     }
 }

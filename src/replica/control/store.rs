@@ -12,9 +12,9 @@ pub(super) struct StoreHandle(pub(super) Option<StoreChannels>);
 impl StoreHandle {
     /// Resets the queue of blocks to store so that it continues above `height`. This is needed after the
     /// replica installs a state that it did not compute itself.
-    pub(super) fn restart_above(&self, height: Height) {
+    pub(super) fn reset_to_height(&self, height: Height) {
         if let Some(store) = &self.0 {
-            store.queue.restart_above(height);
+            store.queue.reset_to_height(height);
         }
     }
 

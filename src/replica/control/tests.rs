@@ -32,7 +32,7 @@ use quorate_documents::{
     fixtures::{agent_key, operator_keys, replica_keys, target, verified_root},
     genesis::{Genesis, Parameters},
     head::Mode,
-    observation::{SeriesKey, Tick},
+    observation::{ClockReading, SeriesKey},
     policy::{Target, TargetKind},
     rules::Rules,
 };
@@ -52,7 +52,7 @@ use quorate_types::{
 /// The timeout for each wait. The tests are fast, but a loaded machine can be slow.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-const ME: ReplicaIndex = ReplicaIndex::new(0);
+const LOCAL_REPLICA: ReplicaIndex = ReplicaIndex::new(0);
 
 /// Returns a genesis that checkpoints after every block, so a test can detect when a block has been fully
 /// processed.
@@ -80,14 +80,14 @@ fn genesis() -> Genesis {
     }
 }
 
-fn cycle(committee: &Arc<Committee>) -> Cycle {
+fn new_cycle(committee: &Arc<Committee>) -> Cycle {
     let (operators, key) = (verified_root().operators().clone(), replica_keys()[0].clone());
     let config = CycleConfig {
         former: Vec::new(),
         genesis: genesis(),
         committee: Arc::clone(committee),
         operators,
-        me: ME,
+        me: LOCAL_REPLICA,
         key,
     };
     Cycle::new(config).expect("the genesis is valid")
@@ -133,14 +133,14 @@ impl ControlFixture {
         let config = LinksConfig {
             past: PastEpochs::default(),
             committee: Committee::clone(&committee),
-            me: ME,
+            me: LOCAL_REPLICA,
             secret: key,
             listener,
             peers,
             now,
         };
         let (links, inbox) = PeerLinks::start(config).expect("the configuration is valid");
-        let reference = cycle(&committee);
+        let reference = new_cycle(&committee);
         let feed = Feed::new(verified_root(), [target()]);
         let (feed_sender, feed_receiver) = watch::channel(Arc::new(feed.clone()));
         let (published, api, submissions) = StatePublisher::new(
@@ -150,7 +150,7 @@ impl ControlFixture {
             ClosedEpoch::default(),
         );
         let (status_sender, status) =
-            watch::channel(StatusSnapshot::starting(&committee, ME, &genesis(), 1_000));
+            watch::channel(StatusSnapshot::new_at_startup(&committee, LOCAL_REPLICA, &genesis(), 1_000));
         let (request_sender, requests) = mpsc::channel(64);
         let (events, event_receiver) = mpsc::channel(64);
         let (consensus_sender, consensus) = watch::channel(ConsensusStatus::default());
@@ -161,7 +161,7 @@ impl ControlFixture {
             injected_fault: watch::Sender::new(None),
             data_dir: std::env::temp_dir(),
             committee: Arc::clone(&committee),
-            me: ME,
+            me: LOCAL_REPLICA,
             requests: request_sender,
             events: event_receiver,
             consensus,
@@ -174,13 +174,14 @@ impl ControlFixture {
             published,
             status: status_sender,
             metrics: Arc::new(Metrics::new()),
-            tracer: CycleTracer::off(),
+            tracer: CycleTracer::new_disabled(),
             outside: ExternalState::default(),
             event_sender: reported_sender,
             stop: stopping,
         };
         let nothing = ControlRecoveryData::default();
-        let control = tokio::spawn(ControlTask::run(cycle(&committee), feed, around, nothing, String::new()));
+        let control =
+            tokio::spawn(ControlTask::run(new_cycle(&committee), feed, around, nothing, String::new()));
         let tip = QuorumCertificate::genesis(&committee);
         Self {
             committee,
@@ -207,7 +208,7 @@ impl ControlFixture {
     /// number of heads that the reference cycle derived.
     async fn advance_slot(&mut self) -> (FoldOutcome, usize) {
         self.seconds += 10;
-        let tick = Tick { replica: ME, signed_at: UnixMillis::new(self.seconds * 1_000) };
+        let tick = ClockReading { replica: LOCAL_REPLICA, signed_at: UnixMillis::new(self.seconds * 1_000) };
         let signed = tick.sign(&self.committee.domain(0), &replica_keys()[0]);
         let heads = self.commit(ControlCommand::Tick(signed)).await;
         (timeout(TIMEOUT, self.wait_for_checkpoint()).await.expect("the committed block is folded"), heads)
@@ -218,7 +219,7 @@ impl ControlFixture {
         let command = command.encode();
         let payload = Payload::new(vec![Command::new(command.head, command.body).expect("small")]);
         let view = View::new(self.tip.view.number() + 1);
-        let block = Arc::new(Block::new(view, ME, self.tip.clone(), payload));
+        let block = Arc::new(Block::new(view, LOCAL_REPLICA, self.tip.clone(), payload));
         self.tip =
             QuorumCertificate { view, height: block.height(), block: block.id(), signatures: Vec::new() };
         self.reference.commit(&block);
@@ -412,7 +413,7 @@ async fn a_window_that_started_closing_under_old_policies_is_partial_for_unnamed
                 MetricSample { kind: MetricKind::Gauge, start: UnixNanos::ZERO, time, measure },
             );
         }
-        monitor.queue(batch, None).is_ok()
+        monitor.enqueue_batch(batch, None).is_ok()
     };
     // Queue batches until one is rejected because the queue is full.
     while is_queued() {}
@@ -427,7 +428,7 @@ async fn a_window_that_started_closing_under_old_policies_is_partial_for_unnamed
     );
     windows.close_due_windows(closes(2)).await;
     for anything in [true, false] {
-        let (_, closed) = windows.next().await;
+        let (_, closed) = windows.next_closed_window().await;
         let unseen = closed.expect("it was open").unseen;
         assert_eq!((unseen.anything, unseen.others), (anything, true));
     }

@@ -29,7 +29,7 @@ impl WindowCloser {
     }
 
     /// Resumes after the newest window that was reported before a restart.
-    pub(super) fn resume_after(
+    pub(super) fn resume_after_restart(
         &mut self,
         newest: Option<WindowIndex>,
         parameters: Parameters,
@@ -40,7 +40,7 @@ impl WindowCloser {
 
     /// Schedules the next window to close as the one after `window`. The monitor still holds all data for
     /// later windows.
-    pub(super) const fn continue_after(&mut self, window: WindowIndex, parameters: Parameters) {
+    pub(super) const fn schedule_after_window(&mut self, window: WindowIndex, parameters: Parameters) {
         self.reporting = ReportSchedule::continue_after(window, parameters);
     }
 
@@ -50,7 +50,7 @@ impl WindowCloser {
         self.reporting.set_parameters(genesis.parameters);
         self.closings_under_old_policies = self.closings.len();
         self.monitor.set_sources_from_genesis(genesis);
-        self.monitor.select(Arc::clone(state.selection()));
+        self.monitor.set_selection(Arc::clone(state.selection()));
     }
 
     /// Starts closing the windows whose grace period has passed.
@@ -64,7 +64,7 @@ impl WindowCloser {
     /// `None` if it was already closed.
     ///
     /// Never resolves if no window is pending. This method is cancel safe.
-    pub(super) async fn next(&mut self) -> (WindowIndex, Option<WindowResult>) {
+    pub(super) async fn next_closed_window(&mut self) -> (WindowIndex, Option<WindowResult>) {
         let Some(oldest) = self.closings.front_mut() else { return std::future::pending().await };
         let (window, mut closed) = (oldest.window(), oldest.wait_until_closed().await.ok());
         self.closings.pop_front();
@@ -78,7 +78,7 @@ impl WindowCloser {
 
     /// Returns the series that are received but not included in reports.
     pub(super) fn unselected_series(&self) -> Arc<Vec<UnselectedSeries>> {
-        self.monitor.counters().unselected()
+        self.monitor.counters().unselected_series()
     }
 
     /// Returns the catalog of received data, by metric name.
@@ -87,7 +87,7 @@ impl WindowCloser {
     }
 
     /// Returns the ingest counts for each source.
-    pub(super) fn sources(&self) -> IngestTally {
-        self.monitor.counters().sources()
+    pub(super) fn ingest_counts(&self) -> IngestTally {
+        self.monitor.counters().counts_by_source()
     }
 }

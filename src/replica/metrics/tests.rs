@@ -89,7 +89,7 @@ async fn scrape() -> String {
         refused: RefusedDocuments::default(),
         journal: "/".into(),
     };
-    sources.refused.count(SubmissionKind::Receipt, RejectionStage::Fold, "replayed");
+    sources.refused.increment(SubmissionKind::Receipt, RejectionStage::Fold, "replayed");
     let app = router(&metrics, sources);
     metrics.record_change(&FoldChange::PlanRefused { plan: None, why: PlanRefusal::Late });
     let replica = ReplicaIndex::new(1);
@@ -103,7 +103,7 @@ async fn scrape() -> String {
         status.vitals.push(Vital { kind, peer: Some(replica), now: 90_000, usual: Some(2_000), warning });
         (status.margin, status.conduct) =
             (Some(Margin { liars: -1, ..Margin::default() }), Some(conduct_with_faults()));
-        status.raise(AlarmKind::OtherPlan, "r3", String::new(), UnixMillis::ZERO);
+        status.raise_alarm(AlarmKind::OtherPlan, "r3", String::new(), UnixMillis::ZERO);
         let [policy, by] = ["silence", "never_seen"].map(str::to_owned);
         status.hindered.push(BlockedPolicyStatus { policy, by, detail: String::new() });
         let policy = "backlog".to_owned();

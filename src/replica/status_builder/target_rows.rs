@@ -58,7 +58,7 @@ impl TargetRowTracker {
             lines.push(TargetStatus {
                 agent_silent_since_ms,
                 agent_asked_ms,
-                ..TargetStatus::without_plan(target)
+                ..TargetStatus::new_without_plan(target)
             });
             self.target_indexes.push(index);
         }
@@ -127,7 +127,7 @@ impl TargetRowTracker {
             } else {
                 // An operator who removes an agent permanently also stops its target, so stopped targets need
                 // no agent.
-                let permit = state.operations().target(index).filter(|permit| !permit.is_stopped());
+                let permit = state.operator_state().target(index).filter(|permit| !permit.is_stopped());
                 permit.is_some_and(has_receipts).then_some(outside.started_at)
             };
             let silent = outside.agents.silent_since(&line.target, expected_since, now);
@@ -170,12 +170,12 @@ impl TargetRowTracker {
 
 /// Fills a status row from the state of the target at genesis index `index`.
 fn fill_row(line: &mut TargetStatus, index: usize, state: &ReplicatedState) {
-    let Some(permit) = state.operations().target(index) else { return };
+    let Some(permit) = state.operator_state().target(index) else { return };
     let name = |key| {
         if key == KeyId::ZERO {
             return "a lost quorum".to_owned(); // FOLD-N8
         }
-        let operator = state.operators().by_key(key);
+        let operator = state.operators().find_by_key(key);
         operator.map_or_else(|| format!("{key}"), |operator| operator.name.clone())
     };
     line.mode = permit.mode();
@@ -190,7 +190,7 @@ fn fill_row(line: &mut TargetStatus, index: usize, state: &ReplicatedState) {
         })
         .collect();
     line.awaits = permit.plan_approvals().and_then(|consent| awaited_approvals(consent, state));
-    line.agents = permit.agents().map(PublicKey::id).collect();
+    line.agents = permit.bound_agent_keys().map(PublicKey::id).collect();
     let unreported =
         state.plan_without_receipt(index).filter(|_| line.mode == Mode::Act && line.awaits.is_none());
     let issued = unreported.map(|plan| plan.document().issued_at);
@@ -200,7 +200,7 @@ fn fill_row(line: &mut TargetStatus, index: usize, state: &ReplicatedState) {
         let restraints = belief.restraints;
         (line.state, line.unreadable_since_ms) = (belief.state, belief.unreadable_since);
         (line.changed_by_hand_ms, line.contested) =
-            (restraints.changed_by_hand, restraints.is_contested().then_some(restraints.resets));
+            (restraints.changed_by_hand, restraints.has_too_many_undone_plans().then_some(restraints.resets));
         line.backoff_until_ms = restraints.backoff_until.filter(|until| now < *until);
     }
     if let Some(known) = state.target(index) {
@@ -220,7 +220,7 @@ fn fill_row(line: &mut TargetStatus, index: usize, state: &ReplicatedState) {
 fn awaited_approvals(consent: &PlanApprovals, state: &ReplicatedState) -> Option<AwaitedApprovals> {
     let until = consent.pending_deadline(state.now()?)?;
     let Approvals { needed, of_owner, within: _ } = consent.required_approvals();
-    let approved = consent.approver_keys().filter_map(|key| state.operators().by_key(key));
+    let approved = consent.approver_keys().filter_map(|key| state.operators().find_by_key(key));
     Some(AwaitedApprovals {
         needed,
         of_owner: of_owner == OwnersApproval::Required,

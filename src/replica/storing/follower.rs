@@ -96,7 +96,7 @@ impl JournalReplayer {
         stored: Height,
     ) -> Result<(Self, Option<StoreCheckpoint>), FollowError> {
         let mut cycle = Cycle::new(config.clone()).expect("the control loop started with the same genesis");
-        cycle.withhold(WithheldEndorsements::Everything);
+        cycle.set_withheld_endorsements(WithheldEndorsements::Everything);
         let base = journal
             .send_request(|answer| ConsensusRequest::ReadBase { for_height: stored, answer })
             .await??;
@@ -114,7 +114,7 @@ impl JournalReplayer {
             });
         }
         let read = journal.read_blocks_above(height).await?;
-        let folded = BlockSequence::starting_above(height.max(stored));
+        let folded = BlockSequence::with_base_height(height.max(stored));
         Ok((Self { cycle, journal: journal.clone(), read, height, folded }, missing))
     }
 
@@ -128,7 +128,7 @@ impl JournalReplayer {
     ) -> Result<Option<Vec<Arc<PendingBlock>>>, FollowError> {
         self.folded.drop_through(stored);
         while self.height < through && !self.folded.fills_a_transaction() {
-            let folded = match self.next().await {
+            let folded = match self.replay_next_block().await {
                 Ok(Some(folded)) => folded,
                 Ok(None) => break,
                 // Store the folded blocks first. The next call will hit the error again.
@@ -144,7 +144,7 @@ impl JournalReplayer {
     }
 
     /// Folds the next committed block. Returns `None` if there is none.
-    async fn next(&mut self) -> Result<Option<FoldedBlock>, FollowError> {
+    async fn replay_next_block(&mut self) -> Result<Option<FoldedBlock>, FollowError> {
         if self.read.is_empty() {
             self.read = self.journal.read_blocks_above(self.height).await?;
         }

@@ -32,5 +32,5 @@ mod tests;
 pub(crate) use progress::StoreProgress;
 pub(crate) use source::PreviousEpoch;
 pub use startup::StoreStartError;
-pub(crate) use startup::{StoreConfig, connect_first};
+pub(crate) use startup::{StoreConfig, connect_at_startup};
 pub(crate) use task::{StoreChannels, StoreTask, StoreTaskInputs};

@@ -18,19 +18,19 @@ use quorate_types::Height;
 
 /// The queue's capacity in bytes, not counting the newest block. It fits hours of typical blocks, or two
 /// windows of 10,000 series.
-pub(super) const QUEUE_BYTES: usize = 64 * 1024 * 1024;
+pub(super) const MAX_QUEUE_BYTES: usize = 64 * 1024 * 1024;
 
 /// The maximum number of rows in one database transaction, except that a transaction always stores at least
 /// one block. A row needs up to three SQL statements, so a database with a few milliseconds of latency
 /// finishes well before the transaction times out.
-const TRANSACTION_ROWS: usize = 500;
+const MAX_TRANSACTION_ROWS: usize = 500;
 
 /// The maximum total size of the blocks in one database transaction, except that a transaction always stores
 /// at least one block. The SQL statements are twice this size.
-pub(super) const TRANSACTION_BYTES: usize = 8 * 1024 * 1024;
+pub(super) const MAX_TRANSACTION_BYTES: usize = 8 * 1024 * 1024;
 
 /// The estimated memory use of one series' maps. Each B-tree node allocates space for eleven entries.
-const SERIES_BYTES: usize = 2 * 1024;
+const ESTIMATED_BYTES_PER_SERIES: usize = 2 * 1024;
 
 /// A folded block that is waiting to be stored.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ impl From<FoldedBlock> for PendingBlock {
             + command_bytes
             + changes.len() * size_of::<FoldChange>()
             + windows().map(estimate_window_bytes).sum::<usize>()
-            + changes.iter().map(head_bytes).sum::<usize>()
+            + changes.iter().map(estimate_head_bytes).sum::<usize>()
             + bundles.iter().map(|bundle| bundle.len()).sum::<usize>();
         let rows = 1 + changes.len() + bundles.len() + windows().map(count_window_rows).sum::<usize>();
         let header = BlockHeader {
@@ -78,7 +78,7 @@ const fn as_closed_window(change: &FoldChange) -> Option<&MergedWindow> {
 
 /// Estimates the memory use of a head that a block produced. A head lists every target in its shard, so its
 /// size cannot be estimated from the block's commands.
-fn head_bytes(change: &FoldChange) -> usize {
+fn estimate_head_bytes(change: &FoldChange) -> usize {
     if let FoldChange::HeadDerived(head) = change {
         head.targets.len() * 2 * size_of::<HeadEntry>()
     } else {
@@ -92,7 +92,7 @@ fn count_window_rows(closed: &MergedWindow) -> usize {
 
 fn estimate_window_bytes(closed: &MergedWindow) -> usize {
     let written = borsh::object_length(closed).expect("computing the encoded length does not fail");
-    written + closed.series.len() * SERIES_BYTES
+    written + closed.series.len() * ESTIMATED_BYTES_PER_SERIES
 }
 
 /// A sequence of folded blocks with consecutive heights.
@@ -108,7 +108,7 @@ pub(super) struct BlockSequence {
 
 impl BlockSequence {
     /// Creates an empty sequence whose first block will be the one above `height`.
-    pub(super) const fn starting_above(height: Height) -> Self {
+    pub(super) const fn with_base_height(height: Height) -> Self {
         Self { below: height, blocks: VecDeque::new(), rows: 0, bytes: 0 }
     }
 
@@ -157,14 +157,14 @@ impl BlockSequence {
         let (mut rows, mut bytes) = (0, 0);
         let fits = |(index, block): &(usize, &Arc<PendingBlock>)| {
             (rows, bytes) = (rows + block.rows, bytes + block.bytes);
-            *index == 0 || rows <= TRANSACTION_ROWS && bytes <= TRANSACTION_BYTES
+            *index == 0 || rows <= MAX_TRANSACTION_ROWS && bytes <= MAX_TRANSACTION_BYTES
         };
         Some(blocks.enumerate().take_while(fits).map(|(_, block)| Arc::clone(block)).collect())
     }
 
     /// Returns whether the sequence has enough rows or bytes to fill a transaction.
     pub(super) fn fills_a_transaction(&self) -> bool {
-        self.rows >= TRANSACTION_ROWS || self.bytes >= TRANSACTION_BYTES
+        self.rows >= MAX_TRANSACTION_ROWS || self.bytes >= MAX_TRANSACTION_BYTES
     }
 }
 
@@ -174,7 +174,7 @@ pub(crate) struct BlockQueueSender(watch::Sender<BlockSequence>);
 
 impl BlockQueueSender {
     pub(super) fn new() -> (Self, BlockQueueReceiver) {
-        let (queue, seen) = watch::channel(BlockSequence::starting_above(Height::ZERO));
+        let (queue, seen) = watch::channel(BlockSequence::with_base_height(Height::ZERO));
         (Self(queue.clone()), BlockQueueReceiver { queue, seen })
     }
 
@@ -183,14 +183,14 @@ impl BlockQueueSender {
         let block = PendingBlock::from(folded);
         self.0.send_modify(|run| {
             run.push(block);
-            run.shrink_to(QUEUE_BYTES);
+            run.shrink_to(MAX_QUEUE_BYTES);
         });
     }
 
     /// Resets the queue after the control loop installs a state that it did not fold. The next block is the
     /// one above `height`.
-    pub(crate) fn restart_above(&self, height: Height) {
-        self.0.send_replace(BlockSequence::starting_above(height));
+    pub(crate) fn reset_to_height(&self, height: Height) {
+        self.0.send_replace(BlockSequence::with_base_height(height));
     }
 }
 
@@ -222,7 +222,7 @@ impl BlockQueueReceiver {
     }
 
     /// Waits until the control loop has folded a block since the queue was last read.
-    pub(super) async fn changed(&mut self) {
+    pub(super) async fn wait_for_block(&mut self) {
         // The receiver also holds a sender, so the channel never closes.
         let _ = self.seen.changed().await;
     }

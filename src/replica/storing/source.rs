@@ -131,8 +131,8 @@ impl BlockSource {
     }
 
     /// Waits for the next block that the control loop folds.
-    pub(super) async fn changed(&mut self) {
-        self.queue.changed().await;
+    pub(super) async fn wait_for_block(&mut self) {
+        self.queue.wait_for_block().await;
     }
 
     /// Notifies the journal that only blocks above this height are still needed.

@@ -7,7 +7,7 @@ use std::{num::NonZeroU32, path::PathBuf, time::Duration};
 
 use quorate_config::DatabaseUrl;
 use quorate_consensus::Slot;
-use quorate_cycle::JournalMark;
+use quorate_cycle::JournalPosition;
 use quorate_knowledge::StoreFailureKind;
 use quorate_runtime::clock::Stopwatch;
 use quorate_store::{ConnectError, StoreIdentity, StoreWriter};
@@ -15,14 +15,14 @@ use quorate_types::{Height, Millis, View};
 
 /// The total time that startup waits for the database. If the database hangs or a schema migration takes
 /// longer, the store task connects later.
-const START_WAIT: Duration = Duration::from_secs(20);
+const STARTUP_CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The time that startup waits for another process to release the database. The server drops a killed
 /// process's session immediately, but takes about 30 s if that process's machine disappeared.
-const IN_USE_WAIT: Millis = Millis::from_secs(10);
+const DATABASE_LOCK_TIMEOUT: Millis = Millis::from_secs(10);
 
 /// The interval between connection attempts while another process holds the database.
-const IN_USE_POLL: Duration = Duration::from_millis(250);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The configuration of the store task.
 #[derive(Clone, Debug)]
@@ -40,7 +40,7 @@ pub(crate) struct StoreConfig {
     /// The journal's path, used in error messages.
     pub(crate) journal: PathBuf,
     /// The journal's position at startup, before this process signed anything.
-    pub(crate) journal_at_start: JournalMark,
+    pub(crate) journal_at_start: JournalPosition,
 }
 
 /// A database error that prevents a replica from starting or makes it exit.
@@ -92,9 +92,9 @@ impl StoreConfig {
     /// Checks that the journal is not older than the position that the database has recorded for this
     /// replica.
     pub(super) fn check_journal(&self, writer: &StoreWriter) -> Result<(), StoreStartError> {
-        let applied = writer.applied();
+        let applied = writer.applied_height();
         let signed = Slot { view: applied.signed_view, height: applied.signed_height };
-        let recorded = JournalMark { epoch: applied.signed_epoch, signed, height: applied.height };
+        let recorded = JournalPosition { epoch: applied.signed_epoch, signed, height: applied.height };
         if !self.journal_at_start.is_older_than(recorded) {
             return Ok(());
         }
@@ -119,8 +119,8 @@ impl StoreConfig {
 ///
 /// # Errors
 /// Returns [`StoreStartError`] if retrying would not help.
-pub(crate) async fn connect_first(config: &StoreConfig) -> Result<Option<StoreWriter>, StoreStartError> {
-    tokio::time::timeout(START_WAIT, connect_unless_refused(config)).await.unwrap_or(Ok(None))
+pub(crate) async fn connect_at_startup(config: &StoreConfig) -> Result<Option<StoreWriter>, StoreStartError> {
+    tokio::time::timeout(STARTUP_CONNECT_TIMEOUT, connect_unless_refused(config)).await.unwrap_or(Ok(None))
 }
 
 async fn connect_unless_refused(config: &StoreConfig) -> Result<Option<StoreWriter>, StoreStartError> {
@@ -134,7 +134,9 @@ async fn connect_unless_refused(config: &StoreConfig) -> Result<Option<StoreWrit
             Err(error) => error,
         };
         match error.failure_kind() {
-            StoreFailureKind::InUse if watch.elapsed() < IN_USE_WAIT => tokio::time::sleep(IN_USE_POLL).await,
+            StoreFailureKind::InUse if watch.elapsed() < DATABASE_LOCK_TIMEOUT => {
+                tokio::time::sleep(LOCK_RETRY_INTERVAL).await
+            }
             // `InUse` is fatal, because two processes with the same key would equivocate regardless of the
             // database.
             StoreFailureKind::InUse | StoreFailureKind::RefusedIdentity | StoreFailureKind::RefusedTables => {

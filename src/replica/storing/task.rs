@@ -23,7 +23,7 @@ use quorate_cycle::CycleConfig;
 use quorate_documents::{certified::Certified, head::Head};
 use quorate_knowledge::{StoreFailureKind, conduct::DrillFault};
 use quorate_runtime::{
-    causes::with_causes,
+    causes::error_chain,
     circuit_breaker::CircuitBreakerLimits,
     clock::Stopwatch,
     dependencies::{InFlightAttempt, SharedCircuitBreaker},
@@ -38,10 +38,10 @@ const LOG_TARGET: &str = "quorate::replica::storing::task";
 /// The capacity of the queue of certified heads waiting to be stored, about ten minutes' worth. If the queue
 /// is full, a head is not stored in the database. That is harmless, because agents are still served that head
 /// and the next head supersedes it.
-const HEAD_QUEUE: usize = 64;
+const HEAD_QUEUE_CAPACITY: usize = 64;
 
 /// The backoff settings for reconnecting.
-const LIMITS: CircuitBreakerLimits = CircuitBreakerLimits {
+const RECONNECT_BACKOFF: CircuitBreakerLimits = CircuitBreakerLimits {
     at_once: 1,
     first: Millis::new(250),
     longest: Millis::from_secs(5),
@@ -50,7 +50,7 @@ const LIMITS: CircuitBreakerLimits = CircuitBreakerLimits {
 
 /// The time to wait after the database is emptied under a running replica, so that an operator can restore a
 /// backup into it.
-const RESTORE_WAIT: Millis = Millis::from_secs(30);
+const RESTORE_GRACE_PERIOD: Millis = Millis::from_secs(30);
 
 /// The interval between pings on an idle connection.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
@@ -135,10 +135,10 @@ impl StoreTask {
     ) -> (Self, StoreChannels) {
         let StoreTaskInputs { journal, consensus, injected_fault, stop } = follows;
         let (queue, queued) = BlockQueueSender::new();
-        let (head_sender, heads) = mpsc::channel(HEAD_QUEUE);
+        let (head_sender, heads) = mpsc::channel(HEAD_QUEUE_CAPACITY);
         let (progress, seen) = watch::channel(StoreProgress::new(height));
         let interval = cycle.genesis.parameters.checkpoint_interval;
-        let breaker = SharedCircuitBreaker::new("database", LIMITS);
+        let breaker = SharedCircuitBreaker::new("database", RECONNECT_BACKOFF);
         let task = Self {
             budget: StorageBudget::new(cycle.genesis.rules, config.max_gb),
             config,
@@ -184,7 +184,7 @@ impl StoreTask {
                         self.config.check_journal(&writer)?;
                         self.is_checked = true;
                     }
-                    match self.store(&mut writer, &mut attempt).await {
+                    match self.run_write_loop(&mut writer, &mut attempt).await {
                         Ok(()) | Err(DisconnectReason::Stopped) => {
                             writer.close().await;
                             return Ok(());
@@ -197,7 +197,7 @@ impl StoreTask {
             // If the connection worked, its attempt was already recorded as a success. Record this failure as
             // a new attempt.
             if let Some(attempt) = attempt.or_else(|| self.breaker.try_start()) {
-                let longest = Duration::from_millis(LIMITS.longest.as_millis());
+                let longest = Duration::from_millis(RECONNECT_BACKOFF.longest.as_millis());
                 attempt.record_failure(&failure.message, (!failure.kind.is_transient()).then_some(longest));
             }
             self.report_failure(failure);
@@ -205,7 +205,7 @@ impl StoreTask {
     }
 
     async fn connect(&mut self) -> Result<StoreWriter, ConnectError> {
-        if !self.has_stored || self.emptied.is_some_and(|since| since.elapsed() >= RESTORE_WAIT) {
+        if !self.has_stored || self.emptied.is_some_and(|since| since.elapsed() >= RESTORE_GRACE_PERIOD) {
             return self.config.connect().await;
         }
         let connected = self.config.reconnect().await;
@@ -244,7 +244,7 @@ impl StoreTask {
     }
 
     /// Stores blocks and heads over one connection until it fails or the replica stops.
-    async fn store(
+    async fn run_write_loop(
         &mut self,
         writer: &mut StoreWriter,
         attempt: &mut Option<InFlightAttempt>,
@@ -261,7 +261,7 @@ impl StoreTask {
             while let Ok(head) = self.heads.try_recv() {
                 record_head(writer, &head).await?;
             }
-            let blocks = match self.source.next(writer.applied().height).await? {
+            let blocks = match self.source.next(writer.applied_height().height).await? {
                 NextBatch::Blocks(blocks) => blocks,
                 NextBatch::Missing(base) => {
                     self.skip_to_checkpoint(writer, &base).await?;
@@ -269,7 +269,7 @@ impl StoreTask {
                 }
             };
             if !blocks.is_empty() {
-                self.apply(writer, &blocks).await?;
+                self.store_blocks(writer, &blocks).await?;
                 lives = true;
                 self.mark_healthy(attempt);
                 self.notify_journal(writer, false).await;
@@ -286,7 +286,7 @@ impl StoreTask {
                 self.mark_healthy(attempt);
             }
             tokio::select! {
-                () = self.source.changed() => {}
+                () = self.source.wait_for_block() => {}
                 Some(head) = self.heads.recv() => record_head(writer, &head).await?,
                 () = sleep(PING_INTERVAL) => lives = false,
                 () = wait_for_stop(&mut stop) => return Ok(()),
@@ -302,7 +302,7 @@ impl StoreTask {
         writer: &mut StoreWriter,
         base: &StoreCheckpoint,
     ) -> Result<(), ConnectionFailure> {
-        let gap = LogGap { first: writer.applied().height.next(), last: base.height };
+        let gap = LogGap { first: writer.applied_height().height.next(), last: base.height };
         let signed = self.record_signed_position(writer);
         let begun = writer.skip_to_checkpoint(base, signed).await;
         begun.map_err(|error| ConnectionFailure::from_error(error.failure_kind(), &error))?;
@@ -315,7 +315,7 @@ impl StoreTask {
     }
 
     /// Stores blocks in one transaction.
-    async fn apply(
+    async fn store_blocks(
         &mut self,
         writer: &mut StoreWriter,
         blocks: &[Arc<PendingBlock>],
@@ -324,7 +324,7 @@ impl StoreTask {
         let blocks: Vec<_> = blocks.iter().map(|unstored| &unstored.block).collect();
         let applied = writer.apply_all(&blocks, signed).await;
         applied.map_err(|error| ConnectionFailure::from_error(error.failure_kind(), &error))?;
-        self.source.record_stored(writer.applied().height);
+        self.source.record_stored(writer.applied_height().height);
         (self.has_stored, self.emptied) = (true, None);
         // Record every successful transaction, so that failures can be compared with successes.
         if let Some(attempt) = self.breaker.try_start() {
@@ -344,7 +344,7 @@ impl StoreTask {
 
     /// Publishes the stored height, its agreed time and any gap.
     fn publish_progress(&self, writer: &StoreWriter) {
-        let (applied, gap) = (writer.applied(), writer.gap());
+        let (applied, gap) = (writer.applied_height(), writer.newest_log_gap());
         self.progress.send_modify(|progress| {
             (progress.applied, progress.agreed_time, progress.gap) =
                 (applied.height, applied.agreed_time, gap);
@@ -354,7 +354,7 @@ impl StoreTask {
     /// Sends the stored height to the journal once per checkpoint interval, or immediately if `at_once` is
     /// set. More frequent updates would not allow more pruning.
     async fn notify_journal(&mut self, writer: &StoreWriter, at_once: bool) {
-        let stored = writer.applied().height;
+        let stored = writer.applied_height().height;
         let passed = |height: Height| height.number() / self.interval;
         if at_once || passed(stored) > passed(self.kept_above) {
             self.kept_above = stored;
@@ -380,7 +380,7 @@ impl StoreTask {
     /// Creates the next day's tables and drops expired daily tables, once per hour of agreed time. A failure
     /// to drop a table does not prevent blocks from being stored.
     async fn rotate_daily_tables(&mut self, writer: &mut StoreWriter) -> Result<(), ConnectionFailure> {
-        let now = writer.applied().agreed_time;
+        let now = writer.applied_height().agreed_time;
         let hour = now.as_millis() / SWEEP_INTERVAL.as_millis();
         if now == UnixMillis::ZERO || self.last_sweep_hour == Some(hour) {
             return Ok(());
@@ -410,7 +410,7 @@ impl StoreTask {
                 if error.failure_kind() != StoreFailureKind::Unreachable =>
             {
                 tracing::warn!(
-                    target: LOG_TARGET, error = %with_causes(&error), "cannot drop expired daily tables; will retry later"
+                    target: LOG_TARGET, error = %error_chain(&error), "cannot drop expired daily tables; will retry later"
                 );
                 self.progress.send_modify(|progress| progress.sweeps_failed += 1);
                 Ok(false)
@@ -427,7 +427,7 @@ async fn record_head(writer: &mut StoreWriter, head: &Certified<Head>) -> Result
         // The next head supersedes this one.
         None => {
             tracing::warn!(
-                target: LOG_TARGET, error = %with_causes(&error), "cannot store a certified head in the database; the next head will supersede it"
+                target: LOG_TARGET, error = %error_chain(&error), "cannot store a certified head in the database; the next head will supersede it"
             );
             Ok(())
         }
@@ -453,7 +453,7 @@ impl From<FollowError> for DisconnectReason {
 
 impl ConnectionFailure {
     fn from_error(kind: StoreFailureKind, error: &(dyn std::error::Error + 'static)) -> Self {
-        Self { kind, message: with_causes(error) }
+        Self { kind, message: error_chain(error) }
     }
 }
 

@@ -5,7 +5,7 @@ use tokio::sync::mpsc;
 
 use super::{
     follower::FollowError,
-    queue::{BlockQueueSender, BlockSequence, QUEUE_BYTES, TRANSACTION_BYTES},
+    queue::{BlockQueueSender, BlockSequence, MAX_QUEUE_BYTES, MAX_TRANSACTION_BYTES},
     source::{BlockSource, NextBatch, PreviousEpoch},
 };
 use quorate_consensus::{
@@ -148,7 +148,7 @@ async fn journal_reads_stop_where_the_queue_starts() {
     assert!(store_all_blocks(&mut source, Height::ZERO).await.is_empty(), "nothing is committed");
 
     // The loop has folded five blocks that are not in the queue.
-    queue.restart_above(Height::new(5));
+    queue.reset_to_height(Height::new(5));
     fold_blocks(&chain).into_iter().skip(5).for_each(|folded| queue.push(folded));
     let stored = store_all_blocks(&mut source, Height::ZERO).await;
     assert_eq!(heights(&stored), Vec::from_iter(1..=9));
@@ -176,7 +176,7 @@ async fn replay_starts_at_a_checkpoint_and_reports_the_gap_below_it() {
     // Each case has the stored height and whether heights below the checkpoint are missing.
     for (stored, is_missing) in [(1, true), (3, false), (4, false)] {
         let (queue, queued) = BlockQueueSender::new();
-        queue.restart_above(Height::new(5));
+        queue.reset_to_height(Height::new(5));
         let mut source = BlockSource::new(queued, requests.downgrade(), config(), None);
         let mut stored = Height::new(stored);
         if is_missing {
@@ -200,7 +200,7 @@ async fn missing_blocks_of_the_previous_epoch_are_read_from_its_journal() {
         let former = Some(PreviousEpoch { config: config(), last: Height::new(6), journal });
         let (requests, _asked) = spawn_mock_journal(chain.clone(), Some(unsigned_checkpoint(&chain[..6])));
         let (queue, queued) = BlockQueueSender::new();
-        queue.restart_above(Height::new(8));
+        queue.reset_to_height(Height::new(8));
         fold_blocks(&chain).into_iter().skip(8).for_each(|folded| queue.push(folded));
         let mut source = BlockSource::new(queued, requests.downgrade(), config(), former);
         let (mut stored, mut all) = (Height::new(1), Vec::new());
@@ -255,10 +255,13 @@ fn fold_with_padding(chain: &[Arc<Block>], bytes: usize) -> impl Iterator<Item =
 #[test]
 fn a_transaction_holds_one_block_of_any_size_or_as_many_as_fit() {
     let chain = build_chain(4);
-    for (bytes, expected) in
-        [(1, 4), (TRANSACTION_BYTES / 3, 2), (TRANSACTION_BYTES / 2, 1), (2 * TRANSACTION_BYTES, 1)]
-    {
-        let mut run = BlockSequence::starting_above(Height::ZERO);
+    for (bytes, expected) in [
+        (1, 4),
+        (MAX_TRANSACTION_BYTES / 3, 2),
+        (MAX_TRANSACTION_BYTES / 2, 1),
+        (2 * MAX_TRANSACTION_BYTES, 1),
+    ] {
+        let mut run = BlockSequence::with_base_height(Height::ZERO);
         fold_with_padding(&chain, bytes).for_each(|folded| run.push(folded.into()));
         let taken = run.batch_after(Height::ZERO, usize::MAX).expect("the sequence starts at height 1");
         assert_eq!(taken.len(), expected, "of {bytes} bytes each");
@@ -269,7 +272,7 @@ fn a_transaction_holds_one_block_of_any_size_or_as_many_as_fit() {
 #[test]
 fn a_full_queue_drops_its_oldest_blocks_but_always_keeps_the_newest() {
     let chain = build_chain(4);
-    for (bytes, kept) in [(1, 4), (QUEUE_BYTES / 3, 2), (QUEUE_BYTES, 1)] {
+    for (bytes, kept) in [(1, 4), (MAX_QUEUE_BYTES / 3, 2), (MAX_QUEUE_BYTES, 1)] {
         let (queue, mut queued) = BlockQueueSender::new();
         fold_with_padding(&chain, bytes).for_each(|folded| queue.push(folded));
         let below = Height::new(4 - kept);

@@ -32,8 +32,8 @@ use hyper_util::{
 use rustls::RootCertStore;
 
 pub use self::settings::{ClientSettings, ClientSettingsError};
-use self::settings::{Credentials, load_ca_file, system_authorities, tls_client_config};
-use crate::{causes::with_causes, clock::wall_clock, dependencies::InFlightAttempt};
+use self::settings::{Credentials, load_ca_file, load_system_ca_store, tls_client_config};
+use crate::{causes::error_chain, clock::wall_clock, dependencies::InFlightAttempt};
 use quorate_types::UnixMillis;
 
 /// The default `User-Agent` header. A forwarded request keeps its original one, if it has one.
@@ -169,7 +169,7 @@ impl HttpClient {
     ///
     /// # Errors
     /// Returns [`HttpError::Address`] or [`HttpError::TokenInClear`].
-    pub fn check(&self, address: &str) -> Result<(), HttpError> {
+    pub fn check_address(&self, address: &str) -> Result<(), HttpError> {
         self.uri_and_token(address).map(drop)
     }
 
@@ -250,7 +250,7 @@ impl HttpClient {
         let (Some("http" | "https"), Some(host)) = (uri.scheme_str(), uri.host()) else {
             return Err(not_an_address());
         };
-        let token = self.shared.credentials.for_address(&uri);
+        let token = self.shared.credentials.authorization_header(&uri);
         if token.is_some() && uri.scheme_str() == Some("http") && !is_loopback_host(host) {
             return Err(HttpError::TokenInClear(address.to_owned()));
         }
@@ -332,7 +332,7 @@ impl HttpClientInner {
     /// Wraps a connector in TLS. This is called lazily, because loading the system's CA certificates reads
     /// several hundred kilobytes.
     fn wrap_in_tls<C>(&self, connector: C) -> HttpsConnector<C> {
-        let authorities = self.authorities.clone().unwrap_or_else(system_authorities);
+        let authorities = self.authorities.clone().unwrap_or_else(load_system_ca_store);
         HttpsConnectorBuilder::new()
             .with_tls_config(tls_client_config(authorities))
             .https_only()
@@ -353,7 +353,7 @@ pub fn record_attempt_outcome(attempt: InFlightAttempt, answer: &Result<HttpResp
         }
         Ok(_) => attempt.record_success(),
         Err(error) => {
-            attempt.record_failure(with_causes(error), None);
+            attempt.record_failure(error_chain(error), None);
             false
         }
     }
@@ -419,6 +419,10 @@ impl HttpError {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl HttpClient {
+    pub fn check(&self, address: &str) -> Result<(), HttpError> {
+        self.check_address(address)
+    }
+
     pub fn with(settings: &ClientSettings) -> Result<Self, ClientSettingsError> {
         Self::from_settings(settings)
     }
@@ -427,7 +431,7 @@ impl HttpClient {
 #[cfg(test)]
 mod tests {
     use super::{HttpClient, HttpClientInner, HttpError, Matcher, ResponseLimits, parse_retry_after};
-    use crate::causes::with_causes;
+    use crate::causes::error_chain;
     use axum::{
         Router,
         http::{HeaderMap, StatusCode, header},
@@ -440,7 +444,7 @@ mod tests {
         net::TcpListener,
     };
 
-    const BOUNDS: ResponseLimits = ResponseLimits { timeout: Duration::from_secs(10), body_bytes: 100 };
+    const TEST_LIMITS: ResponseLimits = ResponseLimits { timeout: Duration::from_secs(10), body_bytes: 100 };
 
     async fn start_test_server() -> String {
         let routes = Router::new()
@@ -458,13 +462,13 @@ mod tests {
     #[tokio::test]
     async fn a_response_is_returned_in_full_for_any_status() {
         let (client, server) = (HttpClient::new(), start_test_server().await);
-        let answer = client.get(&format!("{server}/small"), BOUNDS).await.expect("it answers");
+        let answer = client.get(&format!("{server}/small"), TEST_LIMITS).await.expect("it answers");
         assert_eq!((answer.status, answer.body.as_ref()), (StatusCode::OK, b"small".as_ref()));
-        let answer = client.post(&format!("{server}/small"), "text/plain", "echo", BOUNDS).await;
+        let answer = client.post(&format!("{server}/small"), "text/plain", "echo", TEST_LIMITS).await;
         assert_eq!(answer.expect("it answers").body.as_ref(), b"echo");
-        let answer = client.get(&format!("{server}/gone"), BOUNDS).await.expect("it answers");
+        let answer = client.get(&format!("{server}/gone"), TEST_LIMITS).await.expect("it answers");
         assert_eq!((answer.status, answer.retry_after), (StatusCode::NOT_FOUND, None));
-        let answer = client.get(&format!("{server}/busy"), BOUNDS).await.expect("it answers");
+        let answer = client.get(&format!("{server}/busy"), TEST_LIMITS).await.expect("it answers");
         assert_eq!(answer.retry_after, Some(Duration::from_secs(30)));
     }
 
@@ -472,10 +476,10 @@ mod tests {
     async fn the_user_agent_is_set_unless_the_request_has_one() {
         let (client, server) = (HttpClient::new(), start_test_server().await);
         let address = format!("{server}/agent");
-        let own = client.get(&address, BOUNDS).await.expect("it answers");
+        let own = client.get(&address, TEST_LIMITS).await.expect("it answers");
         assert_eq!(own.body.as_ref(), concat!("quorate/", env!("CARGO_PKG_VERSION")).as_bytes());
         let theirs = HeaderMap::from_iter([(header::USER_AGENT, "Vector/0.50".parse().expect("a value"))]);
-        let sent = client.send(axum::http::Method::GET, &address, theirs, "".into(), BOUNDS).await;
+        let sent = client.send(axum::http::Method::GET, &address, theirs, "".into(), TEST_LIMITS).await;
         assert_eq!(sent.expect("it answers").body.as_ref(), b"Vector/0.50");
     }
 
@@ -491,14 +495,14 @@ mod tests {
             stream.write_all(&[0x15, 3, 3, 0, 2, 2, 10]).await.expect("the client is connected");
         };
         let client = HttpClient::new();
-        let (spoken, ()) = tokio::join!(client.get(&encrypted, BOUNDS), alert);
-        let reported = with_causes(&spoken.expect_err("it is not HTTP"));
+        let (spoken, ()) = tokio::join!(client.get(&encrypted, TEST_LIMITS), alert);
+        let reported = error_chain(&spoken.expect_err("it is not HTTP"));
         assert!(
             reported.ends_with("does not answer: the response is not plain HTTP; try https://"),
             "{reported}"
         );
-        let spoken = client.get(&plain.replace("http:", "https:"), BOUNDS).await;
-        let reported = with_causes(&spoken.expect_err("it is not TLS"));
+        let spoken = client.get(&plain.replace("http:", "https:"), TEST_LIMITS).await;
+        let reported = error_chain(&spoken.expect_err("it is not TLS"));
         assert!(
             reported.ends_with("does not answer: the server does not use TLS; try http://"),
             "{reported}"
@@ -540,7 +544,7 @@ mod tests {
             stream.write_all(b"HTTP/1.1 403 Forbidden\r\n\r\n").await.expect("the client is connected");
             String::from_utf8_lossy(&asked[..length]).to_lowercase()
         };
-        let (refused, asked) = tokio::join!(client.get("https://engine.example/api", BOUNDS), answer);
+        let (refused, asked) = tokio::join!(client.get("https://engine.example/api", TEST_LIMITS), answer);
         assert!(matches!(refused, Err(HttpError::Unreachable { .. })), "{refused:?}");
         assert!(asked.starts_with("connect engine.example:443 "), "{asked}");
         assert!(asked.contains("proxy-authorization: basic "), "{asked}");
@@ -552,9 +556,9 @@ mod tests {
     #[tokio::test]
     async fn a_response_that_exceeds_the_size_limit_or_timeout_fails() {
         let (client, server) = (HttpClient::new(), start_test_server().await);
-        let answer = client.get(&format!("{server}/large"), BOUNDS).await;
+        let answer = client.get(&format!("{server}/large"), TEST_LIMITS).await;
         assert!(matches!(answer, Err(HttpError::TooLarge { most: 100, .. })));
-        let bounds = ResponseLimits { timeout: Duration::from_millis(10), ..BOUNDS };
+        let bounds = ResponseLimits { timeout: Duration::from_millis(10), ..TEST_LIMITS };
         let answer = client.get(&format!("{server}/never"), bounds).await;
         assert!(matches!(answer, Err(HttpError::Timeout { .. })));
     }
@@ -563,11 +567,14 @@ mod tests {
     async fn an_invalid_address_and_a_closed_port_give_different_errors() {
         let client = HttpClient::new();
         for address in ["", "/v1/heads", "localhost:1", "ftp://localhost/", "http://"] {
-            assert!(matches!(client.get(address, BOUNDS).await, Err(HttpError::Address(_))), "{address}");
+            assert!(
+                matches!(client.get(address, TEST_LIMITS).await, Err(HttpError::Address(_))),
+                "{address}"
+            );
         }
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let closed = format!("http://{}/", listener.local_addr().expect("it is bound"));
         drop(listener);
-        assert!(matches!(client.get(&closed, BOUNDS).await, Err(HttpError::Unreachable { .. })));
+        assert!(matches!(client.get(&closed, TEST_LIMITS).await, Err(HttpError::Unreachable { .. })));
     }
 }

@@ -92,7 +92,7 @@ impl CycleTracer {
 
     /// Returns a tracer that records nothing.
     #[must_use]
-    pub const fn off() -> Self {
+    pub const fn new_disabled() -> Self {
         Self::new(None)
     }
 
@@ -104,7 +104,7 @@ impl CycleTracer {
 
     /// Returns whether tracing is on. If it is off, callers can skip building stages.
     #[must_use]
-    pub const fn is_on(&self) -> bool {
+    pub const fn is_enabled(&self) -> bool {
         self.exporter.is_some()
     }
 
@@ -122,7 +122,7 @@ fn queue_spans(exporter: &TraceExporter, trace: TraceId, parent: SpanId, stage: 
     for part in stage.parts {
         queue_spans(exporter, trace, id, part);
     }
-    exporter.queue(SpanData {
+    exporter.enqueue_span(SpanData {
         span_context: SpanContext::new(trace, id, TraceFlags::SAMPLED, false, TraceState::NONE),
         parent_span_id: parent,
         parent_span_is_remote: false,
@@ -142,6 +142,11 @@ fn queue_spans(exporter: &TraceExporter, trace: TraceId, parent: SpanId, stage: 
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl CycleTracer {
+    #[must_use]
+    pub const fn is_on(&self) -> bool {
+        self.is_enabled()
+    }
+
     #[must_use]
     pub fn edge(&self) -> Option<SharedCircuitBreaker> {
         self.circuit_breaker()

@@ -121,7 +121,7 @@ impl TraceExporter {
     }
 
     /// Queues a finished span, or drops it when the queue is full.
-    pub(super) fn queue(&self, span: SpanData) {
+    pub(super) fn enqueue_span(&self, span: SpanData) {
         self.processor.on_end(span);
     }
 

@@ -48,7 +48,7 @@ pub fn init(config: &TelemetryConfig) -> Result<TelemetryHandle, TelemetryError>
         Some(collector) => Some(export::start(collector, &config.service_instance)?),
         None => None,
     };
-    logs::start(config.log_format, &config.log_filter, exporter.as_ref().map(work_spans::layer))?;
+    logs::start(config.log_format, &config.log_filter, exporter.as_ref().map(work_spans::span_export_layer))?;
     Ok(TelemetryHandle { exporter })
 }
 

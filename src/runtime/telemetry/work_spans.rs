@@ -18,20 +18,20 @@ use super::export::TraceExporter;
 
 /// The `tracing` target whose spans are exported. It matches this program's own spans, but not those of its
 /// libraries.
-const EXPORTED_TARGET: &str = "quorate";
+const EXPORTED_TRACING_TARGET: &str = "quorate";
 
 /// Returns the layer that exports this program's `tracing` spans.
-pub(super) fn layer<S>(exporter: &TraceExporter) -> impl Layer<S>
+pub(super) fn span_export_layer<S>(exporter: &TraceExporter) -> impl Layer<S>
 where
     S: Subscriber + for<'span> LookupSpan<'span>,
 {
     let provider =
         SdkTracerProvider::builder().with_span_processor(SharedQueueProcessor(exporter.clone())).build();
     tracing_opentelemetry::layer()
-        .with_tracer(provider.tracer(EXPORTED_TARGET))
+        .with_tracer(provider.tracer(EXPORTED_TRACING_TARGET))
         .with_location(false)
         .with_threads(false)
-        .with_filter(Targets::new().with_target(EXPORTED_TARGET, LevelFilter::INFO))
+        .with_filter(Targets::new().with_target(EXPORTED_TRACING_TARGET, LevelFilter::INFO))
 }
 
 /// A span processor that forwards to the shared export queue. The queue outlives the provider that owns this
@@ -43,7 +43,7 @@ impl SpanProcessor for SharedQueueProcessor {
     fn on_start(&self, _: &mut Span, _: &Context) {}
 
     fn on_end(&self, span: SpanData) {
-        self.0.queue(span);
+        self.0.enqueue_span(span);
     }
 
     fn force_flush(&self) -> OTelSdkResult {

@@ -25,10 +25,10 @@ pub(crate) async fn run(config: &ReplicaConfig, membership: Membership) -> anyho
     loop {
         match member.next().await {
             AdversaryEvent::Moved => {}
-            AdversaryEvent::Committed(block) => vote_again(&member, &block, me, &key)?,
+            AdversaryEvent::Committed(block) => send_conflicting_vote(&member, &block, me, &key)?,
             // This adversary runs no ingest endpoint, so it reports that it missed all samples.
             AdversaryEvent::Window(window) => {
-                member.cycle.report(
+                member.cycle.report_window(
                     window,
                     WindowSummary::default(),
                     &UnseenSources::all_sources(),
@@ -56,7 +56,7 @@ pub(crate) async fn run(config: &ReplicaConfig, membership: Membership) -> anyho
 }
 
 /// Broadcasts a second vote in this block's view, for a different block.
-fn vote_again(
+fn send_conflicting_vote(
     member: &AdversaryReplica,
     block: &Block,
     me: ReplicaIndex,

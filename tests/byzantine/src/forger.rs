@@ -29,13 +29,13 @@ pub(crate) async fn run(config: &ReplicaConfig, membership: Membership) -> anyho
     let mut member = AdversaryReplica::join(config, membership).await?;
     // Otherwise the local cycle would count an honest signature from this replica and use it in a
     // certificate.
-    member.cycle.withhold(WithheldEndorsements::Plans);
+    member.cycle.set_withheld_endorsements(WithheldEndorsements::Plans);
     loop {
         match member.next().await {
             AdversaryEvent::Moved | AdversaryEvent::Committed(_) => {}
             AdversaryEvent::Window(window) => {
                 let forged = forged_summary(&member.cycle.state().genesis().policies);
-                member.cycle.report(window, forged, &UnseenSources::default(), wall_clock());
+                member.cycle.report_window(window, forged, &UnseenSources::default(), wall_clock());
             }
             AdversaryEvent::Ended => return Ok(()),
         }

@@ -14,9 +14,9 @@ use std::{
 
 use quorate_config::ReplicaConfig;
 use quorate_consensus::{
-    Config, ConsensusHistory, Core, Input, Message, Output, ViewTimes,
-    batches::{BatchOutput, Batches, MIN_REFERENCED_BATCH_BYTES},
-    journal::{Identity, JournalConfig, SEGMENT_BYTES},
+    Config, ConsensusHistory, Core, Input, Message, Output, ViewTimeouts,
+    batches::{BatchOutput, BatchTracker, MIN_REFERENCED_BATCH_BYTES},
+    journal::{JournalConfig, JournalIdentity, SEGMENT_BYTES},
 };
 use quorate_consensus_io::{
     task::PeerPayload,
@@ -86,7 +86,7 @@ pub(crate) async fn run(config: &ReplicaConfig, membership: Membership, file: &P
 /// journal of the replica that it replaces.
 struct RecordingReplica {
     core: Core,
-    batches: Batches,
+    batches: BatchTracker,
     history: ConsensusHistory<FileDisk>,
     links: LinkSender,
 }
@@ -95,15 +95,15 @@ impl RecordingReplica {
     /// Opens the replica's journal and resumes from it.
     fn open(membership: Membership, links: LinkSender) -> anyhow::Result<Self> {
         let Membership { root, genesis, me, key, epochs } = membership;
-        let identity = Identity { cluster: root.committee().cluster(), key: key.public().id() };
+        let identity = JournalIdentity { cluster: root.committee().cluster(), key: key.public().id() };
         let consensus = Config {
             committee: Arc::new(root.committee().clone()),
             me,
             key,
-            times: ViewTimes::default(),
+            times: ViewTimeouts::default(),
             checkpoint_interval: genesis.parameters.checkpoint_interval,
         };
-        let disk = FileDisk::open(&epochs.journal(root.committee().epoch()))?;
+        let disk = FileDisk::open(&epochs.journal_path(root.committee().epoch()))?;
         // A fixed salt is enough, because this journal is never attacked.
         let salt = Salt::new([0; SALT_BYTES]);
         let journal = JournalConfig { identity, salt, segment_bytes: SEGMENT_BYTES };
@@ -117,7 +117,7 @@ impl RecordingReplica {
         {
             core.enable_suspicions();
         }
-        Ok(Self { core, batches: Batches::new(me, MIN_REFERENCED_BATCH_BYTES), history, links })
+        Ok(Self { core, batches: BatchTracker::new(me, MIN_REFERENCED_BATCH_BYTES), history, links })
     }
 
     /// Writes the consensus messages whose command batches have all arrived to `wire`, and returns them.

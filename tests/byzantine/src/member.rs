@@ -7,7 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use quorate_config::ReplicaConfig;
-use quorate_consensus::{Block, Command, Config, RecoveredHistory, ViewTimes};
+use quorate_consensus::{Block, Command, Config, RecoveredHistory, ViewTimeouts};
 use quorate_consensus_io::{
     task::{self, ConsensusEvent, ConsensusHandles, ConsensusRequest},
     transport::{LinkSender, LinksConfig, PastEpochs, PeerLinks},
@@ -63,7 +63,7 @@ impl AdversaryReplica {
             committee: Arc::clone(&committee),
             me,
             key: key.clone(),
-            times: ViewTimes::default(),
+            times: ViewTimeouts::default(),
             checkpoint_interval: genesis.parameters.checkpoint_interval,
         };
         // The salt protects against crafted data that peers make a replica store. An adversary's journal is
@@ -94,14 +94,14 @@ impl AdversaryReplica {
             cycle.install(&base.snapshot.to_bytes())?;
         }
         for seal in notes.iter().filter_map(|note| borsh::from_slice::<SigningRecord>(note).ok()) {
-            cycle.restore(seal);
+            cycle.restore_signing_record(seal);
         }
         for committed in blocks {
             cycle.commit(&committed.block);
         }
         // Discard the outputs of the replay, because the replica has already handled them.
         while cycle.poll_output().is_some() {}
-        let next_window = WindowIndex::containing(wall_clock(), cycle.state().genesis().parameters.window);
+        let next_window = WindowIndex::from_time(wall_clock(), cycle.state().genesis().parameters.window);
         let mut ticks = tokio::time::interval(TICK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let shutdown_signal = tokio::spawn(wait_for_shutdown_request());
@@ -127,7 +127,7 @@ impl AdversaryReplica {
                 }
                 Some(ConsensusEvent::Endorsement { from, endorsement }) => {
                     // An adversary raises no alarms about other replicas.
-                    let _ = self.cycle.receive(from, endorsement);
+                    let _ = self.cycle.receive_endorsement(from, endorsement);
                 }
                 Some(
                     ConsensusEvent::PeerConnected(_)
@@ -143,9 +143,9 @@ impl AdversaryReplica {
             },
             _ = self.ticks.tick() => {
                 let (now, parameters) = (wall_clock(), self.cycle.state().genesis().parameters);
-                self.cycle.tick(now);
+                self.cycle.run_periodic_work(now);
                 let window = self.next_window;
-                if now >= window.close(parameters.window).plus(parameters.grace) {
+                if now >= window.end_time(parameters.window).plus(parameters.grace) {
                     self.next_window = window.next();
                     return AdversaryEvent::Window(window);
                 }

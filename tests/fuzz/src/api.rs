@@ -28,10 +28,11 @@ use quorate_documents::{certified::Certified, head::HEAD_TYPE, plan::PLAN_TYPE};
 use quorate_execute::feed::Feed;
 use quorate_knowledge::log::command::{ControlCommand, SharedBody};
 use quorate_replica::api::{
-    ActivePolicies, AgentActivity, AgentApi, ClosedEpoch, EpochMembers, RefusedDocuments, queues, router,
+    ActivePolicies, AgentActivity, AgentApi, ClosedEpoch, EpochMembers, RefusedDocuments, create_queues,
+    router,
 };
 
-const PATHS: [&str; 12] = [
+const REQUEST_PATHS: [&str; 12] = [
     "/v1/heads",
     "/v1/plans",
     "/v1/roots/1",
@@ -67,20 +68,20 @@ static FEED: LazyLock<Arc<Feed>> = LazyLock::new(|| {
 /// Fuzzes one replica with a sequence of API requests.
 pub fn fuzz_requests(bytes: &[u8]) {
     let mut script = FuzzScript::new(bytes);
-    let mut state = CLUSTER.state();
+    let mut state = CLUSTER.initial_state();
     let proven = ControlCommand::Evidence(double_vote(1, 1)).encode();
     drop(state.apply(&proven.head, &SharedBody::new(&proven.body)));
     let (operators, committee) = (CLUSTER.root.operators().clone(), CLUSTER.committee().clone());
     let members = EpochMembers { operators, committee, key: CLUSTER.replicas[0].clone() };
     let (_feed, feed) = watch::channel(Arc::clone(&FEED));
-    let (_operations, operations) = watch::channel(Arc::new(state.operations().clone()));
+    let (_operations, operations) = watch::channel(Arc::new(state.operator_state().clone()));
     let (_in_force, in_force) = watch::channel(ActivePolicies::new(&CLUSTER.genesis));
     let (_series, series) = watch::channel(Arc::default());
     let (_evidence, evidence) = watch::channel(Arc::new(state.evidence().clone()));
     let (_requests, requests) = watch::channel(Arc::default());
     let refused = RefusedDocuments::default();
     // The queue has no consumer, so submissions stay in it.
-    let (submitter, _submissions) = queues(refused.clone());
+    let (submitter, _submissions) = create_queues(refused.clone());
     let api = AgentApi {
         beliefs: watch::channel(Arc::default()).1,
         feed,
@@ -107,18 +108,18 @@ pub fn fuzz_requests(bytes: &[u8]) {
 }
 
 fn generate_request(script: &mut FuzzScript<'_>) -> Option<Request<Body>> {
-    let path = PATHS[script.pick(PATHS.len())];
+    let path = REQUEST_PATHS[script.pick(REQUEST_PATHS.len())];
     let method = if script.pick(4) == 0 { Method::POST } else { Method::GET };
     let mut uri = path.as_bytes().to_vec();
-    if script.flag() {
+    if script.read_bool() {
         uri.push(b'?');
     }
-    let length = usize::from(script.byte());
+    let length = usize::from(script.read_u8());
     uri.extend_from_slice(script.take(length));
     let body = match script.pick(4) {
-        0 => script.bytes().to_vec(),
-        1 => receipt(&plan(1, script.number()), script.number(), &CLUSTER.agents[script.pick(3)]),
-        2 => signed_stop_request(script.number(), &CLUSTER.operators[script.pick(3)]),
+        0 => script.read_bytes().to_vec(),
+        1 => receipt(&plan(1, script.read_u64()), script.read_u64(), &CLUSTER.agents[script.pick(3)]),
+        2 => signed_stop_request(script.read_u64(), &CLUSTER.operators[script.pick(3)]),
         _ => {
             let mut changed = signed_stop_request(1, &CLUSTER.operators[0]);
             script.mutate(&mut changed);

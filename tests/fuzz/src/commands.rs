@@ -11,7 +11,7 @@ use crate::{
     evidence::double_vote,
     messages::endorsement,
     script::FuzzScript,
-    world::{CLUSTER, REPLICAS, replica_index, signed_envelope},
+    world::{CLUSTER, REPLICA_COUNT, replica_index, signed_envelope},
 };
 use quorate_consensus::{
     Block, Payload, QuorumCertificate,
@@ -22,7 +22,7 @@ use quorate_documents::{
     genesis::policies_digest,
     head::{Head, HeadEntry, Mode},
     observation::{
-        AttributeValue, MissedSamples, ReportHeader, SeriesKey, SeriesSummary, Tick, WindowSummary,
+        AttributeValue, ClockReading, MissedSamples, ReportHeader, SeriesKey, SeriesSummary, WindowSummary,
     },
     plan::{
         DecimalValue, DesiredState, Limits, OnStale, PLAN_TYPE, Plan, PlanReason, PlanVerification,
@@ -54,15 +54,15 @@ const MAX_COMMANDS: usize = 96;
 pub const START_MS: u64 = 1_000_000;
 
 /// The number of commands per block in a generated log.
-const BLOCK_COMMANDS: usize = 4;
+const COMMANDS_PER_BLOCK: usize = 4;
 
 /// Fuzzes decoding and applying one command, given as its head and body bytes.
 pub fn fuzz_commands(bytes: &[u8]) {
     let mut script = FuzzScript::new(bytes);
-    let (head, body) = (script.bytes(), script.rest());
+    let (head, body) = (script.read_bytes(), script.take_rest());
     let shared = SharedBody::new(body);
-    let mut state = CLUSTER.state();
-    let before = state.root();
+    let mut state = CLUSTER.initial_state();
+    let before = state.state_digest();
     let applied = state.apply(head, &shared);
     match ControlCommand::decode(head, &shared) {
         Ok(command) => {
@@ -76,7 +76,7 @@ pub fn fuzz_commands(bytes: &[u8]) {
         Err(_) => assert_eq!(applied.changes, [FoldChange::Malformed]),
     }
     assert!(
-        applied.changes != [FoldChange::Malformed] || state.root() == before,
+        applied.changes != [FoldChange::Malformed] || state.state_digest() == before,
         "a malformed command does not change the state"
     );
 }
@@ -84,7 +84,7 @@ pub fn fuzz_commands(bytes: &[u8]) {
 /// Applies one generated log to two states and checks that they stay equal.
 pub fn fuzz_fold(bytes: &[u8]) {
     let (mut log, mut script) = (LogGenerator::new(), FuzzScript::new(bytes));
-    let (mut first, mut second) = (CLUSTER.state(), CLUSTER.state());
+    let (mut first, mut second) = (CLUSTER.initial_state(), CLUSTER.initial_state());
     let mut written: Vec<EncodedCommand> = Vec::new();
     while written.len() < MAX_COMMANDS && !script.is_exhausted() {
         for command in log.generate_commands(&mut script, &first) {
@@ -97,7 +97,7 @@ pub fn fuzz_fold(bytes: &[u8]) {
             written.push(command);
         }
     }
-    assert_eq!(first.root(), second.root(), "equal logs give equal states");
+    assert_eq!(first.state_digest(), second.state_digest(), "equal logs give equal states");
 }
 
 /// Runs one generated log through the control cycles of two replicas, and delivers peer endorsements to the
@@ -115,16 +115,16 @@ pub fn fuzz_cycle(bytes: &[u8]) {
         let now = UnixMillis::new(log.now);
         for cycle in &mut cycles {
             cycle.commit(&block);
-            cycle.tick(now);
+            cycle.run_periodic_work(now);
         }
         let first = drain_outputs(&mut cycles[0], &mut log);
         let second = drain_outputs(&mut cycles[1], &mut other);
         assert_eq!(first.plans, second.plans, "equal logs give equal plans");
         for (number, plan) in &first.plans {
             let subject = EndorsementSubject { kind: SubjectKind::Plan, number: *number, of: plan.0.clone() };
-            for from in 1..1 + script.pick(REPLICAS) {
+            for from in 1..1 + script.pick(REPLICA_COUNT) {
                 let output = endorsement(subject.clone(), &plan.1, from, &CLUSTER.replicas[from]);
-                let _ = cycles[0].receive(replica_index(from), output);
+                let _ = cycles[0].receive_endorsement(replica_index(from), output);
             }
         }
         drain_outputs(&mut cycles[0], &mut log);
@@ -164,7 +164,7 @@ pub(crate) fn generate_and_commit_blocks(
         ordered += block.payload().commands().len().max(1);
         justify = unsigned_certificate(&block);
         cycle.commit(&block);
-        cycle.tick(UnixMillis::new(log.now));
+        cycle.run_periodic_work(UnixMillis::new(log.now));
         drain_outputs(cycle, log);
         blocks.push(block);
     }
@@ -275,7 +275,7 @@ impl LogGenerator {
         justify: QuorumCertificate,
     ) -> Arc<Block> {
         let mut commands = Vec::new();
-        while commands.len() < BLOCK_COMMANDS && !script.is_exhausted() {
+        while commands.len() < COMMANDS_PER_BLOCK && !script.is_exhausted() {
             commands.extend(self.generate_commands(script, state));
         }
         let carried =
@@ -292,11 +292,14 @@ impl LogGenerator {
     ) -> Vec<EncodedCommand> {
         let commands = match script.pick(15) {
             0 => {
-                self.now = self.now.saturating_add(script.number().saturating_mul(1_000));
+                self.now = self.now.saturating_add(script.read_u64().saturating_mul(1_000));
                 return Vec::new();
             }
             1 => {
-                return vec![EncodedCommand { head: script.bytes().to_vec(), body: script.bytes().to_vec() }];
+                return vec![EncodedCommand {
+                    head: script.read_bytes().to_vec(),
+                    body: script.read_bytes().to_vec(),
+                }];
             }
             2 => {
                 let back = script.pick(self.earlier_commands.len());
@@ -304,23 +307,23 @@ impl LogGenerator {
             }
             3 => {
                 let Some(mut changed) = self.earlier_commands.last().cloned() else { return Vec::new() };
-                let part = if script.flag() { &mut changed.head } else { &mut changed.body };
+                let part = if script.read_bool() { &mut changed.head } else { &mut changed.body };
                 script.mutate(part);
                 return vec![changed];
             }
-            4 => vec![self.generate_clock_reading(script.pick(REPLICAS), script)],
-            5 => (0..REPLICAS).map(|replica| self.generate_clock_reading(replica, script)).collect(),
+            4 => vec![self.generate_clock_reading(script.pick(REPLICA_COUNT), script)],
+            5 => (0..REPLICA_COUNT).map(|replica| self.generate_clock_reading(replica, script)).collect(),
             6 | 7 => {
                 // Close a whole window, as an honest cluster would.
                 self.now = self.now.saturating_add(10_000);
                 let summary = generate_summary(script);
-                let window = WindowIndex::containing(
+                let window = WindowIndex::from_time(
                     UnixMillis::new(self.now.saturating_sub(10_000)),
                     CLUSTER.genesis.parameters.window,
                 );
-                let all = 0..REPLICAS - usize::from(script.flag());
+                let all = 0..REPLICA_COUNT - usize::from(script.read_bool());
                 all.map(|replica| {
-                    report(replica, window, self.now.saturating_add(2_000), false, summary.clone())
+                    signed_report(replica, window, self.now.saturating_add(2_000), false, summary.clone())
                 })
                 .collect()
             }
@@ -330,12 +333,12 @@ impl LogGenerator {
                 let target = CLUSTER.target(script.pick(4));
                 let Some(plan) = self.newest_plans.get(target.as_str()) else { return Vec::new() };
                 let envelope =
-                    receipt(plan, script.number(), &CLUSTER.agents[script.pick(CLUSTER.agents.len())]);
+                    receipt(plan, script.read_u64(), &CLUSTER.agents[script.pick(CLUSTER.agents.len())]);
                 vec![ControlCommand::Receipt { envelope }]
             }
             12 => vec![self.generate_operator_request(script, state)],
             14 => vec![self.generate_conduct_statement(script)],
-            _ => vec![ControlCommand::Evidence(double_vote(script.pick(REPLICAS), script.number()))],
+            _ => vec![ControlCommand::Evidence(double_vote(script.pick(REPLICA_COUNT), script.read_u64()))],
         };
         let encoded: Vec<EncodedCommand> = commands.into_iter().map(ControlCommand::encode).collect();
         self.earlier_commands.extend(encoded.iter().cloned());
@@ -345,22 +348,22 @@ impl LogGenerator {
     /// Generates a conduct statement with arbitrary counts, or with arbitrary bytes instead of counts.
     fn generate_conduct_statement(&self, script: &mut FuzzScript<'_>) -> ControlCommand {
         let (observer, window) =
-            (script.pick(REPLICAS), WindowIndex::new(self.now / 1_000 + script.pick(3) as u64));
+            (script.pick(REPLICA_COUNT), WindowIndex::new(self.now / 1_000 + script.pick(3) as u64));
         let (committee, key) = (CLUSTER.committee(), &CLUSTER.replicas[observer]);
         if script.pick(8) == 0 {
             return ControlCommand::Conduct(ConductStatement::sign(
                 replica_index(observer),
                 window,
-                &script.bytes(),
+                &script.read_bytes(),
                 committee,
                 key,
             ));
         }
         let counts = (0..script.pick(12)).filter_map(|_| {
             Some((
-                replica_index(script.pick(REPLICAS + 1)),
-                borsh::from_slice(&[script.byte() % 16]).ok()?,
-                script.number(),
+                replica_index(script.pick(REPLICA_COUNT + 1)),
+                borsh::from_slice(&[script.read_u8() % 16]).ok()?,
+                script.read_u64(),
             ))
         });
         let totals: ConductCounts = counts.collect();
@@ -374,40 +377,46 @@ impl LogGenerator {
     }
 
     fn generate_clock_reading(&self, replica: usize, script: &mut FuzzScript<'_>) -> ControlCommand {
-        let signed_at = if script.pick(16) == 0 { script.number() } else { self.now };
-        let tick = Tick { replica: replica_index(replica), signed_at: UnixMillis::new(signed_at) };
+        let signed_at = if script.pick(16) == 0 { script.read_u64() } else { self.now };
+        let tick = ClockReading { replica: replica_index(replica), signed_at: UnixMillis::new(signed_at) };
         ControlCommand::Tick(tick.sign(&CLUSTER.committee().domain(0), &CLUSTER.replicas[replica]))
     }
 
     fn arbitrary_report(&self, script: &mut FuzzScript<'_>) -> ControlCommand {
         let current =
-            WindowIndex::containing(UnixMillis::new(self.now), CLUSTER.genesis.parameters.window).index();
+            WindowIndex::from_time(UnixMillis::new(self.now), CLUSTER.genesis.parameters.window).index();
         let window = match script.pick(4) {
-            0 => script.number(),
-            1 => current.saturating_add(script.number() % 16),
-            _ => current.saturating_sub(script.number() % 16),
+            0 => script.read_u64(),
+            1 => current.saturating_add(script.read_u64() % 16),
+            _ => current.saturating_sub(script.read_u64() % 16),
         };
-        let signed_at = if script.flag() { script.number() } else { self.now.saturating_add(12_000) };
-        let summary = match script.flag() {
-            true => borsh::from_slice(script.bytes()).unwrap_or_default(),
+        let signed_at = if script.read_bool() { script.read_u64() } else { self.now.saturating_add(12_000) };
+        let summary = match script.read_bool() {
+            true => borsh::from_slice(script.read_bytes()).unwrap_or_default(),
             false => generate_summary(script),
         };
-        report(script.pick(REPLICAS), WindowIndex::new(window), signed_at, script.flag(), summary)
+        signed_report(
+            script.pick(REPLICA_COUNT),
+            WindowIndex::new(window),
+            signed_at,
+            script.read_bool(),
+            summary,
+        )
     }
 
     fn generate_plan(&self, script: &mut FuzzScript<'_>, state: &ReplicatedState) -> ControlCommand {
         let target = CLUSTER.target(script.pick(4));
         let newest = self.newest_plans.get(target.as_str());
-        let mut plan = plan(script.pick(5), state.cycle().number().saturating_add(script.number() % 4));
+        let mut plan = plan(script.pick(5), state.cycle().number().saturating_add(script.read_u64() % 4));
         plan.target = target;
         plan.prev = newest
             .filter(|_| script.pick(8) > 0)
             .map_or(Digest::ZERO, |newest| Digest::of(&newest.to_bytes()));
-        plan.issued_at = UnixMillis::new(if script.pick(8) == 0 { script.number() } else { self.now });
+        plan.issued_at = UnixMillis::new(if script.pick(8) == 0 { script.read_u64() } else { self.now });
         plan.verify.by = plan.issued_at.plus(CLUSTER.genesis.parameters.window);
         plan.verify.value = DecimalValue {
-            value: i64::from_le_bytes(script.number().to_le_bytes()),
-            scale: u32::from(script.byte()),
+            value: i64::from_le_bytes(script.read_u64().to_le_bytes()),
+            scale: u32::from(script.read_u8()),
             unit: String::new(),
         };
         plan.desired = generate_desired_state(script);
@@ -444,14 +453,14 @@ impl LogGenerator {
                 target,
                 ed25519: Digest::from_bytes(agent.public().to_bytes()),
                 replaces: script
-                    .flag()
+                    .read_bool()
                     .then(|| CLUSTER.agents[script.pick(CLUSTER.agents.len())].public().id()),
             },
             4 => OperatorAction::UnbindAgent { target, keyid: agent.public().id() },
             5 => {
                 let in_force = &state.genesis().policies;
                 let wanted: Vec<_> =
-                    CLUSTER.genesis.policies.iter().filter(|_| script.flag()).cloned().collect();
+                    CLUSTER.genesis.policies.iter().filter(|_| script.read_bool()).cloned().collect();
                 let seen = if script.pick(8) == 0 { Digest::ZERO } else { policies_digest(in_force) };
                 OperatorAction::ChangePolicies {
                     in_force: seen,
@@ -470,8 +479,8 @@ impl LogGenerator {
             v: 1,
             cluster: CLUSTER.committee().cluster(),
             epoch: Epoch::new(1),
-            counter: if script.pick(8) == 0 { script.number() } else { self.counter },
-            expires_at: UnixMillis::new(if script.pick(8) == 0 { script.number() } else { u64::MAX }),
+            counter: if script.pick(8) == 0 { script.read_u64() } else { self.counter },
+            expires_at: UnixMillis::new(if script.pick(8) == 0 { script.read_u64() } else { u64::MAX }),
             request,
         };
         let signer = &CLUSTER.operators[script.pick(CLUSTER.operators.len())];
@@ -481,7 +490,7 @@ impl LogGenerator {
 
 /// Returns a report signed by `replica`.
 #[must_use]
-pub fn report(
+pub fn signed_report(
     replica: usize,
     window: WindowIndex,
     signed_at: u64,
@@ -511,25 +520,26 @@ fn generate_summary(script: &mut FuzzScript<'_>) -> WindowSummary {
     let count = script.pick(8);
     let one = |_| {
         let name = ["queue", "failures", "duration", "heartbeat", "other"][script.pick(5)];
-        let state = script.flag().then(|| ("state".to_owned(), AttributeValue::Text("failed".to_owned())));
+        let state =
+            script.read_bool().then(|| ("state".to_owned(), AttributeValue::Text("failed".to_owned())));
         let key = SeriesKey {
             source: SourceId::new(["engine", "other"][script.pick(2)]).expect("a valid name"),
             name: name.to_owned(),
             attributes: state.into_iter().collect(),
             resource: Default::default(),
         };
-        let samples = script.number();
+        let samples = script.read_u64();
         let summary = match script.pick(4) {
             0 => SeriesSummary::Increase { increase: generate_quantity(script), samples },
             1 => SeriesSummary::Distribution {
-                count: script.number(),
+                count: script.read_u64(),
                 sum: generate_quantity(script),
                 samples,
-                buckets: borsh::from_slice(script.bytes()).unwrap_or_default(),
+                buckets: borsh::from_slice(script.read_bytes()).unwrap_or_default(),
             },
             _ => {
                 let value = generate_quantity(script);
-                let other = if script.flag() { generate_quantity(script) } else { value };
+                let other = if script.read_bool() { generate_quantity(script) } else { value };
                 SeriesSummary::Level { last: value, min: other, max: value, sum: value, samples }
             }
         };
@@ -540,28 +550,28 @@ fn generate_summary(script: &mut FuzzScript<'_>) -> WindowSummary {
 
 fn generate_quantity(script: &mut FuzzScript<'_>) -> Quantity {
     match script.pick(4) {
-        0 => Quantity::from_nanos(i128::from_le_bytes(std::array::from_fn(|_| script.byte()))),
-        1 => Quantity::from_nanos(if script.flag() { i128::MAX } else { i128::MIN }),
-        2 => Quantity::from_i64(-i64::from(script.byte())),
-        _ => Quantity::from_u64(script.number()),
+        0 => Quantity::from_nanos(i128::from_le_bytes(std::array::from_fn(|_| script.read_u8()))),
+        1 => Quantity::from_nanos(if script.read_bool() { i128::MAX } else { i128::MIN }),
+        2 => Quantity::from_i64(-i64::from(script.read_u8())),
+        _ => Quantity::from_u64(script.read_u64()),
     }
 }
 
 fn generate_desired_state(script: &mut FuzzScript<'_>) -> DesiredState {
     match script.pick(8) {
-        0 => DesiredState::Slots { slots: u32::try_from(script.number()).unwrap_or(u32::MAX) },
+        0 => DesiredState::Slots { slots: u32::try_from(script.read_u64()).unwrap_or(u32::MAX) },
         1 => DesiredState::Paused {},
         2 => DesiredState::Running {},
-        3 => DesiredState::Number { value: u32::from(script.byte()) },
+        3 => DesiredState::Number { value: u32::from(script.read_u8()) },
         4 => DesiredState::Chosen { choice: ShortName::new("v11").expect("the name is valid") },
         5 => DesiredState::Untold {},
         6 => DesiredState::Told {
             policy: ShortName::new("backlog").expect("the name is valid"),
-            since: UnixMillis::new(script.number()),
+            since: UnixMillis::new(script.read_u64()),
         },
         _ => DesiredState::Retried {
-            after: UnixMillis::new(script.number()),
-            until: UnixMillis::new(script.number()),
+            after: UnixMillis::new(script.read_u64()),
+            until: UnixMillis::new(script.read_u64()),
         },
     }
 }

@@ -9,7 +9,7 @@ const PROTOCOL: u8 = Protocol::HotStuff2.number();
 
 use crate::{
     script::FuzzScript,
-    world::{CLUSTER, REPLICAS, replica_index},
+    world::{CLUSTER, REPLICA_COUNT, replica_index},
 };
 use quorate_knowledge::{conduct::VerifiedCase, evidence::VerifiedEvidence};
 use quorate_types::{
@@ -25,8 +25,8 @@ pub fn fuzz_evidence(bytes: &[u8]) {
         "arbitrary bytes never verify as a signed case"
     );
     let read = match script.pick(3) {
-        0 => VerifiedEvidence::from_json(script.rest(), CLUSTER.committee()).ok(),
-        1 => borsh::from_slice(script.rest()).ok().and_then(try_verify),
+        0 => VerifiedEvidence::from_json(script.take_rest(), CLUSTER.committee()).ok(),
+        1 => borsh::from_slice(script.take_rest()).ok().and_then(try_verify),
         _ => try_verify(generate_signed_evidence(&mut script)),
     };
     if let Some(read) = read {
@@ -42,19 +42,19 @@ fn try_verify(evidence: Evidence) -> Option<VerifiedEvidence> {
 /// Generates evidence from statements that one replica signs. The fuzz input selects the replica and the
 /// statements.
 fn generate_signed_evidence(script: &mut FuzzScript<'_>) -> Evidence {
-    let offender = script.pick(REPLICAS);
+    let offender = script.pick(REPLICA_COUNT);
     let key = &CLUSTER.replicas[offender];
-    if script.flag() {
+    if script.read_bool() {
         let mut one = || {
-            let kind = u8::try_from(script.pick(8)).ok().and_then(StatementKind::numbered);
-            let (kind, protocol) = (kind.unwrap_or(StatementKind::Vote), script.byte());
-            sign(key, kind, protocol, script.bytes())
+            let kind = u8::try_from(script.pick(8)).ok().and_then(StatementKind::from_number);
+            let (kind, protocol) = (kind.unwrap_or(StatementKind::Vote), script.read_u8());
+            sign(key, kind, protocol, script.read_bytes())
         };
         let (first, second) = (one(), one());
-        return Evidence::contradiction(replica_index(offender), first, second);
+        return Evidence::from_contradiction(replica_index(offender), first, second);
     }
-    let (view, block) = (View::new(script.number()), Digest::of(&[script.byte()]));
-    let certificates = script.rest().to_vec();
+    let (view, block) = (View::new(script.read_u64()), Digest::of(&[script.read_u8()]));
+    let certificates = script.take_rest().to_vec();
     let proposal =
         sign_value(key, StatementKind::Proposal, PROTOCOL, &(view, block, Digest::of(&certificates)));
     Evidence::InvalidCertificate { offender: replica_index(offender), proposal, certificates }
@@ -66,7 +66,7 @@ pub(crate) fn double_vote(offender: usize, view: u64) -> Evidence {
         let body = (View::new(view), 1_u64, Digest::of(block));
         sign_value(&CLUSTER.replicas[offender], StatementKind::Vote, PROTOCOL, &body)
     };
-    Evidence::contradiction(replica_index(offender), vote(b"one"), vote(b"other"))
+    Evidence::from_contradiction(replica_index(offender), vote(b"one"), vote(b"other"))
 }
 
 /// Returns evidence of a proposal that carries invalid certificates.

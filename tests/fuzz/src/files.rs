@@ -19,7 +19,7 @@ pub fn fuzz_policy_file(bytes: &[u8]) {
             return;
         }
     };
-    drop(file.notes());
+    drop(file.advisory_notes());
     let agent = CLUSTER.agents[0].public();
     let agents = file.targets().map(|target| (target.clone(), agent)).collect();
     let completion = GenesisDefaults { rules: Rules::NEWEST, agents, owner: Some("owner-0".to_owned()) };
@@ -50,9 +50,9 @@ pub fn fuzz_tables(bytes: &[u8]) {
     let Ok(table) = CsvTable::parse(bytes, &["value"], &["timestamp", "count"]) else { return };
     for row in table.rows() {
         let Ok(row) = row else { return };
-        drop(row.time());
+        drop(row.parse_time());
         for column in table.value_columns() {
-            if let Ok(Some(number)) = row.number(column) {
+            if let Ok(Some(number)) = row.normalized_number(column) {
                 assert!(number.parse::<f64>().is_ok(), "{number:?} was returned as a number but is not one");
             }
         }

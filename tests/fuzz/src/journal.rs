@@ -15,8 +15,8 @@ use crate::{
     world::{CLUSTER, replica_index},
 };
 use quorate_consensus::{
-    Config, ConsensusRecord, CoreRecovery, ViewTimes,
-    journal::{Identity, Journal, JournalConfig},
+    Config, ConsensusRecord, CoreRecovery, ViewTimeouts,
+    journal::{Journal, JournalConfig, JournalIdentity},
 };
 use quorate_cycle::SigningRecord;
 use quorate_disk::{Disk, DiskError, SALT_BYTES, Salt};
@@ -35,12 +35,12 @@ pub fn fuzz_records(bytes: &[u8]) {
         committee: Arc::new(CLUSTER.committee().clone()),
         me: replica_index(0),
         key: CLUSTER.replicas[0].clone(),
-        times: ViewTimes::default(),
+        times: ViewTimeouts::default(),
         checkpoint_interval: CLUSTER.genesis.parameters.checkpoint_interval,
     };
     let mut recovery = CoreRecovery::new(config);
     while !script.is_exhausted() {
-        let entry = script.bytes();
+        let entry = script.read_bytes();
         if let Ok(seal) = borsh::from_slice::<SigningRecord>(entry) {
             assert_eq!(
                 borsh::to_vec(&seal).expect("writing to memory does not fail"),
@@ -67,7 +67,10 @@ pub fn fuzz_segments(bytes: &[u8]) {
     let mut script = FuzzScript::new(bytes);
     let files = InMemoryFiles::default();
     let config = JournalConfig {
-        identity: Identity { cluster: CLUSTER.committee().cluster(), key: CLUSTER.replicas[0].public().id() },
+        identity: JournalIdentity {
+            cluster: CLUSTER.committee().cluster(),
+            key: CLUSTER.replicas[0].public().id(),
+        },
         salt: Salt::new([7; SALT_BYTES]),
         segment_bytes: SEGMENT_BYTES,
     };
@@ -75,10 +78,10 @@ pub fn fuzz_segments(bytes: &[u8]) {
     let (mut journal, _) =
         Journal::open(files.clone(), config, |_| {}).expect("an empty directory opens as a new journal");
     for _ in 0..script.pick(MAX_ENTRIES) {
-        let (kind, length) = (script.byte(), usize::from(script.byte()));
+        let (kind, length) = (script.read_u8(), usize::from(script.read_u8()));
         let payload = script.take(length).to_vec();
         let _ = journal.append(kind, &payload).expect("writing to memory does not fail");
-        if script.flag() {
+        if script.read_bool() {
             journal.sync().expect("syncing an in-memory file does not fail");
         }
         written.push((kind, payload));
@@ -118,15 +121,17 @@ impl InMemoryFiles {
         let mut files = self.0.borrow_mut();
         let names: BTreeSet<String> = files.keys().cloned().collect();
         let Some(name) = names.iter().nth(script.pick(names.len())).cloned() else {
-            script.rest();
+            script.take_rest();
             return;
         };
         match script.pick(8) {
             0 => drop(files.remove(&name)),
-            1 => drop(files.insert(format!("{:016}.journal", script.number()), script.bytes().to_vec())),
+            1 => {
+                drop(files.insert(format!("{:016}.journal", script.read_u64()), script.read_bytes().to_vec()))
+            }
             2 => {
                 let copied = files.get(&name).cloned().unwrap_or_default();
-                files.insert(format!("{:016}.journal", script.number()), copied);
+                files.insert(format!("{:016}.journal", script.read_u64()), copied);
             }
             _ => script.mutate(files.entry(name).or_default()),
         }

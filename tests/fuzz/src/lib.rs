@@ -123,7 +123,7 @@ const MIB: usize = 1024 * KIB;
 impl FuzzTarget {
     /// Returns the target with this name.
     #[must_use]
-    pub fn named(name: &str) -> Option<&'static Self> {
+    pub fn find_by_name(name: &str) -> Option<&'static Self> {
         TARGETS.iter().find(|target| target.name == name)
     }
 

@@ -1,7 +1,7 @@
 //! Fuzzes OpenLineage events and their SQL. Invariant: reordering or duplicating events does not change the
 //! findings.
 
-use quorate_lineage::{Confidence, EventInbox, LineageEvent, Tracker, decode, examine};
+use quorate_lineage::{Confidence, EventInbox, LineageEvent, Tracker, analyze_recording, decode};
 use quorate_types::Millis;
 use serde_json::{Value, json};
 
@@ -10,7 +10,7 @@ pub fn fuzz_events(bytes: &[u8]) {
     let bodies = bytes.split(|byte| *byte == b'\n').filter_map(|line| decode(line).ok());
     let events: Vec<LineageEvent> = bodies.flatten().flatten().flatten().collect();
     let again: Vec<LineageEvent> = events.iter().rev().chain(&events).cloned().collect();
-    let Some(now) = events.iter().map(LineageEvent::at).max() else { return };
+    let Some(now) = events.iter().map(LineageEvent::timestamp).max() else { return };
     let [one, other] = [events, again].map(|events| {
         let (mut inbox, mut tracker) = (EventInbox::default(), Tracker::default());
         // Events that are rejected because of their timestamp are part of the result.
@@ -18,7 +18,7 @@ pub fn fuzz_events(bytes: &[u8]) {
         let windows =
             [now, now.plus(Millis::from_secs(60))].map(|end| tracker.advance(inbox.take_before(end), end));
         let shown: Vec<String> =
-            examine(events, Confidence::Possible).hazards.iter().map(ToString::to_string).collect();
+            analyze_recording(events, Confidence::Possible).hazards.iter().map(ToString::to_string).collect();
         (shown, windows, tracker)
     });
     assert_eq!(one, other);
@@ -26,13 +26,13 @@ pub fn fuzz_events(bytes: &[u8]) {
 
 /// Analyses the input as the SQL of two overlapping runs. The first byte selects the dialect.
 pub fn fuzz_sql(bytes: &[u8]) {
-    const DIALECTS: [&str; 8] =
+    const SQL_DIALECTS: [&str; 8] =
         ["postgres", "generic", "mysql", "hive", "snowflake", "bigquery", "mssql", "clickhouse"];
     let Some((dialect, sql)) = bytes.split_first() else { return };
     fuzz_events(
         overlapping_run_events(
             &String::from_utf8_lossy(sql),
-            DIALECTS[usize::from(*dialect) % DIALECTS.len()],
+            SQL_DIALECTS[usize::from(*dialect) % SQL_DIALECTS.len()],
         )
         .as_bytes(),
     );
@@ -68,8 +68,8 @@ fn overlapping_run_events(sql: &str, dialect: &str) -> String {
 /// Returns the initial corpus inputs for the OpenLineage fuzz targets, each as a fuzz target's name, the
 /// input's name and its bytes.
 pub(crate) fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
-    const REBUILD: &str = "DELETE FROM t WHERE d >= '2026-03-01' AND k IN (1, 2); INSERT INTO t (k) SELECT 1 FROM (SELECT 2 FROM t) u";
-    const MERGE: &str = "BEGIN; LOCK TABLE t; MERGE INTO t USING u ON t.k = %s WHEN NOT MATCHED THEN INSERT VALUES (1); COMMIT";
+    const REBUILD_SQL: &str = "DELETE FROM t WHERE d >= '2026-03-01' AND k IN (1, 2); INSERT INTO t (k) SELECT 1 FROM (SELECT 2 FROM t) u";
+    const MERGE_SQL: &str = "BEGIN; LOCK TABLE t; MERGE INTO t USING u ON t.k = %s WHEN NOT MATCHED THEN INSERT VALUES (1); COMMIT";
     let steps = [
         "a READ v",
         "a ACQUIRE x",
@@ -94,11 +94,11 @@ pub(crate) fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
         json!({"name": "p", "slots": 1, "running": [{"job": "s"}], "waiting": [{"job": "d.t", "slots": 1}]});
     pools["run"]["facets"] = json!({"quorate_pools": {"pools": [pool]}});
     let all = [
-        ("lineage", "writers", overlapping_run_events(REBUILD, "postgres")),
+        ("lineage", "writers", overlapping_run_events(REBUILD_SQL, "postgres")),
         ("lineage", "steps", to_json_lines(&steps.collect::<Vec<_>>())),
         ("lineage", "circle", to_json_lines(&[sensor, pools])),
-        ("lineage_sql", "rebuild", format!("0{REBUILD}")),
-        ("lineage_sql", "merge", format!("0{MERGE}")),
+        ("lineage_sql", "rebuild", format!("0{REBUILD_SQL}")),
+        ("lineage_sql", "merge", format!("0{MERGE_SQL}")),
     ];
     all.map(|(target, name, text)| (target, name.to_owned(), text.into_bytes())).into()
 }

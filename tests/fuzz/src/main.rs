@@ -17,7 +17,7 @@ fn main() -> anyhow::Result<()> {
             }
         }
     }
-    for (target, name, bytes) in quorate_fuzz::seeds::all() {
+    for (target, name, bytes) in quorate_fuzz::seeds::all_seeds() {
         let path = directory.join(target).join(format!("seed-{name}.bin"));
         fs::write(&path, bytes).with_context(|| format!("cannot write {}", path.display()))?;
     }

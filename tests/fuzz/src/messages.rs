@@ -11,15 +11,16 @@ use bytes::BytesMut;
 
 use crate::{
     script::FuzzScript,
-    world::{CLUSTER, REPLICAS, replica_index},
+    world::{CLUSTER, REPLICA_COUNT, replica_index},
 };
 use quorate_consensus::{
-    Block, BlockId, BlockRequest, BlockResponse, CatchUpRequest, Certificates, Checkpoint,
-    CheckpointCertificate, CheckpointVote, ChunkRequest, Chunks, Command, Config, ConsensusRecord, Core,
-    CoreRecovery, GoneResponse, Input, Message, Output, Payload, PbftMessage, Proposal, QuorumCertificate,
-    SignedTimeoutView, StableCheckpoint, StateSnapshot, Timeout, TimeoutCertificate, ViewTimes, Vote,
-    batches::Batches,
-    certify::{Certification, Endorsement, EndorsementCollector, EndorsementSubject, SubjectKind},
+    Block, BlockId, BlockRequest, BlockResponse, CatchUpRequest, Checkpoint, CheckpointCertificate,
+    CheckpointVote, ChunkRequest, ChunkResponse, Command, Config, ConsensusRecord, Core, CoreRecovery,
+    HighestCertificates, Input, Message, Output, Payload, PbftMessage, Proposal, PrunedResponse,
+    QuorumCertificate, SignedTimeoutView, StableCheckpoint, StateSnapshot, Timeout, TimeoutCertificate,
+    ViewTimeouts, Vote,
+    batches::BatchTracker,
+    certify::{CertificationEvent, Endorsement, EndorsementCollector, EndorsementSubject, SubjectKind},
 };
 use quorate_consensus_io::{task, transport::LinkFrame};
 use quorate_documents::plan::PLAN_TYPE;
@@ -69,7 +70,7 @@ pub fn fuzz_messages(bytes: &[u8]) {
             deliver(&mut core, Millis::ZERO, replica_index(1), message, &mut Vec::new());
         }
         task::PeerPayload::Batch(message) => {
-            let mut batches = Batches::new(replica_index(0), 0);
+            let mut batches = BatchTracker::new(replica_index(0), 0);
             batches.record_sent(Millis::ZERO, &Message::Commands(command_batch()));
             batches.handle(Millis::ZERO, replica_index(1), message);
             batches.handle_timer(Millis::from_secs(1));
@@ -95,10 +96,10 @@ pub(crate) fn proposal_outline() -> task::PeerPayload {
     let genesis = QuorumCertificate::genesis(CLUSTER.committee());
     let block = Arc::new(Block::new(View::new(1), replica_index(1), genesis, Payload::new(command_batch())));
     let whole = Message::Proposal(Proposal { block, entry: None, signature: Signature::from_bytes([0; 64]) });
-    let mut leader = Batches::new(replica_index(1), 0);
+    let mut leader = BatchTracker::new(replica_index(1), 0);
     leader.record_sent(Millis::ZERO, &Message::Commands(command_batch()));
     task::PeerPayload::Batch(
-        leader.outline(Millis::ZERO, replica_index(0), &whole).expect("the leader has the batch"),
+        leader.outline_proposal(Millis::ZERO, replica_index(0), &whole).expect("the leader has the batch"),
     )
 }
 
@@ -108,13 +109,13 @@ fn verify(message: Message, committee: &Committee) {
         Message::Proposal(proposal) => drop(proposal.verify(committee)),
         Message::Vote(vote) => drop(vote.verify(committee)),
         Message::Timeout(timeout) => drop(timeout.verify(committee)),
-        Message::Certificates(Certificates { high_qc, high_tc }) => {
+        Message::Certificates(HighestCertificates { high_qc, high_tc }) => {
             drop(high_qc.verify(committee));
             drop(high_tc.map(|tc| tc.verify(committee)));
         }
         Message::BlockResponse(BlockResponse { tip, .. }) => drop(tip.verify(committee)),
         Message::CheckpointVote(vote) => drop(vote.verify(committee)),
-        Message::Checkpoint(stable) | Message::Gone(GoneResponse { checkpoint: stable, .. }) => {
+        Message::Checkpoint(stable) | Message::Gone(PrunedResponse { checkpoint: stable, .. }) => {
             drop(stable.verify(committee));
         }
         Message::Pbft(PbftMessage::ViewChange(change)) => drop(change.verify(committee)),
@@ -132,7 +133,7 @@ fn config(me: usize) -> Config {
         committee: Arc::new(CLUSTER.committee().clone()),
         me: replica_index(me),
         key: CLUSTER.replicas[me].clone(),
-        times: ViewTimes::default(),
+        times: ViewTimeouts::default(),
         checkpoint_interval: 2,
     }
 }
@@ -209,11 +210,11 @@ pub fn fuzz_replica(bytes: &[u8]) {
         }
         match script.pick(8) {
             0 => {
-                now = now.plus(Millis::new(script.number().min(60_000)));
+                now = now.plus(Millis::new(script.read_u64().min(60_000)));
                 let _ = core.handle(now, Input::Timer);
             }
             1 => {
-                let _ = core.handle(now, Input::PeerConnected(replica_index(script.pick(REPLICAS))));
+                let _ = core.handle(now, Input::PeerConnected(replica_index(script.pick(REPLICA_COUNT))));
             }
             2 => {
                 let command = Command::new(script.take(8).to_vec(), script.take(4).to_vec());
@@ -259,15 +260,15 @@ impl ByzantinePeers {
         script: &mut FuzzScript<'_>,
         view: View,
     ) -> (ReplicaIndex, Option<Message>) {
-        let from = replica_index(1 + script.pick(REPLICAS - 1));
+        let from = replica_index(1 + script.pick(REPLICA_COUNT - 1));
         let message = match script.pick(16) {
-            0 => return (from, borsh::from_slice(script.bytes()).ok()),
+            0 => return (from, borsh::from_slice(script.read_bytes()).ok()),
             1 | 2 => self.proposal(script, view),
             3 => Message::Vote(self.vote(script, from, view)),
             4 => Message::Timeout(self.timeout(script, from, view)),
             5 => {
                 let (high_qc, high_tc) = (self.certificate(script), self.entry_certificate(script, view));
-                Message::Certificates(Certificates { high_qc, high_tc })
+                Message::Certificates(HighestCertificates { high_qc, high_tc })
             }
             6 => Message::Commands(commands(script)),
             9 => {
@@ -277,20 +278,20 @@ impl ByzantinePeers {
             }
             10 => Message::Checkpoint(self.stable_checkpoint(script)),
             11 => {
-                let asked = if script.flag() {
+                let asked = if script.read_bool() {
                     CatchUpRequest::Blocks(self.block_request(script))
                 } else {
                     CatchUpRequest::Chunks(self.chunk_request(script))
                 };
-                Message::Gone(GoneResponse { asked, checkpoint: self.stable_checkpoint(script) })
+                Message::Gone(PrunedResponse { asked, checkpoint: self.stable_checkpoint(script) })
             }
             12 => Message::ChunkRequest(self.chunk_request(script)),
             13 => {
-                let (height, which) = (self.certificate(script).height, script.byte() % 2);
-                let chunk = borsh::to_vec(&(vec![script.byte() % 2], Vec::<Digest>::new()));
+                let (height, which) = (self.certificate(script).height, script.read_u8() % 2);
+                let chunk = borsh::to_vec(&(vec![script.read_u8() % 2], Vec::<Digest>::new()));
                 let chunk = borsh::from_slice(&chunk.expect("writing to memory does not fail"));
                 let root = state_snapshot(which).id().root();
-                Message::Chunks(Chunks { height, root, first: 0, chunks: chunk.into_iter().collect() })
+                Message::Chunks(ChunkResponse { height, root, first: 0, chunks: chunk.into_iter().collect() })
             }
             7 => Message::BlockRequest(self.block_request(script)),
             8 => Message::BlockResponse(BlockResponse {
@@ -313,18 +314,18 @@ impl ByzantinePeers {
 
     fn block_request(&self, script: &mut FuzzScript<'_>) -> BlockRequest {
         let (target, target_height) = self.pick_block(script);
-        BlockRequest { target, target_height, above: Height::new(script.number()) }
+        BlockRequest { target, target_height, above: Height::new(script.read_u64()) }
     }
 
     fn chunk_request(&self, script: &mut FuzzScript<'_>) -> ChunkRequest {
-        let (height, which) = (self.certificate(script).height, script.byte() % 2);
+        let (height, which) = (self.certificate(script).height, script.read_u8() % 2);
         ChunkRequest { height, root: state_snapshot(which).id().root(), first: u32::from(which) }
     }
 
     fn proposal(&mut self, script: &mut FuzzScript<'_>, view: View) -> Message {
         let view = nearby_view(script, view);
         let leader =
-            if script.pick(4) == 0 { replica_index(script.pick(REPLICAS)) } else { self.leader(view) };
+            if script.pick(4) == 0 { replica_index(script.pick(REPLICA_COUNT)) } else { self.leader(view) };
         let justify = self.certificate(script);
         let block = Arc::new(Block::new(view, leader, justify, Payload::new(commands(script))));
         self.blocks.push(Arc::clone(&block));
@@ -354,7 +355,7 @@ impl ByzantinePeers {
 
     /// Generates a timeout certificate for the previous view, or `None`.
     fn entry_certificate(&mut self, script: &mut FuzzScript<'_>, view: View) -> Option<TimeoutCertificate> {
-        if script.flag() {
+        if script.read_bool() {
             return None;
         }
         let (view, high_qc) = (view.previous()?, self.certificate(script));
@@ -363,7 +364,7 @@ impl ByzantinePeers {
             high_qc_view: high_qc.view,
             signature: self.sign(signer, StatementKind::Timeout, &(view, high_qc.view)),
         };
-        let timeouts = (1..REPLICAS).map(|signer| part(replica_index(signer))).collect();
+        let timeouts = (1..REPLICA_COUNT).map(|signer| part(replica_index(signer))).collect();
         let certificate = TimeoutCertificate { view, timeouts, high_qc };
         self.timeouts.push(certificate.clone());
         Some(certificate)
@@ -376,7 +377,7 @@ impl ByzantinePeers {
         height: Height,
         block: BlockId,
     ) -> QuorumCertificate {
-        let signers = if script.pick(8) == 0 { 2 } else { 1 }..REPLICAS;
+        let signers = if script.pick(8) == 0 { 2 } else { 1 }..REPLICA_COUNT;
         let sign = |signer: usize| {
             let signer = replica_index(signer);
             (signer, self.sign(signer, StatementKind::Vote, &(view, height, block)))
@@ -392,18 +393,18 @@ impl ByzantinePeers {
 
     fn checkpoint(&self, script: &mut FuzzScript<'_>) -> Checkpoint {
         let of = self.certificate(script);
-        let state = state_snapshot(script.byte() % 2).id();
+        let state = state_snapshot(script.read_u8() % 2).id();
         Checkpoint { height: of.height, view: of.view, block: of.block, state }
     }
 
     fn stable_checkpoint(&self, script: &mut FuzzScript<'_>) -> StableCheckpoint {
         let qc = self.certificate(script);
-        let state = state_snapshot(script.byte() % 2).id();
+        let state = state_snapshot(script.read_u8() % 2).id();
         let checkpoint = Checkpoint { height: qc.height, view: qc.view, block: qc.block, state };
         let sign = |signer: usize| {
             (replica_index(signer), self.sign(replica_index(signer), StatementKind::Checkpoint, &checkpoint))
         };
-        let signatures = (1..REPLICAS).map(sign).collect();
+        let signatures = (1..REPLICA_COUNT).map(sign).collect();
         StableCheckpoint { certificate: CheckpointCertificate { checkpoint, signatures }, qc }
     }
 
@@ -418,7 +419,7 @@ impl ByzantinePeers {
     fn leader(&self, view: View) -> ReplicaIndex {
         self.committee
             .replicas()
-            .nth(usize::try_from(view.number() % REPLICAS as u64).unwrap_or(0))
+            .nth(usize::try_from(view.number() % REPLICA_COUNT as u64).unwrap_or(0))
             .expect("the index is below the committee size")
     }
 
@@ -431,7 +432,7 @@ impl ByzantinePeers {
 
 fn nearby_view(script: &mut FuzzScript<'_>, view: View) -> View {
     match script.pick(8) {
-        0 => View::new(script.number()),
+        0 => View::new(script.read_u64()),
         1 => view.next(),
         2 => view.previous().unwrap_or(view),
         _ => view,
@@ -458,36 +459,36 @@ pub fn fuzz_endorsements(bytes: &[u8]) {
             break;
         }
         let subject = generate_subject(&mut script);
-        let body = vec![b'0' + script.byte() % 2];
+        let body = vec![b'0' + script.read_u8() % 2];
         let signed = match script.pick(6) {
             0 => collector
                 .endorse(&subject, PLAN_TYPE, body, &CLUSTER.replicas[0])
                 .map_or_else(Vec::new, |(_, signed)| signed),
-            1 => collector.collect(&subject, PLAN_TYPE, body),
-            2 => collector.mark_plans_derived_through(script.number()),
+            1 => collector.start_collecting(&subject, PLAN_TYPE, body),
+            2 => collector.mark_plans_derived_through(script.read_u64()),
             3 => {
-                let decoded = borsh::from_slice::<Endorsement>(script.bytes());
+                let decoded = borsh::from_slice::<Endorsement>(script.read_bytes());
                 decoded
                     .ok()
                     .and_then(|endorsement| collector.receive(replica_index(1), endorsement).ok())
                     .unwrap_or_default()
             }
             _ => {
-                let from = 1 + script.pick(REPLICAS - 1);
+                let from = 1 + script.pick(REPLICA_COUNT - 1);
                 let endorsement = endorsement(subject, &body, from, &CLUSTER.replicas[from]);
                 collector.receive(replica_index(from), endorsement).unwrap_or_default()
             }
         };
         for signed in signed {
             match signed {
-                Certification::Certified { subject, envelope } => {
+                CertificationEvent::Certified { subject, envelope } => {
                     let keys = committee.iter().map(|(_, key)| key);
                     envelope
                         .verify(PLAN_TYPE, keys, committee.size().quorum())
                         .expect("a certificate verifies");
                     certified.insert(subject);
                 }
-                Certification::Proven(evidence) => {
+                CertificationEvent::Proven(evidence) => {
                     assert_ne!(
                         evidence.offender(),
                         replica_index(0),
@@ -495,7 +496,7 @@ pub fn fuzz_endorsements(bytes: &[u8]) {
                     );
                     assert_evidence_verifies(evidence);
                 }
-                Certification::Contradicted { by, .. } => {
+                CertificationEvent::Contradicted { by, .. } => {
                     assert_ne!(by, replica_index(0), "the local replica never contradicts itself");
                 }
             }
@@ -508,8 +509,8 @@ pub fn fuzz_endorsements(bytes: &[u8]) {
 }
 
 fn generate_subject(script: &mut FuzzScript<'_>) -> EndorsementSubject {
-    let kind = if script.flag() { SubjectKind::Plan } else { SubjectKind::Head };
-    EndorsementSubject { kind, number: script.number(), of: ["pool", "dag", ""][script.pick(3)].to_owned() }
+    let kind = if script.read_bool() { SubjectKind::Plan } else { SubjectKind::Head };
+    EndorsementSubject { kind, number: script.read_u64(), of: ["pool", "dag", ""][script.pick(3)].to_owned() }
 }
 
 /// Returns peer `from`'s endorsement of `body`.

@@ -24,7 +24,7 @@ impl<'a> FuzzScript<'a> {
     }
 
     /// Returns the next byte, or 0 if none is left.
-    pub fn byte(&mut self) -> u8 {
+    pub fn read_u8(&mut self) -> u8 {
         match self.rest.split_first() {
             Some((byte, rest)) => {
                 self.rest = rest;
@@ -36,31 +36,31 @@ impl<'a> FuzzScript<'a> {
 
     /// Returns an index in `0..of` that the fuzz input selects.
     pub fn pick(&mut self, of: usize) -> usize {
-        usize::from(self.byte()) % of.max(1)
+        usize::from(self.read_u8()) % of.max(1)
     }
 
     /// Returns a boolean that the fuzz input selects.
-    pub fn flag(&mut self) -> bool {
-        self.byte() & 1 == 1
+    pub fn read_bool(&mut self) -> bool {
+        self.read_u8() & 1 == 1
     }
 
     /// Returns a number: usually a small one, sometimes one near the limit of an integer type, or an
     /// arbitrary one.
-    pub fn number(&mut self) -> u64 {
-        match self.byte() {
+    pub fn read_u64(&mut self) -> u64 {
+        match self.read_u8() {
             small @ 0..=199 => u64::from(small),
             200..=207 => u64::MAX,
-            208..=215 => u64::MAX - u64::from(self.byte()),
+            208..=215 => u64::MAX - u64::from(self.read_u8()),
             216..=221 => i64::MAX.unsigned_abs(),
-            222..=227 => u64::from(u32::MAX) + u64::from(self.byte()),
-            228..=239 => u64::from(u16::from_le_bytes([self.byte(), self.byte()])),
-            240..=255 => u64::from_le_bytes(std::array::from_fn(|_| self.byte())),
+            222..=227 => u64::from(u32::MAX) + u64::from(self.read_u8()),
+            228..=239 => u64::from(u16::from_le_bytes([self.read_u8(), self.read_u8()])),
+            240..=255 => u64::from_le_bytes(std::array::from_fn(|_| self.read_u8())),
         }
     }
 
     /// Reads a two-byte length and returns that many bytes, or all remaining bytes if there are fewer.
-    pub fn bytes(&mut self) -> &'a [u8] {
-        let length = usize::from(u16::from_le_bytes([self.byte(), self.byte()]));
+    pub fn read_bytes(&mut self) -> &'a [u8] {
+        let length = usize::from(u16::from_le_bytes([self.read_u8(), self.read_u8()]));
         self.take(length)
     }
 
@@ -72,7 +72,7 @@ impl<'a> FuzzScript<'a> {
     }
 
     /// Consumes and returns all remaining bytes.
-    pub fn rest(&mut self) -> &'a [u8] {
+    pub fn take_rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.rest)
     }
 
@@ -80,14 +80,15 @@ impl<'a> FuzzScript<'a> {
     /// bytes.
     pub fn mutate(&mut self, bytes: &mut Vec<u8>) {
         for _ in 0..=self.pick(4) {
-            let index = usize::from(u16::from_le_bytes([self.byte(), self.byte()])) % bytes.len().max(1);
+            let index =
+                usize::from(u16::from_le_bytes([self.read_u8(), self.read_u8()])) % bytes.len().max(1);
             match self.pick(6) {
                 0 => bytes.truncate(index),
-                1 => bytes.extend_from_slice(self.bytes()),
-                2 => bytes.splice(index..index, std::iter::once(self.byte())).for_each(drop),
+                1 => bytes.extend_from_slice(self.read_bytes()),
+                2 => bytes.splice(index..index, std::iter::once(self.read_u8())).for_each(drop),
                 3 if !bytes.is_empty() => drop(bytes.remove(index)),
                 _ => {
-                    let byte = self.byte();
+                    let byte = self.read_u8();
                     if let Some(changed) = bytes.get_mut(index) {
                         *changed ^= byte.max(1);
                     }

@@ -10,18 +10,19 @@ use serde_json::json;
 
 use crate::{
     commands::{
-        LogGenerator, START_MS, generate_and_commit_blocks, head, new_cycle, plan, receipt, report,
+        LogGenerator, START_MS, generate_and_commit_blocks, head, new_cycle, plan, receipt, signed_report,
         signed_stop_request,
     },
     evidence::{double_vote, invalid_certificate},
     messages::{endorsement, proposal_outline},
     script::FuzzScript,
     telemetry::NOW,
-    world::{CLUSTER, POLICIES, REPLICAS, replica_index, signed_envelope},
+    world::{CLUSTER, POLICIES_TOML, REPLICA_COUNT, replica_index, signed_envelope},
 };
 use quorate_config::{POLICY_EXAMPLE, REPLICA_EXAMPLE};
 use quorate_consensus::{
-    Command, Config, ConsensusRecord, Core, CoreRecovery, Input, Message, Output, StateSnapshot, ViewTimes,
+    Command, Config, ConsensusRecord, Core, CoreRecovery, Input, Message, Output, StateSnapshot,
+    ViewTimeouts,
     certify::{EndorsementSubject, SubjectKind},
 };
 use quorate_consensus_io::{
@@ -29,7 +30,7 @@ use quorate_consensus_io::{
     transport::{Greeting, Hello, LinkFrame, ProcessId},
 };
 use quorate_cycle::SigningRecord;
-use quorate_documents::{head::HEAD_TYPE, observation::Tick, plan::PLAN_TYPE, root::ROOT_TYPE};
+use quorate_documents::{head::HEAD_TYPE, observation::ClockReading, plan::PLAN_TYPE, root::ROOT_TYPE};
 use quorate_execute::agent::AgentState;
 use quorate_ingest::recording::{self, RecordedRequest};
 use quorate_knowledge::{
@@ -50,7 +51,7 @@ const MAX_BODY_BYTES: usize = 5_000;
 
 /// Returns the seeds of all fuzz targets.
 #[must_use]
-pub fn all() -> Vec<Seed> {
+pub fn all_seeds() -> Vec<Seed> {
     let parts = [
         link_seeds(),
         journal_seeds(),
@@ -153,17 +154,18 @@ impl ConsensusTrace {
             committee: std::sync::Arc::new(CLUSTER.committee().clone()),
             me: replica_index(me),
             key: CLUSTER.replicas[me].clone(),
-            times: ViewTimes::default(),
+            times: ViewTimeouts::default(),
             checkpoint_interval: 2,
         };
-        let mut cores: Vec<Core> = (0..REPLICAS).map(|me| CoreRecovery::new(config(me)).finish()).collect();
+        let mut cores: Vec<Core> =
+            (0..REPLICA_COUNT).map(|me| CoreRecovery::new(config(me)).finish()).collect();
         let mut run = Self { messages: Vec::new(), records: Vec::new() };
         let mut underway: VecDeque<(usize, usize, Message)> = VecDeque::new();
         for round in 0..6_u8 {
             let now = Millis::from_secs(u64::from(round) * 20);
             let command =
                 Command::new(vec![round], vec![b'x'; 8]).expect("the command is within the size limit");
-            let _ = cores[usize::from(round) % REPLICAS].handle(now, Input::Submit(command));
+            let _ = cores[usize::from(round) % REPLICA_COUNT].handle(now, Input::Submit(command));
             for (me, core) in cores.iter_mut().enumerate() {
                 run.process_outputs(me, core, &mut underway);
             }
@@ -182,7 +184,7 @@ impl ConsensusTrace {
             }
             underway.clear();
             for (me, core) in cores.iter_mut().enumerate() {
-                let _ = core.handle(now, Input::PeerConnected(replica_index((me + 1) % REPLICAS)));
+                let _ = core.handle(now, Input::PeerConnected(replica_index((me + 1) % REPLICA_COUNT)));
                 run.process_outputs(me, core, &mut underway);
             }
         }
@@ -204,7 +206,7 @@ impl ConsensusTrace {
                 }
                 Output::Broadcast(message) => {
                     self.record_message(&message);
-                    let others = (0..REPLICAS).filter(|other| *other != me);
+                    let others = (0..REPLICA_COUNT).filter(|other| *other != me);
                     underway.extend(others.map(|to| (me, to, message.clone())));
                 }
                 Output::Commit(committed) => {
@@ -313,7 +315,7 @@ fn document_seeds() -> Vec<Seed> {
 }
 
 fn clock_reading_command() -> EncodedCommand {
-    let tick = Tick { replica: replica_index(0), signed_at: UnixMillis::new(START_MS) };
+    let tick = ClockReading { replica: replica_index(0), signed_at: UnixMillis::new(START_MS) };
     ControlCommand::Tick(tick.sign(&CLUSTER.committee().domain(0), &CLUSTER.replicas[0])).encode()
 }
 
@@ -323,7 +325,7 @@ fn command_seeds() -> Vec<Seed> {
         seed("commands", name, [length_prefixed(&command.head), command.body].concat())
     };
     let report =
-        report(0, WindowIndex::new(100), START_MS + 12_000, false, crate::commands::example_summary());
+        signed_report(0, WindowIndex::new(100), START_MS + 12_000, false, crate::commands::example_summary());
     let envelope = signed_envelope(PLAN_TYPE, plan.to_bytes(), &CLUSTER.replicas[..3]);
     vec![
         one("tick", clock_reading_command()),
@@ -379,7 +381,7 @@ fn telemetry_seeds() -> Vec<Seed> {
         seed("remote_write", format!("prometheus{}", request.n), [&[0], request.body.as_slice()].concat())
     }));
     seeds.push(seed("remote_write", "plain", [&[1], remote_write_request().as_slice()].concat()));
-    seeds.push(seed("samples", "each-kind", plain_samples()));
+    seeds.push(seed("samples", "each-kind", json_samples_body()));
     seeds.push(seed("samples", "none", r#"{"source":"engine","samples":[]}"#));
     seeds
 }
@@ -407,7 +409,7 @@ fn remote_write_request() -> Vec<u8> {
     field(0x0a, &[labels.concat(), samples.concat()].concat())
 }
 
-fn plain_samples() -> Vec<u8> {
+fn json_samples_body() -> Vec<u8> {
     let sample = |kind: &str, value: serde_json::Value| {
         json!({"name": "queue", "at_ms": NOW.as_millis(), "value": value, "kind": kind,
             "attributes": {"pool": "extract", "shard": 3, "eager": true}})
@@ -456,7 +458,7 @@ const SAMPLE_CSV: &str =
 fn file_seeds() -> Vec<Seed> {
     vec![
         seed("policies", "example", POLICY_EXAMPLE),
-        seed("policies", "world", POLICIES),
+        seed("policies", "world", POLICIES_TOML),
         seed("policies", "airflow", include_str!("../../../examples/policies/airflow.toml")),
         seed("policies", "actions", include_str!("../../../examples/policies/actions.toml")),
         seed("tables", "plain", SAMPLE_CSV),

@@ -22,7 +22,7 @@ pub fn fuzz_snapshots(bytes: &[u8]) {
     drop(generate_and_commit_blocks(&mut log, &mut script, &mut cycle, commands));
     let snapshot = cycle.snapshot();
     let mut restored = new_cycle(1);
-    if script.flag() {
+    if script.read_bool() {
         let mut changed = snapshot.clone();
         script.mutate(&mut changed);
         if restored.install(&changed).is_ok() {
@@ -40,7 +40,7 @@ pub fn fuzz_snapshots(bytes: &[u8]) {
     );
     for block in generate_and_commit_blocks(&mut log, &mut script, &mut cycle, MAX_COMMANDS) {
         restored.commit(&block);
-        restored.tick(UnixMillis::new(log.now));
+        restored.run_periodic_work(UnixMillis::new(log.now));
     }
     drop(drain_outputs(&mut restored, &mut other));
     assert_eq!(

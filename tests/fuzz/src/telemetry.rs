@@ -15,7 +15,7 @@ use quorate_documents::rules::Rules;
 use quorate_ingest::{
     body::DecodeError,
     form::BodyFormat,
-    otlp::{OtlpFormat, decode_within, map_times},
+    otlp::{OtlpFormat, decode_with_limit, map_times},
     recording,
 };
 use quorate_monitor::{Batch, Monitor, MonitorParameters};
@@ -34,7 +34,7 @@ pub fn fuzz_otlp(bytes: &[u8]) {
     let format = select_otlp_format(*form);
     // Replay uses a separate parser for the same bytes, so fuzz that too.
     drop(map_times(body, Some(format.content_type()), None, &|time| time.wrapping_add(1)));
-    let Ok(batch) = decode_within(body, format, None, MAX_BODY_BYTES) else { return };
+    let Ok(batch) = decode_with_limit(body, format, None, MAX_BODY_BYTES) else { return };
     ingest_and_check(&batch);
 }
 
@@ -42,12 +42,13 @@ pub fn fuzz_otlp(bytes: &[u8]) {
 /// the format and the compression.
 pub fn fuzz_otlp_compressed(bytes: &[u8]) {
     let mut script = FuzzScript::new(bytes);
-    let (format, is_gzip, is_compressed) = (select_otlp_format(script.byte()), script.flag(), script.flag());
+    let (format, is_gzip, is_compressed) =
+        (select_otlp_format(script.read_u8()), script.read_bool(), script.read_bool());
     let encoding = if is_gzip { "gzip" } else { "deflate" };
     let decode = |body: &[u8], encoding: Option<&str>| -> Result<Batch, DecodeError> {
-        decode_within(body, format, encoding, MAX_BODY_BYTES)
+        decode_with_limit(body, format, encoding, MAX_BODY_BYTES)
     };
-    let body = script.rest();
+    let body = script.take_rest();
     if is_compressed {
         if let Ok(batch) = decode(body, Some(encoding)) {
             ingest_and_check(&batch);
@@ -97,7 +98,11 @@ fn select_otlp_format(form: u8) -> OtlpFormat {
 fn comparable_summary(batch: &Batch) -> (usize, String) {
     (
         batch.len(),
-        format!("{:?}{:?}", batch.refused(), batch.points().map(|point| point.identity).collect::<Vec<_>>()),
+        format!(
+            "{:?}{:?}",
+            batch.refusal_counts(),
+            batch.points().map(|point| point.identity).collect::<Vec<_>>()
+        ),
     )
 }
 
@@ -109,7 +114,7 @@ fn ingest_and_check(batch: &Batch) {
     let refused: u64 = ingested.rejected.values().sum();
     assert!(ingested.accepted + refused >= batch.len() as u64, "every point is either accepted or rejected");
     drop(monitor.ingest(batch, NOW));
-    let window = WindowIndex::containing(NOW, parameters.window);
+    let window = WindowIndex::from_time(NOW, parameters.window);
     let closed = monitor.close(window).expect("the window is open");
     assert_eq!(closed.window, window);
     let body = borsh::to_vec(&closed.summary).expect("writing to memory does not fail");

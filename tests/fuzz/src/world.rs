@@ -14,14 +14,14 @@ use quorate_documents::{
 };
 use quorate_knowledge::fold::ReplicatedState;
 use quorate_types::{
-    Committee, Digest, Envelope, Epoch, Protocol, ReplicaIndex, SecretKey, TargetId, UnixMillis, pae,
+    Committee, Digest, Envelope, Epoch, Protocol, ReplicaIndex, SecretKey, TargetId, UnixMillis, encode_pae,
 };
 
 /// The number of replicas in the committee.
-pub const REPLICAS: usize = 4;
+pub const REPLICA_COUNT: usize = 4;
 
 /// The policy file, which has targets of every kind and policies with every condition.
-pub const POLICIES: &str = include_str!("world.toml");
+pub const POLICIES_TOML: &str = include_str!("world.toml");
 
 /// The keys, genesis and root of the test cluster.
 #[derive(Debug)]
@@ -71,7 +71,7 @@ impl FuzzCluster {
 
     /// Returns the initial replicated state, before any command is applied.
     #[must_use]
-    pub fn state(&self) -> ReplicatedState {
+    pub fn initial_state(&self) -> ReplicatedState {
         let operators = self.root.operators().clone();
         ReplicatedState::new(self.genesis.clone(), self.committee().clone(), operators)
             .expect("the genesis is valid")
@@ -89,7 +89,7 @@ impl FuzzCluster {
 /// Converts a number to a replica index, modulo the committee size.
 #[must_use]
 pub fn replica_index(replica: usize) -> ReplicaIndex {
-    ReplicaIndex::new(u16::try_from(replica % REPLICAS).expect("committees are small"))
+    ReplicaIndex::new(u16::try_from(replica % REPLICA_COUNT).expect("committees are small"))
 }
 
 /// Returns the JSON of an envelope that holds `body` and is signed by `signers`.
@@ -99,13 +99,13 @@ pub fn signed_envelope<'a>(
     body: Vec<u8>,
     signers: impl IntoIterator<Item = &'a SecretKey>,
 ) -> Vec<u8> {
-    let bytes = pae(document_type, &body);
+    let bytes = encode_pae(document_type, &body);
     let signatures = signers.into_iter().map(|key| (key.public().id(), key.sign(&bytes))).collect();
     Envelope::new(document_type, body, signatures).to_json()
 }
 
 fn genesis(agents: &[SecretKey]) -> Genesis {
-    let file = PolicyFile::parse("world.toml", POLICIES).expect("the test cluster's policies are valid");
+    let file = PolicyFile::parse("world.toml", POLICIES_TOML).expect("the test cluster's policies are valid");
     let agent = agents.first().expect("there are agents").public();
     let agents: BTreeMap<TargetId, _> = file.targets().map(|target| (target.clone(), agent)).collect();
     let completion = GenesisDefaults { rules: Rules::NEWEST, agents, owner: Some("owner-0".to_owned()) };

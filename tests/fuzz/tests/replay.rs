@@ -32,7 +32,7 @@ fn corpus_directory() -> PathBuf {
 
 /// Returns the committed inputs and freshly generated seeds, because an encoding may have changed since the
 /// corpus was written.
-fn inputs(target: &FuzzTarget, seeds: &[Seed]) -> Vec<(String, Vec<u8>)> {
+fn load_corpus_and_seeds(target: &FuzzTarget, seeds: &[Seed]) -> Vec<(String, Vec<u8>)> {
     let entries = fs::read_dir(corpus_directory().join(target.name)).expect("each target has a corpus");
     let mut paths: Vec<PathBuf> =
         entries.map(|entry| entry.expect("the corpus directory is readable").path()).collect();
@@ -57,10 +57,10 @@ fn no_input_panics_or_takes_more_memory_than_its_bound() {
         .ok()
         .and_then(|rounds| rounds.parse().ok())
         .unwrap_or(MUTATIONS_PER_INPUT);
-    let (mut bytes, seeds) = (0, seeds::all());
+    let (mut bytes, seeds) = (0, seeds::all_seeds());
     for target in TARGETS {
         target.warm_up();
-        let inputs = inputs(target, &seeds);
+        let inputs = load_corpus_and_seeds(target, &seeds);
         assert!(inputs.len() >= 2, "{} needs at least two inputs", target.name);
         for (name, input) in inputs {
             bytes += input.len();

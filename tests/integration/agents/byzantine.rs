@@ -17,7 +17,7 @@ use tokio::{
 };
 
 use super::replica::{MockQuorum, MockReplica, MockReplicaBehaviour, recent_plan};
-use crate::harness::fixture::{agent_key, cluster_id, root, slots, target, verified_root};
+use crate::harness::fixture::{agent_key, cluster_id, root, slots_state, target, verified_root};
 use quorate_agent::{
     Agent, AgentEvent, AgentReplicaClient, AgentSettings, ResponseFaultKind,
     actuator::{Actuator, ActuatorError},
@@ -44,7 +44,7 @@ struct InMemoryTarget {
 
 impl InMemoryTarget {
     fn new() -> Self {
-        Self { state: Arc::new(Mutex::new(slots(3))), sets: Arc::default() }
+        Self { state: Arc::new(Mutex::new(slots_state(3))), sets: Arc::default() }
     }
 
     fn state_and_set_count(&self) -> (DesiredState, u64) {
@@ -153,7 +153,7 @@ async fn a_slow_or_endless_response_counts_as_a_fault_even_if_the_other_replicas
         tokio::time::timeout(TIMEOUT, reported.wait_for(counted)).await.expect("the fault is counted twice");
         assert_eq!(
             target.state_and_set_count(),
-            (slots(6), 1),
+            (slots_state(6), 1),
             "{behaviour:?}: the agent acted on the other replicas' responses"
         );
         // The agent sends one request at a time, but the Byzantine replica sees a request finish slightly
@@ -180,7 +180,7 @@ async fn assert_agent_tolerates(
         },
         &quorum,
     );
-    quorum.serve_plan(missing == WithheldData::Answers);
+    quorum.set_serves_plan(missing == WithheldData::Answers);
     quorum.publish(&recent_plan());
 
     let (target, (sender, events)) = (InMemoryTarget::new(), mpsc::channel(100));
@@ -194,14 +194,14 @@ async fn assert_agent_tolerates(
         matches!(event, AgentEvent::ReplicaFault { replica, kind: of, count: 1, .. } if *replica == url && *of == kind)
     })
     .await;
-    assert_eq!(target.state_and_set_count(), (slots(3), 0), "{behaviour:?}: the target is unchanged");
+    assert_eq!(target.state_and_set_count(), (slots_state(3), 0), "{behaviour:?}: the target is unchanged");
 
     late.bring_up();
-    quorum.serve_plan(true);
+    quorum.set_serves_plan(true);
     reported.wait_for(|event| matches!(event, AgentEvent::ReceiptSent { .. })).await;
     assert_eq!(
         target.state_and_set_count(),
-        (slots(6), 1),
+        (slots_state(6), 1),
         "{behaviour:?}: the certified plan is applied exactly once"
     );
     let verify = |receipt: &Vec<u8>| {

@@ -13,10 +13,10 @@ use super::{
     replica::{read_request, write_json_response},
 };
 use crate::harness::{
-    cluster::{DevTestCluster, Options, REPLICAS, TARGET},
+    cluster::{ClusterOptions, DevTestCluster, EXAMPLE_TARGET_ID, REPLICAS},
     http,
 };
-use quorate_config::{bootstrap::Layout, key_file::read_secret_key};
+use quorate_config::{bootstrap::ClusterLayout, key_file::read_secret_key};
 use quorate_documents::receipt::ReceiptOutcome;
 use quorate_types::TargetId;
 
@@ -45,42 +45,42 @@ fn start_replay_server(heads: String) -> String {
 
 #[test]
 fn two_agents_apply_a_change_once_although_one_address_replays_an_old_head() {
-    let cluster = DevTestCluster::start(&Options::default());
+    let cluster = DevTestCluster::start(&ClusterOptions::default());
     let engine = cluster.start_engine();
     cluster.wait_for_event("r0", "window_final", |reported| {
         reported["series"] != 0 && reported["reports"] == REPLICAS
     });
-    let first = cluster.eventually("a first head", || {
+    let first = cluster.wait_for("a first head", || {
         let answer = http::get(cluster.http_address(0), "/v1/heads?shard=0&after=0&wait=1")?;
         let text = String::from_utf8(answer).ok()?;
         let heads: Value = serde_json::from_str(&text).ok()?;
         heads["heads"].as_array().filter(|heads| !heads.is_empty()).map(|_| text)
     });
-    let layout = Layout::new(cluster.directory().to_owned());
-    let target = TargetId::new(TARGET).expect("a valid name");
-    let root = fs::read(layout.root()).expect("the cluster was created");
-    let key = read_secret_key(&layout.agent_key(&target)).expect("the cluster was created");
-    let site = AgentSandbox::for_cluster(TARGET, &root, &key);
+    let layout = ClusterLayout::new(cluster.directory().to_owned());
+    let target = TargetId::new(EXAMPLE_TARGET_ID).expect("a valid name");
+    let root = fs::read(layout.root_path()).expect("the cluster was created");
+    let key = read_secret_key(&layout.agent_key_path(&target)).expect("the cluster was created");
+    let site = AgentSandbox::for_cluster(EXAMPLE_TARGET_ID, &root, &key);
     let mut addresses = vec![start_replay_server(first)];
     addresses.extend((0..3).map(|index| format!("http://{}", cluster.http_address(index))));
     let agents = ["one", "two"].map(|name| site.start_agent(name, &addresses));
     engine.set_backlog(30);
 
     for agent in &agents {
-        let receipt = site.eventually("a receipt", || site.receipt(agent));
+        let receipt = site.poll_until("a receipt", || site.newest_receipt(agent));
         assert!(
             matches!(receipt.outcome, ReceiptOutcome::Applied {} | ReceiptOutcome::Noop {}),
             "{receipt:?}"
         );
-        site.eventually("the replay to be counted", || {
+        site.poll_until("the replay to be counted", || {
             site.find_event(agent, "replica_fault", |reported| {
                 reported["replica"] == addresses[0].as_str() && reported["kind"] == "old_head"
             })
         });
     }
-    let mut once = site.changes();
+    let mut once = site.applied_changes();
     once.dedup();
-    assert_eq!(once, site.changes(), "no change was made twice");
+    assert_eq!(once, site.applied_changes(), "no change was made twice");
     assert!(!once.is_empty());
     for agent in agents {
         agent.stop(&site);

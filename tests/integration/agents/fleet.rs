@@ -8,10 +8,10 @@ use std::{
 
 use serde_json::Value;
 
-use crate::harness::cluster::{DevTestCluster, Options, TARGET, quorate};
-use quorate_runtime::lifecycle::END_WITH_PARENT;
+use crate::harness::cluster::{ClusterOptions, DevTestCluster, EXAMPLE_TARGET_ID, quorate_command};
+use quorate_runtime::lifecycle::EXIT_WITH_PARENT_ENV;
 
-const AGENT_FILE: &str = r#"
+const AGENT_CONFIG_TOML: &str = r#"
 key_file = "second.key"
 state_dir = "second"
 stale_after = "5m"
@@ -34,32 +34,32 @@ fn one_agent_process_with_one_key_serves_more_targets_than_fit_in_a_shard() {
     };
     let targets = (0..256).map(filler).collect::<String>() + "[[target]]";
     let policy = vec![("[[target]]", &*targets.leak())];
-    let cluster = DevTestCluster::start(&Options {
+    let cluster = DevTestCluster::start(&ClusterOptions {
         replicas: Some(1),
         speed: Some("10"),
         policy,
-        ..Options::default()
+        ..ClusterOptions::default()
     });
     let engine = cluster.start_engine();
     engine.set_backlog(30);
     cluster.wait_for_event("agent", "serving", |reported| reported["targets"] == 257);
     cluster.wait_for_event("agent", "applied", |reported| {
-        reported["target"] == TARGET && reported["state"]["slots"] == 6
+        reported["target"] == EXAMPLE_TARGET_ID && reported["state"]["slots"] == 6
     });
     engine.set_backlog(0);
-    cluster.eventually("the replica to be polled by the agent of each target", || {
+    cluster.wait_for("the replica to be polled by the agent of each target", || {
         cluster.status(0).filter(|status| status.targets.iter().all(|target| target.agent_asked_ms.is_some()))
     });
 
     let command = |line: &str| -> Command {
-        let mut command = quorate();
+        let mut command = quorate_command();
         command.current_dir(cluster.directory()).args(line.split(' '));
         command
             .env("QUORATE_ROOT", "root.json")
             .env("QUORATE_REPLICAS", format!("http://{}", cluster.http_address(0)));
         command
     };
-    fs::write(cluster.directory().join("second.toml"), AGENT_FILE).expect("the test has write access");
+    fs::write(cluster.directory().join("second.toml"), AGENT_CONFIG_TOML).expect("the test has write access");
     let enroll =
         "agent enroll --target a* --agent-key second.key.pub --operator-key operators/operator-0.key";
     for (line, code, words) in [
@@ -82,12 +82,12 @@ fn one_agent_process_with_one_key_serves_more_targets_than_fit_in_a_shard() {
     let output = File::create(cluster.directory().join("second.jsonl")).expect("the test has write access");
     let mut second = command("-o jsonl agent run --config second.toml");
     let mut second = second
-        .env(END_WITH_PARENT, "1")
+        .env(EXIT_WITH_PARENT_ENV, "1")
         .stdin(Stdio::piped())
         .stdout(output)
         .spawn()
         .expect("the binary starts");
-    cluster.eventually("both receipts", || (cluster.events("r0", "receipt_logged").len() >= 2).then_some(()));
+    cluster.wait_for("both receipts", || (cluster.events("r0", "receipt_logged").len() >= 2).then_some(()));
     // `wait` closes the agent's standard input, which makes it exit.
     assert!(second.wait().expect("it was started").success());
     let text = cluster.read_text("second.jsonl");

@@ -15,13 +15,13 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::replica::{MockQuorum, MockReplica, MockReplicaBehaviour, recent_plan};
-use crate::harness::fixture::{TARGET, agent_key, root, signed_root, slots};
+use crate::harness::fixture::{TARGET_NAME, agent_key, root, signed_root, slots_state};
 use quorate_documents::{
     plan::{Plan, Preconditions},
     receipt::{Receipt, ReceiptOutcome, Refusal, VerifiedReceipt},
     root::VerifiedRoot,
 };
-use quorate_runtime::{clock::Stopwatch, lifecycle::END_WITH_PARENT};
+use quorate_runtime::{clock::Stopwatch, lifecycle::EXIT_WITH_PARENT_ENV};
 use quorate_types::{CycleNumber, Digest, Millis, PublicKey, SecretKey};
 
 /// The test timeout. It is generous so that a loaded machine does not cause failures.
@@ -32,7 +32,7 @@ const TIMEOUT: Millis = Millis::from_secs(300);
 ///
 /// If a file named `kill-before` or `kill-after` exists, the script kills the calling agent once, before or
 /// after the change.
-const ACTUATOR: &str = r#"
+const ACTUATOR_SCRIPT: &str = r#"
 dir=$1 verb=$2
 kill_agent() { if rm "$dir/$1" 2>/dev/null; then kill -KILL $PPID; exit 1; fi; }
 case $verb in
@@ -66,7 +66,7 @@ pub(crate) struct AgentSandbox {
 impl AgentSandbox {
     /// Creates a sandbox for the fixture's cluster.
     fn new() -> Self {
-        Self::for_cluster(TARGET, &signed_root(&root()), &agent_key())
+        Self::for_cluster(TARGET_NAME, &signed_root(&root()), &agent_key())
     }
 
     /// Creates a sandbox for the cluster with the given root.
@@ -79,7 +79,7 @@ impl AgentSandbox {
         };
         site.write("root.json", root);
         site.write("agent.key", format!("{}\n", Digest::from_bytes(agent.to_seed())).as_bytes());
-        site.write("actuator.sh", ACTUATOR.as_bytes());
+        site.write("actuator.sh", ACTUATOR_SCRIPT.as_bytes());
         site.write("state", br#"{"kind":"slots","slots":3}"#);
         fs::set_permissions(site.path("agent.key"), Permissions::from_mode(0o600))
             .expect("the test has write access");
@@ -99,11 +99,11 @@ impl AgentSandbox {
     }
 
     /// Returns every change made to the target, oldest first.
-    pub(crate) fn changes(&self) -> Vec<String> {
+    pub(crate) fn applied_changes(&self) -> Vec<String> {
         self.read("changes").lines().map(str::to_owned).collect()
     }
 
-    fn quorate(&self) -> Command {
+    fn agent_command(&self) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
         command.args(["-o", "jsonl", "agent"]).current_dir(self.directory.path());
         command
@@ -115,7 +115,7 @@ impl AgentSandbox {
             let path = self.path(&format!("{name}.{kind}"));
             File::options().create(true).append(true).open(path).expect("the directory is writable")
         };
-        let mut command = self.quorate();
+        let mut command = self.agent_command();
         command.args(["run", "--root", "root.json", "--key", "agent.key", "--target", &self.target]);
         command.args(["--state-dir", &format!("{name}.state"), "--envelopes", &format!("{name}.envelopes")]);
         command.args(["--stale-after", "9", "--clock-tolerance", "300"]);
@@ -124,7 +124,7 @@ impl AgentSandbox {
         }
         command.args(["--actuator", "exec", "--command", "/bin/sh", "--command-arg", "actuator.sh"]);
         command.arg("--command-arg").arg(self.directory.path());
-        command.env(END_WITH_PARENT, "1").stdin(Stdio::piped()).stdout(log("jsonl")).stderr(log("log"));
+        command.env(EXIT_WITH_PARENT_ENV, "1").stdin(Stdio::piped()).stdout(log("jsonl")).stderr(log("log"));
         ExecAgentProcess { child: command.spawn().expect("the binary starts"), name: name.to_owned() }
     }
 
@@ -142,13 +142,13 @@ impl AgentSandbox {
     }
 
     /// Returns the newest receipt that the agent has written to disk.
-    pub(crate) fn receipt(&self, agent: &ExecAgentProcess) -> Option<Receipt> {
+    pub(crate) fn newest_receipt(&self, agent: &ExecAgentProcess) -> Option<Receipt> {
         let envelope = fs::read(self.path(&format!("{}.envelopes/receipt.json", agent.name))).ok()?;
         let verified = VerifiedReceipt::verify(&envelope, &self.agent, self.cluster);
         Some(verified.expect("the agent signed the receipt").receipt().clone())
     }
 
-    pub(crate) fn eventually<T>(&self, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+    pub(crate) fn poll_until<T>(&self, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
         let watch = Stopwatch::start();
         while watch.elapsed() < TIMEOUT {
             if let Some(found) = look() {
@@ -175,7 +175,7 @@ pub(crate) struct ExecAgentProcess {
 
 impl ExecAgentProcess {
     fn wait_for_exit(&mut self, site: &AgentSandbox) -> ExitStatus {
-        site.eventually("the agent to end", || {
+        site.poll_until("the agent to end", || {
             self.child.try_wait().expect("the child process can be awaited")
         })
     }
@@ -207,9 +207,9 @@ fn start_honest_replicas(quorum: &MockQuorum) -> [MockReplica; 3] {
 fn resize_plan(seq: u64, from: u32, to: u32) -> Plan {
     Plan {
         seq: CycleNumber::new(seq),
-        preconditions: Preconditions { state: slots(from) },
-        desired: slots(to),
-        rollback: slots(from),
+        preconditions: Preconditions { state: slots_state(from) },
+        desired: slots_state(to),
+        rollback: slots_state(from),
         ..recent_plan()
     }
 }
@@ -222,13 +222,14 @@ fn two_agents_on_one_target_change_it_once_despite_a_byzantine_replica() {
         [(MockReplicaBehaviour::EndlessBody, 37, 3, 6), (MockReplicaBehaviour::Redirect, 38, 6, 4)]
     {
         let liar = MockReplica::start(behaviour, &quorum);
-        let before = site.changes().len();
+        let before = site.applied_changes().len();
         let agents = ["one", "two"].map(|name| site.start_agent(name, &urls([&liar, &a, &b, &c])));
         quorum.publish(&resize_plan(seq, from, to));
         let outcomes = agents.each_ref().map(|agent| {
-            let receipt = || site.receipt(agent).filter(|receipt| receipt.seq == CycleNumber::new(seq));
-            let receipt = site.eventually("a receipt", receipt);
-            assert_eq!(receipt.after, slots(to), "both agents report the same final state");
+            let receipt =
+                || site.newest_receipt(agent).filter(|receipt| receipt.seq == CycleNumber::new(seq));
+            let receipt = site.poll_until("a receipt", receipt);
+            assert_eq!(receipt.after, slots_state(to), "both agents report the same final state");
             receipt.outcome
         });
         assert!(outcomes.contains(&ReceiptOutcome::Applied {}), "{outcomes:?}");
@@ -237,7 +238,7 @@ fn two_agents_on_one_target_change_it_once_despite_a_byzantine_replica() {
         };
         assert!(outcomes.iter().all(agree), "{outcomes:?}");
         let change = format!("apply {{\"kind\":\"slots\",\"slots\":{to}}}");
-        assert_eq!(site.changes()[before..], [change], "the change is applied exactly once");
+        assert_eq!(site.applied_changes()[before..], [change], "the change is applied exactly once");
         for agent in agents {
             agent.stop(&site);
         }
@@ -254,15 +255,19 @@ fn an_agent_killed_before_or_after_a_change_recovers_and_applies_it_once() {
         let mut agent = site.start_agent("agent", &urls([&a, &b, &c]));
         let ended = agent.wait_for_exit(&site);
         assert_eq!(ended.signal(), Some(9), "{marker}: {ended}");
-        assert_eq!(site.changes().len(), changes, "{marker}: at the moment of the kill");
-        assert!(site.receipt(&agent).is_none(), "{marker}: there is no receipt yet");
+        assert_eq!(site.applied_changes().len(), changes, "{marker}: at the moment of the kill");
+        assert!(site.newest_receipt(&agent).is_none(), "{marker}: there is no receipt yet");
 
         let agent = site.start_agent("agent", &urls([&a, &b, &c]));
-        let receipt = site.eventually("a receipt", || site.receipt(&agent));
+        let receipt = site.poll_until("a receipt", || site.newest_receipt(&agent));
         assert_eq!(receipt.outcome, ReceiptOutcome::Applied {}, "{marker}");
-        assert_eq!((receipt.before, receipt.after, receipt.counter), (slots(3), slots(6), 1), "{marker}");
         assert_eq!(
-            site.changes(),
+            (receipt.before, receipt.after, receipt.counter),
+            (slots_state(3), slots_state(6), 1),
+            "{marker}"
+        );
+        assert_eq!(
+            site.applied_changes(),
             [r#"apply {"kind":"slots","slots":6}"#],
             "{marker}: the change is applied exactly once"
         );
@@ -276,14 +281,14 @@ fn a_contradiction_makes_the_agent_exit_on_every_start_until_it_is_cleared() {
     let [a, b, c] = start_honest_replicas(&quorum);
     quorum.publish(&resize_plan(37, 3, 6));
     let mut agent = site.start_agent("agent", &urls([&a, &b, &c]));
-    site.eventually("a receipt", || site.receipt(&agent));
+    site.poll_until("a receipt", || site.newest_receipt(&agent));
     quorum.publish(&resize_plan(37, 3, 7));
     assert_eq!(agent.wait_for_exit(&site).code(), Some(4));
     let reported =
         site.find_event(&agent, "equivocation", |_| true).expect("the agent reports the equivocation");
     let contradiction =
         reported["contradiction"].as_str().expect("the event identifies the contradiction").to_owned();
-    let receipt = site.receipt(&agent).expect("the agent wrote a receipt");
+    let receipt = site.newest_receipt(&agent).expect("the agent wrote a receipt");
     assert_eq!(receipt.outcome, ReceiptOutcome::Refused { why: Refusal::Contradiction });
 
     quorum.publish(&resize_plan(38, 6, 8));
@@ -293,11 +298,11 @@ fn a_contradiction_makes_the_agent_exit_on_every_start_until_it_is_cleared() {
         "a restart changes nothing"
     );
     assert!(site.read("agent.log").contains("quorate agent clear"), "{}", site.read("agent.log"));
-    assert_eq!(site.changes().len(), 1);
+    assert_eq!(site.applied_changes().len(), 1);
 
     let clear = |contradiction: &str| {
-        let mut command = site.quorate();
-        command.args(["clear", "--root", "root.json", "--target", TARGET, "--state-dir", "agent.state"]);
+        let mut command = site.agent_command();
+        command.args(["clear", "--root", "root.json", "--target", TARGET_NAME, "--state-dir", "agent.state"]);
         command.args(["--contradiction", contradiction]).output().expect("the binary starts").status.code()
     };
     assert_eq!(clear(&"0".repeat(64)), Some(4));
@@ -307,8 +312,8 @@ fn a_contradiction_makes_the_agent_exit_on_every_start_until_it_is_cleared() {
         assert!(site.path(&name).exists(), "the contradictory documents are kept");
     }
     let agent = site.start_agent("agent", &urls([&a, &b, &c]));
-    let receipt = || site.receipt(&agent).filter(|receipt| receipt.seq == CycleNumber::new(38));
-    assert_eq!(site.eventually("the next plan's receipt", receipt).outcome, ReceiptOutcome::Applied {});
-    assert_eq!(site.changes().len(), 2);
+    let receipt = || site.newest_receipt(&agent).filter(|receipt| receipt.seq == CycleNumber::new(38));
+    assert_eq!(site.poll_until("the next plan's receipt", receipt).outcome, ReceiptOutcome::Applied {});
+    assert_eq!(site.applied_changes().len(), 2);
     agent.stop(&site);
 }

@@ -15,7 +15,7 @@ use std::{
 };
 
 use crate::harness::fixture::{
-    head_with_plan, plan, replica_keys, sign_envelope, signed_head, signed_plan, slots, target,
+    head_with_plan, plan, replica_keys, sign_envelope, signed_head, signed_plan, slots_state, target,
 };
 use quorate_documents::{
     head::{HEAD_TYPE, Head, HeadEntry, Mode},
@@ -71,7 +71,7 @@ impl MockQuorum {
         let weak = Arc::downgrade(&shared);
         thread::spawn(move || {
             while let Some(shared) = weak.upgrade() {
-                Self(shared).change(|_| {});
+                Self(shared).update_and_certify(|_| {});
                 thread::sleep(HEAD_INTERVAL);
             }
         });
@@ -83,7 +83,7 @@ impl MockQuorum {
     }
 
     /// Applies `change` to the mock quorum's state, and certifies a new head.
-    fn change(&self, change: impl FnOnce(&mut MockQuorumState)) {
+    fn update_and_certify(&self, change: impl FnOnce(&mut MockQuorumState)) {
         let mut agreed = self.lock_state();
         change(&mut agreed);
         agreed.head.number = HeadNumber::new(agreed.head.number.number() + 1);
@@ -94,15 +94,15 @@ impl MockQuorum {
 
     /// Certifies a plan.
     pub(crate) fn publish(&self, plan: &Plan) {
-        self.change(|agreed| {
+        self.update_and_certify(|agreed| {
             agreed.head.targets = head_with_plan(0, Mode::Act, plan).targets;
             agreed.plan = Some(plan.clone());
         });
     }
 
     /// Sets whether honest replicas serve the plan itself, or only the head that references it.
-    pub(crate) fn serve_plan(&self, serves: bool) {
-        self.change(|agreed| agreed.serves_plan = serves);
+    pub(crate) fn set_serves_plan(&self, serves: bool) {
+        self.update_and_certify(|agreed| agreed.serves_plan = serves);
     }
 
     /// Returns the receipts that honest replicas accepted.
@@ -111,7 +111,7 @@ impl MockQuorum {
     }
 
     /// Waits up to `wait` for a head numbered higher than `after`, and returns its envelope.
-    fn head_after(&self, after: u64, wait: Duration) -> Option<Vec<u8>> {
+    fn wait_for_newer_head(&self, after: u64, wait: Duration) -> Option<Vec<u8>> {
         let is_old = |agreed: &mut MockQuorumState| agreed.head.number.number() <= after;
         let waited = self.0.changed.wait_timeout_while(self.lock_state(), wait, is_old);
         let (agreed, _) = waited.unwrap_or_else(PoisonError::into_inner);
@@ -278,7 +278,7 @@ impl MockReplicaHandler {
         if let Some(transport) = self.inject_transport_fault(stream) {
             return transport;
         }
-        let documents = if is_heads { self.heads(path) } else { self.plans() };
+        let documents = if is_heads { self.heads_to_serve(path) } else { self.plans_to_serve() };
         let documents: Vec<_> =
             documents.into_iter().map(|bytes| String::from_utf8(bytes).expect("JSON is UTF-8")).collect();
         let name = if is_heads { "heads" } else { "plans" };
@@ -287,11 +287,11 @@ impl MockReplicaHandler {
 
     fn honest_head(&self, path: &str) -> Vec<Vec<u8>> {
         let (after, wait) = (parse_number_after(path, "after="), parse_number_after(path, "wait="));
-        self.quorum.head_after(after, Duration::from_secs(wait)).into_iter().collect()
+        self.quorum.wait_for_newer_head(after, Duration::from_secs(wait)).into_iter().collect()
     }
 
     /// Returns the documents to send in response to a request for heads.
-    fn heads(&self, path: &str) -> Vec<Vec<u8>> {
+    fn heads_to_serve(&self, path: &str) -> Vec<Vec<u8>> {
         let mut head = self.quorum.lock_state().head.clone();
         match self.behaviour {
             MockReplicaBehaviour::OldHead => vec![self.first_head.clone()],
@@ -333,13 +333,13 @@ impl MockReplicaHandler {
     }
 
     /// Returns the documents to send in response to a request for plans.
-    fn plans(&self) -> Vec<Vec<u8>> {
+    fn plans_to_serve(&self) -> Vec<Vec<u8>> {
         let plan = self.quorum.lock_state().plan.clone();
         let certified = |plan: &Plan| vec![signed_plan(plan)];
         match (self.behaviour, plan) {
             (MockReplicaBehaviour::NoPlan, _) | (_, None) => Vec::new(),
             (MockReplicaBehaviour::OldPlan, Some(plan)) => {
-                certified(&Plan { seq: CycleNumber::new(36), desired: slots(9), ..plan })
+                certified(&Plan { seq: CycleNumber::new(36), desired: slots_state(9), ..plan })
             }
             (MockReplicaBehaviour::OtherTargetsPlan, Some(plan)) => {
                 certified(&Plan { target: TargetId::new("other").expect("a valid name"), ..plan })

@@ -19,9 +19,9 @@ use quorate_documents::{
     plan::{PLAN_TYPE, Plan},
     root::Root,
 };
-use quorate_types::{Digest, Envelope, SecretKey, Signature, UnixMillis, pae};
+use quorate_types::{Digest, Envelope, SecretKey, Signature, UnixMillis, encode_pae};
 
-const FILE: &str = "docs/vectors/documents-refused.json";
+const VECTORS_PATH: &str = "docs/vectors/documents-refused.json";
 
 /// The non-canonical encodings of small-order points, little-endian: y + p where that fits, and x = 0 with
 /// the sign bit set.
@@ -82,7 +82,7 @@ fn signature(nonce: [u8; 32], s: [u8; 32]) -> Signature {
 /// replicas.
 fn plan_with_crafted_signature(plan: &Plan, keyid: Digest, crafted: Signature) -> Vec<u8> {
     let body = plan.to_bytes();
-    let message = pae(PLAN_TYPE, &body);
+    let message = encode_pae(PLAN_TYPE, &body);
     let mut signatures: Vec<_> =
         replica_keys()[1..].iter().map(|key| (key.public().id(), key.sign(&message))).collect();
     signatures.push((keyid, crafted));
@@ -96,7 +96,7 @@ fn utf8_string(bytes: Vec<u8>) -> String {
 /// Returns test vectors with Ed25519 signatures (R, s) in which R encodes a small-order point and s is the
 /// challenge times the secret scalar. If R is the identity, the equation that OpenSSL checks holds.
 fn small_order_nonce_vectors() -> Vec<CraftedVector> {
-    let (key, message) = (replica_keys()[0].public(), pae(PLAN_TYPE, &plan().to_bytes()));
+    let (key, message) = (replica_keys()[0].public(), encode_pae(PLAN_TYPE, &plan().to_bytes()));
     let points = EIGHT_TORSION.map(|point| point.compress().to_bytes());
     let nonces = points.iter().chain(&NON_CANONICAL_ENCODINGS).enumerate();
     nonces
@@ -132,7 +132,7 @@ fn mixed_order_key_vectors() -> Vec<CraftedVector> {
                 ..plan()
             })
             .find_map(|plan| {
-                let k = ed25519_challenge(&nonce, &mixed, &pae(PLAN_TYPE, &plan.to_bytes()));
+                let k = ed25519_challenge(&nonce, &mixed, &encode_pae(PLAN_TYPE, &plan.to_bytes()));
                 let holds = -(torsion * k) == *nonce_point;
                 holds.then(|| {
                     plan_with_crafted_signature(
@@ -159,7 +159,7 @@ fn mixed_order_key_vectors() -> Vec<CraftedVector> {
 /// not reduced modulo the group order.
 fn unreduced_scalar_vectors() -> Vec<CraftedVector> {
     let key = &replica_keys()[0];
-    let good = *key.sign(&pae(PLAN_TYPE, &plan().to_bytes())).as_bytes();
+    let good = *key.sign(&encode_pae(PLAN_TYPE, &plan().to_bytes())).as_bytes();
     let (nonce, s) = good.split_first_chunk::<32>().expect("it has 64 bytes");
     let s: [u8; 32] = s.try_into().expect("it is the other half");
     let mut top_bits = s;
@@ -235,7 +235,7 @@ fn generate_vectors() -> CraftedVectorFile {
 #[test]
 fn crafted_documents_match_the_committed_vectors_and_all_three_verifiers_reject_them() {
     let made = generate_vectors();
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(FILE);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(VECTORS_PATH);
     if std::env::var_os("QUORATE_WRITE_VECTORS").is_some() {
         let text = serde_json::to_string_pretty(&made).expect("texts are valid JSON");
         fs::write(&path, text + "\n").expect("the directory is writable");
@@ -256,9 +256,9 @@ fn documents_with_valid_instead_of_crafted_signatures_are_accepted() {
     let good = plan_with_crafted_signature(
         &plan(),
         key.public().id(),
-        key.sign(&pae(PLAN_TYPE, &plan().to_bytes())),
+        key.sign(&encode_pae(PLAN_TYPE, &plan().to_bytes())),
     );
-    assert!(library_accepts(&VerifierInput { plan: good, head: None, ..VerifierInput::valid() }));
+    assert!(library_accepts(&VerifierInput { plan: good, head: None, ..VerifierInput::valid_documents() }));
     let under_a_mixed_key = &mixed_order_key_vectors()[0];
     let others: Plan = Plan { cluster: Digest::of(&body_of(&under_a_mixed_key.root)), ..plan() };
     let plan = crate::harness::fixture::sign_envelope(PLAN_TYPE, others.to_bytes(), &replica_keys()[1..]);

@@ -137,7 +137,7 @@ fn no_byte_mutation_alters_an_accepted_operator_request() {
 
 #[test]
 fn the_python_verifier_agrees_with_the_library_on_mutated_bytes() {
-    let good = VerifierInput::valid();
+    let good = VerifierInput::valid_documents();
     let fields: [fn(&mut VerifierInput) -> &mut Vec<u8>; 3] = [
         |documents| &mut documents.root,
         |documents| &mut documents.plan,

@@ -15,7 +15,7 @@ use quorate_knowledge::operator_request::{
 };
 use quorate_types::{Digest, SecretKey};
 
-const FILE: &str = "docs/vectors/operator-requests.json";
+const VECTORS_PATH: &str = "docs/vectors/operator-requests.json";
 
 /// The contents of the committed vector file. Envelopes are stored as strings to preserve their exact bytes.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,7 +40,7 @@ fn request_with_action(request: OperatorAction) -> OperatorRequest {
     OperatorRequest { request, ..crate::harness::fixture::request() }
 }
 
-fn resume(targets: TargetSelection) -> OperatorRequest {
+fn resume_request(targets: TargetSelection) -> OperatorRequest {
     let seen = [(operator_key().public().id(), 1), (Digest::of(b"another operator's key"), u64::MAX)];
     request_with_action(OperatorAction::Resume { targets, seen: seen.into() })
 }
@@ -68,8 +68,8 @@ fn well_formed_requests() -> Vec<(&'static str, OperatorRequest)> {
             "a stop of all that revokes",
             request_with_action(OperatorAction::Stop { targets: all(), mode: StopMode::Revoked }),
         ),
-        ("a resume", resume(TargetSelection::These([target.clone()].into()))),
-        ("a resume of all", resume(all())),
+        ("a resume", resume_request(TargetSelection::These([target.clone()].into()))),
+        ("a resume of all", resume_request(all())),
         ("a binding", request_with_action(bind(None))),
         ("a binding in the place of another", request_with_action(bind(Some(keyid)))),
         ("an unbinding", request_with_action(OperatorAction::UnbindAgent { target: target.clone(), keyid })),
@@ -94,7 +94,7 @@ fn well_formed_requests() -> Vec<(&'static str, OperatorRequest)> {
 
 /// Returns bodies that are not valid requests, even when the operator signs them.
 fn malformed_bodies() -> Vec<(&'static str, String)> {
-    let body = utf8_string(resume(TargetSelection::All(AllTargets::All)).to_bytes());
+    let body = utf8_string(resume_request(TargetSelection::All(AllTargets::All)).to_bytes());
     let (before, seen) = body.split_once(",\"seen\":{").expect("it has seen stops");
     let (one, other) = seen.split_once(',').expect("two of them");
     let other = other.trim_end_matches('}');
@@ -150,7 +150,7 @@ fn generate_vectors() -> RequestVectorFile {
 #[test]
 fn operator_requests_match_the_committed_vectors_and_only_well_formed_ones_verify() {
     let made = generate_vectors();
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(FILE);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(VECTORS_PATH);
     if std::env::var_os("QUORATE_WRITE_VECTORS").is_some() {
         let text = serde_json::to_string_pretty(&made).expect("texts are valid JSON");
         fs::write(&path, text + "\n").expect("the directory is writable");

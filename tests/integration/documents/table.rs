@@ -16,7 +16,7 @@ use quorate_documents::{
 };
 use quorate_knowledge::operator_request::{OPERATOR_REQUEST_TYPE, OperatorRequest, VerifiedOperatorRequest};
 use quorate_types::{
-    Digest, Envelope, Epoch, MAX_DOCUMENT_BYTES, MAX_ENVELOPE_BYTES, SecretKey, Signature, pae,
+    Digest, Envelope, Epoch, MAX_DOCUMENT_BYTES, MAX_ENVELOPE_BYTES, SecretKey, Signature, encode_pae,
 };
 
 type Cases = Vec<(String, VerifierInput)>;
@@ -27,7 +27,7 @@ fn to_named_cases<const N: usize>(cases: [(&str, VerifierInput); N]) -> Cases {
 
 /// Returns the valid documents with the plan's envelope replaced.
 fn documents_with_plan(envelope: Vec<u8>) -> VerifierInput {
-    VerifierInput { plan: envelope, ..VerifierInput::valid() }
+    VerifierInput { plan: envelope, ..VerifierInput::valid_documents() }
 }
 
 /// Returns a modified root with a matching plan and head, so that only the modification can cause a
@@ -48,7 +48,7 @@ fn add_operator(root: &mut Root, name: &str, seed: u8) {
 
 /// Returns the valid documents with `from` replaced by `to` in the plan's envelope.
 fn documents_with_envelope_edit(from: &str, to: &str) -> VerifierInput {
-    let text = String::from_utf8(VerifierInput::valid().plan).expect("JSON is UTF-8");
+    let text = String::from_utf8(VerifierInput::valid_documents().plan).expect("JSON is UTF-8");
     assert!(text.contains(from), "{from} does not occur in {text}");
     documents_with_plan(text.replacen(from, to, 1).into_bytes())
 }
@@ -60,7 +60,7 @@ fn documents_with_plan_body(body: Vec<u8>) -> VerifierInput {
     VerifierInput {
         plan: sign_envelope(PLAN_TYPE, body, &replica_keys()[..3]),
         head: Some(signed_head(&head)),
-        ..VerifierInput::valid()
+        ..VerifierInput::valid_documents()
     }
 }
 
@@ -79,7 +79,7 @@ fn documents_with_padded_plan(bytes: usize) -> VerifierInput {
 
 /// Returns the string value of the first occurrence of `field` in the valid plan's envelope.
 fn envelope_field(field: &str) -> String {
-    let text = String::from_utf8(VerifierInput::valid().plan).expect("JSON is UTF-8");
+    let text = String::from_utf8(VerifierInput::valid_documents().plan).expect("JSON is UTF-8");
     let start = text.find(&format!("\"{field}\":\"")).expect("it has the field") + field.len() + 4;
     let end = text[start..].find('"').expect("the string ends") + start;
     text[start..end].to_owned()
@@ -87,15 +87,15 @@ fn envelope_field(field: &str) -> String {
 
 #[test]
 fn all_verifiers_accept_well_formed_documents() {
-    let text = String::from_utf8(VerifierInput::valid().plan).expect("JSON is UTF-8");
+    let text = String::from_utf8(VerifierInput::valid_documents().plan).expect("JSON is UTF-8");
     let (payload, kind) = (envelope_field("payload"), envelope_field("payloadType"));
     let fields = format!("\"payload\":\"{payload}\",\"payloadType\":\"{kind}\"");
     let swapped = format!("\"payloadType\":\"{kind}\",\"payload\":\"{payload}\"");
     assert_all_verifiers_return(
         true,
         &to_named_cases([
-            ("as made", VerifierInput::valid()),
-            ("without a head", VerifierInput { head: None, ..VerifierInput::valid() }),
+            ("as made", VerifierInput::valid_documents()),
+            ("without a head", VerifierInput { head: None, ..VerifierInput::valid_documents() }),
             (
                 "all replicas signed",
                 documents_with_plan(sign_envelope(PLAN_TYPE, plan().to_bytes(), &replica_keys())),
@@ -116,7 +116,7 @@ fn all_verifiers_accept_well_formed_documents() {
 
 /// Returns the valid plan's first signature, and its whole envelope with the signatures in reverse order.
 fn signatures_as_text() -> (String, String) {
-    let text = String::from_utf8(VerifierInput::valid().plan).expect("JSON is UTF-8");
+    let text = String::from_utf8(VerifierInput::valid_documents().plan).expect("JSON is UTF-8");
     let list = text.find("[{").expect("there are signatures") + 1;
     let first = &text[list..text[list..].find("},").expect("there are several") + list + 1];
     let reversed = {
@@ -131,7 +131,7 @@ fn signatures_as_text() -> (String, String) {
 #[test]
 fn too_few_wrong_or_repeated_signers_are_refused() {
     let keys = replica_keys();
-    let message = pae(PLAN_TYPE, &plan().to_bytes());
+    let message = encode_pae(PLAN_TYPE, &plan().to_bytes());
     let by =
         |signers: &[SecretKey]| documents_with_plan(sign_envelope(PLAN_TYPE, plan().to_bytes(), signers));
     let signatures = |pairs: Vec<(Digest, Signature)>| {
@@ -190,7 +190,7 @@ fn too_few_wrong_or_repeated_signers_are_refused() {
                 "a signature for another type",
                 signatures(
                     keys.iter()
-                        .map(|key| (key.public().id(), key.sign(&pae(HEAD_TYPE, &plan().to_bytes()))))
+                        .map(|key| (key.public().id(), key.sign(&encode_pae(HEAD_TYPE, &plan().to_bytes()))))
                         .collect(),
                 ),
             ),
@@ -201,7 +201,7 @@ fn too_few_wrong_or_repeated_signers_are_refused() {
 #[test]
 fn documents_for_the_wrong_cluster_epoch_type_or_plan_are_rejected() {
     let of = |plan: Plan| documents_with_plan_body(plan.to_bytes());
-    let good = VerifierInput::valid();
+    let good = VerifierInput::valid_documents();
     let head = good.head.clone().expect("it has one");
     let other_plan = Plan { desired: quorate_documents::plan::DesiredState::Slots { slots: 5 }, ..plan() };
     let kind = envelope_field("payloadType");
@@ -258,6 +258,7 @@ fn non_canonical_envelope_encodings_are_rejected() {
     let next = |char: char| char::from(char as u8 + 1);
     let last = sig.chars().rev().nth(2).expect("it is long");
     let trailing_bits = format!("{}{}==", &sig[..sig.len() - 3], next(last));
+    let too_long = engine.encode([&signature[..], &[0]].concat());
     let other_alphabet = |text: &str| text.replace('+', "-").replace('/', "_");
     assert_ne!(other_alphabet(&sig), sig, "another seed is needed");
     assert_all_verifiers_return(
@@ -273,10 +274,7 @@ fn non_canonical_envelope_encodings_are_rejected() {
             ),
             ("a space in base64", documents_with_envelope_edit(&payload, &format!("{payload} "))),
             ("63 bytes of signature", documents_with_envelope_edit(&sig, &engine.encode(&signature[..63]))),
-            (
-                "65 bytes of signature",
-                documents_with_envelope_edit(&sig, &engine.encode([&signature[..], &[0]].concat())),
-            ),
+            ("65 bytes of signature", documents_with_envelope_edit(&sig, &too_long)),
             ("no signature bytes", documents_with_envelope_edit(&sig, "")),
             ("a keyid in capitals", documents_with_envelope_edit(&keyid, &keyid.to_uppercase())),
             ("a keyid with a space", documents_with_envelope_edit(&keyid, &format!("{keyid} "))),
@@ -311,12 +309,14 @@ fn non_canonical_envelope_encodings_are_rejected() {
             ),
             (
                 "two values",
-                documents_with_plan([VerifierInput::valid().plan, VerifierInput::valid().plan].concat()),
+                documents_with_plan(
+                    [VerifierInput::valid_documents().plan, VerifierInput::valid_documents().plan].concat(),
+                ),
             ),
             ("nothing", documents_with_plan(Vec::new())),
             (
                 "bytes that are not UTF-8",
-                documents_with_plan([VerifierInput::valid().plan, vec![0xff]].concat()),
+                documents_with_plan([VerifierInput::valid_documents().plan, vec![0xff]].concat()),
             ),
         ]),
     );
@@ -326,7 +326,7 @@ fn non_canonical_envelope_encodings_are_rejected() {
 fn a_byte_order_mark_is_skipped_in_files_but_rejected_by_the_library() {
     let (mut files, saved) = (
         DocumentFiles::new(),
-        documents_with_plan([b"\xef\xbb\xbf".to_vec(), VerifierInput::valid().plan].concat()),
+        documents_with_plan([b"\xef\xbb\xbf".to_vec(), VerifierInput::valid_documents().plan].concat()),
     );
     assert_eq!(
         (library_accepts(&saved), files.cli_accepts(&saved), files.python_accepts(&[saved])),
@@ -421,7 +421,7 @@ fn malformed_roots_and_oversized_documents_are_rejected_even_if_signed() {
             (
                 "an envelope of one byte too many",
                 documents_with_plan({
-                    let mut envelope = VerifierInput::valid().plan;
+                    let mut envelope = VerifierInput::valid_documents().plan;
                     envelope.resize(MAX_ENVELOPE_BYTES + 1, b' ');
                     envelope
                 }),

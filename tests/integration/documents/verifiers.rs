@@ -24,7 +24,7 @@ pub(crate) struct VerifierInput {
 
 impl VerifierInput {
     /// Returns a valid root, plan and head.
-    pub(crate) fn valid() -> Self {
+    pub(crate) fn valid_documents() -> Self {
         Self {
             root: signed_root(&root()),
             plan: signed_plan(&plan()),
@@ -54,11 +54,11 @@ impl DocumentFiles {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let mut files = Self { directory, written: Vec::new(), next: 0 };
         // Write the documents that most cases share first, so that they are never evicted.
-        files.paths(&VerifierInput::valid());
+        files.write_documents(&VerifierInput::valid_documents());
         files
     }
 
-    fn path(&mut self, bytes: &[u8]) -> PathBuf {
+    fn write_cached_file(&mut self, bytes: &[u8]) -> PathBuf {
         if let Some((_, path)) = self.written.iter().find(|(known, _)| known == bytes) {
             return path.clone();
         }
@@ -72,16 +72,17 @@ impl DocumentFiles {
         path
     }
 
-    fn paths(&mut self, documents: &VerifierInput) -> Vec<PathBuf> {
-        let mut paths = vec![self.path(&documents.root), self.path(&documents.plan)];
-        let head = documents.head.as_ref().map(|head| self.path(head));
+    fn write_documents(&mut self, documents: &VerifierInput) -> Vec<PathBuf> {
+        let mut paths =
+            vec![self.write_cached_file(&documents.root), self.write_cached_file(&documents.plan)];
+        let head = documents.head.as_ref().map(|head| self.write_cached_file(head));
         paths.extend(head);
         paths
     }
 
     /// Returns whether `quorate verify` accepts the documents.
     pub(crate) fn cli_accepts(&mut self, documents: &VerifierInput) -> bool {
-        let paths = self.paths(documents);
+        let paths = self.write_documents(documents);
         let flags = ["--root", "--plan", "--head"];
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
         command.arg("verify").stdin(Stdio::null());
@@ -101,7 +102,8 @@ impl DocumentFiles {
     pub(crate) fn python_accepts(&mut self, all: &[VerifierInput]) -> Vec<bool> {
         let mut lines = String::new();
         for documents in all {
-            let paths: Vec<_> = self.paths(documents).iter().map(|path| path.display().to_string()).collect();
+            let paths: Vec<_> =
+                self.write_documents(documents).iter().map(|path| path.display().to_string()).collect();
             lines.push_str(&serde_json::to_string(&paths).expect("paths here are UTF-8"));
             lines.push('\n');
         }

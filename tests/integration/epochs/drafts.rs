@@ -3,27 +3,32 @@
 
 use std::{fs, path::Path};
 
-use super::{quorate, run_in};
+use super::{quorate_command, run_in};
 
-const POLICY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/policies/airflow.toml");
+const EXAMPLE_POLICY_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/policies/airflow.toml");
 
 /// Creates a cluster whose replicas have DNS names.
 fn create_cluster(http: &str) -> tempfile::TempDir {
     let home = tempfile::tempdir().expect("a temporary directory");
     let replicas = (0..4).map(|index| format!(" --replica r{index}.example.invalid:7100={http}:8100"));
-    run_in(home.path(), &[], &format!("init --dir c --policy {POLICY}{}", String::from_iter(replicas)));
+    run_in(
+        home.path(),
+        &[],
+        &format!("init --dir c --policy {EXAMPLE_POLICY_PATH}{}", String::from_iter(replicas)),
+    );
     home
 }
 
 /// Runs a command that must fail with this code, and returns its error.
 fn run_expecting_failure(home: &Path, code: i32, command: &str) -> String {
-    let done = quorate().current_dir(home).args(command.split(' ')).output().expect("the binary starts");
+    let done =
+        quorate_command().current_dir(home).args(command.split(' ')).output().expect("the binary starts");
     let error = String::from_utf8_lossy(&done.stderr).into_owned();
     assert_eq!(done.status.code(), Some(code), "{command}: {error}");
     error
 }
 
-fn edit(file: &Path, change: impl FnOnce(String) -> String) {
+fn edit_file(file: &Path, change: impl FnOnce(String) -> String) {
     fs::write(file, change(fs::read_to_string(file).expect("it is there")))
         .expect("the test has write access");
 }
@@ -34,8 +39,8 @@ fn a_replica_directory_is_self_contained_and_accepts_files_saved_on_windows() {
     let moved = home.path().join("moved");
     fs::rename(home.path().join("c/replicas/r1"), &moved).expect("the directory is writable");
     fs::remove_dir_all(home.path().join("c")).expect("the directory is writable");
-    edit(&moved.join("replica.key"), |key| key.replace('\n', "\r\n"));
-    edit(&moved.join("root.json"), |root| format!("\u{feff}{root}\r\n"));
+    edit_file(&moved.join("replica.key"), |key| key.replace('\n', "\r\n"));
+    edit_file(&moved.join("root.json"), |root| format!("\u{feff}{root}\r\n"));
     let config = fs::read_to_string(moved.join("replica.toml")).expect("it is there");
     assert!(config.contains("\"0.0.0.0:7100\"") && config.contains("r3.example.invalid:7100"), "{config}");
     let utf16 = format!("\u{feff}{config}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();
@@ -47,10 +52,12 @@ fn a_replica_directory_is_self_contained_and_accepts_files_saved_on_windows() {
 }
 
 #[test]
-fn a_root_that_cannot_work_is_not_signed() {
+fn a_draft_root_with_invalid_settings_is_not_signed() {
     let home = create_cluster("0.0.0.0");
     let (home, propose) = (home.path(), "cluster propose next.toml --after c/root.json");
-    let twice = format!("init --dir d --policy {POLICY} --replica a:1=localhost:2 --replica A:1=localhost:3");
+    let twice = format!(
+        "init --dir d --policy {EXAMPLE_POLICY_PATH} --replica a:1=localhost:2 --replica A:1=localhost:3"
+    );
     assert!(run_expecting_failure(home, 2, &twice).contains("same address"));
     assert!(
         run_expecting_failure(home, 2, &twice.replace("A:1", "10.0.0.256:1")).contains("is not HOST:PORT")
@@ -65,21 +72,21 @@ fn a_root_that_cannot_work_is_not_signed() {
     run_in(home, &[], propose);
     let (file, sound) =
         (home.join("next.toml"), fs::read_to_string(home.join("next.toml")).expect("it is there"));
-    edit(&file, |draft| draft.replace("r3.example", "r0.example"));
+    edit_file(&file, |draft| draft.replace("r3.example", "r0.example"));
     assert!(run_expecting_failure(home, 78, propose).contains("same address, r0.example.invalid:7100"));
 
     let respelled = sound
         .replace("r2.example.invalid", "localhost")
         .replace("r3.example.invalid:", "[::ffff:127.0.0.1]:0");
-    edit(&file, |_| respelled);
+    edit_file(&file, |_| respelled);
     assert!(run_expecting_failure(home, 78, propose).contains("same address"));
-    edit(&file, |_| sound.replace("r3.example", "r9.example"));
+    edit_file(&file, |_| sound.replace("r3.example", "r9.example"));
     assert!(
         run_in(home, &[], propose)
             .contains("address of r3: r3.example.invalid:7100 -> r9.example.invalid:7100")
     );
 
-    edit(&file, |_| sound.replace("expires = ", "expires = \"2020-12-31\" # "));
+    edit_file(&file, |_| sound.replace("expires = ", "expires = \"2020-12-31\" # "));
     let output = run_in(home, &[], propose);
     assert!(output.contains("warning: the replicas would refuse this root"), "{output}");
     let fingerprint =
@@ -97,6 +104,6 @@ fn the_signature_threshold_follows_the_number_of_owners_unless_the_draft_root_se
     run_in(home, &[], "key new fifth.key");
     run_in(home, &[], "cluster draft next.toml --party fifth --owner fifth.key");
     assert!(run_in(home, &[], propose).contains("owner signatures required: 3 -> 4"));
-    edit(&home.join("next.toml"), |draft| format!("owners_needed = 3\n{draft}"));
+    edit_file(&home.join("next.toml"), |draft| format!("owners_needed = 3\n{draft}"));
     assert!(run_in(home, &[], propose).contains("warning: 3 of 5 owners would have to sign roots"));
 }

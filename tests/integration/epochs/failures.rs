@@ -4,13 +4,13 @@
 use std::{fs, process::Command};
 
 use super::{
-    EpochChangeFiles, Height, ManualCluster, move_to_epoch, poll, run_with_replicas, sign_and_submit_to,
-    start_loaded_cluster, wait_for_epoch,
+    EpochChangeFiles, Height, ManualCluster, move_to_epoch, poll_until_some, run_with_replicas,
+    sign_and_submit_to, start_loaded_cluster, wait_for_epoch,
 };
 use crate::harness::{
     fixture::sign_envelope,
     journal,
-    processes::{Signal, signal},
+    processes::{Signal, send_signal},
 };
 use quorate_config::key_file::read_secret_key;
 use quorate_cycle::EpochEndProof;
@@ -22,7 +22,7 @@ use quorate_types::{Digest, Epoch};
 fn start_expecting_refusal(cluster: &mut ManualCluster, index: usize) -> String {
     fs::write(cluster.log_path(index, "log"), "").expect("the directory is writable");
     cluster.start_without_waiting(index);
-    let ended = poll(|| cluster.exit_status(index)).expect("the replica exits by itself");
+    let ended = poll_until_some(|| cluster.exit_status(index)).expect("the replica exits by itself");
     let log = fs::read_to_string(cluster.log_path(index, "log")).expect("it was written");
     assert_eq!(ended.code(), Some(4), "{log}");
     log
@@ -42,7 +42,7 @@ fn a_replica_restored_as_documented_votes_again_and_a_missing_journal_is_refused
     move_to_epoch(&cluster, 2, "pbft");
     cluster.wait_for_checkpoints(3, 1);
     cluster.kill(3);
-    let (home, backup) = (cluster.layout.replica(3), cluster.directory.path().join("backup"));
+    let (home, backup) = (cluster.layout.replica_dir(3), cluster.directory.path().join("backup"));
     fs::rename(&home, &backup).expect("the directory is writable");
     let restore = |without: &[&str]| {
         let _ = fs::remove_dir_all(&home);
@@ -88,20 +88,20 @@ fn a_removed_replica_serves_its_final_checkpoint_across_restarts_until_the_next_
             .success()
     );
     assert!(
-        poll(|| cluster.exit_status(3))
+        poll_until_some(|| cluster.exit_status(3))
             .expect("r3 exits once two of the three remaining replicas have the final checkpoint")
             .success()
     );
 
     // Simulate that r3 was killed before it finished leaving, and is the only replica that r2 can reach.
     [0, 1].into_iter().for_each(|index| cluster.kill(index));
-    fs::remove_file(cluster.layout.replica(3).join("left")).expect("it has finished once");
+    fs::remove_file(cluster.layout.replica_dir(3).join("left")).expect("it has finished once");
     cluster.start_without_waiting(3);
     cluster.start(2);
-    cluster.eventually("r2 to reach epoch 2", || cluster.status(2).filter(|it| it.epoch == Epoch::new(2)));
+    cluster.wait_for("r2 to reach epoch 2", || cluster.status(2).filter(|it| it.epoch == Epoch::new(2)));
     assert_eq!(cluster.exit_status(3), None, "the other two are a quorum without it");
     cluster.start(0);
-    assert_eq!(poll(|| cluster.exit_status(3)).expect("the replica exits").code(), Some(4));
+    assert_eq!(poll_until_some(|| cluster.exit_status(3)).expect("the replica exits").code(), Some(4));
     [0, 2].into_iter().for_each(|index| cluster.kill(index));
     assert!(start_expecting_refusal(&mut cluster, 3).contains("it has left the cluster"));
 }
@@ -110,7 +110,7 @@ fn a_removed_replica_serves_its_final_checkpoint_across_restarts_until_the_next_
 fn an_unneeded_recovery_root_raises_an_alarm_and_rolls_back_no_replica() {
     let (mut cluster, _engine) = start_loaded_cluster();
     cluster.kill(3);
-    let config = journal::config(&cluster.layout.replica_config(3));
+    let config = journal::load_replica_config(&cluster.layout.replica_config_path(3));
     let before = Membership::read(&config).expect("it ran with these files").root;
     let mut next = Root {
         v: 2,
@@ -124,7 +124,7 @@ fn an_unneeded_recovery_root_raises_an_alarm_and_rolls_back_no_replica() {
     next.replicas.iter_mut().zip(config.peers).for_each(|(replica, peer)| replica.address = Some(peer));
     next.replicas.pop();
     let owners =
-        [0, 1, 2].map(|index| read_secret_key(&cluster.layout.owner_key(index)).expect("it is there"));
+        [0, 1, 2].map(|index| read_secret_key(&cluster.layout.owner_key_path(index)).expect("it is there"));
     let ending = EpochEndProof::Lost { next: sign_envelope(ROOT_TYPE, next.to_bytes(), &owners) };
     fs::write(
         config.data_dir.join("ended-1"),
@@ -134,7 +134,7 @@ fn an_unneeded_recovery_root_raises_an_alarm_and_rolls_back_no_replica() {
     cluster.start_without_waiting(3);
 
     for index in 0..3 {
-        let alarm = cluster.eventually("an alarm", || cluster.status(index)?.recovery_alarm);
+        let alarm = cluster.wait_for("an alarm", || cluster.status(index)?.recovery_alarm);
         assert!(alarm.contains("quorate cluster close"), "{alarm}");
     }
     cluster.wait_for_checkpoints(0, 2);
@@ -147,10 +147,10 @@ fn a_frozen_replica_is_shown_as_not_voting_until_it_votes_again() {
     let (cluster, _engine) = start_loaded_cluster();
     let frozen = cluster.running[3].as_ref().expect("the replica is running").id();
     let not_voting = || Some(Vec::from_iter(cluster.status(0)?.peers.iter().map(|peer| peer.not_voting)));
-    signal(frozen, Signal::STOP);
-    cluster.eventually("only r3 to be shown as not voting", || {
+    send_signal(frozen, Signal::STOP);
+    cluster.wait_for("only r3 to be shown as not voting", || {
         not_voting().filter(|peers| *peers == [false, false, true])
     });
-    signal(frozen, Signal::CONT);
-    cluster.eventually("r3 to vote again", || not_voting().filter(|peers| *peers == [false; 3]));
+    send_signal(frozen, Signal::CONT);
+    cluster.wait_for("r3 to vote again", || not_voting().filter(|peers| *peers == [false; 3]));
 }

@@ -4,8 +4,8 @@
 use std::{fs, path::Path, process::Command};
 
 use super::{
-    BACKLOG, ManualCluster, TARGET, Value, http, move_to_epoch, poll, quorate, run_with_replicas,
-    start_loaded_cluster,
+    BACKLOG_ABOVE_THRESHOLD, EXAMPLE_TARGET_ID, ManualCluster, Value, http, move_to_epoch, poll_until_some,
+    quorate_command, run_with_replicas, start_loaded_cluster,
 };
 use crate::harness::{fixture::sign_envelope, journal};
 use quorate_documents::{
@@ -27,8 +27,7 @@ const ROOT_CHAIN_ARGUMENTS: [&str; 3] = [
 /// Saves the newest plan, a replica's conduct record and a piece of evidence from the current epoch.
 fn save_documents(cluster: &ManualCluster, epoch: u64, before: Option<&Value>) -> Value {
     let home = cluster.directory.path();
-    let plan =
-        cluster.eventually("a new plan", || cluster.newest_plan(0).filter(|plan| Some(plan) != before));
+    let plan = cluster.wait_for("a new plan", || cluster.newest_plan(0).filter(|plan| Some(plan) != before));
     fs::write(home.join(format!("plan-{epoch}.json")), plan.to_string()).expect("the directory is writable");
     run_with_replicas(
         &cluster.http,
@@ -36,16 +35,19 @@ fn save_documents(cluster: &ManualCluster, epoch: u64, before: Option<&Value>) -
         &[],
         &format!("replica show r2 --out case-{epoch}.json --root root.json"),
     );
-    let member = Membership::read(&journal::config(&cluster.layout.replica_config(0)))
+    let member = Membership::read(&journal::load_replica_config(&cluster.layout.replica_config_path(0)))
         .expect("the replica is running");
     let report = |missed| {
         let (window, signed_at, body) = (WindowIndex::new(7), UnixMillis::ZERO, Digest::ZERO);
         let header = ReportHeader { replica: member.me, window, selection: None, missed, signed_at, body };
-        let bytes = header.statement(&member.root.committee().domain(0));
+        let bytes = header.signing_bytes(&member.root.committee().domain(0));
         SignedStatement { signature: member.key.sign(&bytes), bytes }
     };
-    let evidence =
-        Evidence::contradiction(member.me, report(MissedSamples::Nothing), report(MissedSamples::Anything));
+    let evidence = Evidence::from_contradiction(
+        member.me,
+        report(MissedSamples::Nothing),
+        report(MissedSamples::Anything),
+    );
     let evidence =
         VerifiedEvidence::verify(evidence, member.root.committee()).expect("it contradicts itself");
     fs::write(home.join(format!("evidence-{epoch}.json")), evidence.to_json())
@@ -56,7 +58,7 @@ fn save_documents(cluster: &ManualCluster, epoch: u64, before: Option<&Value>) -
 /// Returns the exit codes of all offline verifiers for the documents of an epoch.
 fn verifier_exit_codes(home: &Path, epoch: u64, roots: &str) -> Vec<Option<i32>> {
     let commands = ["verify --plan plan", "replica verify case", "evidence verify evidence"].map(|words| {
-        let mut command = quorate();
+        let mut command = quorate_command();
         command.args(format!("{words}-{epoch}.json --root {roots}").split(' '));
         command
     });
@@ -83,18 +85,18 @@ fn assert_agent_follows_from_first_root(cluster: &ManualCluster) {
     let replicas =
         String::from_iter(cluster.http.iter().map(|address| format!(" --replica http://{address}")));
     let flags = format!(
-        "--root root.json --target {TARGET} --state-dir agent --actuator exec --command false{replicas}"
+        "--root root.json --target {EXAMPLE_TARGET_ID} --state-dir agent --actuator exec --command false{replicas}"
     );
-    let mut agent = quorate();
+    let mut agent = quorate_command();
     agent.current_dir(home).args(format!("-o jsonl agent run {flags} --key").split(' '));
-    agent.arg(cluster.layout.agent_key(&TargetId::new(TARGET).expect("it is a name")));
+    agent.arg(cluster.layout.agent_key_path(&TargetId::new(EXAMPLE_TARGET_ID).expect("it is a name")));
     let events = home.join("agent.jsonl");
     let mut agent = agent
         .stdout(fs::File::create(&events).expect("the directory is writable"))
         .spawn()
         .expect("it starts");
     let is_third = |line: &str| line.contains("\"next_epoch\"") && line.contains("\"epoch\":3");
-    let has_followed = poll(|| {
+    let has_followed = poll_until_some(|| {
         let has_followed = fs::read_to_string(&events).ok()?.lines().any(is_third);
         (has_followed || agent.try_wait().ok()?.is_some()).then_some(has_followed)
     });
@@ -110,7 +112,7 @@ fn every_verifier_and_command_follows_the_chain_of_roots_into_the_third_epoch() 
     for (epoch, protocol) in [(2, "pbft"), (3, "chained-hotstuff")] {
         move_to_epoch(&cluster, epoch, protocol);
         let carried_over = cluster.newest_plan(0).unwrap_or(plan);
-        engine.set_backlog(BACKLOG * epoch.cast_signed());
+        engine.set_backlog(BACKLOG_ABOVE_THRESHOLD * epoch.cast_signed());
         plan = save_documents(&cluster, epoch, Some(&carried_over));
     }
     for epoch in 1..=3 {
@@ -134,7 +136,7 @@ fn every_verifier_and_command_follows_the_chain_of_roots_into_the_third_epoch() 
 fn assert_every_command_works(cluster: &ManualCluster) {
     let home = cluster.directory.path();
     let run = |command: &str| run_with_replicas(&cluster.http, home, &[], command);
-    let key = format!("--operator-key {}", cluster.layout.operator_key(0).display());
+    let key = format!("--operator-key {}", cluster.layout.operator_key_path(0).display());
     fs::write(home.join("policy.toml"), run("policy show")).expect("the directory is writable");
     for root in ["root.json", "root-2.json", "root-3.json"] {
         assert!(run(&format!("plans --root {root}")).contains("signed by r"));
@@ -149,7 +151,7 @@ fn assert_every_command_works(cluster: &ManualCluster) {
             run(&format!("{command} {root}"));
         }
         for command in ["stop", "resume"] {
-            run(&format!("{command} --target {TARGET} {key} --root {root}"));
+            run(&format!("{command} --target {EXAMPLE_TARGET_ID} {key} --root {root}"));
         }
         run(&format!("replica set --sensitivity high {key} --root {root}"));
     }
@@ -166,9 +168,9 @@ fn assert_every_command_works(cluster: &ManualCluster) {
     )
     .expect("the directory is writable");
     fs::create_dir(home.join("joined")).expect("the directory is writable");
-    fs::copy(cluster.layout.replica(0).join("replica.key"), home.join("joined/replica.key"))
+    fs::copy(cluster.layout.replica_dir(0).join("replica.key"), home.join("joined/replica.key"))
         .expect("it is there");
-    let genesis = cluster.layout.genesis();
+    let genesis = cluster.layout.genesis_path();
     for command in [
         &format!(
             "join --root root.json --next-root root-3.json --genesis {} --dir joined",

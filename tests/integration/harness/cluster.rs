@@ -20,45 +20,45 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::{
-    http, poll,
+    http, poll_until_some,
     processes::{self, Signal},
     telemetry,
 };
 use quorate_api::status::StatusSnapshot;
-use quorate_config::bootstrap::Layout;
-use quorate_runtime::{clock::wall_clock, lifecycle::END_WITH_PARENT};
+use quorate_config::bootstrap::ClusterLayout;
+use quorate_runtime::{clock::wall_clock, lifecycle::EXIT_WITH_PARENT_ENV};
 use quorate_types::Digest;
 
 /// The default number of replicas, which tolerates one fault.
 pub(crate) const REPLICAS: usize = 4;
 
 /// The pool that the example policy watches and acts on.
-pub(crate) const TARGET: &str = "airflow/extract_pool";
+pub(crate) const EXAMPLE_TARGET_ID: &str = "airflow/extract_pool";
 
-/// The process name of the agent for [`TARGET`].
-pub(crate) const AGENT: &str = "agent-airflow_extract_pool";
+/// The process name of the agent for [`EXAMPLE_TARGET_ID`].
+pub(crate) const AGENT_PROCESS_NAME: &str = "agent-airflow_extract_pool";
 
 /// The factor by which time is sped up in a test cluster: a 10 s window takes 0.5 s. With shorter windows,
 /// results would depend on machine speed.
-const SPEED: &str = "20";
+const CLOCK_SPEEDUP: &str = "20";
 
 /// The number of test clusters that may still start before the limit on concurrent clusters is reached.
 static FREE_PERMITS: Mutex<usize> = Mutex::new(3);
 static PERMIT_RELEASED: Condvar = Condvar::new();
 
 /// The range in which to search for free ports. It is below the system's ephemeral port range.
-const PORTS: std::ops::Range<u16> = 12_000..32_000;
+const TEST_PORT_RANGE: std::ops::Range<u16> = 12_000..32_000;
 
 /// Non-default settings for starting a cluster.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Options {
+pub(crate) struct ClusterOptions {
     /// The number of replicas. Defaults to [`REPLICAS`].
     pub(crate) replicas: Option<usize>,
     /// Text replacements to apply to the example policy, as `(from, to)` pairs.
     pub(crate) policy: Vec<(&'static str, &'static str)>,
     /// The URL to which all processes post traces.
     pub(crate) otlp_traces: Option<String>,
-    /// The time speed-up factor. Defaults to [`SPEED`].
+    /// The time speed-up factor. Defaults to [`CLOCK_SPEEDUP`].
     pub(crate) speed: Option<&'static str>,
     /// Whether the test starts the target's agent itself.
     pub(crate) no_agents: bool,
@@ -67,7 +67,7 @@ pub(crate) struct Options {
 }
 
 /// Returns a command that runs this build's `quorate` binary.
-pub(crate) fn quorate() -> Command {
+pub(crate) fn quorate_command() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
     command.stdin(Stdio::null());
     command
@@ -102,7 +102,7 @@ impl Drop for ClusterPermit {
 
 /// Finds `count` consecutive free ports and returns the first.
 pub(crate) fn free_ports(count: u16) -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
+    static NEXT_PORT_OFFSET: AtomicU16 = AtomicU16::new(0);
     // Pick the starting point once per test binary. If each test read the clock, two tests could get the same
     // ports.
     static START_OFFSET: OnceLock<u16> = OnceLock::new();
@@ -112,9 +112,10 @@ pub(crate) fn free_ports(count: u16) -> u16 {
     });
     let is_free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
     for _ in 0..500 {
-        let offset = (begin + NEXT.fetch_add(count, Ordering::Relaxed)) % (PORTS.end - PORTS.start);
-        let first = PORTS.start + offset;
-        if first + count <= PORTS.end && (first..first + count).all(is_free) {
+        let offset = (begin + NEXT_PORT_OFFSET.fetch_add(count, Ordering::Relaxed))
+            % (TEST_PORT_RANGE.end - TEST_PORT_RANGE.start);
+        let first = TEST_PORT_RANGE.start + offset;
+        if first + count <= TEST_PORT_RANGE.end && (first..first + count).all(is_free) {
             return first;
         }
     }
@@ -143,10 +144,10 @@ pub(crate) struct DevTestCluster {
 
 impl DevTestCluster {
     /// Creates a cluster and waits until all its processes are running.
-    pub(crate) fn start(options: &Options) -> Self {
+    pub(crate) fn start(options: &ClusterOptions) -> Self {
         let (turn, directory) = (acquire_cluster_permit(), temp_directory());
         let replicas = options.replicas.unwrap_or(REPLICAS);
-        let speed = options.speed.unwrap_or(SPEED);
+        let speed = options.speed.unwrap_or(CLOCK_SPEEDUP);
         let mut arguments: Vec<String> = ["--speed", speed, "--replicas"].map(str::to_owned).to_vec();
         arguments.push(replicas.to_string());
         arguments.extend(port_flags(replicas));
@@ -178,7 +179,7 @@ impl DevTestCluster {
 
     /// Shuts the cluster down gracefully.
     pub(crate) fn shut_down(&mut self) {
-        processes::signal(self.dev_pid(), Signal::INT);
+        processes::send_signal(self.dev_pid(), Signal::INT);
         assert_eq!(self.wait_for_exit().code(), Some(0), "{}", self.read_text("dev.err"));
     }
 
@@ -205,7 +206,7 @@ impl DevTestCluster {
 
     /// Returns the path of a replica's configuration file.
     pub(crate) fn replica_file(&self, index: usize) -> PathBuf {
-        Layout::new(self.directory().to_owned()).replica_config(index)
+        ClusterLayout::new(self.directory().to_owned()).replica_config_path(index)
     }
 
     /// Returns the PID of `quorate dev`.
@@ -215,7 +216,7 @@ impl DevTestCluster {
 
     /// Returns the PIDs of `quorate dev` and of every process that it listed in `ready.json` after starting
     /// the cluster.
-    pub(crate) fn processes(&self) -> Vec<u32> {
+    pub(crate) fn process_ids(&self) -> Vec<u32> {
         let reported = self.ready["processes"].as_object().expect("the ready file lists processes by name");
         let reported = reported.values().filter_map(|pid| u32::try_from(pid.as_u64()?).ok());
         reported.chain([self.dev.id()]).collect()
@@ -223,13 +224,13 @@ impl DevTestCluster {
 
     /// Waits for `quorate dev` to exit.
     pub(crate) fn wait_for_exit(&mut self) -> ExitStatus {
-        let status = poll(|| self.dev.try_wait().expect("the child process can be awaited"));
+        let status = poll_until_some(|| self.dev.try_wait().expect("the child process can be awaited"));
         self.unwrap_or_report_timeout(status, "`quorate dev` to end")
     }
 
     /// Polls `look` until it returns a value. Panics on timeout.
-    pub(crate) fn eventually<T>(&self, what: &str, look: impl FnMut() -> Option<T>) -> T {
-        self.unwrap_or_report_timeout(poll(look), what)
+    pub(crate) fn wait_for<T>(&self, what: &str, look: impl FnMut() -> Option<T>) -> T {
+        self.unwrap_or_report_timeout(poll_until_some(look), what)
     }
 
     fn unwrap_or_report_timeout<T>(&self, found: Option<T>, what: &str) -> T {
@@ -246,9 +247,9 @@ impl DevTestCluster {
 
     /// Kills replicas with SIGKILL to simulate a machine crash.
     pub(crate) fn kill(&mut self, indices: &[usize]) {
-        let pids: Vec<u32> = indices.iter().map(|index| self.replica_process(*index)).collect();
+        let pids: Vec<u32> = indices.iter().map(|index| self.replica_pid(*index)).collect();
         for pid in &pids {
-            processes::signal(*pid, Signal::KILL);
+            processes::send_signal(*pid, Signal::KILL);
         }
         self.replacements.retain_mut(|(index, child)| {
             let killed = indices.contains(index);
@@ -257,13 +258,13 @@ impl DevTestCluster {
             }
             !killed
         });
-        self.eventually("killed replicas to end", || {
+        self.wait_for("killed replicas to end", || {
             pids.iter().all(|pid| !processes::is_running(*pid)).then_some(())
         });
     }
 
     /// Returns the PID of a replica.
-    pub(crate) fn replica_process(&self, index: usize) -> u32 {
+    pub(crate) fn replica_pid(&self, index: usize) -> u32 {
         let successor = self.replacements.iter().find(|(other, _)| *other == index);
         successor.map_or_else(
             || {
@@ -277,12 +278,12 @@ impl DevTestCluster {
     /// Starts a killed replica again with `quorate run`, as an operator would.
     pub(crate) fn restart(&mut self, index: usize) {
         self.restart_without_waiting(index);
-        self.eventually("a restarted replica to answer", || self.status(index));
+        self.wait_for("a restarted replica to answer", || self.status(index));
     }
 
     /// Restarts a killed replica without waiting for it to respond.
     pub(crate) fn restart_without_waiting(&mut self, index: usize) {
-        let mut command = quorate();
+        let mut command = quorate_command();
         command.args(["-o", "jsonl", "run", "--config"]).arg(self.replica_file(index));
         self.replace_replica(index, command);
     }
@@ -293,7 +294,7 @@ impl DevTestCluster {
             let path = self.directory().join(format!("successor-r{index}.{kind}"));
             File::options().create(true).append(true).open(path).expect("the directory is writable")
         };
-        command.env(END_WITH_PARENT, "1").stdin(Stdio::piped()).stdout(log("jsonl")).stderr(log("log"));
+        command.env(EXIT_WITH_PARENT_ENV, "1").stdin(Stdio::piped()).stdout(log("jsonl")).stderr(log("log"));
         let child = command.spawn().expect("the program starts");
         self.replacements.push((index, child));
     }
@@ -306,20 +307,20 @@ impl DevTestCluster {
             .position(|(other, _)| *other == index)
             .expect("the replica has a replacement process");
         let (_, mut child) = self.replacements.remove(at);
-        let status = poll(|| child.try_wait().expect("the child process can be awaited"));
+        let status = poll_until_some(|| child.try_wait().expect("the child process can be awaited"));
         self.unwrap_or_report_timeout(status, "a replacement process to exit")
     }
 
     /// Stops all replicas gracefully, so that their journals can be read.
     pub(crate) fn stop_replicas(&mut self) {
-        let pids: Vec<u32> = (0..self.replicas).map(|index| self.replica_process(index)).collect();
+        let pids: Vec<u32> = (0..self.replicas).map(|index| self.replica_pid(index)).collect();
         for pid in &pids {
-            processes::signal(*pid, Signal::TERM);
+            processes::send_signal(*pid, Signal::TERM);
         }
         for (_, mut child) in self.replacements.drain(..) {
             child.wait().expect("the child process can be awaited");
         }
-        self.eventually("replicas to end", || {
+        self.wait_for("replicas to end", || {
             pids.iter().all(|pid| !processes::is_running(*pid)).then_some(())
         });
     }
@@ -333,15 +334,15 @@ impl DevTestCluster {
     /// Returns a command that queries all replicas and prints JSON. If an operator index is given, the
     /// command signs with that operator's key.
     pub(crate) fn command(&self, operator: Option<usize>, words: &[&str]) -> Command {
-        let (layout, mut command) = (Layout::new(self.directory().to_owned()), quorate());
+        let (layout, mut command) = (ClusterLayout::new(self.directory().to_owned()), quorate_command());
         command
             .current_dir(self.directory())
             .args(["-o", "jsonl"])
             .args(words)
             .arg("--root")
-            .arg(layout.root());
+            .arg(layout.root_path());
         if let Some(operator) = operator {
-            command.arg("--operator-key").arg(layout.operator_key(operator));
+            command.arg("--operator-key").arg(layout.operator_key_path(operator));
         }
         for index in 0..self.replicas {
             command.args(["--replica", &format!("http://{}", self.http_address(index))]);
@@ -369,8 +370,8 @@ impl DevTestCluster {
     }
 
     /// Returns the sequence numbers and digests of the target's logged plans, as served by a replica.
-    pub(crate) fn plans(&self, index: usize) -> Option<Vec<(u64, Digest)>> {
-        let body = http::get(self.http_address(index), &format!("/v1/plans?target={TARGET}"))?;
+    pub(crate) fn fetch_plan_digests(&self, index: usize) -> Option<Vec<(u64, Digest)>> {
+        let body = http::get(self.http_address(index), &format!("/v1/plans?target={EXAMPLE_TARGET_ID}"))?;
         let answer: Value = serde_json::from_slice(&body).ok()?;
         let plans = answer["plans"].as_array()?.iter();
         plans
@@ -393,7 +394,7 @@ impl DevTestCluster {
 
     /// Waits for a process's first event of type `event` that matches the predicate.
     pub(crate) fn wait_for_event(&self, process: &str, event: &str, is_it: impl Fn(&Value) -> bool) -> Value {
-        self.eventually(&format!("{event} of {process}"), || {
+        self.wait_for(&format!("{event} of {process}"), || {
             self.events(process, event).into_iter().find(|reported| is_it(reported))
         })
     }
@@ -407,12 +408,12 @@ impl Drop for DevTestCluster {
             let _ = child.kill();
             let _ = child.wait();
         }
-        if poll(|| self.dev.try_wait().ok().flatten()).is_none() {
+        if poll_until_some(|| self.dev.try_wait().ok().flatten()).is_none() {
             let _ = self.dev.kill();
             let _ = self.dev.wait();
         }
-        for pid in self.processes() {
-            processes::signal(pid, Signal::KILL);
+        for pid in self.process_ids() {
+            processes::send_signal(pid, Signal::KILL);
         }
         if std::thread::panicking()
             && let Some(directory) = self.directory.take()
@@ -442,7 +443,7 @@ fn start_dev(directory: &Path, arguments: &[String]) -> (Child, Value) {
     // Remove any ready file left by an earlier start, which would be mistaken for the new one.
     let _ = fs::remove_file(&ready_file);
     let mut dev = spawn_dev(directory, arguments);
-    let ready = poll(|| match dev.try_wait().expect("the child process can be awaited") {
+    let ready = poll_until_some(|| match dev.try_wait().expect("the child process can be awaited") {
         Some(status) => Some(Err(status)),
         None => fs::read(&ready_file).ok().map(Ok),
     });
@@ -465,13 +466,13 @@ pub(crate) const READY_FILE: &str = "ready.json";
 /// Starts `quorate dev` without waiting for anything.
 pub(crate) fn spawn_dev(directory: &Path, arguments: &[String]) -> Child {
     let log = |name: &str| File::create(directory.join(name)).expect("the directory is writable");
-    quorate()
+    quorate_command()
         .args(["dev", "--data-dir"])
         .arg(directory)
         .arg("--ready-file")
         .arg(directory.join(READY_FILE))
         .args(arguments)
-        .env(END_WITH_PARENT, "1")
+        .env(EXIT_WITH_PARENT_ENV, "1")
         .stdin(Stdio::piped())
         .stdout(log("dev.out"))
         .stderr(log("dev.err"))

@@ -92,7 +92,7 @@ impl TestPostgresServer {
     }
 
     /// Stops the server, copies its data to or from the backup, and restarts it.
-    pub(crate) fn copy(&mut self, way: CopyDirection) {
+    pub(crate) fn copy_data_directory(&mut self, way: CopyDirection) {
         self.stop();
         let (data, backup) = (self.data_directory(), self.directory.path().join("backup"));
         let (from, to) = match way {
@@ -113,7 +113,7 @@ impl TestPostgresServer {
 
     /// Creates an empty database. Any existing database with that name is dropped first, even if it is in
     /// use.
-    pub(crate) fn create(&self, name: &str) -> String {
+    pub(crate) fn create_database(&self, name: &str) -> String {
         self.execute("postgres", &format!("DROP DATABASE IF EXISTS {name} WITH (FORCE)"));
         self.execute("postgres", &format!("CREATE DATABASE {name} TEMPLATE template0 ENCODING 'UTF8'"));
         self.url(name)

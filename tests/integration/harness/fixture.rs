@@ -16,10 +16,10 @@ use quorate_documents::{
 use quorate_knowledge::operator_request::{OperatorAction, OperatorRequest, StopMode, TargetSelection};
 use quorate_types::{
     Committee, CycleNumber, Digest, Envelope, Epoch, HeadNumber, Protocol, SecretKey, Shard, TargetId,
-    UnixMillis, pae,
+    UnixMillis, encode_pae,
 };
 
-pub(crate) const TARGET: &str = "extract_pool";
+pub(crate) const TARGET_NAME: &str = "extract_pool";
 
 pub(crate) fn replica_keys() -> Vec<SecretKey> {
     (1..=4).map(|seed| SecretKey::from_seed(&[seed; 32])).collect()
@@ -37,17 +37,17 @@ pub(crate) fn agent_key() -> SecretKey {
     SecretKey::from_seed(&[21; 32])
 }
 
-pub(crate) fn slots(slots: u32) -> DesiredState {
+pub(crate) fn slots_state(slots: u32) -> DesiredState {
     DesiredState::Slots { slots }
 }
 
 pub(crate) fn target() -> TargetId {
-    TargetId::new(TARGET).expect("a valid name")
+    TargetId::new(TARGET_NAME).expect("a valid name")
 }
 
 /// Returns a JSON envelope for `body`, signed with the given keys.
 pub(crate) fn sign_envelope(document_type: &str, body: Vec<u8>, signers: &[SecretKey]) -> Vec<u8> {
-    let bytes = pae(document_type, &body);
+    let bytes = encode_pae(document_type, &body);
     let signatures = signers.iter().map(|key| (key.public().id(), key.sign(&bytes))).collect();
     Envelope::new(document_type, body, signatures).to_json()
 }
@@ -117,8 +117,8 @@ pub(crate) fn plan() -> Plan {
         issued_at: UnixMillis::new(1_000_000),
         not_before: UnixMillis::new(1_000_000),
         expires_at: UnixMillis::new(1_900_000),
-        desired: slots(6),
-        preconditions: Preconditions { state: slots(3) },
+        desired: slots_state(6),
+        preconditions: Preconditions { state: slots_state(3) },
         limits: Limits::Slots { min: 1, max: 12, max_step: 4 },
         verify: PlanVerification {
             series: "pool.queued_slots".to_owned(),
@@ -127,7 +127,7 @@ pub(crate) fn plan() -> Plan {
             by: UnixMillis::new(1_300_000),
             otherwise: VerifyElse::Finding,
         },
-        rollback: slots(3),
+        rollback: slots_state(3),
         on_stale: OnStale::Hold,
         evidence: Digest::of(b"evidence"),
         policy: Digest::of(b"policy"),
@@ -175,8 +175,8 @@ pub(crate) fn receipt() -> Receipt {
         seq: plan().seq,
         plan: Digest::of(&plan().to_bytes()),
         outcome: ReceiptOutcome::Applied {},
-        before: slots(3),
-        after: slots(6),
+        before: slots_state(3),
+        after: slots_state(6),
         at: UnixMillis::new(1_002_000),
         counter: 5,
         refused_documents: 0,

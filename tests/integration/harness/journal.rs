@@ -11,9 +11,10 @@ use std::{
 
 use quorate_config::{ReplicaConfig, ReplicaFlags};
 use quorate_consensus::{
-    Block, BlockId, CHECKPOINT_RECORD, ConsensusRecord, NOTE, PbftRecord, Proposal, RECORD,
+    APPLICATION_ENTRY_KIND, Block, BlockId, CHECKPOINT_ENTRY_KIND, CONSENSUS_ENTRY_KIND, ConsensusRecord,
+    PbftRecord, Proposal,
     certify::EndorsementSubject,
-    journal::{Identity, Journal, JournalConfig, SEGMENT_BYTES},
+    journal::{Journal, JournalConfig, JournalIdentity, SEGMENT_BYTES},
 };
 use quorate_cycle::SigningRecord;
 use quorate_disk::{FileDisk, SALT_BYTES, Salt};
@@ -58,18 +59,18 @@ pub(crate) struct JournalAudit {
 }
 
 /// Returns the journal directory of a replica's newest epoch.
-pub(crate) fn directory(replica_file: &Path) -> PathBuf {
-    let member = member(replica_file);
-    member.epochs.journal(member.root.committee().epoch())
+pub(crate) fn journal_directory(replica_file: &Path) -> PathBuf {
+    let member = read_membership(replica_file);
+    member.epochs.journal_path(member.root.committee().epoch())
 }
 
 /// Returns a replica's membership in its newest epoch.
-pub(crate) fn member(replica_file: &Path) -> Membership {
-    Membership::read(&config(replica_file)).expect("the replica ran with these keys")
+pub(crate) fn read_membership(replica_file: &Path) -> Membership {
+    Membership::read(&load_replica_config(replica_file)).expect("the replica ran with these keys")
 }
 
 /// Loads a replica's configuration.
-pub(crate) fn config(replica_file: &Path) -> ReplicaConfig {
+pub(crate) fn load_replica_config(replica_file: &Path) -> ReplicaConfig {
     let flags = ReplicaFlags { config: Some(replica_file.to_owned()), ..ReplicaFlags::default() };
     ReplicaConfig::resolve(flags).expect("the replica ran with this file")
 }
@@ -78,26 +79,31 @@ pub(crate) fn config(replica_file: &Path) -> ReplicaConfig {
 ///
 /// # Panics
 /// Panics if two entries contradict each other.
-pub(crate) fn check(replica_file: &Path) -> SignatureCounts {
-    read(replica_file).signed
+pub(crate) fn verify_journal(replica_file: &Path) -> SignatureCounts {
+    audit_journal(replica_file).signed
 }
 
 /// Checks a replica's journal for contradictions and returns everything that the replica signed.
 ///
 /// # Panics
 /// Panics if two entries contradict each other.
-pub(crate) fn read(replica_file: &Path) -> JournalAudit {
-    let member = member(replica_file);
-    let identity = Identity { cluster: member.root.committee().cluster(), key: member.key.public().id() };
+pub(crate) fn audit_journal(replica_file: &Path) -> JournalAudit {
+    let member = read_membership(replica_file);
+    let identity =
+        JournalIdentity { cluster: member.root.committee().cluster(), key: member.key.public().id() };
     let salt = Salt::new([7; SALT_BYTES]);
     let journal_config = JournalConfig { identity, salt, segment_bytes: SEGMENT_BYTES };
-    let disk = FileDisk::open(&directory(replica_file)).expect("the replica has exited");
+    let disk = FileDisk::open(&journal_directory(replica_file)).expect("the replica has exited");
     let mut rules = JournalAudit::default();
     let opened = Journal::open(disk, journal_config, |entry| match entry.kind {
-        RECORD => rules.record(borsh::from_slice(entry.payload).expect("a record decodes")),
-        NOTE => rules.add_signing_record(borsh::from_slice(entry.payload).expect("a note decodes")),
+        CONSENSUS_ENTRY_KIND => {
+            rules.audit_record(borsh::from_slice(entry.payload).expect("a record decodes"))
+        }
+        APPLICATION_ENTRY_KIND => {
+            rules.add_signing_record(borsh::from_slice(entry.payload).expect("a note decodes"))
+        }
         // A checkpoint record only repeats the content of other entries.
-        CHECKPOINT_RECORD => {}
+        CHECKPOINT_ENTRY_KIND => {}
         other => panic!("an entry of the unknown kind {other}"),
     });
     opened.expect("the journal is sound");
@@ -112,7 +118,7 @@ pub(crate) fn proposal_digest(proposal: &Proposal) -> Digest {
 }
 
 impl JournalAudit {
-    fn record(&mut self, record: ConsensusRecord) {
+    fn audit_record(&mut self, record: ConsensusRecord) {
         match record {
             ConsensusRecord::Block(block) => {
                 self.blocks.insert(block.id(), block);

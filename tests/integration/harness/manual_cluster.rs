@@ -16,17 +16,17 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::{
-    cluster::{TARGET, acquire_cluster_permit, free_ports, quorate, temp_directory},
-    http, poll,
+    cluster::{EXAMPLE_TARGET_ID, acquire_cluster_permit, free_ports, quorate_command, temp_directory},
+    http, poll_until_some,
 };
 use quorate_api::status::StatusSnapshot;
 use quorate_config::{
     GenesisDefaults, PolicyFile,
-    bootstrap::{BootstrapConfig, Layout, ReplicaLocation, create_cluster},
+    bootstrap::{BootstrapConfig, ClusterLayout, ReplicaLocation, create_cluster},
     policy_text, scale_genesis,
 };
 use quorate_documents::rules::Rules;
-use quorate_runtime::{clock::wall_clock, lifecycle::END_WITH_PARENT};
+use quorate_runtime::{clock::wall_clock, lifecycle::EXIT_WITH_PARENT_ENV};
 use quorate_types::{Height, SecretKey};
 
 pub(crate) const REPLICAS: usize = 4;
@@ -37,7 +37,7 @@ pub(crate) const CHECKPOINT_INTERVAL: u64 = 8;
 /// A cluster whose replicas are started one by one.
 pub(crate) struct ManualCluster {
     pub(crate) directory: TempDir,
-    pub(crate) layout: Layout,
+    pub(crate) layout: ClusterLayout,
     pub(crate) http: Vec<SocketAddr>,
     pub(crate) running: Vec<Option<Child>>,
     _permit: super::cluster::ClusterPermit,
@@ -98,10 +98,10 @@ impl ManualCluster {
     /// of the root and the signed root.
     pub(crate) fn create_by_parties() -> Self {
         let (turn, directory) = (acquire_cluster_permit(), temp_directory());
-        let layout = Layout::new(directory.path().join("cluster"));
+        let layout = ClusterLayout::new(directory.path().join("cluster"));
         let [draft, root] = ["draft.toml", "root.json"].map(|name| directory.path().join(name));
         let first = free_ports(2 * 4);
-        let homes: Vec<PathBuf> = (0..REPLICAS).map(|index| layout.replica(index)).collect();
+        let homes: Vec<PathBuf> = (0..REPLICAS).map(|index| layout.replica_dir(index)).collect();
         let ports = (first..).step_by(2);
         for ((index, home), port) in homes.iter().enumerate().zip(ports.clone()) {
             fs::create_dir_all(home).expect("the directory is writable");
@@ -147,14 +147,14 @@ impl ManualCluster {
     }
 
     pub(crate) fn write_database_url(&self, index: usize, url: &str) {
-        let path = self.layout.replica(index).join("database.url");
+        let path = self.layout.replica_dir(index).join("database.url");
         fs::write(&path, url).expect("the directory is writable");
         fs::set_permissions(&path, Permissions::from_mode(0o600)).expect("the test has write access");
     }
 
     pub(crate) fn start(&mut self, index: usize) {
         self.start_without_waiting(index);
-        self.eventually(&format!("r{index} to answer"), || self.status(index));
+        self.wait_for(&format!("r{index} to answer"), || self.status(index));
     }
 
     pub(crate) fn start_without_waiting(&mut self, index: usize) {
@@ -162,10 +162,10 @@ impl ManualCluster {
             let path = self.log_path(index, kind);
             File::options().create(true).append(true).open(path).expect("the directory is writable")
         };
-        let child = quorate()
+        let child = quorate_command()
             .args(["-o", "jsonl", "run", "--config"])
-            .arg(self.layout.replica_config(index))
-            .env(END_WITH_PARENT, "1")
+            .arg(self.layout.replica_config_path(index))
+            .env(EXIT_WITH_PARENT_ENV, "1")
             .stdin(Stdio::piped())
             .stdout(log("jsonl"))
             .stderr(log("log"))
@@ -205,13 +205,14 @@ impl ManualCluster {
 
     /// Returns the envelope of the newest plan that a replica serves to agents.
     pub(crate) fn newest_plan(&self, index: usize) -> Option<Value> {
-        let body = http::get(self.http[index], &format!("/v1/plans?target={TARGET}"))?;
+        let body = http::get(self.http[index], &format!("/v1/plans?target={EXAMPLE_TARGET_ID}"))?;
         let answer: Value = serde_json::from_slice(&body).ok()?;
         answer["plans"].as_array()?.last().cloned()
     }
 
     pub(crate) fn journal_segments(&self, index: usize) -> Vec<PathBuf> {
-        let entries = fs::read_dir(self.layout.replica(index).join("journal")).expect("the replica has run");
+        let entries =
+            fs::read_dir(self.layout.replica_dir(index).join("journal")).expect("the replica has run");
         let mut segments: Vec<PathBuf> = entries.filter_map(|entry| Some(entry.ok()?.path())).collect();
         segments.retain(|path| path.extension().is_some_and(|extension| extension == "journal"));
         segments.sort();
@@ -227,7 +228,7 @@ impl ManualCluster {
     pub(crate) fn wait_for_checkpoints(&self, index: usize, count: u64) -> Height {
         let from = self.checkpoint_height(index).map_or(0, Height::number);
         let wanted = Height::new(from + count * CHECKPOINT_INTERVAL);
-        self.eventually(&format!("a checkpoint at {wanted} of r{index}"), || {
+        self.wait_for(&format!("a checkpoint at {wanted} of r{index}"), || {
             self.checkpoint_height(index).filter(|height| *height >= wanted)
         })
     }
@@ -243,14 +244,14 @@ impl ManualCluster {
                 .filter(|(height, _)| *height > above.number())
                 .collect::<Vec<_>>()
         };
-        self.eventually(&format!("r{one} and r{other} to certify one state above {above}"), || {
+        self.wait_for(&format!("r{one} and r{other} to certify one state above {above}"), || {
             let theirs = states(other);
             states(one).into_iter().find(|state| theirs.contains(state))
         });
     }
 
-    pub(crate) fn eventually<T>(&self, what: &str, look: impl FnMut() -> Option<T>) -> T {
-        poll(look).unwrap_or_else(|| {
+    pub(crate) fn wait_for<T>(&self, what: &str, look: impl FnMut() -> Option<T>) -> T {
+        poll_until_some(look).unwrap_or_else(|| {
             let tail = |path: &Path| {
                 let text = fs::read_to_string(path).unwrap_or_default();
                 text.lines().rev().take(6).collect::<Vec<_>>().join("\n")
@@ -305,7 +306,7 @@ pub(crate) fn run_with_replicas(
         fs::copy(file, own(file)).expect("the directory is writable");
     }
     let replicas: Vec<String> = replicas.iter().map(|address| format!("http://{address}")).collect();
-    let mut program = quorate();
+    let mut program = quorate_command();
     program.current_dir(home).args(command.split(' ')).env("QUORATE_REPLICAS", replicas.join(","));
     let done = program.output().expect("the binary starts");
     // `root check` exits with code 3 if more owners must sign.

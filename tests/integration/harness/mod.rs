@@ -23,21 +23,21 @@ use quorate_types::Millis;
 
 /// The timeout for a condition to become true. It is generous so that a loaded machine does not cause
 /// failures.
-const TIMEOUT: Millis = Millis::from_secs(300);
+const WAIT_TIMEOUT: Millis = Millis::from_secs(300);
 
 /// The interval between two checks of a condition.
-const POLL: Duration = Duration::from_millis(50);
+const WAIT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Calls `look` repeatedly until it returns a value. Returns `None` on timeout.
-pub(crate) fn poll<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
+pub(crate) fn poll_until_some<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
     let watch = Stopwatch::start();
     loop {
         if let Some(found) = look() {
             return Some(found);
         }
-        if watch.elapsed() > TIMEOUT {
+        if watch.elapsed() > WAIT_TIMEOUT {
             return None;
         }
-        std::thread::sleep(POLL);
+        std::thread::sleep(WAIT_POLL_INTERVAL);
     }
 }

@@ -8,7 +8,7 @@ pub(crate) use rustix::process::Signal;
 use rustix::process::{Pid, kill_process};
 
 /// Sends a signal. Does nothing if the process has already exited.
-pub(crate) fn signal(pid: u32, signal: Signal) {
+pub(crate) fn send_signal(pid: u32, signal: Signal) {
     if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
         // For processes of the same user, this can only fail if the process no longer exists.
         let _ = kill_process(pid, signal);

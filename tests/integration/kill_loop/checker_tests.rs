@@ -23,7 +23,7 @@ use quorate_types::{
     WindowIndex, statement_bytes,
 };
 
-const HOTSTUFF2: u8 = 1;
+const HOTSTUFF2_CODE: u8 = 1;
 const NO_PROTOCOL: u8 = 0;
 
 /// The input of one test case: frames with their senders, followed by journals with their replicas.
@@ -34,12 +34,12 @@ struct CheckerInput {
 }
 
 impl CheckerInput {
-    fn messages(messages: impl IntoIterator<Item = Message>) -> Self {
+    fn from_messages(messages: impl IntoIterator<Item = Message>) -> Self {
         let frames = messages.into_iter().map(|message| (0, PeerPayload::Consensus(message))).collect();
         Self { frames, journals: Vec::new() }
     }
 
-    fn journals(journals: impl IntoIterator<Item = (u16, JournalAudit)>) -> Self {
+    fn from_journals(journals: impl IntoIterator<Item = (u16, JournalAudit)>) -> Self {
         Self { frames: Vec::new(), journals: journals.into_iter().collect() }
     }
 
@@ -78,7 +78,7 @@ fn first_block(mark: u8) -> Arc<Block> {
 
 fn vote(voter: u16, block: &Block) -> Vote {
     let body = (block.view(), block.height(), block.id());
-    let signature = sign(voter, StatementKind::Vote, HOTSTUFF2, &body);
+    let signature = sign(voter, StatementKind::Vote, HOTSTUFF2_CODE, &body);
     let voter = ReplicaIndex::new(voter);
     Vote { view: block.view(), height: block.height(), block: block.id(), voter, signature }
 }
@@ -93,13 +93,13 @@ fn proposal(block: Arc<Block>) -> Message {
     let entry = None;
     let certificates = Digest::of_value(&(block.justify(), &entry));
     let body = (block.view(), block.id(), certificates);
-    let signature = sign(1, StatementKind::Proposal, HOTSTUFF2, &body);
+    let signature = sign(1, StatementKind::Proposal, HOTSTUFF2_CODE, &body);
     Message::Proposal(Proposal { block, entry, signature })
 }
 
 fn build_timeout(sender: u16, high_qc: QuorumCertificate, entry: Option<TimeoutCertificate>) -> Message {
     let view = View::new(5);
-    let signature = sign(sender, StatementKind::Timeout, HOTSTUFF2, &(view, high_qc.view));
+    let signature = sign(sender, StatementKind::Timeout, HOTSTUFF2_CODE, &(view, high_qc.view));
     Message::Timeout(Timeout { view, high_qc, entry, sender: ReplicaIndex::new(sender), signature })
 }
 
@@ -114,13 +114,13 @@ fn timeout_with_certificate(signers: &[u16]) -> Message {
     let parts = signers.iter().map(|signer| SignedTimeoutView {
         signer: ReplicaIndex::new(*signer),
         high_qc_view: genesis.view,
-        signature: sign(*signer, StatementKind::Timeout, HOTSTUFF2, &(view, genesis.view)),
+        signature: sign(*signer, StatementKind::Timeout, HOTSTUFF2_CODE, &(view, genesis.view)),
     });
     let entry = TimeoutCertificate { view, timeouts: parts.collect(), high_qc: genesis.clone() };
     build_timeout(0, genesis, Some(entry))
 }
 
-fn report(signed_at: u64) -> Message {
+fn report_message(signed_at: u64) -> Message {
     let summary = WindowSummary::default();
     let header = ReportHeader {
         replica: ReplicaIndex::new(2),
@@ -159,7 +159,7 @@ fn checkpoint(state: &[u8]) -> Message {
     let block = first_block(0);
     let state = StateSnapshot::from_bytes(state).expect("the value is within the limit").id();
     let checkpoint = Checkpoint { height: block.height(), view: block.view(), block: block.id(), state };
-    let signature = sign(0, StatementKind::Checkpoint, HOTSTUFF2, &checkpoint);
+    let signature = sign(0, StatementKind::Checkpoint, HOTSTUFF2_CODE, &checkpoint);
     Message::CheckpointVote(CheckpointVote { checkpoint, voter: ReplicaIndex::new(0), signature })
 }
 
@@ -214,18 +214,18 @@ fn the_equivocation_checker_accuses_no_honest_replica() {
     let later = block(2, certificate(&[0, 1, 2], &one), 0);
     let cases = [
         ("nothing", CheckerInput::default()),
-        ("a vote that is sent again", CheckerInput::messages([votes[0].clone(), votes[0].clone()])),
+        ("a vote that is sent again", CheckerInput::from_messages([votes[0].clone(), votes[0].clone()])),
         (
             "votes and their certificate",
-            CheckerInput::messages(votes.into_iter().chain([proposal(Arc::clone(&later))])),
+            CheckerInput::from_messages(votes.into_iter().chain([proposal(Arc::clone(&later))])),
         ),
         (
             "two members vote differently",
-            CheckerInput::messages([Message::Vote(vote(0, &one)), Message::Vote(vote(1, &other))]),
+            CheckerInput::from_messages([Message::Vote(vote(0, &one)), Message::Vote(vote(1, &other))]),
         ),
         (
             "two certificates of one block",
-            CheckerInput::messages([
+            CheckerInput::from_messages([
                 timeout(0, certificate(&[0, 1, 2], &one)),
                 timeout(1, certificate(&[1, 2, 3], &one)),
             ]),
@@ -234,8 +234,8 @@ fn the_equivocation_checker_accuses_no_honest_replica() {
             "a report and an endorsement twice",
             CheckerInput {
                 frames: vec![
-                    (2, PeerPayload::Consensus(report(1))),
-                    (2, PeerPayload::Consensus(report(1))),
+                    (2, PeerPayload::Consensus(report_message(1))),
+                    (2, PeerPayload::Consensus(report_message(1))),
                     (2, endorsement(b"plan")),
                     (2, endorsement(b"plan")),
                 ],
@@ -244,19 +244,22 @@ fn the_equivocation_checker_accuses_no_honest_replica() {
         ),
         (
             "the journal contains the vote seen on the wire",
-            CheckerInput::messages([Message::Vote(vote(0, &one))])
+            CheckerInput::from_messages([Message::Vote(vote(0, &one))])
                 .with_journal(0, journal_with_votes(&[&one, &later])),
         ),
         (
             "the vote seen on the wire is older than the journal",
-            CheckerInput::messages([Message::Vote(vote(0, &one))])
+            CheckerInput::from_messages([Message::Vote(vote(0, &one))])
                 .with_journal(0, journal_with_votes(&[&later])),
         ),
         (
             "commits by certificates and in journals agree",
-            CheckerInput::messages(committing_proposals(0)).with_journal(3, journal_with_commit(&one)),
+            CheckerInput::from_messages(committing_proposals(0)).with_journal(3, journal_with_commit(&one)),
         ),
-        ("a timeout certificate of a quorum", CheckerInput::messages([timeout_with_certificate(&[0, 1, 2])])),
+        (
+            "a timeout certificate of a quorum",
+            CheckerInput::from_messages([timeout_with_certificate(&[0, 1, 2])]),
+        ),
     ];
     for (name, shown) in cases {
         assert_eq!(first_conflict(&shown), None, "{name}");
@@ -274,12 +277,12 @@ fn the_equivocation_checker_reports_every_conflict() {
         (
             "two votes in a view",
             differ,
-            CheckerInput::messages([Message::Vote(vote(0, &one)), Message::Vote(vote(0, &other))]),
+            CheckerInput::from_messages([Message::Vote(vote(0, &one)), Message::Vote(vote(0, &other))]),
         ),
         (
             "a vote and another one in a certificate",
             differ,
-            CheckerInput::messages([
+            CheckerInput::from_messages([
                 Message::Vote(vote(0, &other)),
                 timeout(1, certificate(&[0, 1, 2], &one)),
             ]),
@@ -287,17 +290,21 @@ fn the_equivocation_checker_reports_every_conflict() {
         (
             "two proposals in a view",
             differ,
-            CheckerInput::messages([proposal(Arc::clone(&one)), proposal(Arc::clone(&other))]),
+            CheckerInput::from_messages([proposal(Arc::clone(&one)), proposal(Arc::clone(&other))]),
         ),
         (
             "two timeouts in a view",
             differ,
-            CheckerInput::messages([
+            CheckerInput::from_messages([
                 timeout(0, QuorumCertificate::genesis(&committee())),
                 timeout(0, certificate(&[0, 1, 2], &one)),
             ]),
         ),
-        ("two reports on a window", differ, CheckerInput::messages([report(1), report(2)])),
+        (
+            "two reports on a window",
+            differ,
+            CheckerInput::from_messages([report_message(1), report_message(2)]),
+        ),
         (
             "two endorsements of a subject",
             differ,
@@ -309,49 +316,49 @@ fn the_equivocation_checker_reports_every_conflict() {
         (
             "two checkpoints at a height",
             differ,
-            CheckerInput::messages([checkpoint(b"state"), checkpoint(b"another")]),
+            CheckerInput::from_messages([checkpoint(b"state"), checkpoint(b"another")]),
         ),
         (
             "another vote in the journal",
             differ,
-            CheckerInput::messages([Message::Vote(vote(0, &one))])
+            CheckerInput::from_messages([Message::Vote(vote(0, &one))])
                 .with_journal(0, journal_with_votes(&[&other])),
         ),
         (
             "a vote that the journal does not hold",
             "which its journal does not hold",
-            CheckerInput::messages([Message::Vote(vote(0, &later))])
+            CheckerInput::from_messages([Message::Vote(vote(0, &later))])
                 .with_journal(0, journal_with_votes(&[&one])),
         ),
         (
             "a vote that its member did not sign",
             "did not sign",
-            CheckerInput::messages([Message::Vote(another_key)]),
+            CheckerInput::from_messages([Message::Vote(another_key)]),
         ),
         (
             "a certificate of less than a quorum",
             "a certificate of 2",
-            CheckerInput::messages([timeout(0, certificate(&[0, 1], &one))]),
+            CheckerInput::from_messages([timeout(0, certificate(&[0, 1], &one))]),
         ),
         (
             "a certificate of one member twice",
             "a certificate of 2",
-            CheckerInput::messages([timeout(0, certificate(&[0, 1, 1], &one))]),
+            CheckerInput::from_messages([timeout(0, certificate(&[0, 1, 1], &one))]),
         ),
         (
             "a timeout certificate of less than a quorum",
             "a timeout certificate of 2",
-            CheckerInput::messages([timeout_with_certificate(&[0, 1])]),
+            CheckerInput::from_messages([timeout_with_certificate(&[0, 1])]),
         ),
         (
             "two blocks committed at a height",
             "have different blocks committed",
-            CheckerInput::journals([(0, journal_with_commit(&one)), (1, journal_with_commit(&other))]),
+            CheckerInput::from_journals([(0, journal_with_commit(&one)), (1, journal_with_commit(&other))]),
         ),
         (
             "another block than the certificates commit",
             "have different blocks committed",
-            CheckerInput::messages(committing_proposals(0)).with_journal(3, journal_with_commit(&other)),
+            CheckerInput::from_messages(committing_proposals(0)).with_journal(3, journal_with_commit(&other)),
         ),
     ];
     for (name, expected, shown) in cases {
@@ -362,11 +369,11 @@ fn the_equivocation_checker_reports_every_conflict() {
 
 #[test]
 fn the_equivocation_checker_reports_conflicts_in_pbft() {
-    const PBFT: u8 = 3;
+    const PBFT_CODE: u8 = 3;
     let (one, other) = (first_block(0), first_block(1));
     let signed = |kind, voter, view: u64, block: &Block| {
         let view = View::new(view);
-        let signature = sign(voter, kind, PBFT, &(view, block.height(), block.id()));
+        let signature = sign(voter, kind, PBFT_CODE, &(view, block.height(), block.id()));
         Vote { view, signature, ..vote(voter, block) }
     };
     let prepare = |view, block| PbftMessage::Prepare(signed(StatementKind::Prepare, 0, view, block));
@@ -388,7 +395,7 @@ fn the_equivocation_checker_reports_conflicts_in_pbft() {
     ];
     for (expected, messages) in cases {
         let output =
-            first_conflict_under(Protocol::Pbft, &CheckerInput::messages(messages.map(Message::Pbft)));
+            first_conflict_under(Protocol::Pbft, &CheckerInput::from_messages(messages.map(Message::Pbft)));
         assert_eq!(output.is_some(), expected.is_some(), "{output:?}");
         assert!(
             output.as_ref().zip(expected).is_none_or(|(output, expected)| output.contains(expected)),

@@ -15,8 +15,8 @@ use std::{
 
 use serde_json::Value;
 
-use crate::harness::{cluster::TARGET, http};
-use quorate_config::{bootstrap::Layout, key_file::read_secret_key};
+use crate::harness::{cluster::EXAMPLE_TARGET_ID, http};
+use quorate_config::{bootstrap::ClusterLayout, key_file::read_secret_key};
 use quorate_documents::root::VerifiedRoot;
 use quorate_knowledge::operator_request::{OperatorAction, OperatorRequest, StopMode, TargetSelection};
 use quorate_runtime::clock::wall_clock;
@@ -39,9 +39,9 @@ pub(crate) struct OperatorLoop {
 impl OperatorLoop {
     /// Starts sending requests to `replicas`, which belong to the cluster in `directory`.
     pub(crate) fn start(directory: &Path, replicas: Vec<SocketAddr>) -> Self {
-        let layout = Layout::new(directory.to_owned());
-        let key = read_secret_key(&layout.operator_key(0)).expect("it was written");
-        let root = crate::harness::journal::member(&layout.replica_config(0)).root;
+        let layout = ClusterLayout::new(directory.to_owned());
+        let key = read_secret_key(&layout.operator_key_path(0)).expect("it was written");
+        let root = crate::harness::journal::read_membership(&layout.replica_config_path(0)).root;
         let ended = Arc::new(AtomicBool::new(false));
         let end = Arc::clone(&ended);
         let thread = std::thread::spawn(move || {
@@ -72,7 +72,7 @@ impl OperatorLoop {
 }
 
 fn target_selection() -> TargetSelection {
-    TargetSelection::These([TargetId::new(TARGET).expect("a valid name")].into())
+    TargetSelection::These([TargetId::new(EXAMPLE_TARGET_ID).expect("a valid name")].into())
 }
 
 fn stop_action() -> OperatorAction {

@@ -6,10 +6,10 @@
 
 use std::{collections::VecDeque, path::Path, sync::Arc};
 
-use crate::harness::journal::config;
+use crate::harness::journal::load_replica_config;
 use quorate_consensus::{
-    Command, Config, Core, CoreRecovery, Input, Message, Output, RECORD, ViewTimes,
-    journal::{Identity, Journal, JournalConfig, SEGMENT_BYTES},
+    CONSENSUS_ENTRY_KIND, Command, Config, Core, CoreRecovery, Input, Message, Output, ViewTimeouts,
+    journal::{Journal, JournalConfig, JournalIdentity, SEGMENT_BYTES},
 };
 use quorate_disk::{FileDisk, SALT_BYTES, Salt};
 use quorate_replica::Membership;
@@ -19,10 +19,10 @@ use quorate_types::{Height, Millis, ReplicaIndex};
 const COMMAND_BYTES: usize = 1_000;
 
 /// Writes journals with `blocks` committed blocks for the first `journals` replicas.
-pub(crate) fn write(replica_files: &[&Path], journals: usize, blocks: u64) {
+pub(crate) fn write_journals(replica_files: &[&Path], journals: usize, blocks: u64) {
     let members: Vec<Membership> = replica_files
         .iter()
-        .map(|file| Membership::read(&config(file)).expect("the cluster was created"))
+        .map(|file| Membership::read(&load_replica_config(file)).expect("the cluster was created"))
         .collect();
     let written = replica_files.iter().zip(&members).take(journals);
     let mut journals: Vec<_> = written.map(|(file, member)| open_journal(file, member)).collect();
@@ -51,8 +51,9 @@ pub(crate) fn write(replica_files: &[&Path], journals: usize, blocks: u64) {
 }
 
 fn open_journal(replica_file: &Path, member: &Membership) -> Journal<FileDisk> {
-    let identity = Identity { cluster: member.root.committee().cluster(), key: member.key.public().id() };
-    let disk = FileDisk::open(&config(replica_file).data_dir.join("journal"))
+    let identity =
+        JournalIdentity { cluster: member.root.committee().cluster(), key: member.key.public().id() };
+    let disk = FileDisk::open(&load_replica_config(replica_file).data_dir.join("journal"))
         .expect("no replica has the journal open");
     let salt = Salt::new([7; SALT_BYTES]);
     let config = JournalConfig { identity, salt, segment_bytes: SEGMENT_BYTES };
@@ -64,7 +65,7 @@ fn new_consensus_core(member: &Membership) -> Core {
         committee: Arc::new(member.root.committee().clone()),
         me: member.me,
         key: member.key.clone(),
-        times: ViewTimes::default(),
+        times: ViewTimeouts::default(),
         // The application's states are not here.
         checkpoint_interval: 0,
     };
@@ -82,7 +83,7 @@ fn process_outputs(
             Output::Persist(record) | Output::Append(record) => {
                 if let Some(journal) = &mut journal {
                     let record = borsh::to_vec(&record).expect("writing to memory does not fail");
-                    journal.append(RECORD, &record).expect("the disk works");
+                    journal.append(CONSENSUS_ENTRY_KIND, &record).expect("the disk works");
                 }
             }
             Output::Send { to, message } => underway.push_back((me, to.as_usize(), message)),

@@ -10,7 +10,7 @@ use sqlx::{AssertSqlSafe, Connection as _, PgConnection, Row as _};
 
 /// The Postgres tables that are compared between replicas, each with the columns that must be equal on all of
 /// them.
-const COLUMNS: [(&str, &str); 8] = [
+const COMPARED_COLUMNS: [(&str, &str); 8] = [
     ("block_headers", "height, view, digest, parent, proposer, commands"),
     ("merged_windows", "height, window_index, cycle, closed_at, finality, reporters, partial_reporters"),
     ("plans", "height, digest, target, seq, body"),
@@ -40,7 +40,7 @@ impl DatabaseContents {
             let mut knowledge = Self::default();
             let height = sqlx::query("SELECT height FROM applied_height").fetch_one(&mut database).await;
             knowledge.height = height_as_u64(height.expect("the table has one row").get(0));
-            for (table, columns) in COLUMNS {
+            for (table, columns) in COMPARED_COLUMNS {
                 let query = format!(
                     "SELECT height, ROW({columns})::text FROM {table} WHERE height IS NOT NULL ORDER BY 1, 2"
                 );
@@ -61,7 +61,7 @@ impl DatabaseContents {
     /// Asserts that two databases have the same rows up to height `to`. Returns the number of rows compared.
     pub(crate) fn assert_same_rows(&self, other: &Self, to: u64) -> usize {
         let mut rows = 0;
-        for (table, _) in COLUMNS {
+        for (table, _) in COMPARED_COLUMNS {
             let (ours, theirs) = (self.rows_between(table, 0, to), other.rows_between(table, 0, to));
             let differs = ours.iter().zip(&theirs).find(|(one, two)| one != two);
             assert!(

@@ -16,8 +16,8 @@ use std::{
 use tokio::runtime::Runtime;
 
 use super::{
-    BACKLOG, DevTestCluster, OperatorLoop, Options, REPLICAS, height, history, http, processes,
-    short_cooldown_options,
+    BACKLOG_ABOVE_THRESHOLD, ClusterOptions, DevTestCluster, OperatorLoop, REPLICAS, height, history, http,
+    processes, short_cooldown_options,
 };
 use crate::harness;
 use quorate_api::status::StatusSnapshot;
@@ -112,9 +112,9 @@ impl ClusterUnderLoad {
         let server = server.expect("Postgres is installed");
         let url = server.url("quorate_{replica}");
         let more = ["--no-agents", "--database-url", &url].map(str::to_owned).to_vec();
-        let cluster = DevTestCluster::start(&Options { more, ..short_cooldown_options() });
+        let cluster = DevTestCluster::start(&ClusterOptions { more, ..short_cooldown_options() });
         let engine = cluster.start_engine();
-        engine.set_backlog(BACKLOG);
+        engine.set_backlog(BACKLOG_ABOVE_THRESHOLD);
         Self { cluster, client: None, _engine: engine, server: Some(server), server_dir, runtime }
     }
 
@@ -194,11 +194,11 @@ impl ClusterUnderLoad {
     /// Measures recovery after two of four replicas were frozen, which resembles a partition into two halves.
     fn measure_half_cluster_freeze(&mut self) -> Vec<Millis> {
         let one = |_| {
-            let still = [1, 2].map(|index| self.cluster.replica_process(index));
-            still.iter().for_each(|process| processes::signal(*process, processes::Signal::STOP));
+            let still = [1, 2].map(|index| self.cluster.replica_pid(index));
+            still.iter().for_each(|process| processes::send_signal(*process, processes::Signal::STOP));
             std::thread::sleep(FREEZE_DURATION);
             let before = self.height(0);
-            still.iter().for_each(|process| processes::signal(*process, processes::Signal::CONT));
+            still.iter().for_each(|process| processes::send_signal(*process, processes::Signal::CONT));
             self.time_until_above_height(0, before)
         };
         (0..SLOW_REPETITIONS).map(one).collect()
@@ -254,22 +254,22 @@ impl ClusterWithHistory {
             now: wall_clock(),
         };
         let (layout, ..) = create_cluster(&bootstrap).expect("the directory is empty");
-        let files: Vec<PathBuf> = (0..REPLICAS).map(|index| layout.replica_config(index)).collect();
+        let files: Vec<PathBuf> = (0..REPLICAS).map(|index| layout.replica_config_path(index)).collect();
         let paths: Vec<&Path> = files.iter().map(PathBuf::as_path).collect();
-        history::write(&paths, journals, HISTORY_BLOCKS);
+        history::write_journals(&paths, journals, HISTORY_BLOCKS);
         let http = (0..4).map(|index| address(2 * index + 1)).collect();
         Self { _turn: turn, _directory: directory, files, http }
     }
 
     fn start(&self, index: usize) -> KillOnDrop {
-        let mut replica = harness::cluster::quorate();
+        let mut replica = harness::cluster::quorate_command();
         replica.args(["run", "--config"]).arg(&self.files[index]).stderr(Stdio::null());
         KillOnDrop(replica.spawn().expect("the program starts"))
     }
 
     /// Waits until a replica has all blocks of the history that was generated for this measurement.
     fn wait_for_full_history(&self, index: usize) {
-        let whole = harness::poll(|| {
+        let whole = harness::poll_until_some(|| {
             let status: StatusSnapshot =
                 serde_json::from_slice(&http::get(self.http[index], "/v1/status")?).ok()?;
             (status.height.number() >= HISTORY_BLOCKS).then_some(())

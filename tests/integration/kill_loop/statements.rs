@@ -21,8 +21,8 @@ use crate::harness::{
     journal::{JournalAudit, proposal_digest},
 };
 use quorate_consensus::{
-    Block, BlockId, BlockResponse, Certificates, CheckpointCertificate, GoneResponse, Message, Proposal,
-    QuorumCertificate, StableCheckpoint, Timeout, TimeoutCertificate, Vote,
+    Block, BlockId, BlockResponse, CheckpointCertificate, HighestCertificates, Message, Proposal,
+    PrunedResponse, QuorumCertificate, StableCheckpoint, Timeout, TimeoutCertificate, Vote,
     certify::{Endorsement, EndorsementSubject},
 };
 use quorate_consensus_io::task::PeerPayload;
@@ -34,12 +34,12 @@ const QUORUM: usize = REPLICAS - (REPLICAS - 1) / 3;
 
 /// The numeric codes of the statement kinds, as defined in docs/statements.md.
 mod kind {
-    pub(super) const PROPOSAL: u8 = 1;
-    pub(super) const VOTE: u8 = 2;
-    pub(super) const TIMEOUT: u8 = 3;
-    pub(super) const REPORT: u8 = 4;
-    pub(super) const CHECKPOINT: u8 = 6;
-    pub(super) const ENDORSEMENT: u8 = 7;
+    pub(super) const PROPOSAL_KIND: u8 = 1;
+    pub(super) const VOTE_KIND: u8 = 2;
+    pub(super) const TIMEOUT_KIND: u8 = 3;
+    pub(super) const REPORT_KIND: u8 = 4;
+    pub(super) const CHECKPOINT_KIND: u8 = 6;
+    pub(super) const ENDORSEMENT_KIND: u8 = 7;
 }
 
 /// The protocol code of signed statements that are not consensus messages.
@@ -228,7 +228,12 @@ impl Statements {
             }
             PeerPayload::Consensus(Message::Vote(vote)) => {
                 let Vote { view, height, block, voter, signature } = vote;
-                self.assert_signed(voter, (kind::VOTE, self.protocol()), &(view, height, block), &signature);
+                self.assert_signed(
+                    voter,
+                    (kind::VOTE_KIND, self.protocol()),
+                    &(view, height, block),
+                    &signature,
+                );
                 self.record_statement(voter, SigningPosition::Vote(view), block);
                 "vote"
             }
@@ -239,7 +244,7 @@ impl Statements {
                 self.check_timeout_certificate(entry);
                 "timeout"
             }
-            PeerPayload::Consensus(Message::Certificates(Certificates { high_qc, high_tc })) => {
+            PeerPayload::Consensus(Message::Certificates(HighestCertificates { high_qc, high_tc })) => {
                 self.check_quorum_certificate(high_qc);
                 self.check_timeout_certificate(high_tc);
                 "certificates"
@@ -253,7 +258,7 @@ impl Statements {
                 "checkpoint vote"
             }
             PeerPayload::Consensus(
-                Message::Checkpoint(stable) | Message::Gone(GoneResponse { checkpoint: stable, asked: _ }),
+                Message::Checkpoint(stable) | Message::Gone(PrunedResponse { checkpoint: stable, asked: _ }),
             ) => {
                 let StableCheckpoint { certificate, qc } = stable;
                 let CheckpointCertificate { checkpoint, signatures } = certificate;
@@ -282,7 +287,7 @@ impl Statements {
         // Only the pledge is verified. The other signature covers a document that is not available here.
         let Endorsement { subject, digest, signer, signature: _, pledge } = endorsement;
         assert_eq!(signer, from, "an endorsement's signer is not its sender");
-        self.assert_signed(signer, (kind::ENDORSEMENT, NO_PROTOCOL), &(&subject, digest), &pledge);
+        self.assert_signed(signer, (kind::ENDORSEMENT_KIND, NO_PROTOCOL), &(&subject, digest), &pledge);
         self.record_statement(signer, SigningPosition::Endorsement(subject), digest);
     }
 
@@ -291,14 +296,14 @@ impl Statements {
         let Proposal { block, entry, signature } = proposal;
         let certificates = Digest::of_value(&(block.justify(), &entry));
         let body = (block.view(), block.id(), certificates);
-        self.assert_signed(block.proposer(), (kind::PROPOSAL, self.protocol()), &body, &signature);
+        self.assert_signed(block.proposer(), (kind::PROPOSAL_KIND, self.protocol()), &body, &signature);
         self.record_statement(block.proposer(), SigningPosition::Proposal(block.view()), output);
         self.check_block(&block);
         self.check_timeout_certificate(entry);
     }
 
     fn check_timeout(&mut self, who: ReplicaIndex, view: View, high_qc: View, signature: &Signature) {
-        self.assert_signed(who, (kind::TIMEOUT, self.protocol()), &(view, high_qc), signature);
+        self.assert_signed(who, (kind::TIMEOUT_KIND, self.protocol()), &(view, high_qc), signature);
         self.record_statement(who, SigningPosition::Timeout(view), view_digest(high_qc));
     }
 
@@ -309,7 +314,7 @@ impl Statements {
         height: Height,
         signature: &Signature,
     ) {
-        self.assert_signed(who, (kind::CHECKPOINT, self.protocol()), checkpoint, signature);
+        self.assert_signed(who, (kind::CHECKPOINT_KIND, self.protocol()), checkpoint, signature);
         self.record_statement(who, SigningPosition::Checkpoint(height), Digest::of_value(checkpoint));
     }
 
@@ -345,7 +350,7 @@ impl Statements {
         let signers: BTreeSet<ReplicaIndex> = signatures.iter().map(|(signer, _)| *signer).collect();
         assert!(signers.len() >= QUORUM, "a certificate of {} in view {view}", signers.len());
         for (voter, signature) in signatures {
-            self.assert_signed(voter, (kind::VOTE, self.protocol()), &(view, height, block), &signature);
+            self.assert_signed(voter, (kind::VOTE_KIND, self.protocol()), &(view, height, block), &signature);
             self.record_statement(voter, SigningPosition::Vote(view), block);
         }
         let earlier = self.certified.insert(view, (block, height));
@@ -378,7 +383,7 @@ impl Statements {
     fn check_report_command(&mut self, head: &[u8]) {
         let Some(report) = ControlCommand::decode_report_header(head) else { return };
         let header = &report.header;
-        self.assert_signed(header.replica, (kind::REPORT, NO_PROTOCOL), header, &report.signature);
+        self.assert_signed(header.replica, (kind::REPORT_KIND, NO_PROTOCOL), header, &report.signature);
         *self.received.entry("report").or_default() += 1;
         // The signature covers the command's whole head, including the timestamp.
         self.record_statement(header.replica, SigningPosition::Report(header.window), Digest::of(head));

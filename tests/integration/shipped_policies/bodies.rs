@@ -13,11 +13,11 @@ use opentelemetry_proto::tonic::{
 use prost::Message as _;
 use serde_json::Value;
 
-use super::timeline::{START, ScenarioWindow};
+use super::timeline::{START_TIME, ScenarioWindow};
 use quorate_ingest::form::IngestProtocol;
 use quorate_types::{Millis, UnixMillis};
 
-const CUMULATIVE: i32 = AggregationTemporality::Cumulative as i32;
+const CUMULATIVE_TEMPORALITY: i32 = AggregationTemporality::Cumulative as i32;
 
 pub(super) type LabelPairs<'a> = &'a [(&'a str, &'a str)];
 
@@ -56,7 +56,7 @@ impl ExportTimes {
     /// Returns the timestamps for this window's export from a process that started an hour before the
     /// replica.
     pub(super) fn new(at: ScenarioWindow) -> Self {
-        Self { start: START.minus(Millis::from_secs(3_600)), time: at.time() }
+        Self { start: START_TIME.minus(Millis::from_secs(3_600)), time: at.time() }
     }
 
     pub(super) fn gauge(self, name: &str, labels: LabelPairs<'_>, value: u32) -> Metric {
@@ -70,10 +70,14 @@ impl ExportTimes {
 
     pub(super) fn counter(self, name: &str, labels: LabelPairs<'_>, total: u32) -> Metric {
         let point = NumberDataPoint {
-            start_time_unix_nano: nanos(self.start),
+            start_time_unix_nano: unix_nanos(self.start),
             ..self.point(labels, Number::AsInt(i64::from(total)))
         };
-        let sum = Sum { data_points: vec![point], aggregation_temporality: CUMULATIVE, is_monotonic: true };
+        let sum = Sum {
+            data_points: vec![point],
+            aggregation_temporality: CUMULATIVE_TEMPORALITY,
+            is_monotonic: true,
+        };
         metric(name, "", Data::Sum(sum))
     }
 
@@ -93,8 +97,8 @@ impl ExportTimes {
         let values = || observed.iter().filter(|(_, count)| *count > 0).map(|(value, _)| *value);
         let point = HistogramDataPoint {
             attributes: attributes(labels),
-            start_time_unix_nano: nanos(self.start),
-            time_unix_nano: nanos(self.time),
+            start_time_unix_nano: unix_nanos(self.start),
+            time_unix_nano: unix_nanos(self.time),
             count: bucket_counts.iter().sum(),
             sum: Some(observed.iter().map(|&(value, count)| value * f64::from(count)).sum()),
             bucket_counts,
@@ -103,7 +107,8 @@ impl ExportTimes {
             max: values().reduce(f64::max),
             ..Default::default()
         };
-        let histogram = Histogram { data_points: vec![point], aggregation_temporality: CUMULATIVE };
+        let histogram =
+            Histogram { data_points: vec![point], aggregation_temporality: CUMULATIVE_TEMPORALITY };
         metric(name, unit, Data::Histogram(histogram))
     }
 
@@ -112,8 +117,8 @@ impl ExportTimes {
         const DURATION_MS: f64 = 4_200.0;
         let point = ExponentialHistogramDataPoint {
             attributes: attributes(labels),
-            start_time_unix_nano: nanos(self.start),
-            time_unix_nano: nanos(self.time),
+            start_time_unix_nano: unix_nanos(self.start),
+            time_unix_nano: unix_nanos(self.time),
             count: u64::from(count),
             sum: Some(DURATION_MS * f64::from(count)),
             // At scale 3, bucket 96 is (4096, 4467].
@@ -123,15 +128,17 @@ impl ExportTimes {
             max: Some(DURATION_MS),
             ..Default::default()
         };
-        let histogram =
-            ExponentialHistogram { data_points: vec![point], aggregation_temporality: CUMULATIVE };
+        let histogram = ExponentialHistogram {
+            data_points: vec![point],
+            aggregation_temporality: CUMULATIVE_TEMPORALITY,
+        };
         metric(name, "ms", Data::ExponentialHistogram(histogram))
     }
 
     fn point(self, labels: LabelPairs<'_>, value: Number) -> NumberDataPoint {
         NumberDataPoint {
             attributes: attributes(labels),
-            time_unix_nano: nanos(self.time),
+            time_unix_nano: unix_nanos(self.time),
             value: Some(value),
             ..Default::default()
         }
@@ -155,6 +162,6 @@ fn attributes(labels: LabelPairs<'_>) -> Vec<KeyValue> {
     labels.iter().map(attribute).collect()
 }
 
-fn nanos(time: UnixMillis) -> u64 {
+fn unix_nanos(time: UnixMillis) -> u64 {
     time.as_millis() * 1_000_000
 }

@@ -19,7 +19,7 @@ const INITIAL_COUNT: u32 = 1_000;
 
 /// Drops all requests during the incident, as when the sender is dead.
 pub(super) fn drop_during_incident(at: ScenarioWindow, bodies: Vec<EngineRequest>) -> Vec<EngineRequest> {
-    at.pick(bodies, Vec::new())
+    at.value_for_phase(bodies, Vec::new())
 }
 
 /// What goes wrong in Airflow during the incident.
@@ -37,20 +37,20 @@ pub(super) enum AirflowFault {
 
 pub(super) fn airflow_requests(at: ScenarioWindow, fault: AirflowFault) -> Vec<EngineRequest> {
     let export = ExportTimes::new(at);
-    let beats = at.total(2, if fault == AirflowFault::Hang { 0 } else { 2 });
+    let beats = at.running_total(2, if fault == AirflowFault::Hang { 0 } else { 2 });
     let run = |dag: &'static str| [("dag_id", dag), ("run_type", "scheduled")];
     let mut metrics = vec![
         export.counter("airflow.scheduler_heartbeat", &[], INITIAL_COUNT + beats),
         export.timer("airflow.dagrun.duration.success", &run("steady_etl"), INITIAL_COUNT + beats / 6),
     ];
     for pool in ["extract_pool", "nightly_etl"] {
-        let waiting = if fault == AirflowFault::Backlog(pool) { at.pick(2, 37) } else { 2 };
+        let waiting = if fault == AirflowFault::Backlog(pool) { at.value_for_phase(2, 37) } else { 2 };
         metrics.push(export.gauge("airflow.pool.scheduled_slots", &[("pool_name", pool)], waiting));
     }
     if fault == AirflowFault::KilledTask && at.phase() != ScenarioPhase::Healthy {
         // The Python SDK creates a series with its first observation.
         let export = ExportTimes { start: at.incident_start_time(), ..export };
-        let failed = at.total(0, 1).div_ceil(3);
+        let failed = at.running_total(0, 1).div_ceil(3);
         metrics.push(export.timer("airflow.dagrun.duration.failed", &run("nightly_load"), failed));
     }
     let resource = [
@@ -96,12 +96,12 @@ pub(super) fn argo_requests(at: ScenarioWindow, fault: ArgoFault) -> Vec<EngineR
     let mut metrics = vec![
         is_leader(export, 1),
         pods("Running", 20),
-        pods("Pending", if fault == ArgoFault::PendingPods { at.pick(3, 80) } else { 3 }),
-        workflows("Succeeded", INITIAL_COUNT + at.total(8, 8)),
+        pods("Pending", if fault == ArgoFault::PendingPods { at.value_for_phase(3, 80) } else { 3 }),
+        workflows("Succeeded", INITIAL_COUNT + at.running_total(8, 8)),
     ];
     if fault == ArgoFault::Failures && at.phase() != ScenarioPhase::Healthy {
         // The series appears with the first failure, but has the start time of the process.
-        metrics.push(workflows("Failed", at.total(0, 6)));
+        metrics.push(workflows("Failed", at.running_total(0, 6)));
     }
     vec![body(metrics), standby]
 }
@@ -122,17 +122,19 @@ pub(super) enum TemporalFault {
 /// Returns the metric exports of two Temporal workers. They have the same OTLP resource attributes, so only
 /// their start times distinguish them.
 pub(super) fn temporal_requests(at: ScenarioWindow, fault: TemporalFault) -> Vec<EngineRequest> {
-    const BOUNDS_MS: [f64; 7] = [100.0, 500.0, 1_000.0, 5_000.0, 10_000.0, 100_000.0, 1_000_000.0];
-    const SLOTS: u32 = 100;
+    const BUCKET_BOUNDS_MS: [f64; 7] = [100.0, 500.0, 1_000.0, 5_000.0, 10_000.0, 100_000.0, 1_000_000.0];
+    const WORKER_SLOTS: u32 = 100;
     let (wait_ms, used) = match fault {
         TemporalFault::Nothing | TemporalFault::Failures => (2.0, 10),
-        TemporalFault::ShortWaits => (2_400.0, at.pick(10, SLOTS)),
-        TemporalFault::LongWaits | TemporalFault::LongWaitsThenEmpty => (8_200.0, at.pick(10, SLOTS)),
+        TemporalFault::ShortWaits => (2_400.0, at.value_for_phase(10, WORKER_SLOTS)),
+        TemporalFault::LongWaits | TemporalFault::LongWaitsThenEmpty => {
+            (8_200.0, at.value_for_phase(10, WORKER_SLOTS))
+        }
     };
     let is_empty = fault == TemporalFault::LongWaitsThenEmpty && at.phase() == ScenarioPhase::Recovery;
-    let (prompt, used) = if is_empty { (20 * at.incident_start, 0) } else { (at.total(20, 0), used) };
-    let waits = [(2.0, INITIAL_COUNT + prompt), (wait_ms, at.total(0, 20))];
-    let failed = INITIAL_COUNT + at.total(1, if fault == TemporalFault::Failures { 15 } else { 1 });
+    let (prompt, used) = if is_empty { (20 * at.incident_start, 0) } else { (at.running_total(20, 0), used) };
+    let waits = [(2.0, INITIAL_COUNT + prompt), (wait_ms, at.running_total(0, 20))];
+    let failed = INITIAL_COUNT + at.running_total(1, if fault == TemporalFault::Failures { 15 } else { 1 });
 
     let queue = [("service_name", "temporal-core-sdk"), ("namespace", "default"), ("task_queue", "ingest")];
     let with = |label: (&'static str, &'static str)| [queue[0], queue[1], queue[2], label];
@@ -146,10 +148,16 @@ pub(super) fn temporal_requests(at: ScenarioWindow, fault: TemporalFault) -> Vec
         let ExportTimes { start, time } = ExportTimes::new(at);
         let export = ExportTimes { start: start.plus(offset), time: time.plus(offset) };
         let metrics = vec![
-            export.histogram("temporal_activity_schedule_to_start_latency", "ms", &queue, &BOUNDS_MS, &waits),
+            export.histogram(
+                "temporal_activity_schedule_to_start_latency",
+                "ms",
+                &queue,
+                &BUCKET_BOUNDS_MS,
+                &waits,
+            ),
             export.counter("temporal_activity_execution_failed", &with(("activity_type", "fetch")), failed),
             export.gauge("temporal_num_pollers", &with(("poller_type", "activity_task")), 5),
-            export.gauge("temporal_worker_task_slots_available", &slots, SLOTS - used),
+            export.gauge("temporal_worker_task_slots_available", &slots, WORKER_SLOTS - used),
             export.gauge("temporal_worker_task_slots_used", &slots, used),
         ];
         EngineRequest::otlp(&resource, "temporal-core-sdk", metrics)
@@ -251,10 +259,10 @@ pub(super) fn race_events(at: ScenarioWindow, table: &str, pool: &str) -> Vec<En
 
 /// Returns the lineage events of an Airflow sensor that fills its pool while it waits for a task in the same
 /// pool. Also returns the events that `airflow_pools.py` sends.
-pub(super) fn pool_deadlock(at: ScenarioWindow) -> Vec<EngineRequest> {
+pub(super) fn pool_deadlock_requests(at: ScenarioWindow) -> Vec<EngineRequest> {
     let sensor = json!([{"job": "needs_prices.wait", "slots": 2, "downstream": []}]);
     let awaited = json!([{"job": "prices.fetch", "slots": 1, "downstream": ["prices.publish"]}]);
-    let (running, waiting) = at.pick((json!([]), json!([])), (sensor, awaited));
+    let (running, waiting) = at.value_for_phase((json!([]), json!([])), (sensor, awaited));
     let pool = json!({"name": "shared", "slots": 2, "running": running, "waiting": waiting});
     let id = format!("01a2940a-0002-7000-8000-{:012}", at.window);
     let mut events = vec![json!({
@@ -284,22 +292,22 @@ fn application_export(metrics: Vec<Metric>) -> Vec<EngineRequest> {
 
 /// Builds a counter from its increase per window outside the incident and during it.
 fn counter(at: ScenarioWindow, name: &str, labels: LabelPairs<'_>, normal: u32, incident: u32) -> Metric {
-    ExportTimes::new(at).counter(name, labels, INITIAL_COUNT + at.total(normal, incident))
+    ExportTimes::new(at).counter(name, labels, INITIAL_COUNT + at.running_total(normal, incident))
 }
 
 /// Returns requests with the series that the policies in `actions.toml` read. During the incident, every
 /// series shows the symptom that its policy detects.
 pub(super) fn all_symptoms_requests(at: ScenarioWindow) -> Vec<EngineRequest> {
     // The bounds that OpenTelemetry's semantic conventions recommend for request durations.
-    const BOUNDS: [f64; 14] =
+    const BUCKET_BOUNDS: [f64; 14] =
         [0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1.0, 2.5, 5.0, 7.5, 10.0];
     let export = ExportTimes::new(at);
-    let durations = [(0.8, INITIAL_COUNT + at.total(20, 0)), (6.0, at.total(0, 20))];
+    let durations = [(0.8, INITIAL_COUNT + at.running_total(20, 0)), (6.0, at.running_total(0, 20))];
     application_export(vec![
-        export.gauge("queue.waiting", &[], at.pick(5, 80)),
-        export.gauge("database.connections", &[], at.pick(100, 190)),
-        export.gauge("source.healthy", &[("job", "flaky")], at.pick(1, 0)),
-        export.histogram("gateway.seconds", "s", &[("gateway", "primary")], &BOUNDS, &durations),
+        export.gauge("queue.waiting", &[], at.value_for_phase(5, 80)),
+        export.gauge("database.connections", &[], at.value_for_phase(100, 190)),
+        export.gauge("source.healthy", &[("job", "flaky")], at.value_for_phase(1, 0)),
+        export.histogram("gateway.seconds", "s", &[("gateway", "primary")], &BUCKET_BOUNDS, &durations),
         counter(at, "partner.answers", &[("status", "429")], 0, 30),
         counter(at, "tasks.failed", &[("job", "flaky")], 0, 12),
         counter(at, "tasks.failed", &[("job", "ingest")], 0, 2),
@@ -323,7 +331,7 @@ pub(super) fn job_queue_requests(at: ScenarioWindow) -> Vec<EngineRequest> {
         counter(at, "queue.arrivals", &[], 10, 30),
         counter(at, "queue.completions", &[], 10, 30),
         counter(at, "queue.work_seconds", &[], 45, 135),
-        ExportTimes::new(at).gauge("queue.depth", &[], at.pick(0, 10)),
+        ExportTimes::new(at).gauge("queue.depth", &[], at.value_for_phase(0, 10)),
     ])
 }
 
@@ -335,7 +343,7 @@ pub(super) fn service_requests(at: ScenarioWindow) -> Vec<EngineRequest> {
         counter(at, "api.requests", &[], 100, 400),
         counter(at, "api.answers", &[], 100, 400),
         counter(at, "api.work_seconds", &[], 20, 80),
-        export.gauge("api.waiting", &[], at.pick(0, 150)),
-        export.ratio_gauge("api.busy_share", at.pick(0.3, 0.95)),
+        export.gauge("api.waiting", &[], at.value_for_phase(0, 150)),
+        export.ratio_gauge("api.busy_share", at.value_for_phase(0.3, 0.95)),
     ])
 }

@@ -4,7 +4,7 @@ use super::{
     bodies::EngineRequest,
     engines::{
         AirflowFault, ArgoFault, TemporalFault, airflow_requests, all_symptoms_requests, argo_requests,
-        dagster_requests, drop_during_incident, job_queue_requests, pool_deadlock, prefect_requests,
+        dagster_requests, drop_during_incident, job_queue_requests, pool_deadlock_requests, prefect_requests,
         race_events, rate_limited_requests, service_requests, temporal_requests,
     },
     timeline::ScenarioWindow,
@@ -59,7 +59,7 @@ pub(super) enum Goal {
     Retry,
 }
 
-const DAGS: &str = r#"
+const DAG_TARGETS_TOML: &str = r#"
 [[target]]
 id = "airflow/dag/{dag_id}"
 switch = { initially = "running" }
@@ -68,7 +68,7 @@ plans_per_hour = 4
 each = [{ dag_id = "nightly_load" }, { dag_id = "steady_etl" }]
 "#;
 
-const POOLS: &str = r#"
+const POOL_TARGETS_TOML: &str = r#"
 [[target]]
 id = "airflow/pool/{pool}"
 pool = { min = "(initial + 1) / 2", max = "max(1, 4 * initial)", max_step = "max(1, initial)" }
@@ -154,7 +154,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
     PolicyScenario {
         file: "fleet.toml",
         incident: "a task is killed",
-        targets: DAGS,
+        targets: DAG_TARGETS_TOML,
         minutes: [1, 2, 32],
         engine: |at| airflow_requests(at, AirflowFault::KilledTask),
         expected: &[(
@@ -165,7 +165,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
     PolicyScenario {
         file: "fleet-pools.toml",
         incident: "a backlog in a pool without a label",
-        targets: POOLS,
+        targets: POOL_TARGETS_TOML,
         minutes: [1, 2, 1],
         engine: |at| airflow_requests(at, AirflowFault::Backlog("extract_pool")),
         expected: &[(
@@ -176,7 +176,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
     PolicyScenario {
         file: "fleet-pools.toml",
         incident: "a backlog in a pool with a space in its name",
-        targets: POOLS,
+        targets: POOL_TARGETS_TOML,
         minutes: [1, 2, 1],
         engine: |at| airflow_requests(at, AirflowFault::Backlog("nightly_etl")),
         expected: &[("pool-backlog@airflow/pool/nightly", ExpectedReaction::Plan(Goal::State("3 slots")))],
@@ -267,7 +267,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "runs are late",
         targets: "",
         minutes: [1, 2, 1],
-        engine: |at| prefect_requests(at, at.pick(1, 25), 0, 2),
+        engine: |at| prefect_requests(at, at.value_for_phase(1, 25), 0, 2),
         expected: &[("etl-late", ExpectedReaction::Plan(Goal::State("8 slots")))],
     },
     PolicyScenario {
@@ -275,7 +275,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "runs fail",
         targets: "",
         minutes: [1, 2, 1],
-        engine: |at| prefect_requests(at, 1, at.pick(0, 4), 2),
+        engine: |at| prefect_requests(at, 1, at.value_for_phase(0, 4), 2),
         expected: &[("etl-fails", ExpectedReaction::Finding)],
     },
     PolicyScenario {
@@ -283,7 +283,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "no worker is online",
         targets: "",
         minutes: [1, 2, 1],
-        engine: |at| prefect_requests(at, 1, 0, at.pick(2, 0)),
+        engine: |at| prefect_requests(at, 1, 0, at.value_for_phase(2, 0)),
         expected: &[("etl-without-workers", ExpectedReaction::Finding)],
     },
     PolicyScenario {
@@ -299,7 +299,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "runs are queued",
         targets: "",
         minutes: [1, 2, 11],
-        engine: |at| dagster_requests(at, at.pick(0, 25), 0, 15),
+        engine: |at| dagster_requests(at, at.value_for_phase(0, 25), 0, 15),
         expected: &[
             ("runs-wait", ExpectedReaction::Plan(Goal::State("8 slots"))),
             ("nothing-waits", ExpectedReaction::Restore(Goal::State("4 slots"))),
@@ -310,7 +310,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "runs fail",
         targets: "",
         minutes: [1, 2, 1],
-        engine: |at| dagster_requests(at, 0, at.pick(0, 4), 15),
+        engine: |at| dagster_requests(at, 0, at.value_for_phase(0, 4), 15),
         expected: &[("runs-fail", ExpectedReaction::Finding)],
     },
     PolicyScenario {
@@ -318,7 +318,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "a daemon is dead",
         targets: "",
         minutes: [1, 3, 1],
-        engine: |at| dagster_requests(at, 0, 0, at.pick(15, 15 + at.total(0, 10))),
+        engine: |at| dagster_requests(at, 0, 0, at.value_for_phase(15, 15 + at.running_total(0, 10))),
         expected: &[("daemon-dead", ExpectedReaction::Finding)],
     },
     PolicyScenario {
@@ -353,7 +353,7 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         incident: "a sensor deadlocks its pool",
         targets: "",
         minutes: [1, 11, 2],
-        engine: pool_deadlock,
+        engine: pool_deadlock_requests,
         expected: &[
             ("waiting-circle", ExpectedReaction::Plan(Goal::State("3 slots"))),
             ("waiting-circle-lasts", ExpectedReaction::Plan(Goal::Notice)),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::{
     bodies::EngineRequest,
     scenarios::PolicyScenario,
-    timeline::{START, ScenarioWindow, WINDOW},
+    timeline::{START_TIME, ScenarioWindow, WINDOW},
 };
 use quorate_config::{GenesisDefaults, PolicyFile};
 use quorate_consensus::{Block, Command, Payload, QuorumCertificate};
@@ -27,14 +27,14 @@ use quorate_knowledge::log::{
     change::FoldChange,
     command::{ControlCommand, EncodedCommand},
 };
-use quorate_lineage::{EventInbox, Gauge, LAG, Tracker};
+use quorate_lineage::{EventInbox, Gauge, PROCESSING_DELAY, Tracker};
 use quorate_monitor::{
     Batch, LINEAGE_SOURCE, MetricKind, MetricSample, Monitor, MonitorParameters, SampleValue, UnixNanos,
 };
 use quorate_plan::PolicyDecision;
 use quorate_types::{
     Committee, Digest, Envelope, Epoch, Millis, Quantity, ReplicaIndex, SecretKey, SourceId, UnixMillis,
-    View, WindowIndex, pae,
+    View, WindowIndex, encode_pae,
 };
 
 /// What one policy read, found and did in one window.
@@ -55,7 +55,7 @@ pub(super) fn simulate(text: &str, scenario: &PolicyScenario) -> Vec<(Policy, Ve
     let completion = GenesisDefaults { agents, owner: Some("owner-0".to_owned()), rules: Rules::NEWEST };
     let mut replica =
         ScenarioReplica::new(file.genesis(&completion).expect("every target is complete"), agent);
-    for at in ScenarioWindow::all(scenario.minutes) {
+    for at in ScenarioWindow::all_windows(scenario.minutes) {
         for body in (scenario.engine)(at) {
             replica.receive(&body, at.time().plus(Millis::from_secs(1)));
         }
@@ -96,10 +96,10 @@ impl ScenarioReplica {
         let cycle = Cycle::new(config).expect("the genesis is valid");
         let mut monitor = Monitor::new(
             MonitorParameters::from_cluster_parameters(genesis.rules, &genesis.parameters),
-            START,
+            START_TIME,
         );
         monitor.set_named_sources(genesis.named_sources().into_iter().cloned().collect());
-        monitor.select(Arc::clone(cycle.state().selection()));
+        monitor.set_selection(Arc::clone(cycle.state().selection()));
         Self {
             histories: genesis.policies.iter().map(|_| Vec::new()).collect(),
             genesis,
@@ -115,7 +115,7 @@ impl ScenarioReplica {
     }
 
     fn receive(&mut self, body: &EngineRequest, now: UnixMillis) {
-        let form = body.protocol.form(Some(body.content_type)).expect("the content type is supported");
+        let form = body.protocol.body_format(Some(body.content_type)).expect("the content type is supported");
         let mut batch = form.decode(&body.bytes, None, MAX_BODY_BYTES).expect("the body is valid");
         for event in std::mem::take(&mut batch.events) {
             self.inbox.add(event, now).expect("the event is on time");
@@ -127,7 +127,7 @@ impl ScenarioReplica {
     /// Passes the gauges that are derived from a window's OpenLineage events to the monitor. It replaces the
     /// production ingest task, which needs an async runtime and a clock.
     fn measure_lineage(&mut self, window: WindowIndex) {
-        let until = window.close(WINDOW).minus(LAG);
+        let until = window.end_time(WINDOW).minus(PROCESSING_DELAY);
         let mut batch = Batch::default();
         for Gauge { name, attributes, value } in
             self.tracker.advance(self.inbox.take_before(until), until).gauges
@@ -145,7 +145,7 @@ impl ScenarioReplica {
             let (start, time) = (UnixNanos::ZERO, UnixNanos::from_millis(window.start(WINDOW)));
             batch.push(&series, MetricSample { kind: MetricKind::Gauge, start, time, measure });
         }
-        self.monitor.ingest(&batch, window.close(WINDOW));
+        self.monitor.ingest(&batch, window.end_time(WINDOW));
     }
 
     /// Reports the window and runs the control cycle until nothing is left to commit.
@@ -159,15 +159,15 @@ impl ScenarioReplica {
                 plan: None,
             });
         }
-        let window = WindowIndex::containing(at.time(), WINDOW);
+        let window = WindowIndex::from_time(at.time(), WINDOW);
         self.measure_lineage(window);
         let closed = self.monitor.close(window).expect("windows close in order");
-        let reported_at = window.close(WINDOW).plus(self.genesis.parameters.grace);
-        self.cycle.report(window, closed.summary, &closed.unseen, reported_at);
+        let reported_at = window.end_time(WINDOW).plus(self.genesis.parameters.grace);
+        self.cycle.report_window(window, closed.summary, &closed.unseen, reported_at);
         self.run_until_idle(reported_at);
         for delay in [Millis::new(100), self.genesis.parameters.settle] {
             let now = reported_at.plus(delay);
-            self.cycle.tick(now);
+            self.cycle.run_periodic_work(now);
             self.run_until_idle(now);
         }
     }
@@ -259,7 +259,7 @@ impl ScenarioReplica {
             lost_receipts: 0,
         }
         .to_bytes();
-        let signature = (self.agent.public().id(), self.agent.sign(&pae(RECEIPT_TYPE, &body)));
+        let signature = (self.agent.public().id(), self.agent.sign(&encode_pae(RECEIPT_TYPE, &body)));
         let envelope = Envelope::new(RECEIPT_TYPE, body, vec![signature]).to_json();
         self.submitted.push(ControlCommand::Receipt { envelope }.encode());
     }

@@ -71,7 +71,7 @@ async fn evicted_plans_are_served_from_the_database_to_new_and_old_clients() {
     let (_writer, url) = store_plans(&plans[..69]).await;
     let replica = serve(&plans[68..], &url).await;
     for (limit, first) in [(1, 69), (20, 50), (100, 0)] {
-        let history = replica.plans(&target(), limit).await.expect("the request gets a response");
+        let history = replica.fetch_plans(&target(), limit).await.expect("the request gets a response");
         assert_eq!((Vec::from(history.plans), history.unavailable), (envelopes(&plans[first..]), None));
     }
     let newest_64 = (envelopes(&plans[6..22]), false);
@@ -90,12 +90,15 @@ async fn plans_that_the_database_lacks_or_cannot_serve_are_reported_as_unavailab
     ];
     for (url, served, reason) in cases {
         let replica = serve(&plans[3..], &url).await;
-        let history = replica.plans(&target(), 20).await.expect("the request gets a response");
+        let history = replica.fetch_plans(&target(), 20).await.expect("the request gets a response");
         assert_eq!(history.plans.len(), served);
         assert!(history.unavailable.as_ref().is_some_and(|it| it.contains(reason)), "{history:?}");
         assert!(request_as_old_client(&replica, 0).await.1);
         assert_eq!(request_as_old_client(&replica, 39).await, (envelopes(&plans[3..]), false));
-        assert_eq!(replica.plans(&target(), 1).await.expect("the request gets a response").unavailable, None);
+        assert_eq!(
+            replica.fetch_plans(&target(), 1).await.expect("the request gets a response").unavailable,
+            None
+        );
     }
 }
 
@@ -122,7 +125,7 @@ async fn a_restart_loads_bundles_within_a_byte_limit_and_the_rest_is_served_from
     }
     assert!(writer.newest_documents(64).await.expect("the server answers").bundles == bundles[2..]);
     let replica = serve(&[], &url).await;
-    assert_eq!(replica.bundle(Digest::of(&bundles[0])).await.expect("it is stored"), bundles[0]);
-    let missing = replica.bundle(Digest::ZERO).await.expect_err("it was never stored").to_string();
+    assert_eq!(replica.fetch_bundle(Digest::of(&bundles[0])).await.expect("it is stored"), bundles[0]);
+    let missing = replica.fetch_bundle(Digest::ZERO).await.expect_err("it was never stored").to_string();
     assert!(missing.contains("404") && missing.contains("is not in the replica's database"), "{missing}");
 }

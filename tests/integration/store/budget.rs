@@ -4,7 +4,7 @@ use super::*;
 use quorate_documents::rules::Rules;
 use quorate_store::StorageBudget;
 
-pub(super) const PACKING: StorageBudget = StorageBudget { may_pack: true, most_bytes: None };
+pub(super) const PACKING_BUDGET: StorageBudget = StorageBudget { may_pack: true, most_bytes: None };
 const DAY: Millis = Millis::from_secs(86_400);
 
 /// Returns the standard test window with so many extra series and readings that the store packs them into
@@ -58,7 +58,7 @@ async fn large_windows_come_back_exactly_and_are_packed_only_under_rules_2() {
 }
 
 async fn sweep_to_budget(writer: &mut StoreWriter, most_bytes: Option<i64>) {
-    writer.set_budget(StorageBudget { most_bytes, ..PACKING });
+    writer.set_budget(StorageBudget { most_bytes, ..PACKING_BUDGET });
     let keep = NonZeroU32::new(14).expect("not zero");
     while writer.sweep(keep, MIDNIGHT).await.expect("no other session holds a lock").has_more {}
 }
@@ -66,7 +66,7 @@ async fn sweep_to_budget(writer: &mut StoreWriter, most_bytes: Option<i64>) {
 #[tokio::test]
 async fn a_database_over_its_size_budget_drops_its_oldest_days_but_keeps_today_and_all_plans() {
     let (mut writer, store, url) = fresh_store().await;
-    writer.set_budget(PACKING);
+    writer.set_budget(PACKING_BUDGET);
     let mut changes =
         vec![FoldChange::TimeMoved(MIDNIGHT), FoldChange::PlanLogged(Box::new(certified_plan(7)))];
     changes

@@ -12,7 +12,7 @@ use quorate_documents::{
     receipt::{RECEIPT_TYPE, Receipt, ReceiptOutcome},
 };
 use quorate_types::{
-    Committee, CycleNumber, Digest, Envelope, HeadNumber, Millis, SecretKey, Shard, TargetId, pae,
+    Committee, CycleNumber, Digest, Envelope, HeadNumber, Millis, SecretKey, Shard, TargetId, encode_pae,
 };
 
 fn replica_keys() -> Vec<SecretKey> {
@@ -20,7 +20,7 @@ fn replica_keys() -> Vec<SecretKey> {
 }
 
 fn sign_envelope(document_type: &str, body: Vec<u8>, signers: &[SecretKey]) -> Envelope {
-    let bytes = pae(document_type, &body);
+    let bytes = encode_pae(document_type, &body);
     let signatures = signers.iter().map(|key| (key.public().id(), key.sign(&bytes))).collect();
     Envelope::new(document_type, body, signatures)
 }

@@ -12,7 +12,7 @@ use std::{
 };
 
 use super::*;
-use quorate_runtime::causes::with_causes;
+use quorate_runtime::causes::error_chain;
 use tempfile::TempDir;
 
 /// A PgBouncer process that is killed on drop.
@@ -78,17 +78,18 @@ async fn session_pooling_works_like_a_direct_connection() {
     for capacity in ["", "default_pool_size = 1"] {
         let pooler = Pooler::start(&url, &format!("pool_mode = session\n{capacity}")).await;
         let mut writer =
-            open(&pooler.url(&url), identity()).await.unwrap_or_else(|error| panic!("{error:?}"));
-        let next = writer.applied().height.number() + 1;
+            connect_writer(&pooler.url(&url), identity()).await.unwrap_or_else(|error| panic!("{error:?}"));
+        let next = writer.applied_height().height.number() + 1;
         assert_eq!(
             writer.apply(&block(next, vec![]), SIGNED_VIEW).await.expect("the block has the next height"),
             ApplyOutcome::Applied
         );
-        let refused = open(&url, identity()).await.expect_err("the lock holds behind the pooler, too");
+        let refused =
+            connect_writer(&url, identity()).await.expect_err("the lock holds behind the pooler, too");
         assert!(refused.to_string().contains("in use by quorate r1 (process 77)"), "{refused}");
         writer.close().await;
         // Wait until the pooler releases the session's lock.
-        while let Err(ConnectError::InUse { .. }) = open(&url, identity()).await {
+        while let Err(ConnectError::InUse { .. }) = connect_writer(&url, identity()).await {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
@@ -99,7 +100,8 @@ async fn transaction_pooling_is_refused_with_the_reason() {
     let url = fresh_database().await;
     for capacity in ["", "default_pool_size = 1"] {
         let pooler = Pooler::start(&url, &format!("pool_mode = transaction\n{capacity}")).await;
-        let refused = open(&pooler.url(&url), identity()).await.expect_err("transaction pooling is refused");
+        let refused =
+            connect_writer(&pooler.url(&url), identity()).await.expect_err("transaction pooling is refused");
         assert!(matches!(refused, ConnectError::TransactionPooler), "{refused:?}");
         assert!(refused.to_string().contains("pool_mode = session"), "{refused}");
         assert_eq!(refused.failure_kind(), StoreFailureKind::Refused);
@@ -112,13 +114,14 @@ async fn a_refused_connection_is_attributed_to_the_pooler() {
     let pooler = Pooler::start(&url, "pool_mode = session\nmax_client_conn = 1").await;
     // The connection of the readiness probe may still be open, so retry.
     let writer = loop {
-        match open(&pooler.url(&url), identity()).await {
+        match connect_writer(&pooler.url(&url), identity()).await {
             Ok(writer) => break writer,
             Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
         }
     };
-    let refused = open(&pooler.url(&url), identity()).await.expect_err("the pooler allows only one client");
-    let reported = with_causes(&refused);
+    let refused =
+        connect_writer(&pooler.url(&url), identity()).await.expect_err("the pooler allows only one client");
+    let reported = error_chain(&refused);
     assert!(
         reported.starts_with("a connection pooler in front of the database refused the connection: "),
         "{reported}"

@@ -200,7 +200,7 @@ fn interval_nanos(interval: &Interval) -> [i128; 3] {
     [interval.low, interval.median, interval.high].map(Quantity::as_nanos)
 }
 
-fn milliseconds(time: UnixMillis) -> i64 {
+fn unix_millis_as_i64(time: UnixMillis) -> i64 {
     i64::try_from(time.as_millis()).expect("the time fits in an i64")
 }
 
@@ -221,7 +221,7 @@ impl From<&IndicatorReading> for StoredReading {
         Self {
             kind: kind.to_owned(),
             value: value.map(interval_nanos),
-            since: since.map(milliseconds),
+            since: since.map(unix_millis_as_i64),
             learned_interval_ms: learned.map(to_i64),
         }
     }
@@ -239,7 +239,7 @@ impl From<&MergedWindow> for StoredWindow {
         Self {
             cycle: to_i64(closed.cycle.number()),
             index: to_i64(closed.window.index()),
-            closed_at: milliseconds(closed.closed_at),
+            closed_at: unix_millis_as_i64(closed.closed_at),
             finality: closed.finality.as_str().to_owned(),
             reporters: reporters(false),
             partial_reporters: reporters(true),
@@ -268,7 +268,7 @@ impl StoredFinding {
             policy: finding.policy.clone(),
             symptom: finding.symptom.as_str().to_owned(),
             window: to_i64(finding.window.index()),
-            since: milliseconds(finding.since),
+            since: unix_millis_as_i64(finding.since),
             observed: finding.observed.as_ref().map(interval_nanos),
             against: finding.against.map(Quantity::as_nanos),
             claim: finding.claim.as_ref().map(|claim| serde_json::to_value(claim).expect("valid JSON")),

@@ -3,7 +3,7 @@
 use super::*;
 use flate2::read::GzDecoder;
 use quorate_documents::root::VerifiedRoot;
-use quorate_runtime::causes::with_causes;
+use quorate_runtime::causes::error_chain;
 use std::io::Read as _;
 
 #[tokio::test]
@@ -15,7 +15,7 @@ async fn a_database_serves_one_replica_of_one_cluster_and_never_an_earlier_epoch
         StoreIdentity { epoch: Epoch::new(1), ..identity() },
     ];
     for other in others {
-        let refused = open(&url, other).await.expect_err("the database belongs to another replica");
+        let refused = connect_writer(&url, other).await.expect_err("the database belongs to another replica");
         assert_eq!(refused.failure_kind(), StoreFailureKind::RefusedIdentity);
         let ConnectError::WrongReplica { cluster, epoch, replica } = refused else { panic!("{refused:?}") };
         assert_eq!(StoreIdentity { cluster, epoch, replica, ..identity() }, identity());
@@ -40,8 +40,8 @@ async fn a_replica_keeps_its_database_in_the_next_epoch_with_a_new_index_and_new
         begins: Some((last.header.height, genesis)),
         ..identity()
     };
-    let mut writer = open(&url, next).await.expect("the database belongs to this replica");
-    let found = writer.applied();
+    let mut writer = connect_writer(&url, next).await.expect("the database belongs to this replica");
+    let found = writer.applied_height();
     assert_eq!(
         (found.height, found.signed_epoch, found.signed_view),
         (last.header.height, identity().epoch, SIGNED_VIEW)
@@ -54,9 +54,10 @@ async fn a_replica_keeps_its_database_in_the_next_epoch_with_a_new_index_and_new
         ApplyOutcome::Applied
     );
     writer.close().await;
-    let applied = open(&url, next).await.expect("the database belongs to this replica").applied();
+    let applied =
+        connect_writer(&url, next).await.expect("the database belongs to this replica").applied_height();
     assert_eq!((applied.signed_epoch, applied.signed_view), (next.epoch, signed));
-    assert!(open(&url, identity()).await.is_err(), "an earlier epoch is refused");
+    assert!(connect_writer(&url, identity()).await.is_err(), "an earlier epoch is refused");
 }
 
 #[tokio::test]
@@ -65,12 +66,12 @@ async fn the_last_signed_height_never_decreases_but_reads_as_zero_after_an_older
     writer.record_signed_view(SIGNED_VIEW, Height::new(120));
     writer.apply(&block(1, vec![]), SIGNED_VIEW).await.expect("the block has the next height");
     writer.close().await;
-    let mut restarted = open(&url, identity()).await.expect("the database belongs to this replica");
+    let mut restarted = connect_writer(&url, identity()).await.expect("the database belongs to this replica");
     restarted.apply(&block(2, vec![]), View::ZERO).await.expect("the block has the next height");
     restarted.close().await;
     let signed = async || {
-        let writer = open(&url, identity()).await.expect("the database belongs to this replica");
-        let applied = writer.applied();
+        let writer = connect_writer(&url, identity()).await.expect("the database belongs to this replica");
+        let applied = writer.applied_height();
         writer.close().await;
         (applied.signed_view, applied.signed_height.number())
     };
@@ -97,9 +98,9 @@ async fn connection_errors_are_classified_as_transient_or_permanent_and_never_sh
         ("postgres://bob:hun?ter2@host/db".to_owned(), StoreFailureKind::Refused),
     ];
     for (url, failure) in cases {
-        let refused = open(&url, identity()).await.expect_err("the connection fails");
+        let refused = connect_writer(&url, identity()).await.expect_err("the connection fails");
         assert_eq!(refused.failure_kind(), failure, "{url}: {refused:?}");
-        let reported = format!("{} {refused:?}", with_causes(&refused));
+        let reported = format!("{} {refused:?}", error_chain(&refused));
         assert!(!reported.contains("hunter2") && !reported.contains("ter2@"), "{reported}");
     }
 }
@@ -108,7 +109,7 @@ async fn connection_errors_are_classified_as_transient_or_permanent_and_never_sh
 async fn a_second_writer_is_refused_by_name_until_the_first_is_gone() {
     let (mut first, _, url) = fresh_store().await;
     first.apply(&block(1, vec![]), SIGNED_VIEW).await.expect("the block has the next height");
-    let refused = open(&url, identity()).await.expect_err("the first one writes");
+    let refused = connect_writer(&url, identity()).await.expect_err("the first one writes");
     assert_eq!(refused.failure_kind(), StoreFailureKind::InUse);
     let reported = refused.to_string();
     assert!(reported.contains("in use by quorate r1 (process 77) (session "), "{reported}");
@@ -119,13 +120,16 @@ async fn a_second_writer_is_refused_by_name_until_the_first_is_gone() {
     // Drop the writer without closing it, as if its process were killed.
     drop(first);
     let mut second = loop {
-        match open(&url, identity()).await {
+        match connect_writer(&url, identity()).await {
             Ok(second) => break second,
             Err(ConnectError::InUse { .. }) => tokio::time::sleep(Duration::from_millis(20)).await,
             Err(other) => panic!("{other:?}"),
         }
     };
-    assert_eq!((second.applied().height, second.applied().signed_view), (Height::new(2), SIGNED_VIEW));
+    assert_eq!(
+        (second.applied_height().height, second.applied_height().signed_view),
+        (Height::new(2), SIGNED_VIEW)
+    );
     assert_eq!(
         second.apply(&block(3, vec![]), SIGNED_VIEW).await.expect("the block has the next height"),
         ApplyOutcome::Applied
@@ -159,7 +163,8 @@ async fn tables_of_a_newer_or_another_program_are_refused_and_left_alone() {
             .execute(&mut connection)
             .await
             .expect("the row is written");
-        let refused = open(&url, identity()).await.expect_err("the migrations are from another version");
+        let refused =
+            connect_writer(&url, identity()).await.expect_err("the migrations are from another version");
         assert_eq!(refused.failure_kind(), StoreFailureKind::RefusedTables);
         assert!(refused.to_string().contains(reported), "{refused}");
         let generation: i64 = sqlx::query_scalar("SELECT generation FROM replica_meta")
@@ -184,7 +189,7 @@ async fn additive_migrations_are_recorded_in_a_table_that_rules_1_releases_ignor
         let found: i64 = sqlx::query_scalar(query).fetch_one(&mut connection).await.expect("it has rows");
         assert_eq!(found, newest, "{query}");
     }
-    open(&url, identity()).await.expect("nothing is added twice").close().await;
+    connect_writer(&url, identity()).await.expect("nothing is added twice").close().await;
 }
 
 #[tokio::test]
@@ -199,7 +204,7 @@ async fn an_older_version_opens_a_database_with_newer_additive_migrations() {
     .execute(&mut connection)
     .await
     .expect("the row is written");
-    open(&url, identity()).await.expect("unknown additive migrations are accepted").close().await;
+    connect_writer(&url, identity()).await.expect("unknown additive migrations are accepted").close().await;
 }
 
 #[tokio::test]
@@ -312,7 +317,7 @@ async fn a_leftover_detached_partition_is_dropped_and_its_day_accepts_rows_again
     writer.apply(&next, SIGNED_VIEW).await.expect_err("the day has no attached partition");
 
     writer.close().await;
-    let mut writer = open(&url, identity()).await.expect("the other connection is gone");
+    let mut writer = connect_writer(&url, identity()).await.expect("the other connection is gone");
     // Another session is reading the detached table, so it is left for the next sweep.
     let mut reading = other.begin().await.expect("the server answers");
     sqlx::query("SELECT * FROM readings_20261120")
@@ -356,7 +361,7 @@ async fn rows_of_an_older_schema_survive_the_migration() {
     for table in tables {
         before.push(rows_of(&url, table).await);
     }
-    let mut writer = open(&url, identity()).await.expect("it is upgraded");
+    let mut writer = connect_writer(&url, identity()).await.expect("it is upgraded");
     for (table, before) in tables.iter().zip(before) {
         assert!(!before.is_empty(), "{table} has rows to lose");
         let after = rows_of(&url, table).await;
@@ -365,7 +370,7 @@ async fn rows_of_an_older_schema_survive_the_migration() {
         let is_kept = |(after, before): (&String, &String)| after.starts_with(before.trim_end_matches(')'));
         assert!(after.iter().zip(&before).all(is_kept), "{table}: {after:?}, not {before:?}");
     }
-    let applied = writer.applied();
+    let applied = writer.applied_height();
     assert_eq!(
         (applied.height, applied.digest, applied.signed_view),
         (Height::new(2), block_digest_at(2), View::ZERO)
@@ -384,7 +389,10 @@ async fn rows_of_an_older_schema_survive_the_migration() {
     );
     // A second start finds nothing to upgrade.
     writer.close().await;
-    assert_eq!(open(&url, identity()).await.expect("it opens").applied().height, Height::new(3));
+    assert_eq!(
+        connect_writer(&url, identity()).await.expect("it opens").applied_height().height,
+        Height::new(3)
+    );
 }
 
 /// The database of replica 0 in `data/released/41e5dad`, as `pg_dump --inserts` wrote it.
@@ -409,8 +417,8 @@ async fn a_database_of_the_first_release_opens_with_all_its_rows() {
     let key = committee.key(replica).expect("it has replicas").id();
     let identity =
         StoreIdentity { cluster: committee.cluster(), epoch: committee.epoch(), replica, key, begins: None };
-    let mut writer = open(&url, identity).await.expect("it is upgraded");
-    assert_eq!(writer.applied().height, Height::new(748));
+    let mut writer = connect_writer(&url, identity).await.expect("it is upgraded");
+    assert_eq!(writer.applied_height().height, Height::new(748));
     let newest = writer.newest_documents(1).await.expect("the server answers");
     let plan = Certified::<Plan>::verify(&newest.plans[0], &committee).expect("a quorum signed it");
     assert_eq!(plan.document().seq.number(), 31);
@@ -422,7 +430,7 @@ async fn a_database_of_the_first_release_opens_with_all_its_rows() {
 #[tokio::test]
 async fn the_dashboard_queries_run_against_the_schema() {
     let (mut writer, _, url) = fresh_store().await;
-    writer.set_budget(budget::PACKING);
+    writer.set_budget(budget::PACKING_BUDGET);
     writer
         .apply(&block(1, vec![FoldChange::WindowClosed(budget::large_window(MIDNIGHT, 1))]), SIGNED_VIEW)
         .await
@@ -469,11 +477,11 @@ async fn a_database_that_is_being_restored_is_left_alone() {
     let tables = "SELECT count(*) FROM information_schema.tables WHERE table_schema = 'public'";
     let made: i64 = sqlx::query_scalar(tables).fetch_one(&mut connection).await.expect("it is a number");
     assert_eq!(made, 0, "no table was created that would block the restore");
-    open(&empty, identity()).await.expect("an empty database is accepted at startup").close().await;
+    connect_writer(&empty, identity()).await.expect("an empty database is accepted at startup").close().await;
 
     let without_key = "ALTER TABLE replica_meta DROP CONSTRAINT replica_meta_pkey";
     sqlx::raw_sql(without_key).execute(&mut connection).await.expect("the table has a primary key");
-    for refused in [open(&empty, identity()).await, again(&empty).await] {
+    for refused in [connect_writer(&empty, identity()).await, again(&empty).await] {
         assert!(matches!(refused, Err(ConnectError::Restoring)), "{refused:?}");
     }
     let with_key = "ALTER TABLE replica_meta ADD PRIMARY KEY (singleton)";

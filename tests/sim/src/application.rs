@@ -57,7 +57,7 @@ impl DigestApplication {
 
     /// Returns the number of commands applied.
     #[must_use]
-    pub const fn commands(&self) -> u64 {
+    pub const fn command_count(&self) -> u64 {
         self.commands
     }
 }
@@ -72,12 +72,12 @@ fn ends_epoch(body: &[u8], epoch: Epoch) -> bool {
 #[must_use]
 pub fn next_root(body: &[u8]) -> Option<Root> {
     let next = Envelope::from_json(&EpochEndProof::decode_next_root_chunk(body)?).ok()?;
-    next.verify(ROOT_TYPE, &[owner().public()], 1).ok()?;
+    next.verify(ROOT_TYPE, &[owner_key().public()], 1).ok()?;
     from_strict_json(next.unverified_body()).ok()
 }
 
 /// Returns the owner key that signs roots.
 #[must_use]
-pub fn owner() -> SecretKey {
+pub fn owner_key() -> SecretKey {
     SecretKey::from_seed(&[200; 32])
 }

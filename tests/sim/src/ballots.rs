@@ -13,7 +13,7 @@ use quorate_types::{Digest, UnixMillis};
 
 /// The operators' pending policy votes and the policies in force.
 #[derive(Debug)]
-pub(crate) struct Ballots {
+pub(crate) struct PolicyVotes {
     in_force: Vec<Policy>,
     /// The policy list that each operator voted for, and when the vote expires.
     votes: BTreeMap<u8, (Vec<Policy>, UnixMillis)>,
@@ -22,7 +22,7 @@ pub(crate) struct Ballots {
     unreported_signers: Option<BTreeSet<u8>>,
 }
 
-impl Ballots {
+impl PolicyVotes {
     /// Creates the model with the given policies in force.
     pub(crate) const fn new(in_force: Vec<Policy>) -> Self {
         Self { in_force, votes: BTreeMap::new(), unreported_signers: None }
@@ -39,7 +39,7 @@ impl Ballots {
     }
 
     /// Returns whether an operator's request may take effect.
-    pub(crate) fn allows(&self, by: u8, request: &OperatorAction) -> bool {
+    pub(crate) fn allows_request(&self, by: u8, request: &OperatorAction) -> bool {
         match request {
             OperatorAction::ChangePolicies { in_force, policies, .. } => {
                 let wanted = policies.resolve(&self.in_force);

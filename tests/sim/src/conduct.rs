@@ -18,10 +18,10 @@ use quorate_types::{Protocol, ReplicaIndex};
 pub const FAULT_DURATION_MS: u64 = 300_000;
 
 /// The replica that is faulty or Byzantine.
-pub const SUBJECT: ReplicaIndex = ReplicaIndex::new(1);
+pub const FAULTY_REPLICA: ReplicaIndex = ReplicaIndex::new(1);
 
 /// The header rows of the Markdown table.
-pub const HEADING: &str = "| r1 | detected (seconds) | responses | highest threat level | final state | honest replicas flagged \
+pub const TABLE_HEADER: &str = "| r1 | detected (seconds) | responses | highest threat level | final state | honest replicas flagged \
      |\n|---|---|---|---|---|---|";
 
 /// Returns a scenario with only honest replicas and no faults.
@@ -52,15 +52,21 @@ pub struct ConductRow {
 pub fn run_all_rows(protocol: Protocol) -> impl Iterator<Item = ConductRow> {
     let (other, for_ms) = (ReplicaIndex::new(2), FAULT_DURATION_MS);
     let crash = |away_ms| {
-        (60_000, ScenarioFault::Crash { replica: SUBJECT, after_outputs: 0, crash: Crash::Power, away_ms })
+        (
+            60_000,
+            ScenarioFault::Crash { replica: FAULTY_REPLICA, after_outputs: 0, crash: Crash::Power, away_ms },
+        )
     };
     let cut = |from, to| (0, ScenarioFault::Cut { from, to, for_ms });
     let failures = [
         ("honest", vec![]),
         ("honest, down for 15 s", vec![crash(15_000)]),
         ("honest, down for 2 min", vec![crash(120_000)]),
-        ("honest, 600 ms slower", vec![(0, ScenarioFault::Slow { replica: SUBJECT, by_ms: 600, for_ms })]),
-        ("honest, no link to r2", vec![cut(SUBJECT, other), cut(other, SUBJECT)]),
+        (
+            "honest, 600 ms slower",
+            vec![(0, ScenarioFault::Slow { replica: FAULTY_REPLICA, by_ms: 600, for_ms })],
+        ),
+        ("honest, no link to r2", vec![cut(FAULTY_REPLICA, other), cut(other, FAULTY_REPLICA)]),
     ];
     let honest = failures.into_iter().map(move |(name, faults)| {
         (name.to_owned(), Scenario { faults, ..fault_free_scenario(4, protocol) })
@@ -72,7 +78,7 @@ pub fn run_all_rows(protocol: Protocol) -> impl Iterator<Item = ConductRow> {
         (
             name,
             Scenario {
-                adversaries: vec![(SUBJECT, kind)],
+                adversaries: vec![(FAULTY_REPLICA, kind)],
                 adversaries_report,
                 ..fault_free_scenario(4, protocol)
             },
@@ -94,10 +100,10 @@ impl ConductRow {
         for entry in self.outcome.chronicle.entries.values() {
             let proofs = entry.proven.iter().map(|(_, kind)| format!("**{}**", kind.as_str()));
             let observed = entry.facts.iter().filter_map(|fact| {
-                if let ConductFact::PatternBegan { replica: SUBJECT, noted } = fact {
+                if let ConductFact::PatternBegan { replica: FAULTY_REPLICA, noted } = fact {
                     return Some(noted.pattern.to_string());
                 }
-                matches!(fact, ConductFact::Link { peer: SUBJECT, heard: false, .. })
+                matches!(fact, ConductFact::Link { peer: FAULTY_REPLICA, heard: false, .. })
                     .then(|| "unheard".to_owned())
             });
             for what in proofs.chain(observed) {
@@ -117,7 +123,10 @@ impl ConductRow {
             .chronicle
             .facts()
             .filter(|(_, fact)| matches!(fact, ConductFact::PatternBegan { .. }));
-        noted.filter_map(|(_, fact)| fact.replica()).filter(|it| self.is_honest || *it != SUBJECT).collect()
+        noted
+            .filter_map(|(_, fact)| fact.replica())
+            .filter(|it| self.is_honest || *it != FAULTY_REPLICA)
+            .collect()
     }
 
     /// Returns the milliseconds from the first detection of evidence until all replicas had logged it.
@@ -145,12 +154,12 @@ impl fmt::Display for ConductRow {
         let (mut followed, mut lasting) = (BTreeSet::<ConductResponse>::new(), BTreeSet::new());
         let (mut last, mut threat) = (100, ThreatLevel::Low);
         for (_, fact) in self.outcome.chronicle.facts() {
-            if let ConductFact::ResponseBegan { replica: SUBJECT, response, .. } = fact {
+            if let ConductFact::ResponseBegan { replica: FAULTY_REPLICA, response, .. } = fact {
                 followed.insert(*response);
                 lasting.insert(*response);
-            } else if let ConductFact::ResponseEnded { replica: SUBJECT, response } = fact {
+            } else if let ConductFact::ResponseEnded { replica: FAULTY_REPLICA, response } = fact {
                 lasting.remove(response);
-            } else if let ConductFact::Standing { replica: SUBJECT, standing } = fact {
+            } else if let ConductFact::Standing { replica: FAULTY_REPLICA, standing } = fact {
                 last = *standing;
             } else if let ConductFact::Threat { change } = fact {
                 threat = threat.max(change.level);
@@ -180,7 +189,7 @@ pub fn render_table(rows: &[ConductRow]) -> String {
             format!("{} to {} ms", times().min().unwrap_or(0), times().max().unwrap_or(0))
         });
     format!(
-        "{HEADING}\n{}\n\nAll replicas had logged the first evidence {evidence} after one detected it, \
+        "{TABLE_HEADER}\n{}\n\nAll replicas had logged the first evidence {evidence} after one detected it, \
          and had recorded an adversary's patterns {patterns} after the end of their window.\n",
         lines.join("\n")
     )

@@ -62,7 +62,7 @@ impl ConductHistory {
             } else if let (FoldChange::WindowClosed(closed), Some(telemetry)) = (change, &scenario.telemetry)
             {
                 new.window_end_ms =
-                    Some(closed.window.close(telemetry.window()).since(wall_clock(0, 0)).as_millis());
+                    Some(closed.window.end_time(telemetry.window()).since(wall_clock(0, 0)).as_millis());
             }
         }
         if new.facts.is_empty() && new.proven.is_empty() {

@@ -57,7 +57,7 @@ impl ControlDriver {
     }
 
     pub(crate) fn restore(&mut self, seal: SigningRecord) {
-        self.cycle.restore(seal);
+        self.cycle.restore_signing_record(seal);
     }
 
     /// Applies a committed block to the replicated state.
@@ -91,14 +91,17 @@ impl ControlDriver {
     /// Starts the cycle after journal replay, and resubmits the latest report.
     pub(crate) fn start(&mut self, now_ms: u64) {
         let parameters = self.cycle.state().genesis().parameters;
-        self.reporting =
-            ReportSchedule::resume_after(self.cycle.newest_report(), parameters, self.clock(now_ms));
+        self.reporting = ReportSchedule::resume_after(
+            self.cycle.newest_reported_window(),
+            parameters,
+            self.wall_time(now_ms),
+        );
         self.next_tick_ms = now_ms;
-        self.cycle.resubmit();
+        self.cycle.resubmit_after_restart();
     }
 
     /// Replaces the replicated state with the snapshot of a certified checkpoint.
-    pub(crate) fn install(&mut self, snapshot: &[u8]) -> Result<(), String> {
+    pub(crate) fn install_snapshot(&mut self, snapshot: &[u8]) -> Result<(), String> {
         self.cycle.install(snapshot).map_err(|error| error.to_string())?;
         self.root = self.cycle.snapshot_root_digest();
         Ok(())
@@ -113,12 +116,12 @@ impl ControlDriver {
         &mut self.cycle
     }
 
-    pub(crate) const fn root(&self) -> Digest {
+    pub(crate) const fn state_root(&self) -> Digest {
         self.root
     }
 
     /// Returns the sequence number of a target's latest logged plan, or 0 if it has none.
-    pub(crate) fn newest_plan(&self, target: &TargetId) -> u64 {
+    pub(crate) fn newest_plan_seq(&self, target: &TargetId) -> u64 {
         self.cycle.state().newest_seq(target).map_or(0, quorate_types::CycleNumber::number)
     }
 
@@ -135,11 +138,11 @@ impl ControlDriver {
     }
 
     /// Sets the skew of the replica's wall clock.
-    pub(crate) const fn set_clock(&mut self, skew_ms: i64) {
+    pub(crate) const fn set_clock_skew(&mut self, skew_ms: i64) {
         self.skew_ms = skew_ms;
     }
 
-    fn clock(&self, now_ms: u64) -> UnixMillis {
+    fn wall_time(&self, now_ms: u64) -> UnixMillis {
         wall_clock(now_ms, self.skew_ms)
     }
 
@@ -159,15 +162,15 @@ impl ControlDriver {
         }
         self.next_tick_ms =
             now_ms + ReportSchedule::check_interval(&self.cycle.state().genesis().parameters).as_millis();
-        let now = self.clock(now_ms);
+        let now = self.wall_time(now_ms);
         while let Some(window) = self.reporting.take_due_window(now) {
             // The engines send no telemetry after the last window.
             if window <= self.telemetry.last_window() {
                 let (summary, unseen) = self.telemetry.observed_window(window, self.me);
                 self.cycle.submit_conduct_statement(window, observed);
-                self.cycle.report(window, summary, &unseen, now);
+                self.cycle.report_window(window, summary, &unseen, now);
             }
         }
-        self.cycle.tick(now);
+        self.cycle.run_periodic_work(now);
     }
 }

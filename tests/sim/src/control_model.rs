@@ -10,11 +10,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    ballots::Ballots,
+    ballots::PolicyVotes,
     requests::{
-        OPERATORS, agent_key, is_valid_agent_key, operator_key, operator_name, owner_of_operator, target,
+        OPERATOR_COUNT, agent_key, is_valid_agent_key, operator_key, operator_name, owner_of_operator, target,
     },
-    telemetry::{TARGETS, approvals, owner},
+    telemetry::{TARGET_NAMES, approvals, owner_name},
 };
 use quorate_cycle::FoldedBlock;
 use quorate_documents::receipt::{ReceiptOutcome, Refusal};
@@ -134,7 +134,7 @@ pub struct ControlModel {
     signed_requests: BTreeMap<(Digest, u8), OperatorRequest>,
     /// The digests of the receipt envelopes that agents signed.
     signed_receipts: BTreeSet<Digest>,
-    ballots: Ballots,
+    ballots: PolicyVotes,
     /// The replicas for which a quarantine is proposed.
     proposed: BTreeSet<ReplicaIndex>,
     counts: ControlCounts,
@@ -146,7 +146,7 @@ impl ControlModel {
     pub fn new(policies: Vec<Policy>) -> Self {
         let book = |index| {
             let bound = BTreeSet::from([agent_key(index, 0).public().id()]);
-            (target(index), TargetModel { owner: owner(index), bound, ..TargetModel::default() })
+            (target(index), TargetModel { owner: owner_name(index), bound, ..TargetModel::default() })
         };
         Self {
             height: 0,
@@ -155,10 +155,10 @@ impl ControlModel {
             counters: BTreeMap::new(),
             receipts: BTreeMap::new(),
             receipt_bodies: BTreeSet::new(),
-            targets: (0..TARGETS.len()).map(book).collect(),
+            targets: (0..TARGET_NAMES.len()).map(book).collect(),
             signed_requests: BTreeMap::new(),
             signed_receipts: BTreeSet::new(),
-            ballots: Ballots::new(policies),
+            ballots: PolicyVotes::new(policies),
             proposed: BTreeSet::new(),
             counts: ControlCounts::default(),
         }
@@ -179,7 +179,7 @@ impl ControlModel {
     ///
     /// # Errors
     /// Returns a description of the rule that was violated.
-    pub fn read(&mut self, folded: &FoldedBlock) -> Result<Vec<NewlyLoggedPlan>, String> {
+    pub fn check_block(&mut self, folded: &FoldedBlock) -> Result<Vec<NewlyLoggedPlan>, String> {
         let height = folded.block.height().number();
         if height != self.height + 1 {
             return Ok(Vec::new());
@@ -203,14 +203,14 @@ impl ControlModel {
 
     /// Returns the digest of the policies in force.
     #[must_use]
-    pub fn policies(&self) -> Digest {
+    pub fn policies_digest(&self) -> Digest {
         self.ballots.active_policies_digest()
     }
 
     /// Returns, for each operator with an active stop, the counter value in that operator's newest stop
     /// request.
     #[must_use]
-    pub fn stops(&self) -> BTreeMap<KeyId, u64> {
+    pub fn stop_counters(&self) -> BTreeMap<KeyId, u64> {
         let mut stops = BTreeMap::new();
         for (key, counter) in self.targets.values().flat_map(|book| &book.stopped_by) {
             let newest = stops.entry(*key).or_insert(*counter);
@@ -223,7 +223,7 @@ impl ControlModel {
     /// No further plan is required if the target is stopped, or if that plan was decided after the target was
     /// last resumed.
     #[must_use]
-    pub fn newest_plan(&self, target: &TargetId) -> (u64, bool) {
+    pub fn newest_plan_status(&self, target: &TargetId) -> (u64, bool) {
         self.targets.get(target).map_or((0, false), |book| {
             (book.newest, !book.stopped_by.is_empty() || book.newest > book.resumed_cycle)
         })
@@ -256,7 +256,7 @@ impl ControlModel {
             FoldChange::Gap { cycle, .. } => self.advance_cycle_number(cycle.number()),
             FoldChange::PlanLogged(certified) => {
                 let (plan, digest) = (certified.document().clone(), certified.digest());
-                let index = TARGETS.iter().position(|name| *name == plan.target.as_str());
+                let index = TARGET_NAMES.iter().position(|name| *name == plan.target.as_str());
                 self.log_plan(&plan, digest)?;
                 logged.extend(index.map(|index| NewlyLoggedPlan { place: index, plan, digest }));
                 Ok(())
@@ -395,7 +395,7 @@ impl ControlModel {
     }
 
     fn find_request(&self, digest: Digest, name: &str) -> Result<(u8, OperatorRequest), String> {
-        let by = (0..OPERATORS).find(|by| operator_name(*by) == name);
+        let by = (0..OPERATOR_COUNT).find(|by| operator_name(*by) == name);
         by.and_then(|by| Some((by, self.signed_requests.get(&(digest, by)).cloned()?)))
             .ok_or_else(|| format!("a request was ordered that {name} did not sign: {digest:?}"))
     }
@@ -435,7 +435,7 @@ impl ControlModel {
                 })
             }),
             request @ (OperatorAction::ChangePolicies { .. } | OperatorAction::WithdrawPolicies {}) => {
-                self.ballots.allows(by, request)
+                self.ballots.allows_request(by, request)
             }
             OperatorAction::Approve { target, plan } => self
                 .pending_approval(target, *plan)

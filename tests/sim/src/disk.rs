@@ -86,7 +86,7 @@ impl SimDisk {
     }
 
     /// Clears all injected faults.
-    pub fn heal(&self) {
+    pub fn clear_faults(&self) {
         let mut state = self.0.borrow_mut();
         (state.full, state.next_sync_fails) = (false, false);
     }
@@ -156,10 +156,10 @@ impl SimDisk {
     /// Returns whether `bytes` occur in the data that would survive a crash now. Searches from the end, where
     /// new data is.
     #[must_use]
-    pub fn holds_durably(&self, bytes: &[u8]) -> bool {
+    pub fn contains_synced_bytes(&self, bytes: &[u8]) -> bool {
         let state = self.0.borrow();
         let durable = state.files.iter().rev().filter(|(name, _)| state.durable_names.contains(*name));
-        durable.map(|(_, file)| &file.bytes[..file.synced]).any(|synced| contains(synced, bytes))
+        durable.map(|(_, file)| &file.bytes[..file.synced]).any(|synced| contains_bytes(synced, bytes))
     }
 
     fn with_state<T>(
@@ -173,7 +173,7 @@ impl SimDisk {
 }
 
 /// Returns whether `part` occurs in `whole`, searching from the end.
-fn contains(whole: &[u8], part: &[u8]) -> bool {
+fn contains_bytes(whole: &[u8], part: &[u8]) -> bool {
     let Some(first) = part.first() else { return true };
     let Some(last_start) = whole.len().checked_sub(part.len()) else { return false };
     (0..=last_start).rev().any(|at| whole[at] == *first && whole[at..].starts_with(part))
@@ -364,8 +364,8 @@ mod tests {
             disk.sync("a").expect("the file exists");
             disk.sync_folder().expect("the directory syncs");
             disk.append("a", b"unsynced").expect("the file exists");
-            assert!(disk.holds_durably(b"synced"));
-            assert!(!disk.holds_durably(b"dun"), "seed {seed}");
+            assert!(disk.contains_synced_bytes(b"synced"));
+            assert!(!disk.contains_synced_bytes(b"dun"), "seed {seed}");
             disk.crash(Crash::Power);
             let length = usize::try_from(disk.len("a").expect("its name was synced")).expect("short");
             let bytes = disk.read("a", 0, length).expect("the range is within the file");

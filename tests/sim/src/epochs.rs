@@ -37,8 +37,8 @@ use crate::{
     rng::{Cause, Stream},
     wire::RoundTripCodec,
 };
-use quorate_consensus::{Config, Core, StateSnapshot, ViewTimes};
-use quorate_cycle::{EndingError, EpochChain, EpochEndProof, EpochProgress};
+use quorate_consensus::{Config, Core, StateSnapshot, ViewTimeouts};
+use quorate_cycle::{EpochChain, EpochEndProof, EpochEndProofError, EpochProgress};
 use quorate_documents::root::{Roots, VerifiedRoot};
 use quorate_types::{Digest, View};
 
@@ -60,10 +60,10 @@ const REMAINING_MEMBERS: [u8; 2] = [4, 5];
 const BYZANTINE_CANDIDATES: [u8; 3] = [3, 4, 5];
 
 /// How long an epoch lasts before the command that ends it is submitted, in milliseconds.
-const EPOCH_MS: u64 = 6_000;
+const EPOCH_DURATION_MS: u64 = 6_000;
 
 /// The deadline by which a run must finish, in milliseconds.
-const END_MS: u64 = 300_000;
+const RUN_DEADLINE_MS: u64 = 300_000;
 
 /// The interval at which clients check their commands and joining replicas poll, in milliseconds.
 const POLL_INTERVAL_MS: u64 = 250;
@@ -131,7 +131,7 @@ impl EpochMember {
     }
 
     fn root(&self) -> &Arc<VerifiedRoot> {
-        self.chain.roots().newest()
+        self.chain.roots().newest_root()
     }
 
     fn progress(&self) -> EpochProgress {
@@ -239,7 +239,7 @@ impl EpochSimulation {
                 self.stats.heights = self.applied.len() as u64;
                 return Ok(self.stats);
             }
-            if at_ms > END_MS {
+            if at_ms > RUN_DEADLINE_MS {
                 let stands = |(who, at): (&u8, &EpochMember)| {
                     let core = at.node.as_ref().and_then(SimNode::core);
                     let core =
@@ -262,7 +262,7 @@ impl EpochSimulation {
     }
 
     fn newest_epoch(&self) -> u64 {
-        self.actual_roots.newest().committee().epoch().number()
+        self.actual_roots.newest_root().committee().epoch().number()
     }
 
     /// Returns whether the last committee has applied all client commands and agrees on the state.
@@ -272,9 +272,9 @@ impl EpochSimulation {
             return false;
         }
         let honest =
-            members_of(self.actual_roots.newest()).into_iter().filter_map(|who| self.members.get(&who));
+            members_of(self.actual_roots.newest_root()).into_iter().filter_map(|who| self.members.get(&who));
         let states: BTreeSet<_> = honest
-            .map(|at| at.node.as_ref().filter(|_| at.epoch() == newest).and_then(SimNode::state))
+            .map(|at| at.node.as_ref().filter(|_| at.epoch() == newest).and_then(SimNode::application_digest))
             .collect();
         states.len() == 1 && !states.contains(&None)
     }
@@ -298,7 +298,7 @@ impl EpochSimulation {
             me: root.committee().index_of(public_key(who))?,
             committee: Arc::new(root.committee().clone()),
             key: key(who),
-            times: ViewTimes::default(),
+            times: ViewTimeouts::default(),
             checkpoint_interval: 8,
         })
     }
@@ -349,15 +349,15 @@ impl EpochSimulation {
             Ok(()) => {}
             Err(_) if from_traitor => return Ok(false),
             // A lost replica that came back may have committed more than those that closed the epoch.
-            Err(EndingError::WouldRollBack { .. }) if member.closed.is_none() => return Ok(false),
+            Err(EpochEndProofError::WouldRollBack { .. }) if member.closed.is_none() => return Ok(false),
             Err(error) => return Err(format!("member {who} rejected the ending of its epoch: {error}")),
         }
         let (next, epoch) = (member.root(), member.chain.epoch());
-        if self.actual_roots.for_epoch(epoch).is_none() && !from_traitor {
+        if self.actual_roots.root_for_epoch(epoch).is_none() && !from_traitor {
             self.actual_roots.push(VerifiedRoot::clone(next));
             self.endings.insert(ended, ending.clone());
         }
-        if self.actual_roots.for_epoch(epoch).is_none_or(|root| root.committee() != next.committee()) {
+        if self.actual_roots.root_for_epoch(epoch).is_none_or(|root| root.committee() != next.committee()) {
             return Err(format!("member {who} accepted the wrong committee for epoch {epoch}"));
         }
         Ok(true)

@@ -193,7 +193,7 @@ impl Invariants {
 
     /// Returns the number of heights that at least one replica has committed.
     #[must_use]
-    pub fn heights(&self) -> u64 {
+    pub fn committed_height_count(&self) -> u64 {
         self.decided.len() as u64
     }
 
@@ -222,7 +222,7 @@ impl Invariants {
     /// Checks a block that a replica applied to the fold. Returns the newly logged plans if it is the first
     /// replica to apply that height.
     pub fn check_folded_block(&mut self, folded: &FoldedBlock) -> Vec<NewlyLoggedPlan> {
-        match self.orders.read(folded) {
+        match self.orders.check_block(folded) {
             Ok(logged) => logged,
             Err(what) => {
                 self.require(false, || what);
@@ -239,15 +239,15 @@ impl Invariants {
 
     /// Returns the digest of the policies in force.
     #[must_use]
-    pub fn policies(&self) -> Digest {
-        self.orders.policies()
+    pub fn policies_digest(&self) -> Digest {
+        self.orders.policies_digest()
     }
 
     /// Returns, for each operator with an active stop, the counter value in that operator's latest stop
     /// request.
     #[must_use]
-    pub fn stops(&self) -> BTreeMap<KeyId, u64> {
-        self.orders.stops()
+    pub fn stop_counters(&self) -> BTreeMap<KeyId, u64> {
+        self.orders.stop_counters()
     }
 
     /// Returns the SHA-256 digest of each target's latest logged plan.
@@ -260,8 +260,8 @@ impl Invariants {
     /// No further plan is required if the target is stopped, or if that plan was decided after the target was
     /// last resumed.
     #[must_use]
-    pub fn newest_plan(&self, target: &TargetId) -> (u64, bool) {
-        self.orders.newest_plan(target)
+    pub fn newest_plan_status(&self, target: &TargetId) -> (u64, bool) {
+        self.orders.newest_plan_status(target)
     }
 
     /// Returns counts of the operator and agent actions that took effect.
@@ -326,7 +326,7 @@ impl Invariants {
 
     /// Checks that a replica times out its view, without waiting for its own timer, once a third of the
     /// committee has timed out that view.
-    pub fn invariant_joins_peer_timeouts(&mut self, replica: ReplicaIndex, view: View) {
+    pub fn check_joins_peer_timeouts(&mut self, replica: ReplicaIndex, view: View) {
         let received = self.received_timeouts.entry(replica).or_default();
         // In the view in which it crashed, its timeout may be in the journal but not yet sent.
         let started_here = *received.first_view.get_or_insert(view) == view;
@@ -348,7 +348,7 @@ impl Invariants {
                 format!("{replica} holds a conflicting certified checkpoint for height {height}")
             });
         }
-        let statement = statements::checkpoint(&self.committee, &checkpoint);
+        let statement = statements::checkpoint_statement(&self.committee, &checkpoint);
         let signatures = stable.certificate.signatures.iter();
         let signers: BTreeSet<ReplicaIndex> = signatures
             .filter(|(signer, signature)| {
@@ -445,10 +445,10 @@ impl Invariants {
             format!("{replica} committed command {stranger:?} at height {height}, which was never submitted")
         });
         self.committed.entry(replica).or_default().extend(commands.iter().copied());
-        self.invariant_one_block_per_height(replica, committed, (application.digest(), root), commands);
+        self.check_one_block_per_height(replica, committed, (application.digest(), root), commands);
     }
 
-    fn invariant_one_block_per_height(
+    fn check_one_block_per_height(
         &mut self,
         replica: ReplicaIndex,
         committed: &CommittedBlock,
@@ -485,15 +485,16 @@ impl Invariants {
         });
         self.decided.insert(height, DecidedHeight { block: block.id(), state, root, commands });
         self.non_empty_heights += u64::from(!block.payload().is_empty());
-        self.invariant_a_quorum_voted(replica, committed);
+        self.check_commit_has_quorum(replica, committed);
     }
 
-    fn invariant_a_quorum_voted(&mut self, replica: ReplicaIndex, committed: &CommittedBlock) {
+    fn check_commit_has_quorum(&mut self, replica: ReplicaIndex, committed: &CommittedBlock) {
         let CommittedBlock { block, certificate } = committed;
         let is_pbft = self.committee.protocol() == Protocol::Pbft;
         let in_view = certificate.view == block.view() || is_pbft && certificate.view > block.view();
         let names_it = in_view && (certificate.height, certificate.block) == (block.height(), block.id());
-        let statement = statements::vote(&self.committee, certificate.view, block.height(), block.id());
+        let statement =
+            statements::vote_statement(&self.committee, certificate.view, block.height(), block.id());
         let voters: BTreeSet<ReplicaIndex> = certificate
             .signatures
             .iter()
@@ -513,7 +514,7 @@ impl Invariants {
     /// HotStuff are two views of votes and one timeout per peer, three statements per peer in ten views,
     /// 1,024 uncommitted blocks, three quotas of 16,384 commands per submitter, and 1,024 endorsements per
     /// peer.
-    pub fn invariant_bounded_memory(
+    pub fn check_memory_is_bounded(
         &mut self,
         replica: ReplicaIndex,
         buffered: BufferUsage,

@@ -22,7 +22,7 @@ use quorate_types::{CommitteeSize, Millis, Protocol, ReplicaIndex};
 const LONGEST_VIEW_MS: u64 = 8_500;
 
 /// The part of the recovery time limit that covers all views whose leaders are running, in milliseconds.
-const LIVE_VIEWS_MS: u64 = 2_000;
+const LIVE_LEADER_BUDGET_MS: u64 = 2_000;
 
 /// The limits within which some replica must commit a block after the faults end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,11 +51,11 @@ impl RecoveryBounds {
     pub fn for_committee(protocol: Protocol, replicas: usize) -> Self {
         let size = CommitteeSize::new(replicas).expect("every case has a valid committee size");
         let (views, dead) = match protocol {
-            Protocol::HotStuff2 => (size.faults() + size.one_honest(), size.faults()),
-            Protocol::ChainedHotStuff => (replicas + 2, size.one_honest()),
-            Protocol::Pbft => (size.one_honest(), size.one_honest()),
+            Protocol::HotStuff2 => (size.max_faults() + size.weak_quorum(), size.max_faults()),
+            Protocol::ChainedHotStuff => (replicas + 2, size.weak_quorum()),
+            Protocol::Pbft => (size.weak_quorum(), size.weak_quorum()),
         };
-        Self { views: views as u64 + 2, ms: (dead as u64 + 1) * LONGEST_VIEW_MS + LIVE_VIEWS_MS }
+        Self { views: views as u64 + 2, ms: (dead as u64 + 1) * LONGEST_VIEW_MS + LIVE_LEADER_BUDGET_MS }
     }
 }
 
@@ -144,7 +144,7 @@ impl fmt::Display for LivenessResult {
 
 /// Returns all liveness cases.
 #[must_use]
-pub fn cases() -> Vec<LivenessCase> {
+pub fn liveness_cases() -> Vec<LivenessCase> {
     let mut cases = Vec::new();
     for replicas in [4, 7, 10] {
         cases.push(silent_leaders_case(replicas));
@@ -161,12 +161,12 @@ pub fn cases() -> Vec<LivenessCase> {
     cases.push(LivenessCase {
         name: "each replica timed out in a different view, then all lost power, one permanently",
         replicas: 4,
-        scenarios: vec![replicas_in_different_views()],
+        scenarios: vec![diverged_views_scenario()],
     });
     cases
 }
 
-const fn replica(index: usize) -> ReplicaIndex {
+const fn replica_index(index: usize) -> ReplicaIndex {
     #[expect(clippy::cast_possible_truncation, reason = "the cases have few replicas")]
     ReplicaIndex::new(index as u16)
 }
@@ -174,7 +174,8 @@ const fn replica(index: usize) -> ReplicaIndex {
 /// Returns a baseline scenario: no faults, accurate clocks, and one command per replica just before
 /// `heal_ms`.
 pub(crate) fn baseline_scenario(replicas: usize, heal_ms: u64) -> Scenario {
-    let submission = |index| ClientSubmission { at_ms: heal_ms - 1, at: replica(index), body: Vec::new() };
+    let submission =
+        |index| ClientSubmission { at_ms: heal_ms - 1, at: replica_index(index), body: Vec::new() };
     let side = |index: usize| Some(if index.is_multiple_of(2) { TwinSide::Left } else { TwinSide::Right });
     Scenario {
         seed: 1,
@@ -216,10 +217,11 @@ fn subsets(replicas: usize, size: usize) -> Vec<Vec<usize>> {
 /// Builds the liveness test case in which f replicas are silent, with one scenario for each choice of those
 /// replicas.
 fn silent_leaders_case(replicas: usize) -> LivenessCase {
-    let faults = CommitteeSize::new(replicas).map_or(0, CommitteeSize::faults);
+    let faults = CommitteeSize::new(replicas).map_or(0, CommitteeSize::max_faults);
     let scenario = |dead: Vec<usize>| {
         let mut scenario = baseline_scenario(replicas, 10);
-        scenario.adversaries = dead.iter().map(|index| (replica(*index), AdversaryKind::Silent)).collect();
+        scenario.adversaries =
+            dead.iter().map(|index| (replica_index(*index), AdversaryKind::Silent)).collect();
         scenario.submissions.retain(|submission| !dead.contains(&submission.at.as_usize()));
         scenario
     };
@@ -228,14 +230,14 @@ fn silent_leaders_case(replicas: usize) -> LivenessCase {
 }
 
 fn partition(left: [usize; 2], for_ms: u64) -> ScenarioFault {
-    ScenarioFault::Partition { part: left.map(replica).to_vec(), for_ms }
+    ScenarioFault::Partition { part: left.map(replica_index).to_vec(), for_ms }
 }
 
 /// Adds client commands on both sides of a scenario's partition, before and during it.
 fn with_client_load(mut scenario: Scenario) -> Scenario {
     for at_ms in (10..scenario.heal_ms).step_by(700) {
         let index = usize::try_from(at_ms / 700).map_or(0, |number| number % scenario.replicas);
-        scenario.submissions.push(ClientSubmission { at_ms, at: replica(index), body: Vec::new() });
+        scenario.submissions.push(ClientSubmission { at_ms, at: replica_index(index), body: Vec::new() });
     }
     scenario
 }
@@ -273,13 +275,14 @@ fn changing_partitions_case() -> LivenessCase {
 /// Builds the liveness test case in which f adversaries repeatedly make a single honest replica lock on a
 /// block, even after the other faults end.
 fn hidden_locks_case(replicas: usize) -> LivenessCase {
-    let faults = CommitteeSize::new(replicas).map_or(0, CommitteeSize::faults);
+    let faults = CommitteeSize::new(replicas).map_or(0, CommitteeSize::max_faults);
     let scenario = |seed| {
         let mut scenario = with_client_load(baseline_scenario(replicas, 30_000));
         scenario.seed = seed;
         let first = usize::try_from(seed).map_or(0, |seed| seed % replicas);
         let indices = (0..faults).map(|number| (first + 2 * number) % replicas);
-        scenario.adversaries = indices.map(|index| (replica(index), AdversaryKind::HiddenLock)).collect();
+        scenario.adversaries =
+            indices.map(|index| (replica_index(index), AdversaryKind::HiddenLock)).collect();
         let liars: Vec<_> = scenario.adversaries.iter().map(|(liar, _)| *liar).collect();
         scenario.submissions.retain(|submission| !liars.contains(&submission.at));
         scenario
@@ -304,7 +307,7 @@ fn early_timeouts_case(replicas: usize) -> LivenessCase {
 fn command_bursts_case() -> LivenessCase {
     let scenario = |first: usize| {
         let mut scenario = baseline_scenario(4, 1_000);
-        let submission = |index| ClientSubmission { at_ms: 999, at: replica(index), body: Vec::new() };
+        let submission = |index| ClientSubmission { at_ms: 999, at: replica_index(index), body: Vec::new() };
         scenario.submissions = (0..5_000).map(|number| submission(usize::from(number >= first))).collect();
         scenario
     };
@@ -321,7 +324,7 @@ fn power_loss_case(replicas: usize) -> LivenessCase {
         let mut scenario = with_client_load(baseline_scenario(replicas, 6_000));
         scenario.seed = outputs;
         let crash = |index: usize| ScenarioFault::Crash {
-            replica: replica(index),
+            replica: replica_index(index),
             after_outputs: outputs + index as u64 * (outputs % 3),
             crash: Crash::Power,
             away_ms: 60_000,
@@ -336,7 +339,7 @@ fn power_loss_case(replicas: usize) -> LivenessCase {
 fn one_slow_replica_case(replicas: usize) -> LivenessCase {
     let scenario = |(index, by_ms): (usize, u64)| {
         let mut scenario = with_client_load(baseline_scenario(replicas, 5_000));
-        let slow = |for_ms| ScenarioFault::Slow { replica: replica(index), by_ms, for_ms };
+        let slow = |for_ms| ScenarioFault::Slow { replica: replica_index(index), by_ms, for_ms };
         scenario.faults = vec![(0, slow(5_000)), (5_001, slow(Millis::from_secs(3_600).as_millis()))];
         scenario
     };
@@ -353,34 +356,36 @@ fn one_slow_replica_case(replicas: usize) -> LivenessCase {
 #[must_use]
 pub fn late_join_with_adversaries(kind: AdversaryKind, liars: &[usize]) -> Scenario {
     let mut scenario = baseline_scenario(7, 60_000);
-    scenario.adversaries = liars.iter().map(|index| (replica(*index), kind)).collect();
+    scenario.adversaries = liars.iter().map(|index| (replica_index(*index), kind)).collect();
     scenario.sides.clear();
     let honest: Vec<_> = (0..6).filter(|index| !liars.contains(index)).collect();
     let submission = |(number, at_ms): (usize, u64)| {
-        let at = replica(honest[number % honest.len()]);
+        let at = replica_index(honest[number % honest.len()]);
         ClientSubmission { at_ms, at, body: Vec::new() }
     };
     let joins_ms = scenario.heal_ms - 1_000;
     scenario.submissions =
         (10..joins_ms).step_by(60).enumerate().map(|(n, at_ms)| submission((n, at_ms))).collect();
-    scenario.joins = Some((replica(6), joins_ms));
+    scenario.joins = Some((replica_index(6), joins_ms));
     scenario
 }
 
 /// Returns a PBFT scenario in which the first primary censors replica 0. Replica 0's only command stays
 /// pending while the other replicas keep submitting commands.
 #[must_use]
-pub fn censoring_primary() -> Scenario {
+pub fn censoring_primary_scenario() -> Scenario {
     let mut scenario = baseline_scenario(4, 10);
     scenario.protocol = Protocol::Pbft;
-    scenario.adversaries = vec![(replica(1), AdversaryKind::FalseGenesis)];
+    scenario.adversaries = vec![(replica_index(1), AdversaryKind::FalseGenesis)];
     let others = (10..120_000).step_by(100).map(|at_ms| ClientSubmission {
         at_ms,
-        at: replica(if at_ms % 200 == 10 { 2 } else { 3 }),
+        at: replica_index(if at_ms % 200 == 10 { 2 } else { 3 }),
         body: Vec::new(),
     });
-    scenario.submissions =
-        [ClientSubmission { at_ms: 9, at: replica(0), body: Vec::new() }].into_iter().chain(others).collect();
+    scenario.submissions = [ClientSubmission { at_ms: 9, at: replica_index(0), body: Vec::new() }]
+        .into_iter()
+        .chain(others)
+        .collect();
     scenario
 }
 
@@ -389,9 +394,9 @@ pub fn censoring_primary() -> Scenario {
 /// down. The three can reach a common view only if replica 0 persisted the certificate of view 2 and replica
 /// 1 that of view 1.
 #[must_use]
-pub fn replicas_in_different_views() -> Scenario {
+pub fn diverged_views_scenario() -> Scenario {
     let mut scenario = baseline_scenario(4, 7_500);
-    let submission = |index| ClientSubmission { at_ms: 10, at: replica(index), body: Vec::new() };
+    let submission = |index| ClientSubmission { at_ms: 10, at: replica_index(index), body: Vec::new() };
     scenario.submissions = (0..4).map(submission).collect();
     // All links are cut except during two periods. In the first, replicas 0, 1 and 3 are connected after
     // timing out view 1. It ends before they time out view 2, which replica 2 leads. In the second, only
@@ -409,17 +414,25 @@ pub fn replicas_in_different_views() -> Scenario {
             let begins = [0].into_iter().chain(open.iter().map(|(_, end)| *end));
             let ends = open.iter().map(|(begin, _)| *begin).chain([scenario.heal_ms]);
             let cuts = begins.zip(ends).map(|(begin, end)| {
-                (begin, ScenarioFault::Cut { from: replica(from), to: replica(to), for_ms: end - begin })
+                (
+                    begin,
+                    ScenarioFault::Cut {
+                        from: replica_index(from),
+                        to: replica_index(to),
+                        for_ms: end - begin,
+                    },
+                )
             });
             scenario.faults.extend(cuts);
         }
     }
-    scenario.damaged = vec![(replica(3), DiskDamage::Gone)];
-    scenario
-        .faults
-        .push((7_300, ScenarioFault::Damage { replica: replica(3), damage: DiskDamage::Gone, away_ms: 0 }));
+    scenario.damaged = vec![(replica_index(3), DiskDamage::Gone)];
+    scenario.faults.push((
+        7_300,
+        ScenarioFault::Damage { replica: replica_index(3), damage: DiskDamage::Gone, away_ms: 0 },
+    ));
     let crash = |index| ScenarioFault::Crash {
-        replica: replica(index),
+        replica: replica_index(index),
         after_outputs: 0,
         crash: Crash::Power,
         away_ms: 60_000,

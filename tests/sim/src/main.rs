@@ -46,7 +46,7 @@ struct SimArgs {
 
 fn protocol_parser() -> impl TypedValueParser<Value = Protocol> {
     PossibleValuesParser::new(Protocol::ALL.map(Protocol::name))
-        .try_map(|name| Protocol::named(&name).ok_or("unknown protocol"))
+        .try_map(|name| Protocol::from_name(&name).ok_or("unknown protocol"))
 }
 
 /// Options that select the seeds and control how they run.
@@ -96,7 +96,7 @@ enum SimCommand {
 }
 
 /// The number of seeds between progress lines.
-const PROGRESS_SEEDS: u64 = 500;
+const SEEDS_PER_PROGRESS_LINE: u64 = 500;
 
 fn main() -> ExitCode {
     let arguments = SimArgs::parse();
@@ -121,7 +121,7 @@ fn run_liveness_cases() -> io::Result<bool> {
     for protocol in Protocol::ALL {
         let head = "| after | n | variants | views | virtual time |\n|---|---|---|---|---|";
         writeln!(io::stdout(), "\n{}:\n\n{head}", protocol.name())?;
-        for case in liveness::cases() {
+        for case in liveness::liveness_cases() {
             let recovered = case.run(protocol);
             all &= recovered.broken.is_none();
             writeln!(io::stdout(), "{recovered}")?;
@@ -153,7 +153,7 @@ fn simulate(arguments: &SimArgs) -> io::Result<bool> {
     };
     write!(io::stdout(), "{}", report.format_details())?;
     // A single seed may be idle, so activity is only checked for a range of seeds.
-    let idle = arguments.run.seed.is_none() && !report.is_busy();
+    let idle = arguments.run.seed.is_none() && !report.has_enough_commits();
     if idle {
         let commits = report.busy_commits_per_hour();
         writeln!(
@@ -201,7 +201,7 @@ fn run_many_seeds(arguments: &SimArgs) -> io::Result<SimulationReport> {
         |outcome| {
             write_violation(&mut io::stdout(), &outcome, arguments)?;
             report.add(&outcome);
-            if report.seeds % PROGRESS_SEEDS == 0 && report.seeds < arguments.run.seeds {
+            if report.seeds % SEEDS_PER_PROGRESS_LINE == 0 && report.seeds < arguments.run.seeds {
                 let (ms, seed) = report.slowest;
                 writeln!(
                     io::stderr(),

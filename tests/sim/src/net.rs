@@ -1,7 +1,7 @@
 //! The simulated network, which decides whether and when a message is delivered.
 //!
 //! It never handles message contents, and only returns the delay of each copy. Invariant: once all faults
-//! have healed, every message arrives exactly once, within [`CALM_DELAY_MS`].
+//! have healed, every message arrives exactly once, within [`HEALED_MAX_DELAY_MS`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,11 +9,11 @@ use crate::rng::Stream;
 use quorate_types::ReplicaIndex;
 
 /// The longest delay once all faults have healed, in milliseconds.
-pub const CALM_DELAY_MS: u64 = 50;
+pub const HEALED_MAX_DELAY_MS: u64 = 50;
 
 /// A distribution of message delays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Delay {
+pub enum DelayDistribution {
     /// Uniformly distributed up to a maximum.
     Uniform {
         /// The maximum delay in milliseconds.
@@ -60,7 +60,7 @@ pub struct LinkConditions {
     /// The probability, per mille, that a message is delayed so that later ones overtake it.
     pub reordered_per_mille: u64,
     /// The distribution of message delays.
-    pub delay: Delay,
+    pub delay: DelayDistribution,
 }
 
 impl LinkConditions {
@@ -69,7 +69,7 @@ impl LinkConditions {
         loss_per_mille: 0,
         duplicates_per_mille: 0,
         reordered_per_mille: 0,
-        delay: Delay::Uniform { most_ms: CALM_DELAY_MS },
+        delay: DelayDistribution::Uniform { most_ms: HEALED_MAX_DELAY_MS },
     };
 }
 
@@ -129,10 +129,10 @@ const LONG_TAIL_FACTOR: u64 = 50;
 
 /// The maximum extra delay of a reordered message. It is several times the normal delay but shorter than a
 /// view.
-const HELD_BACK_MS: u64 = 700;
+const MAX_REORDER_DELAY_MS: u64 = 700;
 
 /// The delay at which a message counts as late. Equal to the shortest view timeout.
-const LATE_MS: u64 = 1_000;
+const LATE_THRESHOLD_MS: u64 = 1_000;
 
 impl SimNetwork {
     /// Creates a fully connected network with the given link conditions.
@@ -166,7 +166,7 @@ impl SimNetwork {
     }
 
     /// Cuts one direction of a link.
-    pub fn cut(&mut self, from: ReplicaIndex, to: ReplicaIndex) {
+    pub fn cut_link(&mut self, from: ReplicaIndex, to: ReplicaIndex) {
         self.cut.insert((from, to));
     }
 
@@ -214,12 +214,12 @@ impl SimNetwork {
         let slow = [from, to].into_iter().filter_map(|end| self.slow.get(&end));
         let slow_ms: u64 = slow.filter(|(_, until_ms)| now_ms < *until_ms).map(|(by_ms, _)| by_ms).sum();
         let held_back = self.stream.chance(self.conditions.reordered_per_mille);
-        let held_back_ms = if held_back { self.stream.between(1, HELD_BACK_MS) } else { 0 };
+        let held_back_ms = if held_back { self.stream.between(1, MAX_REORDER_DELAY_MS) } else { 0 };
         let delay_ms = clogged_ms + self.delay_ms() + self.stream.below(slow_ms + 1) + held_back_ms;
         let newest = self.last_arrival.entry((from, to)).or_default();
         self.traffic.held_back += u64::from(held_back);
         self.traffic.overtaking += u64::from(now_ms + delay_ms < *newest);
-        self.traffic.late += u64::from(delay_ms >= LATE_MS);
+        self.traffic.late += u64::from(delay_ms >= LATE_THRESHOLD_MS);
         *newest = (*newest).max(now_ms + delay_ms);
         delay_ms
     }
@@ -227,20 +227,20 @@ impl SimNetwork {
     fn delay_ms(&mut self) -> u64 {
         let stream = &mut self.stream;
         match self.conditions.delay {
-            Delay::Uniform { most_ms } => stream.between(1, most_ms.max(1)),
-            Delay::Steady { ms, jitter_ms } => ms + stream.below(jitter_ms + 1),
-            Delay::Halving { step_ms } => {
+            DelayDistribution::Uniform { most_ms } => stream.between(1, most_ms.max(1)),
+            DelayDistribution::Steady { ms, jitter_ms } => ms + stream.below(jitter_ms + 1),
+            DelayDistribution::Halving { step_ms } => {
                 let steps = u64::from(stream.next().trailing_zeros());
                 1 + steps * step_ms + stream.below(step_ms + 1)
             }
-            Delay::TwoRoutes { quick_ms, slow_ms, slow_per_mille } => {
+            DelayDistribution::TwoRoutes { quick_ms, slow_ms, slow_per_mille } => {
                 if stream.chance(slow_per_mille) {
                     slow_ms + stream.below(slow_ms / 2 + 1)
                 } else {
                     stream.between(1, quick_ms.max(1))
                 }
             }
-            Delay::LongTail { usual_ms, late_per_mille } => {
+            DelayDistribution::LongTail { usual_ms, late_per_mille } => {
                 let most_ms =
                     if stream.chance(late_per_mille) { usual_ms * LONG_TAIL_FACTOR } else { usual_ms };
                 stream.between(1, most_ms.max(1))

@@ -21,7 +21,7 @@ use quorate_consensus::{
     ContinuingMembers, Core, EpochEnd, HistoryStats, Input, InputRejection, Message, Output, PbftMessage,
     PeerAnswer, RecoveredHistory, StableCheckpoint, StateSnapshot, Vote,
     certify::Endorsement,
-    journal::{Identity, JournalConfig},
+    journal::{JournalConfig, JournalIdentity},
 };
 use quorate_cycle::{CycleAlarm, CycleOutput, CycleResult, EpochEndProof, FoldedBlock, SigningRecord};
 use quorate_disk::Salt;
@@ -226,8 +226,10 @@ impl SimNode {
             needs_sync: false,
             sending: VecDeque::new(),
         };
-        let begun =
-            recovered.base.map(|base| running.install(base.checkpoint, &base.snapshot)).transpose()?;
+        let begun = recovered
+            .base
+            .map(|base| running.install_checkpoint(base.checkpoint, &base.snapshot))
+            .transpose()?;
         for note in recovered.notes {
             let seal: SigningRecord = borsh::from_slice(&note).map_err(|error| error.to_string())?;
             running.control.iter_mut().for_each(|control| control.restore(seal.clone()));
@@ -241,7 +243,7 @@ impl SimNode {
             let end = running.application.apply(&committed.block);
             running.end.clone_from(&end);
             let folded = running.replay(&committed)?;
-            let root = running.control.as_ref().map(ControlDriver::root);
+            let root = running.control.as_ref().map(ControlDriver::state_root);
             running.checkpoint_if_due(&committed, end, now, (&self.config, self.plant))?;
             redelivered.push(ReplayedBlock { committed, root, folded });
         }
@@ -257,7 +259,7 @@ impl SimNode {
         let mut salt = [0; 16];
         salt[..8].copy_from_slice(&self.salts.next().to_le_bytes());
         let config = JournalConfig {
-            identity: Identity { cluster: self.config.committee.cluster(), key },
+            identity: JournalIdentity { cluster: self.config.committee.cluster(), key },
             salt: Salt::new(salt),
             segment_bytes: self.segment_bytes,
         };
@@ -282,7 +284,7 @@ impl SimNode {
     /// counts a rejection against the peer, so it is not an error here.
     pub fn receive_endorsement(&mut self, from: ReplicaIndex, endorsement: Endorsement) -> bool {
         let control = self.running.as_mut().and_then(|running| running.control.as_mut());
-        control.is_none_or(|control| control.cycle().receive(from, endorsement).is_ok())
+        control.is_none_or(|control| control.cycle().receive_endorsement(from, endorsement).is_ok())
     }
 
     /// Handles a new connection to a peer by resending messages that the peer may have missed.
@@ -377,7 +379,7 @@ impl SimNode {
     #[must_use]
     pub fn final_state(&self) -> Option<StateSnapshot> {
         let running = self.running.as_ref()?;
-        running.state(Some(running.end.clone()?), None).ok()
+        running.state_snapshot(Some(running.end.clone()?), None).ok()
     }
 
     /// Returns the snapshot of the latest certified checkpoint.
@@ -392,9 +394,9 @@ impl SimNode {
     ///
     /// # Errors
     /// Fails if the replica is down, has lost its signing history, or cannot write its journal.
-    pub fn close(&mut self) -> Result<(ClosingStatement, StateSnapshot), String> {
+    pub fn close_epoch(&mut self) -> Result<(ClosingStatement, StateSnapshot), String> {
         let running = self.running.as_mut().ok_or("cannot close the epoch: the replica is down")?;
-        let state = running.state(None, None)?;
+        let state = running.state_snapshot(None, None)?;
         let closing = running
             .core
             .close(state.id())
@@ -417,7 +419,7 @@ impl SimNode {
     pub fn set_wall_clock(&mut self, skew_ms: i64) {
         self.clock.skew_ms = skew_ms;
         if let Some(control) = self.running.as_mut().and_then(|running| running.control.as_mut()) {
-            control.set_clock(skew_ms);
+            control.set_clock_skew(skew_ms);
         }
     }
 
@@ -455,14 +457,14 @@ impl SimNode {
 
     /// Returns the application digest, if the replica is running.
     #[must_use]
-    pub fn state(&self) -> Option<Digest> {
+    pub fn application_digest(&self) -> Option<Digest> {
         self.running.as_ref().map(|running| running.application.digest())
     }
 
     /// Returns the control cycle's state root, if the replica is running and has a control cycle.
     #[must_use]
-    pub fn root(&self) -> Option<Digest> {
-        self.running.as_ref()?.control.as_ref().map(ControlDriver::root)
+    pub fn state_root(&self) -> Option<Digest> {
+        self.running.as_ref()?.control.as_ref().map(ControlDriver::state_root)
     }
 
     /// Returns how much history the replica's journal retains.
@@ -473,9 +475,9 @@ impl SimNode {
 
     /// Returns the sequence number of a target's latest logged plan, or 0 if it has none.
     #[must_use]
-    pub fn newest_plan(&self, target: &TargetId) -> u64 {
+    pub fn newest_plan_seq(&self, target: &TargetId) -> u64 {
         let control = self.running.as_ref().and_then(|running| running.control.as_ref());
-        control.map_or(0, |control| control.newest_plan(target))
+        control.map_or(0, |control| control.newest_plan_seq(target))
     }
 
     /// Returns the largest number of endorsements stored for any one peer.
@@ -531,7 +533,7 @@ impl RunningNode {
 
     fn write_signing_record(&mut self, seal: &SigningRecord) -> Result<(), String> {
         let seal = borsh::to_vec(seal).map_err(|error| error.to_string())?;
-        self.history.append_note(&seal).map_err(|error| error.to_string())?;
+        self.history.append_application_record(&seal).map_err(|error| error.to_string())?;
         self.needs_sync = true;
         Ok(())
     }
@@ -548,7 +550,11 @@ impl RunningNode {
 
     /// Returns the application state as a chunked snapshot. The command that ended the epoch, if any, is the
     /// first chunk.
-    fn state(&self, end: Option<Vec<u8>>, plant: Option<InjectedBug>) -> Result<StateSnapshot, String> {
+    fn state_snapshot(
+        &self,
+        end: Option<Vec<u8>>,
+        plant: Option<InjectedBug>,
+    ) -> Result<StateSnapshot, String> {
         let cycle = self.control.as_ref().map(|control| control.snapshot().0);
         let mut state = borsh::to_vec(&(&self.application, cycle)).map_err(|error| error.to_string())?;
         if plant == Some(InjectedBug::NamesAnotherState) {
@@ -573,7 +579,7 @@ impl RunningNode {
         if heirs.is_none() && !height.number().is_multiple_of(self.interval) {
             return Ok(());
         }
-        let snapshot = self.state(end, plant)?;
+        let snapshot = self.state_snapshot(end, plant)?;
         let seals = self.control.as_ref().map(|control| control.snapshot().1);
         let notes = seals.into_iter().flatten().map(|seal| borsh::to_vec(&seal));
         let notes = notes.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
@@ -590,7 +596,7 @@ impl RunningNode {
     }
 
     /// Restores the application state from a checkpoint's snapshot.
-    fn install(
+    fn install_checkpoint(
         &mut self,
         checkpoint: StableCheckpoint,
         snapshot: &StateSnapshot,
@@ -598,12 +604,12 @@ impl RunningNode {
         let (application, cycle) = read_state(snapshot)?;
         self.application = application;
         if let (Some(control), Some(cycle)) = (&mut self.control, cycle) {
-            control.install(&cycle)?;
+            control.install_snapshot(&cycle)?;
         }
         Ok(RestoredCheckpoint {
             checkpoint,
             application,
-            root: self.control.as_ref().map(ControlDriver::root),
+            root: self.control.as_ref().map(ControlDriver::state_root),
         })
     }
 
@@ -688,7 +694,7 @@ impl RunningNode {
                 if plant == Some(InjectedBug::VotesTwice)
                     && let Message::Vote(vote) | Message::Pbft(PbftMessage::Commit(vote)) = &message
                 {
-                    let second = second_vote(config, vote);
+                    let second = conflicting_vote(config, vote);
                     self.sending.extend(peers.into_iter().map(|to| (to, second.clone().into())));
                 }
                 Ok(NodeEffect::Inside)
@@ -717,10 +723,10 @@ impl RunningNode {
                 let written = self.history.install(checkpoint.clone(), &snapshot, &restated);
                 written.map_err(|error| error.to_string())?;
                 if !std::mem::replace(&mut self.has_state, true) {
-                    let above = self.history.committed_above(checkpoint.height());
+                    let above = self.history.read_all_blocks_above(checkpoint.height());
                     self.replay_queue = above.map_err(|error| error.to_string())?.into();
                 }
-                self.install(checkpoint, &snapshot).map(NodeEffect::Installed)
+                self.install_checkpoint(checkpoint, &snapshot).map(NodeEffect::Installed)
             }
             Output::Evidence(evidence) => {
                 if let Some(control) = &mut self.control {
@@ -770,9 +776,10 @@ fn reply_effect(to: ReplicaIndex, answer: Result<PeerAnswer, ArchiveError>) -> R
     Ok(message.map_or(NodeEffect::Inside, |message| NodeEffect::Sent { to, words: message.into() }))
 }
 
-fn second_vote(config: &Config, vote: &Vote) -> Message {
+fn conflicting_vote(config: &Config, vote: &Vote) -> Message {
     let block = Digest::of(vote.block.as_bytes());
-    let signature = config.key.sign(&statements::vote(&config.committee, vote.view, vote.height, block));
+    let signature =
+        config.key.sign(&statements::vote_statement(&config.committee, vote.view, vote.height, block));
     let vote = Vote { block, signature, ..vote.clone() };
     if config.committee.protocol() == Protocol::Pbft {
         Message::Pbft(PbftMessage::Commit(vote))

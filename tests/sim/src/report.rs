@@ -45,7 +45,7 @@ pub struct AdversaryStats {
 
 impl AdversaryStats {
     /// Counts one message by its result. `None` means that it could not be decoded.
-    pub const fn count(&mut self, answer: Option<Result<(), MessageRejection>>) {
+    pub const fn count_message(&mut self, answer: Option<Result<(), MessageRejection>>) {
         match answer {
             Some(Ok(())) => self.taken += 1,
             Some(Err(_)) => self.refused += 1,
@@ -159,7 +159,7 @@ impl SimulationReport {
     /// Returns whether the runs had at least [`BUSY_COMMITS_PER_HOUR`] non-empty commits per hour of virtual
     /// time. The minimum keeps idle time from counting as test coverage.
     #[must_use]
-    pub const fn is_busy(&self) -> bool {
+    pub const fn has_enough_commits(&self) -> bool {
         self.busy_commits_per_hour() >= BUSY_COMMITS_PER_HOUR
     }
 

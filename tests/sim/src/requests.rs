@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use crate::{
     rng::{Cause, Stream},
-    telemetry::{POLICIES, TARGETS, owner, policies},
+    telemetry::{POLICY_LIST_COUNT, TARGET_NAMES, owner_name, policy_list_variant},
 };
 use quorate_consensus::Command;
 use quorate_documents::{
@@ -24,17 +24,17 @@ use quorate_knowledge::{
     },
 };
 use quorate_types::{
-    Committee, Digest, Envelope, KeyId, Millis, ReplicaIndex, SecretKey, TargetId, UnixMillis, pae,
+    Committee, Digest, Envelope, KeyId, Millis, ReplicaIndex, SecretKey, TargetId, UnixMillis, encode_pae,
 };
 
 /// The number of operators. The last two act for the same owner.
-pub const OPERATORS: u8 = 3;
+pub const OPERATOR_COUNT: u8 = 3;
 
 /// The number of owners whose operators must sign a policy change. Here that is every owner.
 pub const OWNERS_NEEDED: usize = 2;
 
 /// The number of keys that an agent may use for one target. The first key is defined in the genesis.
-const AGENT_KEYS: u8 = 4;
+const KEYS_PER_AGENT: u8 = 4;
 
 /// A submission of an operator request, or a replay, at a scheduled time.
 #[derive(Clone, Debug)]
@@ -74,7 +74,7 @@ pub fn operator_key(index: u8) -> SecretKey {
 /// Returns the owner for which an operator acts.
 #[must_use]
 pub fn owner_of_operator(index: u8) -> String {
-    owner(usize::from(index.min(1)))
+    owner_name(usize::from(index.min(1)))
 }
 
 /// Returns the name of the operator with this index.
@@ -85,7 +85,7 @@ pub fn operator_name(index: u8) -> String {
 
 /// Curve points that are invalid as keys: points of order 1, 4 and 8, and non-canonical encodings of the
 /// points of order 1 and 4.
-pub const BAD_KEYS: [&str; 5] = [
+pub const INVALID_KEYS_HEX: [&str; 5] = [
     "0100000000000000000000000000000000000000000000000000000000000000",
     "0000000000000000000000000000000000000000000000000000000000000000",
     "26e8958fc2b227b045c3f489f2ef98f0d5dfac05d3c63339b13802886d53fc05",
@@ -96,13 +96,13 @@ pub const BAD_KEYS: [&str; 5] = [
 /// Returns a random key that every replica must reject.
 #[must_use]
 pub fn bad_key(stream: &mut Stream) -> Digest {
-    BAD_KEYS[stream.index(BAD_KEYS.len())].parse().expect("it is hexadecimal")
+    INVALID_KEYS_HEX[stream.index(INVALID_KEYS_HEX.len())].parse().expect("it is hexadecimal")
 }
 
 /// Returns whether the key may be bound to a target.
 #[must_use]
 pub fn is_valid_agent_key(key: Digest) -> bool {
-    BAD_KEYS.iter().all(|bad| bad.parse() != Ok(key))
+    INVALID_KEYS_HEX.iter().all(|bad| bad.parse() != Ok(key))
 }
 
 /// Schedules the requests with which operators of both owners vote at `at_ms` for a proposal about replica
@@ -140,14 +140,14 @@ pub fn operators() -> Operators {
         key: operator_key(index).public(),
         owner: owner_of_operator(index),
     };
-    Operators::new((0..OPERATORS).map(operator), &[], OWNERS_NEEDED)
+    Operators::new((0..OPERATOR_COUNT).map(operator), &[], OWNERS_NEEDED)
 }
 
 /// Returns one of the keys of a target's agent. Key 0 is defined in the genesis.
 #[must_use]
 pub fn agent_key(target: usize, number: u8) -> SecretKey {
     let target = u8::try_from(target).expect("there are few targets");
-    SecretKey::from_seed(&[220 + target * AGENT_KEYS + number; 32])
+    SecretKey::from_seed(&[220 + target * KEYS_PER_AGENT + number; 32])
 }
 
 /// Returns the ID of the target with this index in the genesis.
@@ -156,7 +156,7 @@ pub fn agent_key(target: usize, number: u8) -> SecretKey {
 /// Panics if the index is out of range.
 #[must_use]
 pub fn target(index: usize) -> TargetId {
-    TargetId::new(TARGETS[index]).expect("a valid name")
+    TargetId::new(TARGET_NAMES[index]).expect("a valid name")
 }
 
 /// Generates the operator requests of a run, in time order.
@@ -211,14 +211,15 @@ fn generate_policy_changes(
     let mut stream = Stream::new(seed, Cause::Requests, 2);
     let mut errands = Vec::new();
     for _ in 0..stream.below(2 + heal_ms / (8 * window.as_millis())) {
-        let choice = u8::try_from(stream.below(POLICIES.into())).expect("the index fits in a u8");
-        let (mut at_ms, first) = (stream.below(heal_ms), stream.below(OPERATORS.into()));
-        for next in 0..stream.between(1, OPERATORS.into()) {
-            let by = u8::try_from((first + next) % u64::from(OPERATORS)).expect("the index fits in a u8");
+        let choice = u8::try_from(stream.below(POLICY_LIST_COUNT.into())).expect("the index fits in a u8");
+        let (mut at_ms, first) = (stream.below(heal_ms), stream.below(OPERATOR_COUNT.into()));
+        for next in 0..stream.between(1, OPERATOR_COUNT.into()) {
+            let by =
+                u8::try_from((first + next) % u64::from(OPERATOR_COUNT)).expect("the index fits in a u8");
             let request = if stream.chance(100) {
                 OperatorAction::WithdrawPolicies {}
             } else {
-                let policies = PolicyList::from_difference(&[], &policies(window, choice));
+                let policies = PolicyList::from_difference(&[], &policy_list_variant(window, choice));
                 OperatorAction::ChangePolicies {
                     in_force: Digest::ZERO,
                     policies,
@@ -247,7 +248,7 @@ fn generate_short_stops(
     let window_ms = window.as_millis();
     let mut errands = Vec::new();
     for _ in 0..stream.below(2 + heal_ms / (8 * window_ms)) {
-        let by = u8::try_from(stream.below(OPERATORS.into())).expect("the index fits in a u8");
+        let by = u8::try_from(stream.below(OPERATOR_COUNT.into())).expect("the index fits in a u8");
         let at = random_replicas(&mut stream, everybody);
         let stopped_ms = stream.below(heal_ms / window_ms) * window_ms + stream.below(2_000);
         let resumed_ms = stopped_ms + stream.between(200, 1_500);
@@ -267,14 +268,14 @@ fn random_replicas(stream: &mut Stream, everybody: &[ReplicaIndex]) -> Vec<Repli
 }
 
 fn random_request(stream: &mut Stream) -> RequestKind {
-    let index = stream.index(TARGETS.len());
+    let index = stream.index(TARGET_NAMES.len());
     let targets = if stream.chance(300) {
         TargetSelection::All(AllTargets::All)
     } else {
         TargetSelection::These([target(index)].into())
     };
     let key = |number| agent_key(index, number).public();
-    let number = u8::try_from(stream.below(AGENT_KEYS.into())).expect("the index fits in a u8");
+    let number = u8::try_from(stream.below(KEYS_PER_AGENT.into())).expect("the index fits in a u8");
     let request = match stream.below(14) {
         0..=3 => {
             let mode = if stream.chance(700) { StopMode::Hold } else { StopMode::Revoked };
@@ -282,7 +283,7 @@ fn random_request(stream: &mut Stream) -> RequestKind {
         }
         4..=7 => OperatorAction::Resume { targets, seen: BTreeMap::new() },
         8 => {
-            let replaced = u8::try_from(stream.below(AGENT_KEYS.into())).expect("the index fits in a u8");
+            let replaced = u8::try_from(stream.below(KEYS_PER_AGENT.into())).expect("the index fits in a u8");
             let replaces = stream.chance(500).then(|| key(replaced).id());
             let good = Digest::from_bytes(key(number).to_bytes());
             let ed25519 = if stream.chance(250) { bad_key(stream) } else { good };
@@ -294,8 +295,9 @@ fn random_request(stream: &mut Stream) -> RequestKind {
         _ => OperatorAction::Reject { target: target(index), plan: Digest::ZERO },
     };
     let lasts = Millis::new(if stream.chance(200) { stream.below(3_000) } else { 3_600_000 });
-    let operator =
-        |stream: &mut Stream| u8::try_from(stream.below(OPERATORS.into())).expect("the index fits in a u8");
+    let operator = |stream: &mut Stream| {
+        u8::try_from(stream.below(OPERATOR_COUNT.into())).expect("the index fits in a u8")
+    };
     let overlooks = stream.chance(200).then(|| operator(stream));
     RequestKind::Request { by: operator(stream), request, lasts, overlooks }
 }
@@ -370,7 +372,7 @@ impl CommandSigner {
     /// Returns the earlier command with this index, modulo the number of commands. Returns `None` if nothing
     /// was signed yet.
     #[must_use]
-    pub fn replay(&self, number: u64) -> Option<Command> {
+    pub fn earlier_command(&self, number: u64) -> Option<Command> {
         let most = u64::try_from(self.signed.len()).ok().filter(|most| *most > 0)?;
         self.signed.get(usize::try_from(number % most).ok()?).cloned()
     }
@@ -389,7 +391,7 @@ impl CommandSigner {
             return None;
         }
         // Usually use the genesis key, and sometimes a random agent key, which may or may not be bound.
-        let number = if self.stream.chance(700) { 0 } else { self.stream.below(AGENT_KEYS.into()) };
+        let number = if self.stream.chance(700) { 0 } else { self.stream.below(KEYS_PER_AGENT.into()) };
         let key = agent_key(index, u8::try_from(number).expect("the index fits in a u8"));
         let (outcome, after) = match self.stream.below(6) {
             0 => (ReceiptOutcome::Refused { why: Refusal::TargetFailed }, plan.preconditions.state),
@@ -412,7 +414,7 @@ impl CommandSigner {
             lost_receipts: 0,
         };
         let body = receipt.to_bytes();
-        let signature = key.sign(&pae(RECEIPT_TYPE, &body));
+        let signature = key.sign(&encode_pae(RECEIPT_TYPE, &body));
         let envelope = Envelope::new(RECEIPT_TYPE, body, vec![(key.public().id(), signature)]).to_json();
         let command = self.record_command(ControlCommand::Receipt { envelope: envelope.clone() }.encode());
         let (after_ms, at) = (self.stream.between(1, 4_000), random_replicas(&mut self.stream, everybody));

@@ -14,7 +14,7 @@ use crate::{
     net::LinkConditions,
     node::{InjectedBug, SimClock},
     requests::ScheduledRequest,
-    stress::Stress,
+    stress::StressKind,
     telemetry::SimulatedTelemetry,
 };
 use quorate_types::{Protocol, ReplicaIndex};
@@ -230,7 +230,7 @@ pub struct Scenario {
     /// has idle phases.
     pub telemetry: Option<Arc<SimulatedTelemetry>>,
     /// The kind of stress test, or `None` for a random scenario.
-    pub stress: Option<Stress>,
+    pub stress: Option<StressKind>,
 }
 
 impl Scenario {

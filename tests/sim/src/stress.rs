@@ -10,7 +10,7 @@ use crate::{
     adversary::AdversaryKind,
     disk::Crash,
     liveness::baseline_scenario,
-    net::{Delay, LinkConditions},
+    net::{DelayDistribution, LinkConditions},
     rng::{Cause, Stream},
     scenario::{ClientSubmission, DiskDamage, Scenario, ScenarioFault},
     telemetry::SimulatedTelemetry,
@@ -22,7 +22,7 @@ const FIRST_LEADER: ReplicaIndex = ReplicaIndex::new(1);
 
 /// A kind of stress test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stress {
+pub enum StressKind {
     /// Single replicas lose their links for a few seconds while the control cycle runs.
     Pauses,
     /// The first leader includes only one command per submitter at a time, and fills its blocks with its own
@@ -44,7 +44,7 @@ pub enum Stress {
     OlderJournal,
 }
 
-impl Stress {
+impl StressKind {
     /// All kinds of stress test. The seed modulo the length selects one.
     pub const ALL: [Self; 9] = [
         Self::Pauses,
@@ -76,10 +76,10 @@ impl Stress {
 #[must_use]
 pub fn scenario(seed: u64, protocol: Option<Protocol>) -> Scenario {
     let mut random = Stream::new(seed, Cause::Stress, 0);
-    let stress = Stress::ALL[usize::try_from(seed % Stress::ALL.len() as u64).unwrap_or_default()];
+    let stress = StressKind::ALL[usize::try_from(seed % StressKind::ALL.len() as u64).unwrap_or_default()];
     let drawn =
         [Protocol::Pbft, Protocol::Pbft, Protocol::HotStuff2, Protocol::ChainedHotStuff][random.index(4)];
-    let is_costly = matches!(stress, Stress::Hoarding | Stress::LargeCommands | Stress::Overload);
+    let is_costly = matches!(stress, StressKind::Hoarding | StressKind::LargeCommands | StressKind::Overload);
     let replicas = if random.chance(200) && !is_costly { 7 } else { 4 };
     let protocol = protocol.unwrap_or(drawn);
     let scenario = Scenario {
@@ -91,15 +91,15 @@ pub fn scenario(seed: u64, protocol: Option<Protocol>) -> Scenario {
     };
     let mut draw = StressBuilder { scenario, random };
     match stress {
-        Stress::Pauses => draw.add_pauses(),
-        Stress::Throttling => draw.add_unfair_leader(AdversaryKind::ThrottlingLeader),
-        Stress::Censoring => draw.add_unfair_leader(AdversaryKind::CensoringLeader),
-        Stress::Hoarding => draw.add_unfair_leader(AdversaryKind::HoardingLeader),
-        Stress::NarrowLinks => draw.add_size_limit(),
-        Stress::LargeCommands => draw.add_large_commands(),
-        Stress::Overload => draw.set_up_overload(),
-        Stress::LateMessages => draw.add_late_messages(),
-        Stress::OlderJournal => draw.add_journal_rollback(),
+        StressKind::Pauses => draw.add_pauses(),
+        StressKind::Throttling => draw.add_unfair_leader(AdversaryKind::ThrottlingLeader),
+        StressKind::Censoring => draw.add_unfair_leader(AdversaryKind::CensoringLeader),
+        StressKind::Hoarding => draw.add_unfair_leader(AdversaryKind::HoardingLeader),
+        StressKind::NarrowLinks => draw.add_size_limit(),
+        StressKind::LargeCommands => draw.add_large_commands(),
+        StressKind::Overload => draw.set_up_overload(),
+        StressKind::LateMessages => draw.add_late_messages(),
+        StressKind::OlderJournal => draw.add_journal_rollback(),
     }
     draw.scenario
 }
@@ -115,7 +115,7 @@ impl StressBuilder {
     }
 
     /// Returns a replica other than the first leader.
-    fn follower(&mut self) -> ReplicaIndex {
+    fn random_follower(&mut self) -> ReplicaIndex {
         let mut followers = self.replicas();
         followers.retain(|replica| *replica != FIRST_LEADER);
         followers[self.random.index(followers.len())]
@@ -177,7 +177,7 @@ impl StressBuilder {
     /// Limits the message size just after a large command has reached all replicas.
     fn add_size_limit(&mut self) {
         self.keep_journals_short();
-        let (at, bytes) = (self.follower(), self.random.between(200_000, 500_000));
+        let (at, bytes) = (self.random_follower(), self.random.between(200_000, 500_000));
         self.submit(0, at, bytes);
         self.scenario.heal_ms = self.random.between(90_000, 130_000);
         self.scenario.faults.push((1, ScenarioFault::Narrow { most_bytes: 100_000 }));
@@ -187,14 +187,14 @@ impl StressBuilder {
         self.keep_journals_short();
         self.add_steady_load(2_000, 10_000);
         for _ in 0..4 {
-            let (at_ms, at) = (self.random.below(9_000), self.follower());
+            let (at_ms, at) = (self.random.below(9_000), self.random_follower());
             let bytes = self.random.between(50_000, 1_000_000);
             self.submit(at_ms, at, bytes);
             let (victim, away_ms) = (self.replicas()[self.random.index(4)], self.random.between(1, 1_500));
             let after_ms = self.random.below(200);
             self.crash(at_ms + after_ms, victim, away_ms);
         }
-        let (at_ms, part) = (self.random.below(8_000), vec![FIRST_LEADER, self.follower()]);
+        let (at_ms, part) = (self.random.below(8_000), vec![FIRST_LEADER, self.random_follower()]);
         self.scenario.faults.push((at_ms, ScenarioFault::Partition { part, for_ms: 2_000 }));
     }
 
@@ -203,7 +203,7 @@ impl StressBuilder {
     /// behind the other replicas' backlogs.
     fn set_up_overload(&mut self) {
         self.keep_journals_short();
-        let delay = Delay::Steady { ms: self.random.between(150, 220), jitter_ms: 10 };
+        let delay = DelayDistribution::Steady { ms: self.random.between(150, 220), jitter_ms: 10 };
         (self.scenario.weather, self.scenario.heal_ms) =
             (LinkConditions { delay, ..LinkConditions::CALM }, 6_000);
         let from = ReplicaIndex::new(3);
@@ -217,7 +217,7 @@ impl StressBuilder {
 
     fn add_late_messages(&mut self) {
         for start_ms in [100, 3_400, 6_700] {
-            let victim = self.follower();
+            let victim = self.random_follower();
             let lifted_ms = start_ms + self.random.between(150, 250);
             for peer in self.replicas().into_iter().filter(|peer| *peer != victim) {
                 self.scenario.faults.extend([
@@ -235,7 +235,7 @@ impl StressBuilder {
     }
 
     fn add_journal_rollback(&mut self) {
-        let (replica, damage) = (self.follower(), DiskDamage::OlderCopy);
+        let (replica, damage) = (self.random_follower(), DiskDamage::OlderCopy);
         self.scenario.damaged = vec![(replica, damage)];
         self.add_steady_load(300, 10_000);
         let copied_ms = self.random.between(500, 5_000);

@@ -31,7 +31,7 @@ pub const SHORT_WINDOW: Millis = Millis::new(2_000);
 pub const LONG_WINDOW: Millis = Millis::new(10_000);
 
 /// The targets of the simulated genesis.
-pub const TARGETS: [&str; 2] = ["other-pool", "pool"];
+pub const TARGET_NAMES: [&str; 2] = ["other-pool", "pool"];
 
 /// The wall-clock time at which a run starts.
 const START_TIME: UnixMillis = UnixMillis::new(1_800_000_000_000);
@@ -43,9 +43,9 @@ const WINDOWS_AFTER_HEALING: u64 = 10;
 /// reported.
 const WINDOWS_TO_SETTLE: u64 = 6;
 
-const SERIES: &str = "queue.length";
-const SHORT_QUEUE: i64 = 2;
-const LONG_QUEUE: i64 = 37;
+const SERIES_NAME: &str = "queue.length";
+const SHORT_QUEUE_LENGTH: i64 = 2;
+const LONG_QUEUE_LENGTH: i64 = 37;
 
 /// The telemetry of one run.
 #[derive(Clone, Debug)]
@@ -67,7 +67,7 @@ impl SimulatedTelemetry {
         let windows = heal_ms / window.as_millis();
         let turns = (0..1 + stream.below(1 + windows / 8)).map(|_| {
             let turn_ms = stream.below(heal_ms + window.as_millis());
-            WindowIndex::containing(wall_clock(turn_ms, 0), window)
+            WindowIndex::from_time(wall_clock(turn_ms, 0), window)
         });
         Self { seed, heal_ms, window, transitions: turns.collect() }
     }
@@ -82,14 +82,14 @@ impl SimulatedTelemetry {
     #[must_use]
     pub fn last_window(&self) -> WindowIndex {
         let last_ms = self.heal_ms + WINDOWS_AFTER_HEALING * self.window.as_millis();
-        WindowIndex::containing(wall_clock(last_ms, 0), self.window)
+        WindowIndex::from_time(wall_clock(last_ms, 0), self.window)
     }
 
     /// Returns the time after which the control cycle's periodic timer no longer needs to fire, in
     /// milliseconds since the start of the run.
     #[must_use]
     pub fn end_ms(&self) -> u64 {
-        let end = self.last_window().close(self.window).plus(self.window.times(WINDOWS_TO_SETTLE));
+        let end = self.last_window().end_time(self.window).plus(self.window.times(WINDOWS_TO_SETTLE));
         end.as_millis() - START_TIME.as_millis()
     }
 
@@ -101,18 +101,21 @@ impl SimulatedTelemetry {
         let mut stream = Stream::new(self.seed, Cause::Telemetry, 1 + index);
         let healed = window.start(self.window) >= wall_clock(self.heal_ms, 0);
         let crowded = healed || self.transitions.range(..=window).count() % 2 == 1;
-        let value = if crowded { LONG_QUEUE } else { SHORT_QUEUE };
+        let value = if crowded { LONG_QUEUE_LENGTH } else { SHORT_QUEUE_LENGTH };
         if healed {
-            return (summary(value), UnseenSources::default());
+            return (queue_summary(value), UnseenSources::default());
         }
         match stream.below(20) {
             0 => (WindowSummary::default(), UnseenSources::all_sources()),
             1 => (WindowSummary::default(), UnseenSources::default()),
             // The replica missed data from its engine, which no policy names. Which sources count as unnamed
             // depends on the policies in force, so this case exercises policy changes.
-            2 => (summary(SHORT_QUEUE), UnseenSources { others: true, ..UnseenSources::default() }),
-            3 => (summary(value + 1), UnseenSources::default()),
-            _ => (summary(value), UnseenSources::default()),
+            2 => (
+                queue_summary(SHORT_QUEUE_LENGTH),
+                UnseenSources { others: true, ..UnseenSources::default() },
+            ),
+            3 => (queue_summary(value + 1), UnseenSources::default()),
+            _ => (queue_summary(value), UnseenSources::default()),
         }
     }
 }
@@ -127,10 +130,10 @@ pub const fn wall_clock(now_ms: u64, skew_ms: i64) -> UnixMillis {
 
 /// Returns the summary of a window with this queue length.
 #[must_use]
-pub fn summary(length: i64) -> WindowSummary {
+pub fn queue_summary(length: i64) -> WindowSummary {
     let key = SeriesKey {
         source: SourceId::new("engine").expect("a valid name"),
-        name: SERIES.to_owned(),
+        name: SERIES_NAME.to_owned(),
         attributes: Default::default(),
         resource: Default::default(),
     };
@@ -141,7 +144,7 @@ pub fn summary(length: i64) -> WindowSummary {
 
 /// Returns the name of the owner with this number.
 #[must_use]
-pub fn owner(number: usize) -> String {
+pub fn owner_name(number: usize) -> String {
     format!("owner-{number}")
 }
 
@@ -153,22 +156,22 @@ pub fn genesis(window: Millis) -> Genesis {
         rules: Rules::NEWEST,
         parameters: Parameters::for_window(window),
         sources: Vec::new(),
-        targets: (0..TARGETS.len()).map(|index| pool(index, window)).collect(),
-        policies: (0..TARGETS.len()).map(|index| policy(index, window)).collect(),
+        targets: (0..TARGET_NAMES.len()).map(|index| pool_target(index, window)).collect(),
+        policies: (0..TARGET_NAMES.len()).map(|index| policy(index, window)).collect(),
         instances: Default::default(),
     }
 }
 
 /// The number of alternative policy lists that the simulated operators can vote for.
-pub const POLICIES: u8 = 4;
+pub const POLICY_LIST_COUNT: u8 = 4;
 
 /// Returns one of four policy lists: the genesis policies, the genesis policies in reverse order, with one
 /// policy modified, or with one policy added. Every list reacts to a long queue, so plans are expected
 /// whichever list is in force.
 #[must_use]
-pub fn policies(window: Millis, choice: u8) -> Vec<Policy> {
+pub fn policy_list_variant(window: Millis, choice: u8) -> Vec<Policy> {
     let mut policies = genesis(window).policies;
-    match choice % POLICIES {
+    match choice % POLICY_LIST_COUNT {
         0 => {}
         1 => policies.reverse(),
         2 => policies[0].action.iter_mut().for_each(|action| action.expiry = Millis::from_secs(600)),
@@ -181,7 +184,7 @@ pub fn policies(window: Millis, choice: u8) -> Vec<Policy> {
 }
 
 /// Returns a pool whose bounds are so wide that no run reaches them.
-fn pool(index: usize, window: Millis) -> Target {
+fn pool_target(index: usize, window: Millis) -> Target {
     Target {
         id: target(index),
         kind: TargetKind::Pool { initial: 3, min: 1, max: 1_000_000, max_step: 4 },
@@ -189,7 +192,7 @@ fn pool(index: usize, window: Millis) -> Target {
         plans_per_hour: MAX_PLANS_PER_HOUR,
         agent: agent_key(index, 0).public(),
         seen: Vec::new(),
-        owner: owner(index),
+        owner: owner_name(index),
         labels: Default::default(),
         mode: PolicyMode::Act,
     }
@@ -197,9 +200,9 @@ fn pool(index: usize, window: Millis) -> Target {
 
 fn policy(index: usize, window: Millis) -> Policy {
     Policy {
-        name: format!("long queue of {}", TARGETS[index]),
+        name: format!("long queue of {}", TARGET_NAMES[index]),
         indicator: Indicator {
-            selector: Selector { source: None, name: SERIES.to_owned(), attributes: Default::default() },
+            selector: Selector { source: None, name: SERIES_NAME.to_owned(), attributes: Default::default() },
             statistic: Statistic::Last,
             combine: SeriesAggregation::Sum,
         },

@@ -7,8 +7,8 @@ use std::fmt;
 
 use crate::{rng::mix_bits, wire::WirePayload};
 use quorate_consensus::{
-    CatchUpRequest, CheckpointVote, Chunks, GoneResponse, Message, PbftMessage, PbftStatus, PrePrepare,
-    Proposal, QuorumCertificate, TimeoutCertificate, ViewChange, certify::Endorsement,
+    CatchUpRequest, CheckpointVote, ChunkResponse, Message, PbftMessage, PbftStatus, PrePrepare, Proposal,
+    PrunedResponse, QuorumCertificate, TimeoutCertificate, ViewChange, certify::Endorsement,
 };
 use quorate_types::Signature;
 
@@ -36,7 +36,7 @@ impl<'a> Trace<'a> {
     }
 
     /// Records an event. Mixes `words` into the digest, and emits `line` if human-readable output is enabled.
-    pub fn event(&mut self, now_ms: u64, words: &[u64], line: impl FnOnce() -> String) {
+    pub fn record_event(&mut self, now_ms: u64, words: &[u64], line: impl FnOnce() -> String) {
         self.events += 1;
         self.digest = words.iter().fold(mix_bits(self.digest ^ now_ms), |digest, word| {
             mix_bits(digest.rotate_left(17) ^ mix_bits(word.wrapping_add(0x9e37_79b9_7f4a_7c15)))
@@ -54,7 +54,7 @@ impl<'a> Trace<'a> {
 
     /// Returns the number of events recorded.
     #[must_use]
-    pub const fn events(&self) -> u64 {
+    pub const fn event_count(&self) -> u64 {
         self.events
     }
 }
@@ -88,7 +88,7 @@ fn fingerprint_of_message(message: &Message) -> [u64; 3] {
             [9, vote.checkpoint.height.number(), signature_prefix(vote.signature)]
         }
         Message::Checkpoint(stable) => [10, stable.height().number(), stable.qc.view.number()],
-        Message::Gone(GoneResponse { checkpoint, .. }) => {
+        Message::Gone(PrunedResponse { checkpoint, .. }) => {
             [11, checkpoint.height().number(), checkpoint.qc.view.number()]
         }
         Message::ChunkRequest(request) => [12, request.height.number(), u64::from(request.first)],
@@ -174,7 +174,7 @@ fn describe_message(message: &Message) -> String {
             format!("checkpoint vote h{} {:?}", checkpoint.height, checkpoint.state.root())
         }
         Message::Committed(digests) => format!("has committed {} of these commands", digests.len()),
-        Message::Gone(GoneResponse { asked, checkpoint }) => {
+        Message::Gone(PrunedResponse { asked, checkpoint }) => {
             let what = match asked {
                 CatchUpRequest::Blocks(request) => format!("blocks above h{}", request.above),
                 CatchUpRequest::Chunks(request) => format!("the state at h{}", request.height),
@@ -185,7 +185,7 @@ fn describe_message(message: &Message) -> String {
             format!("requests the state at h{} from chunk {}", request.height, request.first)
         }
         Message::Chunks(chunks) => {
-            let Chunks { height, first, chunks, .. } = chunks;
+            let ChunkResponse { height, first, chunks, .. } = chunks;
             format!("sends {} chunks from {first} of the state at h{height}", chunks.len())
         }
         Message::Pbft(message) => describe_pbft(message),

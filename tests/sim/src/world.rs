@@ -18,7 +18,7 @@ use std::{
 };
 
 use crate::{
-    adversary::{Adversary, AdversaryKind, adversary, with_reports},
+    adversary::{Adversary, AdversaryKind, new_adversary, with_reports},
     conduct_history::ConductHistory,
     disk::SimDisk,
     invariants::Invariants,
@@ -29,14 +29,14 @@ use crate::{
     requests::CommandSigner,
     rng::{Cause, Stream},
     scenario::Scenario,
-    stress::Stress,
-    telemetry::policies,
+    stress::StressKind,
+    telemetry::policy_list_variant,
     trace::{Trace, TraceSink, describe, fingerprint},
     wire::{RoundTripCodec, SimMessage, WirePayload},
 };
 use quorate_consensus::{
-    Command, CommandClass, CommittedBlock, Config, Input, InputRejection, Message, Slot, ViewTimes,
-    batches::Batches,
+    Command, CommandClass, CommittedBlock, Config, Input, InputRejection, Message, Slot, ViewTimeouts,
+    batches::BatchTracker,
 };
 use quorate_cycle::{CycleAlarm, FoldedBlock};
 use quorate_knowledge::log::change::FoldChange;
@@ -130,7 +130,7 @@ struct ConsensusWorld<'a> {
     codec: RoundTripCodec,
     /// The command batches that each replica holds, keyed by the replica and the number of times it has
     /// started.
-    batches: BTreeMap<(ReplicaIndex, u64), Batches>,
+    batches: BTreeMap<(ReplicaIndex, u64), BatchTracker>,
     invariants: Invariants,
     chronicle: ConductHistory,
     submitted: Vec<TrackedCommand>,
@@ -184,7 +184,7 @@ impl<'a> ConsensusWorld<'a> {
                 committee: Arc::clone(&committee),
                 me: *replica,
                 key,
-                times: ViewTimes::default(),
+                times: ViewTimeouts::default(),
                 checkpoint_interval: scenario.checkpoint_interval,
             };
             participants.insert(*replica, new_participant(&scenario, config));
@@ -210,7 +210,7 @@ impl<'a> ConsensusWorld<'a> {
                 scenario
                     .telemetry
                     .as_ref()
-                    .map_or_else(Vec::new, |telemetry| policies(telemetry.window(), 0)),
+                    .map_or_else(Vec::new, |telemetry| policy_list_variant(telemetry.window(), 0)),
             ),
             submitted: Vec::new(),
             signer: CommandSigner::new(scenario.seed),
@@ -246,7 +246,7 @@ impl<'a> ConsensusWorld<'a> {
         for index in 0..self.scenario.faults.len() {
             self.schedule_event(self.scenario.faults[index].0, WorldEvent::Fault(index));
         }
-        if self.scenario.stress == Some(Stress::Overload) {
+        if self.scenario.stress == Some(StressKind::Overload) {
             self.schedule_event(0, WorldEvent::Overload);
         }
         self.schedule_event(self.scenario.heal_ms, WorldEvent::Heal);
@@ -265,7 +265,7 @@ impl<'a> ConsensusWorld<'a> {
             self.invariants.set_time(at_ms);
             self.handle_event(event);
             self.finish_if_idle();
-            let events = self.events_at_healing.map_or(0, |before| self.trace.events() - before);
+            let events = self.events_at_healing.map_or(0, |before| self.trace.event_count() - before);
             self.invariants.require(events < MAX_EVENTS, || "the cluster does not become idle".to_owned());
             self.finished |= self.invariants.violation().is_some();
         }
@@ -273,7 +273,7 @@ impl<'a> ConsensusWorld<'a> {
         SeedOutcome {
             seed: self.scenario.seed,
             virtual_ms: self.now_ms,
-            commits: self.invariants.heights(),
+            commits: self.invariants.committed_height_count(),
             busy_commits: self.invariants.non_empty_height_count(),
             recovered: self.recovered,
             signed_views: self.signed_views,
@@ -306,9 +306,9 @@ impl<'a> ConsensusWorld<'a> {
             WorldEvent::Mend { from, to } => self.restore_link(from, to),
             WorldEvent::Restart(replica) => self.restart(replica),
             WorldEvent::DiskFreed(replica) => self.free_disk_space(replica),
-            WorldEvent::Deadline(position) => self.invariant_committed_by_the_deadline(position),
+            WorldEvent::Deadline(position) => self.check_committed_by_deadline(position),
             WorldEvent::Overload => self.top_up_backlogs(),
-            WorldEvent::Heal => self.heal(),
+            WorldEvent::Heal => self.heal_all_faults(),
             WorldEvent::Judge => self.run_final_checks(),
         }
     }
@@ -317,7 +317,8 @@ impl<'a> ConsensusWorld<'a> {
         let (from, to) = (letter.from, letter.to);
         let [kind, one, two] = fingerprint(&letter.words);
         let words = [10, index_as_u64(from), index_as_u64(to), kind, one, two];
-        self.trace.event(self.now_ms, &words, || format!("{from} -> {to}: {}", describe(&letter.words)));
+        self.trace
+            .record_event(self.now_ms, &words, || format!("{from} -> {to}: {}", describe(&letter.words)));
         match self.participants.get_mut(&to) {
             Some(Participant::Honest(node)) => {
                 let decoded = self.codec.round_trip(&letter.words);
@@ -343,10 +344,10 @@ impl<'a> ConsensusWorld<'a> {
                         });
                         // A replica with a damaged disk may contradict messages whose record it has lost.
                         if self.scenario.is_correct(from) {
-                            self.invariant_honest_messages_are_valid(from, to, answer.unwrap_or(Ok(())));
+                            self.check_honest_message_is_valid(from, to, answer.unwrap_or(Ok(())));
                         }
                     }
-                    Some(kind) => self.reached.entry(kind).or_default().count(answer),
+                    Some(kind) => self.reached.entry(kind).or_default().count_message(answer),
                 }
             }
             Some(Participant::Adversary(adversary)) => adversary.receive(self.now_ms, letter),
@@ -357,7 +358,7 @@ impl<'a> ConsensusWorld<'a> {
 
     /// Checks that a message from an honest replica is never refused as invalid. It may be refused as late,
     /// early or over a limit.
-    fn invariant_honest_messages_are_valid(
+    fn check_honest_message_is_valid(
         &mut self,
         from: ReplicaIndex,
         to: ReplicaIndex,
@@ -391,7 +392,7 @@ impl<'a> ConsensusWorld<'a> {
     }
 
     fn connect(&mut self, at: ReplicaIndex, peer: ReplicaIndex) {
-        self.trace.event(self.now_ms, &[11, index_as_u64(at), index_as_u64(peer)], || {
+        self.trace.record_event(self.now_ms, &[11, index_as_u64(at), index_as_u64(peer)], || {
             format!("{at} connects to {peer}")
         });
         match self.participants.get_mut(&at) {
@@ -411,7 +412,7 @@ impl<'a> ConsensusWorld<'a> {
         let is_due = |due_ms: Option<u64>| due_ms.is_some_and(|due_ms| due_ms <= now_ms);
         match self.participants.get_mut(&replica) {
             Some(Participant::Honest(node)) if is_due(node.next_wake_ms()) => {
-                self.trace.event(now_ms, &[12, index_as_u64(replica)], || format!("{replica}: timer"));
+                self.trace.record_event(now_ms, &[12, index_as_u64(replica)], || format!("{replica}: timer"));
                 let taken = node.wake(now_ms);
                 self.invariants.require(taken.is_ok(), || format!("{replica} refused its own timer"));
             }
@@ -432,9 +433,9 @@ impl<'a> ConsensusWorld<'a> {
             Some(Participant::Honest(node)) => {
                 if let Some(core) = node.core() {
                     let endorsements = node.max_endorsements_per_peer();
-                    self.invariants.invariant_bounded_memory(replica, core.buffer_usage(), endorsements);
+                    self.invariants.check_memory_is_bounded(replica, core.buffer_usage(), endorsements);
                     if self.scenario.is_correct(replica) && !core.is_signing_disabled() {
-                        self.invariants.invariant_joins_peer_timeouts(replica, core.view());
+                        self.invariants.check_joins_peer_timeouts(replica, core.view());
                     }
                 }
                 node.next_wake_ms()
@@ -464,20 +465,21 @@ impl<'a> ConsensusWorld<'a> {
             NodeEffect::Inside => {}
             NodeEffect::Sent { to, words } => {
                 self.databases.record_sent(replica, &words);
-                self.invariant_overload_changes_no_view(replica, &words);
+                self.check_no_view_change_under_overload(replica, &words);
                 self.send(&SimMessage { from: replica, to, words, mark: None });
             }
             NodeEffect::Committed(committed) => self.on_commit(replica, &committed),
             NodeEffect::Stable(checkpoint) => {
                 let height = checkpoint.height();
                 let words = [23, index_as_u64(replica), height.number()];
-                self.trace
-                    .event(self.now_ms, &words, || format!("{replica}: checkpoint h{height} is stable"));
+                self.trace.record_event(self.now_ms, &words, || {
+                    format!("{replica}: checkpoint h{height} is stable")
+                });
                 self.invariants.check_checkpoint(replica, &checkpoint);
             }
             NodeEffect::Diverged(checkpoint) => {
                 let height = checkpoint.height();
-                self.trace.event(self.now_ms, &[24, index_as_u64(replica), height.number()], || {
+                self.trace.record_event(self.now_ms, &[24, index_as_u64(replica), height.number()], || {
                     format!("{replica} has a different state at h{height}")
                 });
                 self.invariants.require(false, || {
@@ -487,7 +489,8 @@ impl<'a> ConsensusWorld<'a> {
             NodeEffect::Installed(begun) => {
                 let height = begun.checkpoint.height();
                 let words = [25, index_as_u64(replica), height.number()];
-                self.trace.event(self.now_ms, &words, || format!("{replica} installs checkpoint h{height}"));
+                self.trace
+                    .record_event(self.now_ms, &words, || format!("{replica} installs checkpoint h{height}"));
                 *self.faults.entry("state transferred").or_default() += 1;
                 self.invariants.check_state_transfer(replica, &begun);
                 self.remove_committed();
@@ -496,11 +499,13 @@ impl<'a> ConsensusWorld<'a> {
             NodeEffect::Submitted(command) => {
                 self.invariants.record_submitted(&command);
                 let words = [19, index_as_u64(replica), u64::from(command.digest().as_bytes()[0])];
-                self.trace.event(self.now_ms, &words, || format!("{replica} submits {:?}", command.digest()));
+                self.trace.record_event(self.now_ms, &words, || {
+                    format!("{replica} submits {:?}", command.digest())
+                });
             }
             NodeEffect::Decided(decided) => {
                 let words = [20, index_as_u64(replica), decided.cycle.number(), decided.plans.len() as u64];
-                self.trace.event(self.now_ms, &words, || {
+                self.trace.record_event(self.now_ms, &words, || {
                     let decisions = decided.report.policies.iter().map(|line| line.decision.to_string());
                     let decisions = decisions.collect::<Vec<_>>().join("; ");
                     format!("{replica} decides cycle {}: {decisions}", decided.cycle)
@@ -509,14 +514,16 @@ impl<'a> ConsensusWorld<'a> {
             }
             NodeEffect::Certified(target, seq, digest) => {
                 let words = [21, index_as_u64(replica), seq];
-                self.trace
-                    .event(self.now_ms, &words, || format!("{replica} certifies {target} {seq}: {digest:?}"));
+                self.trace.record_event(self.now_ms, &words, || {
+                    format!("{replica} certifies {target} {seq}: {digest:?}")
+                });
                 self.invariants.check_plan_certificate(replica, target, seq, digest);
             }
             NodeEffect::Alarm(alarm) => {
-                self.trace
-                    .event(self.now_ms, &[22, index_as_u64(replica)], || format!("{replica}: {alarm:?}"));
-                self.invariant_alarms_blame_only_faulty_replicas(replica, sound, &alarm);
+                self.trace.record_event(self.now_ms, &[22, index_as_u64(replica)], || {
+                    format!("{replica}: {alarm:?}")
+                });
+                self.check_alarm_blames_only_faulty_replicas(replica, sound, &alarm);
             }
             NodeEffect::Witnessed(evidence) => self.on_evidence(replica, &evidence),
             NodeEffect::Crashed(why) => self.on_crash(replica, why),
@@ -526,17 +533,17 @@ impl<'a> ConsensusWorld<'a> {
     fn on_commit(&mut self, replica: ReplicaIndex, committed: &CommittedBlock) {
         let (height, id) = (committed.block.height(), committed.block.id());
         let words = [18, index_as_u64(replica), height.number()];
-        self.trace.event(self.now_ms, &words, || {
+        self.trace.record_event(self.now_ms, &words, || {
             let commands = committed.block.payload().commands().len();
             format!("{replica} commits h{height} {id:?} with {commands} commands")
         });
         let root = match self.participants.get(&replica) {
-            Some(Participant::Honest(node)) => node.root(),
+            Some(Participant::Honest(node)) => node.state_root(),
             Some(Participant::Adversary(_)) | None => None,
         };
         self.invariants.check_applied_block(replica, committed, root);
         self.databases.store(replica, height);
-        self.invariant_waiting_commands_hold_little_memory(replica);
+        self.check_pending_command_memory(replica);
         self.release_committed_batches(replica, &committed.block);
         self.record_recovery(replica);
         self.remove_committed();
@@ -544,7 +551,7 @@ impl<'a> ConsensusWorld<'a> {
 
     fn on_evidence(&mut self, replica: ReplicaIndex, evidence: &Evidence) {
         let words = [26, index_as_u64(replica), index_as_u64(evidence.offender())];
-        self.trace.event(self.now_ms, &words, || format!("{replica} detects {evidence:?}"));
+        self.trace.record_event(self.now_ms, &words, || format!("{replica} detects {evidence:?}"));
         let sound = self.scenario.is_correct(evidence.offender());
         self.invariants.check_evidence(replica, evidence, sound);
         self.chronicle.record_evidence_detected(self.now_ms);
@@ -559,7 +566,7 @@ impl<'a> ConsensusWorld<'a> {
         self.invariants.require(harm.is_none(), || harm.unwrap_or_default());
         for (offender, kind) in folded.changes.iter().filter_map(logged) {
             let words = [27, index_as_u64(replica), index_as_u64(offender)];
-            self.trace.event(self.now_ms, &words, || format!("{replica} logs {kind:?} by {offender}"));
+            self.trace.record_event(self.now_ms, &words, || format!("{replica} logs {kind:?} by {offender}"));
             self.invariants.check_logged_evidence(
                 replica,
                 offender,
@@ -570,7 +577,7 @@ impl<'a> ConsensusWorld<'a> {
     }
 
     /// Checks that an alarm blames only Byzantine replicas or replicas with a damaged disk.
-    fn invariant_alarms_blame_only_faulty_replicas(
+    fn check_alarm_blames_only_faulty_replicas(
         &mut self,
         replica: ReplicaIndex,
         sound: bool,
@@ -629,7 +636,7 @@ fn new_participant(scenario: &Scenario, config: Config) -> Participant {
     let index = index_as_u64(me);
     if let Some((_, kind)) = scenario.adversaries.iter().find(|(whose, _)| *whose == me) {
         let stream = Stream::new(seed, Cause::Adversary, index);
-        let adversary = adversary(*kind, config.clone(), &scenario.sides, stream);
+        let adversary = new_adversary(*kind, config.clone(), &scenario.sides, stream);
         return Participant::Adversary(if scenario.adversaries_report {
             with_reports(adversary, config)
         } else {

@@ -15,25 +15,25 @@ use quorate_sim::{
 use quorate_types::ReplicaIndex;
 
 /// The number of seeds within which each injected bug must be detected.
-const SEEDS: usize = 40;
+const MAX_SEEDS: usize = 40;
 
 /// The maximum length of a run in these tests, in milliseconds. Longer runs detect no additional injected
 /// bugs.
-const SHORT_MS: u64 = 30_000;
+const MAX_RUN_MS: u64 = 30_000;
 
 /// Asserts that at least one short scenario from the first few seeds, after `change` has modified it,
 /// produces an invariant violation whose message contains `what`.
 fn assert_detected(what: &str, replicas: usize, change: impl Fn(&mut Scenario)) {
     let scenarios = (0..).map(|seed| Scenario::from_seed(seed, Some(replicas)));
     let mut others = Vec::new();
-    for mut scenario in scenarios.filter(|scenario| scenario.heal_ms <= SHORT_MS).take(SEEDS) {
+    for mut scenario in scenarios.filter(|scenario| scenario.heal_ms <= MAX_RUN_MS).take(MAX_SEEDS) {
         change(&mut scenario);
         match run(scenario).violation {
             Some(violation) if violation.what.contains(what) => return,
             other => others.extend(other.map(|violation| violation.what)),
         }
     }
-    panic!("no violation with {what:?} within {SEEDS} seeds; other violations: {others:?}");
+    panic!("no violation with {what:?} within {MAX_SEEDS} seeds; other violations: {others:?}");
 }
 
 fn inject_bug(scenario: &mut Scenario, plant: InjectedBug) {

@@ -8,8 +8,8 @@ use quorate_analyze::series::{
 };
 use quorate_types::{Quantity, Sensitivity, UnixMillis};
 
-const SEEDS: u64 = 8;
-const LENGTH: usize = 10_000;
+const SEED_COUNT: u64 = 8;
+const SAMPLES_PER_SERIES: usize = 10_000;
 
 /// The known noisy combinations of detector and series, each with its higher alarm limit. These series have
 /// noise with frequent new extremes, or steps that last for hours.
@@ -48,14 +48,16 @@ fn count_alarms(mut detector: SeriesDetector, samples: impl Iterator<Item = Seri
 fn clean_series_give_fewer_than_three_alarms_in_ten_thousand_samples() {
     for (name, detector) in detectors() {
         for kind in CleanSeries::ALL {
-            let alarms: Vec<usize> = (100..100 + SEEDS)
-                .map(|seed| count_alarms(detector.clone(), CleanSamples::new(kind, seed).take(LENGTH)))
+            let alarms: Vec<usize> = (100..100 + SEED_COUNT)
+                .map(|seed| {
+                    count_alarms(detector.clone(), CleanSamples::new(kind, seed).take(SAMPLES_PER_SERIES))
+                })
                 .collect();
             let sum: usize = alarms.iter().sum();
             let known = HIGHER_ALARM_LIMITS.iter().find(|(loud, on, _)| (*loud, *on) == (name, kind));
             let most = known.map_or(3, |(_, _, most)| *most);
             assert!(
-                sum < most * usize::try_from(SEEDS).expect("the seed count fits in a usize"),
+                sum < most * usize::try_from(SEED_COUNT).expect("the seed count fits in a usize"),
                 "{name} on {kind:?}: {alarms:?} alarms by seed"
             );
         }
@@ -75,7 +77,7 @@ fn outlier_false_alarms_per_day_match_the_docs() {
     };
     let found = [Sensitivity::Low, Sensitivity::Normal, Sensitivity::High].map(|sensitivity| {
         [CleanSeries::Noisy, CleanSeries::Daily, CleanSeries::HeavyTailed]
-            .map(|kind| (100..100 + SEEDS).map(|seed| of_day(sensitivity, kind, seed)).sum::<usize>())
+            .map(|kind| (100..100 + SEED_COUNT).map(|seed| of_day(sensitivity, kind, seed)).sum::<usize>())
     });
     assert_eq!(found, [[0, 0, 5], [0, 0, 13], [14, 3, 17]]);
 }

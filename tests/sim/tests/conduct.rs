@@ -5,14 +5,16 @@ use quorate_knowledge::conduct::Motion;
 use quorate_sim::{
     Scenario,
     adversary::AdversaryKind,
-    conduct::{ConductRow, FAULT_DURATION_MS, SUBJECT, fault_free_scenario, render_table, run_all_rows},
+    conduct::{
+        ConductRow, FAULT_DURATION_MS, FAULTY_REPLICA, fault_free_scenario, render_table, run_all_rows,
+    },
     requests::schedule_conduct_vote,
     run,
 };
 use quorate_types::{Protocol, ReplicaIndex};
 use std::{env, fs};
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/conduct.md");
+const DOC_PAGE_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/conduct.md");
 const GENERATED_MARKER: &str = "<!-- written by `just references` -->\n";
 
 #[test]
@@ -22,7 +24,8 @@ fn the_docs_list_the_verdict_for_each_adversary() {
         assert_eq!(row.outcome.violation, None, "{}", row.name);
         let hinders_the_next_leader = row.name == "`mutator`";
         assert!(
-            hinders_the_next_leader || row.flagged_honest_replicas().iter().all(|noted| *noted == SUBJECT),
+            hinders_the_next_leader
+                || row.flagged_honest_replicas().iter().all(|noted| *noted == FAULTY_REPLICA),
             "{row}"
         );
         assert!(
@@ -46,11 +49,11 @@ fn the_docs_list_the_verdict_for_each_adversary() {
     ] {
         assert!(seen(name).iter().any(|seen| seen == what), "{name}: {:?}", seen(name));
     }
-    let page = fs::read_to_string(PAGE).expect("docs/conduct.md is readable");
+    let page = fs::read_to_string(DOC_PAGE_PATH).expect("docs/conduct.md is readable");
     let (before, _) = page.split_once(GENERATED_MARKER).expect("the page has the marker before its table");
     let written = format!("{before}{GENERATED_MARKER}{}", render_table(&rows));
     if env::var_os("QUORATE_WRITE_REFERENCES").is_some() {
-        fs::write(PAGE, &written).expect("the tree is writable");
+        fs::write(DOC_PAGE_PATH, &written).expect("the tree is writable");
     } else {
         assert_eq!(page, written, "run `just references`");
     }

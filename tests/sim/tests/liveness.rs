@@ -9,7 +9,7 @@ use quorate_types::{Protocol, ReplicaIndex};
 #[test]
 fn every_liveness_case_commits_a_block_within_its_recovery_bounds() {
     for protocol in Protocol::ALL {
-        let broken = liveness::cases().into_iter().filter_map(|case| case.run(protocol).broken);
+        let broken = liveness::liveness_cases().into_iter().filter_map(|case| case.run(protocol).broken);
         let broken: Vec<_> = broken.collect();
         assert!(broken.is_empty(), "{protocol:?}: {broken:#?}");
     }
@@ -17,7 +17,7 @@ fn every_liveness_case_commits_a_block_within_its_recovery_bounds() {
 
 #[test]
 fn replicas_that_crash_after_timing_out_in_different_views_recover() {
-    let outcome = run(liveness::replicas_in_different_views());
+    let outcome = run(liveness::diverged_views_scenario());
     assert_eq!(outcome.signed_views, [3, 2, 1, 0]);
     assert_eq!(outcome.violation, None);
     assert!(outcome.recovered.is_some(), "the replicas never resynchronized their views");
@@ -26,7 +26,7 @@ fn replicas_that_crash_after_timing_out_in_different_views_recover() {
 /// Checks rule PBFT-V1: a primary that never orders one submitter's commands is replaced.
 #[test]
 fn a_primary_that_censors_one_submitter_is_replaced() {
-    assert_eq!(run(liveness::censoring_primary()).violation, None);
+    assert_eq!(run(liveness::censoring_primary_scenario()).violation, None);
 }
 
 /// Asserts that a replica that joins late gets the state from its peers, even if f of them are Byzantine.

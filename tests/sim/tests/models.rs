@@ -15,7 +15,7 @@ fn print_coverage(what: &str) {
 
 /// Explores all states with this replica Byzantine, and asserts that the search completes without a
 /// violation.
-fn explore(
+fn explore_hotstuff(
     protocol: Protocol,
     byzantine: u8,
     views: u64,
@@ -26,7 +26,7 @@ fn explore(
     // Exploring a fourth view after three arbitrary views takes too many states. Locks matter after three
     // views that commit, so only those are explored.
     let certified_views = if views > 3 { 3 } else { 0 };
-    let bound = breadth::HotStuffBound {
+    let bound = breadth::HotStuffSearchLimits {
         protocol,
         byzantine,
         views,
@@ -44,8 +44,8 @@ fn explore(
     explored
 }
 
-fn enumerate(protocol: Protocol, twin: u8, stages: u32) -> twins::TwinsResult {
-    let bound = twins::TwinsBound { protocol, twins: vec![twin], stages };
+fn explore_partitions(protocol: Protocol, twin: u8, stages: u32) -> twins::TwinsResult {
+    let bound = twins::TwinsSearchLimits { protocol, twins: vec![twin], stages };
     let reported = format!("{bound:?}");
     let enumerated = twins::enumerate(bound);
     print_coverage(&format!("{reported}: {enumerated}"));
@@ -55,34 +55,34 @@ fn enumerate(protocol: Protocol, twin: u8, stages: u32) -> twins::TwinsResult {
 
 #[test]
 fn no_interleaving_of_two_views_with_one_byzantine_replica_breaks_voting_or_locking() {
-    let explored = explore(HotStuff2, 0, 2, 0, false);
+    let explored = explore_hotstuff(HotStuff2, 0, 2, 0, false);
     assert!(explored.with_commits > 0 && explored.with_unlocks > 0, "{explored}");
-    explore(HotStuff2, 1, 2, 0, false);
+    explore_hotstuff(HotStuff2, 1, 2, 0, false);
 }
 
 #[test]
 fn no_interleaving_of_three_views_with_one_byzantine_replica_breaks_voting_or_locking() {
-    let explored = explore(HotStuff2, 0, 3, 0, true);
+    let explored = explore_hotstuff(HotStuff2, 0, 3, 0, true);
     assert!(explored.with_commits > 0 && explored.with_unlocks > 0, "{explored}");
-    explore(HotStuff2, 1, 3, 0, true);
+    explore_hotstuff(HotStuff2, 1, 3, 0, true);
 }
 
 #[test]
 #[ignore = "a larger bound: `just models`"]
 fn no_interleaving_of_four_views_with_other_byzantine_replicas_breaks_voting_or_locking() {
     for byzantine in [2, 3] {
-        explore(HotStuff2, byzantine, 4, 0, true);
+        explore_hotstuff(HotStuff2, byzantine, 4, 0, true);
     }
 }
 
 #[test]
 fn a_restart_between_any_two_messages_breaks_neither_voting_nor_locking() {
-    explore(HotStuff2, 1, 1, 1, false);
+    explore_hotstuff(HotStuff2, 1, 1, 1, false);
 }
 
 #[test]
 fn breadth_first_search_detects_a_lost_journal() {
-    let bound = breadth::HotStuffBound {
+    let bound = breadth::HotStuffSearchLimits {
         protocol: HotStuff2,
         certified_views: 0,
         byzantine: vec![1],
@@ -98,7 +98,7 @@ fn breadth_first_search_detects_a_lost_journal() {
 
 #[test]
 fn breadth_first_search_finds_a_violation_with_too_many_byzantine_replicas() {
-    let bound = breadth::HotStuffBound {
+    let bound = breadth::HotStuffSearchLimits {
         protocol: HotStuff2,
         certified_views: 0,
         byzantine: vec![0, 1],
@@ -115,20 +115,21 @@ fn breadth_first_search_finds_a_violation_with_too_many_byzantine_replicas() {
 
 #[test]
 fn no_interleaving_of_three_views_breaks_chained_hotstuff() {
-    let explored = explore(ChainedHotStuff, 0, 3, 0, true);
+    let explored = explore_hotstuff(ChainedHotStuff, 0, 3, 0, true);
     assert!(explored.with_commits > 0 && explored.with_unlocks > 0, "{explored}");
-    explore(ChainedHotStuff, 1, 1, 1, false);
+    explore_hotstuff(ChainedHotStuff, 1, 1, 1, false);
 }
 
 /// A commit takes three views, so the fourth is the first view in which a lock protects a committed block.
 #[test]
 #[ignore = "a larger bound: `just models`"]
 fn no_byzantine_leader_of_the_fourth_view_gets_past_the_locks_of_chained_hotstuff() {
-    explore(ChainedHotStuff, 0, 4, 0, true);
+    explore_hotstuff(ChainedHotStuff, 0, 4, 0, true);
 }
 
 fn explore_pbft(byzantine: u8, views: u64, heights: u64, restarts: u8) -> pbft::PbftSearchStats {
-    let bound = pbft::PbftBound { byzantine: vec![byzantine], views, heights, restarts, forgets: None };
+    let bound =
+        pbft::PbftSearchLimits { byzantine: vec![byzantine], views, heights, restarts, forgets: None };
     let explored = pbft::explore(&bound).unwrap_or_else(|violation| panic!("{bound:?}: {violation:#?}"));
     print_coverage(&format!("{bound:?}: {explored:?}"));
     assert!(explored.with_all_decided > 0, "{explored:?}");
@@ -159,7 +160,7 @@ fn the_pbft_model_detects_a_lost_journal_and_too_many_byzantine_replicas() {
     for (byzantine, forgets, expected) in
         [(vec![1], Some(0), "contradicts"), (vec![0, 1], None, "two blocks")]
     {
-        let bound = pbft::PbftBound { byzantine, views: 1, heights: 1, restarts: 0, forgets };
+        let bound = pbft::PbftSearchLimits { byzantine, views: 1, heights: 1, restarts: 0, forgets };
         let violation = pbft::explore(&bound).expect_err("the injected fault causes a violation");
         assert!(violation.what.contains(expected), "{violation:?}");
     }
@@ -170,7 +171,7 @@ fn one_duplicated_replica_and_two_successive_partitions_break_no_invariant() {
     for protocol in Protocol::ALL {
         let mut sum = twins::TwinsResult::default();
         for twin in 0..4 {
-            let enumerated = enumerate(protocol, twin, 2);
+            let enumerated = explore_partitions(protocol, twin, 2);
             sum.scripts += enumerated.scripts;
             sum.with_commits += enumerated.with_commits;
         }
@@ -184,7 +185,7 @@ fn one_duplicated_replica_and_two_successive_partitions_break_no_invariant() {
 fn one_duplicated_replica_and_three_successive_partitions_break_no_invariant() {
     for protocol in Protocol::ALL {
         for twin in 0..4 {
-            enumerate(protocol, twin, 3);
+            explore_partitions(protocol, twin, 3);
         }
     }
 }
@@ -192,7 +193,8 @@ fn one_duplicated_replica_and_three_successive_partitions_break_no_invariant() {
 #[test]
 fn the_partition_search_finds_a_fork_with_too_many_duplicated_replicas() {
     for protocol in [HotStuff2, Protocol::Pbft] {
-        let enumerated = twins::enumerate(twins::TwinsBound { protocol, twins: vec![1, 2], stages: 2 });
+        let enumerated =
+            twins::enumerate(twins::TwinsSearchLimits { protocol, twins: vec![1, 2], stages: 2 });
         let (what, script) = enumerated.violation.expect("two of four twins fork the chain");
         assert!(what.contains("different blocks"), "{what}: {script:?}");
     }

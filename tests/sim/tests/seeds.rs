@@ -30,7 +30,7 @@ fn default_seeds_keep_every_invariant_and_cover_every_kind_of_fault() {
         report.add(&assert_invariants_hold(seed, None));
     }
     assert!(
-        report.is_busy(),
+        report.has_enough_commits(),
         "only {} commits an hour: the seeds test little",
         report.busy_commits_per_hour()
     );

@@ -2,7 +2,7 @@
 
 use quorate_sim::{
     SimulationReport, run,
-    stress::{Stress, scenario},
+    stress::{StressKind, scenario},
 };
 use quorate_types::Protocol;
 
@@ -10,7 +10,7 @@ use quorate_types::Protocol;
 fn every_protocol_passes_every_stress_scenario() {
     let mut report = SimulationReport::default();
     for protocol in Protocol::ALL {
-        for seed in 0..Stress::ALL.len() as u64 {
+        for seed in 0..StressKind::ALL.len() as u64 {
             let outcome = run(scenario(seed, Some(protocol)));
             let name = protocol.name();
             assert_eq!(

@@ -12,11 +12,11 @@ use tokio::{sync::Mutex, time::Instant};
 
 use super::api::AirflowApi;
 use crate::{
-    actuator::{ActuatorError, ListedState},
+    actuator::{ActuatorError, ListedTargetState},
     engine::EngineLimiter,
 };
 use quorate_documents::plan::DesiredState;
-use quorate_runtime::{causes::with_causes, clock::wall_clock};
+use quorate_runtime::{causes::error_chain, clock::wall_clock};
 use quorate_types::{Millis, UnixMillis};
 
 /// Airflow's default `maximum_page_limit`.
@@ -24,7 +24,7 @@ const PAGE_SIZE: usize = 100;
 
 /// The maximum number of DAGs or pools to read from Airflow: five times the number of targets in the largest
 /// supported fleet.
-const MAX_ENTRIES: usize = 100_000;
+const MAX_LIST_ENTRIES: usize = 100_000;
 
 /// The number of attempts to fetch one page of Airflow's DAG or pool list before reading the list fails. One
 /// lost request must not mark thousands of targets as unreadable.
@@ -85,23 +85,23 @@ enum AirflowListEntry {
 }
 
 impl AirflowListCache {
-    pub(super) fn for_dags() -> Self {
+    pub(super) fn new_dag_cache() -> Self {
         Self { path: "/api/v2/dags?order_by=dag_id&exclude_stale=false", scans: Mutex::default() }
     }
 
-    pub(super) fn for_pools() -> Self {
+    pub(super) fn new_pool_cache() -> Self {
         Self { path: "/api/v2/pools?order_by=id", scans: Mutex::default() }
     }
 
     /// Returns the state of the DAG or pool called `name`. `what` describes that DAG or pool in error
     /// messages.
-    pub(super) async fn find(
+    pub(super) async fn find_target_state(
         &self,
         api: &AirflowApi,
         (name, what): (&str, String),
         engine: &EngineLimiter,
         max_age: Millis,
-    ) -> Result<ListedState, ActuatorError> {
+    ) -> Result<ListedTargetState, ActuatorError> {
         let asked = Instant::now();
         let mut reads = self.scans.lock().await;
         // Measure the age at the time of the call. Otherwise a list that takes longer than `max_age` to read
@@ -120,15 +120,15 @@ impl AirflowListCache {
                     if read.failures < MAX_PAGE_ATTEMPTS {
                         continue;
                     }
-                    Some(with_causes(&error))
+                    Some(error_chain(&error))
                 }
             };
             reads.finished = reads.running.take().map(|read| (read, error));
         }
         let (read, error) = reads.finished.as_ref().expect("the loop exits only after a scan has finished");
         let problem = match (error, read.states.get(name)) {
-            (_, Some(state @ Some(_))) => return Ok(ListedState { state: *state, at: read.at }),
-            (None, None) if read.has_shifted => return Ok(ListedState { state: None, at: read.at }),
+            (_, Some(state @ Some(_))) => return Ok(ListedTargetState { state: *state, at: read.at }),
+            (None, None) if read.has_shifted => return Ok(ListedTargetState { state: None, at: read.at }),
             (_, Some(None)) => "the pool is unlimited; next: set its number of slots in Airflow".to_owned(),
             (Some(error), None) => error.clone(),
             (None, None) => {
@@ -153,7 +153,7 @@ impl AirflowListCache {
             api.call("read the list of pools or DAGs", Method::GET, &path, None).await?;
         read.has_shifted |= read.total.replace(total_entries).is_some_and(|before| before != total_entries);
         (read.offset, read.failures) = (read.offset + entries.len(), 0);
-        let is_last = entries.is_empty() || read.offset >= total_entries.min(MAX_ENTRIES);
+        let is_last = entries.is_empty() || read.offset >= total_entries.min(MAX_LIST_ENTRIES);
         read.states.extend(entries.into_iter().filter_map(|entry| match entry {
             AirflowListEntry::Dag { dag_id, is_paused: true } => {
                 Some((dag_id, Some(DesiredState::Paused {})))

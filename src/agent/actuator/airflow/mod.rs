@@ -40,7 +40,8 @@ use serde_json::{Value, json};
 
 use self::{api::AirflowApi, list::AirflowListCache};
 use super::{
-    Actuator, ActuatorError, ListedState, SecretSource, describe_target_kind, http::percent_encoded,
+    Actuator, ActuatorError, ListedTargetState, SecretSource, describe_target_kind,
+    http::percent_encode_value,
 };
 use crate::engine::EngineLimiter;
 use quorate_documents::{
@@ -65,7 +66,7 @@ const DEFAULT_POOL: &str = "default_pool";
 /// has been observed.
 const MAX_RECORDING_DELAY: Millis = Millis::from_secs(10);
 /// The prefixes of the Airflow versions that the actuator's API calls were reviewed or tested against.
-const SUPPORTED_VERSIONS: [&str; 5] = ["3.0.", "3.1.", "3.2.", "3.3.", "3.4."];
+const SUPPORTED_VERSION_PREFIXES: [&str; 5] = ["3.0.", "3.1.", "3.2.", "3.3.", "3.4."];
 /// The maximum name length. Airflow's name columns hold 250 characters for DAGs and 256 for pools.
 const MAX_NAME_LENGTH: usize = 256;
 
@@ -176,14 +177,14 @@ impl AirflowActuator {
     pub fn new(settings: AirflowSettings, client: HttpClient) -> Result<Self, AirflowSettingsError> {
         let AirflowSettings { url, in_clear, login, target, timeout } = settings;
         let url = url.trim_end_matches('/').to_owned();
-        client.check(&format!("{url}/"))?;
+        client.check_address(&format!("{url}/"))?;
         if !in_clear && !is_confidential(&url) {
             return Err(AirflowSettingsError::InClear(url));
         }
         target.check()?;
         let (AirflowLogin::Password { password: secret, .. } | AirflowLogin::Token(secret)) = &login;
         secret.read()?;
-        let lists = Arc::new([AirflowListCache::for_dags(), AirflowListCache::for_pools()]);
+        let lists = Arc::new([AirflowListCache::new_dag_cache(), AirflowListCache::new_pool_cache()]);
         Ok(Self {
             api: Arc::new(AirflowApi::new(client, url, login, timeout)),
             lists,
@@ -212,7 +213,7 @@ impl AirflowActuator {
     /// Returns [`ActuatorError`] if a read fails, or if the Airflow version is not supported for this kind of
     /// target.
     pub async fn check(&self) -> Result<(), ActuatorError> {
-        self.check_kind().await?;
+        self.check_version_support().await?;
         match &self.target {
             AirflowTarget::Pool(name) => {
                 let (AirflowPoolResponse { include_deferred, .. }, _) = self.get_pool(name).await?;
@@ -238,7 +239,7 @@ impl AirflowActuator {
     ///
     /// # Errors
     /// See [`Self::check`].
-    pub async fn check_kind(&self) -> Result<(), ActuatorError> {
+    pub async fn check_version_support(&self) -> Result<(), ActuatorError> {
         if let AirflowTarget::Dag(id) = &self.target {
             tracing::warn!(
                 target: LOG_TARGET,
@@ -250,7 +251,7 @@ impl AirflowActuator {
         let doing = "read the Airflow version";
         let AirflowVersionResponse { version } =
             self.api.call(doing, Method::GET, "/api/v2/version", None).await?;
-        if SUPPORTED_VERSIONS.iter().any(|tried| version.starts_with(tried)) {
+        if SUPPORTED_VERSION_PREFIXES.iter().any(|tried| version.starts_with(tried)) {
             return Ok(());
         }
         let tried = "only 3.0 to 3.4 are known to work";
@@ -267,7 +268,7 @@ impl AirflowActuator {
 
     async fn get_pool(&self, name: &str) -> Result<(AirflowPoolResponse, u32), ActuatorError> {
         let doing = format!("read Airflow pool {name}");
-        let path = format!("/api/v2/pools/{}", percent_encoded(name));
+        let path = format!("/api/v2/pools/{}", percent_encode_value(name));
         let pool: AirflowPoolResponse = self.api.call(&doing, Method::GET, &path, None).await?;
         match u32::try_from(pool.slots) {
             Ok(slots) => Ok((pool, slots)),
@@ -283,7 +284,7 @@ impl AirflowActuator {
     }
 
     async fn get_dag(&self, id: &str) -> Result<AirflowDagResponse, ActuatorError> {
-        let path = format!("/api/v2/dags/{}", percent_encoded(id));
+        let path = format!("/api/v2/dags/{}", percent_encode_value(id));
         self.api.call(&format!("read Airflow DAG {id}"), Method::GET, &path, None).await
     }
 
@@ -294,13 +295,13 @@ impl AirflowActuator {
             let (AirflowPoolResponse { include_deferred, .. }, _) = self.get_pool(name).await?;
             json!({ "pool": name, "slots": slots, "include_deferred": include_deferred })
         };
-        let path = format!("/api/v2/pools/{}?update_mask=slots", percent_encoded(name));
+        let path = format!("/api/v2/pools/{}?update_mask=slots", percent_encode_value(name));
         let doing = format!("set Airflow pool {name} to {slots} slots");
         self.api.call::<AirflowPoolResponse>(&doing, Method::PATCH, &path, Some(&body)).await.map(drop)
     }
 
     async fn set_paused(&self, id: &str, is_paused: bool) -> Result<(), ActuatorError> {
-        let path = format!("/api/v2/dags/{}?update_mask=is_paused", percent_encoded(id));
+        let path = format!("/api/v2/dags/{}?update_mask=is_paused", percent_encode_value(id));
         let doing = format!("{} Airflow DAG {id}", if is_paused { "pause" } else { "unpause" });
         let body = json!({ "is_paused": is_paused });
         self.api.call::<AirflowDagResponse>(&doing, Method::PATCH, &path, Some(&body)).await.map(drop)
@@ -327,9 +328,9 @@ impl AirflowActuator {
         let path = format!(
             "/api/v2/dags/{}/dagRuns/~/taskInstances?state=failed&end_date_gte={}&end_date_lte={}\
              &order_by=end_date&limit={MAX_RETRIED_TASKS}",
-            percent_encoded(id),
+            percent_encode_value(id),
             format_time_just_after(span.after),
-            Utc(span.until).rfc_3339(),
+            Utc(span.until).to_rfc_3339(),
         );
         self.api.call(&format!("read the failed tasks of Airflow DAG {id}"), Method::GET, &path, None).await
     }
@@ -438,7 +439,7 @@ impl AirflowActuator {
         run: &str,
         body: &Value,
     ) -> Result<AirflowTasksResponse, ActuatorError> {
-        let path = format!("/api/v2/dags/{}/clearTaskInstances", percent_encoded(id));
+        let path = format!("/api/v2/dags/{}/clearTaskInstances", percent_encode_value(id));
         let doing = format!("clear the failed tasks in run {run} of Airflow DAG {id}");
         self.api.call(&doing, Method::POST, &path, Some(body)).await
     }
@@ -457,7 +458,7 @@ struct TaskFailurePeriod {
 
 /// Formats the timestamp one microsecond after `moment`. Airflow stores times with microsecond precision.
 fn format_time_just_after(moment: UnixMillis) -> String {
-    Utc(moment).rfc_3339().replace('Z', "001Z")
+    Utc(moment).to_rfc_3339().replace('Z', "001Z")
 }
 
 fn to_task_ids_entries(tasks: &[FailedTask]) -> Vec<Value> {
@@ -572,7 +573,7 @@ impl Actuator for AirflowActuator {
         probe: &Plan,
         engine: &EngineLimiter,
         max_age: Millis,
-    ) -> Option<Result<ListedState, ActuatorError>> {
+    ) -> Option<Result<ListedTargetState, ActuatorError>> {
         let [dags, pools] = &*self.lists;
         let (list, name) = match (&probe.limits, &self.target) {
             _ if Arc::strong_count(&self.lists) < MIN_TARGETS_FOR_LISTING => return None,
@@ -580,7 +581,7 @@ impl Actuator for AirflowActuator {
             (Limits::Slots { .. }, AirflowTarget::Pool(name)) => (pools, name),
             (_, _) => return None,
         };
-        Some(list.find(&self.api, (name, self.target.to_string()), engine, max_age).await)
+        Some(list.find_target_state(&self.api, (name, self.target.to_string()), engine, max_age).await)
     }
 
     async fn set(&self, plan: &Certified<Plan>, aim: ApplyGoal, _: PlanAttempt) -> Result<(), ActuatorError> {
@@ -608,6 +609,14 @@ impl Actuator for AirflowActuator {
                 Err(self.kind_mismatch_error(document))
             }
         }
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl AirflowActuator {
+    pub async fn check_kind(&self) -> Result<(), ActuatorError> {
+        self.check_version_support().await
     }
 }
 

@@ -22,7 +22,7 @@ use quorate_runtime::http::client::HttpClient;
 use quorate_types::{Millis, UnixMillis};
 
 /// Returns the fixture plan, which changes 3 slots to 6.
-fn slots_plan() -> Plan {
+fn slot_change_plan() -> Plan {
     plan()
 }
 
@@ -94,12 +94,12 @@ fn slots_state(slots: u32) -> DesiredState {
 #[tokio::test]
 async fn pool_slots_are_set_with_the_requests_recorded_from_a_real_airflow() {
     let (airflow, server, _directory) = start_actuator(pool_target("extract_pool")).await;
-    assert_eq!(airflow.read(&slots_plan()).await.expect("the read succeeds"), slots_state(3));
+    assert_eq!(airflow.read(&slot_change_plan()).await.expect("the read succeeds"), slots_state(3));
     airflow
-        .set(&certified_plan(&slots_plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
+        .set(&certified_plan(&slot_change_plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
         .await
         .expect("the change succeeds");
-    assert_eq!(airflow.read(&slots_plan()).await.expect("the read succeeds"), slots_state(6));
+    assert_eq!(airflow.read(&slot_change_plan()).await.expect("the read succeeds"), slots_state(6));
     assert_eq!(
         server.take_requests(),
         [
@@ -110,7 +110,7 @@ async fn pool_slots_are_set_with_the_requests_recorded_from_a_real_airflow() {
         ]
     );
     airflow
-        .set(&certified_plan(&slots_plan()), ApplyGoal::Rollback, PlanAttempt::FIRST)
+        .set(&certified_plan(&slot_change_plan()), ApplyGoal::Rollback, PlanAttempt::FIRST)
         .await
         .expect("the change succeeds");
     assert_eq!(server.engine().slots["extract_pool"], 3);
@@ -122,7 +122,7 @@ async fn setting_slots_preserves_the_pools_include_deferred_setting() {
     let (airflow, server, _directory) = start_actuator(pool_target("extract_pool")).await;
     server.engine().include_deferred = true;
     airflow
-        .set(&certified_plan(&slots_plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
+        .set(&certified_plan(&slot_change_plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
         .await
         .expect("the change succeeds");
     assert!(
@@ -132,14 +132,14 @@ async fn setting_slots_preserves_the_pools_include_deferred_setting() {
 }
 
 #[tokio::test]
-async fn the_default_pool_is_patched_with_slots_only() {
+async fn a_default_pool_update_sends_only_the_slot_count() {
     let (airflow, server, _directory) = start_actuator(pool_target("default_pool")).await;
     airflow
-        .set(&certified_plan(&slots_plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
+        .set(&certified_plan(&slot_change_plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
         .await
         .expect("the change succeeds");
     assert_eq!(server.take_requests(), [r#"PATCH /api/v2/pools/default_pool?update_mask=slots {"slots":6}"#]);
-    assert_eq!(airflow.read(&slots_plan()).await.expect("the read succeeds"), slots_state(6));
+    assert_eq!(airflow.read(&slot_change_plan()).await.expect("the read succeeds"), slots_state(6));
 }
 
 #[tokio::test]
@@ -371,16 +371,16 @@ async fn a_partial_retry_reports_how_many_tasks_were_retried() {
 async fn a_rejected_token_is_renewed_once() {
     for refusal in ["token_expired", "token_invalid"] {
         let (airflow, server, _directory) = start_actuator(pool_target("extract_pool")).await;
-        airflow.read(&slots_plan()).await.expect("the read succeeds");
+        airflow.read(&slot_change_plan()).await.expect("the read succeeds");
         server.engine().token = "token-2".to_owned();
         server.engine().other_token = refusal;
         assert_eq!(
-            airflow.read(&slots_plan()).await.expect("the read succeeds"),
+            airflow.read(&slot_change_plan()).await.expect("the read succeeds"),
             slots_state(3),
             "{refusal}"
         );
         assert_eq!(server.engine().logins, 2);
-        airflow.read(&slots_plan()).await.expect("the read succeeds");
+        airflow.read(&slot_change_plan()).await.expect("the read succeeds");
         assert_eq!(server.engine().logins, 2, "the new token is kept");
     }
 }
@@ -395,16 +395,16 @@ async fn a_token_from_a_file_is_read_again_when_it_is_refused() {
         ..settings(&server.url, pool_target("extract_pool"), token)
     };
     let airflow = AirflowActuator::new(settings, HttpClient::new()).expect("the settings are right");
-    airflow.read(&slots_plan()).await.expect("the token is right");
+    airflow.read(&slot_change_plan()).await.expect("the token is right");
     server.engine().token = "token-2".to_owned();
-    match airflow.read(&slots_plan()).await {
+    match airflow.read(&slot_change_plan()).await {
         Err(ActuatorError::EngineRefused { status: StatusCode::UNAUTHORIZED, said: output, .. }) => {
             assert!(output.contains("Token Expired"), "{output}");
         }
         other => panic!("{other:?}"),
     }
     write_secret_file(directory.path(), "token-2");
-    assert_eq!(airflow.read(&slots_plan()).await.expect("the token is new"), slots_state(3));
+    assert_eq!(airflow.read(&slot_change_plan()).await.expect("the token is new"), slots_state(3));
     assert_eq!(server.engine().logins, 0);
 }
 
@@ -418,10 +418,10 @@ async fn airflow_errors_suggest_a_next_step_and_change_nothing() {
             .expect("the settings are valid")
     };
     let rows = [
-        (pool_target("none"), slots_plan(), "read Airflow pool none", "The Pool with name: `"),
+        (pool_target("none"), slot_change_plan(), "read Airflow pool none", "The Pool with name: `"),
         (dag_target("none"), pause_plan(), "read Airflow DAG none", "The Dag with ID: `none` was not found"),
         (pool_target("extract_pool"), pause_plan(), "a pause/resume switch", "Airflow pool extract_pool"),
-        (dag_target("flaky_ingest"), slots_plan(), "a pool's slots", "Airflow DAG flaky_ingest"),
+        (dag_target("flaky_ingest"), slot_change_plan(), "a pool's slots", "Airflow DAG flaky_ingest"),
     ];
     for (target, plan, doing, output) in rows {
         let airflow = actuator(target, &right);
@@ -433,11 +433,11 @@ async fn airflow_errors_suggest_a_next_step_and_change_nothing() {
             .expect_err("it is refused");
     }
     server.engine().slots.insert("extract_pool", -1);
-    let unlimited = actuator(pool_target("extract_pool"), &right).read(&slots_plan()).await;
+    let unlimited = actuator(pool_target("extract_pool"), &right).read(&slot_change_plan()).await;
     let error = unlimited.expect_err("-1 is not a number of slots").to_string();
     assert!(error.contains("-1 slots, which means no limit; next:"), "{error}");
     actuator(pool_target("extract_pool"), &right)
-        .set(&certified_plan(&slots_plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
+        .set(&certified_plan(&slot_change_plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
         .await
         .expect_err("an unlimited pool is not given a limit");
 
@@ -455,10 +455,10 @@ async fn airflow_errors_suggest_a_next_step_and_change_nothing() {
 async fn an_unreachable_or_non_airflow_server_is_reported() {
     let (airflow, server, _directory) = start_actuator(pool_target("extract_pool")).await;
     server.engine().broken = Some(StatusCode::BAD_GATEWAY);
-    let error = airflow.read(&slots_plan()).await.expect_err("Airflow is down").to_string();
+    let error = airflow.read(&slot_change_plan()).await.expect_err("Airflow is down").to_string();
     assert!(error.contains("502 Bad Gateway: upstream is away; next: wait"), "{error}");
     server.engine().broken = Some(StatusCode::OK);
-    let error = airflow.read(&slots_plan()).await.expect_err("this is not Airflow").to_string();
+    let error = airflow.read(&slot_change_plan()).await.expect_err("this is not Airflow").to_string();
     assert!(
         error.contains("not in the format of Airflow 3") && error.contains("upstream is away"),
         "{error}"

@@ -19,7 +19,7 @@ use super::{
     template::{AllowedPlaceholders, Placeholder, PlaceholderValues, TextTemplate, ValueEscaping},
 };
 use quorate_runtime::{
-    causes::with_causes,
+    causes::error_chain,
     config_file::{ConfigError, ConfigText, DurationText},
     http::client::{HttpClient, is_confidential},
     text_file,
@@ -54,7 +54,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// operator's stop.
 const MAX_TIMEOUT: Duration = Duration::from_secs(60);
 /// The default response size limit, enough for one pool or job with its description.
-const DEFAULT_RESPONSE_BYTES: usize = 64 * 1024;
+const DEFAULT_MAX_RESPONSE_BYTES: usize = 64 * 1024;
 /// The largest configurable response size limit. A request that returns more is not suitable for reading one
 /// target's state.
 const MAX_RESPONSE_BYTES: usize = 4 * 1024 * 1024;
@@ -112,16 +112,16 @@ impl RequestTemplate {
 
 impl HttpFile {
     /// Returns the names used in the file's `{target.NAME}` placeholders.
-    pub fn labels(&self) -> impl Iterator<Item = &str> {
+    pub fn target_label_names(&self) -> impl Iterator<Item = &str> {
         self.templates().flat_map(TextTemplate::target_placeholder_names)
     }
 
     /// Returns whether several targets can share this request file even if it has no `{target.NAME}`
     /// placeholder. That is the case if it uses `{target}` or only sends notifications.
     #[must_use]
-    pub fn suits_any_target(&self) -> bool {
+    pub fn is_target_independent(&self) -> bool {
         matches!(self.target, HttpTargetSpec::Notice { .. })
-            || self.templates().any(|template| template.uses_any(&[Placeholder::Target]))
+            || self.templates().any(|template| template.uses_any_placeholder(&[Placeholder::Target]))
     }
 
     fn templates(&self) -> impl Iterator<Item = &TextTemplate> {
@@ -144,11 +144,11 @@ impl HttpFile {
         use std::io::Read as _;
         let name = path.display().to_string();
         let unreadable =
-            |error: std::io::Error| ConfigError::of_file(&name, format!("cannot be read: {error}"));
+            |error: std::io::Error| ConfigError::for_whole_file(&name, format!("cannot be read: {error}"));
         let mut file = std::fs::File::open(path).map_err(unreadable)?.take(MAX_FILE_BYTES + 1);
         let text = text_file::read_from(&mut file);
         if file.limit() == 0 {
-            return Err(ConfigError::of_file(
+            return Err(ConfigError::for_whole_file(
                 &name,
                 format!("the file is larger than {MAX_FILE_BYTES} bytes"),
             ));
@@ -163,7 +163,7 @@ impl HttpFile {
     /// Returns a [`ConfigError`] with the problem and its location.
     pub fn parse(file: &str, text: &str, base_dir: &Path) -> Result<Self, ConfigError> {
         let source = ConfigText { file, text };
-        let text = source.parse::<HttpFileText>()?;
+        let text = source.parse::<RawHttpFile>()?;
         let in_clear = text.in_clear;
         text.check(HttpFileValidator { source, base_dir, in_clear, secrets: &BTreeMap::new() })
     }
@@ -171,31 +171,31 @@ impl HttpFile {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct HttpFileText {
+struct RawHttpFile {
     timeout: Option<Spanned<DurationText>>,
     answer_bytes: Option<Spanned<usize>>,
     #[serde(default)]
     in_clear: bool,
     #[serde(default)]
-    secret: BTreeMap<Spanned<String>, Spanned<SecretText>>,
-    read: Option<Spanned<RequestText>>,
-    state: Option<Spanned<StateText>>,
-    set: Option<Spanned<RequestText>>,
-    pause: Option<Spanned<RequestText>>,
-    resume: Option<Spanned<RequestText>>,
-    tell: Option<Spanned<RequestText>>,
+    secret: BTreeMap<Spanned<String>, Spanned<RawSecretConfig>>,
+    read: Option<Spanned<RawRequestConfig>>,
+    state: Option<Spanned<RawStateConfig>>,
+    set: Option<Spanned<RawRequestConfig>>,
+    pause: Option<Spanned<RawRequestConfig>>,
+    resume: Option<Spanned<RawRequestConfig>>,
+    tell: Option<Spanned<RawRequestConfig>>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct SecretText {
+struct RawSecretConfig {
     file: Option<PathBuf>,
     env: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct StateText {
+struct RawStateConfig {
     slots: Option<Spanned<String>>,
     number: Option<Spanned<String>>,
     choice: Option<Spanned<String>>,
@@ -204,8 +204,8 @@ struct StateText {
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct RequestText {
-    method: MethodText,
+struct RawRequestConfig {
+    method: RawHttpMethod,
     url: Spanned<String>,
     #[serde(default)]
     headers: BTreeMap<Spanned<String>, Spanned<String>>,
@@ -218,7 +218,7 @@ struct RequestText {
 
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
-enum MethodText {
+enum RawHttpMethod {
     Get,
     Post,
     Put,
@@ -237,7 +237,7 @@ struct HttpFileValidator<'a> {
     secrets: &'a BTreeMap<String, Secret>,
 }
 
-impl HttpFileText {
+impl RawHttpFile {
     fn check(self, checking: HttpFileValidator<'_>) -> Result<HttpFile, ConfigError> {
         let source = checking.source;
         let timeout = match self.timeout {
@@ -253,7 +253,7 @@ impl HttpFileText {
             }
         };
         let answer_bytes = match self.answer_bytes {
-            None => DEFAULT_RESPONSE_BYTES,
+            None => DEFAULT_MAX_RESPONSE_BYTES,
             Some(bytes) if (1..=MAX_RESPONSE_BYTES).contains(bytes.get_ref()) => bytes.into_inner(),
             Some(bytes) => {
                 let message = format!("answer_bytes must be between 1 and {MAX_RESPONSE_BYTES}");
@@ -271,7 +271,7 @@ impl HttpFileText {
         let requests = SetStateSections { set: self.set, pause: self.pause, resume: self.resume };
         let target = match (self.tell, self.read, self.state) {
             (Some(tell), None, None) => {
-                requests.require_absent(
+                requests.reject_if_present(
                     checking,
                     "a file with [tell] must not have [set], [pause] or [resume]",
                 )?;
@@ -288,7 +288,7 @@ impl HttpFileText {
             (_, _, _) => {
                 let message = "the file has the wrong tables: to control a target, it needs [read], [state] and the \
                      requests that set the state; to send notifications, it needs only [tell]";
-                return Err(ConfigError::of_file(source.file, message));
+                return Err(ConfigError::for_whole_file(source.file, message));
             }
         };
         Ok(HttpFile { timeout, answer_bytes, in_clear: checking.in_clear, secrets, target })
@@ -297,14 +297,14 @@ impl HttpFileText {
 
 /// The sections of the `http` actuator's request file that define how to set a target's state.
 struct SetStateSections {
-    set: Option<Spanned<RequestText>>,
-    pause: Option<Spanned<RequestText>>,
-    resume: Option<Spanned<RequestText>>,
+    set: Option<Spanned<RawRequestConfig>>,
+    pause: Option<Spanned<RawRequestConfig>>,
+    resume: Option<Spanned<RawRequestConfig>>,
 }
 
 impl SetStateSections {
     /// Returns an error with `message` if any of these sections is present.
-    fn require_absent(&self, checking: HttpFileValidator<'_>, message: &str) -> Result<(), ConfigError> {
+    fn reject_if_present(&self, checking: HttpFileValidator<'_>, message: &str) -> Result<(), ConfigError> {
         match [&self.set, &self.pause, &self.resume].into_iter().flatten().next() {
             Some(other) => Err(checking.error(other.span(), message)),
             None => Ok(()),
@@ -316,10 +316,10 @@ impl SetStateSections {
         self,
         checking: HttpFileValidator<'_>,
         secrets: &[&str],
-        state: &Spanned<StateText>,
+        state: &Spanned<RawStateConfig>,
         read: RequestTemplate,
     ) -> Result<HttpTargetSpec, ConfigError> {
-        let StateText { slots, number, choice, paused } = state.get_ref();
+        let RawStateConfig { slots, number, choice, paused } = state.get_ref();
         let values =
             [(Placeholder::Slots, slots), (Placeholder::Number, number), (Placeholder::Choice, choice)];
         let mut values = values.into_iter().filter_map(|(word, at)| at.as_ref().map(|at| (word, at)));
@@ -358,7 +358,7 @@ impl SetStateSections {
         }
         let name = format!("{{{}}}", word.name());
         let set = self.set.ok_or_else(|| {
-            ConfigError::of_file(
+            ConfigError::for_whole_file(
                 checking.source.file,
                 format!("[set] is missing: add a request that sets {name}"),
             )
@@ -408,20 +408,20 @@ impl HttpFileValidator<'_> {
     fn load_secret(
         &self,
         name: &Spanned<String>,
-        text: Spanned<SecretText>,
+        text: Spanned<RawSecretConfig>,
     ) -> Result<(SecretSource, Secret), ConfigError> {
         let span = text.span();
         let source_of_secret = match text.into_inner() {
-            SecretText { file: Some(file), env: None } => SecretSource::File(self.base_dir.join(file)),
-            SecretText { file: None, env: Some(variable) } => SecretSource::Environment(variable),
-            SecretText { file: Some(_), env: Some(_) } | SecretText { file: None, env: None } => {
+            RawSecretConfig { file: Some(file), env: None } => SecretSource::File(self.base_dir.join(file)),
+            RawSecretConfig { file: None, env: Some(variable) } => SecretSource::Environment(variable),
+            RawSecretConfig { file: Some(_), env: Some(_) } | RawSecretConfig { file: None, env: None } => {
                 let message = format!("secret {} must have exactly one of `file` and `env`", name.get_ref());
                 return Err(self.error(span, message));
             }
         };
         match source_of_secret.read() {
             Ok(content) => Ok((source_of_secret, content)),
-            Err(error) => Err(self.error(span, with_causes(&error))),
+            Err(error) => Err(self.error(span, error_chain(&error))),
         }
     }
 
@@ -429,14 +429,14 @@ impl HttpFileValidator<'_> {
     /// Otherwise the request could not contain the new state.
     fn require_placeholder(
         &self,
-        text: &Spanned<RequestText>,
+        text: &Spanned<RawRequestConfig>,
         request: &RequestTemplate,
         words: &[Placeholder],
         names: &str,
     ) -> Result<(), ConfigError> {
-        let in_headers = request.headers.iter().any(|(_, value)| value.uses_any(words));
-        let in_body = request.body.as_ref().is_some_and(|(body, _)| body.uses_any(words));
-        if in_headers || in_body || request.url.uses_any(words) {
+        let in_headers = request.headers.iter().any(|(_, value)| value.uses_any_placeholder(words));
+        let in_body = request.body.as_ref().is_some_and(|(body, _)| body.uses_any_placeholder(words));
+        if in_headers || in_body || request.url.uses_any_placeholder(words) {
             Ok(())
         } else {
             Err(self.error(
@@ -462,13 +462,13 @@ impl HttpFileValidator<'_> {
 
     fn parse_request(
         &self,
-        text: &RequestText,
+        text: &RawRequestConfig,
         known: AllowedPlaceholders<'_>,
     ) -> Result<RequestTemplate, ConfigError> {
         let samples = sample_values(known, self.secrets);
         let url = self.parse_template(&text.url, known)?;
         let address = url.render(&samples, ValueEscaping::Url);
-        HttpClient::new().check(&address).map_err(|error| {
+        HttpClient::new().check_address(&address).map_err(|error| {
             self.error(text.url.span(), error.with_address(&url.render_redacted(&samples)).to_string())
         })?;
         if !self.in_clear && !known.secrets.is_empty() && !is_confidential(&address) {
@@ -507,11 +507,11 @@ impl HttpFileValidator<'_> {
             return Err(self.error(twice.span(), message));
         }
         let method = match text.method {
-            MethodText::Get => Method::GET,
-            MethodText::Post => Method::POST,
-            MethodText::Put => Method::PUT,
-            MethodText::Patch => Method::PATCH,
-            MethodText::Delete => Method::DELETE,
+            RawHttpMethod::Get => Method::GET,
+            RawHttpMethod::Post => Method::POST,
+            RawHttpMethod::Put => Method::PUT,
+            RawHttpMethod::Patch => Method::PATCH,
+            RawHttpMethod::Delete => Method::DELETE,
         };
         Ok(RequestTemplate { method, url, headers, body, expect, done })
     }
@@ -593,5 +593,18 @@ fn sample_values(known: AllowedPlaceholders<'_>, secrets: &BTreeMap<String, Secr
         placeholders: known.placeholders.iter().map(word).collect(),
         secrets: secrets.clone(),
         ..PlaceholderValues::default()
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl HttpFile {
+    pub fn labels(&self) -> impl Iterator<Item = &str> {
+        self.target_label_names()
+    }
+
+    #[must_use]
+    pub fn suits_any_target(&self) -> bool {
+        self.is_target_independent()
     }
 }

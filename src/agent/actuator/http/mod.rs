@@ -8,7 +8,7 @@ mod file;
 mod template;
 
 pub use file::HttpFile;
-pub use template::percent_encoded;
+pub use template::percent_encode_value;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -54,7 +54,7 @@ impl HttpActuator {
     /// Returns an actuator that shares these requests and connections, and uses `labels` as the values of
     /// `{target.NAME}`.
     #[must_use]
-    pub fn for_target(&self, labels: BTreeMap<String, String>) -> Self {
+    pub fn clone_with_labels(&self, labels: BTreeMap<String, String>) -> Self {
         Self { labels, ..self.clone() }
     }
 
@@ -125,7 +125,7 @@ impl HttpActuator {
 }
 
 /// Builds the error for a response that lacks the content that the request file specifies.
-fn unexpected_response(problem: String) -> ActuatorError {
+fn unexpected_response_error(problem: String) -> ActuatorError {
     ActuatorError::WrongAnswer { doing: "read the target's state".to_owned(), problem }
 }
 
@@ -143,7 +143,7 @@ struct ResponseValue<'a> {
 impl ResponseValue<'_> {
     fn invalid_value_error(&self, what: &str) -> ActuatorError {
         let value = redacted_excerpt(self.value.to_string(), self.secrets.values());
-        unexpected_response(format!("the value {value} at {:?} is {what}", self.pointer))
+        unexpected_response_error(format!("the value {value} at {:?} is {what}", self.pointer))
     }
 
     fn as_number(&self, what: &str) -> Result<u32, ActuatorError> {
@@ -174,13 +174,13 @@ impl Actuator for HttpActuator {
         let (answer, secrets) =
             self.send("read", request, common_placeholder_values(plan, Digest::of(&plan.to_bytes()))).await?;
         let json: Value = serde_json::from_slice(&answer.body).map_err(|error| {
-            unexpected_response(format!(
+            unexpected_response_error(format!(
                 "the response is not JSON ({error}): {}",
                 response_excerpt(&answer, secrets.values())
             ))
         })?;
         let value = json.pointer(pointer).ok_or_else(|| {
-            unexpected_response(format!(
+            unexpected_response_error(format!(
                 "the response has no value at {pointer:?}: compare the JSON pointer in [state] with \
                      the response, which is {}",
                 response_excerpt(&answer, secrets.values())
@@ -254,7 +254,7 @@ impl Actuator for HttpActuator {
                 if aim == ApplyGoal::Desired =>
             {
                 words.insert(Placeholder::Policy, policy.to_string());
-                words.insert(Placeholder::Since, Utc(since).rfc_3339());
+                words.insert(Placeholder::Since, Utc(since).to_rfc_3339());
                 words.insert(Placeholder::Series, document.verify.series.clone());
                 tell
             }
@@ -272,6 +272,15 @@ fn common_placeholder_values(plan: &Plan, digest: Digest) -> BTreeMap<Placeholde
         (Placeholder::Plan, digest.to_string()),
     ]
     .into()
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl HttpActuator {
+    #[must_use]
+    pub fn for_target(&self, labels: BTreeMap<String, String>) -> Self {
+        self.clone_with_labels(labels)
+    }
 }
 
 #[cfg(test)]

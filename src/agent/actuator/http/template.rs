@@ -6,7 +6,7 @@
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::collections::BTreeMap;
 
-use super::super::secret::{REDACTED, Secret};
+use super::super::secret::{REDACTION_MARKER, Secret};
 use quorate_runtime::config_file::closest_name;
 
 /// A built-in placeholder.
@@ -40,7 +40,7 @@ pub(super) enum Placeholder {
 }
 
 impl Placeholder {
-    const ALL: [(Self, &'static str); 12] = [
+    const PLACEHOLDER_NAMES: [(Self, &'static str); 12] = [
         (Self::Slots, "slots"),
         (Self::Number, "number"),
         (Self::Choice, "choice"),
@@ -56,7 +56,7 @@ impl Placeholder {
     ];
 
     pub(super) fn name(self) -> &'static str {
-        Self::ALL.iter().find(|(word, _)| *word == self).map_or("", |(_, name)| name)
+        Self::PLACEHOLDER_NAMES.iter().find(|(word, _)| *word == self).map_or("", |(_, name)| name)
     }
 }
 
@@ -175,13 +175,13 @@ impl TextTemplate {
     }
 
     /// Returns whether the template uses any of these placeholders.
-    pub(super) fn uses_any(&self, words: &[Placeholder]) -> bool {
+    pub(super) fn uses_any_placeholder(&self, words: &[Placeholder]) -> bool {
         self.0.iter().any(|piece| matches!(piece, TemplateSegment::Word(word) if words.contains(word)))
     }
 
     /// Renders a URL like [`Self::render`], but replaces each secret with `(secret)` for display.
     pub(super) fn render_redacted(&self, values: &PlaceholderValues) -> String {
-        let hide = |name: &String| (name.clone(), Secret::from_network(REDACTED.to_owned()));
+        let hide = |name: &String| (name.clone(), Secret::from_network(REDACTION_MARKER.to_owned()));
         let secrets = values.secrets.keys().map(hide).collect();
         self.render(&PlaceholderValues { secrets, ..values.clone() }, ValueEscaping::Url)
     }
@@ -212,7 +212,7 @@ impl AllowedPlaceholders<'_> {
             return Ok(TemplateSegment::Word(*word));
         }
         let placeholder = format!("{{{name}}}");
-        let message = if Placeholder::ALL.iter().any(|(_, other)| *other == name) {
+        let message = if Placeholder::PLACEHOLDER_NAMES.iter().any(|(_, other)| *other == name) {
             format!(
                 "{placeholder} has no value in this request; available placeholders: {}",
                 self.format_placeholder_list()
@@ -248,7 +248,7 @@ fn is_placeholder_name(text: &str) -> bool {
 fn push_escaped_value(text: &mut String, value: &str, form: ValueEscaping) {
     match form {
         ValueEscaping::Plain => text.push_str(value),
-        ValueEscaping::Url | ValueEscaping::Encoded => text.push_str(&percent_encoded(value)),
+        ValueEscaping::Url | ValueEscaping::Encoded => text.push_str(&percent_encode_value(value)),
         ValueEscaping::Json => {
             // Escape as a JSON string and strip the quotes. A number or `true` is unchanged.
             let quoted = serde_json::Value::String(value.to_owned()).to_string();
@@ -258,10 +258,10 @@ fn push_escaped_value(text: &mut String, value: &str, form: ValueEscaping) {
 }
 
 /// Percent-encodes a value for use as one path segment or query value.
-pub fn percent_encoded(value: &str) -> String {
+pub fn percent_encode_value(value: &str) -> String {
     /// Everything but the unreserved characters of RFC 3986.
-    const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-    utf8_percent_encode(value, ENCODED).to_string()
+    const CHARS_TO_ESCAPE: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(value, CHARS_TO_ESCAPE).to_string()
 }
 
 #[cfg(test)]

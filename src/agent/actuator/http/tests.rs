@@ -18,11 +18,11 @@ use quorate_documents::{
     plan::{DesiredState, Limits, Plan, Preconditions},
 };
 use quorate_execute::agent::{ApplyGoal, PlanAttempt};
-use quorate_runtime::{causes::with_causes, http::client::HttpClient};
+use quorate_runtime::{causes::error_chain, http::client::HttpClient};
 use quorate_types::{ShortName, UnixMillis};
 
 /// A request file that controls an Airflow pool without the built-in Airflow actuator.
-const POOL_FILE: &str = r#"
+const POOL_REQUEST_FILE: &str = r#"
 [secret.token]
 file = "token"
 
@@ -43,7 +43,7 @@ expect = [200]
 "#;
 
 /// A request file that changes the pool by triggering a DAG. The run id is the idempotency key.
-const DAG_RUN_FILE: &str = r#"
+const DAG_RUN_REQUEST_FILE: &str = r#"
 [secret.token]
 file = "token"
 
@@ -64,7 +64,7 @@ done = [409]
 "#;
 
 /// A request file for a switch with separate pause and resume requests.
-const SWITCH_FILE: &str = r#"
+const SWITCH_REQUEST_FILE: &str = r#"
 [secret.token]
 file = "token"
 
@@ -133,7 +133,7 @@ fn the_example_request_files_for_other_engines_are_correct() {
 #[tokio::test]
 async fn a_pool_is_read_and_set_with_the_requests_defined_in_a_file() {
     let (server, directory) = (RecordedAirflow::start().await, dir_with_token());
-    let http = http_actuator(POOL_FILE, &server.url, directory.path());
+    let http = http_actuator(POOL_REQUEST_FILE, &server.url, directory.path());
     assert_eq!(http.read(&plan()).await.expect("the read succeeds"), slots_state(3));
     http.set(&certified_plan(&plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
         .await
@@ -148,7 +148,7 @@ async fn a_pool_is_read_and_set_with_the_requests_defined_in_a_file() {
 #[tokio::test]
 async fn a_reused_idempotency_key_counts_as_done_and_rollbacks_and_new_attempts_get_new_keys() {
     let (server, directory) = (RecordedAirflow::start().await, dir_with_token());
-    let http = http_actuator(DAG_RUN_FILE, &server.url, directory.path());
+    let http = http_actuator(DAG_RUN_REQUEST_FILE, &server.url, directory.path());
     for _ in 0..2 {
         http.set(&certified_plan(&plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
             .await
@@ -182,7 +182,8 @@ async fn a_reused_idempotency_key_counts_as_done_and_rollbacks_and_new_attempts_
 #[tokio::test]
 async fn a_conflict_status_is_an_error_unless_the_file_lists_it_as_already_applied() {
     let (server, directory) = (RecordedAirflow::start().await, dir_with_token());
-    let http = http_actuator(&DAG_RUN_FILE.replace("done = [409]", ""), &server.url, directory.path());
+    let http =
+        http_actuator(&DAG_RUN_REQUEST_FILE.replace("done = [409]", ""), &server.url, directory.path());
     http.set(&certified_plan(&plan()), ApplyGoal::Desired, PlanAttempt::FIRST).await.expect("it is new");
     match http.set(&certified_plan(&plan()), ApplyGoal::Desired, PlanAttempt::FIRST).await {
         Err(ActuatorError::EngineRefused { status: StatusCode::CONFLICT, .. }) => {}
@@ -193,12 +194,12 @@ async fn a_conflict_status_is_an_error_unless_the_file_lists_it_as_already_appli
 #[tokio::test]
 async fn a_switch_is_paused_and_resumed() {
     let (server, directory) = (RecordedAirflow::start().await, dir_with_token());
-    let by_one = SWITCH_FILE
+    let by_one = SWITCH_REQUEST_FILE
         .split("[resume]")
         .next()
         .expect("split yields at least one part")
         .replace("[pause]", "[set]");
-    for text in [SWITCH_FILE, &by_one] {
+    for text in [SWITCH_REQUEST_FILE, &by_one] {
         let http = http_actuator(text, &server.url, directory.path());
         assert_eq!(http.read(&pause_plan()).await.expect("the read succeeds"), DesiredState::Running {});
         http.set(&certified_plan(&pause_plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
@@ -324,7 +325,7 @@ async fn a_notification_includes_the_policy_series_and_start_time() {
 #[tokio::test]
 async fn a_rejected_token_is_not_leaked_and_its_file_is_read_again() {
     let (server, directory) = (RecordedAirflow::start().await, dir_with_token());
-    let http = http_actuator(POOL_FILE, &server.url, directory.path());
+    let http = http_actuator(POOL_REQUEST_FILE, &server.url, directory.path());
     server.engine().token = "token-2".to_owned();
     let error = http.read(&plan()).await.expect_err("the token is old").to_string();
     assert!(error.contains("401") && error.contains("Token Expired") && error.contains("next:"), "{error}");
@@ -380,7 +381,7 @@ async fn a_secret_can_be_part_or_all_of_a_webhook_url_and_is_never_shown() {
         match (reported, problem) {
             (Ok(()), None) => {}
             (Err(error), Some(problem)) => {
-                let error = format!("{} {error:?}", with_causes(&error));
+                let error = format!("{} {error:?}", error_chain(&error));
                 assert!(error.contains(problem), "{error}");
                 assert!(!error.contains("team/hook-3"), "{error}");
             }
@@ -393,7 +394,7 @@ async fn a_secret_can_be_part_or_all_of_a_webhook_url_and_is_never_shown() {
         .set(&notice, ApplyGoal::Desired, PlanAttempt::FIRST)
         .await
         .expect_err("the secret would be sent unencrypted");
-    assert!(with_causes(&refused).contains("(secret) is not on this machine"), "{refused:?}");
+    assert!(error_chain(&refused).contains("(secret) is not on this machine"), "{refused:?}");
 }
 
 #[tokio::test]
@@ -434,8 +435,8 @@ async fn a_response_that_does_not_match_the_request_file_is_reported() {
     let directory = dir_with_token();
     for (answer, message) in rows {
         let timeout = if answer == "never" { "50ms" } else { "60s" };
-        let path = super::percent_encoded(answer);
-        let text = POOL_FILE
+        let path = super::percent_encode_value(answer);
+        let text = POOL_REQUEST_FILE
             .replace(
                 "GET\"\nurl = \"SERVER/api/v2/pools/extract_pool",
                 &format!("GET\"\nurl = \"SERVER/{path}"),
@@ -448,7 +449,7 @@ async fn a_response_that_does_not_match_the_request_file_is_reported() {
         assert!(reported.contains(message), "{reported}");
         assert!(!reported.contains("token-1"), "{reported}");
     }
-    let switch = SWITCH_FILE
+    let switch = SWITCH_REQUEST_FILE
         .replace("SERVER/api/v2/dags/flaky_ingest\"", "SERVER/7\"")
         .replace("is_paused\"\n\n", "pool\"\n\n");
     let error =
@@ -510,7 +511,7 @@ fn an_invalid_file_is_rejected_with_line_and_column() {
         ("\n[secret", "timeout = 3\n[secret", "engine.toml:1:11: "),
         ("\n[secret", "answer_bytes = 0\n[secret", "engine.toml:1:16: answer_bytes must be between 1 and"),
     ];
-    let good = POOL_FILE.replace("SERVER", "https://h");
+    let good = POOL_REQUEST_FILE.replace("SERVER", "https://h");
     HttpFile::parse("engine.toml", &good, directory.path()).expect("it is right");
     let mut other = Vec::new();
     for (from, to, message) in rows {

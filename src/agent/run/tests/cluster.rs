@@ -9,7 +9,7 @@ pub(super) fn slots_state(slots: u32) -> DesiredState {
 }
 
 /// Returns the fixture plan, issued one second ago.
-pub(super) fn fresh_plan() -> Plan {
+pub(super) fn just_issued_plan() -> Plan {
     let now = wall_clock();
     Plan {
         issued_at: now.minus(Millis::from_secs(1)),
@@ -19,7 +19,7 @@ pub(super) fn fresh_plan() -> Plan {
     }
 }
 
-pub(super) fn fresh_head(number: u64, mode: Mode, plan: &Plan) -> Head {
+pub(super) fn just_issued_head(number: u64, mode: Mode, plan: &Plan) -> Head {
     Head { time: wall_clock(), ..head_listing_plan(number, mode, plan) }
 }
 

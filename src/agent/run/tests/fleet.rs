@@ -128,7 +128,7 @@ impl FleetTestCluster {
             dir: tempfile::tempdir().expect("a temporary directory"),
             feed,
             addresses,
-            plan: fresh_plan(),
+            plan: just_issued_plan(),
             pools,
             roster,
             roster_request_count,
@@ -142,7 +142,7 @@ impl FleetTestCluster {
                 let mut head = Head {
                     shard: Shard::new(shard),
                     targets: Vec::new(),
-                    ..fresh_head(number, mode, &self.plan)
+                    ..just_issued_head(number, mode, &self.plan)
                 };
                 for target in [target_id(2 * shard), target_id(2 * shard + 1)] {
                     let plan = Plan { target: target.clone(), ..self.plan.clone() };
@@ -168,7 +168,7 @@ impl FleetTestCluster {
         };
         let roster =
             Roster { v: 1, stale_after: LONG_STALE_AFTER, targets: targets.iter().map(entry).collect() };
-        let mut head = Head { targets: Vec::new(), ..fresh_head(number, Mode::Act, &self.plan) };
+        let mut head = Head { targets: Vec::new(), ..just_issued_head(number, Mode::Act, &self.plan) };
         (head.roster, head.stale_after) =
             (has_digest.then(|| roster.digest()), has_digest.then_some(LONG_STALE_AFTER));
         self.roster.send_replace(Some(roster.clone()));
@@ -317,7 +317,7 @@ async fn equivocation_in_one_shard_stops_all_targets_until_an_operator_clears_it
         "a single-target agent would start without the high-water marks"
     );
     AgentStateDir::open(&directory, &verified_root())
-        .and_then(|directory| directory.clear())
+        .and_then(|directory| directory.clear_equivocation_proof())
         .expect("the agent has ended");
     let mut agent = site.start_agent("state", LONG_STALE_AFTER);
     agent.wait_for_events(4, "applied plan 38").await;

@@ -12,7 +12,7 @@ fn lower_bound_reading(value: i64) -> IndicatorReading {
 }
 
 fn histogram_bucket_reading(lower: i64, upper: i64) -> IndicatorReading {
-    IndicatorReading::Fresh(Interval::between(
+    IndicatorReading::Fresh(Interval::from_bounds(
         Quantity::from_i64(lower).plus(Quantity::from_nanos(1)),
         Quantity::from_i64(upper),
     ))

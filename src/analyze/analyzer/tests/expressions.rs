@@ -101,8 +101,8 @@ fn a_symptom_is_reported_only_after_its_triggering_series_is_measured_again() {
         let mut analyzer = Analyzer::new(&starvation_genesis());
         let backlogs = [
             exact_reading(21),
-            held_reading(21, 100),
-            held_reading(21, 100),
+            repeated_reading(21, 100),
+            repeated_reading(21, 100),
             exact_reading(if odd { 1 } else { 21 }),
         ];
         for (index, backlog) in (100..).zip(backlogs) {

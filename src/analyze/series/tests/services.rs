@@ -36,7 +36,7 @@ struct LabelledSeries {
 fn read_series(path: &Path) -> LabelledSeries {
     let bytes = fs::read(path).unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()));
     let table = CsvTable::parse(&bytes, &["Value", "Label"], &[]).expect("it is a CSV file");
-    let [value, label] = ["Value", "Label"].map(|name| table.column(name).expect("the column exists"));
+    let [value, label] = ["Value", "Label"].map(|name| table.column_index(name).expect("the column exists"));
     let mut samples = Vec::new();
     let mut events: Vec<(usize, usize)> = Vec::new();
     for row in table.rows() {
@@ -48,7 +48,7 @@ fn read_series(path: &Path) -> LabelledSeries {
                 None => events.push((samples.len(), samples.len())),
             }
         }
-        let (_, at) = row.time().expect("the row has a time");
+        let (_, at) = row.parse_time().expect("the row has a time");
         samples.push(SeriesSample { at, value: quantity(value.parse().expect("a number")) });
     }
     LabelledSeries { samples, events }

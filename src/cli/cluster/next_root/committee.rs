@@ -87,7 +87,7 @@ impl CommitteeSummary {
             rules: root.rules,
             replicas: root.replicas.iter().enumerate().map(replica).collect(),
             decide: size.map_or(0, CommitteeSize::quorum),
-            may_fail: size.map_or(0, CommitteeSize::faults),
+            may_fail: size.map_or(0, CommitteeSize::max_faults),
             owners: root.owners.iter().map(|owner| owner.name.clone()).collect(),
             owners_needed: root.owner_threshold,
             operators: root.operators.iter().map(|it| format!("{} ({})", it.name, it.owner)).collect(),

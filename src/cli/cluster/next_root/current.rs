@@ -18,7 +18,7 @@ use quorate_documents::{root::VerifiedRoot, rules::Rules};
 
 /// The extra time allowed for fetching the cluster's current rules version. It is needed because earlier
 /// requests to a replica that is down can use up all of `--timeout`.
-const RULES_TIMEOUT: Duration = Duration::from_secs(5);
+const RULES_FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The current epoch, which a draft of the next root would replace.
 pub(super) struct CurrentEpoch {
@@ -39,32 +39,35 @@ pub(super) async fn fetch_root_and_peers(
     output: CliOutput,
 ) -> Result<(VerifiedRoot, ClusterTopology), Failure> {
     let ClusterConnection { client, root, .. } = ClusterConnection::open(arguments, output).await?;
-    let around = client.topology(&root, progress_callback(output)).await;
+    let around = client.fetch_topology(&root, progress_callback(output)).await;
     Ok((root, around))
 }
 
 /// Reads the current epoch from the replicas. `wanted` is the draft's rules version.
-async fn fetch_current(
+async fn fetch_current_epoch(
     wanted: Option<u32>,
     arguments: ReplicaQueryArgs,
     output: CliOutput,
 ) -> Result<CurrentEpoch, Failure> {
     let ClusterConnection { client, root, .. } = ClusterConnection::open(arguments, output).await?;
-    let around = client.topology(&root, progress_callback(output)).await;
+    let around = client.fetch_topology(&root, progress_callback(output)).await;
     let mut rules = root.root().rules;
     if rules.is_none() {
         // Ignore errors: a cluster that has lost most of its replicas must still be able to get a new root.
-        let served =
-            client.with_extended_deadline(RULES_TIMEOUT).policies(&root, |_| true, |_, _| {}).await.ok();
+        let served = client
+            .with_extended_deadline(RULES_FETCH_TIMEOUT)
+            .await_policies(&root, |_| true, |_, _| {})
+            .await
+            .ok();
         let file = served.and_then(|served| PolicyFile::parse("the policies in force", &served.text).ok());
         let genesis = file.and_then(|file| file.genesis(&GenesisDefaults::default()).ok());
         rules = genesis.map(|genesis| genesis.rules.number());
     }
     let needs_upgrade = |number| Rules::from_number(number).is_some_and(Rules::requires_upgraded_agents);
     let outdated = match wanted.filter(|wanted| needs_upgrade(*wanted) && !rules.is_some_and(needs_upgrade)) {
-        Some(wanted) => {
-            Some(client.with_extended_deadline(RULES_TIMEOUT).outdated_agents(&root, wanted).await)
-        }
+        Some(wanted) => Some(
+            client.with_extended_deadline(RULES_FETCH_TIMEOUT).fetch_outdated_agents(&root, wanted).await,
+        ),
         None => None,
     };
     Ok(CurrentEpoch { root, around, rules, outdated })
@@ -78,7 +81,7 @@ pub(super) fn load_current_epoch(
     replicas: ReplicaQueryArgs,
     output: CliOutput,
 ) -> Result<CurrentEpoch, Failure> {
-    let Some(after) = after else { return run_async(fetch_current(wanted, replicas, output)) };
+    let Some(after) = after else { return run_async(fetch_current_epoch(wanted, replicas, output)) };
     let root = read_root(after)?;
     let stated = || root.root().replicas.iter().map(|it| it.address.clone().unwrap_or_default()).collect();
     let addresses = configured_addresses(after, &root).unwrap_or_else(stated);

@@ -11,7 +11,7 @@ use super::{
 use crate::{
     ExitCode, Failure,
     cluster::draft::{draft_failure, new_draft},
-    common::{roots::predicted_refusal, signing::format_fingerprint},
+    common::{roots::predict_rejection_reason, signing::format_fingerprint},
     output::CliOutput,
 };
 use quorate_api::{OutdatedAgents, client::ClusterTopology};
@@ -43,7 +43,7 @@ pub(super) fn check_rules(requested: u32, in_force: Option<u32>) -> anyhow::Resu
 
 pub(super) fn propose(file: &Path, current: CurrentEpoch, output: CliOutput) -> Result<ExitCode, Failure> {
     let CurrentEpoch { root, around: ClusterTopology { addresses, unheard }, rules, outdated } = current;
-    let mut draft = match Draft::read(file).map_err(Failure::configuration)? {
+    let mut draft = match Draft::read(file).map_err(Failure::config_error)? {
         Some(draft) => draft,
         None => {
             let draft = new_draft(&root, &addresses, rules);
@@ -53,17 +53,17 @@ pub(super) fn propose(file: &Path, current: CurrentEpoch, output: CliOutput) -> 
     };
     // `root sign` works offline, so write the default rules version into the draft if it cannot be derived
     // from the current root.
-    let default = Draft::default_rules(rules);
-    if draft.rules().is_none() && default != Draft::default_rules(root.root().rules) {
-        draft.set_rules(default);
+    let default = Draft::default_rules_version(rules);
+    if draft.rules_version().is_none() && default != Draft::default_rules_version(root.root().rules) {
+        draft.set_rules_version(default);
         draft.write(file).map_err(draft_failure)?;
     }
-    let next = draft.next_root(&root).map_err(draft_failure)?;
-    check_rules(next.rules.unwrap_or(default), rules).map_err(Failure::configuration)?;
+    let next = draft.build_next_root(&root).map_err(draft_failure)?;
+    check_rules(next.rules.unwrap_or(default), rules).map_err(Failure::config_error)?;
     output.event(&RootProposal {
         unheard,
         outdated_agents: outdated,
-        warnings: predicted_refusal(&root, &next)
+        warnings: predict_rejection_reason(&root, &next)
             .into_iter()
             .chain(signature_threshold_warning(root.root(), &next))
             .collect(),

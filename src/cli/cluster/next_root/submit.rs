@@ -14,7 +14,7 @@ use crate::{
 };
 use quorate_api::client::{OperatorClientError, SubmitResponse};
 use quorate_documents::root::{Root, VerifiedRoot};
-use quorate_knowledge::{conduct::StandbyRootSummary, fold::is_standby};
+use quorate_knowledge::{conduct::StandbyRootSummary, fold::contains_standby_root};
 use quorate_types::{Digest, Envelope, Epoch};
 
 pub(super) async fn submit(
@@ -25,7 +25,7 @@ pub(super) async fn submit(
 ) -> Result<ExitCode, Failure> {
     let bytes = read_envelope(file)?;
     let replicas = ClusterConnection::open(arguments, output).await?;
-    if let Some(envelope) = Envelope::from_json(&bytes).ok().filter(|_| is_standby(&bytes)) {
+    if let Some(envelope) = Envelope::from_json(&bytes).ok().filter(|_| contains_standby_root(&bytes)) {
         return submit_standby_root(&envelope, &replicas, output).await;
     }
     let ClusterConnection { client, root, .. } = replicas;
@@ -35,15 +35,15 @@ pub(super) async fn submit(
         root.clone()
     } else {
         VerifiedRoot::verify_successor(root.as_predecessor(), &bytes).map_err(|error| {
-            Failure::refused(anyhow::anyhow!("{}: {error}", file.display()))
+            Failure::refusal_error(anyhow::anyhow!("{}: {error}", file.display()))
                 .with_hint("run `quorate cluster propose` to see the current epoch and who must sign")
         })?
     };
     let mut refusals = RefusalBuffer::new(output);
     let served_by = if force {
-        client.force_root(&root, &next, refusals.collect()).await
+        client.force_root(&root, &next, refusals.buffering_callback()).await
     } else {
-        client.submit_root(&root, &next, refusals.collect()).await
+        client.submit_root(&root, &next, refusals.buffering_callback()).await
     };
     let served_by = served_by.map_err(|error| {
         let may_have_split =
@@ -75,12 +75,12 @@ async fn submit_standby_root(
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
     let digest = Digest::of(envelope.unverified_body());
-    let root = serde_json::from_slice::<Root>(envelope.unverified_body()).map_err(Failure::refused)?;
+    let root = serde_json::from_slice::<Root>(envelope.unverified_body()).map_err(Failure::refusal_error)?;
     let standby = StandbyRootSummary { epoch: root.epoch, protocol: root.protocol, digest };
     let mut refusals = RefusalBuffer::new(output);
     replicas
         .client
-        .submit_standby(envelope, refusals.collect())
+        .submit_standby(envelope, refusals.buffering_callback())
         .await
         .map_err(operator::operator_client_failure)?;
     refusals.print();
@@ -104,7 +104,7 @@ impl RefusalBuffer {
     }
 
     /// Returns a progress callback that buffers refusals and prints all other responses.
-    fn collect(&mut self) -> impl FnMut(&str, &SubmitResponse) {
+    fn buffering_callback(&mut self) -> impl FnMut(&str, &SubmitResponse) {
         let mut print = progress_callback(self.output);
         move |replica, response| match response {
             SubmitResponse::Refused(_) => self.held.push((replica.to_owned(), response.clone())),

@@ -51,12 +51,13 @@ impl OperatorSession {
             let (signed, envelope) = self.sign(request.clone(), refused_counter).await?;
             let (digest, mut print) = (Digest::of(&signed.to_bytes()), progress_callback(self.output));
             let print_unless_retried = |replica: &str, response: &SubmitResponse| {
-                if !(may_retry && response.is_old_counter()) {
+                if !(may_retry && response.is_stale_counter_error()) {
                     print(replica, response);
                 }
             };
-            match client.deliver(&envelope, digest, root, print_unless_retried).await {
-                Err(error) if may_retry && error.is_old_counter() && client.time_left() > backoff => {}
+            match client.deliver_request(&envelope, digest, root, print_unless_retried).await {
+                Err(error) if may_retry && error.is_stale_counter_error() && client.time_left() > backoff => {
+                }
                 delivered => return Ok((signed, delivered.map_err(operator_client_failure)?)),
             }
             // A closed output must not cancel a stop.
@@ -80,7 +81,7 @@ impl OperatorSession {
         let ClusterConnection { client, root, .. } = &self.replicas;
         let committee = root.committee();
         let (newest, agreed) = client
-            .counter_and_time(self.key.public().id(), root, progress_callback(self.output))
+            .fetch_counter_and_time(self.key.public().id(), root, progress_callback(self.output))
             .await
             .map_err(operator_client_failure)?;
         let now = request_time(agreed, wall_clock(), self.output)?;
@@ -117,7 +118,7 @@ impl OperatorSession {
             let error = anyhow::anyhow!(
                 "the request has {bytes} bytes, but replicas accept at most {MAX_TARGET_CHANGE_BYTES}"
             );
-            return Err(Failure::refused(error)
+            return Err(Failure::refusal_error(error)
                 .with_hint("change some of the targets first, and then the rest in a second request"));
         }
         Ok((signed, envelope))

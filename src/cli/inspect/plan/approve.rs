@@ -69,10 +69,10 @@ fn no_unique_match_error(name: &PlanName, named: &[AwaitingPlan], others: &[Awai
     };
     if !named.is_empty() {
         let error = anyhow::anyhow!("{} plans {name} are waiting for approval: {}", named.len(), list(named));
-        return Failure::refused(error).with_hint("select one of these plans by its digest");
+        return Failure::refusal_error(error).with_hint("select one of these plans by its digest");
     }
     let error = anyhow::anyhow!("no plan {name} is waiting for approval");
-    Failure::refused(error).with_hint(if others.is_empty() {
+    Failure::refusal_error(error).with_hint(if others.is_empty() {
         "no plans are pending; `quorate plan list` lists the plans with their targets' modes".to_owned()
     } else {
         format!("pending plans: {}", list(others))

@@ -11,7 +11,7 @@ use std::{
 use serde::Serialize;
 
 use super::{
-    focus::omitted_instances,
+    focus::select_instances_to_omit,
     source::{LoadedBundle, PlanName},
 };
 use crate::{ExitCode, Failure, output::CliOutput};
@@ -27,7 +27,9 @@ use quorate_documents::{
     reading::IndicatorReading,
 };
 use quorate_knowledge::windows::snapshot::{AdviceRecord, Finality, Snapshot, TargetState, TrackRecord};
-use quorate_plan::{CheckContext, HoldReason, PlanningReport, PolicyDecision, PolicyReport, check_with};
+use quorate_plan::{
+    CheckContext, HoldReason, PlanningReport, PolicyDecision, PolicyReport, check_with_context,
+};
 use quorate_types::{
     CycleNumber, Digest, Millis, ShortName, TargetId, UnixMillis, Utc, WindowIndex, from_strict_json,
 };
@@ -50,7 +52,7 @@ pub(super) fn run(
         None => certified.is_some_and(|body| body == plan.to_bytes()),
     });
     let meant = meant.map(|(_, plan)| &policies[indices[&plan.policy]]);
-    let (hidden, counted) = omitted_instances(snapshot.genesis, &planned.report, targets, meant);
+    let (hidden, counted) = select_instances_to_omit(snapshot.genesis, &planned.report, targets, meant);
     let mut found: BTreeMap<Option<&str>, Vec<Finding>> = BTreeMap::new();
     findings
         .iter()
@@ -109,7 +111,7 @@ impl CycleExplanation {
         Self {
             cycle: snapshot.cycle,
             window: snapshot.window,
-            closes_at: snapshot.window.close(snapshot.genesis.parameters.window),
+            closes_at: snapshot.window.end_time(snapshot.genesis.parameters.window),
             agreed_time: snapshot.now,
             confirmed: snapshot.finality == Finality::Confirmed,
             findings: findings
@@ -255,7 +257,7 @@ impl PlanExplanation {
             equals_the_certified: certified.map(|certified| certified == body),
             limits: describe_limits(&plan.limits) + &rests,
             history: snapshot.targets.get(&plan.target).map_or(String::new(), describe_plan_history),
-            checker: match check_with(plan, facts) {
+            checker: match check_with_context(plan, facts) {
                 Ok(()) => Vec::new(),
                 Err(violations) => violations.iter().map(ToString::to_string).collect(),
             },

@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, fmt};
 
 use quorate_documents::{
     genesis::Genesis,
-    policy::{Policy, matches, split_instance_name},
+    policy::{Policy, matches_glob, split_instance_name},
 };
 use quorate_plan::{PlanningReport, PolicyDecision};
 
@@ -28,7 +28,7 @@ pub(super) struct OmittedInstances {
 /// An instance is shown if its target matches `pattern`. Without a pattern, an instance is shown if it has
 /// the same target as the policy named by `meant`. If neither is given, the instances that have a finding are
 /// shown.
-pub(super) fn omitted_instances(
+pub(super) fn select_instances_to_omit(
     genesis: &Genesis,
     report: &PlanningReport,
     pattern: Option<&str>,
@@ -40,8 +40,10 @@ pub(super) fn omitted_instances(
     let (mut all, mut reported) = (BTreeSet::new(), Vec::new());
     for template in genesis.templates() {
         let hidden = template.places.clone().zip(&template.targets).filter(|(index, target)| {
-            pattern
-                .map_or_else(|| is_quiet(index), |pattern| !matches(pattern, &genesis.targets[**target].id))
+            pattern.map_or_else(
+                || is_quiet(index),
+                |pattern| !matches_glob(pattern, &genesis.targets[**target].id),
+            )
         });
         let hidden: Vec<usize> = hidden.map(|(index, _)| index).collect();
         if !hidden.is_empty() {

@@ -35,7 +35,7 @@ pub(super) fn run(gathered: &LoadedBundle, output: CliOutput) -> Result<ExitCode
     };
     if chosen.is_empty() {
         let evidence = gathered.bundle.digest();
-        return Err(Failure::refused(anyhow::anyhow!(
+        return Err(Failure::refusal_error(anyhow::anyhow!(
             "replaying the evidence bundle {evidence} does not produce this plan"
         )));
     }
@@ -53,7 +53,7 @@ pub(super) fn run(gathered: &LoadedBundle, output: CliOutput) -> Result<ExitCode
 }
 
 fn parse_plan(body: &[u8]) -> Result<Plan, Failure> {
-    from_strict_json(body).map_err(|error| Failure::refused(anyhow::anyhow!("not a plan: {error}")))
+    from_strict_json(body).map_err(|error| Failure::refusal_error(anyhow::anyhow!("not a plan: {error}")))
 }
 
 /// Checks that the two plans are byte-identical. The error names the first field that differs.
@@ -62,8 +62,10 @@ fn check_plans_identical(replayed: &[u8], certified: &[u8]) -> Result<(), Failur
         return Ok(());
     }
     let fields = |body: &[u8]| serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(body);
-    let (replayed, certified) =
-        (fields(replayed).map_err(Failure::refused)?, fields(certified).map_err(Failure::refused)?);
+    let (replayed, certified) = (
+        fields(replayed).map_err(Failure::refusal_error)?,
+        fields(certified).map_err(Failure::refusal_error)?,
+    );
     let differs = certified.iter().find(|(field, value)| replayed.get(*field) != Some(value));
     let reported = match differs {
         Some((field, value)) => {
@@ -72,7 +74,7 @@ fn check_plans_identical(replayed: &[u8], certified: &[u8]) -> Result<(), Failur
         }
         None => "the plan's bytes are not the canonical encoding".to_owned(),
     };
-    Err(Failure::refused(anyhow::anyhow!(reported)).with_hint(
+    Err(Failure::refusal_error(anyhow::anyhow!(reported)).with_hint(
         "check the plan's `evidence` field first: a plan can be replayed only from its own bundle",
     ))
 }

@@ -12,7 +12,7 @@ use super::super::plans;
 use crate::{
     ClientFlags, ExitCode, Failure,
     common::{
-        cluster::{DEV_REPLICAS, first_replica, read_document},
+        cluster::{DEV_REPLICA_URLS, parse_first_address, read_document},
         runtime::run_async,
     },
     output::{CliOutput, is_stdout},
@@ -22,7 +22,7 @@ use quorate_plan::{EvidenceBundle, MAX_BUNDLE_BYTES};
 use quorate_types::{CycleNumber, Digest, Envelope, MAX_ENVELOPE_BYTES, from_strict_json};
 
 /// The minimum length of a digest prefix. A shorter one could be a cycle number or match another plan.
-const DIGEST_DIGITS_MIN: usize = 6;
+const MIN_DIGEST_DIGITS: usize = 6;
 
 /// A reference to a plan, as given on the command line.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,14 +39,14 @@ impl FromStr for PlanName {
     fn from_str(text: &str) -> Result<Self, String> {
         let digits = text.trim_end_matches("..");
         let is_digest = digits.chars().all(|digit| matches!(digit, '0'..='9' | 'a'..='f'));
-        let number = text.parse().ok().filter(|_| text.len() < DIGEST_DIGITS_MIN);
+        let number = text.parse().ok().filter(|_| text.len() < MIN_DIGEST_DIGITS);
         match number {
             Some(number) => Ok(Self::Cycle(CycleNumber::new(number))),
-            None if is_digest && (DIGEST_DIGITS_MIN..=64).contains(&digits.len()) => {
+            None if is_digest && (MIN_DIGEST_DIGITS..=64).contains(&digits.len()) => {
                 Ok(Self::Digest(digits.to_owned()))
             }
             None => Err(format!(
-                "expected at least the first {DIGEST_DIGITS_MIN} hexadecimal digits of the plan's \
+                "expected at least the first {MIN_DIGEST_DIGITS} hexadecimal digits of the plan's \
                  digest, or a control cycle number with fewer digits"
             )),
         }
@@ -80,7 +80,7 @@ pub(super) struct BundleSource {
     #[arg(long, value_name = "FILE")]
     bundle: Option<PathBuf>,
     /// The replica to query, unless --bundle is given
-    #[arg(long, env = "QUORATE_REPLICAS", hide_env_values = true, value_name = "URL", value_parser = first_replica, default_value = DEV_REPLICAS[0])]
+    #[arg(long, env = "QUORATE_REPLICAS", hide_env_values = true, value_name = "URL", value_parser = parse_first_address, default_value = DEV_REPLICA_URLS[0])]
     replica: String,
     #[command(flatten)]
     reach: ClientFlags,
@@ -109,10 +109,10 @@ impl BundleSource {
         };
         let bytes = read_document(path, MAX_BUNDLE_BYTES)?;
         let bundle = EvidenceBundle::from_bytes(&bytes)
-            .map_err(|error| Failure::refused(anyhow::anyhow!("{}: {error}", path.display())))?;
+            .map_err(|error| Failure::refusal_error(anyhow::anyhow!("{}: {error}", path.display())))?;
         let certified = plan.map(|path| {
             let envelope = Envelope::from_json(&read_document(path, MAX_ENVELOPE_BYTES)?)
-                .map_err(|error| Failure::refused(anyhow::anyhow!("{}: {error}", path.display())))?;
+                .map_err(|error| Failure::refusal_error(anyhow::anyhow!("{}: {error}", path.display())))?;
             Ok::<_, Failure>(envelope.unverified_body().to_vec())
         });
         Ok(LoadedBundle { bundle, name: self.name, certified: certified.transpose()?, bytes })
@@ -127,7 +127,9 @@ impl LoadedBundle {
             return Ok(ExitCode::Done);
         }
         fs::write(path, &self.bytes).map_err(|error| {
-            Failure::failed(anyhow::Error::new(error).context(format!("cannot write {}", path.display())))
+            Failure::operation_error(
+                anyhow::Error::new(error).context(format!("cannot write {}", path.display())),
+            )
         })?;
         output.human_line(format_args!(
             "wrote {} bytes with the digest {} to {}",
@@ -142,19 +144,20 @@ impl LoadedBundle {
 /// Fetches a plan and its evidence bundle from a replica.
 pub(super) async fn fetch_plan_and_bundle(source: &BundleSource) -> Result<LoadedBundle, Failure> {
     let name = source.name.clone().ok_or_else(|| {
-        Failure::usage(anyhow::anyhow!(
+        Failure::usage_error(anyhow::anyhow!(
             "no plan selected: pass a digest prefix, a cycle number or --bundle FILE"
         ))
     })?;
     let replica = source.reach.replica_client(&source.replica)?;
     let url = replica.url();
-    let (plans, advice) = (plans::fetch_recent_plans(&replica).await?, replica.advice().await?);
+    let (plans, advice) = (plans::fetch_recent_plans(&replica).await?, replica.fetch_shadow_plans().await?);
     let mut meant = Vec::new();
     // The body of an advice is the plan that it proposes.
     for envelope in plans.into_iter().chain(advice) {
         let body = envelope.unverified_body();
-        let plan: Plan = from_strict_json(body)
-            .map_err(|error| Failure::failed(anyhow::anyhow!("{url} returned an invalid plan: {error}")))?;
+        let plan: Plan = from_strict_json(body).map_err(|error| {
+            Failure::operation_error(anyhow::anyhow!("{url} returned an invalid plan: {error}"))
+        })?;
         if name.matches_plan(plan.seq, Digest::of(body)) {
             meant.push((plan, body.to_vec()));
         }
@@ -164,22 +167,25 @@ pub(super) async fn fetch_plan_and_bundle(source: &BundleSource) -> Result<Loade
         // All plans from one cycle share the same bundle.
         [one, rest @ ..] if rest.iter().all(|(plan, _)| plan.evidence == one.0.evidence) => one,
         [] => {
-            return Err(Failure::failed(anyhow::anyhow!("{url} serves no plan {name}"))
+            return Err(Failure::operation_error(anyhow::anyhow!("{url} serves no plan {name}"))
                 .with_hint("run `quorate plan list` to see the available plans"));
         }
         [..] => {
-            return Err(Failure::failed(anyhow::anyhow!("{url} serves {} plans {name}", meant.len()))
-                .with_hint("give more digits of the digest"));
+            return Err(Failure::operation_error(anyhow::anyhow!(
+                "{url} serves {} plans {name}",
+                meant.len()
+            ))
+            .with_hint("give more digits of the digest"));
         }
     };
-    let bytes = replica.bundle(plan.evidence).await?;
+    let bytes = replica.fetch_bundle(plan.evidence).await?;
     if Digest::of(&bytes) != plan.evidence {
         let reported =
             anyhow::anyhow!("{url} returned an evidence bundle that does not match the digest in the plan");
-        return Err(Failure::refused(reported)
+        return Err(Failure::refusal_error(reported)
             .with_hint("query another replica, and investigate the replica that returned this bundle"));
     }
-    let bundle = EvidenceBundle::from_bytes(&bytes).map_err(Failure::refused)?;
+    let bundle = EvidenceBundle::from_bytes(&bytes).map_err(Failure::refusal_error)?;
     let certified = (meant.len() == 1).then(|| body.clone());
     Ok(LoadedBundle { bundle, name: Some(name), certified, bytes })
 }

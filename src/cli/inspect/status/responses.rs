@@ -17,7 +17,7 @@ use quorate_api::{
     client::ReplicaClient,
     status::{ServiceLevel, StatusSnapshot},
 };
-use quorate_runtime::{causes::with_causes, dependencies::DependencyStatus, http::client::HttpClient};
+use quorate_runtime::{causes::error_chain, dependencies::DependencyStatus, http::client::HttpClient};
 use quorate_types::TargetId;
 
 /// The minimum time to wait for the status of the remaining replicas after a majority has responded. The wait
@@ -37,7 +37,7 @@ pub(super) async fn fetch_all_statuses(
     let mut lines = Vec::new();
     for (nth, url) in replicas.iter().enumerate() {
         let replica = ReplicaClient::new(client.clone(), url);
-        asked.spawn(async move { (nth, replica.status().await.map_err(|error| with_causes(&error))) });
+        asked.spawn(async move { (nth, replica.status().await.map_err(|error| error_chain(&error))) });
         lines.push(ReplicaStatusResult {
             url: url.clone(),
             response: Err(
@@ -52,7 +52,7 @@ pub(super) async fn fetch_all_statuses(
             None => asked.join_next().await,
         };
         let Some(next) = next else { return Ok(lines) };
-        let (nth, status) = next.map_err(Failure::failed)?;
+        let (nth, status) = next.map_err(Failure::operation_error)?;
         lines[nth].response = status;
         let answered = lines.iter().filter(|line| line.response.is_ok()).count();
         if answered > 0 {
@@ -84,7 +84,7 @@ pub(super) async fn fetch_service_dependencies(
     client: &HttpClient,
     url: &str,
 ) -> Result<ServiceDependencies, String> {
-    ReplicaClient::new(client.clone(), url).status_as().await.map_err(|error| with_causes(&error))
+    ReplicaClient::new(client.clone(), url).fetch_status_as().await.map_err(|error| error_chain(&error))
 }
 
 pub(super) struct ReplicaStatusResult {

@@ -27,7 +27,7 @@ const EXPIRY_WARNING_PERIOD: Millis = Millis::from_secs(21 * 86_400);
 /// Displays the status of all replicas as a table.
 pub(super) struct StatusTable<'a>(pub(super) &'a [ReplicaStatusResult]);
 
-const HEADING: [&str; 10] =
+const COLUMN_HEADINGS: [&str; 10] =
     ["REPLICA", "READY", "VIEW", "HEIGHT", "AGREED TIME", "CYCLE", "LAG", "PEERS", "STORE", "HEAD"];
 
 fn replica_row(status: &StatusSnapshot) -> [String; 10] {
@@ -68,7 +68,7 @@ impl fmt::Display for StatusTable<'_> {
             let without = without.join("; without ");
             let separator = if without.is_empty() { "" } else { ", without " };
             writeln!(f, "{}{separator}{without}", word.as_str())?;
-            write_table(f, &HEADING, rows.into_iter().map(Vec::from))?;
+            write_table(f, &COLUMN_HEADINGS, rows.into_iter().map(Vec::from))?;
         }
         for line in self.0 {
             match &line.response {
@@ -92,8 +92,8 @@ impl fmt::Display for StatusTable<'_> {
     }
 }
 
-/// Writes the first [`MAX_LISTED`] lines of a per-target section of the status output, followed by the number
-/// of omitted lines.
+/// Writes the first [`MAX_SECTION_LINES`] lines of a per-target section of the status output, followed by the
+/// number of omitted lines.
 fn write_truncated(
     f: &mut fmt::Formatter<'_>,
     what: &str,
@@ -101,7 +101,7 @@ fn write_truncated(
 ) -> fmt::Result {
     let text = fmt::from_fn(part).to_string();
     let mut lines = text.lines();
-    lines.by_ref().take(MAX_LISTED).try_for_each(|line| writeln!(f, "{line}"))?;
+    lines.by_ref().take(MAX_SECTION_LINES).try_for_each(|line| writeln!(f, "{line}"))?;
     match lines.count() {
         0 => Ok(()),
         more => writeln!(f, "{more} more {what}; `-o jsonl` lists them"),
@@ -244,7 +244,7 @@ fn write_conduct(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
 
 /// The maximum number of lines in a section of the status output. If there are more targets than this, only
 /// those that need attention are listed.
-const MAX_LISTED: usize = 40;
+const MAX_SECTION_LINES: usize = 40;
 
 /// Writes each target's newest plan and mode, with the replicas that report them. Several lines for one
 /// target mean that a replica is lagging.
@@ -257,7 +257,7 @@ fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
         }
     }
     let all = targets.len();
-    if all > MAX_LISTED {
+    if all > MAX_SECTION_LINES {
         targets.retain(|(.., mode), (_, replicas)| {
             *mode != Mode::Act || !format_replica_subset_suffix(replicas, lines).is_empty()
         });
@@ -269,10 +269,12 @@ fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
     }
     let mut targets = Vec::from_iter(targets);
     let mut unlisted: BTreeMap<Mode, usize> = BTreeMap::new();
-    if targets.len() > MAX_LISTED {
+    if targets.len() > MAX_SECTION_LINES {
         // A stop of the whole fleet must not hide the plans that wait for approval.
         targets.sort_by_key(|(_, (target, _))| target.awaits.is_none());
-        targets.drain(MAX_LISTED..).for_each(|((.., mode), _)| *unlisted.entry(mode).or_default() += 1);
+        targets
+            .drain(MAX_SECTION_LINES..)
+            .for_each(|((.., mode), _)| *unlisted.entry(mode).or_default() += 1);
     }
     for ((name, seq, _), (target, replicas)) in targets {
         let (only, mode) = (format_replica_subset_suffix(&replicas, lines), describe_target_mode(target));
@@ -324,12 +326,12 @@ fn write_policies(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> 
 /// up-to-date replica.
 fn write_blocked_policies(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     let Some(newest) = most_up_to_date_status(lines) else { return Ok(()) };
-    for BlockedPolicyStatus { policy, detail, by } in newest.hindered.iter().take(MAX_LISTED) {
+    for BlockedPolicyStatus { policy, detail, by } in newest.hindered.iter().take(MAX_SECTION_LINES) {
         // Such a policy can still fire.
         let state = if by == BlockedPolicyStatus::INSIDE_BUCKET { "imprecise" } else { "idle" };
         writeln!(f, "policy {policy} is {state}: {detail}")?;
     }
-    if let more @ 1.. = newest.hindered.len().saturating_sub(MAX_LISTED) {
+    if let more @ 1.. = newest.hindered.len().saturating_sub(MAX_SECTION_LINES) {
         writeln!(f, "{more} more policies are idle; `-o jsonl` lists them")?;
     }
     Ok(())
@@ -355,10 +357,10 @@ fn write_sources(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
             unknown.entry(stopped).or_default().push(reported.replica.as_str());
         }
     }
-    for (stopped, replicas) in unknown.iter().take(MAX_LISTED) {
+    for (stopped, replicas) in unknown.iter().take(MAX_SECTION_LINES) {
         writeln!(f, "{stopped}{}", format_replica_subset_suffix(replicas, lines))?;
     }
-    if let more @ 1.. = unknown.len().saturating_sub(MAX_LISTED) {
+    if let more @ 1.. = unknown.len().saturating_sub(MAX_SECTION_LINES) {
         writeln!(f, "{more} more lines about sources whose data may be missing; `-o jsonl` lists them")?;
     }
     Ok(())
@@ -402,7 +404,7 @@ fn write_agents(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fm
             [it.unreadable_since_ms, it.agent_silent_since_ms, it.backoff_until_ms, it.contradicted_since_ms];
         it.contested.is_some() || times.iter().any(Option::is_some)
     });
-    for target in targets.by_ref().take(MAX_LISTED) {
+    for target in targets.by_ref().take(MAX_SECTION_LINES) {
         let name = &target.target;
         if let Some(since) = target.unreadable_since_ms {
             writeln!(

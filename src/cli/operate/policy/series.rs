@@ -25,7 +25,7 @@ use quorate_documents::{
     rules::Rules,
 };
 use quorate_knowledge::windows::selection::SeriesLookup;
-use quorate_runtime::config_file::did_you_mean;
+use quorate_runtime::config_file::suggestion_suffix;
 use quorate_types::Millis;
 
 /// The maximum number of series listed per policy instance. An Airflow DAG has one series for each of its
@@ -52,8 +52,8 @@ pub(super) struct PolicyCheckArgs {
 /// # Errors
 /// Returns [`Failure`] with code 78 if the file is invalid, and 1 if the replica does not respond.
 pub(super) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    let file = PolicyFile::read(&arguments.file).map_err(Failure::configuration)?;
-    let genesis = file.outline();
+    let file = PolicyFile::read(&arguments.file).map_err(Failure::config_error)?;
+    let genesis = file.placeholder_genesis();
     let (mut series, mut in_force, mut warnings, mut instances) = (None, None, Vec::new(), Vec::new());
     if let Some((served, list)) =
         fetch_series_and_policies(&arguments, !genesis.templates().is_empty(), &mut warnings).await?
@@ -88,7 +88,7 @@ pub(super) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result
         series,
         instances,
         templates: coverage.templates,
-        notes: file.notes(),
+        notes: file.advisory_notes(),
         warnings: [coverage.warnings, warnings].concat(),
     })?;
     Ok(ExitCode::Done)
@@ -103,8 +103,9 @@ async fn fetch_series_and_policies(
 ) -> Result<Option<(Option<Genesis>, SeriesList)>, Failure> {
     let from = async |replica: &str| {
         let client = arguments.reach.replica_client(replica)?;
-        let in_force = if needs_policies { Some(served_genesis(&client.policies().await?)?) } else { None };
-        Ok::<_, Failure>(Some((in_force, client.series().await?)))
+        let in_force =
+            if needs_policies { Some(served_genesis(&client.fetch_policies().await?)?) } else { None };
+        Ok::<_, Failure>(Some((in_force, client.fetch_series().await?)))
     };
     if let Some(replica) = &arguments.replica {
         return from(replica).await;
@@ -127,8 +128,8 @@ async fn fetch_series_and_policies(
 
 /// Parses the genesis from the policy text that a replica serves.
 pub(super) fn served_genesis(served: &ServedPolicies) -> Result<Genesis, Failure> {
-    let text = PolicyFile::parse("the policies in force", &served.text).map_err(Failure::failed)?;
-    text.genesis(&GenesisDefaults::default()).map_err(Failure::failed)
+    let text = PolicyFile::parse("the policies in force", &served.text).map_err(Failure::operation_error)?;
+    text.genesis(&GenesisDefaults::default()).map_err(Failure::operation_error)
 }
 
 /// Returns the warnings for a policy or for the instances of a template. A problem that affects many
@@ -180,7 +181,8 @@ fn bucket_warning(
 /// state, matches no series. Only the first few warnings include a reason, because finding one scans all
 /// series.
 fn unmatched_state_selector_warnings(file: &PolicyFile, known: &ReportedSeriesIndex<'_>) -> Vec<String> {
-    let mut targets = file.seen_selectors().filter(|(_, selectors)| known.has_unmatched_selector(*selectors));
+    let mut targets =
+        file.state_series_selectors().filter(|(_, selectors)| known.has_unmatched_selector(*selectors));
     let mut reported = Vec::new();
     for (target, selectors) in targets.by_ref().take(MAX_REASONS_LISTED) {
         reported.extend(unmatched_selector_warnings(&format!("`seen` of target {target}"), selectors, known));
@@ -326,7 +328,7 @@ fn no_match_reason(selector: &Selector, known: &ReportedSeriesIndex<'_>) -> Stri
     let keys = || known.series.iter().map(|posted| &posted.key);
     let named: Vec<&SeriesKey> = keys().filter(|key| key.name == selector.name).collect();
     let Some(first) = named.first() else {
-        let near = did_you_mean(&selector.name, keys().map(|key| key.name.as_str()));
+        let near = suggestion_suffix(&selector.name, keys().map(|key| key.name.as_str()));
         let refused = if near.is_empty() {
             "; if a source sends it, see `quorate status` for rejected points"
         } else {
@@ -407,8 +409,8 @@ mod tests {
             unmatched_selector_warnings("it", policy.selectors(), &known).collect::<Vec<_>>()
         };
         assert_eq!(reported(&policy), [""; 0]);
-        type Change = fn(&mut quorate_documents::policy::Selector);
-        let cases: [(Change, &str); 4] = [
+        type SelectorMutation = fn(&mut quorate_documents::policy::Selector);
+        let cases: [(SelectorMutation, &str); 4] = [
             (|selector| selector.name = "queeu".to_owned(), "did you mean queue?"),
             (|selector| selector.name = "another".to_owned(), "see `quorate status`"),
             (

@@ -15,11 +15,11 @@ use quorate_knowledge::conduct::{
 use quorate_types::{Millis, ReplicaIndex, UnixMillis, Utc, format_duration};
 
 /// The number of recent changes of the cluster-wide threat level that human-readable output shows.
-const SHOWN_CHANGES: usize = 8;
+const MAX_THREAT_CHANGES_SHOWN: usize = 8;
 
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "replicas")]
-pub(super) struct Ranking {
+pub(super) struct ReplicaRanking {
     #[serde(flatten)]
     overview: ConductOverview,
     /// The peers that each replica currently reports as disconnected. This field stays up to date even
@@ -27,7 +27,7 @@ pub(super) struct Ranking {
     links: Reachability,
 }
 
-impl Ranking {
+impl ReplicaRanking {
     pub(super) fn new(mut overview: ConductOverview, status: &[StatusSnapshot]) -> Self {
         let row = |replica: ReplicaIndex| {
             let own = status.iter().find(|status| status.replica == replica.to_string())?;
@@ -50,7 +50,7 @@ impl Ranking {
     }
 }
 
-impl fmt::Display for Ranking {
+impl fmt::Display for ReplicaRanking {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ConductOverview {
             epoch,
@@ -83,14 +83,15 @@ impl fmt::Display for Ranking {
             replicas.iter().map(row),
         )?;
         writeln!(f, "epoch {epoch} uses {}; {}", protocol.name(), evaluation_time_text(*judged_ms))?;
-        let timer = if threat.level.halves_timer() { "half the timeout" } else { "the normal timeout" };
+        let timer =
+            if threat.level.halves_view_timeout() { "half the timeout" } else { "the normal timeout" };
         writeln!(
             f,
             "cluster-wide threat level {}, which recommends the protocol {} with {timer}",
             threat.level,
             threat.level.protocol().name()
         )?;
-        for change in threat.history.iter().rev().take(SHOWN_CHANGES) {
+        for change in threat.history.iter().rev().take(MAX_THREAT_CHANGES_SHOWN) {
             writeln!(f, "  {} {change}", Utc(change.at_ms))?;
         }
         standby.iter().try_for_each(|root| writeln!(f, "{root}"))?;

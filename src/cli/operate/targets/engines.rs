@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, time::Duration};
 
-use quorate_agent::actuator::{Secret, percent_encoded, response_excerpt};
+use quorate_agent::actuator::{Secret, percent_encode_value, response_excerpt};
 use quorate_config::{DiscoveredState, EngineListing, MetricLabel};
 use quorate_runtime::http::client::{HttpClient, ResponseLimits};
 
@@ -27,11 +27,11 @@ const MAX_PAGES: usize = 1000;
 
 const LIST_CHANGED_MESSAGE: &str =
     "the engine's list of resources changed while it was read; run the command again";
-const DAGSTER_POOLS: &str = "{ instance { concurrencyLimits { concurrencyKey limit } } }";
+const DAGSTER_POOLS_QUERY: &str = "{ instance { concurrencyLimits { concurrencyKey limit } } }";
 
 /// The `pool_name` label, which holds an Airflow pool's name as it appears in metrics. Most pools do not need
 /// it, because `{target.pool_name}` defaults to the part of the target's name after `pool`.
-const AIRFLOW_POOL_NAME: MetricLabel = MetricLabel { key: "pool_name", value: airflow_metric_name };
+const AIRFLOW_POOL_NAME_LABEL: MetricLabel = MetricLabel { key: "pool_name", value: airflow_metric_name };
 
 type DiscoveredItems = BTreeMap<Vec<String>, DiscoveredState>;
 
@@ -116,7 +116,7 @@ impl EngineClient {
                 EngineKind::Kubernetes => self.list_kubernetes_deployments(namespace).await?,
             };
             let is_airflow_pool = self.engine == EngineKind::Airflow && *kind == "pool";
-            let metric_label = is_airflow_pool.then_some(AIRFLOW_POOL_NAME);
+            let metric_label = is_airflow_pool.then_some(AIRFLOW_POOL_NAME_LABEL);
             listings.push(EngineListing { prefix: format!("{prefix}/{kind}"), labels, metric_label, found });
         }
         Ok(listings)
@@ -177,13 +177,13 @@ impl EngineClient {
 
     async fn list_dagster_pools(&self) -> anyhow::Result<Vec<Value>> {
         let path = if self.url.ends_with("/graphql") { "" } else { "/graphql" };
-        let answer = self.call(path, Some(json!({ "query": DAGSTER_POOLS }))).await?;
+        let answer = self.call(path, Some(json!({ "query": DAGSTER_POOLS_QUERY }))).await?;
         deserialize_field(&answer, "/data/instance/concurrencyLimits")
     }
 
     async fn list_kubernetes_deployments(&self, namespace: Option<&str>) -> anyhow::Result<DiscoveredItems> {
         let within =
-            namespace.map_or_else(String::new, |name| format!("/namespaces/{}", percent_encoded(name)));
+            namespace.map_or_else(String::new, |name| format!("/namespaces/{}", percent_encode_value(name)));
         let (mut found, mut next) = (DiscoveredItems::new(), String::new());
         for _ in 0..MAX_PAGES {
             let page = self
@@ -195,7 +195,7 @@ impl EngineClient {
                 &["/metadata/namespace", "/metadata/name"],
                 "/spec/replicas",
             )?);
-            next = percent_encoded(page["metadata"]["continue"].as_str().unwrap_or_default());
+            next = percent_encode_value(page["metadata"]["continue"].as_str().unwrap_or_default());
             if next.is_empty() {
                 return Ok(found);
             }
@@ -283,18 +283,20 @@ fn extract_pools(items: &[Value], labels: &[&str], slots: &str) -> anyhow::Resul
 mod tests {
     use serde_json::json;
 
-    use super::{AIRFLOW_POOL_NAME, dag_state, extract_pools};
+    use super::{AIRFLOW_POOL_NAME_LABEL, dag_state, extract_pools};
     use quorate_config::{DiscoveredState, DiscoveryProposal, EngineListing, MetricLabel, PolicyFile};
     use quorate_documents::{observation::AttributeValue, policy::Policy};
     use quorate_runtime::config_file::ConfigText;
 
-    const TEMPLATE: &str = include_str!("../../../../examples/policies/fleet-pools.toml");
+    const POLICY_TEMPLATE: &str = include_str!("../../../../examples/policies/fleet-pools.toml");
 
     fn discover(text: &str, pools: &[&str], metric_label: Option<MetricLabel>) -> DiscoveryProposal {
         let found = pools.iter().map(|pool| (vec![(*pool).to_owned()], DiscoveredState::Slots(2))).collect();
         let listing =
             EngineListing { prefix: "airflow/pool".to_owned(), labels: &["pool"], metric_label, found };
-        listing.propose(ConfigText { file: "policy.toml", text }, |_| true, "").expect("the file is valid")
+        listing
+            .propose_target_changes(ConfigText { file: "policy.toml", text }, |_| true, "")
+            .expect("the file is valid")
     }
 
     /// Returns the `pool_name` that each instance of the template selects.
@@ -318,10 +320,10 @@ mod tests {
             (long.as_str(), long.as_str(), true),
         ];
         for (pool, in_metrics, needs_label) in rows {
-            let text = discover(TEMPLATE, &[pool], Some(AIRFLOW_POOL_NAME)).text;
+            let text = discover(POLICY_TEMPLATE, &[pool], Some(AIRFLOW_POOL_NAME_LABEL)).text;
             assert_eq!(selected_pools(&text), [AttributeValue::Text(in_metrics.to_owned())], "{text}");
             assert_eq!(text.contains("labels = "), needs_label, "{text}");
-            let again = discover(&text, &[pool], Some(AIRFLOW_POOL_NAME));
+            let again = discover(&text, &[pool], Some(AIRFLOW_POOL_NAME_LABEL));
             assert_eq!((again.unchanged, again.passed_over.len(), again.text), (1, 0, text));
         }
     }
@@ -329,10 +331,10 @@ mod tests {
     #[test]
     fn targets_without_a_pool_name_label_keep_working_and_a_missing_required_label_is_reported() {
         let pools = ["extract", "nightly etl"];
-        let text = discover(TEMPLATE, &pools, None).text;
+        let text = discover(POLICY_TEMPLATE, &pools, None).text;
         assert_eq!(selected_pools(&text)[0], AttributeValue::Text("extract".to_owned()));
 
-        let again = discover(&text, &pools, Some(AIRFLOW_POOL_NAME));
+        let again = discover(&text, &pools, Some(AIRFLOW_POOL_NAME_LABEL));
         let reported: Vec<_> = again.passed_over.values().flatten().collect();
         assert_eq!(reported.len(), 1, "{reported:?}");
         assert!(reported[0].as_str().starts_with("airflow/pool/nightly_etl-"), "{reported:?}");

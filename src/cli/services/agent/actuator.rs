@@ -17,7 +17,7 @@ use quorate_agent::actuator::{
     WorkerPool, WorkerPoolSettings,
 };
 use quorate_runtime::{
-    causes::with_causes,
+    causes::error_chain,
     http::client::{ClientSettings, HttpClient},
 };
 use quorate_types::TargetId;
@@ -147,7 +147,7 @@ impl ActuatorArguments {
     pub(super) async fn start(self, target: &TargetId, state_dir: &Path) -> Result<AnyActuator, Failure> {
         let ca = self.engine.engine_ca.clone();
         let settings = ClientSettings { ca, token_file: None, is_for_engines: true };
-        let client = || HttpClient::from_settings(&settings).map_err(Failure::configuration);
+        let client = || HttpClient::from_settings(&settings).map_err(Failure::config_error);
         match self.kind.expect("the parser requires it without --config") {
             ActuatorKind::Exec => {
                 let ExecArguments { command, command_args, command_timeout } = self.exec;
@@ -160,13 +160,13 @@ impl ActuatorArguments {
             }
             ActuatorKind::Http => {
                 let path = self.http.http_file.unwrap_or_default();
-                let file = HttpFile::read(&path).map_err(Failure::configuration)?;
-                if let Some(label) = file.labels().next() {
+                let file = HttpFile::read(&path).map_err(Failure::config_error)?;
+                if let Some(label) = file.target_label_names().next() {
                     let error = anyhow::anyhow!(
                         "{}: {{target.{label}}} has a value only when the agent runs with --config",
                         path.display()
                     );
-                    return Err(Failure::configuration(error));
+                    return Err(Failure::config_error(error));
                 }
                 Ok(AnyActuator::Http(HttpActuator::new(file, client()?)))
             }
@@ -183,7 +183,7 @@ impl ActuatorArguments {
 
 impl AirflowArguments {
     fn settings(self) -> Result<AirflowSettings, Failure> {
-        let usage = |text: &'static str| Failure::usage(anyhow::anyhow!(text));
+        let usage = |text: &'static str| Failure::usage_error(anyhow::anyhow!(text));
         let pool = self.airflow_pool.map(AirflowTarget::Pool);
         let dag = || self.airflow_dag.map(AirflowTarget::Dag);
         let tasks = || self.airflow_failed_tasks.map(AirflowTarget::FailedTasks);
@@ -223,7 +223,9 @@ impl PoolArguments {
     fn start(self, target: &TargetId, state_dir: &Path) -> Result<WorkerPool, Failure> {
         let Self { slots, job_every, job_takes, otlp, metrics_every } = self;
         fs::create_dir_all(state_dir).map_err(|error| {
-            Failure::failed(anyhow::Error::new(error).context(format!("cannot use {}", state_dir.display())))
+            Failure::operation_error(
+                anyhow::Error::new(error).context(format!("cannot use {}", state_dir.display())),
+            )
         })?;
         WorkerPool::start(WorkerPoolSettings {
             target: target.clone(),
@@ -233,16 +235,16 @@ impl PoolArguments {
             job_takes: Duration::from_millis(job_takes),
             metrics: otlp.map(|address| PoolMetrics::start(address, Duration::from_millis(metrics_every))),
         })
-        .map_err(Failure::failed)
+        .map_err(Failure::operation_error)
     }
 }
 
 fn settings_failure(error: AirflowSettingsError) -> Failure {
     match &error {
-        AirflowSettingsError::Address(_) | AirflowSettingsError::Name(_) => Failure::usage(error),
-        AirflowSettingsError::InClear(_) => Failure::usage(error)
+        AirflowSettingsError::Address(_) | AirflowSettingsError::Name(_) => Failure::usage_error(error),
+        AirflowSettingsError::InClear(_) => Failure::usage_error(error)
             .with_hint("use https://, or pass --airflow-allow-http if you trust the network"),
-        AirflowSettingsError::Secret(_) => Failure::configuration(error),
+        AirflowSettingsError::Secret(_) => Failure::config_error(error),
     }
 }
 
@@ -252,10 +254,10 @@ pub(super) fn handle_startup_check(checked: Result<(), ActuatorError>) -> Result
     match checked {
         Ok(()) => Ok(()),
         Err(error @ (ActuatorError::EngineRefused { .. } | ActuatorError::WrongAnswer { .. })) => {
-            Err(Failure::failed(error))
+            Err(Failure::operation_error(error))
         }
         Err(error) => {
-            let error = with_causes(&error);
+            let error = error_chain(&error);
             tracing::warn!(
                 target: LOG_TARGET, "{error}; the agent starts anyway and retries with each plan"
             );

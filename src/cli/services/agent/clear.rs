@@ -67,7 +67,7 @@ pub(super) fn run(arguments: &AgentClearArgs, output: CliOutput) -> Result<ExitC
             ),
             None => "the agent is not halted, so there is nothing to clear".to_owned(),
         };
-        Err(Failure::refused(anyhow::anyhow!(
+        Err(Failure::refusal_error(anyhow::anyhow!(
             "the agent in {} has not stopped because of contradiction {contradiction}: {found}",
             state_dir.display()
         )))
@@ -79,8 +79,8 @@ pub(super) fn run(arguments: &AgentClearArgs, output: CliOutput) -> Result<ExitC
         file.save(&state).map_err(state_failure)?;
     } else {
         let directory = AgentStateDir::open(state_dir, &root).map_err(state_failure)?;
-        check(directory.contradiction().map_err(state_failure)?.as_ref())?;
-        directory.clear().map_err(state_failure)?;
+        check(directory.read_equivocation_proof().map_err(state_failure)?.as_ref())?;
+        directory.clear_equivocation_proof().map_err(state_failure)?;
     }
     output
         .event(&ContradictionClearedEvent { contradiction: *contradiction, state_dir: state_dir.clone() })?;
@@ -103,18 +103,19 @@ impl fmt::Display for ContradictionClearedEvent {
 /// Converts an error in the agent's state directory into a [`Failure`] with an exit code and a hint.
 pub(super) fn state_failure(error: StateFileError) -> Failure {
     match &error {
-        StateFileError::Damaged(_) | StateFileError::Unusable { .. } => Failure::refused(error).with_hint(
-            "restore the state directory from a backup, or manually compare the target with the newest \
+        StateFileError::Damaged(_) | StateFileError::Unusable { .. } => Failure::refusal_error(error)
+            .with_hint(
+                "restore the state directory from a backup, or manually compare the target with the newest \
              head before you start with an empty directory",
-        ),
-        StateFileError::OtherAgent { .. } => Failure::usage(error).with_hint(
+            ),
+        StateFileError::OtherAgent { .. } => Failure::usage_error(error).with_hint(
             "give each agent its own state directory, and use --target only with the directory of a \
                  single-target agent",
         ),
         StateFileError::Taken(_)
         | StateFileError::Folder { .. }
         | StateFileError::Roots { .. }
-        | StateFileError::Write { .. } => Failure::failed(error),
+        | StateFileError::Write { .. } => Failure::operation_error(error),
     }
 }
 
@@ -160,8 +161,8 @@ mod tests {
         );
         {
             let (file, mut state) = open();
-            state.raise_head(&certified_head(&head(7, Mode::Act)));
-            state.stop(proof.clone());
+            state.store_head_if_newer(&certified_head(&head(7, Mode::Act)));
+            state.stop_on_equivocation(proof.clone());
             file.save(&state).expect("the directory is writable");
         }
         assert_eq!(code(Digest::ZERO), ExitCode::Refused);

@@ -85,17 +85,17 @@ pub(super) async fn run(arguments: AgentEnrollArgs, output: CliOutput) -> Result
         let replicas = &session.replicas;
         let bound = replicas
             .client
-            .agents(&replicas.root, progress_callback(output))
+            .fetch_agent_keys(&replicas.root, progress_callback(output))
             .await
             .map_err(operator_client_failure)?;
         let in_force =
             PolicyFile::parse("the policies in force", &replicas.await_policies(|_| true).await?.text);
         let rules = in_force
-            .map_err(Failure::failed)?
+            .map_err(Failure::operation_error)?
             .genesis(&GenesisDefaults::default())
-            .map_err(Failure::failed)?
+            .map_err(Failure::operation_error)?
             .rules;
-        keys.into_requests(&targets, bound, rules).map_err(Failure::refused)?
+        keys.into_requests(&targets, bound, rules).map_err(Failure::refusal_error)?
     };
     if requests.is_empty() {
         output.human_line("nothing to do: these targets already have the requested keys")?;
@@ -173,17 +173,19 @@ fn load_public_key(text: &str) -> Result<Digest, Failure> {
         return Ok(key);
     }
     let path = PathBuf::from(text);
-    if looks_secret(&path) {
+    if looks_like_secret_key_file(&path) {
         let error = anyhow::anyhow!("{text} is readable only by its owner, so it looks like a secret key");
-        return Err(Failure::refused(error).with_hint("give the public key, the file that ends in .pub"));
+        return Err(
+            Failure::refusal_error(error).with_hint("give the public key, the file that ends in .pub")
+        );
     }
-    let key = read_public_key(&path).map_err(Failure::failed)?;
+    let key = read_public_key(&path).map_err(Failure::operation_error)?;
     Ok(Digest::from_bytes(key.to_bytes()))
 }
 
 /// Returns whether the file looks like a secret key. A secret seed can also parse as a valid public key, so
 /// the file mode is used to distinguish them.
-fn looks_secret(path: &Path) -> bool {
+fn looks_like_secret_key_file(path: &Path) -> bool {
     use std::os::unix::fs::PermissionsExt as _;
     std::fs::metadata(path).is_ok_and(|file| file.permissions().mode() & 0o077 == 0)
         && path.extension().is_none_or(|extension| extension != "pub")

@@ -24,7 +24,7 @@ use crate::{
 use quorate_agent::{
     Agent, AgentError, AgentReplicaClient, AgentSettings, AgentStatusHandle, AgentTrace, FleetAgent,
     FleetSettings,
-    config::{AgentFile, FileTargets},
+    config::{AgentFile, ConfiguredTargets},
 };
 use quorate_api::listener::{ApiListener, ListenerFlags};
 use quorate_config::key_file::read_secret_key;
@@ -144,8 +144,8 @@ pub(super) struct AgentRunArgs {
 /// Returns a [`Failure`] if the agent cannot start or stops unexpectedly.
 pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let file = arguments.config.as_deref().map(AgentFile::read).transpose();
-    let file = file.map_err(Failure::configuration)?.unwrap_or_default();
-    let settings = arguments.settings(&file)?;
+    let file = file.map_err(Failure::config_error)?.unwrap_or_default();
+    let settings = arguments.resolve_settings(&file)?;
     let telemetry = telemetry::init(&TelemetryConfig {
         otlp_traces: arguments.otlp_traces.or_else(|| file.otlp_traces.clone()),
         service_instance: match &arguments.target {
@@ -154,12 +154,12 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
         },
         ..TelemetryConfig::default()
     })
-    .map_err(Failure::usage)?;
+    .map_err(Failure::usage_error)?;
     let served = match arguments.http.or(file.http) {
         Some(address) => {
             let listener = ApiListener::open(&arguments.listener.config(), address);
-            let listener = listener.map_err(Failure::configuration)?;
-            Some((listener, server::listen(address).await.map_err(Failure::failed)?))
+            let listener = listener.map_err(Failure::config_error)?;
+            Some((listener, server::listen(address).await.map_err(Failure::operation_error)?))
         }
         None => None,
     };
@@ -176,7 +176,7 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
         if arguments.shard.is_none() {
             agent.find_shard();
         }
-        serve(
+        run_with_status_server(
             agent.status_handle(),
             served,
             Box::pin(agent.run(wait_for_shutdown_request())),
@@ -184,16 +184,17 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
         )
         .await
     } else {
-        let targets = FileTargets::open(&file, &settings.state_folder).map_err(Failure::configuration)?;
+        let targets =
+            ConfiguredTargets::open(&file, &settings.state_folder).map_err(Failure::config_error)?;
         for airflow in targets.airflow_actuators() {
-            handle_startup_check(airflow.check_kind().await)?;
+            handle_startup_check(airflow.check_version_support().await)?;
         }
         let (sender, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         let mut agent = FleetAgent::open(settings, sender).map_err(agent_failure)?;
         if follows_cluster {
             agent.use_cluster_stale_after();
         }
-        serve(
+        run_with_status_server(
             agent.status_handle(),
             served,
             Box::pin(agent.run(targets, wait_for_shutdown_request())),
@@ -207,10 +208,10 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
 
 impl AgentRunArgs {
     /// Resolves the agent's settings. Flags take precedence over the configuration file.
-    fn settings(&self, file: &AgentFile) -> Result<FleetSettings, Failure> {
+    fn resolve_settings(&self, file: &AgentFile) -> Result<FleetSettings, Failure> {
         let path = |flag: &Option<PathBuf>, key: &Option<PathBuf>, names: &str| {
             let missing =
-                || Failure::configuration(anyhow::anyhow!("give {names} in the agent's config file"));
+                || Failure::config_error(anyhow::anyhow!("give {names} in the agent's config file"));
             flag.as_ref().or(key.as_ref()).cloned().ok_or_else(missing)
         };
         let root = read_root(&path(&self.root, &file.root_file, "--root, or `root_file`")?)?;
@@ -223,9 +224,9 @@ impl AgentRunArgs {
         let span = |flag: Option<u64>, key| flag.map(Millis::from_secs).or(key).unwrap_or(DEFAULT_TOLERANCE);
         Ok(FleetSettings {
             replicas: AgentReplicaClient::new(client, addresses, root.committee().size())
-                .map_err(Failure::usage)?,
+                .map_err(Failure::usage_error)?,
             key: read_secret_key(&path(&self.key, &file.key_file, "--key, or `key_file`")?)
-                .map_err(Failure::refused)?,
+                .map_err(Failure::refusal_error)?,
             root,
             stale_after: span(self.stale_after, file.stale_after),
             clock_tolerance: span(self.clock_tolerance, file.clock_tolerance),
@@ -256,7 +257,7 @@ fn single_target_settings(settings: FleetSettings, target: TargetId, shard: Shar
 }
 
 /// Runs the agent and its event output, and serves its status endpoints until it stops.
-async fn serve(
+async fn run_with_status_server(
     insight: AgentStatusHandle,
     served: Option<(ApiListener, TcpListener)>,
     running: impl Future<Output = Result<(), AgentError>>,
@@ -273,7 +274,7 @@ async fn serve(
     let (ended, shown) = tokio::join!(running, showing);
     stop.send_replace(true);
     if let Some(server) = server {
-        server.await.map_err(Failure::failed)?;
+        server.await.map_err(Failure::operation_error)?;
     }
     shown?;
     ended.map(|()| ExitCode::Done).map_err(agent_failure)
@@ -281,13 +282,13 @@ async fn serve(
 
 fn agent_failure(error: AgentError) -> Failure {
     match error {
-        AgentError::Equivocation { .. } => Failure::refused(error).with_hint(
+        AgentError::Equivocation { .. } => Failure::refusal_error(error).with_hint(
             "more replicas have signed conflicting documents than the committee tolerates; show the \
                  two saved documents to the owners, and see `quorate agent clear --help` for how to \
                  continue",
         ),
         AgentError::State(error) => state_failure(error),
-        AgentError::Envelopes { .. } => Failure::failed(error),
+        AgentError::Envelopes { .. } => Failure::operation_error(error),
         AgentError::Unheard => Failure::OutputClosed,
     }
 }

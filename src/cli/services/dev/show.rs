@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, fs::File, io::Write as _};
 
 use super::wrap::wrap_text;
 use crate::{
-    common::cluster::DEV_REPLICAS,
+    common::cluster::DEV_REPLICA_URLS,
     output::{CliOutput, OutputError, OutputFormat, terminal_width, time_of_day},
 };
 use quorate_agent::{AgentEvent, TargetEvent};
@@ -50,7 +50,7 @@ impl DevEventPrinter {
         Self { output, events, printed: BTreeSet::new(), idle: None }
     }
 
-    pub(super) fn show(&mut self, shown: &DevClusterUpdate) -> Result<(), OutputError> {
+    pub(super) fn print_update(&mut self, shown: &DevClusterUpdate) -> Result<(), OutputError> {
         if let DevClusterUpdate::Event { name, json } = shown {
             self.append_to_file(name, json);
         }
@@ -162,7 +162,7 @@ fn ready_text(info: &ReadyInfo) -> String {
     let first = info.replicas.first().map_or("nowhere", String::as_str);
     let last = info.replicas.last().filter(|last| *last != first);
     let replicas = last.map_or_else(|| first.to_owned(), |last| format!("{first} to {last}"));
-    let export = if info.replicas == DEV_REPLICAS {
+    let export = if info.replicas == DEV_REPLICA_URLS {
         String::new()
     } else {
         format!("export QUORATE_REPLICAS={}, then ", info.replicas.join(","))

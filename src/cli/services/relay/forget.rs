@@ -5,15 +5,15 @@ use std::{fmt, time::Duration};
 
 use crate::{ExitCode, Failure, output::CliOutput};
 use quorate_documents::genesis::format_truncated_names;
-use quorate_ingest::relays::{FORGET_PATH, ForgetRelay, ForgetRelayResponse};
+use quorate_ingest::relays::{FORGET_RELAY_PATH, ForgetRelay, ForgetRelayResponse};
 use quorate_relay::RelayDestination;
 use quorate_runtime::{
-    causes::with_causes,
+    causes::error_chain,
     http::client::{HttpClient, ResponseLimits},
 };
 
 /// The maximum number of characters to show from a replica's error response.
-const MAX_MESSAGE: usize = 200;
+const MAX_ERROR_MESSAGE_CHARS: usize = 200;
 
 const REQUEST_LIMITS: ResponseLimits =
     ResponseLimits { timeout: Duration::from_secs(10), body_bytes: 1024 * 1024 };
@@ -26,7 +26,8 @@ pub(super) async fn run(
     client: &HttpClient,
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
-    let body = serde_json::to_vec(&ForgetRelay { relay: relay.to_owned() }).map_err(Failure::failed)?;
+    let body =
+        serde_json::to_vec(&ForgetRelay { relay: relay.to_owned() }).map_err(Failure::operation_error)?;
     let (mut errors, mut was_known) = (Vec::new(), false);
     for replica in replicas {
         match send_forget_request(replica, body.clone(), client).await {
@@ -39,7 +40,7 @@ pub(super) async fn run(
     }
     if !errors.is_empty() {
         let error = anyhow::anyhow!("some replicas did not accept the request: {}", errors.join("; "));
-        return Err(Failure::failed(error).with_hint(
+        return Err(Failure::operation_error(error).with_hint(
             "check that those replicas run this version of quorate and accept the relay's token, then \
                  run the command again",
         ));
@@ -49,7 +50,7 @@ pub(super) async fn run(
             "no replica waits for data from relay {relay:?} (if you pass a token, only the sources \
                  that the token allows are checked)"
         );
-        return Err(Failure::failed(error)
+        return Err(Failure::operation_error(error)
             .with_hint("`quorate status` shows the identifier of each relay that is down"));
     }
     Ok(ExitCode::Done)
@@ -60,14 +61,14 @@ async fn send_forget_request(
     body: Vec<u8>,
     client: &HttpClient,
 ) -> Result<ForgetRelayResponse, String> {
-    let address = replica.address_of(FORGET_PATH);
+    let address = replica.url_for_path(FORGET_RELAY_PATH);
     let answer = client
         .post(&address, "application/json", body, REQUEST_LIMITS)
         .await
-        .map_err(|error| with_causes(&error))?;
+        .map_err(|error| error_chain(&error))?;
     serde_json::from_slice(&answer.body).map_err(|_| {
         let message: String =
-            String::from_utf8_lossy(&answer.body).trim().chars().take(MAX_MESSAGE).collect();
+            String::from_utf8_lossy(&answer.body).trim().chars().take(MAX_ERROR_MESSAGE_CHARS).collect();
         format!("{address} returned {}: {message:?}", answer.status)
     })
 }

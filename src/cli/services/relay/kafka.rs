@@ -54,9 +54,9 @@ impl KafkaFlags {
             RecordFormat::Samples => ("/v1/samples", "application/json"),
         };
         let file =
-            self.kafka_properties.as_deref().map(open_secret).transpose().map_err(Failure::configuration)?;
+            self.kafka_properties.as_deref().map(open_secret).transpose().map_err(Failure::config_error)?;
         let properties =
-            file.map(quorate_runtime::text_file::read_from).transpose().map_err(Failure::configuration)?;
+            file.map(quorate_runtime::text_file::read_from).transpose().map_err(Failure::config_error)?;
         let settings = TopicSettings {
             brokers,
             name,
@@ -64,8 +64,8 @@ impl KafkaFlags {
             content_type,
             rewind: Millis::from_secs(self.kafka_rewind.into()),
         };
-        let topic = Topic::new(settings, &properties.unwrap_or_default()).map_err(Failure::configuration)?;
-        relay.start_reading_topic(topic).map_err(Failure::failed)
+        let topic = Topic::new(settings, &properties.unwrap_or_default()).map_err(Failure::config_error)?;
+        relay.start_reading_topic(topic).map_err(Failure::operation_error)
     }
 
     #[cfg(not(feature = "kafka"))]

@@ -13,7 +13,7 @@ use std::{
 
 use anyhow::Context as _;
 
-use super::scoring::{AnalyzeArgs, ScoringSummary, score};
+use super::scoring::{AnalyzeArgs, ScoringSummary, score_to_csv};
 use crate::{
     ExitCode, Failure,
     output::{CliOutput, print_error},
@@ -38,10 +38,10 @@ pub(super) fn run(
     out: &Path,
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
-    let jobs = list_scoring_jobs(&arguments.input, out).map_err(Failure::failed)?;
+    let jobs = list_scoring_jobs(&arguments.input, out).map_err(Failure::operation_error)?;
     fs::create_dir_all(out)
         .with_context(|| format!("cannot create the directory {}", out.display()))
-        .map_err(Failure::failed)?;
+        .map_err(Failure::operation_error)?;
     let cores = || thread::available_parallelism().map_or(1, NonZero::get);
     let threads = arguments.threads.map_or_else(cores, usize::from).min(jobs.len());
     let score_every = |first: usize| -> Vec<anyhow::Result<ScoringSummary>> {
@@ -73,7 +73,7 @@ pub(super) fn run(
     if wrong > 0 {
         let what =
             format!("{wrong} of {} recordings could not be analyzed; see the reasons above", jobs.len());
-        return Err(Failure::failed(anyhow::anyhow!(what)));
+        return Err(Failure::operation_error(anyhow::anyhow!(what)));
     }
     Ok(ExitCode::Done)
 }
@@ -83,7 +83,7 @@ fn score_recording(
     detector: SeriesDetector,
     job: &ScoringJob,
 ) -> anyhow::Result<ScoringSummary> {
-    let (table, done) = score(arguments, detector, &job.input)?;
+    let (table, done) = score_to_csv(arguments, detector, &job.input)?;
     fs::write(&job.out, table).with_context(|| format!("cannot write {}", job.out.display()))?;
     Ok(done)
 }

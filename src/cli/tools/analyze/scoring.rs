@@ -15,7 +15,7 @@ use serde::Serialize;
 use super::series_table;
 use crate::{Failure, common::table_file};
 use quorate_analyze::series::{
-    BurnRate, DEFAULT_HORIZON, DetectionMethod, DetectorVerdict, Incidents, LevelShift, LimitForecast,
+    BurnRate, DEFAULT_HORIZON, DetectionMethod, DetectorVerdict, IncidentDetector, LevelShift, LimitForecast,
     Outlier, SeriesDetector, Stall,
 };
 use quorate_types::{Quantity, Sensitivity, Utc};
@@ -117,7 +117,7 @@ impl fmt::Display for ScoringSummary {
 }
 
 /// Scores a recording, and returns the CSV table of scores with a summary.
-pub(super) fn score(
+pub(super) fn score_to_csv(
     arguments: &AnalyzeArgs,
     mut detector: SeriesDetector,
     input: &Path,
@@ -126,7 +126,7 @@ pub(super) fn score(
     let (mut table, mut findings) = (csv::Writer::from_writer(Vec::new()), 0);
     let mut write = |row: [&str; 3]| table.write_record(row).expect("writing to memory cannot fail");
     write(["timestamp", "anomaly_score", "finding"]);
-    let counted = series_table::read(&bytes, |written, sample| {
+    let counted = series_table::parse_csv_samples(&bytes, |written, sample| {
         let verdict = sample.map_or(DetectorVerdict::QUIET, |sample| detector.observe(sample));
         findings += usize::from(verdict.finding.is_some());
         let finding = verdict.finding.map(|finding| format!("{finding}; since {}", Utc(finding.since)));
@@ -148,13 +148,13 @@ pub(super) fn score(
 pub(super) fn build_detector(arguments: &AnalyzeArgs) -> Result<SeriesDetector, Failure> {
     Ok(match arguments.detector {
         DetectionMethod::Novelty => {
-            SeriesDetector::Incidents(Box::new(Incidents::new(arguments.sensitivity)))
+            SeriesDetector::Incidents(Box::new(IncidentDetector::new(arguments.sensitivity)))
         }
         DetectionMethod::Outlier => SeriesDetector::Outlier(Box::new(Outlier::new(arguments.sensitivity))),
         DetectionMethod::LevelShift => SeriesDetector::LevelShift(LevelShift::new()),
         DetectionMethod::BurnRate => {
             SeriesDetector::BurnRate(BurnRate::new(arguments.objective).map_err(|error| {
-                Failure::usage(anyhow::anyhow!("--objective {}: {error}", arguments.objective))
+                Failure::usage_error(anyhow::anyhow!("--objective {}: {error}", arguments.objective))
             })?)
         }
         DetectionMethod::Limit => {

@@ -23,7 +23,7 @@ pub(super) struct RowCounts {
 
 /// Parses a CSV recording, and calls `each` with every row's original timestamp text and its sample (`None`
 /// if the row has no value). On error, the caller must discard the rows that it has received.
-pub(super) fn read(
+pub(super) fn parse_csv_samples(
     bytes: &[u8],
     mut each: impl FnMut(&str, Option<SeriesSample>),
 ) -> Result<RowCounts, TableError> {
@@ -33,13 +33,13 @@ pub(super) fn read(
     let (mut newest, mut newest_line) = (UnixMillis::ZERO, table.header_line());
     for row in table.rows() {
         let row = row?;
-        let (written, at) = row.time()?;
+        let (written, at) = row.parse_time()?;
         if at < newest {
             counted.older += 1;
         } else {
             (newest, newest_line) = (at, row.line());
         }
-        let value = row.number(column)?.map(|number| {
+        let value = row.normalized_number(column)?.map(|number| {
             let value = number.parse().ok().and_then(|value: f64| Quantity::from_f64(value).ok());
             value.ok_or_else(|| {
                 row.build_error(Some(column), format!("{number} is outside the range -1e29 to 1e29"))
@@ -68,7 +68,7 @@ pub(super) fn read(
 
 fn value_column(table: &CsvTable<'_>) -> Result<usize, TableError> {
     let others: Vec<usize> = table.value_columns().collect();
-    match (table.column(VALUE_COLUMN), others.as_slice()) {
+    match (table.column_index(VALUE_COLUMN), others.as_slice()) {
         (Some(column), _) | (None, &[column]) => Ok(column),
         (None, _) => {
             let columns = table.column_names().join(", ");
@@ -80,13 +80,13 @@ fn value_column(table: &CsvTable<'_>) -> Result<usize, TableError> {
 
 #[cfg(test)]
 mod tests {
-    use super::{RowCounts, read};
+    use super::{RowCounts, parse_csv_samples};
 
     #[test]
     fn an_out_of_order_row_gets_the_newest_timestamp_and_a_row_without_a_value_is_counted() {
         let file = b"timestamp,value\r\n20,1\r\n10,-2.5e1\r\n25,\r\n26,NaN\r\n30,3\r\n\r\n\n";
         let mut seen = Vec::new();
-        let counted = read(file, |written, sample| {
+        let counted = parse_csv_samples(file, |written, sample| {
             seen.push((
                 written.to_owned(),
                 sample.map(|sample| (sample.at.as_millis(), sample.value.to_string())),
@@ -108,7 +108,9 @@ mod tests {
     fn the_only_non_time_column_is_used_as_the_value_column() {
         let values = |file: &str| {
             let mut values = Vec::new();
-            read(file.as_bytes(), |_, sample| values.extend(sample.map(|sample| sample.value.to_string())))?;
+            parse_csv_samples(file.as_bytes(), |_, sample| {
+                values.extend(sample.map(|sample| sample.value.to_string()))
+            })?;
             Ok::<_, super::TableError>(values)
         };
         assert_eq!(values("Time,\"{job=\"\"a\"\"}\"\n1700000000000,5\n"), Ok(vec!["5".to_owned()]));
@@ -131,7 +133,7 @@ mod tests {
             ("timestamp,value\n1,1\n99,1\n2,1\n3,1\n4,1\n", "line 3: 3 of 5 rows are older"),
         ];
         for (file, expected) in rows {
-            let reported = read(file.as_bytes(), |_, _| {}).expect_err(file).to_string();
+            let reported = parse_csv_samples(file.as_bytes(), |_, _| {}).expect_err(file).to_string();
             assert!(reported.starts_with(expected), "{reported}");
         }
     }

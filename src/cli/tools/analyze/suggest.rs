@@ -19,7 +19,7 @@ const MAX_LISTED_ALARMS: usize = 5;
 /// The alarms that one detector would have raised at one sensitivity.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "suggestion")]
-struct Suggestion {
+struct DetectorSuggestion {
     detector: &'static str,
     sensitivity: Sensitivity,
     /// The start time of each finding.
@@ -27,7 +27,7 @@ struct Suggestion {
     alarms_a_day: f64,
 }
 
-impl fmt::Display for Suggestion {
+impl fmt::Display for DetectorSuggestion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { detector, sensitivity, alarms_at_ms, alarms_a_day } = self;
         let (sensitivity, alarms) = (<&str>::from(*sensitivity), alarms_at_ms.len());
@@ -44,10 +44,10 @@ impl fmt::Display for Suggestion {
 /// # Errors
 /// Returns a [`Failure`] if the recording is invalid.
 pub(super) fn run(arguments: &AnalyzeArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    let bytes = table_file::read(&arguments.input).map_err(Failure::failed)?;
+    let bytes = table_file::read(&arguments.input).map_err(Failure::operation_error)?;
     let mut samples: Vec<SeriesSample> = Vec::new();
-    series_table::read(&bytes, |_, sample| samples.extend(sample)).map_err(|error| {
-        Failure::failed(anyhow::Error::new(error).context(arguments.input.display().to_string()))
+    series_table::parse_csv_samples(&bytes, |_, sample| samples.extend(sample)).map_err(|error| {
+        Failure::operation_error(anyhow::Error::new(error).context(arguments.input.display().to_string()))
     })?;
     output.human_line("detector     sensitivity  alarms   per day  alarm start times")?;
     for method in [DetectionMethod::Novelty, DetectionMethod::Outlier, DetectionMethod::LevelShift] {
@@ -63,8 +63,8 @@ pub(super) fn run(arguments: &AnalyzeArgs, output: CliOutput) -> Result<ExitCode
     Ok(ExitCode::Done)
 }
 
-fn build_suggestion(wanted: &AnalyzeArgs, samples: &[SeriesSample]) -> Result<Suggestion, Failure> {
-    const DAY_S: f64 = 86_400.0;
+fn build_suggestion(wanted: &AnalyzeArgs, samples: &[SeriesSample]) -> Result<DetectorSuggestion, Failure> {
+    const SECONDS_PER_DAY: f64 = 86_400.0;
     let mut detector = build_detector(wanted)?;
     let (mut lasts, mut alarms_at_ms) = (false, Vec::new());
     for sample in samples {
@@ -76,10 +76,10 @@ fn build_suggestion(wanted: &AnalyzeArgs, samples: &[SeriesSample]) -> Result<Su
     }
     let span =
         samples.first().zip(samples.last()).map_or(0, |(first, last)| last.at.since(first.at).as_millis());
-    let days = std::time::Duration::from_millis(span).as_secs_f64() / DAY_S;
+    let days = std::time::Duration::from_millis(span).as_secs_f64() / SECONDS_PER_DAY;
     let alarms = u32::try_from(alarms_at_ms.len()).unwrap_or(u32::MAX);
     let alarms_a_day = if days > 0.0 { f64::from(alarms) / days } else { 0.0 };
-    Ok(Suggestion {
+    Ok(DetectorSuggestion {
         detector: wanted.detector.name(),
         sensitivity: wanted.sensitivity,
         alarms_at_ms,

@@ -1,13 +1,13 @@
 //! Tests how expressions are parsed, which are rejected, and at which byte offset.
 
-use super::{ExpressionParseError, LoweredExpression, lower, offset_in_raw_string};
+use super::{ExpressionParseError, LoweredExpression, compile_expression, offset_in_raw_string};
 use quorate_documents::policy::expression::Expression;
 
 const INPUT_NAMES: &[&str] = &["backlog", "done", "started"];
 
 /// Parses an expression and returns its canonical text.
 fn canonical_text(text: &str) -> Result<String, ExpressionParseError> {
-    let LoweredExpression { names, steps, offsets } = lower(text, INPUT_NAMES)?;
+    let LoweredExpression { names, steps, offsets } = compile_expression(text, INPUT_NAMES)?;
     let expression = Expression::new(names, steps);
     expression
         .map(|expression| expression.text())

@@ -3,7 +3,7 @@
 use super::*;
 use quorate_documents::policy::Fallback;
 
-const STARVED: &str = r#"[cycle]
+const STARVATION_POLICY_TOML: &str = r#"[cycle]
 changing_at_once = 0.25
 
 [[target]]
@@ -35,7 +35,7 @@ found('silent')
 
 #[test]
 fn an_expression_reads_its_named_inputs_or_the_series_of_the_first_referenced_policy() {
-    let file = PolicyFile::parse("starved.toml", STARVED).expect("it is valid");
+    let file = PolicyFile::parse("starved.toml", STARVATION_POLICY_TOML).expect("it is valid");
     let [silent, starved, both] = file.policies() else { panic!("three policies") };
     let Condition::Expression { expression, others, hold } = &starved.condition else {
         panic!("the condition is an expression")
@@ -101,8 +101,9 @@ fn expression_errors_are_reported_at_their_location_in_the_file() {
     ];
     let mut wrong = Vec::new();
     for (part, instead, (line, column), words) in rows {
-        assert!(STARVED.contains(part), "{part:?} is not in the file");
-        let error = PolicyFile::parse("bad.toml", &STARVED.replacen(part, instead, 1)).expect_err(instead);
+        assert!(STARVATION_POLICY_TOML.contains(part), "{part:?} is not in the file");
+        let error = PolicyFile::parse("bad.toml", &STARVATION_POLICY_TOML.replacen(part, instead, 1))
+            .expect_err(instead);
         if error.position() != Some(FilePosition { line: *line, column: *column })
             || !error.message().contains(words)
         {

@@ -14,9 +14,9 @@ use quorate_knowledge::operator_request::{
 };
 use quorate_types::{Digest, Epoch, UnixMillis};
 
-const EXAMPLE: &str = include_str!("../../../../examples/policies/fleet.toml");
+const FLEET_POLICY_TOML: &str = include_str!("../../../../examples/policies/fleet.toml");
 
-const POOLS: &str = r#"
+const POOL_TARGETS_TOML: &str = r#"
 [[target]]
 id = "pool/{pool}"
 pool = { min = "max(1, initial / 2)", max = "4 * initial", max_step = "initial" }
@@ -40,7 +40,7 @@ then = { add_slots = 2, cooldown = "1m", risk = "low" }
 "#;
 
 fn parse_genesis(text: &str) -> Genesis {
-    PolicyFile::parse("f", text).expect("it is valid").outline().clone()
+    PolicyFile::parse("f", text).expect("it is valid").placeholder_genesis().clone()
 }
 
 fn policy_text_with_dags(count: usize) -> String {
@@ -52,7 +52,7 @@ fn policy_text_with_dags(count: usize) -> String {
 
 #[test]
 fn target_rows_compute_their_limits_from_formulas_unless_overridden() {
-    let genesis = parse_genesis(POOLS);
+    let genesis = parse_genesis(POOL_TARGETS_TOML);
     let kinds: Vec<_> = genesis.targets.iter().map(|target| target.kind.clone()).collect();
     let pool = |(initial, min, max)| TargetKind::Pool { initial, min, max, max_step: initial };
     assert_eq!(kinds, [(2, 1, 8), (5, 2, 6), (9, 4, 36), (1, 1, 4)].map(pool));
@@ -68,12 +68,14 @@ fn target_rows_compute_their_limits_from_formulas_unless_overridden() {
 #[test]
 fn a_genesis_with_templates_round_trips_and_is_rejected_under_rules_version_1() {
     let plain = include_str!("../../../../examples/policies/scaling.toml");
-    let numbers = POOLS.replace("pool = { min", "number = { unit = 'runs', min").replace("add_slots", "add");
+    let numbers = POOL_TARGETS_TOML
+        .replace("pool = { min", "number = { unit = 'runs', min")
+        .replace("add_slots", "add");
     for text in [
-        EXAMPLE.to_owned(),
+        FLEET_POLICY_TOML.to_owned(),
         numbers,
-        [plain, EXAMPLE, POOLS].concat(),
-        policy_text_with_dags(300) + EXAMPLE + POOLS,
+        [plain, FLEET_POLICY_TOML, POOL_TARGETS_TOML].concat(),
+        policy_text_with_dags(300) + FLEET_POLICY_TOML + POOL_TARGETS_TOML,
     ] {
         let genesis = parse_genesis(&text);
         let written = policy_text(&genesis);
@@ -135,7 +137,8 @@ fn errors_include_target_names_and_counts() {
         ("for_each = { target = \"pool", "# ", "missing field `target`"),
     ];
     for (right, wrong, words) in rows {
-        let text = [POOLS, EXAMPLE, &policy_text_with_dags(7)].concat().replace(right, wrong);
+        let text =
+            [POOL_TARGETS_TOML, FLEET_POLICY_TOML, &policy_text_with_dags(7)].concat().replace(right, wrong);
         let error = PolicyFile::parse("f", &text).expect_err(wrong).to_string();
         assert!(error.contains(words), "{wrong}: {error}");
     }
@@ -144,7 +147,7 @@ fn errors_include_target_names_and_counts() {
 #[test]
 fn the_number_of_template_instances_is_limited() {
     let templates: String =
-        (0..=MAX_INSTANCES / 500).map(|n| EXAMPLE.replace("keeps", &format!("p{n}"))).collect();
+        (0..=MAX_INSTANCES / 500).map(|n| FLEET_POLICY_TOML.replace("keeps", &format!("p{n}"))).collect();
     let error = PolicyFile::parse("f", &(policy_text_with_dags(500) + &templates)).expect_err("too many");
     assert_eq!(
         error.message(),
@@ -155,15 +158,15 @@ fn the_number_of_template_instances_is_limited() {
 
 #[test]
 fn warnings_include_target_names_and_counts() {
-    let before = parse_genesis(&(policy_text_with_dags(10) + EXAMPLE));
-    let with = |right, wrong| policy_text_with_dags(10) + &EXAMPLE.replace(right, wrong);
+    let before = parse_genesis(&(policy_text_with_dags(10) + FLEET_POLICY_TOML));
+    let with = |right, wrong| policy_text_with_dags(10) + &FLEET_POLICY_TOML.replace(right, wrong);
     let rows = [
-        (policy_text_with_dags(19) + EXAMPLE, ""),
+        (policy_text_with_dags(19) + FLEET_POLICY_TOML, ""),
         (
-            policy_text_with_dags(20) + EXAMPLE,
+            policy_text_with_dags(20) + FLEET_POLICY_TOML,
             "would cover 20 targets instead of 10; new targets: airflow/dag/d10, ",
         ),
-        (EXAMPLE.to_owned(), "no instances and does nothing: the file has no targets"),
+        (FLEET_POLICY_TOML.to_owned(), "no instances and does nothing: the file has no targets"),
         (with("dag/*", "dags/*"), "airflow/dags/* matches none of the 10 targets (airflow/dag/d0, "),
         (
             with("*\" }", "*\", except = ['*'] }"),
@@ -175,7 +178,7 @@ fn warnings_include_target_names_and_counts() {
             "all 10 instances of policy keeps-failing read the same series",
         ),
         (
-            with("dag/*", "*3").replace("keeps-", "") + EXAMPLE,
+            with("dag/*", "*3").replace("keeps-", "") + FLEET_POLICY_TOML,
             "failing, keeps-failing share 1 of their targets (airflow/dag/d3)",
         ),
         (with("for_each", "#") + "target = 'airflow/dag/d1'", "nothing fills in its placeholders"),
@@ -192,25 +195,30 @@ fn warnings_include_target_names_and_counts() {
 #[test]
 fn a_diff_of_many_targets_has_one_line_per_target() {
     let (few, many) = (
-        parse_genesis(&(policy_text_with_dags(1) + EXAMPLE)),
-        parse_genesis(&(policy_text_with_dags(3) + EXAMPLE)),
+        parse_genesis(&(policy_text_with_dags(1) + FLEET_POLICY_TOML)),
+        parse_genesis(&(policy_text_with_dags(3) + FLEET_POLICY_TOML)),
     );
     assert_eq!(
-        PolicyDiff::between(&many, &few).to_string(),
+        PolicyDiff::compute(&many, &few).to_string(),
         "- 2 targets\n  - airflow/dag/d1\n  - airflow/dag/d2"
     );
-    let added = PolicyDiff::between(&few, &many).to_string();
+    let added = PolicyDiff::compute(&few, &many).to_string();
     assert_eq!(added.matches("plans_per_hour = 4").count(), 1, "{added}");
     assert!(added.ends_with("\n  + airflow/dag/d2  labels.dag_id = \"d2\""), "{added}");
 }
 
 #[test]
 fn each_template_instance_reads_its_own_series() {
-    let stalls =
-        EXAMPLE.replace("above = 3, until = 0, over = \"30m\"", "stalls_while.name = '{target.name}'");
+    let stalls = FLEET_POLICY_TOML
+        .replace("above = 3, until = 0, over = \"30m\"", "stalls_while.name = '{target.name}'");
     let genesis = parse_genesis(
-        &[policy_text_with_dags(3), stalls.clone(), POOLS.to_owned(), stalls.replace("keeps", "also")]
-            .concat(),
+        &[
+            policy_text_with_dags(3),
+            stalls.clone(),
+            POOL_TARGETS_TOML.to_owned(),
+            stalls.replace("keeps", "also"),
+        ]
+        .concat(),
     );
     let of = |indicator: &Indicator| {
         let first = genesis.indicators().position(|other| other == indicator).expect("it is read");
@@ -240,7 +248,7 @@ fn only_target_changes_under_rules_version_2_may_exceed_the_usual_size_limit() {
             times: None,
         },
     };
-    let genesis = parse_genesis(&(policy_text_with_dags(1000) + EXAMPLE));
+    let genesis = parse_genesis(&(policy_text_with_dags(1000) + FLEET_POLICY_TOML));
     let (targets, policies) = (change(&genesis.targets, &[]), change(&[], &genesis.policies[..256]));
     for (rules, request, is_taken) in
         [(Rules::Two, &targets, true), (Rules::One, &targets, false), (Rules::Two, &policies, false)]

@@ -288,7 +288,7 @@ proptest! {
         sources in proptest::collection::btree_map(
             "[a-z./:]{1,9}".prop_map(|name| SourceId::new(name).expect("a valid name")), "\\PC{1,30}", 0..4),
     ) {
-        let file = PolicyFile::parse("good.toml", VALID_FILE).expect("the file is valid");
+        let file = PolicyFile::parse("good.toml", VALID_POLICY_TOML).expect("the file is valid");
         let mut genesis: Genesis = file.genesis(&genesis_defaults_for(&file)).expect("every target has an agent");
         let pool = genesis.targets.iter_mut().find(|target| matches!(target.kind, TargetKind::Pool { .. }));
         pool.expect("there is a pool").seen = checks.iter().map(|check| check.indicator.selector.clone()).collect();
@@ -314,9 +314,9 @@ proptest! {
 
     #[test]
     fn no_text_makes_the_parser_panic(
-        at in 0usize..VALID_FILE.len(), cut in 0usize..12, instead in "[\\PC\n\"{}=\\[\\]]{0,8}",
+        at in 0usize..VALID_POLICY_TOML.len(), cut in 0usize..12, instead in "[\\PC\n\"{}=\\[\\]]{0,8}",
     ) {
-        let mut text: Vec<char> = VALID_FILE.chars().collect();
+        let mut text: Vec<char> = VALID_POLICY_TOML.chars().collect();
         let end = (at + cut).min(text.len());
         text.splice(at..end, instead.chars());
         let text: String = text.into_iter().collect();

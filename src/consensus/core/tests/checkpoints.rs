@@ -13,7 +13,7 @@ use crate::{
 use quorate_types::{Digest, Height, Millis, ReplicaIndex, View};
 
 /// The height of the first checkpoint, which equals the checkpoint interval in these tests.
-const HEIGHT: Height = Height::new(2);
+const CHECKPOINT_HEIGHT: Height = Height::new(2);
 
 fn snapshot_id_of(text: &str) -> SnapshotId {
     StateSnapshot::from_bytes(text.as_bytes()).expect("the size is within the limit").id()
@@ -34,12 +34,12 @@ fn cluster_past_first_checkpoint() -> InMemoryCoreCluster {
             .expect("the command queue has capacity");
         cluster.deliver_all();
     }
-    assert!(cluster.cores.iter().all(|core| core.committed_height() >= HEIGHT));
+    assert!(cluster.cores.iter().all(|core| core.committed_height() >= CHECKPOINT_HEIGHT));
     cluster
 }
 
 fn report_state(cluster: &mut InMemoryCoreCluster, index: u16, text: &str) {
-    cluster.handle_input(index, state_report_at(HEIGHT, text)).expect("the input is accepted");
+    cluster.handle_input(index, state_report_at(CHECKPOINT_HEIGHT, text)).expect("the input is accepted");
 }
 
 fn checkpoint_votes<'a>(cluster: &'a InMemoryCoreCluster, index: usize) -> Vec<&'a CheckpointVote> {
@@ -66,7 +66,10 @@ fn a_state_reported_by_a_quorum_becomes_a_stable_checkpoint_at_each_signer() {
     }
     for index in 0..3 {
         let [stable] = cluster.stable[index].as_slice() else { panic!("replica {index}") };
-        assert_eq!((stable.height(), stable.checkpoint().state), (HEIGHT, snapshot_id_of("state")));
+        assert_eq!(
+            (stable.height(), stable.checkpoint().state),
+            (CHECKPOINT_HEIGHT, snapshot_id_of("state"))
+        );
         assert_eq!(stable.checkpoint().block, cluster.commits[index][1]);
         assert!(stable.clone().verify(&committee(4)).is_ok());
     }
@@ -107,7 +110,7 @@ fn no_state_is_certified_when_the_replicas_split_evenly() {
 #[test]
 fn a_checkpoint_vote_is_persisted_before_it_is_sent_and_is_signed_only_once() {
     let mut cluster = cluster_past_first_checkpoint();
-    let input = |text| state_report_at(HEIGHT, text);
+    let input = |text| state_report_at(CHECKPOINT_HEIGHT, text);
     cluster.cores[0].handle(Millis::ZERO, input("state")).expect("the input is accepted");
     let first = cluster.cores[0].poll_output();
     let Some(Output::Persist(ConsensusRecord::CheckpointVote(vote))) = first.clone() else {
@@ -155,7 +158,7 @@ fn a_peer_that_connects_later_is_sent_the_newest_checkpoint_and_checkpoint_votes
 
 fn signed_checkpoint_vote(index: u16, text: &str) -> CheckpointVote {
     let checkpoint = Checkpoint {
-        height: HEIGHT,
+        height: CHECKPOINT_HEIGHT,
         view: View::new(2),
         block: Digest::of(b"block"),
         state: snapshot_id_of(text),

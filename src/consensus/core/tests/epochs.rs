@@ -5,15 +5,16 @@ use std::sync::Arc;
 
 use super::{InMemoryCoreCluster, command, committee, config, key};
 use crate::{
-    CLOSED, Config, ConsensusRecord, ConsensusVerifyError, ContinuingMembers, Core, CoreRecovery, EpochEnd,
-    Input, InputRejection, Message, QuorumCertificate, StableCheckpoint, StateSnapshot, ViewTimes,
+    CLOSED_EPOCH_VIEW, Config, ConsensusRecord, ConsensusVerifyError, ContinuingMembers, Core, CoreRecovery,
+    EpochEnd, Input, InputRejection, Message, QuorumCertificate, StableCheckpoint, StateSnapshot,
+    ViewTimeouts,
 };
 use quorate_types::{Committee, Digest, Epoch, EpochOrigin, Height, ReplicaIndex};
 
 fn new_replica_core(committee: &Arc<Committee>, index: u16) -> Core {
     let (committee, me) = (Arc::clone(committee), ReplicaIndex::new(index));
     let config =
-        Config { committee, me, key: key(index), times: ViewTimes::default(), checkpoint_interval: 2 };
+        Config { committee, me, key: key(index), times: ViewTimeouts::default(), checkpoint_interval: 2 };
     CoreRecovery::new(config).finish()
 }
 
@@ -87,7 +88,7 @@ fn certificates_of_one_epoch_are_invalid_in_another() {
     let mut core = new_replica_core(&committee, 0);
     let from = ReplicaIndex::new(1);
     let certificates = old.cores[1].high_qc().get().clone();
-    let message = Message::Certificates(crate::Certificates { high_qc: certificates, high_tc: None });
+    let message = Message::Certificates(crate::HighestCertificates { high_qc: certificates, high_tc: None });
     let refused = core.handle(old.now, Input::Message { from, message });
     assert!(
         matches!(refused, Err(InputRejection::Certificate(ConsensusVerifyError::BadSignature(_)))),
@@ -141,7 +142,7 @@ fn a_replica_that_closes_an_epoch_signs_its_last_height_and_nothing_more() {
     assert!(
         matches!(
             records.as_slice(),
-            [ConsensusRecord::Forgotten(CLOSED), ConsensusRecord::CheckpointVote(_)]
+            [ConsensusRecord::Forgotten(CLOSED_EPOCH_VIEW), ConsensusRecord::CheckpointVote(_)]
         ),
         "{records:?}"
     );
@@ -163,7 +164,7 @@ fn a_replica_that_closes_an_epoch_signs_its_last_height_and_nothing_more() {
     // A replica that has lost its journal has no record of what it signed, so it cannot close the epoch.
     let mut lost = new_replica_core(&committee, 1);
     let high_qc = cluster.cores[0].high_qc().get().clone();
-    let message = Message::Certificates(crate::Certificates { high_qc, high_tc: None });
+    let message = Message::Certificates(crate::HighestCertificates { high_qc, high_tc: None });
     lost.handle(cluster.now, Input::Message { from: ReplicaIndex::new(0), message })
         .expect("the certificate is valid");
     assert_eq!(lost.close(state), None);

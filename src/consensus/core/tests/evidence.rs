@@ -5,7 +5,7 @@ use super::{
     proposal_bytes,
 };
 use crate::{
-    Block, Certificates, Message, Payload, Proposal, QuorumCertificate, SignedTimeoutView, Timeout,
+    Block, HighestCertificates, Message, Payload, Proposal, QuorumCertificate, SignedTimeoutView, Timeout,
     TimeoutCertificate, Vote,
     voting::certificate::{proposal_statement, timeout_statement, vote_statement},
 };
@@ -83,7 +83,7 @@ fn a_conflicting_vote_is_detected_inside_a_certificate() {
     let mut cluster = InMemoryCoreCluster::new(4);
     let block = proposal("a", QuorumCertificate::genesis(&committee(4)), None).block;
     deliver(&mut cluster, 2, Message::Vote(vote(2, 1, 1, b"other")));
-    let certificates = Certificates { high_qc: certificate(4, &block), high_tc: None };
+    let certificates = HighestCertificates { high_qc: certificate(4, &block), high_tc: None };
     deliver(&mut cluster, 3, Message::Certificates(certificates));
     assert_eq!(verified_offences(&cluster), [(2, EvidenceKind::DoubleVote)]);
     // A conflicting vote is also detected if it arrives after the certificate, for a past view.
@@ -143,7 +143,7 @@ fn only_a_few_offences_per_replica_are_reported() {
     for view in 1..20 {
         deliver(&mut cluster, 2, Message::Vote(vote(2, view, 1, b"a")));
         deliver(&mut cluster, 2, Message::Vote(vote(2, view, 1, b"b")));
-        let certificates = Certificates { high_qc: certificate(4, &block), high_tc: None };
+        let certificates = HighestCertificates { high_qc: certificate(4, &block), high_tc: None };
         deliver(&mut cluster, 3, Message::Certificates(certificates));
         let justify = certificate(4, &block);
         block = Arc::new(Block::new(View::new(view + 1), ReplicaIndex::new(1), justify, Payload::default()));

@@ -16,7 +16,7 @@ fn timeout_certificate(view: u64) -> TimeoutCertificate {
 }
 
 /// Returns replica 1's proposal on top of genesis, for a view that it leads.
-fn proposal_in(view: u64) -> Proposal {
+fn proposal_for_view(view: u64) -> Proposal {
     let committee = committee(4);
     let (justify, leader) = (QuorumCertificate::genesis(&committee), ReplicaIndex::new(1));
     let block = Arc::new(Block::new(View::new(view), leader, justify, crate::Payload::default()));
@@ -35,7 +35,7 @@ fn cluster_after_silent_leader() -> InMemoryCoreCluster {
     for view in 1..=4 {
         let high_qc = QuorumCertificate::genesis(&committee(4));
         let message =
-            Message::Certificates(Certificates { high_qc, high_tc: Some(timeout_certificate(view)) });
+            Message::Certificates(HighestCertificates { high_qc, high_tc: Some(timeout_certificate(view)) });
         cluster
             .handle_input(0, Input::Message { from: ReplicaIndex::new(2), message })
             .expect("the message is valid");
@@ -49,13 +49,13 @@ fn cluster_after_silent_leader() -> InMemoryCoreCluster {
 #[test]
 fn a_leader_counts_as_silent_until_a_proposal_or_certificate_for_the_current_view_arrives() {
     let certified = |view| {
-        let high_qc = certificate(4, &proposal_in(view).block);
-        Message::Certificates(Certificates { high_qc, high_tc: None })
+        let high_qc = certificate(4, &proposal_for_view(view).block);
+        Message::Certificates(HighestCertificates { high_qc, high_tc: None })
     };
     let cases = [
-        ("the leader's proposal for the view that it missed", Message::Proposal(proposal_in(1)), false),
+        ("the leader's proposal for the view that it missed", Message::Proposal(proposal_for_view(1)), false),
         ("a certificate for a past view", certified(1), false),
-        ("the leader's proposal for the current view", Message::Proposal(proposal_in(5)), true),
+        ("the leader's proposal for the current view", Message::Proposal(proposal_for_view(5)), true),
         ("the certificate that ends this view", certified(5), true),
     ];
     for (what, message, is_received) in cases {
@@ -82,7 +82,7 @@ fn a_leader_counts_as_silent_until_a_proposal_or_certificate_for_the_current_vie
 fn a_stale_timeout_is_answered_without_being_verified() {
     let committee = committee(4);
     let genesis = QuorumCertificate::genesis(&committee);
-    let news = certificate(4, &proposal_in(1).block);
+    let news = certificate(4, &proposal_for_view(1).block);
     let cases = [
         ("all certificates are already known", 3, &genesis, Some(timeout_certificate(2)), true),
         ("a QC higher than the replica's highest", 3, &news, Some(timeout_certificate(2)), false),
@@ -111,14 +111,14 @@ fn a_stale_timeout_is_answered_without_being_verified() {
 fn a_timeout_for_a_past_view_still_reveals_a_lost_journal() {
     let committee = committee(4);
     let mut cluster = cluster_after_silent_leader();
-    let high_qc = certificate_signed_by([1, 2, 3], &committee, &proposal_in(9).block);
-    let message = Message::Certificates(Certificates { high_qc, high_tc: None });
+    let high_qc = certificate_signed_by([1, 2, 3], &committee, &proposal_for_view(9).block);
+    let message = Message::Certificates(HighestCertificates { high_qc, high_tc: None });
     cluster
         .handle_input(0, Input::Message { from: DISTANT_REPLICA, message })
         .expect("the certificate is valid");
     assert!(cluster.cores[0].lost_journal_view().is_none(), "only other replicas signed the certificate");
 
-    let (view, high_qc) = (View::new(6), certificate(4, &proposal_in(5).block));
+    let (view, high_qc) = (View::new(6), certificate(4, &proposal_for_view(5).block));
     let signature = key(3).sign(&timeout_statement(&committee, view, high_qc.view));
     let from = ReplicaIndex::new(3);
     let timeout = Timeout { view, high_qc, entry: None, sender: from, signature };

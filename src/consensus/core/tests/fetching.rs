@@ -110,7 +110,7 @@ fn certified_chain(views: u64) -> Vec<(Arc<Block>, QuorumCertificate)> {
 
 /// Delivers a quorum certificate to replica 3.
 fn deliver_certificate(cluster: &mut InMemoryCoreCluster, high_qc: &QuorumCertificate) {
-    let certificates = Certificates { high_qc: high_qc.clone(), high_tc: None };
+    let certificates = HighestCertificates { high_qc: high_qc.clone(), high_tc: None };
     let from = ReplicaIndex::new(1);
     cluster
         .handle_input(3, Input::Message { from, message: Message::Certificates(certificates) })

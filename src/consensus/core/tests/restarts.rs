@@ -65,11 +65,11 @@ fn an_unrecorded_own_signature_in_any_vote_or_certificate_reveals_a_lost_journal
     let cases = [
         (
             "a vote in a certificate",
-            Message::Certificates(Certificates { high_qc: certificate(4, &block), high_tc: None }),
+            Message::Certificates(HighestCertificates { high_qc: certificate(4, &block), high_tc: None }),
         ),
         (
             "a timeout in a certificate",
-            Message::Certificates(Certificates { high_qc: genesis, high_tc: Some(tc) }),
+            Message::Certificates(HighestCertificates { high_qc: genesis, high_tc: Some(tc) }),
         ),
         ("a vote forwarded by a peer", Message::Vote(vote.clone())),
     ];
@@ -96,7 +96,7 @@ fn a_restart_restores_the_lock_held_at_the_last_signature() {
     let payload = crate::Payload::new(vec![command("one")]);
     let block = Block::new(View::new(1), ReplicaIndex::new(1), genesis, payload);
     cluster.handle_input(3, Input::Submit(command("two"))).expect("the command queue has capacity");
-    let certificates = Certificates { high_qc: certificate(4, &block), high_tc: None };
+    let certificates = HighestCertificates { high_qc: certificate(4, &block), high_tc: None };
     let from = ReplicaIndex::new(1);
     cluster
         .handle_input(3, Input::Message { from, message: Message::Certificates(certificates) })

@@ -3,8 +3,8 @@
 
 use super::{InMemoryCoreCluster, command};
 use crate::{
-    BlockRequest, CatchUpRequest, ChunkRequest, ConsensusRecord, GoneResponse, Input, InputRejection,
-    Message, Output, StableCheckpoint, StateSnapshot, limits::COMMITTED_BLOCKS_IN_MEMORY,
+    BlockRequest, CatchUpRequest, ChunkRequest, ConsensusRecord, Input, InputRejection, Message, Output,
+    PrunedResponse, StableCheckpoint, StateSnapshot, limits::COMMITTED_BLOCKS_IN_MEMORY,
 };
 use quorate_types::{Height, Millis, ReplicaIndex};
 
@@ -148,7 +148,7 @@ fn one_peer_reporting_pruned_blocks_starts_no_state_transfer() {
 }
 
 fn pruned_data_response(asked: CatchUpRequest, checkpoint: &StableCheckpoint) -> Message {
-    Message::Gone(GoneResponse { asked, checkpoint: checkpoint.clone() })
+    Message::Gone(PrunedResponse { asked, checkpoint: checkpoint.clone() })
 }
 
 #[test]

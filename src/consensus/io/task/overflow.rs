@@ -13,9 +13,9 @@ const MAX_RETRY_COMMANDS: usize = 64;
 
 /// The commands waiting to be retried, oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct Overflow(VecDeque<Command>);
+pub(crate) struct CommandRetryQueue(VecDeque<Command>);
 
-impl Overflow {
+impl CommandRetryQueue {
     /// Adds a command, dropping the oldest if the buffer is full.
     pub(crate) fn push(&mut self, command: Command) {
         if self.0.len() == MAX_RETRY_COMMANDS {
@@ -36,15 +36,15 @@ impl Overflow {
 
 #[cfg(test)]
 mod tests {
-    use super::{Command, MAX_RETRY_COMMANDS, Overflow};
+    use super::{Command, CommandRetryQueue, MAX_RETRY_COMMANDS};
 
     #[test]
     fn the_newest_commands_are_retried_in_order_until_one_is_rejected() {
         let command =
             |number: usize| Command::new(number.to_le_bytes().to_vec(), Vec::new()).expect("it is small");
-        let mut overflow = Overflow::default();
+        let mut overflow = CommandRetryQueue::default();
         (0..MAX_RETRY_COMMANDS + 2).for_each(|number| overflow.push(command(number)));
-        let tried = |overflow: &mut Overflow, capacity: usize| {
+        let tried = |overflow: &mut CommandRetryQueue, capacity: usize| {
             let mut tried = Vec::new();
             overflow.retry(|command| {
                 tried.push(command);

@@ -8,9 +8,9 @@ use tokio::sync::mpsc;
 
 use super::interface::ConsensusRequest;
 use quorate_consensus::{
-    CLOSED, ClosingStatement, Config, ConsensusHistory, Core, HistoryOpenError, Input, Output,
+    CLOSED_EPOCH_VIEW, ClosingStatement, Config, ConsensusHistory, Core, HistoryOpenError, Input, Output,
     RecoveredHistory, Slot, SnapshotId, StateSnapshot,
-    journal::{Identity, JournalConfig, JournalError, SEGMENT_BYTES},
+    journal::{JournalConfig, JournalError, JournalIdentity, SEGMENT_BYTES},
 };
 use quorate_disk::{FileDisk, FileDiskError, Salt};
 use quorate_types::{Height, Millis, ReplicaIndex, View};
@@ -63,9 +63,9 @@ pub fn open(
 ) -> Result<(OpenedConsensus, RecoveredHistory), StartError> {
     let disk = FileDisk::open(directory)?;
     let key = config.key.public().id();
-    let identity = Identity { cluster: config.committee.cluster(), key };
+    let identity = JournalIdentity { cluster: config.committee.cluster(), key };
     let journal = JournalConfig { identity, salt, segment_bytes: SEGMENT_BYTES };
-    let one_honest = config.committee.size().one_honest();
+    let one_honest = config.committee.size().weak_quorum();
     let me = config.me;
     let peers = config.committee.replicas().filter(|peer| *peer != me).collect();
     let opened = ConsensusHistory::open(disk, journal, config);
@@ -101,7 +101,7 @@ pub fn serve_past_epoch_reads(
             ConsensusRequest::ReadBase { for_height, answer } => {
                 drop(answer.send(history.checkpoint_record_for(for_height)));
             }
-            ConsensusRequest::Read { above, answer } => drop(answer.send(history.blocks_above(above))),
+            ConsensusRequest::Read { above, answer } => drop(answer.send(history.read_blocks_above(above))),
             ConsensusRequest::Submit { .. }
             | ConsensusRequest::SubmitAll(_)
             | ConsensusRequest::Endorse { .. }
@@ -183,7 +183,7 @@ impl OpenedConsensus {
     /// Returns whether the replica has closed this epoch.
     #[must_use]
     pub fn is_closed(&self) -> bool {
-        self.core.lost_journal_view() == Some(CLOSED)
+        self.core.lost_journal_view() == Some(CLOSED_EPOCH_VIEW)
     }
 
     /// Returns the newest committed height.

@@ -13,27 +13,27 @@ use super::{
 use crate::transport::{BUFFER_BYTES, LinkInbox, LinksConfig, PastEpochs, PeerLinks};
 use quorate_consensus::{
     Command, CommandClass, Config, Message, ProtocolSafetyState, SavedConsensusState, StableCheckpoint,
-    StateSnapshot, ViewTimes,
+    StateSnapshot, ViewTimeouts,
     certify::{Endorsement, EndorsementSubject, SubjectKind},
-    journal::{Identity, JournalConfig},
+    journal::{JournalConfig, JournalIdentity},
     limits::{MAX_GOSSIP_COMMANDS, MAX_PENDING_COMMANDS, MAX_WAITING_BLOCKS, MAX_WAITING_BYTES},
 };
 use quorate_disk::{Disk, FileDisk, SALT_BYTES, Salt, testing::MemoryDisk};
 use quorate_types::{Committee, Digest, Epoch, Height, ReplicaIndex, SecretKey, UnixMillis};
 
-const INTERVAL: u64 = 4;
+const CHECKPOINT_INTERVAL: u64 = 4;
 
-const ME: ReplicaIndex = ReplicaIndex::new(0);
+const LOCAL_REPLICA: ReplicaIndex = ReplicaIndex::new(0);
 
 fn config() -> Config {
     let key = SecretKey::from_seed(&[1; 32]);
     let committee = Committee::new(Digest::of(b"task"), Epoch::new(1), vec![key.public()]).expect("one key");
     Config {
         committee: Arc::new(committee),
-        me: ME,
+        me: LOCAL_REPLICA,
         key,
-        times: ViewTimes::default(),
-        checkpoint_interval: INTERVAL,
+        times: ViewTimeouts::default(),
+        checkpoint_interval: CHECKPOINT_INTERVAL,
     }
 }
 
@@ -53,15 +53,21 @@ async fn task_from_parts<D: Disk>(
     let links = LinksConfig {
         past: PastEpochs::default(),
         committee: (*committee).clone(),
-        me: ME,
+        me: LOCAL_REPLICA,
         secret: key,
         listener,
         peers,
         now: || UnixMillis::ZERO,
     };
     let (links, inbox) = PeerLinks::start(links).expect("the configuration is valid");
-    let opened =
-        OpenedConsensus { core, history, one_honest: 1, me: ME, peers: Vec::new(), keeps_formats_1: false };
+    let opened = OpenedConsensus {
+        core,
+        history,
+        one_honest: 1,
+        me: LOCAL_REPLICA,
+        peers: Vec::new(),
+        keeps_formats_1: false,
+    };
     // The event receiver is dropped, so events stay in the backlog.
     let task = ConsensusTask::new(opened, links.sender(), mpsc::channel(1).0);
     (task, links, inbox)
@@ -83,7 +89,7 @@ impl<D: Disk> ConsensusTask<D> {
         let snapshot = StateSnapshot::from_bytes(state).expect("small");
         let request =
             ConsensusRequest::Checkpoint { height, snapshot, notes: Vec::new(), installed, ends: None };
-        self.serve(request).expect("the disk works");
+        self.serve_request(request).expect("the disk works");
         self.flush_outputs().expect("the disk works");
         self.drain_events()
     }
@@ -121,21 +127,21 @@ fn empty_saved_state<D>(task: &ConsensusTask<D>) -> SavedConsensusState {
 async fn a_reload_redelivers_the_checkpoint_snapshot_and_the_blocks_above_it() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (mut task, _links, _inbox) = open_consensus_task(directory.path()).await;
-    task.commit_commands(INTERVAL + 1);
-    let height = Height::new(INTERVAL);
+    task.commit_commands(CHECKPOINT_INTERVAL + 1);
+    let height = Height::new(CHECKPOINT_INTERVAL);
     assert_eq!(task.report_snapshot(height, b"state", Height::ZERO), [format!("stable {height}")]);
     task.commit_commands(2);
     let (checkpoint, restated) = (task.latest_stable_checkpoint(), empty_saved_state(&task));
     task.handle_stable_checkpoint(checkpoint, &restated, true).expect("the disk works");
     task.flush_outputs().expect("the disk works");
     let newest = task.core.committed_height().number();
-    let above = (INTERVAL + 1..=newest).map(|height| format!("committed {height}"));
+    let above = (CHECKPOINT_INTERVAL + 1..=newest).map(|height| format!("committed {height}"));
     let expected = [format!("stable {height}"), format!("installed {height}")].into_iter().chain(above);
     assert_eq!(task.drain_events(), expected.collect::<Vec<_>>());
     assert_eq!(task.core.installed_height(), height);
 
     // Before it processes the reload, the application reports one more snapshot, of its old state.
-    let next = Height::new(2 * INTERVAL);
+    let next = Height::new(2 * CHECKPOINT_INTERVAL);
     while task.core.committed_height() < next {
         task.commit_commands(1);
     }
@@ -176,7 +182,7 @@ async fn durability_is_signalled_only_after_the_application_records_are_synced()
     let notes = vec![b"a seal".to_vec()];
     let request =
         ConsensusRequest::Endorse { notes, then: Vec::new(), submit: Vec::new(), durable: Some(reported) };
-    task.serve(request).expect("the append succeeds");
+    task.serve_request(request).expect("the append succeeds");
     disk.fail_after(0);
     assert!(task.flush_outputs().is_err(), "syncing the note fails");
     assert!(durable.try_recv().is_err(), "the note is not reported as durable");
@@ -257,7 +263,7 @@ async fn own_commands_that_do_not_fit_in_the_mempool_are_kept_for_retry() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let (mut task, _links, _inbox) = open_consensus_task(directory.path()).await;
     let parts: Vec<_> = (0..MAX_PENDING_COMMANDS + 2).map(|number| (number.to_le_bytes(), [])).collect();
-    task.serve(ConsensusRequest::SubmitAll(Command::new_batch(&parts).expect("small")))
+    task.serve_request(ConsensusRequest::SubmitAll(Command::new_batch(&parts).expect("small")))
         .expect("nothing is written");
     assert_eq!((task.core.pending_commands(), task.status.without_room), (MAX_PENDING_COMMANDS, 2));
     task.flush_outputs().expect("the disk works");
@@ -280,7 +286,7 @@ async fn outputs_before_a_record_wait_for_a_sync_only_if_an_earlier_record_is_un
         let (reported, mut durable) = oneshot::channel();
         let submit = vec![Command::new(b"one".to_vec(), Vec::new()).expect("small")];
         let request = ConsensusRequest::Endorse { notes, then: Vec::new(), submit, durable: Some(reported) };
-        task.serve(request).expect("the disk works");
+        task.serve_request(request).expect("the disk works");
         task.collect_outputs().expect("the disk works");
         assert_eq!((durable.try_recv().is_ok(), task.status.syncs), (leaves, 0));
         assert!(task.backlog.is_empty(), "the commit event waits until the vote is synced");
@@ -288,6 +294,6 @@ async fn outputs_before_a_record_wait_for_a_sync_only_if_an_earlier_record_is_un
 }
 
 fn journal_config(segment_bytes: u64) -> JournalConfig {
-    let identity = Identity { cluster: Digest::of(b"cluster"), key: Digest::of(b"key") };
+    let identity = JournalIdentity { cluster: Digest::of(b"cluster"), key: Digest::of(b"key") };
     JournalConfig { identity, salt: Salt::new([7; SALT_BYTES]), segment_bytes }
 }

@@ -26,7 +26,7 @@ use super::{
     HANDSHAKE_TIMEOUT,
     error::{FrameError, LinkError},
     frame::{FrameReader, HEADER_BYTES, LinkFrame, encode_frame},
-    inbox::ReaderGone,
+    inbox::InboxClosedError,
     shared::{PeerLinkState, SharedLinkState, lock},
     tls,
 };
@@ -144,7 +144,7 @@ impl InboundConnection {
         let process = greeted.as_ref().ok().filter(|theirs| theirs.hello == shared.hello);
         let met = process.and_then(|theirs| shared.peer(from?)?.record_process(theirs.process));
         // Always reply, so that the remote side can see what differs.
-        stream.write_all(&encode_frame(&LinkFrame::Hello(shared.greeting(met)))).await?;
+        stream.write_all(&encode_frame(&LinkFrame::Hello(shared.build_greeting(met)))).await?;
         stream.flush().await?;
         let is_probe = greeted.as_ref().is_ok_and(|theirs| theirs.process.is_probe());
         let greeted = match greeted {
@@ -198,7 +198,7 @@ impl InboundConnection {
                         status.received_bytes += (HEADER_BYTES + frame.len()) as u64;
                     }
                     let pushed = shared.inbox_sender.push(self.from, frame).await;
-                    pushed.map_err(|ReaderGone| LinkError::ShutDown)
+                    pushed.map_err(|InboxClosedError| LinkError::ShutDown)
                 }
                 LinkFrame::Ping { number } => self.send_pong(number, shared).await,
                 LinkFrame::Hello(_) | LinkFrame::Pong { .. } | LinkFrame::Ended(_) => {

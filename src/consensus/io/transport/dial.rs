@@ -18,7 +18,7 @@ use super::{
     error::{FrameError, LinkError},
     frame::{FrameReader, HEADER_BYTES, LinkFrame, ProcessId, data_header, encode_frame},
     shared::{PeerLinkState, SharedLinkState, lock},
-    status::Pings,
+    status::PingHistory,
     tls,
 };
 use quorate_types::{ReplicaIndex, UnixMillis};
@@ -102,7 +102,7 @@ struct OutboundConnection {
     reader: FrameReader,
     idle_timeout: Duration,
     ticks: Interval,
-    pings: Pings,
+    pings: PingHistory,
     ping: Option<SentPing>,
     next_ping: u64,
 }
@@ -121,7 +121,7 @@ impl OutboundConnection {
         tcp.set_nodelay(true)?;
         let tls = target.connector.connect(tls::server_name(), tcp).await.map_err(LinkError::Handshake)?;
         let mut stream = BufWriter::with_capacity(BUFFER_BYTES, tls);
-        stream.write_all(&encode_frame(&LinkFrame::Hello(shared.greeting(None)))).await?;
+        stream.write_all(&encode_frame(&LinkFrame::Hello(shared.build_greeting(None)))).await?;
         stream.flush().await?;
         let mut reader = FrameReader::default();
         let theirs = reader.read_greeting(&mut stream).await?;
@@ -130,7 +130,7 @@ impl OutboundConnection {
         }
         let mut ticks = interval(shared.timings.ping);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let pings = Pings::default();
+        let pings = PingHistory::default();
         let idle_timeout = shared.timings.silence;
         Ok(Self {
             previous_process: theirs.met,

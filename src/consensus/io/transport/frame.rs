@@ -19,7 +19,7 @@ pub const MAX_FRAME_BYTES: usize = 16 * 1024 * 1024;
 
 /// The maximum size of an encoded proof that an epoch has ended: enough for a root signed by all owners, and
 /// two certificates with 100 signatures each.
-pub const MAX_ENDING_BYTES: usize = 256 * 1024;
+pub const MAX_EPOCH_END_PROOF_BYTES: usize = 256 * 1024;
 
 /// The size of a frame header.
 pub(super) const HEADER_BYTES: usize = 5;
@@ -29,18 +29,18 @@ pub(super) const HEADER_BYTES: usize = 5;
 const MAX_BUFFER_GROWTH_FACTOR: usize = 16;
 
 /// The version of this link protocol.
-const VERSION: u32 = 2;
+const LINK_PROTOCOL_VERSION: u32 = 2;
 
-const DATA: u8 = 0;
-const HELLO: u8 = 1;
-const PING: u8 = 2;
-const PONG: u8 = 3;
-const ENDED: u8 = 4;
+const DATA_FRAME_KIND: u8 = 0;
+const HELLO_FRAME_KIND: u8 = 1;
+const PING_FRAME_KIND: u8 = 2;
+const PONG_FRAME_KIND: u8 = 3;
+const EPOCH_ENDED_FRAME_KIND: u8 = 4;
 
-const HELLO_BYTES: usize = 4 + 32 + 8 + PROCESS_BYTES + 1 + PROCESS_BYTES;
+const HELLO_BYTES: usize = 4 + 32 + 8 + PROCESS_ID_BYTES + 1 + PROCESS_ID_BYTES;
 
 /// The size of a process ID, large enough to rule out accidental collisions.
-const PROCESS_BYTES: usize = 16;
+const PROCESS_ID_BYTES: usize = 16;
 const PROBE_PREFIX: &[u8] = b"\0probe\0\0";
 const PING_BYTES: usize = 8;
 const PONG_BYTES: usize = 8 + 8;
@@ -107,7 +107,7 @@ impl Hello {
 
     /// Returns the handshake fields for the given cluster and epoch.
     pub(super) const fn in_epoch(cluster: Digest, epoch: Epoch) -> Self {
-        Self { version: VERSION, cluster, epoch }
+        Self { version: LINK_PROTOCOL_VERSION, cluster, epoch }
     }
 
     pub(super) const fn epoch(&self) -> Epoch {
@@ -115,7 +115,7 @@ impl Hello {
     }
 
     /// Returns whether this hello has an earlier epoch than `other` and is otherwise identical.
-    pub(super) fn is_before(&self, other: &Self) -> bool {
+    pub(super) fn is_earlier_epoch_of(&self, other: &Self) -> bool {
         self.epoch < other.epoch && *self == Self { epoch: self.epoch, ..*other }
     }
 }
@@ -123,12 +123,12 @@ impl Hello {
 /// A random ID that a process generates when its links start. It distinguishes two processes but does not
 /// authenticate them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct ProcessId([u8; PROCESS_BYTES]);
+pub struct ProcessId([u8; PROCESS_ID_BYTES]);
 
 impl ProcessId {
     /// Generates a random process ID.
     pub(super) fn random() -> Result<Self, getrandom::Error> {
-        let mut bytes = [0; PROCESS_BYTES];
+        let mut bytes = [0; PROCESS_ID_BYTES];
         getrandom::fill(&mut bytes).map(|()| Self(bytes))
     }
 
@@ -149,7 +149,7 @@ impl ProcessId {
     /// Returns the process ID in which every byte is `number`.
     #[must_use]
     pub const fn from_repeated_byte(number: u8) -> Self {
-        Self([number; PROCESS_BYTES])
+        Self([number; PROCESS_ID_BYTES])
     }
 }
 
@@ -173,24 +173,26 @@ impl fmt::Display for Hello {
 
 /// Returns the header of a data frame with this body.
 pub(super) fn data_header(body: &Bytes) -> [u8; HEADER_BYTES] {
-    header(DATA, body.len())
+    encode_header(DATA_FRAME_KIND, body.len())
 }
 
 /// Encodes a whole frame, including its header. Intended for control frames, because it copies the body.
 pub(super) fn encode_frame(frame: &LinkFrame) -> Vec<u8> {
     let (kind, body) = match frame {
-        LinkFrame::Data(body) => (DATA, body.to_vec()),
-        LinkFrame::Hello(hello) => (HELLO, borsh::to_vec(hello).expect("writing to memory does not fail")),
-        LinkFrame::Ping { number } => (PING, number.to_le_bytes().to_vec()),
-        LinkFrame::Pong { number, time } => {
-            (PONG, [number.to_le_bytes(), time.as_millis().to_le_bytes()].concat())
+        LinkFrame::Data(body) => (DATA_FRAME_KIND, body.to_vec()),
+        LinkFrame::Hello(hello) => {
+            (HELLO_FRAME_KIND, borsh::to_vec(hello).expect("writing to memory does not fail"))
         }
-        LinkFrame::Ended(ending) => (ENDED, ending.to_vec()),
+        LinkFrame::Ping { number } => (PING_FRAME_KIND, number.to_le_bytes().to_vec()),
+        LinkFrame::Pong { number, time } => {
+            (PONG_FRAME_KIND, [number.to_le_bytes(), time.as_millis().to_le_bytes()].concat())
+        }
+        LinkFrame::Ended(ending) => (EPOCH_ENDED_FRAME_KIND, ending.to_vec()),
     };
-    [header(kind, body.len()).as_slice(), &body].concat()
+    [encode_header(kind, body.len()).as_slice(), &body].concat()
 }
 
-fn header(kind: u8, body_bytes: usize) -> [u8; HEADER_BYTES] {
+fn encode_header(kind: u8, body_bytes: usize) -> [u8; HEADER_BYTES] {
     let length = u32::try_from(body_bytes).expect("frames are bounded far below 4 GiB");
     let [a, b, c, d] = length.to_le_bytes();
     [a, b, c, d, kind]
@@ -215,7 +217,7 @@ impl FrameReader {
                 return Err(LinkError::Closed);
             }
         }
-        if self.buffer[HEADER_BYTES - 1] != HELLO {
+        if self.buffer[HEADER_BYTES - 1] != HELLO_FRAME_KIND {
             return Err(FrameError::Unexpected.into());
         }
         match self.next(stream).await? {
@@ -274,11 +276,11 @@ fn parse_frame(buffer: &mut BytesMut) -> Result<FrameParseResult, FrameError> {
     };
     let bytes = u32::from_le_bytes([a, b, c, d]) as usize;
     let limit = match kind {
-        DATA => MAX_FRAME_BYTES,
-        HELLO => HELLO_BYTES,
-        PING => PING_BYTES,
-        PONG => PONG_BYTES,
-        ENDED => MAX_ENDING_BYTES,
+        DATA_FRAME_KIND => MAX_FRAME_BYTES,
+        HELLO_FRAME_KIND => HELLO_BYTES,
+        PING_FRAME_KIND => PING_BYTES,
+        PONG_FRAME_KIND => PONG_BYTES,
+        EPOCH_ENDED_FRAME_KIND => MAX_EPOCH_END_PROOF_BYTES,
         unknown => return Err(FrameError::Kind(unknown)),
     };
     if bytes > limit {
@@ -295,11 +297,13 @@ fn parse_frame(buffer: &mut BytesMut) -> Result<FrameParseResult, FrameError> {
         *buffer = BytesMut::from(&buffer[..]);
     }
     let frame = match kind {
-        DATA => Some(LinkFrame::Data(body)),
-        HELLO => borsh::from_slice(&body).ok().map(LinkFrame::Hello),
-        PING => borsh::from_slice(&body).ok().map(|number| LinkFrame::Ping { number }),
-        PONG => borsh::from_slice(&body).ok().map(|(number, time)| LinkFrame::Pong { number, time }),
-        ENDED => Some(LinkFrame::Ended(body)),
+        DATA_FRAME_KIND => Some(LinkFrame::Data(body)),
+        HELLO_FRAME_KIND => borsh::from_slice(&body).ok().map(LinkFrame::Hello),
+        PING_FRAME_KIND => borsh::from_slice(&body).ok().map(|number| LinkFrame::Ping { number }),
+        PONG_FRAME_KIND => {
+            borsh::from_slice(&body).ok().map(|(number, time)| LinkFrame::Pong { number, time })
+        }
+        EPOCH_ENDED_FRAME_KIND => Some(LinkFrame::Ended(body)),
         unknown => return Err(FrameError::Kind(unknown)),
     };
     frame.map(FrameParseResult::Frame).ok_or(FrameError::Body)
@@ -371,11 +375,14 @@ mod tests {
         let over = u32::try_from(MAX_FRAME_BYTES + 1).expect("it fits").to_le_bytes();
         let too_long = FrameError::TooLong { bytes: MAX_FRAME_BYTES + 1, limit: MAX_FRAME_BYTES };
         for (bytes, error) in [
-            ([&over[..], &[DATA]].concat(), too_long),
-            (vec![78, 0, 0, 0, HELLO], FrameError::TooLong { bytes: 78, limit: 77 }),
+            ([&over[..], &[DATA_FRAME_KIND]].concat(), too_long),
+            (vec![78, 0, 0, 0, HELLO_FRAME_KIND], FrameError::TooLong { bytes: 78, limit: 77 }),
             (vec![0, 0, 0, 0, 9], FrameError::Kind(9)),
-            (vec![3, 0, 0, 0, PING, 1, 2, 3], FrameError::Body),
-            (vec![0xff, 0xff, 0xff, 0xff, PONG], FrameError::TooLong { bytes: 0xffff_ffff, limit: 16 }),
+            (vec![3, 0, 0, 0, PING_FRAME_KIND, 1, 2, 3], FrameError::Body),
+            (
+                vec![0xff, 0xff, 0xff, 0xff, PONG_FRAME_KIND],
+                FrameError::TooLong { bytes: 0xffff_ffff, limit: 16 },
+            ),
         ] {
             let refused = FrameReader::default().next(&mut bytes.as_slice()).await;
             assert!(matches!(refused, Err(LinkError::Frame(got)) if got == error), "{refused:?}");
@@ -397,7 +404,7 @@ mod tests {
     #[tokio::test]
     async fn a_claimed_length_reserves_no_memory() {
         let claimed = u32::try_from(MAX_FRAME_BYTES).expect("it fits").to_le_bytes();
-        let bytes = [&claimed[..], &[DATA], &[1; 10]].concat();
+        let bytes = [&claimed[..], &[DATA_FRAME_KIND], &[1; 10]].concat();
         let mut arriving = FrameReader::default();
         assert!(matches!(arriving.next(&mut bytes.as_slice()).await, Err(LinkError::Closed)));
         let reserved = arriving.buffer.capacity();

@@ -21,14 +21,14 @@ use quorate_types::{CommitteeSize, ReplicaIndex};
 
 /// The maximum number of queued incoming frames per peer: about as many as can be verified in a few tens of
 /// milliseconds.
-pub const INCOMING_FRAMES: usize = 1024;
+pub const MAX_INCOMING_FRAMES: usize = 1024;
 
 /// The maximum number of queued incoming bytes per peer: two frames of the maximum size.
-pub const INCOMING_BYTES: usize = 32 * 1024 * 1024;
+pub const MAX_INCOMING_BYTES: usize = 32 * 1024 * 1024;
 
 /// A received frame and its sender.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Inbound {
+pub struct InboundFrame {
     /// The sender's index in the committee, derived from its key.
     pub from: ReplicaIndex,
     /// The frame's body, not yet validated.
@@ -37,7 +37,7 @@ pub struct Inbound {
     pub batch: Option<Vec<Command>>,
 }
 
-impl Inbound {
+impl InboundFrame {
     fn memory_bytes(&self) -> usize {
         page_memory_bytes(self.frame.len(), self.batch.as_ref().map_or(0, Vec::len))
     }
@@ -73,8 +73,8 @@ struct InboxState {
 #[derive(Debug, Default)]
 struct PeerInboxQueue {
     /// The priority frames, which are dequeued before all others.
-    priority: VecDeque<Inbound>,
-    others: VecDeque<Inbound>,
+    priority: VecDeque<InboundFrame>,
+    others: VecDeque<InboundFrame>,
     /// The total size of the frames in both queues.
     bytes: usize,
     /// The end of the peer's cooldown. Nothing is dequeued until then.
@@ -83,7 +83,7 @@ struct PeerInboxQueue {
 
 /// The error returned when the inbox has been dropped.
 #[derive(Debug)]
-pub(super) struct ReaderGone;
+pub(super) struct InboxClosedError;
 
 impl LinkInbox {
     pub(super) fn new(size: CommitteeSize) -> (Self, Arc<InboxSender>) {
@@ -105,7 +105,7 @@ impl LinkInbox {
 
     /// Receives the next frame, serving peers round-robin. Returns `None` once the links are shut down and
     /// all queues are drained. This is cancel safe.
-    pub async fn recv(&mut self) -> Option<Inbound> {
+    pub async fn recv(&mut self) -> Option<InboundFrame> {
         loop {
             if let Some(inbound) = self.try_recv() {
                 return Some(inbound);
@@ -129,7 +129,7 @@ impl LinkInbox {
         self.0.lock().is_priority = passes;
     }
 
-    /// Sets the function that decodes the commands of each newly arriving frame into [`Inbound::batch`].
+    /// Sets the function that decodes the commands of each newly arriving frame into [`InboundFrame::batch`].
     pub fn set_batch_decoder(&mut self, batch_in: fn(&Bytes) -> Option<Vec<Command>>) {
         self.0.lock().decode_batch = batch_in;
     }
@@ -140,7 +140,7 @@ impl LinkInbox {
     }
 
     /// Returns the next frame if one is ready, without waiting.
-    pub fn try_recv(&mut self) -> Option<Inbound> {
+    pub fn try_recv(&mut self) -> Option<InboundFrame> {
         let inbound = self.0.lock().pop_next_frame()?;
         self.0.capacity_freed[inbound.from.as_usize()].notify_one();
         Some(inbound)
@@ -156,17 +156,17 @@ impl Drop for LinkInbox {
 
 impl InboxSender {
     /// Queues a frame from a peer, waiting until that peer's queue has capacity.
-    pub(super) async fn push(&self, from: ReplicaIndex, frame: Bytes) -> Result<(), ReaderGone> {
+    pub(super) async fn push(&self, from: ReplicaIndex, frame: Bytes) -> Result<(), InboxClosedError> {
         let batch_in = self.lock().decode_batch;
-        let mut inbound = Some(Inbound { from, batch: batch_in(&frame), frame });
+        let mut inbound = Some(InboundFrame { from, batch: batch_in(&frame), frame });
         loop {
             {
                 let mut queues = self.lock();
                 if queues.reader_is_gone {
-                    return Err(ReaderGone);
+                    return Err(InboxClosedError);
                 }
                 let passes = queues.is_priority;
-                if queues.peers[from.as_usize()].add(&mut inbound, passes) {
+                if queues.peers[from.as_usize()].try_enqueue(&mut inbound, passes) {
                     break;
                 }
             }
@@ -194,7 +194,7 @@ impl InboxSender {
 }
 
 impl InboxState {
-    fn pop_next_frame(&mut self) -> Option<Inbound> {
+    fn pop_next_frame(&mut self) -> Option<InboundFrame> {
         let indices = (self.next_peer..self.peers.len()).chain(0..self.next_peer);
         for index in indices {
             let queue = &mut self.peers[index];
@@ -220,9 +220,9 @@ impl InboxState {
 impl PeerInboxQueue {
     /// Moves the frame into the queue if it fits, and returns whether it did. An empty queue accepts a frame
     /// of any size.
-    fn add(&mut self, inbound: &mut Option<Inbound>, passes: fn(&[u8]) -> bool) -> bool {
-        let bytes = inbound.as_ref().map_or(0, Inbound::memory_bytes);
-        let full = self.len() >= INCOMING_FRAMES || self.bytes + bytes > INCOMING_BYTES;
+    fn try_enqueue(&mut self, inbound: &mut Option<InboundFrame>, passes: fn(&[u8]) -> bool) -> bool {
+        let bytes = inbound.as_ref().map_or(0, InboundFrame::memory_bytes);
+        let full = self.len() >= MAX_INCOMING_FRAMES || self.bytes + bytes > MAX_INCOMING_BYTES;
         if full && self.len() > 0 {
             return false;
         }
@@ -233,7 +233,7 @@ impl PeerInboxQueue {
         true
     }
 
-    fn pop_frame(&mut self) -> Option<Inbound> {
+    fn pop_frame(&mut self) -> Option<InboundFrame> {
         let inbound = self.priority.pop_front().or_else(|| self.others.pop_front())?;
         self.bytes -= inbound.memory_bytes();
         Some(inbound)
@@ -322,7 +322,7 @@ mod tests {
     #[tokio::test]
     async fn a_full_queue_blocks_only_its_own_peer() {
         let (mut inbox, mailroom) = inbox();
-        for _ in 0..INCOMING_FRAMES {
+        for _ in 0..MAX_INCOMING_FRAMES {
             mailroom.push(replica(1), Bytes::from_static(b"x")).await.expect("the reader is there");
         }
         let mut held_back = std::pin::pin!(mailroom.push(replica(1), Bytes::from_static(b"last")));
@@ -333,7 +333,7 @@ mod tests {
         }
         assert_eq!(inbox.recv().await.map(|inbound| inbound.from), Some(replica(1)));
         held_back.await.expect("the queue has capacity now");
-        assert_eq!(mailroom.queued_frame_count(replica(1)), INCOMING_FRAMES);
+        assert_eq!(mailroom.queued_frame_count(replica(1)), MAX_INCOMING_FRAMES);
     }
 
     #[tokio::test]

@@ -120,7 +120,7 @@ impl PeerLinks {
         let others: Vec<_> =
             committee.iter().filter(|(index, _)| *index != me).map(|(index, key)| (index, *key)).collect();
         let admitted = others.iter().map(|(_, key)| *key).chain(past.members.iter().copied());
-        let acceptor = tls::acceptor(&secret, admitted.collect())?;
+        let acceptor = tls::build_acceptor(&secret, admitted.collect())?;
         let (inbox, inbox_sender) = LinkInbox::new(size);
         let shared = Arc::new(SharedLinkState {
             hello: Hello::for_committee(&committee),
@@ -143,7 +143,7 @@ impl PeerLinks {
             let target = dial::DialTarget {
                 place: index,
                 address: addresses[index.as_usize()].clone(),
-                connector: tls::connector(&secret, key)?,
+                connector: tls::build_connector(&secret, key)?,
             };
             dialling.spawn(dial::keep_connected(Arc::clone(&shared), target, closed.clone()));
         }
@@ -181,7 +181,7 @@ impl PeerLinks {
 /// Serves the end-of-epoch proofs of earlier epochs to those epochs' members and to the members of
 /// `committee` (TRANSPORT-8). A replica runs this after it has left the committee. It returns only if it
 /// cannot start.
-pub async fn serve_endings(
+pub async fn serve_epoch_end_proofs(
     committee: Committee,
     secret: &SecretKey,
     listener: TcpListener,
@@ -189,7 +189,7 @@ pub async fn serve_endings(
 ) -> LinksError {
     let admitted = committee.iter().map(|(_, key)| *key).chain(past.members.iter().copied());
     let (_, inbox_sender) = LinkInbox::new(committee.size());
-    let (acceptor, process) = match (tls::acceptor(secret, admitted.collect()), ProcessId::random()) {
+    let (acceptor, process) = match (tls::build_acceptor(secret, admitted.collect()), ProcessId::random()) {
         (Ok(acceptor), Ok(process)) => (acceptor, process),
         (Err(error), _) => return error.into(),
         (_, Err(error)) => return LinksError::Random(error.to_string()),
@@ -244,7 +244,7 @@ impl LinkSender {
         let peers = self.0.peers.values().map(|peer| {
             let mut status = lock(&peer.status).clone();
             let outbox = lock(&peer.outbox);
-            (status.queued_frames, status.queued_bytes) = (outbox.frame_count(), outbox.bytes());
+            (status.queued_frames, status.queued_bytes) = (outbox.frame_count(), outbox.queued_bytes());
             status.waiting_frames = self.0.inbox_sender.queued_frame_count(status.peer);
             status
         });

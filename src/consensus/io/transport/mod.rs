@@ -4,8 +4,8 @@
 //! The transport carries opaque frames and does not interpret consensus messages. Delivery is best effort: a
 //! frame may be lost with its connection or dropped from a full queue, and consensus resends what it needs.
 //! Frames of one class from one peer arrive in order and at most once. Invariant: the sender of an
-//! [`Inbound`] proved, in the TLS handshake of that connection, that it holds the committee's key at index
-//! `from`.
+//! [`InboundFrame`] proved, in the TLS handshake of that connection, that it holds the committee's key at
+//! index `from`.
 //!
 //! - **TRANSPORT-1** *Two connections per pair.* A replica sends on the connections that it dials and
 //!   receives on those that it accepts. Only pongs travel in the opposite direction. Replicas therefore need
@@ -31,8 +31,8 @@
 //!   peer delays only itself. The consumer chooses which frames may overtake others from the same peer, and
 //!   which frames are batches. Batches are decoded by the task that receives them.
 //! - **TRANSPORT-7** *Liveness.* The dialler sends pings, and the pongs give the round-trip time and the
-//!   clock offset. If a peer does not respond, or does not accept written data, for [`SILENCE`], the dialler
-//!   reconnects with jittered exponential backoff.
+//!   clock offset. If a peer does not respond, or does not accept written data, for [`LINK_IDLE_TIMEOUT`],
+//!   the dialler reconnects with jittered exponential backoff.
 //! - **TRANSPORT-8** *Epochs.* If only the epochs differ, the side in the later epoch sends the end-of-epoch
 //!   proof for the other side's epoch before the connection is closed. Former committee members are admitted
 //!   only for this purpose.
@@ -55,10 +55,10 @@ mod tests;
 mod tls;
 
 pub use error::FrameError;
-pub use frame::{Greeting, Hello, LinkFrame, MAX_ENDING_BYTES, MAX_FRAME_BYTES, ProcessId};
-pub use inbox::{INCOMING_BYTES, INCOMING_FRAMES, Inbound, LinkInbox};
-pub use links::{LinkSender, LinksConfig, LinksError, PeerLinks, SendError, serve_endings};
-pub use outbox::{OUTGOING_BYTES, OUTGOING_FRAMES, SendPriority};
+pub use frame::{Greeting, Hello, LinkFrame, MAX_EPOCH_END_PROOF_BYTES, MAX_FRAME_BYTES, ProcessId};
+pub use inbox::{InboundFrame, LinkInbox, MAX_INCOMING_BYTES, MAX_INCOMING_FRAMES};
+pub use links::{LinkSender, LinksConfig, LinksError, PeerLinks, SendError, serve_epoch_end_proofs};
+pub use outbox::{MAX_OUTGOING_BYTES, MAX_OUTGOING_FRAMES, SendPriority};
 pub use past_epochs::{ProbeError, fetch_epoch_end_proof, peer_has_seen_key};
 pub use shared::PastEpochs;
 pub use status::{LinkStatus, LinksStatus};
@@ -67,7 +67,7 @@ use std::time::Duration;
 
 /// The timeout for an unanswered ping, a blocked write or an idle connection. It is long enough to tolerate a
 /// stall on a loaded machine, and short enough not to keep an operator waiting.
-pub const SILENCE: Duration = Duration::from_secs(10);
+pub const LINK_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The interval between pings. It is short enough to give a fresh clock offset in every 10 s window.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
@@ -92,7 +92,7 @@ struct LinkTimings {
 }
 
 impl LinkTimings {
-    const DEFAULT: Self = Self { ping: PING_INTERVAL, silence: SILENCE, flush: FLUSH_TIMEOUT };
+    const DEFAULT: Self = Self { ping: PING_INTERVAL, silence: LINK_IDLE_TIMEOUT, flush: FLUSH_TIMEOUT };
 }
 
 /// The buffer size for reads and for coalescing small writes: four TLS records.

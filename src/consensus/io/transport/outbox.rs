@@ -10,11 +10,11 @@ use super::frame::HEADER_BYTES;
 
 /// The maximum number of queued outgoing frames per peer and class: a few seconds of votes in the largest
 /// committee.
-pub const OUTGOING_FRAMES: usize = 8192;
+pub const MAX_OUTGOING_FRAMES: usize = 8192;
 
 /// The maximum number of queued outgoing bytes per peer and class: four frames of the maximum size. Broadcast
 /// frames share one buffer across all peers.
-pub const OUTGOING_BYTES: usize = 64 * 1024 * 1024;
+pub const MAX_OUTGOING_BYTES: usize = 64 * 1024 * 1024;
 
 /// The send priority of a frame, from highest to lowest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,7 +56,7 @@ impl Outbox {
         sender.bytes += frame.len();
         sender.frames.push_back(frame);
         let mut dropped = 0;
-        while sender.frames.len() > OUTGOING_FRAMES || sender.bytes > OUTGOING_BYTES {
+        while sender.frames.len() > MAX_OUTGOING_FRAMES || sender.bytes > MAX_OUTGOING_BYTES {
             sender.pop();
             dropped += 1;
         }
@@ -92,7 +92,7 @@ impl Outbox {
         self.expedited.frames.len() + self.urgent.frames.len() + self.bulk.frames.len()
     }
 
-    pub(super) const fn bytes(&self) -> usize {
+    pub(super) const fn queued_bytes(&self) -> usize {
         self.expedited.bytes + self.urgent.bytes + self.bulk.bytes
     }
 }
@@ -126,7 +126,7 @@ mod tests {
     #[test]
     fn a_full_queue_drops_its_oldest_frames_and_counts_them() {
         let mut outbox = Outbox::default();
-        for index in 0..OUTGOING_FRAMES {
+        for index in 0..MAX_OUTGOING_FRAMES {
             assert_eq!(outbox.push(Bytes::from(index.to_string()), SendPriority::Urgent), 0);
         }
         assert_eq!(outbox.push(Bytes::from_static(b"new"), SendPriority::Urgent), 1);
@@ -135,7 +135,7 @@ mod tests {
             0,
             "each class has a separate limit"
         );
-        assert_eq!(outbox.frame_count(), OUTGOING_FRAMES + 1);
+        assert_eq!(outbox.frame_count(), MAX_OUTGOING_FRAMES + 1);
         assert_eq!(outbox.take_batch(1), [Bytes::from_static(b"1")]);
         assert_eq!(outbox.take_batch(1), [Bytes::from_static(b"bulk")]);
     }
@@ -145,16 +145,16 @@ mod tests {
         let mut outbox = Outbox::default();
         let large = Bytes::from(vec![0; MAX_FRAME_BYTES]);
         let dropped: u64 = (0..6).map(|_| outbox.push(large.clone(), SendPriority::Bulk)).sum();
-        assert_eq!((dropped, outbox.bytes()), (2, OUTGOING_BYTES));
+        assert_eq!((dropped, outbox.queued_bytes()), (2, MAX_OUTGOING_BYTES));
         while !outbox.is_empty() {
             assert_eq!(outbox.take_batch(1).len(), 1);
         }
-        assert_eq!(outbox.bytes(), 0);
+        assert_eq!(outbox.queued_bytes(), 0);
     }
 
     /// Returns the classes of the frames in each batch when no queue ever runs empty. `frame_bytes`
     /// determines whether one frame fills a batch.
-    fn batch_classes(frame_bytes: usize, batches: usize) -> Vec<Vec<u8>> {
+    fn priorities_per_batch(frame_bytes: usize, batches: usize) -> Vec<Vec<u8>> {
         let mut outbox = Outbox::default();
         let classes = [SendPriority::Bulk, SendPriority::Urgent, SendPriority::Expedited];
         let batch = |_| {
@@ -170,9 +170,9 @@ mod tests {
 
     #[test]
     fn urgent_frames_go_first_and_others_are_not_starved() {
-        let small = batch_classes(195, 3);
+        let small = priorities_per_batch(195, 3);
         assert_eq!(small, [vec![2, 2, 2, 1, 1, 1], vec![2, 2, 2, 0, 1, 1], vec![2, 2, 2, 1, 1, 1]]);
-        assert_eq!(batch_classes(5_000, 4), [[2, 1], [2, 0], [2, 1], [2, 0]]);
+        assert_eq!(priorities_per_batch(5_000, 4), [[2, 1], [2, 0], [2, 1], [2, 0]]);
     }
 
     #[test]

@@ -37,10 +37,11 @@ impl SharedLinkState {
         stream: &mut S,
         arriving: &mut FrameReader,
     ) -> LinkError {
-        if let Some(ending) = self.past.endings.get(&theirs.epoch()).filter(|_| theirs.is_before(&self.hello))
+        if let Some(ending) =
+            self.past.endings.get(&theirs.epoch()).filter(|_| theirs.is_earlier_epoch_of(&self.hello))
         {
-            send_ending(ending, stream, arriving).await;
-        } else if self.hello.is_before(&theirs)
+            send_epoch_end_proof(ending, stream, arriving).await;
+        } else if self.hello.is_earlier_epoch_of(&theirs)
             && let Ok(LinkFrame::Ended(ending)) = arriving.next(stream).await
         {
             self.epoch_ending.send_replace(Some(ending));
@@ -50,7 +51,7 @@ impl SharedLinkState {
 }
 
 /// Sends an end-of-epoch proof. Errors are ignored, because the remote side retries.
-async fn send_ending<S: AsyncRead + AsyncWrite + Unpin>(
+async fn send_epoch_end_proof<S: AsyncRead + AsyncWrite + Unpin>(
     ending: &Bytes,
     stream: &mut S,
     arriving: &mut FrameReader,
@@ -120,15 +121,15 @@ async fn probe(
     let tcp = TcpStream::connect(address)
         .await
         .map_err(|error| LinkError::Connect { address: address.to_owned(), error })?;
-    let connector =
-        tls::connector(secret, peer).map_err(|error| LinkError::Handshake(std::io::Error::other(error)))?;
+    let connector = tls::build_connector(secret, peer)
+        .map_err(|error| LinkError::Handshake(std::io::Error::other(error)))?;
     let mut stream = connector.connect(tls::server_name(), tcp).await.map_err(LinkError::Handshake)?;
     let process = ProcessId::random_probe().map_err(|error| LinkError::Io(std::io::Error::other(error)))?;
     stream.write_all(&encode_frame(&LinkFrame::Hello(Greeting { hello, process, met: None }))).await?;
     stream.flush().await?;
     let mut arriving = FrameReader::default();
     let Greeting { hello: theirs, met: previous_process, .. } = arriving.read_greeting(&mut stream).await?;
-    if !hello.is_before(&theirs) {
+    if !hello.is_earlier_epoch_of(&theirs) {
         return Ok(ProbeResponse { previous_process, ending: None });
     }
     match arriving.next(&mut stream).await? {

@@ -77,7 +77,7 @@ impl SharedLinkState {
 
     /// Returns the body of this process's handshake frame. In a response to a peer, `met` is the ID of the
     /// previous process that connected with that peer's key.
-    pub(super) const fn greeting(&self, met: Option<ProcessId>) -> Greeting {
+    pub(super) const fn build_greeting(&self, met: Option<ProcessId>) -> Greeting {
         Greeting { hello: self.hello, process: self.process, met }
     }
 

@@ -97,7 +97,7 @@ impl LinkStatus {
 
 /// The most recent ping measurements of a connection.
 #[derive(Debug, Default)]
-pub(super) struct Pings(VecDeque<PingSample>);
+pub(super) struct PingHistory(VecDeque<PingSample>);
 
 #[derive(Clone, Copy, Debug)]
 struct PingSample {
@@ -105,7 +105,7 @@ struct PingSample {
     clock_ahead_ms: i64,
 }
 
-impl Pings {
+impl PingHistory {
     /// Records an answered ping. `sent` is measured by the local clock and `answered` by the peer's clock.
     pub(super) fn add(&mut self, sent: UnixMillis, answered: UnixMillis, round_trip: Duration) {
         let half = i128::try_from(round_trip.as_millis() / 2).unwrap_or(i128::MAX);
@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn the_clock_offset_comes_from_the_fastest_recent_ping() {
-        let mut pings = Pings::default();
+        let mut pings = PingHistory::default();
         assert_eq!(pings.fastest_ping(), None);
         let (sent, peers) = (UnixMillis::new(10_000), UnixMillis::new(9_510));
         pings.add(sent, peers, Duration::from_millis(20));

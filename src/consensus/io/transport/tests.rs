@@ -10,8 +10,8 @@ use tokio::{
 use tokio_rustls::client::TlsStream;
 
 use super::{
-    INCOMING_FRAMES, Inbound, LinkInbox, LinkSender, LinkTimings, LinksConfig, LinksError, MAX_FRAME_BYTES,
-    OUTGOING_FRAMES, PeerLinks, SendError, SendPriority, fetch_epoch_end_proof,
+    InboundFrame, LinkInbox, LinkSender, LinkTimings, LinksConfig, LinksError, MAX_FRAME_BYTES,
+    MAX_INCOMING_FRAMES, MAX_OUTGOING_FRAMES, PeerLinks, SendError, SendPriority, fetch_epoch_end_proof,
     frame::{FrameReader, Greeting, Hello, LinkFrame, ProcessId, encode_frame},
     tls,
 };
@@ -41,14 +41,14 @@ fn committee(cluster: &str, epoch: u64, replicas: u16) -> Committee {
 }
 
 /// Returns the hello frame of a process in a two-replica committee.
-fn hello(process: u8) -> LinkFrame {
+fn hello_frame(process: u8) -> LinkFrame {
     let (hello, process) =
         (Hello::for_committee(&committee("c", 1, 2)), ProcessId::from_repeated_byte(process));
     LinkFrame::Hello(Greeting { hello, process, met: None })
 }
 
 /// Binds `count` listeners on free ports and returns them with their addresses.
-async fn listeners(count: u16) -> (Vec<Option<TcpListener>>, Vec<String>) {
+async fn bind_listeners(count: u16) -> (Vec<Option<TcpListener>>, Vec<String>) {
     let mut listeners = Vec::new();
     let mut addresses = Vec::new();
     for _ in 0..count {
@@ -88,14 +88,14 @@ impl LinkTestReplica {
         self.links.sender()
     }
 
-    async fn recv(&mut self) -> Inbound {
+    async fn recv(&mut self) -> InboundFrame {
         with_deadline(self.inbox.recv()).await.expect("the links are running")
     }
 }
 
 impl LinkTestCluster {
     async fn with_replicas(replicas: u16) -> Self {
-        let (mut listeners, addresses) = listeners(replicas).await;
+        let (mut listeners, addresses) = bind_listeners(replicas).await;
         let start = |me| {
             let listener = listeners[usize::from(me)].take().expect("each is taken once");
             Some(LinkTestReplica::start(committee("c", 1, replicas), me, listener, addresses.clone()))
@@ -134,7 +134,7 @@ async fn wait_until(condition: impl Fn() -> bool) {
 
 /// Opens a raw connection that has completed the TLS handshake but has not sent a hello.
 async fn connect(address: &str, as_secret: &SecretKey, to: u16) -> TlsStream<TcpStream> {
-    let connector = tls::connector(as_secret, secret_key(to).public()).expect("TLS is set up");
+    let connector = tls::build_connector(as_secret, secret_key(to).public()).expect("TLS is set up");
     let tcp = TcpStream::connect(address).await.expect("the replica is listening");
     connector.connect(tls::server_name(), tcp).await.expect("the server presents the expected key")
 }
@@ -157,7 +157,7 @@ async fn four_replicas_reach_each_other_and_measure_their_clocks() {
     for to in 0..4 {
         let mut received = Vec::new();
         for _ in 0..6 {
-            let Inbound { from, frame, .. } = cluster.replica_mut(to).recv().await;
+            let InboundFrame { from, frame, .. } = cluster.replica_mut(to).recv().await;
             assert!(frame.iter().all(|byte| u16::from(*byte) == from.as_u16()), "sent by {from}");
             received.push((from.as_u16(), frame.len()));
         }
@@ -185,7 +185,7 @@ async fn four_replicas_reach_each_other_and_measure_their_clocks() {
 
 #[tokio::test]
 async fn a_replica_detects_that_the_clock_of_a_peer_is_ahead() {
-    let (mut listeners, addresses) = listeners(2).await;
+    let (mut listeners, addresses) = bind_listeners(2).await;
     let mut start = |me: u16, now| {
         let listener = listeners[usize::from(me)].take().expect("each is taken once");
         let (committee, peers) = (committee("c", 1, 2), addresses.clone());
@@ -218,7 +218,7 @@ async fn an_unknown_key_is_rejected_in_the_handshake() {
     let stranger = SecretKey::from_seed(&[99; 32]);
     let mut stream = connect(&cluster.addresses[0], &stranger, 0).await;
     // The write may succeed, because the hello can be sent before the rejection arrives.
-    let _sent = stream.write_all(&encode_frame(&hello(9))).await;
+    let _sent = stream.write_all(&encode_frame(&hello_frame(9))).await;
     wait_for_close(&mut stream).await;
     let sender = cluster.replica_mut(0).sender();
     wait_until(|| sender.status().refused == 1).await;
@@ -228,7 +228,7 @@ async fn an_unknown_key_is_rejected_in_the_handshake() {
 
 #[tokio::test]
 async fn a_replica_at_the_address_of_another_replica_is_rejected() {
-    let (mut listeners, mut addresses) = listeners(3).await;
+    let (mut listeners, mut addresses) = bind_listeners(3).await;
     addresses.swap(1, 2);
     let listener = listeners[0].take().expect("it is there");
     let asking = LinkTestReplica::start(committee("c", 1, 3), 0, listener, addresses.clone());
@@ -244,7 +244,7 @@ async fn a_replica_at_the_address_of_another_replica_is_rejected() {
 #[tokio::test]
 async fn a_cluster_or_epoch_mismatch_is_reported_on_both_sides() {
     for (cluster, epoch) in [("other", 1), ("c", 2)] {
-        let (mut listeners, addresses) = listeners(2).await;
+        let (mut listeners, addresses) = bind_listeners(2).await;
         let listener = listeners[0].take().expect("it is there");
         let one = LinkTestReplica::start(committee("c", 1, 2), 0, listener, addresses.clone());
         let listener = listeners[1].take().expect("it is there");
@@ -271,7 +271,7 @@ async fn a_cluster_or_epoch_mismatch_is_reported_on_both_sides() {
 
 #[tokio::test]
 async fn a_replica_in_a_later_epoch_sends_the_epoch_end_proof_to_peers_and_former_members() {
-    let (mut listeners, addresses) = listeners(3).await;
+    let (mut listeners, addresses) = bind_listeners(3).await;
     let mut start = |me: u16, epoch, replicas: u16, past| {
         let listener = listeners[usize::from(me)].take().expect("each is taken once");
         let (committee, peers) = (committee("c", epoch, replicas), addresses[..replicas.into()].to_vec());
@@ -344,7 +344,7 @@ async fn a_restarted_peer_is_reconnected_and_receives_the_queued_frames() {
 async fn an_invalid_frame_closes_the_connection_and_is_counted() {
     let mut cluster = LinkTestCluster::with_replicas(2).await;
     cluster.replicas[1] = None;
-    let hello = encode_frame(&hello(9));
+    let hello = encode_frame(&hello_frame(9));
     let too_long = u32::try_from(MAX_FRAME_BYTES + 1).expect("it fits").to_le_bytes();
     let bad = [
         [too_long.as_slice(), &[0]].concat(),
@@ -376,7 +376,7 @@ async fn an_invalid_frame_closes_the_connection_and_is_counted() {
 async fn a_newer_connection_of_a_peer_replaces_the_older() {
     let mut cluster = LinkTestCluster::with_replicas(2).await;
     cluster.replicas[1] = None;
-    let hello = encode_frame(&hello(9));
+    let hello = encode_frame(&hello_frame(9));
     let mut streams = Vec::new();
     for _ in 0..2 {
         let mut stream = connect(&cluster.addresses[0], &secret_key(1), 0).await;
@@ -408,7 +408,7 @@ async fn a_process_id_that_reappears_after_another_reveals_a_duplicate_key() {
     let mut before = None;
     for (process, returned) in [(7, 0), (7, 0), (8, 0), (8, 0), (7, 1), (7, 1), (8, 2)] {
         let mut stream = connect(&cluster.addresses[0], &secret_key(1), 0).await;
-        stream.write_all(&encode_frame(&hello(process))).await.expect("it is read");
+        stream.write_all(&encode_frame(&hello_frame(process))).await.expect("it is read");
         let answer = with_deadline(FrameReader::default().next(&mut stream)).await.expect("a hello comes");
         let LinkFrame::Hello(answer) = answer else { panic!("{answer:?}") };
         if before.is_some() {
@@ -457,13 +457,13 @@ async fn a_replica_that_does_not_read_does_not_delay_other_peers() {
 async fn a_flood_from_one_peer_does_not_delay_a_vote_from_another() {
     let mut cluster = LinkTestCluster::with_replicas(3).await;
     let (flooding, voting) = (cluster.replica_mut(1).sender(), cluster.replica_mut(2).sender());
-    for _ in 0..OUTGOING_FRAMES {
+    for _ in 0..MAX_OUTGOING_FRAMES {
         flooding
             .send(replica_index(0), Bytes::from_static(b"flood"), SendPriority::Urgent)
             .expect("there is a peer");
     }
     let reading = cluster.replica_mut(0).sender();
-    wait_until(|| reading.status().peers[0].waiting_frames == INCOMING_FRAMES).await;
+    wait_until(|| reading.status().peers[0].waiting_frames == MAX_INCOMING_FRAMES).await;
     voting
         .send(replica_index(0), Bytes::from_static(b"vote"), SendPriority::Urgent)
         .expect("there is a peer");
@@ -486,7 +486,7 @@ const LONG_FLUSH_TIMEOUT: LinkTimings =
 #[tokio::test]
 async fn an_unresponsive_peer_is_detected_and_redialled() {
     for waiting in [0, 40] {
-        let (mut listeners, addresses) = listeners(2).await;
+        let (mut listeners, addresses) = bind_listeners(2).await;
         let (committee, listener) = (committee("c", 1, 2), listeners[0].take().expect("it is there"));
         let config = LinksConfig {
             past: super::PastEpochs::default(),
@@ -505,7 +505,8 @@ async fn an_unresponsive_peer_is_detected_and_redialled() {
                 .send(replica_index(1), Bytes::from(vec![0; 1_000_000]), SendPriority::Bulk)
                 .expect("there is a peer");
         }
-        let acceptor = tls::acceptor(&secret_key(1), vec![secret_key(0).public()]).expect("TLS is set up");
+        let acceptor =
+            tls::build_acceptor(&secret_key(1), vec![secret_key(0).public()]).expect("TLS is set up");
         let mut silent = Vec::new();
         for connects in 1..=2 {
             let (tcp, _) = with_deadline(listeners[1].as_ref().expect("it is there").accept())
@@ -513,7 +514,7 @@ async fn an_unresponsive_peer_is_detected_and_redialled() {
                 .expect("the replica dials");
             let mut stream = with_deadline(acceptor.accept(tcp)).await.expect("it has its key");
             with_deadline(FrameReader::default().next(&mut stream)).await.expect("a hello comes");
-            let hello = encode_frame(&hello(9));
+            let hello = encode_frame(&hello_frame(9));
             stream.write_all(&hello).await.expect("it is read");
             silent.push(stream);
             wait_until(|| sender.status().peers[0].connects == connects).await;
@@ -525,7 +526,7 @@ async fn an_unresponsive_peer_is_detected_and_redialled() {
 
 #[tokio::test]
 async fn an_idle_inbound_connection_is_closed() {
-    let (mut listeners, addresses) = listeners(2).await;
+    let (mut listeners, addresses) = bind_listeners(2).await;
     let (committee, listener) = (committee("c", 1, 2), listeners[0].take().expect("it is there"));
     let peers = addresses.clone();
     let config = LinksConfig {
@@ -540,7 +541,7 @@ async fn an_idle_inbound_connection_is_closed() {
     let (links, _inbox) =
         PeerLinks::start_with_timings(config, SHORT_TIMEOUTS).expect("the configuration is valid");
     let mut stream = connect(&addresses[0], &secret_key(1), 0).await;
-    let hello = encode_frame(&hello(9));
+    let hello = encode_frame(&hello_frame(9));
     stream.write_all(&hello).await.expect("it is read");
     let sender = links.sender();
     wait_until(|| sender.status().peers[0].receiving_since.is_some()).await;
@@ -550,7 +551,7 @@ async fn an_idle_inbound_connection_is_closed() {
 
 #[tokio::test]
 async fn a_slow_frame_does_not_time_out_while_bytes_keep_arriving() {
-    let (mut listeners, addresses) = listeners(2).await;
+    let (mut listeners, addresses) = bind_listeners(2).await;
     let (committee, listener) = (committee("c", 1, 2), listeners[0].take().expect("it is there"));
     let peers = addresses.clone();
     let config = LinksConfig {
@@ -565,7 +566,7 @@ async fn a_slow_frame_does_not_time_out_while_bytes_keep_arriving() {
     let (_links, mut inbox) =
         PeerLinks::start_with_timings(config, SHORT_TIMEOUTS).expect("the configuration is valid");
     let mut stream = connect(&addresses[0], &secret_key(1), 0).await;
-    stream.write_all(&encode_frame(&hello(9))).await.expect("it is read");
+    stream.write_all(&encode_frame(&hello_frame(9))).await.expect("it is read");
     let body = Bytes::from(vec![7; 8_000]);
     for piece in encode_frame(&LinkFrame::Data(body.clone())).chunks(1_000) {
         stream.write_all(piece).await.expect("the connection is open");
@@ -574,27 +575,27 @@ async fn a_slow_frame_does_not_time_out_while_bytes_keep_arriving() {
     }
     assert_eq!(
         with_deadline(inbox.recv()).await,
-        Some(Inbound { from: replica_index(1), frame: body, batch: None })
+        Some(InboundFrame { from: replica_index(1), frame: body, batch: None })
     );
 }
 
 #[tokio::test]
 async fn a_full_queue_drops_its_oldest_frames() {
-    let (mut listeners, addresses) = listeners(2).await;
+    let (mut listeners, addresses) = bind_listeners(2).await;
     let listener = listeners[0].take().expect("it is there");
     drop(listeners);
     let sending = LinkTestReplica::start(committee("c", 1, 2), 0, listener, addresses.clone());
     let sender = sending.sender();
-    for index in 0..OUTGOING_FRAMES + 10 {
+    for index in 0..MAX_OUTGOING_FRAMES + 10 {
         sender
             .send(replica_index(1), Bytes::from(index.to_string()), SendPriority::Urgent)
             .expect("there is a peer");
     }
     let peer = sender.status().peers[0].clone();
-    assert_eq!((peer.dropped_frames, peer.queued_frames), (10, OUTGOING_FRAMES));
+    assert_eq!((peer.dropped_frames, peer.queued_frames), (10, MAX_OUTGOING_FRAMES));
     let listener = TcpListener::bind(&addresses[1]).await.expect("the port is free again");
     let mut receiving = LinkTestReplica::start(committee("c", 1, 2), 1, listener, addresses);
-    for index in 10..OUTGOING_FRAMES + 10 {
+    for index in 10..MAX_OUTGOING_FRAMES + 10 {
         assert_eq!(receiving.recv().await.frame, index.to_string());
     }
 }
@@ -618,7 +619,7 @@ async fn an_undeliverable_frame_is_rejected_immediately() {
 
 #[tokio::test]
 async fn a_shutdown_flushes_queued_frames_and_closes_the_inbox() {
-    let (mut listeners, addresses) = listeners(2).await;
+    let (mut listeners, addresses) = bind_listeners(2).await;
     let (committee, listener) = (committee("c", 1, 2), listeners[0].take().expect("it is there"));
     let peers = addresses.clone();
     let config = LinksConfig {
@@ -651,7 +652,7 @@ async fn a_shutdown_flushes_queued_frames_and_closes_the_inbox() {
 
 #[tokio::test]
 async fn an_inconsistent_configuration_is_rejected() {
-    let (mut listeners, addresses) = listeners(2).await;
+    let (mut listeners, addresses) = bind_listeners(2).await;
     let mut config = |me: u16, key: u16, peers: &[String]| LinksConfig {
         past: super::PastEpochs::default(),
         committee: committee("c", 1, 2),
@@ -669,7 +670,7 @@ async fn an_inconsistent_configuration_is_rejected() {
 
 #[tokio::test]
 async fn idle_unauthenticated_connections_do_not_lock_out_peers() {
-    let (mut listeners, addresses) = listeners(2).await;
+    let (mut listeners, addresses) = bind_listeners(2).await;
     let listener = listeners[0].take().expect("it is there");
     let mut replica = LinkTestReplica::start(committee("c", 1, 2), 0, listener, addresses.clone());
     let mut idle = Vec::new();

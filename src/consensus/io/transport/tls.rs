@@ -32,7 +32,10 @@ use quorate_types::{PublicKey, SecretKey, Signature};
 const SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
 
 /// Builds a TLS acceptor that admits only the keys in `peers`.
-pub(super) fn acceptor(secret: &SecretKey, peers: Vec<PublicKey>) -> Result<TlsAcceptor, rustls::Error> {
+pub(super) fn build_acceptor(
+    secret: &SecretKey,
+    peers: Vec<PublicKey>,
+) -> Result<TlsAcceptor, rustls::Error> {
     let mut config = ServerConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(Arc::new(PinnedKeys(peers)))
@@ -43,7 +46,7 @@ pub(super) fn acceptor(secret: &SecretKey, peers: Vec<PublicKey>) -> Result<TlsA
 }
 
 /// Builds a TLS connector that accepts only the key `peer`.
-pub(super) fn connector(secret: &SecretKey, peer: PublicKey) -> Result<TlsConnector, rustls::Error> {
+pub(super) fn build_connector(secret: &SecretKey, peer: PublicKey) -> Result<TlsConnector, rustls::Error> {
     let mut config = ClientConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&TLS13])?
         .dangerous()

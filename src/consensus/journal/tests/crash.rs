@@ -1,9 +1,9 @@
 //! Tests of the journal on a disk that crashes, corrupts data and runs out of space.
 
-use super::{JournalContents, config, entry, open};
+use super::{JournalContents, config, open, test_entry};
 use crate::journal::{
-    Identity, JOURNAL_MARKER_FILE, Journal, JournalConfig, JournalDamage, JournalError, JournalOpenError,
-    MAX_ENTRY_BYTES, SEGMENT_BYTES,
+    JOURNAL_MARKER_FILE, Journal, JournalConfig, JournalDamage, JournalError, JournalIdentity,
+    JournalOpenError, MAX_ENTRY_BYTES, SEGMENT_BYTES,
 };
 use quorate_disk::{
     DiskError, Salt,
@@ -22,13 +22,13 @@ fn write_journal(entries: usize, batch: usize, config: JournalConfig) -> (Memory
         open(disk.clone(), config).expect("an empty directory opens as a new journal");
     assert!(found.is_empty());
     for index in 1..=entries {
-        let (kind, payload) = entry(index);
+        let (kind, payload) = test_entry(index);
         journal.append(kind, &payload).expect("the disk works");
         if index % batch == 0 {
             journal.sync().expect("the disk works");
         }
     }
-    (disk, (1..=entries).map(entry).collect())
+    (disk, (1..=entries).map(test_entry).collect())
 }
 
 #[test]
@@ -74,10 +74,10 @@ fn an_entry_is_read_back_by_its_location() {
     let (mut journal, ..) =
         open(disk.clone(), config(1000)).expect("an empty directory opens as a new journal");
     let locations: Vec<_> = (1..=50)
-        .map(|index| journal.append(entry(index).0, &entry(index).1).expect("the disk works"))
+        .map(|index| journal.append(test_entry(index).0, &test_entry(index).1).expect("the disk works"))
         .collect();
     for (index, location) in (1..=50).zip(&locations) {
-        assert_eq!(journal.read(*location), Ok(entry(index)));
+        assert_eq!(journal.read(*location), Ok(test_entry(index)));
     }
     drop(journal);
     let mut found = Vec::new();
@@ -86,7 +86,7 @@ fn an_entry_is_read_back_by_its_location() {
         .expect("the journal is intact");
     assert_eq!(found, locations);
     let added = journal.append(1, &[1; 900]).expect("the disk works");
-    assert_eq!(journal.read(locations[3]), Ok(entry(4)));
+    assert_eq!(journal.read(locations[3]), Ok(test_entry(4)));
     assert_eq!(journal.read(added), Ok((1, vec![1; 900])));
     let mut bytes = disk.file_contents(FIRST_SEGMENT_FILE);
     bytes[400] ^= 1;
@@ -142,7 +142,7 @@ fn a_crash_between_any_two_operations_loses_nothing_that_was_synced() {
             let mut durable = 0;
             if let Ok((mut journal, ..)) = open(disk.clone(), config(500)) {
                 for index in 1..20 {
-                    let (kind, payload) = entry(index);
+                    let (kind, payload) = test_entry(index);
                     if journal.append(kind, &payload).and_then(|_| journal.sync()).is_err() {
                         break;
                     }
@@ -153,7 +153,7 @@ fn a_crash_between_any_two_operations_loses_nothing_that_was_synced() {
             let (_, found, _) = open(disk, config(500))
                 .unwrap_or_else(|error| panic!("after {fails_after} operations, {torn} kept: {error}"));
             assert!(found.len() >= durable, "after {fails_after} operations");
-            assert_eq!(found, (1..=found.len()).map(entry).collect::<JournalContents>());
+            assert_eq!(found, (1..=found.len()).map(test_entry).collect::<JournalContents>());
         }
     }
 }
@@ -262,7 +262,7 @@ fn append_and_remove_segments(disk: &MemoryDisk) -> (usize, usize) {
     let Ok((mut journal, ..)) = open(disk.clone(), config(400)) else { return (durable, kept) };
     let mut began = Vec::new();
     for index in 1..60 {
-        let (kind, payload) = entry(index);
+        let (kind, payload) = test_entry(index);
         if index % 8 == 0 {
             let Ok(segment) = journal.rotate() else { break };
             began.push((segment, index));
@@ -292,7 +292,7 @@ fn a_crash_at_any_point_of_rotation_and_removal_leaves_a_journal_without_a_gap()
             disk.crash(UnsyncedDataLoss::Prefix(torn));
             let (journal, found, recovery) = open(disk.clone(), config(400))
                 .unwrap_or_else(|error| panic!("after {fails_after} operations, {torn} kept: {error}"));
-            let all: Vec<_> = (1..60).map(entry).collect();
+            let all: Vec<_> = (1..60).map(test_entry).collect();
             let from = (0..kept).rev().find(|from| all[*from..].starts_with(&found));
             let from = from.unwrap_or_else(|| {
                 panic!("after {fails_after} operations: the recovered entries are not a slice of the log")
@@ -301,7 +301,7 @@ fn a_crash_at_any_point_of_rotation_and_removal_leaves_a_journal_without_a_gap()
             assert!(from < kept, "after {fails_after} operations");
             assert_eq!(
                 recovery.segments.max(1),
-                journal.segments() as u64,
+                journal.segment_count() as u64,
                 "a new journal has one segment after opening"
             );
             drop(journal);
@@ -317,11 +317,11 @@ fn removing_old_segments_keeps_the_current_segment_and_the_remaining_entries() {
     let (disk, entries) = write_journal(30, 1, config(500));
     let (mut journal, ..) = open(disk.clone(), config(500)).expect("the journal is intact");
     let kept = journal.append(9, b"kept").expect("the disk works");
-    let segments = journal.segments();
+    let segments = journal.segment_count();
     journal.remove_before(4).expect("the disk works");
-    assert_eq!(journal.segments(), segments - 3);
+    assert_eq!(journal.segment_count(), segments - 3);
     journal.remove_before(u64::MAX).expect("the disk works");
-    assert_eq!(journal.segments(), 1);
+    assert_eq!(journal.segment_count(), 1);
     assert_eq!(journal.read(kept), Ok((9, b"kept".to_vec())));
     journal.sync().expect("the disk works");
     let (_, found, recovery) = open(disk.clone(), config(500)).expect("the journal is intact");
@@ -336,11 +336,11 @@ fn a_failed_removal_is_retried_and_the_journal_remains_usable() {
     for fails_after in [0, 1] {
         let (disk, _) = write_journal(30, 1, config(500));
         let (mut journal, ..) = open(disk.clone(), config(500)).expect("the journal is intact");
-        let segments = journal.segments();
+        let segments = journal.segment_count();
         disk.fail_after(fails_after);
         let failed = journal.remove_before(4);
         assert!(matches!(failed, Err(JournalError::NotRemoved(_))), "{failed:?}");
-        assert_eq!(journal.segments(), segments, "no segment counts as removed");
+        assert_eq!(journal.segment_count(), segments, "no segment counts as removed");
         journal.append(9, b"after").expect("the disk works");
         journal.sync().expect("the disk works");
         let interrupted = disk.copy();
@@ -348,7 +348,7 @@ fn a_failed_removal_is_retried_and_the_journal_remains_usable() {
         let (_, found, _) = open(interrupted, config(500)).expect("there is no gap");
         assert_eq!(found.last(), Some(&(9, b"after".to_vec())));
         journal.remove_before(4).expect("the disk works again");
-        assert_eq!(journal.segments(), segments - 3);
+        assert_eq!(journal.segment_count(), segments - 3);
         drop(journal);
         disk.crash(UnsyncedDataLoss::Prefix(0));
         let (_, _, recovery) = open(disk, config(500)).expect("the journal is intact");
@@ -394,7 +394,7 @@ fn a_journal_with_only_an_empty_later_segment_is_rejected_and_pruning_never_crea
     let (mut journal, ..) = open(disk.clone(), config(500)).expect("the journal is intact");
     let newest = journal.rotate().expect("the disk works");
     journal.remove_before(newest).expect("the disk works");
-    assert_eq!(journal.segments(), 2, "the last segment with records is kept");
+    assert_eq!(journal.segment_count(), 2, "the last segment with records is kept");
     drop(journal);
     let (_, found, _) = open(disk.copy(), config(500)).expect("the journal is intact");
     assert!(!found.is_empty());
@@ -434,8 +434,8 @@ fn another_replicas_journal_is_refused() {
     let (disk, _) = write_journal(2, 1, config(SEGMENT_BYTES));
     let own = config(SEGMENT_BYTES);
     for identity in [
-        Identity { key: Digest::of(b"other"), ..own.identity },
-        Identity { cluster: Digest::of(b"other"), ..own.identity },
+        JournalIdentity { key: Digest::of(b"other"), ..own.identity },
+        JournalIdentity { cluster: Digest::of(b"other"), ..own.identity },
     ] {
         let error = open(disk.copy(), JournalConfig { identity, ..own })
             .expect_err("the journal belongs to another replica or cluster");

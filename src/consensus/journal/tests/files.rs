@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::{config, entry, open};
+use super::{config, open, test_entry};
 use crate::journal::{JournalOpenError, SEGMENT_BYTES};
 use quorate_disk::{Disk as _, FileDisk, FileDiskError};
 
@@ -13,7 +13,7 @@ fn a_file_journal_survives_a_killed_process() {
     let disk = FileDisk::open(&path).expect("the directory is created");
     let (mut journal, ..) = open(disk, config(1000)).expect("a new journal");
     for index in 1..=20 {
-        journal.append(entry(index).0, &entry(index).1).expect("the disk works");
+        journal.append(test_entry(index).0, &test_entry(index).1).expect("the disk works");
         if index == 15 {
             journal.sync().expect("the disk works");
         }
@@ -33,7 +33,7 @@ fn a_file_journal_survives_a_killed_process() {
         .expect("the segment is truncated");
     let disk = FileDisk::open(&path).expect("the lock is free again");
     let (mut journal, found, recovery) = open(disk, config(1000)).expect("a torn tail is cut off");
-    assert_eq!(found, (1..=19).map(entry).collect::<Vec<_>>());
+    assert_eq!(found, (1..=19).map(test_entry).collect::<Vec<_>>());
     assert!(recovery.torn.is_some());
     let location = journal.append(7, b"more").expect("the disk works");
     journal.sync().expect("the disk works");

@@ -4,14 +4,14 @@
 mod crash;
 mod files;
 
-use super::{Identity, Journal, JournalConfig, JournalEntry, JournalOpenError, JournalRecovery};
+use super::{Journal, JournalConfig, JournalEntry, JournalIdentity, JournalOpenError, JournalRecovery};
 use quorate_disk::{Disk, Salt};
 use quorate_types::Digest;
 
 pub(super) type JournalContents = Vec<(u8, Vec<u8>)>;
 
 pub(crate) fn config(segment_bytes: u64) -> JournalConfig {
-    let identity = Identity { cluster: Digest::of(b"cluster"), key: Digest::of(b"key") };
+    let identity = JournalIdentity { cluster: Digest::of(b"cluster"), key: Digest::of(b"key") };
     JournalConfig { identity, salt: Salt::new([7; 16]), segment_bytes }
 }
 
@@ -28,7 +28,7 @@ pub(super) fn open<D: Disk>(
 }
 
 /// Returns test entry number `index`, with a payload of up to 200 bytes.
-pub(super) fn entry(index: usize) -> (u8, Vec<u8>) {
+pub(super) fn test_entry(index: usize) -> (u8, Vec<u8>) {
     let byte = u8::try_from(index % 251).expect("the remainder is small");
     (byte, vec![byte; index * 37 % 200])
 }

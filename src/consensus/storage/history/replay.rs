@@ -13,7 +13,7 @@ use crate::{
     storage::{
         archive::{Archive, ArchiveError},
         checkpoint_record::{CheckpointRecordPart, ProtocolSafetyState, RecoveredCheckpointRecord},
-        record::{CHECKPOINT_RECORD, NOTE, RECORD},
+        record::{APPLICATION_ENTRY_KIND, CHECKPOINT_ENTRY_KIND, CONSENSUS_ENTRY_KIND},
     },
     voting::certificate::QuorumCertificate,
 };
@@ -84,7 +84,7 @@ struct PartialCheckpointRecord {
 impl HistoryReplay {
     pub(super) fn new(config: Config) -> Self {
         let mut archive = Archive::default();
-        archive.continue_above(QuorumCertificate::genesis(&config.committee).height);
+        archive.resume_index_after(QuorumCertificate::genesis(&config.committee).height);
         Self {
             recovery: CoreRecovery::new(config.clone()),
             archive,
@@ -104,12 +104,12 @@ impl HistoryReplay {
             self.is_pruned = Some(self.needs_checkpoint);
         }
         match entry.kind {
-            CHECKPOINT_RECORD => {
+            CHECKPOINT_ENTRY_KIND => {
                 let piece = borsh::from_slice(entry.payload).map_err(|_| HistoryOpenError::UnknownEntry)?;
                 return self.replay_checkpoint_part(piece, entry.location);
             }
-            NOTE if !self.needs_checkpoint => self.notes.push(entry.location),
-            RECORD if !self.needs_checkpoint => {
+            APPLICATION_ENTRY_KIND if !self.needs_checkpoint => self.notes.push(entry.location),
+            CONSENSUS_ENTRY_KIND if !self.needs_checkpoint => {
                 let record = borsh::from_slice(entry.payload).map_err(|_| HistoryOpenError::UnknownEntry)?;
                 self.archive.index_record(&record, entry.location);
                 match self.recovery.replay_record(record) {
@@ -127,7 +127,7 @@ impl HistoryReplay {
                     result => drop(result?),
                 }
             }
-            NOTE | RECORD => {}
+            APPLICATION_ENTRY_KIND | CONSENSUS_ENTRY_KIND => {}
             _ => return Err(HistoryOpenError::UnknownEntry),
         }
         // A checkpoint record's entries are consecutive, so one that was interrupted will never be completed.
@@ -177,7 +177,7 @@ impl HistoryReplay {
         let Some(base) = self.partial_record.take() else { return Ok(()) };
         let PartialCheckpointRecord { segment, checkpoint, chunks, leaves, notes, blocks, safety } = base;
         let safety = safety.ok_or(HistoryOpenError::UnknownEntry)?;
-        self.archive.continue_above(checkpoint.height());
+        self.archive.resume_index_after(checkpoint.height());
         let mut restated = Vec::with_capacity(blocks.len());
         for (block, certificate, location) in blocks {
             self.archive.restore_block(&block, certificate.is_some(), location);

@@ -6,20 +6,20 @@ use super::{ConsensusHistory, HistoryOpenError, HistoryStats, PeerAnswer, Recove
 use crate::{
     ArchiveError, Block, BlockId, BlockRequest, CatchUpRequest, CheckpointRecord, ChunkRequest, Command,
     Config, ConsensusRecord, Core, HotStuffSafety, Input, Message, Output, ProtocolSafetyState,
-    SavedConsensusState, SnapshotId, StateSnapshot, ViewTimes,
+    SavedConsensusState, SnapshotId, StateSnapshot, ViewTimeouts,
     journal::tests::config as journal,
-    limits::{MAX_CHECKPOINTS_WHILE_SENT, MAX_KEPT_CHECKPOINTS},
+    limits::{MAX_CHECKPOINTS_DURING_TRANSFER, MAX_KEPT_CHECKPOINTS},
 };
 use quorate_disk::testing::{MemoryDisk, UnsyncedDataLoss};
 use quorate_types::{Committee, Digest, Epoch, Height, Millis, ReplicaIndex, SecretKey, View};
 
-const INTERVAL: u64 = 4;
+const CHECKPOINT_INTERVAL: u64 = 4;
 
 /// A segment size small enough that a checkpoint record spans several segments.
 const SEGMENT_BYTES: u64 = 2_000;
 
 /// How many of its newest journal records the application keeps at a checkpoint.
-const NOTES_PER_CHECKPOINT: usize = 3;
+const APP_RECORDS_PER_CHECKPOINT: usize = 3;
 
 fn config() -> Config {
     let key = SecretKey::from_seed(&[1; 32]);
@@ -28,8 +28,8 @@ fn config() -> Config {
         committee: Arc::new(committee),
         me: ReplicaIndex::new(0),
         key,
-        times: ViewTimes::default(),
-        checkpoint_interval: INTERVAL,
+        times: ViewTimeouts::default(),
+        checkpoint_interval: CHECKPOINT_INTERVAL,
     }
 }
 
@@ -88,7 +88,7 @@ impl SoloReplica {
             replica.apply(&committed.block, seen);
         }
         let newest = replica.height.number();
-        for height in newest.saturating_sub(NOTES_PER_CHECKPOINT as u64 - 1).max(1)..newest {
+        for height in newest.saturating_sub(APP_RECORDS_PER_CHECKPOINT as u64 - 1).max(1)..newest {
             assert!(
                 replica.notes.contains(&application_record(height)),
                 "the note of height {height} is needed"
@@ -133,10 +133,10 @@ impl SoloReplica {
                     self.apply(&committed.block, seen);
                     let note = application_record(self.height.number());
                     self.notes.push(note.clone());
-                    self.history.append_note(&note).map_err(|_| SimulatedDiskFailure)?;
+                    self.history.append_application_record(&note).map_err(|_| SimulatedDiskFailure)?;
                     self.needs_sync = true;
                     self.sync()?;
-                    if self.height.number().is_multiple_of(INTERVAL) {
+                    if self.height.number().is_multiple_of(CHECKPOINT_INTERVAL) {
                         self.take_snapshot(seen);
                     }
                 }
@@ -161,7 +161,7 @@ impl SoloReplica {
     fn take_snapshot(&mut self, seen: &mut ObservedHistory) {
         let snapshot = StateSnapshot::with_chunk_size(&self.state, 16).expect("small");
         seen.states.insert(self.height, snapshot.id());
-        let first = self.notes.len().saturating_sub(NOTES_PER_CHECKPOINT);
+        let first = self.notes.len().saturating_sub(APP_RECORDS_PER_CHECKPOINT);
         self.notes.drain(..first);
         let installed = Height::ZERO;
         let state = Input::StateAt { height: self.height, snapshot: snapshot.id(), installed };
@@ -232,7 +232,7 @@ fn a_crash_while_writing_or_pruning_checkpoint_records_loses_nothing() {
 
 #[test]
 fn a_reference_to_a_removed_block_is_rejected_unless_a_checkpoint_record_follows() {
-    for (later_commands, opens) in [(0, false), (INTERVAL, true)] {
+    for (later_commands, opens) in [(0, false), (CHECKPOINT_INTERVAL, true)] {
         let (disk, mut seen) = (MemoryDisk::default(), ObservedHistory::default());
         let mut replica = run_solo_replica(&disk, &mut seen, 0..24).expect("the disk works");
         replica.history.keep_above = Some(Height::ZERO);
@@ -266,9 +266,9 @@ fn retained_data_does_not_grow_with_the_number_of_blocks() {
         replica.submit(number, &mut seen).expect("the disk works");
     }
     let HistoryStats { blocks, bases, held: _, notes, segments } = replica.history.retention_stats();
-    let interval = usize::try_from(INTERVAL).expect("small");
+    let interval = usize::try_from(CHECKPOINT_INTERVAL).expect("small");
     assert!(blocks <= 3 * interval && bases == 2, "{blocks} blocks, {bases} checkpoint records");
-    assert!(notes <= NOTES_PER_CHECKPOINT + 2 * interval, "{notes} notes");
+    assert!(notes <= APP_RECORDS_PER_CHECKPOINT + 2 * interval, "{notes} notes");
     // The state itself grows, so its chunks need a few more segments.
     assert!(segments <= early.segments + 400 * 8 * 8 / 2_000 * 2, "{segments} after {}", early.segments);
     drop(replica);
@@ -285,8 +285,9 @@ fn retained_data_does_not_grow_with_the_number_of_blocks() {
 fn blocks_that_the_application_needs_are_retained_up_to_the_limit() {
     let (disk, mut seen) = (MemoryDisk::default(), ObservedHistory::default());
     let mut replica = run_solo_replica(&disk, &mut seen, 0..1).expect("the disk works");
-    replica.history.keep_above(Height::new(5));
-    let readable = |replica: &SoloReplica, above| match replica.history.blocks_above(Height::new(above)) {
+    replica.history.retain_blocks_above(Height::new(5));
+    let readable = |replica: &SoloReplica, above| match replica.history.read_blocks_above(Height::new(above))
+    {
         Ok(blocks) => Ok(blocks.first().map(|block| block.height().number())),
         Err(ArchiveError::Pruned { through }) => Err(through.number()),
         Err(error) => panic!("{error}"),
@@ -295,8 +296,12 @@ fn blocks_that_the_application_needs_are_retained_up_to_the_limit() {
         replica.submit(number, &mut seen).expect("the disk works");
     }
     assert_eq!(readable(&replica, 5), Ok(Some(6)), "the application still needs block 6");
-    assert_eq!(readable(&replica, 0), Err(INTERVAL), "the first blocks are not needed and were pruned");
-    let past = 17 + INTERVAL * (MAX_KEPT_CHECKPOINTS as u64 + 2);
+    assert_eq!(
+        readable(&replica, 0),
+        Err(CHECKPOINT_INTERVAL),
+        "the first blocks are not needed and were pruned"
+    );
+    let past = 17 + CHECKPOINT_INTERVAL * (MAX_KEPT_CHECKPOINTS as u64 + 2);
     for number in 17..past {
         replica.submit(number, &mut seen).expect("the disk works");
         assert!(replica.history.retention_stats().bases <= MAX_KEPT_CHECKPOINTS);
@@ -304,7 +309,7 @@ fn blocks_that_the_application_needs_are_retained_up_to_the_limit() {
     assert!(readable(&replica, 5).is_err(), "needed blocks are pruned once the limit is exceeded");
     assert_eq!(replica.history.retention_stats().bases, MAX_KEPT_CHECKPOINTS);
     for number in past..past + 10 {
-        replica.history.keep_above(replica.height);
+        replica.history.retain_blocks_above(replica.height);
         replica.submit(number, &mut seen).expect("the disk works");
     }
     assert_eq!(replica.history.retention_stats().bases, 2, "applied blocks are pruned");
@@ -315,7 +320,7 @@ fn a_request_for_pruned_blocks_is_answered_with_a_checkpoint() {
     let (disk, mut seen) = (MemoryDisk::default(), ObservedHistory::default());
     let replica = run_solo_replica(&disk, &mut seen, 0..30).expect("the disk works");
     let newest = *seen.states.keys().next_back().expect("a checkpoint");
-    let older = Height::new(newest.number() - INTERVAL);
+    let older = Height::new(newest.number() - CHECKPOINT_INTERVAL);
     let request = |above: Height| BlockRequest { target: Digest::ZERO, target_height: replica.height, above };
     let Ok(PeerAnswer::Gone(gone)) = replica.history.answer_block_request(&request(Height::ZERO)) else {
         panic!("the first blocks should have been pruned")
@@ -345,7 +350,7 @@ fn reloading_a_checkpoint_returns_its_state_and_discards_staged_snapshots() {
         .map(|(height, state)| (*height, *state))
         .expect("a checkpoint was taken");
     // Stage a later checkpoint that has no certificate yet.
-    let above = Height::new(height.number() + INTERVAL);
+    let above = Height::new(height.number() + CHECKPOINT_INTERVAL);
     let named = StateSnapshot::from_bytes(b"named before").expect("small");
     replica.history.stage_snapshot(above, named, Vec::new());
     assert_eq!(
@@ -396,7 +401,7 @@ fn a_snapshot_is_retained_up_to_a_limit_while_a_peer_downloads_it() {
         }
         replica.history.retention_stats()
     };
-    for held in 1..=MAX_CHECKPOINTS_WHILE_SENT - 2 {
+    for held in 1..=MAX_CHECKPOINTS_DURING_TRANSFER - 2 {
         assert!(matches!(ask(&mut replica), PeerAnswer::Chunks(_)), "{held} checkpoints later");
         let kept = next_checkpoint(&mut replica);
         assert_eq!((kept.bases, kept.held), (2 + held, held));
@@ -440,7 +445,7 @@ fn a_journal_without_its_first_segments_needs_a_complete_checkpoint_record() {
     let (mut history, ..) =
         ConsensusHistory::open(disk.clone(), journal(300), config()).expect("a new journal");
     for height in 1..20 {
-        history.append_note(&application_record(height)).expect("the disk works");
+        history.append_application_record(&application_record(height)).expect("the disk works");
     }
     drop(history);
     disk.delete(&disk.segments()[0]);
@@ -512,7 +517,7 @@ fn installing_a_peer_snapshot_is_atomic_under_crashes_and_keeps_application_reco
             let (mut history, ..) = ConsensusHistory::open(disk.clone(), journal(SEGMENT_BYTES), config())
                 .expect("a new journal");
             for height in 1..=3 {
-                history.append_note(&application_record(height)).expect("the disk works");
+                history.append_application_record(&application_record(height)).expect("the disk works");
             }
             history.sync().expect("the disk works");
             disk.fail_after(fails_after);
@@ -527,7 +532,10 @@ fn installing_a_peer_snapshot_is_atomic_under_crashes_and_keeps_application_reco
                     after += 1;
                     assert_eq!((&found, core.committed_height()), (&base, height));
                     assert_eq!(core.high_qc().get(), &base.checkpoint.qc);
-                    assert!(matches!(history.blocks_above(Height::ZERO), Err(ArchiveError::Pruned { .. })));
+                    assert!(matches!(
+                        history.read_blocks_above(Height::ZERO),
+                        Err(ArchiveError::Pruned { .. })
+                    ));
                 }
                 None => {
                     before += 1;
@@ -599,7 +607,7 @@ fn replay_starts_from_an_installed_checkpoint_if_blocks_below_it_are_missing() {
                 .expect("the disk works")
                 .expect("a checkpoint is needed because the first blocks are below the gap");
             assert_eq!(begun.checkpoint.height(), height, "stored {stored}");
-            assert!(history.blocks_above(height).is_ok());
+            assert!(history.read_blocks_above(height).is_ok());
         }
     };
     follow(&replica.history);
@@ -618,17 +626,17 @@ fn an_application_record_written_after_two_snapshots_is_kept_with_either_checkpo
             ConsensusHistory::open(disk.clone(), journal(SEGMENT_BYTES), config()).expect("a new journal");
         history.install(given.checkpoint.clone(), &given.snapshot, &restated).expect("the disk works");
         let (first, second) = (given.checkpoint.height(), given.checkpoint.height().next());
-        history.append_note(&application_record(1)).expect("the disk works");
+        history.append_application_record(&application_record(1)).expect("the disk works");
         history.stage_snapshot(
             first,
             given.snapshot.clone(),
             vec![application_record(0), application_record(1)],
         );
-        history.append_note(&application_record(2)).expect("the disk works");
+        history.append_application_record(&application_record(2)).expect("the disk works");
         history.stage_snapshot(second, given.snapshot.clone(), vec![application_record(2)]);
-        history.append_note(&application_record(3)).expect("the disk works");
+        history.append_application_record(&application_record(3)).expect("the disk works");
         assert_eq!(history.write_stable_checkpoint(given.checkpoint.clone(), &restated), Ok(true));
-        history.append_note(&application_record(4)).expect("the disk works");
+        history.append_application_record(&application_record(4)).expect("the disk works");
         let mut expected: Vec<_> = (0..=4).map(application_record).collect();
         if second_follows {
             // Do what `stable` does when a certificate for that height arrives.

@@ -47,7 +47,7 @@ impl DagFleetFixture {
         plans.find(|plan| plan.target == dag_target_id(dag)).expect("the DAG has a plan").clone()
     }
 
-    fn observation(&mut self, dag: &str, found: TargetReadResult) -> TargetObservation {
+    fn next_observation(&mut self, dag: &str, found: TargetReadResult) -> TargetObservation {
         self.counter += 1;
         TargetObservation {
             seq: self.state().newest_seq(&dag_target_id(dag)).expect("it exists"),
@@ -58,7 +58,12 @@ impl DagFleetFixture {
 
     /// Commits an agent's report of a DAG's state. Returns the name of each event that the fold records for
     /// the target as a result, or "refused" if the report is rejected.
-    fn report(&mut self, dag: &str, observation: TargetObservation, key: &SecretKey) -> Vec<&'static str> {
+    fn commit_state_report(
+        &mut self,
+        dag: &str,
+        observation: TargetObservation,
+        key: &SecretKey,
+    ) -> Vec<&'static str> {
         let (cluster, known) = (self.cluster.committee.cluster(), self.cluster.outputs[0].changes.len());
         let report = StateReport {
             v: 1,
@@ -74,8 +79,8 @@ impl DagFleetFixture {
     }
 
     fn report_dag_state(&mut self, dag: &str, found: TargetReadResult) -> Vec<&'static str> {
-        let observation = self.observation(dag, found);
-        self.report(dag, observation, &agent_key())
+        let observation = self.next_observation(dag, found);
+        self.commit_state_report(dag, observation, &agent_key())
     }
 
     fn resume(&mut self, operator: usize, dag: &str) {
@@ -88,7 +93,7 @@ impl DagFleetFixture {
 
     /// Fails each of these DAGs three times per window, for up to `windows` windows. Returns the first plans
     /// that are logged.
-    fn keep_failing(&mut self, dags: &[&str], windows: u64) -> Vec<String> {
+    fn fail_dags_until_plan(&mut self, dags: &[&str], windows: u64) -> Vec<String> {
         let failures: Vec<_> = dags.iter().map(|dag| (*dag, 3)).collect();
         (0..windows)
             .map(|_| self.run_window_with_failures(&failures))
@@ -115,25 +120,25 @@ fn planning_starts_from_the_observed_state_and_only_a_later_change_starts_the_co
     assert_eq!(fleet.report_dag_state("b", RUNNING), NO_PLANS);
     assert_eq!(fleet.run_window_with_failures(&[("a", 3), ("b", 3)]), expected_pause_plan("b"));
     assert_eq!(fleet.report_dag_state("a", RUNNING), ["changed_by_hand"]);
-    assert_eq!(fleet.keep_failing(&["a"], 6), NO_PLANS);
-    assert_eq!(fleet.keep_failing(&["a"], 1), expected_pause_plan("a"));
+    assert_eq!(fleet.fail_dags_until_plan(&["a"], 6), NO_PLANS);
+    assert_eq!(fleet.fail_dags_until_plan(&["a"], 1), expected_pause_plan("a"));
 }
 
 #[test]
 fn a_state_report_counts_only_if_it_is_fresh_signed_by_the_agent_and_newer_than_its_receipt() {
     let mut fleet = DagFleetFixture::from_genesis(&genesis(EXAMPLE, "a"));
-    let before_the_plan = fleet.observation("a", RUNNING);
-    assert_eq!(fleet.report("a", before_the_plan, &replica_keys()[0]), ["refused"]);
+    let before_the_plan = fleet.next_observation("a", RUNNING);
+    assert_eq!(fleet.commit_state_report("a", before_the_plan, &replica_keys()[0]), ["refused"]);
     assert_eq!(fleet.run_window_with_failures(&[("a", 3)]), expected_pause_plan("a"));
-    let fresh = fleet.observation("a", RUNNING);
+    let fresh = fleet.next_observation("a", RUNNING);
     for old in [
         TargetObservation { seq: CycleNumber::ZERO, ..fresh },
         TargetObservation { at: before_the_plan.at, ..fresh },
     ] {
-        assert_eq!(fleet.report("a", old, &agent_key()), NO_PLANS);
+        assert_eq!(fleet.commit_state_report("a", old, &agent_key()), NO_PLANS);
     }
     fleet.run_idle_windows(13);
-    assert_eq!(fleet.report("a", fresh, &agent_key()), ["refused"]);
+    assert_eq!(fleet.commit_state_report("a", fresh, &agent_key()), ["refused"]);
     let mut earlier_rules =
         DagFleetFixture::from_genesis(&Genesis { rules: Rules::Two, ..genesis(EXAMPLE, "a") });
     assert_eq!(earlier_rules.report_dag_state("a", PAUSED), ["refused"]);
@@ -169,7 +174,7 @@ fn a_dag_stays_paused_although_more_tasks_fail_after_the_pause() {
     for (rules, expected) in [(Rules::Two, &["airflow/dag/a running"][..]), (Rules::Three, &[])] {
         let mut fleet = DagFleetFixture::from_genesis(&Genesis { rules, ..genesis(&policy, "a") });
         assert_eq!(fleet.run_window_with_failures(&[("a", 3)]), expected_pause_plan("a"));
-        assert_eq!(fleet.keep_failing(&["a"], 15), expected, "{rules}");
+        assert_eq!(fleet.fail_dags_until_plan(&["a"], 15), expected, "{rules}");
     }
 }
 
@@ -182,7 +187,7 @@ fn only_a_policy_that_opts_in_undoes_a_manual_pause() {
         ));
         fleet.report_dag_state("a", RUNNING);
         fleet.report_dag_state("a", PAUSED);
-        assert_eq!(fleet.keep_failing(&["a"], 9), expected);
+        assert_eq!(fleet.fail_dags_until_plan(&["a"], 9), expected);
     }
 }
 
@@ -192,9 +197,9 @@ fn a_target_that_was_paused_before_it_was_added_stays_paused() {
         genesis(&short_cooldown_policy("").replace("pause = true\ncool", "resume = true\ncool"), "a");
     created.targets[0].kind = TargetKind::Switch { initially_paused: true };
     let mut fleet = DagFleetFixture::from_genesis(&created);
-    assert_eq!(fleet.keep_failing(&["a"], 2), NO_PLANS);
+    assert_eq!(fleet.fail_dags_until_plan(&["a"], 2), NO_PLANS);
     fleet.report_dag_state("a", PAUSED);
-    assert_eq!(fleet.keep_failing(&["a"], 9), NO_PLANS);
+    assert_eq!(fleet.fail_dags_until_plan(&["a"], 9), NO_PLANS);
 }
 
 #[test]
@@ -202,24 +207,24 @@ fn a_target_that_keeps_being_reset_gets_no_plan_until_its_owner_resumes_it() {
     let created = genesis(&short_cooldown_policy(""), "a");
     let mut fleet = DagFleetFixture::from_genesis(&created);
     for _ in 0..3 {
-        assert_eq!(fleet.keep_failing(&["a"], 9), expected_pause_plan("a"));
+        assert_eq!(fleet.fail_dags_until_plan(&["a"], 9), expected_pause_plan("a"));
         fleet.report_dag_state("a", RUNNING);
     }
     fleet.restart(&created);
     fleet.resume(1, "a");
-    assert_eq!(fleet.keep_failing(&["a"], 9), NO_PLANS);
+    assert_eq!(fleet.fail_dags_until_plan(&["a"], 9), NO_PLANS);
     fleet.resume(0, "a");
-    assert_eq!(fleet.keep_failing(&["a"], 1), expected_pause_plan("a"));
+    assert_eq!(fleet.fail_dags_until_plan(&["a"], 1), expected_pause_plan("a"));
 }
 
 #[test]
 fn a_plan_between_two_manual_resets_does_not_clear_the_reset_count() {
     let mut fleet = DagFleetFixture::from_genesis(&genesis(&short_cooldown_policy(""), "a"));
     for resets in 1..=2 {
-        assert_eq!(fleet.keep_failing(&["a"], 9), expected_pause_plan("a"));
+        assert_eq!(fleet.fail_dags_until_plan(&["a"], 9), expected_pause_plan("a"));
         fleet.report_dag_state("a", RUNNING);
         fleet.is_agent_down = true;
-        assert_eq!(fleet.keep_failing(&["a"], 9), expected_pause_plan("a"));
+        assert_eq!(fleet.fail_dags_until_plan(&["a"], 9), expected_pause_plan("a"));
         fleet.commit_receipt(&fleet.newest_plan("a"), ReceiptOutcome::Refused { why: Refusal::Precondition });
         fleet.is_agent_down = false;
         assert_eq!(fleet.state().target_view(0).map(|belief| belief.restraints.resets), Some(resets));
@@ -230,16 +235,16 @@ fn a_plan_between_two_manual_resets_does_not_clear_the_reset_count() {
 fn a_template_halts_when_people_undo_three_of_its_plans() {
     let created = genesis(EXAMPLE, "a b c d e");
     let mut fleet = DagFleetFixture::from_genesis(&created);
-    assert_eq!(fleet.keep_failing(&["a", "b", "c"], 1).len(), 3);
+    assert_eq!(fleet.fail_dags_until_plan(&["a", "b", "c"], 1).len(), 3);
     fleet.report_dag_state("a", RUNNING);
     fleet.report_dag_state("b", RUNNING);
-    assert_eq!(fleet.keep_failing(&["d"], 1), expected_pause_plan("d"));
+    assert_eq!(fleet.fail_dags_until_plan(&["d"], 1), expected_pause_plan("d"));
     fleet.report_dag_state("c", RUNNING);
-    assert_eq!(fleet.keep_failing(&["e"], 2), NO_PLANS);
+    assert_eq!(fleet.fail_dags_until_plan(&["e"], 2), NO_PLANS);
     fleet.restart(&created);
     assert_eq!(Vec::from_iter(fleet.state().halted_templates().keys()), ["keeps-failing"]);
     fleet.resume(0, "b");
-    assert_eq!(fleet.keep_failing(&["e"], 1), expected_pause_plan("e"));
+    assert_eq!(fleet.fail_dags_until_plan(&["e"], 1), expected_pause_plan("e"));
 }
 
 #[test]
@@ -250,11 +255,11 @@ fn a_plan_without_a_receipt_counts_as_in_flight_until_a_head_puts_it_on_hold() {
     fleet.is_agent_down = true;
     let mut planned = Vec::new();
     for _ in 0..30 {
-        planned.extend(fleet.keep_failing(&["a", "b", "c"], 1));
+        planned.extend(fleet.fail_dags_until_plan(&["a", "b", "c"], 1));
         let state = fleet.state();
         let is_valid = |index: &usize| {
             state.plan_without_receipt(*index).is_some()
-                && state.operations().target(*index).is_some_and(|it| it.mode() == Mode::Act)
+                && state.operator_state().target(*index).is_some_and(|it| it.mode() == Mode::Act)
         };
         assert!((0..3).filter(is_valid).count() <= 1);
     }
@@ -272,7 +277,7 @@ fn a_withdrawn_plan_is_reissued_as_soon_as_its_agent_is_back() {
     fleet.is_agent_down = true;
     assert_eq!(fleet.run_window_with_failures(&[("a", 3)]), expected_pause_plan("a"));
     fleet.run_idle_windows(15);
-    assert_eq!(fleet.state().operations().target(0).map(TargetControls::mode), Some(Mode::Hold));
+    assert_eq!(fleet.state().operator_state().target(0).map(TargetControls::mode), Some(Mode::Hold));
     fleet.report_dag_state("a", RUNNING);
     assert_eq!(fleet.run_window_with_failures(&[]), expected_pause_plan("a"));
 }
@@ -291,7 +296,7 @@ fn a_withdrawn_plan_that_was_applied_counts_as_in_flight_and_its_receipt_reinsta
     assert!(fleet.report_dag_state("a", PAUSED).is_empty());
     assert_eq!(fleet.run_window_with_failures(&[("b", 3)]), NO_PLANS);
     fleet.commit_receipt(&fleet.newest_plan("a"), ReceiptOutcome::Applied {});
-    assert_eq!(fleet.state().operations().target(0).map(TargetControls::mode), Some(Mode::Act));
+    assert_eq!(fleet.state().operator_state().target(0).map(TargetControls::mode), Some(Mode::Act));
 }
 
 #[test]
@@ -299,12 +304,12 @@ fn a_target_that_cannot_be_changed_backs_off_for_longer_each_time() {
     let mut fleet = DagFleetFixture::from_genesis(&genesis(&short_cooldown_policy(""), "a"));
     fleet.is_agent_down = true;
     for seconds in [60, 120, 240] {
-        assert_eq!(fleet.keep_failing(&["a"], 14), expected_pause_plan("a"));
+        assert_eq!(fleet.fail_dags_until_plan(&["a"], 14), expected_pause_plan("a"));
         fleet.commit_receipt(&fleet.newest_plan("a"), ReceiptOutcome::Refused { why: Refusal::TargetFailed });
         let until = fleet.state().target_view(0).and_then(|belief| belief.restraints.backoff_until);
         assert_eq!(until, fleet.state().now().map(|now| now.plus(Millis::from_secs(seconds))));
     }
-    assert_eq!(fleet.keep_failing(&["a"], 14), NO_PLANS);
+    assert_eq!(fleet.fail_dags_until_plan(&["a"], 14), NO_PLANS);
 }
 
 #[test]

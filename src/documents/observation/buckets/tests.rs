@@ -30,7 +30,7 @@ fn buckets_from_values(scale: i8, values: &[f64]) -> Buckets {
         )
         .expect("it is a bucket")
     };
-    values.iter().map(one).fold(Buckets::default(), |all, one| all.plus(&one))
+    values.iter().map(one).fold(Buckets::default(), |all, one| all.merge(&one))
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn out_of_range_buckets_are_rejected_without_overflow() {
     // The index of an empty bucket is ignored, even if it is out of range.
     assert_eq!(positive_buckets(20, i64::MAX, &[0, 0]), Ok(Buckets::default()));
     let full = positive_buckets(-10, 0, &[u64::MAX]).expect("it is a bucket");
-    assert_near(full.plus(&full).quantile(999), 1e29, 1e-9);
+    assert_near(full.merge(&full).quantile(999), 1e29, 1e-9);
     let tiny = positive_buckets(20, -1_100 << 20, &[3]).expect("it is a bucket");
     assert_eq!(tiny.quantile(500), Some(Quantity::ZERO));
 }
@@ -143,11 +143,11 @@ proptest! {
         most in 2_usize..40,
     ) {
         let parts: Vec<Buckets> = groups.iter().map(|(scale, values)| buckets_from_values(*scale, values)).collect();
-        let add = |all: Buckets, part: &Buckets| all.plus(part).limit_buckets(most);
+        let add = |all: Buckets, part: &Buckets| all.merge(part).limit_buckets(most);
         let forward = parts.iter().fold(Buckets::default(), add);
         let backward = parts.iter().rev().fold(Buckets::default(), add);
         prop_assert_eq!(&forward, &backward);
-        let at_once = parts.iter().fold(Buckets::default(), |all, part| all.plus(part)).limit_buckets(most);
+        let at_once = parts.iter().fold(Buckets::default(), |all, part| all.merge(part)).limit_buckets(most);
         prop_assert_eq!(forward, at_once);
     }
 
@@ -158,7 +158,7 @@ proptest! {
         scales in (0_i8..=6, 0_i8..=6),
     ) {
         let (before, after) = (buckets_from_values(scales.0, &before), buckets_from_values(scales.1, &after));
-        let all = before.plus(&after);
+        let all = before.merge(&after);
         let since = all.increase_since(&before);
         prop_assert_eq!(since.quantile(1_000).is_some(), true);
         let count = |buckets: &Buckets| {
@@ -189,7 +189,7 @@ mod exact {
 
     fn format_p90_range(buckets: &Buckets, count: u64) -> String {
         let (low, high) = buckets.quantile_range(900, count).expect("it has values");
-        Interval::between(low, high).to_string()
+        Interval::from_bounds(low, high).to_string()
     }
 
     #[test]
@@ -230,7 +230,7 @@ mod exact {
             let (mut all, mut values) = (Buckets::default(), Vec::new());
             for (bounds, own, has_extremes) in points {
                 let bounds: Vec<f64> = bounds.into_iter().map(f64::from).collect();
-                all = all.plus(&histogram(&bounds, &own.iter().copied().map(f64::from).collect::<Vec<_>>(), has_extremes));
+                all = all.merge(&histogram(&bounds, &own.iter().copied().map(f64::from).collect::<Vec<_>>(), has_extremes));
                 values.extend(own);
             }
             let bytes = borsh::to_vec(&all).expect("in memory");

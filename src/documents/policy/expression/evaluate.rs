@@ -77,7 +77,9 @@ impl Expression {
         for (at, step) in self.steps.iter().enumerate() {
             let taken = operands.split_off(operands.len().saturating_sub(step.operand_count()));
             let value = match step {
-                ExpressionStep::Number(number) => Some(StepValue::Number(ValueRange::exactly(*number))),
+                ExpressionStep::Number(number) => {
+                    Some(StepValue::Number(ValueRange::from_exact_value(*number)))
+                }
                 ExpressionStep::Input(input) => {
                     inputs.get(usize::from(*input)).copied().flatten().map(StepValue::Number)
                 }
@@ -109,7 +111,11 @@ impl Expression {
 
     /// Evaluates the expression and returns only its final result.
     #[must_use]
-    pub fn value(&self, inputs: &[Option<ValueRange>], found: impl Fn(&str) -> Option<Truth>) -> StepValue {
+    pub fn evaluate_final_value(
+        &self,
+        inputs: &[Option<ValueRange>],
+        found: impl Fn(&str) -> Option<Truth>,
+    ) -> StepValue {
         self.evaluate(inputs, found).pop().unwrap_or(StepValue::Unknown(0))
     }
 }
@@ -157,12 +163,12 @@ fn evaluate_conditional(operands: &[StepValue]) -> StepValue {
 /// Evaluates an arithmetic or comparison step. Returns `None` if it has no result.
 fn evaluate_numeric(step: &ExpressionStep, numbers: &[ValueRange]) -> Option<StepValue> {
     let number = match (step, numbers) {
-        (ExpressionStep::Negate, [number]) => number.negated(),
-        (ExpressionStep::Absolute, [number]) => number.absolute(),
-        (ExpressionStep::Add, [one, other]) => one.plus(*other),
-        (ExpressionStep::Subtract, [one, other]) => one.minus(*other),
-        (ExpressionStep::Multiply, [one, other]) => one.times(*other),
-        (ExpressionStep::Divide, [one, other]) => one.divided_by(*other),
+        (ExpressionStep::Negate, [number]) => number.checked_neg(),
+        (ExpressionStep::Absolute, [number]) => number.checked_abs(),
+        (ExpressionStep::Add, [one, other]) => one.checked_add(*other),
+        (ExpressionStep::Subtract, [one, other]) => one.checked_sub(*other),
+        (ExpressionStep::Multiply, [one, other]) => one.checked_mul(*other),
+        (ExpressionStep::Divide, [one, other]) => one.checked_div(*other),
         (ExpressionStep::Min(_), numbers) => numbers.iter().copied().reduce(ValueRange::interval_min),
         (ExpressionStep::Max(_), numbers) => numbers.iter().copied().reduce(ValueRange::interval_max),
         (ExpressionStep::Compare(comparison), [one, other]) => {
@@ -175,11 +181,17 @@ fn evaluate_numeric(step: &ExpressionStep, numbers: &[ValueRange]) -> Option<Ste
 
 fn compare(comparison: Comparison, one: ValueRange, other: ValueRange) -> Truth {
     let less = |one: ValueRange, other: ValueRange| {
-        Truth::from_always_or_never(one.high() < other.low(), one.low() >= other.high())
+        Truth::from_always_or_never(
+            one.upper_bound() < other.lower_bound(),
+            one.lower_bound() >= other.upper_bound(),
+        )
     };
     let equal = |one: ValueRange, other: ValueRange| {
-        let is_point = one.low() == one.high() && one == other;
-        Truth::from_always_or_never(is_point, one.high() < other.low() || other.high() < one.low())
+        let is_point = one.lower_bound() == one.upper_bound() && one == other;
+        Truth::from_always_or_never(
+            is_point,
+            one.upper_bound() < other.lower_bound() || other.upper_bound() < one.lower_bound(),
+        )
     };
     match comparison {
         Comparison::Less => less(one, other),
@@ -197,5 +209,14 @@ impl Truth {
     #[must_use]
     pub fn of_finding(finding: Option<&Finding>) -> Option<Self> {
         Self::from_finding(finding)
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Expression {
+    #[must_use]
+    pub fn value(&self, inputs: &[Option<ValueRange>], found: impl Fn(&str) -> Option<Truth>) -> StepValue {
+        self.evaluate_final_value(inputs, found)
     }
 }

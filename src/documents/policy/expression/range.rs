@@ -17,13 +17,13 @@ pub struct ValueRange {
 
 impl fmt::Display for ValueRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        Interval::between(self.low, self.high).fmt(f)
+        Interval::from_bounds(self.low, self.high).fmt(f)
     }
 }
 
 impl From<Interval> for ValueRange {
     fn from(interval: Interval) -> Self {
-        Self::between(interval.low, interval.high)
+        Self::from_endpoints(interval.low, interval.high)
     }
 }
 
@@ -32,25 +32,25 @@ const NANOS_PER_UNIT: i128 = Quantity::ONE.as_nanos();
 impl ValueRange {
     /// Returns the range that contains only `number`.
     #[must_use]
-    pub const fn exactly(number: Quantity) -> Self {
+    pub const fn from_exact_value(number: Quantity) -> Self {
         Self { low: number, high: number }
     }
 
     /// Returns the range between two numbers, given in either order.
     #[must_use]
-    pub fn between(one: Quantity, other: Quantity) -> Self {
+    pub fn from_endpoints(one: Quantity, other: Quantity) -> Self {
         Self { low: one.min(other), high: one.max(other) }
     }
 
     /// Returns the lower end of the range.
     #[must_use]
-    pub const fn low(self) -> Quantity {
+    pub const fn lower_bound(self) -> Quantity {
         self.low
     }
 
     /// Returns the upper end of the range.
     #[must_use]
-    pub const fn high(self) -> Quantity {
+    pub const fn upper_bound(self) -> Quantity {
         self.high
     }
 
@@ -62,28 +62,28 @@ impl ValueRange {
         (self.low.as_nanos(), self.high.as_nanos())
     }
 
-    pub(super) fn negated(self) -> Option<Self> {
+    pub(super) fn checked_neg(self) -> Option<Self> {
         let (low, high) = self.bounds_in_nanos();
         Some(Self::from_nanos(high.checked_neg()?, low.checked_neg()?))
     }
 
-    pub(super) fn absolute(self) -> Option<Self> {
+    pub(super) fn checked_abs(self) -> Option<Self> {
         let (low, high) = self.bounds_in_nanos();
         let (one, other) = (low.checked_abs()?, high.checked_abs()?);
         let nearest = if low <= 0 && high >= 0 { 0 } else { one.min(other) };
         Some(Self::from_nanos(nearest, one.max(other)))
     }
 
-    pub(super) fn plus(self, other: Self) -> Option<Self> {
+    pub(super) fn checked_add(self, other: Self) -> Option<Self> {
         let ((low, high), (other_low, other_high)) = (self.bounds_in_nanos(), other.bounds_in_nanos());
         Some(Self::from_nanos(low.checked_add(other_low)?, high.checked_add(other_high)?))
     }
 
-    pub(super) fn minus(self, other: Self) -> Option<Self> {
-        self.plus(other.negated()?)
+    pub(super) fn checked_sub(self, other: Self) -> Option<Self> {
+        self.checked_add(other.checked_neg()?)
     }
 
-    pub(super) fn times(self, other: Self) -> Option<Self> {
+    pub(super) fn checked_mul(self, other: Self) -> Option<Self> {
         self.apply_to_endpoints(other, |one, other| {
             // Multiplying by the integer part of one factor is exact. Only the product with the fractional
             // part is rounded.
@@ -98,7 +98,7 @@ impl ValueRange {
     }
 
     /// Divides by `other`. Returns `None` if the divisor may be zero.
-    pub(super) fn divided_by(self, other: Self) -> Option<Self> {
+    pub(super) fn checked_div(self, other: Self) -> Option<Self> {
         let (low, high) = other.bounds_in_nanos();
         if low <= 0 && high >= 0 {
             return None;
@@ -153,4 +153,28 @@ fn divide_rounding_up(number: i128, divisor: i128) -> Option<i128> {
     let (quotient, rest) = (number.checked_div(divisor)?, number.checked_rem(divisor)?);
     let is_below = rest != 0 && (rest < 0) == (divisor < 0);
     quotient.checked_add(i128::from(is_below))
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ValueRange {
+    #[must_use]
+    pub const fn exactly(number: Quantity) -> Self {
+        Self::from_exact_value(number)
+    }
+
+    #[must_use]
+    pub fn between(one: Quantity, other: Quantity) -> Self {
+        Self::from_endpoints(one, other)
+    }
+
+    #[must_use]
+    pub const fn low(self) -> Quantity {
+        self.lower_bound()
+    }
+
+    #[must_use]
+    pub const fn high(self) -> Quantity {
+        self.upper_bound()
+    }
 }

@@ -10,7 +10,7 @@ use super::{
 use quorate_types::Quantity;
 
 fn range_between(low: i64, high: i64) -> Option<ValueRange> {
-    Some(ValueRange::between(integer_quantity(low), integer_quantity(high)))
+    Some(ValueRange::from_endpoints(integer_quantity(low), integer_quantity(high)))
 }
 
 /// Builds the expression `backlog > 20 && done / started < 0.5 && !found('silent')`.
@@ -99,7 +99,7 @@ fn a_condition_is_true_for_all_some_or_no_values() {
         ),
     ];
     for (name, inputs, silent, expected) in rows {
-        assert_eq!(starvation_expression().value(&inputs, |_| silent), expected, "{name}");
+        assert_eq!(starvation_expression().evaluate_final_value(&inputs, |_| silent), expected, "{name}");
     }
 }
 
@@ -333,8 +333,8 @@ proptest! {
                     (_, None) => true,
                     (StepValue::Number(range), Some(ExactStepValue::Number(number))) => {
                         let end = |end: Quantity| Fraction(end.as_nanos(), 1_000_000_000);
-                        number.compare(end(range.low())).is_none_or(|difference| difference >= 0)
-                            && number.compare(end(range.high())).is_none_or(|difference| difference <= 0)
+                        number.compare(end(range.lower_bound())).is_none_or(|difference| difference >= 0)
+                            && number.compare(end(range.upper_bound())).is_none_or(|difference| difference <= 0)
                     }
                     (StepValue::Condition(Truth::Every), Some(ExactStepValue::Condition(truth))) => truth,
                     (StepValue::Condition(Truth::None), Some(ExactStepValue::Condition(truth))) => !truth,

@@ -101,17 +101,17 @@ fn the_chain_grows_one_root_at_a_time_and_keeps_every_epoch() {
     let envelope = signed_envelope(ROOT_TYPE, second.to_bytes(), &owner_keys());
     roots.append_successor(&envelope).expect("it follows the first");
     assert!(roots.append_successor(&envelope).is_err(), "the same root cannot be appended twice");
-    let third = Root { epoch: Epoch::new(3), prev: roots.newest().committee().root(), ..second };
+    let third = Root { epoch: Epoch::new(3), prev: roots.newest_root().committee().root(), ..second };
     roots
         .append_successor(&signed_envelope(ROOT_TYPE, third.to_bytes(), &owner_keys()))
         .expect("it follows the second");
     let epochs: Vec<u64> = roots.committees().map(|committee| committee.epoch().number()).collect();
     assert_eq!(epochs, [3, 2, 1]);
     assert_eq!(
-        roots.for_epoch(Epoch::new(1)).map(|root| root.committee().root()),
+        roots.root_for_epoch(Epoch::new(1)).map(|root| root.committee().root()),
         Some(verified_root().committee().root())
     );
-    assert!(roots.for_epoch(Epoch::new(4)).is_none());
+    assert!(roots.root_for_epoch(Epoch::new(4)).is_none());
 }
 
 #[test]

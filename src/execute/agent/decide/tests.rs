@@ -1,8 +1,8 @@
 //! Tests for each rule and the result of breaking it, followed by a test of the order of the rules.
 
 use super::{
-    AgentStep, DecisionInputs, DocumentRefusal, Freshness, HeadRefusal, IdleReason, TrustConfig, admit_head,
-    decide_next_step, newest_head,
+    AgentStep, DecisionInputs, DocumentRefusal, HeadFreshnessTracker, HeadRefusal, IdleReason, TrustConfig,
+    admit_head, decide_next_step, newest_head,
 };
 use crate::agent::state::{
     AgentState, ApplyGoal, Equivocation, HeadHighWaterMark, PlanProgress, ReceiptDetails,
@@ -41,13 +41,13 @@ fn trust_config() -> TrustConfig {
 }
 
 fn fresh_state() -> AgentState {
-    AgentState::new(trust_config().roots.newest().committee().cluster(), target())
+    AgentState::new(trust_config().roots.newest_root().committee().cluster(), target())
 }
 
 /// Returns a state in which the agent has accepted `plan` and reached `progress`.
 fn state_with_plan(plan: &Plan, progress: PlanProgress) -> AgentState {
     let mut state = fresh_state();
-    state.raise_head(&certified_head(&head_listing_plan(6, Mode::Act, plan)));
+    state.store_head_if_newer(&certified_head(&head_listing_plan(6, Mode::Act, plan)));
     let account = ReceiptDetails {
         outcome: ReceiptOutcome::Applied {},
         before: slots(3),
@@ -101,7 +101,7 @@ fn valid_case_for_plan(plan: &Plan) -> DecisionCase {
 impl DecisionCase {
     fn next_step(self) -> AgentStep {
         let head = self.head.map(|head| certified_head(&head));
-        let freshness = Freshness { newest: None, advances: 1, advanced_at: Millis::ZERO };
+        let freshness = HeadFreshnessTracker { newest: None, advances: 1, advanced_at: Millis::ZERO };
         let now = DecisionInputs {
             head: head.as_ref(),
             plan: self.plan.as_deref(),
@@ -281,7 +281,7 @@ fn rule_3_stale_heads_roll_back_a_plan_only_if_its_on_stale_mode_is_rollback() {
 fn under_rules_3_an_agent_with_stale_heads_never_undoes_a_possible_manual_change() {
     let step = |plan: &Plan, outcome, observed| {
         let mut state = state_with_plan(plan, PlanProgress::Done { outcome });
-        state.raise_head(&certified_head(&Head {
+        state.store_head_if_newer(&certified_head(&Head {
             roster: Some(Digest::ZERO),
             ..head_listing_plan(7, Mode::Act, plan)
         }));
@@ -321,7 +321,7 @@ fn rule_3_a_target_on_hold_is_left_unchanged_while_heads_are_stale() {
         (Mode::Act, back),
     ] {
         let mut state = state_with_plan(&plan(), applied_progress());
-        state.raise_head(&certified_head(&head(8, mode)));
+        state.store_head_if_newer(&certified_head(&head(8, mode)));
         // `None` covers a restart, before any head has arrived.
         for head in [Some(head(8, mode)), None] {
             let (state, observed) = (state.clone(), Some(slots(6)));
@@ -631,7 +631,7 @@ fn an_unconfirmed_change_or_an_equivocation_is_handled_before_all_other_checks()
     assert_eq!(DecisionCase { state, ..valid_case() }.next_step(), AgentStep::Wait(IdleReason::Unsettled));
     let mut state = fresh_state();
     let envelope = certified_plan(&plan()).envelope().clone();
-    state.stop(Equivocation { kept: envelope.clone(), other: envelope });
+    state.stop_on_equivocation(Equivocation { kept: envelope.clone(), other: envelope });
     assert_eq!(DecisionCase { state, ..valid_case() }.next_step(), AgentStep::Wait(IdleReason::Stopped));
 }
 
@@ -681,7 +681,7 @@ fn an_agent_keeps_observing_between_heads_that_are_further_apart_than_its_clock_
         TrustConfig { stale_after: Millis::from_secs(180), ..trust_config() },
     );
     let step = |state: &AgentState, waited| {
-        let freshness = Freshness { newest: None, advances: 2, advanced_at: Millis::ZERO };
+        let freshness = HeadFreshnessTracker { newest: None, advances: 2, advanced_at: Millis::ZERO };
         let (monotonic, wall) = (Millis::from_secs(waited), head.document().time.plus(Millis::from_secs(55)));
         decide_next_step(
             &trust,
@@ -697,7 +697,7 @@ fn an_agent_keeps_observing_between_heads_that_are_further_apart_than_its_clock_
 
 #[test]
 fn only_a_higher_head_number_resets_the_staleness_timer() {
-    let mut freshness = Freshness::start(None, Millis::ZERO);
+    let mut freshness = HeadFreshnessTracker::start(None, Millis::ZERO);
     let limit = Millis::from_secs(30);
     freshness.record_head(&certified_head(&head(7, Mode::Act)), Millis::from_secs(10));
     freshness.record_head(&certified_head(&head(7, Mode::Act)), Millis::from_secs(39));
@@ -706,7 +706,7 @@ fn only_a_higher_head_number_resets_the_staleness_timer() {
     freshness.record_head(&certified_head(&head(8, Mode::Act)), Millis::from_secs(50));
     assert!(!freshness.is_stale(limit, Millis::from_secs(80)));
     let mark = HeadHighWaterMark::from_head(&certified_head(&head(9, Mode::Act)));
-    let mut restarted = Freshness::start(Some(&mark), Millis::ZERO);
+    let mut restarted = HeadFreshnessTracker::start(Some(&mark), Millis::ZERO);
     restarted.record_head(&certified_head(&head(9, Mode::Act)), Millis::from_secs(29));
     assert!(
         restarted.is_stale(limit, Millis::new(30_001)),

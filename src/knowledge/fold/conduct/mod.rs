@@ -133,7 +133,7 @@ use crate::{
         ConductFact, ConductResponse, ConductSettings, ConductStatement, DrillEnd, DrillRecord, Motion,
         StandbyRootSummary, ThreatLevel,
     },
-    evidence::{EvidenceClaim, VerifiedEvidence},
+    evidence::{AllegedOffence, VerifiedEvidence},
     fold::{epoch_context::EpochContext, next_root::verify_next_root, operations::OperatorState},
     log::refusal::{EvidenceRefusal, OperatorRefusal, ReportRefusal, RootRefusal},
     operator_request::VerifiedOperatorRequest,
@@ -143,7 +143,7 @@ use quorate_types::{
     Committee, CommitteeSize, Digest, Evidence, Millis, PublicKey, ReplicaIndex, UnixMillis, WindowIndex,
 };
 
-pub use standby::is_standby;
+pub use standby::contains_standby_root;
 
 /// The maximum distance, in windows, between the cluster's agreed time and the window for which a replica
 /// signs its counters about peers. Counters for a more distant window are refused. Reports are normally
@@ -213,7 +213,7 @@ impl ConductState {
     }
 
     /// Returns whether the per-replica data matches a committee of this size.
-    pub(super) fn matches_size(&self, size: CommitteeSize) -> bool {
+    pub(super) fn matches_committee_size(&self, size: CommitteeSize) -> bool {
         self.size == size && [self.observers.len(), self.records.len()] == [size.replicas(); 2]
     }
 
@@ -283,7 +283,7 @@ impl ConductState {
             {
                 let [first, second] = [newest, signed].map(|signed| signed.as_evidence(committee));
                 return Err(StatementRefusal::Contradicts(
-                    Evidence::contradiction(observer, first, second).into(),
+                    Evidence::from_contradiction(observer, first, second).into(),
                 )); // COND-S3
             }
             Some(newest) if newest.header.window >= signed.header.window => {
@@ -310,7 +310,7 @@ impl ConductState {
 
     /// Checks whether the offence that `claim` alleges would count against the offender if it were proven
     /// (COND-G2).
-    pub(super) fn check_admissible(&self, claim: &EvidenceClaim) -> Result<(), EvidenceRefusal> {
+    pub(super) fn check_admissible(&self, claim: &AllegedOffence) -> Result<(), EvidenceRefusal> {
         self.records.get(claim.offender.as_usize()).map_or(Ok(()), |record| record.check_admissible(claim))
     }
 
@@ -370,7 +370,7 @@ impl ConductState {
                 .indexed_records()
                 .filter_map(|(replica, record)| Some((rank(record)?, replica)))
                 .collect();
-            ranked.into_iter().take(self.size.faults()).map(|(_, replica)| replica).collect()
+            ranked.into_iter().take(self.size.max_faults()).map(|(_, replica)| replica).collect()
         };
         let distrusted = first(|record| record.is_distrusted().then(|| record.standing().into())); // COND-R2
         let quarantined = first(|record| record.quarantined_since().map(UnixMillis::as_millis)); // COND-R3
@@ -391,7 +391,7 @@ impl ConductState {
     fn indicated_threat_level(&self) -> ThreatLevel {
         match self.suspect_replicas().count() {
             0 => ThreatLevel::Low,
-            suspects if suspects > self.size.faults() => ThreatLevel::Critical,
+            suspects if suspects > self.size.max_faults() => ThreatLevel::Critical,
             _ if self.suspect_replicas().any(|(_, record)| record.is_hostile()) => ThreatLevel::High,
             _ => ThreatLevel::Medium,
         }
@@ -405,7 +405,7 @@ impl ConductState {
 
     /// Checks that an action that an operator votes for, such as a quarantine or a drill, could be applied in
     /// the current state.
-    pub(super) fn check_motion(
+    pub(super) fn check_operator_vote(
         &self,
         motion: &Motion,
         operator: &Operator,
@@ -471,9 +471,9 @@ impl ConductState {
         }
     }
 
-    /// Records an operator's signature for a proposed action that has passed [`Self::check_motion`], and
-    /// applies the action if it now has enough signatures (COND-M1).
-    pub(super) fn sign_motion(
+    /// Records an operator's signature for a proposed action that has passed [`Self::check_operator_vote`],
+    /// and applies the action if it now has enough signatures (COND-M1).
+    pub(super) fn record_operator_vote(
         &mut self,
         motion: &Motion,
         request: &VerifiedOperatorRequest,
@@ -546,7 +546,7 @@ impl ConductState {
     ///
     /// # Errors
     /// Returns a [`RootRefusal`] with the reason if it cannot.
-    pub fn check_standby(
+    pub fn check_standby_root(
         &self,
         envelope: &[u8],
         (parties, operations): (EpochContext<'_>, &OperatorState),
@@ -558,7 +558,7 @@ impl ConductState {
 
     /// Queues a validated standby root, which is signed in advance to switch the consensus protocol
     /// (COND-T3).
-    pub(super) fn queue_standby(&mut self, root: StandbyRootSummary, envelope: &[u8]) -> ConductFact {
+    pub(super) fn queue_standby_root(&mut self, root: StandbyRootSummary, envelope: &[u8]) -> ConductFact {
         self.standby.push(root, envelope);
         ConductFact::Standby { root }
     }
@@ -579,14 +579,14 @@ impl ConductState {
 
     /// Records that a pre-signed root has ended the epoch to switch the consensus protocol. `next` is the
     /// committee of the next epoch (COND-T4).
-    pub(super) fn record_switch(&mut self, next: &Committee, now: UnixMillis) -> ConductFact {
+    pub(super) fn record_protocol_switch(&mut self, next: &Committee, now: UnixMillis) -> ConductFact {
         self.standby.record_protocol_switch(now);
         self.threat.record_protocol_switch((next.epoch(), next.protocol()), now, self.describe_suspects())
     }
 
     /// Clears the queue of pre-signed roots for protocol switches, after the first root in the queue was
     /// refused (COND-T4).
-    pub(super) fn clear_standby(&mut self) {
+    pub(super) fn clear_standby_roots(&mut self) {
         self.standby.clear();
     }
 
@@ -623,6 +623,16 @@ impl ConductState {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl ConductState {
+    pub fn check_standby(
+        &self,
+        envelope: &[u8],
+        (parties, operations): (EpochContext<'_>, &OperatorState),
+        bootstrap: Digest,
+        now: Option<UnixMillis>,
+    ) -> Result<StandbyRootSummary, RootRefusal> {
+        self.check_standby_root(envelope, (parties, operations), bootstrap, now)
+    }
+
     #[must_use]
     pub fn in_force(&self, response: ConductResponse) -> BTreeSet<ReplicaIndex> {
         self.replicas_under_response(response)

@@ -57,10 +57,10 @@ impl PendingOperatorVotes {
     fn count_signatures(&self, motion: &Motion, operators: &Operators) -> OpenMotion {
         let signers = self.0.iter().filter(|(_, (signed, _))| signed == motion);
         let signed_for: BTreeSet<String> =
-            signers.filter_map(|(key, _)| Some(operators.by_key(*key)?.owner.clone())).collect();
+            signers.filter_map(|(key, _)| Some(operators.find_by_key(*key)?.owner.clone())).collect();
         let missing = match motion {
             Motion::Settings { .. } | Motion::Lift { .. } | Motion::Quarantine { .. } => {
-                operators.owners_needed().saturating_sub(signed_for.len())
+                operators.required_owner_count().saturating_sub(signed_for.len())
             }
             Motion::Drill { drill } => {
                 let owners: BTreeSet<_> =

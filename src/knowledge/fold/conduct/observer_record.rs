@@ -10,15 +10,15 @@ use crate::conduct::{ConductFact, SignedConduct};
 use quorate_types::{CommitteeSize, ConductCounter, ConductCounts, ReplicaIndex};
 
 /// The fixed-point value of one incident. Recent counts are fractional because they decay.
-pub(super) const ONE_INCIDENT: u64 = 256;
+pub(super) const INCIDENT_FIXED_POINT_SCALE: u64 = 256;
 
 /// The number of conduct evaluations (one per window) for which a replica's latest statement about its peers
 /// counts as recent. It allows for one or two statements being committed after their windows have closed.
-const FRESH_EVALUATIONS: u8 = 3;
+const MAX_STATEMENT_AGE_WINDOWS: u8 = 3;
 
 /// The bit mask that marks a peer as silent: a replica received no message from that peer, according to both
 /// of the replica's last two conduct statements.
-const SILENT_IN_LAST_TWO: u8 = 0b11;
+const SILENT_PEER_BITMASK: u8 = 0b11;
 
 /// Applies the 25% decay of one conduct evaluation to an incident count, and returns the result (COND-S4).
 pub(super) const fn decay_count(recent: u64) -> u64 {
@@ -29,7 +29,7 @@ pub(super) const fn decay_count(recent: u64) -> u64 {
 pub(super) struct ObserverRecord {
     newest: Option<SignedConduct>,
     pub(super) totals: ConductCounts,
-    /// The decaying recent counts, in fixed point with unit [`ONE_INCIDENT`].
+    /// The decaying recent counts, in fixed point with unit [`INCIDENT_FIXED_POINT_SCALE`].
     pub(super) recent: ConductCounts,
     /// For each peer, one bit for each of the last two statements that counted no message from it. The lowest
     /// bit is the newest statement. A peer has no entry if both statements counted messages.
@@ -51,7 +51,7 @@ impl ObserverRecord {
     /// Returns the peers from which this replica received no message, according to both of its last two
     /// conduct statements (COND-S5).
     pub(super) fn silent_peers(&self) -> impl Iterator<Item = ReplicaIndex> {
-        self.silences.iter().filter(|(_, silence)| **silence == SILENT_IN_LAST_TWO).map(|(peer, _)| *peer)
+        self.silences.iter().filter(|(_, silence)| **silence == SILENT_PEER_BITMASK).map(|(peer, _)| *peer)
     }
 
     /// Returns whether this replica received messages from `peer`, according to both of its last two conduct
@@ -75,14 +75,15 @@ impl ObserverRecord {
         let risen = totals.increase_since(&self.totals)?;
         self.totals = totals;
         let before: BTreeSet<_> = self.silent_peers().collect();
-        self.update_silences(&risen, size.indices().filter(|peer| *peer != observer));
+        self.update_silent_peers(&risen, size.indices().filter(|peer| *peer != observer));
         let counts = |peer| {
             self.receives_steadily_from(peer) && !excused.contains(&peer) && !excused.contains(&observer)
         };
-        let new =
-            risen.iter().map(|(peer, counter, rise)| (peer, counter, rise.saturating_mul(ONE_INCIDENT)));
+        let new = risen
+            .iter()
+            .map(|(peer, counter, rise)| (peer, counter, rise.saturating_mul(INCIDENT_FIXED_POINT_SCALE)));
         self.recent = self.recent.iter().chain(new).filter(|(peer, ..)| counts(*peer)).collect();
-        self.fresh_for = FRESH_EVALUATIONS;
+        self.fresh_for = MAX_STATEMENT_AGE_WINDOWS;
         let after: BTreeSet<_> = self.silent_peers().collect();
         let link = |peer: &ReplicaIndex| ConductFact::Link {
             replica: observer,
@@ -95,14 +96,18 @@ impl ObserverRecord {
     /// Records, for each peer, whether this replica's newest conduct statement shows no message from that
     /// peer (COND-S5). A statement that shows no messages from any peer is ignored, because a replica that
     /// reports several windows at once receives nothing between them.
-    fn update_silences(&mut self, risen: &ConductCounts, peers: impl Iterator<Item = ReplicaIndex> + Clone) {
+    fn update_silent_peers(
+        &mut self,
+        risen: &ConductCounts,
+        peers: impl Iterator<Item = ReplicaIndex> + Clone,
+    ) {
         let is_received = |peer| {
             [ConductCounter::Messages, ConductCounter::Batches].iter().any(|it| risen.get(peer, *it) > 0)
         };
         if peers.clone().any(is_received) {
             let before = |peer| self.silences.get(&peer).copied().unwrap_or(0);
             let silences = peers
-                .map(|peer| (peer, (before(peer) << 1 | u8::from(!is_received(peer))) & SILENT_IN_LAST_TWO));
+                .map(|peer| (peer, (before(peer) << 1 | u8::from(!is_received(peer))) & SILENT_PEER_BITMASK));
             self.silences = silences.filter(|(_, silence)| *silence != 0).collect();
         }
     }
@@ -124,7 +129,7 @@ pub(super) fn exempt_broken_links(testimonies: &mut [ObserverRecord], size: Comm
     };
     let misses = |observer: ReplicaIndex, peer| {
         let testimony = &testimonies[observer.as_usize()];
-        testimony.has_recent_statement() && testimony.silences.get(&peer) == Some(&SILENT_IN_LAST_TWO)
+        testimony.has_recent_statement() && testimony.silences.get(&peer) == Some(&SILENT_PEER_BITMASK)
     };
     let is_an_end =
         |one: &ReplicaIndex| size.indices().any(|other| misses(*one, other) && misses(other, *one));

@@ -36,7 +36,7 @@ impl ConductState {
     /// Returns the signable document about one replica's conduct, or `None` if the replica is not in the
     /// committee.
     #[must_use]
-    pub fn case(
+    pub fn build_conduct_case(
         &self,
         replica: ReplicaIndex,
         committee: &Committee,
@@ -53,7 +53,7 @@ impl ConductState {
             let mut counts: Vec<u64> =
                 observed.values().filter_map(|counts| counts.get(counter).copied()).collect();
             counts.sort_unstable_by(|one, other| other.cmp(one));
-            Some((*counter, *counts.get(self.size.faults())?)) // COND-P2
+            Some((*counter, *counts.get(self.size.max_faults())?)) // COND-P2
         };
         let mut kinds = BTreeSet::new();
         let proofs = log.iter().filter(|proven| proven.offender == replica && kinds.insert(proven.kind));
@@ -97,5 +97,20 @@ impl ConductState {
                 .map(|it| it.has_recent_statement().then(|| it.silent_peers().collect()))
                 .collect(),
         )
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl ConductState {
+    #[must_use]
+    pub fn case(
+        &self,
+        replica: ReplicaIndex,
+        committee: &Committee,
+        operators: &Operators,
+        log: &EvidenceLog,
+    ) -> Option<ConductCase> {
+        self.build_conduct_case(replica, committee, operators, log)
     }
 }

@@ -5,22 +5,22 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeMap;
 
-use super::observer_record::{ONE_INCIDENT, ObserverRecord, decay_count};
+use super::observer_record::{INCIDENT_FIXED_POINT_SCALE, ObserverRecord, decay_count};
 use crate::conduct::{ActivePattern, ConductPattern, ConductSettings};
 use quorate_types::{CommitteeSize, ConductCounter, ReplicaIndex, Sensitivity, UnixMillis};
 
 /// A replica is flooding if it sends more than this multiple of the median peer's messages. A long-serving
 /// leader or a replica that is catching up sends up to twice the median.
-const FLOOD_FACTOR: u64 = 4;
+const FLOOD_THRESHOLD_MULTIPLIER: u64 = 4;
 
 /// The number of excess messages that count as one incident of misbehaviour when a replica floods its peers.
 const FLOOD_MESSAGES_PER_INCIDENT: u64 = 16;
 
 /// The kinds of repeated misbehaviour that a replica currently shows, each with its details.
-pub(super) type Patterns = BTreeMap<ConductPattern, ActivePattern>;
+pub(super) type MisbehaviourPatterns = BTreeMap<ConductPattern, ActivePattern>;
 
 /// Decaying counts of one replica's misbehaviour that is visible in the consensus log, such as missing or
-/// outlying reports. They are in fixed point with unit [`ONE_INCIDENT`] (rule COND-P4).
+/// outlying reports. They are in fixed point with unit [`INCIDENT_FIXED_POINT_SCALE`] (rule COND-P4).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct LoggedIncidents {
     pub(super) windows: u64,
@@ -41,7 +41,7 @@ impl LoggedIncidents {
 }
 
 /// The recent incidents of one kind of misbehaviour, and the total number of opportunities for it, in fixed
-/// point with unit [`ONE_INCIDENT`].
+/// point with unit [`INCIDENT_FIXED_POINT_SCALE`].
 #[derive(Clone, Copy)]
 enum IncidentCount {
     /// The number of incidents and the number of opportunities. Both the incident count and its percentage
@@ -58,9 +58,9 @@ impl IncidentCount {
     /// means that this misbehaviour is already being reported.
     fn percent_if_significant(self, sensitivity: Sensitivity, lasts: bool) -> Option<u8> {
         let (least, least_percent) = match sensitivity {
-            Sensitivity::Low => (3 * ONE_INCIDENT, 75),
-            Sensitivity::Normal => (2 * ONE_INCIDENT, 50),
-            Sensitivity::High => (3 * ONE_INCIDENT / 2, 30),
+            Sensitivity::Low => (3 * INCIDENT_FIXED_POINT_SCALE, 75),
+            Sensitivity::Normal => (2 * INCIDENT_FIXED_POINT_SCALE, 50),
+            Sensitivity::High => (3 * INCIDENT_FIXED_POINT_SCALE / 2, 30),
         };
         let (shown, of, least_percent) = match self {
             Self::Ratio(shown, of) => (shown, of, least_percent),
@@ -93,7 +93,7 @@ impl<'a> RecentObservers<'a> {
         let fresh = size.indices().zip(testimonies).filter(|(_, testimony)| testimony.has_recent_statement());
         let fresh: Vec<_> =
             fresh.map(|(observer, testimony)| (observer, testimony, median_messages(testimony))).collect();
-        (fresh.len() >= size.one_honest()).then_some(Self { fresh, size, settings })
+        (fresh.len() >= size.weak_quorum()).then_some(Self { fresh, size, settings })
     }
 
     /// Returns the kinds of repeated misbehaviour that a replica currently shows.
@@ -101,16 +101,16 @@ impl<'a> RecentObservers<'a> {
         &self,
         replica: ReplicaIndex,
         logged: &LoggedIncidents,
-        before: &Patterns,
+        before: &MisbehaviourPatterns,
         now: UnixMillis,
-    ) -> Patterns {
+    ) -> MisbehaviourPatterns {
         let (needed, sensitivity) = (self.settings.required_observers(self.size), self.settings.sensitivity);
         let peers = || self.fresh.iter().filter(|(observer, ..)| *observer != replica);
         let mut accusations: BTreeMap<ConductPattern, Vec<(u8, ReplicaIndex)>> = BTreeMap::new();
         let hearers = peers().filter(|(_, testimony, _)| testimony.receives_steadily_from(replica)).count();
         // COND-P3: f receivers include an honest one, because the replica itself is one of the f faulty
         // replicas.
-        let unheard = if hearers >= self.size.faults().max(1) {
+        let unheard = if hearers >= self.size.max_faults().max(1) {
             ConductPattern::Selective
         } else {
             ConductPattern::Absent
@@ -141,7 +141,7 @@ impl<'a> RecentObservers<'a> {
                 [].into(),
             ))
         });
-        let mut found: Patterns = witnessed.chain(shown).collect();
+        let mut found: MisbehaviourPatterns = witnessed.chain(shown).collect();
         if found.contains_key(&ConductPattern::Absent) {
             found.retain(|pattern, _| *pattern == ConductPattern::Absent); // COND-P3
         }
@@ -154,7 +154,7 @@ impl<'a> RecentObservers<'a> {
             let recent = |counter| testimony.recent.get(replica, counter);
             recent(ConductCounter::VotesAwaited) > recent(ConductCounter::VotesWithheld)
         };
-        self.fresh.iter().filter(has_seen).count() >= self.size.one_honest()
+        self.fresh.iter().filter(has_seen).count() >= self.size.weak_quorum()
     }
 }
 
@@ -184,7 +184,7 @@ fn observed_incidents(
     // the others were faster.
     let of_votes = |shown| IncidentCount::Ratio(recent(shown) / 2, recent(VotesAwaited) / 2);
     let unsound = ConductCounter::UNSOUND.into_iter().map(recent).fold(0, u64::saturating_add);
-    let flood = recent(Messages).saturating_sub(median.saturating_mul(FLOOD_FACTOR));
+    let flood = recent(Messages).saturating_sub(median.saturating_mul(FLOOD_THRESHOLD_MULTIPLIER));
     [
         (ConductPattern::WithholdsVotes, of_votes(VotesWithheld)),
         (ConductPattern::LateVotes, of_votes(VotesLate)),

@@ -8,27 +8,27 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    observer_record::ONE_INCIDENT,
-    patterns::{LoggedIncidents, Patterns},
+    observer_record::INCIDENT_FIXED_POINT_SCALE,
+    patterns::{LoggedIncidents, MisbehaviourPatterns},
 };
 use crate::{
     conduct::{ConductFact, ConductPattern, ConductResponse, ConductSettings, LoggedOffence, ReplicaSummary},
-    evidence::{EvidenceClaim, EvidenceKind, MAX_PROOFS, VerifiedEvidence},
+    evidence::{AllegedOffence, EvidenceKind, MAX_PROOFS_PER_KIND, VerifiedEvidence},
     log::refusal::EvidenceRefusal,
 };
 use quorate_types::{Digest, Millis, ReplicaIndex, UnixMillis};
 
 /// One point of standing, in fixed point. The resolution is high because a replica regains less than 0.01% of
 /// its lost standing in one 10 s window.
-const STANDING_POINT: u64 = 1_000_000_000;
+const STANDING_SCALE: u64 = 1_000_000_000;
 
 const FULL_STANDING: u8 = 100;
-const OFFENCE_COST: u64 = 60 * STANDING_POINT;
-const MAX_PATTERN_COST: u64 = 40 * STANDING_POINT;
+const OFFENCE_COST: u64 = 60 * STANDING_SCALE;
+const MAX_PATTERN_COST: u64 = 40 * STANDING_SCALE;
 
 /// The amount of standing that a replica must lose through repeated misbehaviour before a quarantine is
 /// proposed.
-const QUARANTINE_PROPOSAL_COST: u64 = 20 * STANDING_POINT;
+const QUARANTINE_PROPOSAL_COST: u64 = 20 * STANDING_SCALE;
 
 /// The standing below which a replica gets a shorter view timeout as leader. Misbehaviour without proof can
 /// lower the standing to exactly this value, but not below it.
@@ -36,7 +36,7 @@ const MIN_TRUSTED_STANDING: u8 = 60;
 
 /// The time constant for recovering standing: 24 hours divided by ln 2, in milliseconds. Each window recovers
 /// `window / RECOVERY_MS` of the loss, so the loss halves in a day.
-const RECOVERY_MS: u128 = 124_648_852;
+const STANDING_RECOVERY_TIME_CONSTANT_MS: u128 = 124_648_852;
 
 /// The number of quarantines after which the replica's removal is proposed.
 const QUARANTINES_BEFORE_REMOVAL: u32 = 3;
@@ -50,12 +50,12 @@ const MAX_COUNTED_PROOFS: usize = 1_024;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct ReplicaRecord {
-    /// The standing lost to offences, in fixed point with unit [`STANDING_POINT`].
+    /// The standing lost to offences, in fixed point with unit [`STANDING_SCALE`].
     lost_to_offences: u64,
     lost_to_patterns: u64,
     pub(super) logged: LoggedIncidents,
     pub(super) has_reported: bool,
-    pub(super) patterns: Patterns,
+    pub(super) patterns: MisbehaviourPatterns,
     /// The proven offences, oldest first.
     offences: Vec<LoggedOffence>,
     /// The number of entries in `offences` that were recorded before operators last restored the replica's
@@ -80,8 +80,8 @@ impl ReplicaRecord {
     /// Returns the replica's standing, from 0 to 100 (COND-G1).
     pub(super) fn standing(&self) -> u8 {
         let lost =
-            self.lost_to_offences.saturating_add(self.lost_to_patterns).saturating_add(STANDING_POINT / 2)
-                / STANDING_POINT;
+            self.lost_to_offences.saturating_add(self.lost_to_patterns).saturating_add(STANDING_SCALE / 2)
+                / STANDING_SCALE;
         FULL_STANDING.saturating_sub(u8::try_from(lost).unwrap_or(FULL_STANDING))
     }
 
@@ -121,8 +121,9 @@ impl ReplicaRecord {
 
     /// Checks that evidence of this alleged offence is new and within the limits on the number of proofs
     /// (COND-G2).
-    pub(super) fn check_admissible(&self, claim: &EvidenceClaim) -> Result<(), EvidenceRefusal> {
-        let has_enough = self.proofs.get(&claim.kind).is_some_and(|proofs| *proofs as usize >= MAX_PROOFS);
+    pub(super) fn check_admissible(&self, claim: &AllegedOffence) -> Result<(), EvidenceRefusal> {
+        let has_enough =
+            self.proofs.get(&claim.kind).is_some_and(|proofs| *proofs as usize >= MAX_PROOFS_PER_KIND);
         match self.counted.contains(&offence_digest(claim)) {
             true => Err(EvidenceRefusal::Duplicate),
             false if has_enough || self.is_at_proof_limit() => Err(EvidenceRefusal::Enough),
@@ -143,11 +144,11 @@ impl ReplicaRecord {
             self.lost_to_offences = self
                 .lost_to_offences
                 .saturating_add(OFFENCE_COST)
-                .min(u64::from(FULL_STANDING) * STANDING_POINT);
+                .min(u64::from(FULL_STANDING) * STANDING_SCALE);
             self.quarantine(now, settings);
         }
         *self.proofs.entry(evidence.kind()).or_default() += 1;
-        self.counted.insert(offence_digest(&evidence.claim()));
+        self.counted.insert(offence_digest(&evidence.offence()));
         let (kind, epoch, digest) = (evidence.kind(), evidence.epoch(), evidence.digest());
         self.offences.push(LoggedOffence {
             kind,
@@ -202,7 +203,8 @@ impl ReplicaRecord {
     /// Counts an invalid conduct statement against the replica. It is weighted so that a single one is
     /// reported as misbehaviour at every sensitivity setting (COND-S3).
     pub(super) const fn count_false_statement(&mut self) {
-        self.logged.false_statements = self.logged.false_statements.saturating_add(4 * ONE_INCIDENT);
+        self.logged.false_statements =
+            self.logged.false_statements.saturating_add(4 * INCIDENT_FIXED_POINT_SCALE);
     }
 
     /// Records whether the replica reported on a closed window, and whether its report was an outlier
@@ -210,9 +212,9 @@ impl ReplicaRecord {
     pub(super) fn record_participation(&mut self, has_reported: bool, is_outlying: bool) {
         self.has_reported = has_reported;
         self.logged = self.logged.apply_decay();
-        self.logged.windows += ONE_INCIDENT;
-        self.logged.unreported += ONE_INCIDENT * u64::from(!has_reported);
-        self.logged.outlying += ONE_INCIDENT * u64::from(is_outlying);
+        self.logged.windows += INCIDENT_FIXED_POINT_SCALE;
+        self.logged.unreported += INCIDENT_FIXED_POINT_SCALE * u64::from(!has_reported);
+        self.logged.outlying += INCIDENT_FIXED_POINT_SCALE * u64::from(is_outlying);
     }
 
     /// Replaces the patterns of misbehaviour that the replica shows. Returns an event for each pattern that
@@ -220,7 +222,7 @@ impl ReplicaRecord {
     pub(super) fn set_misbehaviour_patterns(
         &mut self,
         replica: ReplicaIndex,
-        found: Patterns,
+        found: MisbehaviourPatterns,
     ) -> Vec<ConductFact> {
         let before = std::mem::replace(&mut self.patterns, found);
         if self.patterns.contains_key(&ConductPattern::Absent) {
@@ -237,10 +239,11 @@ impl ReplicaRecord {
     pub(super) fn update_standing(&mut self, has_voted: bool, window: Millis) {
         if !self.patterns.is_empty() {
             self.lost_to_patterns =
-                self.lost_to_patterns.saturating_add(STANDING_POINT).min(MAX_PATTERN_COST);
+                self.lost_to_patterns.saturating_add(STANDING_SCALE).min(MAX_PATTERN_COST);
         } else if has_voted {
             for lost in [&mut self.lost_to_offences, &mut self.lost_to_patterns] {
-                let returned = (u128::from(*lost) * u128::from(window.as_millis())).div_ceil(RECOVERY_MS);
+                let returned = (u128::from(*lost) * u128::from(window.as_millis()))
+                    .div_ceil(STANDING_RECOVERY_TIME_CONSTANT_MS);
                 *lost = lost.saturating_sub(u64::try_from(returned).unwrap_or(u64::MAX));
             }
             self.count_down_quarantine(window); // COND-R3
@@ -305,7 +308,7 @@ impl ReplicaRecord {
     /// Restores the replica's full standing, and clears its patterns of misbehaviour and its quarantines
     /// (COND-M2). Proven offences stay in its record, but do not count again.
     pub(super) fn restore_standing(&mut self, replica: ReplicaIndex) -> Vec<ConductFact> {
-        let ended = self.set_misbehaviour_patterns(replica, Patterns::new());
+        let ended = self.set_misbehaviour_patterns(replica, MisbehaviourPatterns::new());
         (self.lost_to_offences, self.lost_to_patterns, self.logged) = (0, 0, LoggedIncidents::default());
         (self.quarantine, self.quarantines, self.offence_left) = (None, 0, Millis::ZERO);
         self.proofs.clear();
@@ -342,7 +345,7 @@ impl ReplicaRecord {
     }
 }
 
-fn offence_digest(claim: &EvidenceClaim) -> Digest {
+fn offence_digest(claim: &AllegedOffence) -> Digest {
     Digest::of_value(&(claim.kind, &claim.slot))
 }
 

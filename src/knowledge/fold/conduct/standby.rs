@@ -17,7 +17,7 @@ const MAX_PRESIGNED_ROOTS: usize = 8;
 /// Returns whether the envelope contains a standby root: one that is signed in advance to switch the
 /// consensus protocol later. Signatures are not verified.
 #[must_use]
-pub fn is_standby(envelope: &[u8]) -> bool {
+pub fn contains_standby_root(envelope: &[u8]) -> bool {
     let root = |envelope: Envelope| serde_json::from_slice::<Root>(envelope.unverified_body()).ok();
     Envelope::from_json(envelope).ok().and_then(root).is_some_and(|root| root.standby)
 }

@@ -4,10 +4,10 @@ use super::TargetRecord;
 use crate::{
     fold::{
         target_controls::TargetControls,
-        tracking::{ObservationTime, TargetTrackingState, TargetView, Withdrawal},
+        tracking::{ObservationTime, PlanWithdrawal, TargetTrackingState, TargetView},
     },
-    log::change::TargetFact,
-    windows::restraints::TargetRestraints,
+    log::change::TargetUpdate,
+    windows::restraints::TargetBlockers,
 };
 use quorate_documents::{
     genesis::{Genesis, PLAN_HISTORY_RETENTION},
@@ -21,7 +21,7 @@ use quorate_types::UnixMillis;
 /// A change to a target's state that no plan caused.
 #[derive(Clone, Debug)]
 pub(in crate::fold) struct ManualChange {
-    pub(in crate::fold) fact: TargetFact,
+    pub(in crate::fold) fact: TargetUpdate,
     /// The policy whose plan this manual change undid, if that counts towards halting the policy's template
     /// (FOLD-S9).
     pub(in crate::fold) setback_for: Option<String>,
@@ -42,7 +42,7 @@ impl TargetRecord {
 
     /// Returns the conditions that restrict planning for the target. A pause that no plan caused counts as
     /// manual, even before an agent has confirmed it (FOLD-S4).
-    pub(in crate::fold) fn restraints(&self) -> TargetRestraints {
+    pub(in crate::fold) fn restraints(&self) -> TargetBlockers {
         let (mut restraints, paused) = (self.tracking.restraints, DesiredState::Paused {});
         restraints.is_paused_by_hand |=
             !self.tracking.is_observed && self.state.state == paused && !self.newest_plan_requests(paused);
@@ -73,16 +73,16 @@ impl TargetRecord {
         observation: &TargetObservation,
         when: ObservationTime,
         genesis: &Genesis,
-    ) -> (TargetFact, Option<String>) {
+    ) -> (TargetUpdate, Option<String>) {
         self.tracking.as_of = when.stated;
         if observation.found == TargetReadResult::Unreadable {
             self.tracking.unreadable_since = Some(when.agreed);
-            return (TargetFact::Unreadable, None);
+            return (TargetUpdate::Unreadable, None);
         }
         self.tracking.unreadable_since = None;
         let state = if let TargetReadResult::State(state) = observation.found { Some(state) } else { None };
         let is_proof =
-            observation.seq == self.state.newest_seq && state.is_some() == self.state.state.is_lasting();
+            observation.seq == self.state.newest_seq && state.is_some() == self.state.state.is_persistent();
         let manual = state.and_then(|state| self.record_observed_state(state, when, genesis));
         let is_applied = is_proof && self.newest.as_ref().map(|plan| plan.document().desired) == state;
         if let Some(withdrawal) = self.tracking.withdrawal.as_mut().filter(|_| is_applied) {
@@ -97,7 +97,7 @@ impl TargetRecord {
         }
         match manual {
             Some(ManualChange { fact, setback_for }) => (fact, setback_for),
-            None => (state.map_or(TargetFact::Readable, TargetFact::Observed), None),
+            None => (state.map_or(TargetUpdate::Readable, TargetUpdate::Observed), None),
         }
     }
 
@@ -110,7 +110,7 @@ impl TargetRecord {
         genesis: &Genesis,
     ) -> Option<ManualChange> {
         let is_in_force = matches!(receipt.outcome, ReceiptOutcome::Applied {} | ReceiptOutcome::Noop {});
-        let is_found = !is_in_force && receipt.before == receipt.after && receipt.after.is_lasting();
+        let is_found = !is_in_force && receipt.before == receipt.after && receipt.after.is_persistent();
         let manual = is_found.then(|| self.record_observed_state(receipt.after, when, genesis)).flatten();
         self.set_state(receipt.after, when);
         let tracking = &mut self.tracking;
@@ -125,8 +125,10 @@ impl TargetRecord {
         (tracking.withdraw_at, tracking.withdrawal) = (None, None);
         if is_in_force {
             (tracking.restraints.unapplied, tracking.restraints.backoff_until) = (0, None);
-            let answered = self.state.recent_plans.last().filter(|_| receipt.after.is_lasting());
-            tracking.answered.extend(answered.map(|plan| (plan.policy.clone(), when.latest())));
+            let answered = self.state.recent_plans.last().filter(|_| receipt.after.is_persistent());
+            tracking
+                .answered
+                .extend(answered.map(|plan| (plan.policy.clone(), when.later_of_agreed_and_agent_time())));
         } else if receipt.outcome == (ReceiptOutcome::Refused { why: Refusal::TargetFailed }) {
             tracking.back_off(when.agreed, genesis);
         }
@@ -140,7 +142,7 @@ impl TargetRecord {
             return;
         };
         // No agent applies an expired plan, so cap the time that the agent reported.
-        let applied_at = when.latest().min(newest.document().expires_at);
+        let applied_at = when.later_of_agreed_and_agent_time().min(newest.document().expires_at);
         if !plan.applied && applied_at.since(plan.at) > genesis.parameters.window.times(2) {
             plan.at = applied_at;
         }
@@ -154,7 +156,10 @@ impl TargetRecord {
         (self.state.contradiction, self.claim) = (None, None); // FOLD-D2
         self.tracking.restraints.is_paused_by_hand = false;
         if matches!(state, DesiredState::Paused {} | DesiredState::Running {}) {
-            self.tracking.answered.values_mut().for_each(|until| *until = when.latest()); // FOLD-S6
+            self.tracking
+                .answered
+                .values_mut()
+                .for_each(|until| *until = when.later_of_agreed_and_agent_time()); // FOLD-S6
         }
     }
 
@@ -179,11 +184,11 @@ impl TargetRecord {
         if is_first {
             return None;
         }
-        self.tracking.restraints.changed_by_hand = Some(when.latest());
+        self.tracking.restraints.changed_by_hand = Some(when.later_of_agreed_and_agent_time());
         self.state.failed = None;
         let applied = self.state.recent_plans.iter().rfind(|plan| plan.applied);
         let undone = applied.filter(|plan| {
-            let is_back = match (plan.from.amount(), from.amount(), to.amount()) {
+            let is_back = match (plan.from.numeric_value(), from.numeric_value(), to.numeric_value()) {
                 (Some(before), Some(planned), Some(now)) => (before < planned) == (now < planned),
                 (_, _, _) => true,
             };
@@ -201,7 +206,7 @@ impl TargetRecord {
         let setback_for = setback.map(|plan| plan.policy.clone());
         // Later readings no longer show the plan's effect.
         self.pending.iter_mut().for_each(|pending| pending.applied = false);
-        Some(ManualChange { fact: TargetFact::ChangedByHand { from, to }, setback_for })
+        Some(ManualChange { fact: TargetUpdate::ChangedByHand { from, to }, setback_for })
     }
 
     /// Updates the deadline for withdrawing a plan that has no receipt, when a window closes (FOLD-S7).
@@ -236,7 +241,7 @@ impl TargetRecord {
         }
         let heads_are_stale = now.plus(parameters.stale_after);
         let until = if was_unreadable { heads_are_stale } else { heads_are_stale.max(plan.verify.by) };
-        self.tracking.withdrawal = Some(Withdrawal { until, was_unreadable, is_confirmed: false });
+        self.tracking.withdrawal = Some(PlanWithdrawal { until, was_unreadable, is_confirmed: false });
         self.tracking.back_off(now, genesis);
         true
     }

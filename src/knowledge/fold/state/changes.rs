@@ -90,8 +90,9 @@ impl ReplicatedState {
                 self.operations.mark_plan_outdated(index); // FOLD-G7
             }
         }
-        let signer =
-            |(key, request): (&KeyId, &Digest)| Some((self.operators.by_key(*key)?.name.clone(), *request));
+        let signer = |(key, request): (&KeyId, &Digest)| {
+            Some((self.operators.find_by_key(*key)?.name.clone(), *request))
+        };
         let signed_by = requests.iter().filter_map(signer).collect();
         changes.push(FoldChange::PoliciesChanged(Box::new(PolicyChange {
             before,

@@ -9,7 +9,7 @@ use crate::{
     fold::{
         conduct::{ConductState, StatementRefusal, WindowParticipation},
         next_root::verify_next_root,
-        windows::{Reports, weighted_summaries},
+        windows::{ReportsByReplica, weighted_summaries},
     },
     log::{change::FoldChange, refusal::ReportRefusal},
     windows::merge::CountedReports,
@@ -33,7 +33,7 @@ impl ReplicatedState {
         changes: &mut Vec<FoldChange>,
     ) {
         let replica = statement.signed.header.observer;
-        let now = self.agreed.now().map(|now| WindowIndex::containing(now, self.genesis.parameters.window));
+        let now = self.agreed.now().map(|now| WindowIndex::from_time(now, self.genesis.parameters.window));
         match self.conduct.apply_statement(statement, &self.committee, now) {
             Ok(facts) => changes.extend(facts.into_iter().map(FoldChange::from)),
             Err(StatementRefusal::Refused(why)) => changes.push(FoldChange::ReportRefused { replica, why }),
@@ -44,20 +44,20 @@ impl ReplicatedState {
         }
     }
 
-    fn counted_reports<'a>(&'a self, reports: &'a Reports) -> CountedReports<'a> {
+    fn counted_reports<'a>(&'a self, reports: &'a ReportsByReplica) -> CountedReports<'a> {
         let distinct = weighted_summaries(reports, &self.genesis, &self.selections);
         CountedReports::new(self.genesis.rules, self.committee.size(), distinct, self.genesis.named_sources())
     }
 
     /// Returns the reports whose values are merged. Reports from quarantined replicas are excluded, unless
     /// too few reports would then remain to compute a merged value (COND-R4).
-    pub(super) fn trusted_reports(&self, reports: &Reports) -> Reports {
+    pub(super) fn trusted_reports(&self, reports: &ReportsByReplica) -> ReportsByReplica {
         let quarantined = self.conduct.replicas_under_response(ConductResponse::Quarantine);
         let mut trusted = reports.clone();
         trusted.retain(|replica, _| !quarantined.contains(replica));
         let is_enough = || {
             self.counted_reports(&trusted)
-                .is_as_conclusive_as(&self.counted_reports(reports), self.genesis.indicators())
+                .can_merge_as_much_as(&self.counted_reports(reports), self.genesis.indicators())
         };
         if trusted.len() == reports.len() || is_enough() { trusted } else { reports.clone() }
     }
@@ -66,7 +66,7 @@ impl ReplicatedState {
     /// root should now switch the consensus protocol.
     pub(super) fn evaluate_conduct(
         &mut self,
-        reports: &Reports,
+        reports: &ReportsByReplica,
         now: UnixMillis,
         changes: &mut Vec<FoldChange>,
     ) {
@@ -86,25 +86,25 @@ impl ReplicatedState {
             EpochContext { genesis: &self.genesis, operators: &self.operators, committee: &self.committee };
         match verify_next_root(envelope, parties, self.initial_genesis_digest, &self.operations, Some(now)) {
             Ok(next) => {
-                changes.push(self.conduct.record_switch(next.committee(), now).into()); // COND-T4
+                changes.push(self.conduct.record_protocol_switch(next.committee(), now).into()); // COND-T4
                 self.next_root = Some(Box::new(next.clone()));
                 changes.push(FoldChange::EpochEnded(Box::new(next)));
             }
             Err(why) => {
-                self.conduct.clear_standby();
+                self.conduct.clear_standby_roots();
                 changes.push(FoldChange::RootRefused(why));
             }
         }
     }
 
     /// Returns the replicas whose reports are outliers (COND-P4).
-    fn outlier_replicas(&self, reports: &Reports) -> BTreeSet<ReplicaIndex> {
+    fn outlier_replicas(&self, reports: &ReportsByReplica) -> BTreeSet<ReplicaIndex> {
         let first = reports.values().next().map(|held| held.header.body);
         if reports.values().all(|held| Some(held.header.body) == first) {
             return BTreeSet::new();
         }
         let counted = self.counted_reports(reports);
-        let outliers = counted.outliers(self.genesis.indicators());
+        let outliers = counted.find_outliers(self.genesis.indicators());
         let outlying = reports.iter().filter(|(_, held)| {
             outliers
                 .iter()
@@ -118,13 +118,13 @@ impl ReplicatedState {
     pub(super) fn apply_standby_root(&mut self, envelope: &[u8]) -> FoldChange {
         let parties =
             EpochContext { genesis: &self.genesis, operators: &self.operators, committee: &self.committee };
-        match self.conduct.check_standby(
+        match self.conduct.check_standby_root(
             envelope,
             (parties, &self.operations),
             self.initial_genesis_digest,
             self.agreed.now(),
         ) {
-            Ok(root) => self.conduct.queue_standby(root, envelope).into(),
+            Ok(root) => self.conduct.queue_standby_root(root, envelope).into(),
             Err(why) => FoldChange::RootRefused(why),
         }
     }

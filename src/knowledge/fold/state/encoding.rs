@@ -75,14 +75,12 @@ impl ReplicatedState {
     pub fn decode_state(&self, bytes: &mut &[u8]) -> Result<Self, RestoreError> {
         let Self { initial_genesis_digest, genesis, former_committees, committee, operators, .. } = self;
         let written = *bytes;
-        if decode_value::<EncodedStateHeader>(bytes)?
-            != EncodedStateHeader::new(*initial_genesis_digest, genesis.rules, committee)
-        {
+        let header: EncodedStateHeader = decode_value(bytes)?;
+        if header != EncodedStateHeader::new(*initial_genesis_digest, genesis.rules, committee) {
             return Err(RestoreError::Foreign);
         }
-        let created = || {
-            (genesis.parameters, genesis.targets.clone(), genesis.sources.clone(), SlidingCounts::default())
-        };
+        let Genesis { parameters, targets, sources, .. } = genesis;
+        let created = || (*parameters, targets.clone(), sources.clone(), SlidingCounts::default());
         let (parameters, targets, sources, sliding_counts) =
             if genesis.rules.reconfigures_within_an_epoch() { decode_value(bytes)? } else { created() };
         let policies: Vec<_> = decode_value(bytes)?;
@@ -107,13 +105,13 @@ impl ReplicatedState {
             if genesis.rules.tracks_conduct() { decode_value(bytes)? } else { ConductState::new(size) };
         let has_all_histories = histories.len() == genesis.indicators().count();
         let checks = [
-            (agreed.matches_size(size), "its replica clock readings do not match the committee size"),
+            (agreed.matches_committee_size(size), "its clock readings do not match the committee"),
             (windows.is_valid_for(size), "the reports in its open windows do not match the committee size"),
             (has_all_histories, "its value histories do not match its policies"),
             (histories.iter().all(IndicatorHistory::is_within_limits), "a value history is too long"),
             (sliding_counts.is_consistent_with(&genesis), "its event counts do not match its policies"),
             (operations.is_consistent_with(&genesis, operators), "its operator state is inconsistent"),
-            (conduct.matches_size(size), "its conduct state does not match the committee"),
+            (conduct.matches_committee_size(size), "its conduct state does not match the committee"),
             (evidence.is_valid(committee), "its evidence does not prove the recorded offences"),
         ];
         if let Some((_, why)) = checks.into_iter().find(|(holds, _)| !holds) {
@@ -140,11 +138,15 @@ impl ReplicatedState {
             pending_heads: BTreeSet::new(),
         };
         let read_bytes = &written[..written.len() - bytes.len()];
-        if encodes_to(&state, read_bytes) { Ok(state) } else { Err(RestoreError::Unsound(NOT_CANONICAL)) }
+        if encodes_to(&state, read_bytes) {
+            Ok(state)
+        } else {
+            Err(RestoreError::Unsound(NON_CANONICAL_MESSAGE))
+        }
     }
 }
 
-const NOT_CANONICAL: &str = "its encoding is not canonical";
+const NON_CANONICAL_MESSAGE: &str = "its encoding is not canonical";
 
 fn decode_value<T: BorshDeserialize>(bytes: &mut &[u8]) -> Result<T, RestoreError> {
     T::deserialize(bytes).map_err(|error| RestoreError::Malformed(error.to_string()))

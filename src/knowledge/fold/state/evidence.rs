@@ -3,7 +3,7 @@
 use super::ReplicatedState;
 use crate::{
     evidence::{
-        EvidenceClaim, EvidenceError, StatementSlot, VerifiedEvidence, first_invalid_signature,
+        AllegedOffence, EvidenceError, StatementSlot, VerifiedEvidence, first_invalid_signature,
         is_proposer_entitled, is_supported_by_rules,
     },
     log::{change::FoldChange, refusal::EvidenceRefusal},
@@ -31,7 +31,7 @@ impl ReplicatedState {
     ///
     /// # Errors
     /// Returns an [`EvidenceRefusal`] if the evidence would prove nothing new (rules FOLD-V2, FOLD-V3).
-    pub fn check_evidence_admissible(&self, claim: &EvidenceClaim) -> Result<(), EvidenceRefusal> {
+    pub fn check_evidence_admissible(&self, claim: &AllegedOffence) -> Result<(), EvidenceRefusal> {
         if self.is_conduct_tracked() {
             self.conduct.check_admissible(claim)
         } else {
@@ -57,7 +57,7 @@ impl ReplicatedState {
         if !is_supported_by_rules(&evidence, self.genesis.rules) {
             return Err(not_verified(EvidenceError::NoStatement));
         }
-        let claim = EvidenceClaim::from_evidence(&evidence, &self.committee).map_err(not_verified)?;
+        let claim = AllegedOffence::from_evidence(&evidence, &self.committee).map_err(not_verified)?;
         self.check_evidence_admissible(&claim)?;
         let is_known = match &claim.slot {
             StatementSlot::Plan { target, .. } => self.has_target(target),
@@ -88,7 +88,7 @@ impl ReplicatedState {
 /// Aliases for names from earlier releases.
 #[doc(hidden)]
 impl ReplicatedState {
-    pub fn admits(&self, claim: &EvidenceClaim) -> Result<(), EvidenceRefusal> {
+    pub fn admits(&self, claim: &AllegedOffence) -> Result<(), EvidenceRefusal> {
         self.check_evidence_admissible(claim)
     }
 

@@ -34,8 +34,13 @@ impl ReplicatedState {
     }
 
     fn derive_head(&self, shard: usize) -> Option<FoldChange> {
-        let head =
-            self.targets.head(shard, &self.genesis, &self.committee, &self.operations, self.agreed.now()?)?;
+        let head = self.targets.build_head(
+            shard,
+            &self.genesis,
+            &self.committee,
+            &self.operations,
+            self.agreed.now()?,
+        )?;
         Some(FoldChange::HeadDerived(Box::new(head)))
     }
 }

@@ -1,6 +1,6 @@
 //! Applies certified plans and their receipts to the state (rules FOLD-P1 to FOLD-P5, FOLD-A1 to FOLD-A4).
 
-use super::{ReplicatedState, newest_values};
+use super::{ReplicatedState, recent_values_lookup};
 use crate::{
     fold::approvals::PlanApprovals,
     log::{
@@ -80,14 +80,14 @@ impl ReplicatedState {
         if plan.seq <= permit.resumed_in_cycle() {
             return Err(PlanRefusal::BeforeResume); // FOLD-O7
         }
-        let seen = newest_values(&self.histories)(policy); // FOLD-E3
+        let seen = recent_values_lookup(&self.histories)(policy); // FOLD-E3
         let (genesis, operations) = (&self.genesis, &self.operations);
         let superseded = self.targets.log_plan(index, (policy, seen), certified, genesis, operations, now)?;
         let policy = self.genesis.policies.get(policy).ok_or(PlanRefusal::UnknownPolicy)?;
         // FOLD-O6, FOLD-G1
         self.operations
             .set_mode_for_new_plan(index, PlanApprovals::for_plan(plan, certified.digest(), policy));
-        self.update_resumable(index);
+        self.update_resumable_flag(index);
         Ok((index, now, superseded))
     }
 
@@ -122,15 +122,18 @@ impl ReplicatedState {
         let index = self.genesis.target_index(id).ok_or(ReceiptRefusal::UnknownTarget)?; // FOLD-A1
         let target = self.genesis.targets.get(index).ok_or(ReceiptRefusal::UnknownTarget)?;
         let permit = self.operations.target(index).ok_or(ReceiptRefusal::UnknownTarget)?;
-        let verified =
-            VerifiedReceipt::verify_with_any_key(envelope, permit.agents(), self.committee.cluster())
-                .map_err(|error| match error {
-                    ReceiptError::Envelope(EnvelopeError::UnknownKey(key)) => ReceiptRefusal::UnboundKey(key),
-                    other @ (ReceiptError::Envelope(_)
-                    | ReceiptError::Signatures(_)
-                    | ReceiptError::Body(_)
-                    | ReceiptError::WrongCluster { .. }) => ReceiptRefusal::NotVerified(other.to_string()),
-                })?; // FOLD-A1
+        let verified = VerifiedReceipt::verify_with_any_key(
+            envelope,
+            permit.bound_agent_keys(),
+            self.committee.cluster(),
+        )
+        .map_err(|error| match error {
+            ReceiptError::Envelope(EnvelopeError::UnknownKey(key)) => ReceiptRefusal::UnboundKey(key),
+            other @ (ReceiptError::Envelope(_)
+            | ReceiptError::Signatures(_)
+            | ReceiptError::Body(_)
+            | ReceiptError::WrongCluster { .. }) => ReceiptRefusal::NotVerified(other.to_string()),
+        })?; // FOLD-A1
         let receipt = verified.receipt();
         self.targets.check_receipt(index, target, receipt)?; // FOLD-A1, FOLD-A2
         let digest = verified.digest();
@@ -144,7 +147,12 @@ impl ReplicatedState {
         if let Some(now) = self.agreed.now() {
             if is_applied {
                 // FOLD-E10
-                self.targets.postpone_evaluation(index, now, &self.genesis, newest_values(&self.histories));
+                self.targets.postpone_evaluation(
+                    index,
+                    now,
+                    &self.genesis,
+                    recent_values_lookup(&self.histories),
+                );
             }
             self.targets.update_changing_targets(index, &self.genesis, &self.operations, now);
         }

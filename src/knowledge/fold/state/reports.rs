@@ -8,8 +8,8 @@ use crate::{
     fold::{
         readings::{increase_modes, treat_zero_increase_as_no_samples},
         windows::{
-            ClosingWindow, Reports, StoredReport, awaited_series, is_selector_too_new, is_sum_incomplete,
-            weighted_summaries,
+            ClosingWindow, ReportsByReplica, StoredReport, awaited_series, is_selector_too_new,
+            is_sum_incomplete, weighted_summaries,
         },
     },
     log::{
@@ -24,14 +24,14 @@ use crate::{
     },
 };
 use quorate_documents::{
-    observation::{MissedSamples, SeriesKey, SignedReport, SignedTick, WindowSummary},
+    observation::{MissedSamples, SeriesKey, SignedClockReading, SignedReport, WindowSummary},
     policy::{Condition, Policy, Selector},
     reading::IndicatorReading,
 };
 use quorate_types::{ReplicaIndex, UnixMillis, WindowIndex};
 
 /// The protocol number in the signing domain of statements that are not consensus messages.
-const NO_PROTOCOL: u8 = 0;
+const NON_CONSENSUS_PROTOCOL_ID: u8 = 0;
 
 impl ReplicatedState {
     pub(super) fn apply_report(
@@ -43,7 +43,7 @@ impl ReplicatedState {
     ) {
         let header = &report.header;
         let replica = header.replica;
-        let statement = header.statement(&self.committee.domain(NO_PROTOCOL));
+        let statement = header.signing_bytes(&self.committee.domain(NON_CONSENSUS_PROTOCOL_ID));
         let key = self.committee.key(replica);
         if key.is_none_or(|key| key.verify(&statement, &report.signature).is_err()) {
             changes.push(FoldChange::ReportRefused { replica, why: ReportRefusal::BadSignature }); // FOLD-C2
@@ -66,9 +66,9 @@ impl ReplicatedState {
         self.close_windows(changes); // FOLD-C4
     }
 
-    pub(super) fn apply_clock_reading(&mut self, signed: &SignedTick, changes: &mut Vec<FoldChange>) {
+    pub(super) fn apply_clock_reading(&mut self, signed: &SignedClockReading, changes: &mut Vec<FoldChange>) {
         let replica = signed.tick.replica;
-        let statement = signed.tick.statement(&self.committee.domain(NO_PROTOCOL));
+        let statement = signed.tick.signing_bytes(&self.committee.domain(NON_CONSENSUS_PROTOCOL_ID));
         let key = self.committee.key(replica);
         if key.is_none_or(|key| key.verify(&statement, &signed.signature).is_err()) {
             changes.push(FoldChange::ReportRefused { replica, why: ReportRefusal::BadSignature }); // FOLD-C2
@@ -85,9 +85,9 @@ impl ReplicatedState {
         changes: &mut Vec<FoldChange>,
     ) {
         let length = self.genesis.parameters.window;
-        let Some(now) = self.agreed.record(replica, time, length) else { return };
+        let Some(now) = self.agreed.record_replica_time(replica, time, length) else { return };
         changes.push(FoldChange::TimeMoved(now)); // FOLD-T3
-        self.windows.open_first(WindowIndex::containing(now, length)); // FOLD-W1
+        self.windows.open_first_window(WindowIndex::from_time(now, length)); // FOLD-W1
         for shard in self.targets.advance_time_slot(&self.genesis, now) {
             self.renew_head(shard, changes); // FOLD-H2
         }
@@ -129,7 +129,12 @@ impl ReplicatedState {
         }
     }
 
-    fn merge(&mut self, closing: &ClosingWindow, trusted: &Reports, now: UnixMillis) -> MergedWindow {
+    fn merge(
+        &mut self,
+        closing: &ClosingWindow,
+        trusted: &ReportsByReplica,
+        now: UnixMillis,
+    ) -> MergedWindow {
         let size = self.committee.size();
         self.cycle = self.cycle.next(); // FOLD-W9
         let finality = if closing.reports.len() >= size.quorum() {
@@ -142,7 +147,7 @@ impl ReplicatedState {
         let summaries: Vec<_> =
             closing.reports.iter().map(|(replica, held)| (*replica, &*held.summary)).collect();
         let is_read = |key: &SeriesKey| {
-            named.contains(&key.source) || self.selections.current().is_read_by_selector(key)
+            named.contains(&key.source) || self.selections.current_selection().is_read_by_selector(key)
         };
         let uneven = uneven_telemetry::compare(&summaries, is_read, size);
         let counted = CountedReports::new(self.genesis.rules, size, reports, named);
@@ -181,7 +186,7 @@ impl ReplicatedState {
                 })
                 .collect(),
             readings: readings.collect(),
-            series: counted.all_series(),
+            series: counted.merge_all_series(),
             by_report: self.per_report_values(&counted),
             uneven,
         }

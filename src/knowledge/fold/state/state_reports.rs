@@ -32,7 +32,7 @@ impl ReplicatedState {
     /// Verifies an agent's state report and applies its observations (FOLD-S1).
     pub(super) fn apply_state_report(&mut self, envelope: &[u8], changes: &mut Vec<FoldChange>) {
         let permit = |target: &TargetId| self.operations.target(self.genesis.target_index(target)?);
-        let agents = |target: &TargetId| permit(target).map(TargetControls::agents);
+        let agents = |target: &TargetId| permit(target).map(TargetControls::bound_agent_keys);
         let refused =
             |why: String| FoldChange::ReceiptRefused { target: None, why: ReceiptRefusal::NotVerified(why) };
         let verified = match VerifiedStateReport::verify(envelope, agents, self.committee.cluster()) {
@@ -50,7 +50,7 @@ impl ReplicatedState {
             };
             if let Some(index) = self.genesis.target_index(target).filter(is_bound) {
                 changes.extend(self.targets.observe(index, (observation, digest), &self.genesis, now));
-                self.update_resumable(index);
+                self.update_resumable_flag(index);
             }
         }
     }
@@ -59,7 +59,7 @@ impl ReplicatedState {
     pub(super) fn observe_receipt(&mut self, index: usize, receipt: &Receipt) -> Option<FoldChange> {
         let now = self.agreed.now().filter(|_| self.genesis.rules.observes_targets())?;
         let fact = self.targets.observe_receipt(index, receipt, &self.genesis, now);
-        self.update_resumable(index);
+        self.update_resumable_flag(index);
         fact
     }
 
@@ -101,7 +101,7 @@ impl ReplicatedState {
     /// those failures halted, after an operator has resumed the targets (FOLD-E6, FOLD-S10).
     pub(super) fn resume_targets(&mut self, indices: &BTreeSet<usize>) {
         for index in indices {
-            self.targets.clear_on_resume(*index);
+            self.targets.clear_failures_on_resume(*index);
             self.targets.clear_halts(&self.genesis.targets[*index].id);
         }
         self.operations.resumable = self.targets.resumable(&self.genesis);
@@ -109,7 +109,7 @@ impl ReplicatedState {
 
     /// Recomputes whether an operator may resume the target at this index although it is not stopped, for
     /// example because it is in backoff (FOLD-S10).
-    pub(super) fn update_resumable(&mut self, index: usize) {
+    pub(super) fn update_resumable_flag(&mut self, index: usize) {
         let is_named = || {
             self.halted_templates()
                 .values()

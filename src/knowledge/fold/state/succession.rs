@@ -3,7 +3,7 @@
 use super::{EpochContext, EvidenceLog, ReplicatedState, encoding::encoded_rules_version};
 use crate::{
     fold::{
-        conduct::is_standby,
+        conduct::contains_standby_root,
         next_root::{check_root_may_be_ordered, verify_next_root},
         restore_error::RestoreError,
     },
@@ -19,7 +19,7 @@ impl ReplicatedState {
         if self.next_root.is_some() {
             return FoldChange::RootRefused(RootRefusal::AlreadyEnded);
         }
-        if self.is_conduct_tracked() && is_standby(envelope) {
+        if self.is_conduct_tracked() && contains_standby_root(envelope) {
             return self.apply_standby_root(envelope);
         }
         let parties =
@@ -96,8 +96,8 @@ impl ReplicatedState {
         self.targets.invalidate_metadata_digests();
         let window = self.genesis.parameters.window;
         if before != window {
-            let resized = |old: WindowIndex| old.resized(before, window);
-            self.windows.resize(resized);
+            let resized = |old: WindowIndex| old.convert_length(before, window);
+            self.windows.change_window_length(resized);
             self.histories.iter_mut().for_each(|memory| memory.resize_windows(resized));
             self.targets.resize_windows(resized);
         }
@@ -115,7 +115,7 @@ impl ReplicatedState {
         self.conduct
             // COND-G5
             .start_next_epoch(ended, EpochContext { operators: &operators, committee: &committee, ..ended });
-        let owner = |operators: &Operators, key| Some(operators.by_key(key)?.owner.clone());
+        let owner = |operators: &Operators, key| Some(operators.find_by_key(key)?.owner.clone());
         let before = std::mem::replace(&mut self.operators, operators);
         let stays = |key| owner(&self.operators, key).is_some_and(|now| owner(&before, key) == Some(now));
         self.operations.start_next_epoch(stays); // FOLD-N5

@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::TargetTable;
 use crate::{
     fold::{
-        claim::AgentClaim,
+        claim::AgentReportedState,
         operations::OperatorState,
         record::observations::ManualChange,
         sliding_counts::SlidingCounts,
         tracking::{ObservationTime, TargetTrackingState, TargetView},
     },
-    log::change::{FoldChange, TargetFact},
-    windows::restraints::{Restraints, TargetRestraints, TemplateHalt},
+    log::change::{FoldChange, TargetUpdate},
+    windows::restraints::{PlanningBlockers, TargetBlockers, TemplateHalt},
 };
 use quorate_documents::{
     genesis::{Genesis, PLAN_HISTORY_RETENTION, Template},
@@ -23,7 +23,7 @@ use quorate_documents::{
 };
 use quorate_types::{Digest, TargetId, UnixMillis};
 
-fn build_target_update(target: &TargetId, fact: TargetFact) -> FoldChange {
+fn build_target_update(target: &TargetId, fact: TargetUpdate) -> FoldChange {
     FoldChange::Target { target: target.clone(), fact: Box::new(fact) }
 }
 
@@ -77,7 +77,7 @@ impl TargetTable {
             genesis,
         );
         if record.state.state != before {
-            record.claim = Some(AgentClaim::new(observation.seq, report)); // FOLD-D2
+            record.claim = Some(AgentReportedState::new(observation.seq, report)); // FOLD-D2
         }
         if let Some(policy) = setback_for {
             self.setbacks.record_failure(&policy, &target.id, now, genesis);
@@ -118,7 +118,7 @@ impl TargetTable {
                 operations.withdraw_plan(index);
                 withdrawn.push((
                     index,
-                    build_target_update(&target.id, TargetFact::PlanWithdrawn(record.state.newest_seq)),
+                    build_target_update(&target.id, TargetUpdate::PlanWithdrawn(record.state.newest_seq)),
                 ));
             }
         }
@@ -139,7 +139,7 @@ impl TargetTable {
         };
         let halted = self.setbacks.halt_failing_templates(now, genesis, changed).into_iter();
         halted
-            .map(|(template, target)| build_target_update(&target, TargetFact::HaltedTemplate(template)))
+            .map(|(template, target)| build_target_update(&target, TargetUpdate::HaltedTemplate(template)))
             .collect()
     }
 
@@ -170,20 +170,20 @@ impl TargetTable {
 
     /// Returns the conditions that restrict planning: manual changes and backoffs of individual targets,
     /// halted policy templates, and policies whose triggering events were already handled.
-    pub(in crate::fold) fn restraints(&self, genesis: &Genesis, spans: &SlidingCounts) -> Restraints {
+    pub(in crate::fold) fn restraints(&self, genesis: &Genesis, spans: &SlidingCounts) -> PlanningBlockers {
         if !genesis.rules.observes_targets() {
-            return Restraints::default();
+            return PlanningBlockers::default();
         }
         let tracked = genesis.present_targets().filter_map(|(index, target)| {
             let restraints = self.records.get(index)?.restraints();
-            (restraints != TargetRestraints::default()).then(|| (target.id.clone(), restraints))
+            (restraints != TargetBlockers::default()).then(|| (target.id.clone(), restraints))
         });
         let answered_until = |policy: &Policy| {
             let tracking =
                 &self.records.get(genesis.target_index(&policy.action.as_ref()?.target)?)?.tracking;
             tracking.answered.get(&policy.name).copied().max(tracking.restraints.changed_by_hand)
         };
-        Restraints {
+        PlanningBlockers {
             targets: tracked.collect(),
             halts: self.setbacks.halts.clone(),
             answered: spans.policies_with_handled_events(genesis, answered_until).collect(),

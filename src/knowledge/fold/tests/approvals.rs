@@ -2,7 +2,7 @@
 //! FOLD-G7).
 
 use super::{
-    operators::{ANA, BEA, BOB, operator_refusal, plan_refusal, resume, stop},
+    operators::{OPERATOR_ANA, OPERATOR_BEA, OPERATOR_BOB, operator_refusal, plan_refusal, resume, stop},
     *,
 };
 use crate::{
@@ -25,8 +25,8 @@ fn plan_needing_approvals(needed: u32, of_owner: OwnersApproval) -> (FoldHarness
     action.controls.approvals = Approvals { needed, within: Millis::from_secs(APPROVAL_SECS), of_owner };
     let mut replicas = FoldHarness::with_genesis(4, genesis);
     replicas.submit_all_clocks(START_SECS);
-    replicas.close_window_with_all_reports(100, &summary(&[("queue", 200)]));
-    let verify_by = at(START_SECS + 12 + APPROVAL_SECS + 60);
+    replicas.close_window_with_all_reports(100, &window_summary(&[("queue", 200)]));
+    let verify_by = unix_secs(START_SECS + 12 + APPROVAL_SECS + 60);
     let mut plan = plan(&replicas.state, 1, Digest::ZERO, START_SECS + 12);
     plan.verify.by = verify_by;
     let logged = replicas.log_plan(&plan);
@@ -37,11 +37,11 @@ fn plan_needing_approvals(needed: u32, of_owner: OwnersApproval) -> (FoldHarness
 }
 
 fn approve(plan: &Plan) -> OperatorAction {
-    OperatorAction::Approve { target: plan.target.clone(), plan: digest(plan) }
+    OperatorAction::Approve { target: plan.target.clone(), plan: plan_digest(plan) }
 }
 
 fn reject(plan: &Plan) -> OperatorAction {
-    OperatorAction::Reject { target: plan.target.clone(), plan: digest(plan) }
+    OperatorAction::Reject { target: plan.target.clone(), plan: plan_digest(plan) }
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "callers pass a return value directly")]
@@ -59,14 +59,31 @@ fn a_plan_may_be_applied_once_operators_of_enough_owners_have_approved_it() {
     // Each row: the number of approvals needed, whether the pool's owner must approve, and the approving
     // operators with the mode after each approval. `None` means that the approval is refused because that
     // owner has already approved.
-    type Steps<'a> = &'a [(usize, Option<Mode>)];
-    let rows: [(u32, OwnersApproval, Steps<'_>); 6] = [
-        (1, Optional, &[(BEA, Some(Mode::Act))]),
-        (1, Required, &[(BEA, Some(Mode::Waiting)), (BOB, None), (ANA, Some(Mode::Act))]),
-        (1, Required, &[(ANA, Some(Mode::Act))]),
-        (2, Optional, &[(BEA, Some(Mode::Waiting)), (BOB, None), (BEA, None), (ANA, Some(Mode::Act))]),
-        (2, Required, &[(ANA, Some(Mode::Waiting)), (BOB, Some(Mode::Act))]),
-        (3, Optional, &[(ANA, Some(Mode::Waiting)), (BOB, Some(Mode::Waiting)), (BEA, None)]),
+    type ApprovalSteps<'a> = &'a [(usize, Option<Mode>)];
+    let rows: [(u32, OwnersApproval, ApprovalSteps<'_>); 6] = [
+        (1, Optional, &[(OPERATOR_BEA, Some(Mode::Act))]),
+        (
+            1,
+            Required,
+            &[(OPERATOR_BEA, Some(Mode::Waiting)), (OPERATOR_BOB, None), (OPERATOR_ANA, Some(Mode::Act))],
+        ),
+        (1, Required, &[(OPERATOR_ANA, Some(Mode::Act))]),
+        (
+            2,
+            Optional,
+            &[
+                (OPERATOR_BEA, Some(Mode::Waiting)),
+                (OPERATOR_BOB, None),
+                (OPERATOR_BEA, None),
+                (OPERATOR_ANA, Some(Mode::Act)),
+            ],
+        ),
+        (2, Required, &[(OPERATOR_ANA, Some(Mode::Waiting)), (OPERATOR_BOB, Some(Mode::Act))]),
+        (
+            3,
+            Optional,
+            &[(OPERATOR_ANA, Some(Mode::Waiting)), (OPERATOR_BOB, Some(Mode::Waiting)), (OPERATOR_BEA, None)],
+        ),
     ];
     for (needed, of_owner, steps) in rows {
         let (mut replicas, plan) = plan_needing_approvals(needed, of_owner);
@@ -77,7 +94,7 @@ fn a_plan_may_be_applied_once_operators_of_enough_owners_have_approved_it() {
                 Some(mode) => {
                     assert_eq!(operator_refusal(&applied), None, "{what}");
                     let line = &derived_heads(&applied)[0].targets[1];
-                    assert_eq!((line.mode, line.plan), (*mode, digest(&plan)), "{what}: a head follows");
+                    assert_eq!((line.mode, line.plan), (*mode, plan_digest(&plan)), "{what}: a head follows");
                 }
                 None => {
                     let refusal = operator_refusal(&applied);
@@ -97,9 +114,9 @@ fn a_rollback_needs_no_approval() {
     replicas.run_until_cycle(2);
     let back = Plan {
         seq: CycleNumber::new(2),
-        prev: digest(&plan),
-        issued_at: at(START_SECS + 22),
-        not_before: at(START_SECS + 22),
+        prev: plan_digest(&plan),
+        issued_at: unix_secs(START_SECS + 22),
+        not_before: unix_secs(START_SECS + 22),
         reason: PlanReason::Rollback,
         ..plan
     };
@@ -112,21 +129,25 @@ fn a_rollback_needs_no_approval() {
 fn an_approval_or_rejection_that_is_late_or_for_another_plan_is_refused_with_a_reason() {
     let (mut replicas, plan) = plan_needing_approvals(1, OwnersApproval::Optional);
     let other = Plan { seq: CycleNumber::new(9), ..plan.clone() };
-    let unknown = OperatorAction::Approve { target: target_id("none"), plan: digest(&plan) };
+    let unknown = OperatorAction::Approve { target: target_id("none"), plan: plan_digest(&plan) };
     assert_eq!(
-        operator_refusal(&replicas.submit_request(ANA, 1, unknown)),
+        operator_refusal(&replicas.submit_request(OPERATOR_ANA, 1, unknown)),
         Some(OperatorRefusal::UnknownTarget(target_id("none")))
     );
-    let elsewhere = OperatorAction::Approve { target: target_id("dag"), plan: digest(&plan) };
+    let elsewhere = OperatorAction::Approve { target: target_id("dag"), plan: plan_digest(&plan) };
     assert_eq!(
-        approval_refusal_reason(operator_refusal(&replicas.submit_request(ANA, 2, elsewhere))),
+        approval_refusal_reason(operator_refusal(&replicas.submit_request(OPERATOR_ANA, 2, elsewhere))),
         Some(ApprovalRefusal::NoneNeeded)
     );
     for request in [approve(&other), reject(&other)] {
-        let counter = replicas.state.operations().counter(operator_key(ANA)) + 1;
-        let expected = Some(ApprovalRefusal::OtherPlan(digest(&plan)));
+        let counter = replicas.state.operator_state().request_counter(operator_key(OPERATOR_ANA)) + 1;
+        let expected = Some(ApprovalRefusal::OtherPlan(plan_digest(&plan)));
         assert_eq!(
-            approval_refusal_reason(operator_refusal(&replicas.submit_request(ANA, counter, request))),
+            approval_refusal_reason(operator_refusal(&replicas.submit_request(
+                OPERATOR_ANA,
+                counter,
+                request
+            ))),
             expected
         );
     }
@@ -135,24 +156,24 @@ fn an_approval_or_rejection_that_is_late_or_for_another_plan_is_refused_with_a_r
     let end = START_SECS + 12 + APPROVAL_SECS;
     let mut in_time = replicas.clone();
     in_time.submit_all_clocks(end);
-    in_time.submit_accepted(BEA, 1, approve(&plan));
+    in_time.submit_and_expect_ok(OPERATOR_BEA, 1, approve(&plan));
     assert_eq!(in_time.target_modes()[1], Mode::Act);
     assert_eq!(
-        approval_refusal_reason(operator_refusal(&in_time.submit_request(ANA, 9, approve(&plan)))),
+        approval_refusal_reason(operator_refusal(&in_time.submit_request(OPERATOR_ANA, 9, approve(&plan)))),
         Some(ApprovalRefusal::Given)
     );
     assert_eq!(
-        approval_refusal_reason(operator_refusal(&in_time.submit_request(ANA, 10, reject(&plan)))),
+        approval_refusal_reason(operator_refusal(&in_time.submit_request(OPERATOR_ANA, 10, reject(&plan)))),
         Some(ApprovalRefusal::Given)
     );
     replicas.submit_all_clocks(end + 1);
-    let late = Some(ApprovalRefusal::TooLate(at(end)));
+    let late = Some(ApprovalRefusal::TooLate(unix_secs(end)));
     assert_eq!(
-        approval_refusal_reason(operator_refusal(&replicas.submit_request(BEA, 1, approve(&plan)))),
+        approval_refusal_reason(operator_refusal(&replicas.submit_request(OPERATOR_BEA, 1, approve(&plan)))),
         late
     );
     assert_eq!(
-        approval_refusal_reason(operator_refusal(&replicas.submit_request(BEA, 2, reject(&plan)))),
+        approval_refusal_reason(operator_refusal(&replicas.submit_request(OPERATOR_BEA, 2, reject(&plan)))),
         late
     );
     assert_eq!(replicas.target_modes()[1], Mode::Waiting);
@@ -166,9 +187,9 @@ fn operator_key(operator: usize) -> quorate_types::KeyId {
 #[test]
 fn any_operator_can_reject_a_plan_awaiting_approval() {
     let (mut replicas, plan) = plan_needing_approvals(2, OwnersApproval::Optional);
-    replicas.submit_accepted(ANA, 1, approve(&plan));
+    replicas.submit_and_expect_ok(OPERATOR_ANA, 1, approve(&plan));
     let now = replicas.state.now();
-    let applied = replicas.submit_accepted(BOB, 1, reject(&plan));
+    let applied = replicas.submit_and_expect_ok(OPERATOR_BOB, 1, reject(&plan));
     assert_eq!(derived_heads(&applied)[0].targets[1].mode, Mode::Waiting);
     assert_eq!(
         first_evaluated_effect(&[applied]),
@@ -176,11 +197,11 @@ fn any_operator_can_reject_a_plan_awaiting_approval() {
         "a rejected plan is never applied"
     );
     assert_eq!(
-        approval_refusal_reason(operator_refusal(&replicas.submit_request(BEA, 1, approve(&plan)))),
+        approval_refusal_reason(operator_refusal(&replicas.submit_request(OPERATOR_BEA, 1, approve(&plan)))),
         Some(ApprovalRefusal::Refused)
     );
     assert_eq!(replicas.target_modes()[1], Mode::Waiting);
-    let closed = replicas.close_window_with_all_reports(101, &summary(&[("queue", 500)]));
+    let closed = replicas.close_window_with_all_reports(101, &window_summary(&[("queue", 500)]));
     let pool = replicas.state.snapshot(&closed).targets[&target_id("pool")].clone();
     assert_eq!(pool.changing_until, None);
     assert_eq!(Some(pool.recent_plans[0].at), now, "cooldowns start at the rejection");
@@ -190,21 +211,21 @@ fn any_operator_can_reject_a_plan_awaiting_approval() {
 #[test]
 fn a_plan_cannot_be_approved_after_a_stop() {
     let (mut replicas, plan) = plan_needing_approvals(1, OwnersApproval::Optional);
-    replicas.submit_accepted(ANA, 1, stop(&["pool"]));
+    replicas.submit_and_expect_ok(OPERATOR_ANA, 1, stop(&["pool"]));
     assert_eq!(
-        approval_refusal_reason(operator_refusal(&replicas.submit_request(BEA, 1, approve(&plan)))),
+        approval_refusal_reason(operator_refusal(&replicas.submit_request(OPERATOR_BEA, 1, approve(&plan)))),
         Some(ApprovalRefusal::Stopped)
     );
-    replicas.submit_accepted(ANA, 2, resume(&["pool"]));
+    replicas.submit_and_expect_ok(OPERATOR_ANA, 2, resume(&["pool"]));
     assert_eq!(
-        approval_refusal_reason(operator_refusal(&replicas.submit_request(BEA, 2, approve(&plan)))),
+        approval_refusal_reason(operator_refusal(&replicas.submit_request(OPERATOR_BEA, 2, approve(&plan)))),
         Some(ApprovalRefusal::Stopped)
     );
     assert_eq!(replicas.target_modes()[1], Mode::Hold);
     // A stop after the approval puts the plan on hold, like any other plan.
     let (mut replicas, plan) = plan_needing_approvals(1, OwnersApproval::Optional);
-    replicas.submit_accepted(BEA, 1, approve(&plan));
-    replicas.submit_accepted(ANA, 1, stop(&["pool"]));
+    replicas.submit_and_expect_ok(OPERATOR_BEA, 1, approve(&plan));
+    replicas.submit_and_expect_ok(OPERATOR_ANA, 1, stop(&["pool"]));
     assert_eq!(replicas.target_modes()[1], Mode::Hold);
 }
 
@@ -217,10 +238,10 @@ fn a_plan_stops_awaiting_approval_when_its_policy_changes() {
     let applied = replicas.change_policies(1, &wanted);
     assert_eq!(first_evaluated_effect(&[applied]), Some(PlanEffect::Inconclusive), "FOLD-F3");
     assert_eq!(
-        approval_refusal_reason(operator_refusal(&replicas.submit_request(BEA, 9, approve(&plan)))),
+        approval_refusal_reason(operator_refusal(&replicas.submit_request(OPERATOR_BEA, 9, approve(&plan)))),
         Some(ApprovalRefusal::Outdated)
     );
-    let closed = replicas.close_window_with_all_reports(101, &summary(&[("queue", 500)]));
+    let closed = replicas.close_window_with_all_reports(101, &window_summary(&[("queue", 500)]));
     assert_eq!(replicas.state.snapshot(&closed).awaiting.len(), 0);
 }
 
@@ -238,7 +259,7 @@ fn a_plans_evaluation_period_starts_when_it_is_approved() {
     let (mut replicas, plan) = plan_needing_approvals(1, OwnersApproval::Optional);
     let window = |replicas: &mut FoldHarness, window: u64, value| {
         let seconds = (window + 1) * 10 + 2;
-        let summary = summary(&[("queue", value)]);
+        let summary = window_summary(&[("queue", value)]);
         let applied: Vec<AppliedChanges> =
             (0..4).map(|replica| replicas.submit_report(replica, window, seconds, &summary)).collect();
         first_evaluated_effect(&applied)
@@ -247,7 +268,7 @@ fn a_plans_evaluation_period_starts_when_it_is_approved() {
     for number in 101..110 {
         assert_eq!(window(&mut replicas, number, 500), None);
     }
-    replicas.submit_accepted(BEA, 1, approve(&plan));
+    replicas.submit_and_expect_ok(OPERATOR_BEA, 1, approve(&plan));
     replicas.submit_receipt(&receipt(&plan, 1));
     // Agreed time is 1102 s, and the policy gives a plan 60 s to work. By then the queue is 300, which is
     // lower than at the approval.
@@ -268,11 +289,15 @@ fn an_unapproved_plan_is_inconclusive_and_not_a_failure() {
     let mut effect = None;
     let mut pool = None;
     for number in 101..140 {
-        let closed = replicas.close_window_with_all_reports(number, &summary(&[("queue", 500)]));
+        let closed = replicas.close_window_with_all_reports(number, &window_summary(&[("queue", 500)]));
         let snapshot = replicas.state.snapshot(&closed);
         let waits = snapshot.awaiting.get(&target_id("pool")).copied();
-        let is_in_time = closed.closed_at <= at(START_SECS + 12 + APPROVAL_SECS);
-        assert_eq!(waits, is_in_time.then_some(at(START_SECS + 12 + APPROVAL_SECS)), "window {number}");
+        let is_in_time = closed.closed_at <= unix_secs(START_SECS + 12 + APPROVAL_SECS);
+        assert_eq!(
+            waits,
+            is_in_time.then_some(unix_secs(START_SECS + 12 + APPROVAL_SECS)),
+            "window {number}"
+        );
         let known = snapshot.targets[&target_id("pool")].clone();
         effect = effect.or(known.records.get("backlog").copied());
         pool = Some(known);

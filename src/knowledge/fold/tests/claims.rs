@@ -35,8 +35,9 @@ impl FoldHarness {
     fn finding_for_window(&mut self, window: u64, values: &[(&str, i64)]) -> Option<Finding> {
         let mut changes = Vec::new();
         for replica in 0..self.keys.len() {
-            changes
-                .extend(self.submit_report(replica, window, (window + 1) * 10 + 2, &summary(values)).changes);
+            changes.extend(
+                self.submit_report(replica, window, (window + 1) * 10 + 2, &window_summary(values)).changes,
+            );
         }
         changes.into_iter().find_map(|change| {
             let FoldChange::Found { finding, .. } = change else { return None };
@@ -68,12 +69,12 @@ fn metrics_that_contradict_the_reported_state_for_long_enough_raise_a_finding() 
         (Symptom::Contradicted, None, Some(Box::new(claim)))
     );
     assert_eq!(found.observed.map(|seen| seen.to_string()), Some("8".to_owned()));
-    assert_eq!((found.against, found.since), (Some(Quantity::from_i64(12)), at(1012)));
+    assert_eq!((found.against, found.since), (Some(Quantity::from_i64(12)), unix_secs(1012)));
     let lasts = replicas
         .finding_for_window(110, &[("open", 12)])
         .expect("a window that lacks one of the series leaves the finding in place");
     assert_eq!((lasts.window, lasts.since), (WindowIndex::new(110), found.since));
-    let closed = replicas.close_window_with_all_reports(111, &summary(CONTRADICTING_VALUES));
+    let closed = replicas.close_window_with_all_reports(111, &window_summary(CONTRADICTING_VALUES));
     let pool = &replicas.state.snapshot(&closed).targets[&target_id("pool")];
     assert!(pool.contradiction.is_some(), "the snapshot includes the contradiction");
     assert_eq!(replicas.finding_for_window(112, MATCHING_VALUES), None);
@@ -93,7 +94,7 @@ fn a_metric_summed_over_all_sources_needs_reports_that_missed_no_samples() {
         let (mut replicas, _) = FoldHarness::with_reported_slots_for_source(source);
         let mut found = 0;
         for window in 100..112 {
-            let seen = summary(CONTRADICTING_VALUES);
+            let seen = window_summary(CONTRADICTING_VALUES);
             for replica in 0..4 {
                 let other = BTreeSet::from([SourceId::new("prefect").expect("a valid name")]);
                 let missed = if replica < 2 { missed(other) } else { MissedSamples::Nothing };

@@ -8,7 +8,7 @@ mod threat;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
-use super::{AppliedChanges, FoldHarness, operators::operator_refusal, replica_index, summary};
+use super::{AppliedChanges, FoldHarness, operators::operator_refusal, replica_index, window_summary};
 use crate::{
     conduct::{
         ConductFact, ConductOverview, ConductPattern, ConductResponse, ConductSettings, ConductStatement,
@@ -64,7 +64,7 @@ impl ConductHarness {
 
     fn from_replicas(replicas: FoldHarness) -> Self {
         let (n, window) =
-            (replicas.keys.len(), replicas.state.newest_closed().map_or(100, |it| it.index() + 1));
+            (replicas.keys.len(), replicas.state.newest_closed_window().map_or(100, |it| it.index() + 1));
         let (totals, values) = (vec![ConductCounts::default(); n], vec![Some(50); n]);
         Self { replicas, totals, window, values, counter: 0, facts: Vec::new(), closed: None }
     }
@@ -75,7 +75,7 @@ impl ConductHarness {
                 self.facts.push(ConductFact::clone(fact));
             }
         }
-        self.closed = applied.newest_closed().cloned().or(self.closed.take());
+        self.closed = applied.newest_closed_window().cloned().or(self.closed.take());
         applied
     }
 
@@ -124,13 +124,13 @@ impl ConductHarness {
                     replica,
                     self.window,
                     close + 2,
-                    &summary(&[("queue", value)]),
+                    &window_summary(&[("queue", value)]),
                 ));
             }
             for (replica, _) in
                 up.iter().filter(|_| up.len() < self.values.len()).copied().collect::<Vec<_>>()
             {
-                self.apply(self.replicas.clock_command(replica, super::at(close + 5)));
+                self.apply(self.replicas.clock_command(replica, super::unix_secs(close + 5)));
             }
             self.window += 1;
         }
@@ -157,10 +157,10 @@ impl ConductHarness {
                 signed_at: UnixMillis::ZERO,
                 body: Digest::ZERO,
             };
-            let bytes = header.statement(&self.replicas.state.committee().domain(0));
+            let bytes = header.signing_bytes(&self.replicas.state.committee().domain(0));
             SignedStatement { signature: self.replicas.keys[offender].sign(&bytes), bytes }
         });
-        Evidence::contradiction(replica, one, other)
+        Evidence::from_contradiction(replica, one, other)
     }
 
     fn submit_offence(&mut self, offender: usize) -> AppliedChanges {
@@ -348,7 +348,7 @@ fn replayed_or_forged_conduct_statements_penalize_no_replica() {
         ..watched.signed_conduct_statement(2, 102, &watched.totals[2])
     };
     let early = watched.signed_conduct_statement(2, 106, &watched.totals[2]);
-    let before = watched.replicas.state.root();
+    let before = watched.replicas.state.state_digest();
     for (statement, why) in [
         (replayed, ReportRefusal::Duplicate),
         (older, ReportRefusal::Duplicate),
@@ -358,7 +358,7 @@ fn replayed_or_forged_conduct_statements_penalize_no_replica() {
         (swollen, ReportRefusal::BadBody),
     ] {
         assert_eq!(report_refusal(&watched.apply(ControlCommand::Conduct(statement))), Some(why));
-        assert_eq!(watched.replicas.state.root(), before);
+        assert_eq!(watched.replicas.state.state_digest(), before);
     }
 }
 
@@ -393,8 +393,8 @@ fn an_invalid_statement_counts_against_its_signer_and_two_statements_for_one_win
     let state = &calm.replicas.state;
     let restored = state.decode_state(&mut borsh::to_vec(state).expect("in memory").as_slice());
     assert_eq!(
-        restored.map(|restored| restored.root()),
-        Ok(state.root()),
+        restored.map(|restored| restored.state_digest()),
+        Ok(state.state_digest()),
         "the evidence verifies, and the encoding covers the whole state"
     );
 }
@@ -407,7 +407,7 @@ fn rules_version_1_does_not_support_conduct_tracking() {
     ));
     let [one, other] = [1_u8, 2].map(|totals| watched.signed_conduct_statement(2, 100, &totals));
     let committee = watched.replicas.state.committee();
-    let evidence = Evidence::contradiction(
+    let evidence = Evidence::from_contradiction(
         replica_index(2),
         one.signed.as_evidence(committee),
         other.signed.as_evidence(committee),

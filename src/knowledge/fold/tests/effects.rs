@@ -29,7 +29,7 @@ fn evaluated_effects(changes: &[FoldChange]) -> Vec<(CycleNumber, PlanEffect)> {
 }
 
 fn queue_summary(value: i64) -> WindowSummary {
-    summary(&[("queue", value)])
+    window_summary(&[("queue", value)])
 }
 
 impl FoldHarness {
@@ -68,7 +68,7 @@ impl FoldHarness {
     }
 
     /// Returns the digest of a target's newest plan.
-    fn newest_digest(&self, target: &str) -> Digest {
+    fn newest_plan_digest(&self, target: &str) -> Digest {
         let index = self.state.genesis().target_index(&target_id(target)).expect("the target exists");
         self.state.target(index).expect("the target exists").newest_plan
     }
@@ -232,7 +232,7 @@ fn a_newer_plan_leaves_the_older_ones_effect_inconclusive() {
     let first = plan(&replicas.state, 1, Digest::ZERO, START_SECS);
     replicas.log_plan(&first);
     replicas.submit_receipt(&receipt(&first, 1));
-    let second = Plan { prev: digest(&first), seq: CycleNumber::new(2), ..first.clone() };
+    let second = Plan { prev: plan_digest(&first), seq: CycleNumber::new(2), ..first.clone() };
     let applied = replicas.log_plan(&second);
     assert_eq!(evaluated_effects(&applied.changes), [(first.seq, PlanEffect::Inconclusive)]);
     let expected = TrackRecord { inconclusive: 1, ..TrackRecord::default() };
@@ -248,17 +248,19 @@ fn a_plans_effect_is_inconclusive_if_no_sample_arrived_after_it() {
         for window in 100..105 {
             replicas.close_window_with_all_reports(
                 window,
-                &if window % 2 == 0 { queue_summary(60) } else { summary(&[]) },
+                &if window % 2 == 0 { queue_summary(60) } else { window_summary(&[]) },
             );
         }
         let plan = plan(&replicas.state, 1, Digest::ZERO, 1052);
         assert_eq!(plan_refusal(&replicas.log_plan(&plan)), None);
         replicas.submit_receipt(&receipt(&plan, 1));
-        replicas.close_window_with_all_reports(105, &summary(&[]));
-        replicas
-            .close_window_with_all_reports(106, &if came_since { queue_summary(60) } else { summary(&[]) });
-        let changes =
-            (0..4).flat_map(|replica| replicas.submit_report(replica, 107, 1082, &summary(&[])).changes);
+        replicas.close_window_with_all_reports(105, &window_summary(&[]));
+        replicas.close_window_with_all_reports(
+            106,
+            &if came_since { queue_summary(60) } else { window_summary(&[]) },
+        );
+        let changes = (0..4)
+            .flat_map(|replica| replicas.submit_report(replica, 107, 1082, &window_summary(&[])).changes);
         assert_eq!(evaluated_effects(&changes.collect::<Vec<_>>()), [(plan.seq, expected)]);
     }
 }
@@ -272,7 +274,7 @@ fn a_sample_that_is_not_due_yet_is_not_absent() {
     let mut genesis = genesis();
     genesis.policies[1].action = genesis.policies[0].action.clone();
     for (silent, expected) in [(10, PlanEffect::Inconclusive), (15, PlanEffect::Worse)] {
-        let since = Some(at(1010 - silent));
+        let since = Some(unix_secs(1010 - silent));
         closed.readings[1] = IndicatorReading::NoSamples { since, learned_interval_ms: 10_000 };
         assert_eq!(evaluate_symptom(&closed, &genesis, 1, &[]), expected, "{silent} s");
     }
@@ -360,7 +362,7 @@ fn a_target_records_the_last_notification_of_each_policy() {
     replicas.submit_all_clocks(START_SECS);
     let reported = |policy, since| DesiredState::Told {
         policy: ShortName::new(policy).expect("a valid name"),
-        since: at(since),
+        since: unix_secs(since),
     };
     // Each row: the policy, the start of its symptom, the notification's outcome, and the symptom start then
     // recorded for each of the two policies.
@@ -389,12 +391,12 @@ fn a_target_records_the_last_notification_of_each_policy() {
             before = notice.desired;
         }
         replicas.submit_receipt(&Receipt { outcome, after: before, ..receipt(&notice, seq) });
-        prev = digest(&notice);
+        prev = plan_digest(&notice);
         let known = replicas.pool_state_after_window(99 + seq);
         assert_eq!(known.state, before);
         let remembered =
             ["backlog", "silence"].map(|name| known.records.get(name).and_then(|record| record.told));
-        assert_eq!(remembered, expected.map(|since| since.map(at)), "notice {seq}");
+        assert_eq!(remembered, expected.map(|since| since.map(unix_secs)), "notice {seq}");
     }
 }
 
@@ -464,7 +466,7 @@ fn a_plan_is_refused_while_too_many_other_targets_are_changing() {
     for (approvals, expected) in [(Approvals::NONE, Some(&PlanRefusal::TooManyChanging)), (one, None)] {
         let mut genesis = genesis.clone();
         genesis.policies[0].action.as_mut().expect("the policy has an action").controls.approvals = approvals;
-        let (mut replicas, pool, dag) = two_plans(genesis);
+        let (mut replicas, pool, dag) = harness_with_two_plans(genesis);
         assert_eq!(plan_refusal(&replicas.log_plan(&pool)), None);
         let mut later = replicas.clone();
         later.submit_all_clocks(START_SECS + 20);
@@ -474,14 +476,14 @@ fn a_plan_is_refused_while_too_many_other_targets_are_changing() {
             "the first plan is overdue and was never applied"
         );
         assert_eq!(plan_refusal(&replicas.log_plan(&dag)), expected, "{approvals:?}");
-        let back = Plan { reason: PlanReason::Rollback, prev: replicas.newest_digest("dag"), ..dag };
+        let back = Plan { reason: PlanReason::Rollback, prev: replicas.newest_plan_digest("dag"), ..dag };
         let back = Plan { seq: back.seq.next(), ..back };
         assert_eq!(plan_refusal(&replicas.log_plan(&back)), None, "a rollback is exempt from the limit");
     }
 }
 
 /// Returns a harness and one plan for each of its two targets.
-fn two_plans(genesis: Genesis) -> (FoldHarness, Plan, Plan) {
+fn harness_with_two_plans(genesis: Genesis) -> (FoldHarness, Plan, Plan) {
     let mut replicas = FoldHarness::with_genesis(4, genesis);
     replicas.submit_all_clocks(START_SECS);
     let pool = plan(&replicas.state, 1, Digest::ZERO, START_SECS);

@@ -2,7 +2,9 @@
 //! to FOLD-N6).
 
 use super::{
-    operators::{ANA, BEA, bind_agent_key, numbered_agent_key, operator_refusal, resume, stop},
+    operators::{
+        OPERATOR_ANA, OPERATOR_BEA, bind_agent_key, numbered_agent_key, operator_refusal, resume, stop,
+    },
     policies::policy_change_request,
     *,
 };
@@ -37,25 +39,25 @@ fn serialize_state(state: &ReplicatedState) -> Vec<u8> {
 #[test]
 fn time_windows_and_plans_carry_over_to_a_new_committee() {
     let mut first = FoldHarness::with_agreed_time(4);
-    first.close_window_with_all_reports(100, &summary(&[("queue", 200)]));
+    first.close_window_with_all_reports(100, &window_summary(&[("queue", 200)]));
     let old = plan(&first.state, 1, Digest::ZERO, 1012);
     assert_eq!(plan_refusal(&first.log_plan(&old)), None);
-    let unlogged = Plan { seq: CycleNumber::new(2), ..plan(&first.state, 2, digest(&old), 1022) };
+    let unlogged = Plan { seq: CycleNumber::new(2), ..plan(&first.state, 2, plan_digest(&old), 1022) };
     let late = first.certify(&unlogged, 3);
-    first.submit_report(0, 101, 1022, &summary(&[("queue", 200)]));
+    first.submit_report(0, 101, 1022, &window_summary(&[("queue", 200)]));
 
     // Two members stay, at different indexes, and three are new.
     let members = [3, 7, 0, 8, 9];
     let mut second = first.next_epoch(&members, operators());
     assert_eq!((second.state.now(), second.state.cycle()), (first.state.now(), first.state.cycle()));
-    assert_eq!(second.state.newest_plans().next().map(|plan| plan.digest()), Some(digest(&old)));
+    assert_eq!(second.state.newest_plans().next().map(|plan| plan.digest()), Some(plan_digest(&old)));
 
     // A new member restores the same state as the others, including the plan that the former committee
     // certified.
     let written = serialize_state(&second.state);
     let newcomer = FoldHarness::new(4).next_epoch(&members, operators());
     let restored = newcomer.state.decode_state(&mut &written[..]).expect("the encoded state is valid");
-    assert_eq!(restored.root(), second.state.root());
+    assert_eq!(restored.state_digest(), second.state.state_digest());
     assert!(first.state.decode_state(&mut &written[..]).is_err(), "the state belongs to another epoch");
 
     // FOLD-N1: only two of the five members have a time, so agreed time waits for two more.
@@ -65,14 +67,15 @@ fn time_windows_and_plans_carry_over_to_a_new_committee() {
     }
 
     // FOLD-N2: the report for window 101 is discarded.
-    let applied = (0..5).map(|replica| second.submit_report(replica, 103, 1042, &summary(&[("queue", 200)])));
+    let applied =
+        (0..5).map(|replica| second.submit_report(replica, 103, 1042, &window_summary(&[("queue", 200)])));
     let last = applied.last().expect("there are replicas");
     assert_eq!(window_gaps(&last), [(101, 102, 2)]);
 
     // FOLD-N3.
     let refused = second.apply(ControlCommand::Certified { envelope: late });
     assert!(matches!(plan_refusal(&refused), Some(PlanRefusal::NotCertified(_))));
-    let next = Plan { epoch: Epoch::new(2), ..plan(&second.state, 3, digest(&old), 1042) };
+    let next = Plan { epoch: Epoch::new(2), ..plan(&second.state, 3, plan_digest(&old), 1042) };
     assert_eq!(plan_refusal(&second.log_plan(&next)), None);
 }
 
@@ -82,27 +85,27 @@ fn removing_an_operator_drops_their_pending_signatures_but_keeps_their_targets_s
     let evidence = first.double_vote(2, 9);
     first.apply(ControlCommand::Evidence(evidence));
     let fewer = policy_change_request(&first.state, &first.state.genesis().policies[..1]);
-    for operator in [ANA, BEA] {
-        first.submit_accepted(operator, 1, stop(&["pool"]));
+    for operator in [OPERATOR_ANA, OPERATOR_BEA] {
+        first.submit_and_expect_ok(operator, 1, stop(&["pool"]));
     }
-    first.submit_accepted(BEA, 2, fewer.clone());
-    assert_eq!(first.state.operations().policies().pending_signatures().count(), 1);
+    first.submit_and_expect_ok(OPERATOR_BEA, 2, fewer.clone());
+    assert_eq!(first.state.operator_state().policies().pending_signatures().count(), 1);
 
-    let bea = operator_keys()[BEA].public().id();
+    let bea = operator_keys()[OPERATOR_BEA].public().id();
     let others: Vec<_> =
         operators().iter().filter(|(key, _)| *key != bea).map(|(_, other)| other.clone()).collect();
     let mut second = first.next_epoch(&[0, 1, 2, 3], Operators::new(others, &[], 2));
-    assert_eq!(second.state.operations().policies().pending_signatures().count(), 0);
+    assert_eq!(second.state.operator_state().policies().pending_signatures().count(), 0);
     assert_eq!(second.state.evidence().iter().count(), 0);
     let is_stopped =
-        |replicas: &FoldHarness| replicas.state.operations().target(1).expect("pool").is_stopped();
+        |replicas: &FoldHarness| replicas.state.operator_state().target(1).expect("pool").is_stopped();
     assert!(is_stopped(&second));
     let written = serialize_state(&second.state);
     assert!(second.state.decode_state(&mut &written[..]).is_ok());
 
     // The owner's operator lifts the stop. A counter from the previous epoch cannot be reused.
-    assert!(operator_refusal(&second.submit_request(ANA, 1, resume(&["pool"]))).is_some());
-    second.submit_accepted(ANA, 2, resume(&["pool"]));
+    assert!(operator_refusal(&second.submit_request(OPERATOR_ANA, 1, resume(&["pool"]))).is_some());
+    second.submit_and_expect_ok(OPERATOR_ANA, 2, resume(&["pool"]));
     assert!(!is_stopped(&second));
 }
 
@@ -159,9 +162,13 @@ impl FoldHarness {
 #[test]
 fn the_first_root_that_enough_owners_signed_ends_the_epoch() {
     let (mut replicas, next) = cluster_and_next_root();
-    let before = replicas.state.root();
+    let before = replicas.state.state_digest();
     assert!(matches!(replicas.end_epoch(&next, 2), Some(RootRefusal::NotVerified(_))));
-    assert_eq!((replicas.state.next_root(), replicas.state.root()), (None, before), "nothing has changed");
+    assert_eq!(
+        (replicas.state.next_root(), replicas.state.state_digest()),
+        (None, before),
+        "nothing has changed"
+    );
     assert_eq!(
         replicas.end_epoch_signed_by(&next, &owner_keys()[..3]),
         None,
@@ -213,7 +220,7 @@ fn a_new_epoch_needs_a_quorum_of_existing_replicas() {
 fn a_root_that_conflicts_with_the_current_state_is_refused() {
     let (mut replicas, next) = cluster_and_next_root();
     // Agreed time is still the start time.
-    let tomorrow = at(START_SECS + 24 * 3600);
+    let tomorrow = unix_secs(START_SECS + 24 * 3600);
     let short = |not_after| Root { not_after, ..next.clone() };
     let soon = UnixMillis::new(tomorrow.as_millis() - 1);
     assert_eq!(replicas.end_epoch(&short(soon), 4), Some(RootRefusal::Expires(soon)));
@@ -227,7 +234,7 @@ fn a_root_that_conflicts_with_the_current_state_is_refused() {
     };
     assert!(why.contains("pool") && why.contains("owner-0"), "{why}");
 
-    replicas.submit_accepted(ANA, 1, bind_agent_key("pool", &numbered_agent_key(1)));
+    replicas.submit_and_expect_ok(OPERATOR_ANA, 1, bind_agent_key("pool", &numbered_agent_key(1)));
     let mut taken = next.clone();
     taken.operators[2].ed25519 = Digest::from_bytes(numbered_agent_key(1).public().to_bytes());
     assert_eq!(replicas.end_epoch(&taken, 4), Some(RootRefusal::AgentKeyTaken(target_id("pool"))));
@@ -238,7 +245,7 @@ fn a_root_that_conflicts_with_the_current_state_is_refused() {
 #[test]
 fn a_new_epoch_can_upgrade_the_rules_but_not_downgrade_them() {
     let (mut replicas, next) = cluster_and_next_root_with_rules(Rules::One);
-    replicas.close_window_with_all_reports(100, &summary(&[("queue", 200)]));
+    replicas.close_window_with_all_reports(100, &window_summary(&[("queue", 200)]));
     let logged = plan(&replicas.state, 1, Digest::ZERO, 1012);
     assert_eq!(plan_refusal(&replicas.log_plan(&logged)), None);
     let with = |rules| Root { rules: Some(rules), ..next.clone() };
@@ -270,11 +277,11 @@ fn a_new_epoch_can_upgrade_the_rules_but_not_downgrade_them() {
         .restore_from_previous_epoch(&first, &mut &ended[..])
         .expect("the previous epoch's final state is valid");
     assert_eq!((begun.genesis().rules, begun.now()), (Rules::Three, replicas.state.now()));
-    assert_eq!(begun.newest_plans().next().map(|plan| plan.digest()), Some(digest(&logged)));
+    assert_eq!(begun.newest_plans().next().map(|plan| plan.digest()), Some(plan_digest(&logged)));
     let written = serialize_state(&begun);
     assert_eq!(
-        newcomer.decode_state(&mut &written[..]).expect("the encoded state is valid").root(),
-        begun.root()
+        newcomer.decode_state(&mut &written[..]).expect("the encoded state is valid").state_digest(),
+        begun.state_digest()
     );
 
     let (mut replicas, next) = cluster_and_next_root();
@@ -285,7 +292,7 @@ fn a_new_epoch_can_upgrade_the_rules_but_not_downgrade_them() {
 #[test]
 fn after_quorum_loss_cycle_numbers_jump_and_every_target_is_on_hold() {
     let (mut replicas, next) = cluster_and_next_root();
-    replicas.close_window_with_all_reports(100, &summary(&[("queue", 200)]));
+    replicas.close_window_with_all_reports(100, &window_summary(&[("queue", 200)]));
     let recovery = RecoveryPoint { height: Height::new(7), state: Digest::ZERO, chunks: 1, bytes: 9 };
     let next = Root { recovery: Some(recovery), ..next };
     let not_closed = Some(RootRefusal::NotClosed(Epoch::new(1)));
@@ -299,12 +306,12 @@ fn after_quorum_loss_cycle_numbers_jump_and_every_target_is_on_hold() {
     assert_eq!(replicas.state.cycle().number(), cycle + (1 << 32));
     let written = serialize_state(&replicas.state);
     assert_eq!(
-        replicas.state.decode_state(&mut &written[..]).expect("the encoded state is valid").root(),
-        replicas.state.root()
+        replicas.state.decode_state(&mut &written[..]).expect("the encoded state is valid").state_digest(),
+        replicas.state.state_digest()
     );
 
     let stop = |replicas: &FoldHarness| {
-        let permit = replicas.state.operations().target(1).expect("pool");
+        let permit = replicas.state.operator_state().target(1).expect("pool");
         permit.stops().next().map(|(by, stop)| (by, stop.counter, permit.mode()))
     };
     assert_eq!(stop(&replicas), Some((KeyId::ZERO, 0, Mode::Hold)));
@@ -313,18 +320,18 @@ fn after_quorum_loss_cycle_numbers_jump_and_every_target_is_on_hold() {
         seen: [(KeyId::ZERO, 0)].into(),
     };
     assert!(
-        operator_refusal(&replicas.submit_request(BEA, 1, resume())).is_some(),
+        operator_refusal(&replicas.submit_request(OPERATOR_BEA, 1, resume())).is_some(),
         "the pool belongs to another owner"
     );
-    replicas.submit_accepted(ANA, 2, resume());
+    replicas.submit_and_expect_ok(OPERATOR_ANA, 2, resume());
     assert_eq!(stop(&replicas), None);
 }
 
 #[test]
 fn a_new_epoch_can_change_the_parameters() {
     let (mut replicas, next) = cluster_and_next_root();
-    replicas.close_window_with_all_reports(100, &summary(&[("queue", 200)]));
-    let closed = replicas.state.newest_closed().expect("a window is closed");
+    replicas.close_window_with_all_reports(100, &window_summary(&[("queue", 200)]));
+    let closed = replicas.state.newest_closed_window().expect("a window is closed");
     let longer = Millis::from_secs(25);
     let parameters =
         EpochParameters { window: Some(longer), series_limit: Some(7), checkpoint_interval: Some(900) };
@@ -359,12 +366,12 @@ fn a_new_epoch_can_change_the_parameters() {
         }
     );
     // With 10 s windows, window 100 closed at 1010 s. The first new window starts at 1025 s.
-    assert_eq!(closed.close(WINDOW), at(1010));
-    assert_eq!(begun.newest_closed().map(|window| window.close(longer)), Some(at(1025)));
+    assert_eq!(closed.end_time(WINDOW), unix_secs(1010));
+    assert_eq!(begun.newest_closed_window().map(|window| window.end_time(longer)), Some(unix_secs(1025)));
     let written = serialize_state(&begun);
     assert_eq!(
-        newcomer.decode_state(&mut &written[..]).expect("the encoded state is valid").root(),
-        begun.root()
+        newcomer.decode_state(&mut &written[..]).expect("the encoded state is valid").state_digest(),
+        begun.state_digest()
     );
 
     let (mut replicas, next) = cluster_and_next_root_with_rules(Rules::One);

@@ -36,13 +36,13 @@ fn close_window_with_missed_samples(
     missed: &MissedSamples,
 ) -> MergedWindow {
     let applied = [7, 8, 9, 1].into_iter().enumerate().map(|(replica, queue)| {
-        let seen = summary(&[("queue", queue), ("heartbeat", 1)]);
+        let seen = window_summary(&[("queue", queue), ("heartbeat", 1)]);
         let missed = if by.contains(&replica) { missed.clone() } else { MissedSamples::Nothing };
         let header = ReportHeader { missed, ..report_header(replica, window, (window + 1) * 10 + 2, &seen) };
         replicas.apply(replicas.signed_report(header, &seen))
     });
     let last = applied.last().expect("there are four");
-    last.newest_closed().expect("all have reported").clone()
+    last.newest_closed_window().expect("all have reported").clone()
 }
 
 /// Checks rule MERGE-9.
@@ -117,7 +117,7 @@ fn a_replica_that_received_nothing_from_a_source_does_not_report_it_as_silent() 
             (Quantity::from_i64(7), Quantity::from_i64(8)),
             "samples that arrived still count"
         );
-        let silent = summary(&[]);
+        let silent = window_summary(&[]);
         let applied = (0..4).map(|replica| {
             let missed = if by.contains(&replica) { missed.clone() } else { MissedSamples::Nothing };
             let header =
@@ -125,7 +125,7 @@ fn a_replica_that_received_nothing_from_a_source_does_not_report_it_as_silent() 
             replicas.apply(replicas.signed_report(header, &silent))
         });
         let closed = applied.last().expect("there are four");
-        let reading = closed.newest_closed().expect("all have reported").readings[0];
+        let reading = closed.newest_closed_window().expect("all have reported").readings[0];
         let is_unknown = reading == IndicatorReading::Unknown;
         assert_eq!(
             is_unknown,
@@ -140,21 +140,22 @@ fn rules_1_reject_a_report_with_missed_sources_as_a_command_and_as_evidence() {
     for (rules, is_known) in [(Rules::One, false), (Rules::Two, true)] {
         let mut replicas = FoldHarness::with_genesis(4, genesis_with_named_source(rules));
         replicas.submit_all_clocks(START_SECS);
-        let seen = summary(&[]);
+        let seen = window_summary(&[]);
         let header =
             ReportHeader { missed: missed_samples(&["airflow"], None), ..report_header(3, 100, 1012, &seen) };
         let domain = replicas.state.committee().domain(0);
         let statements = [1012, 1013].map(|seconds| {
-            let header = ReportHeader { signed_at: at(seconds), ..header.clone() };
-            let bytes = header.statement(&domain);
+            let header = ReportHeader { signed_at: unix_secs(seconds), ..header.clone() };
+            let bytes = header.signing_bytes(&domain);
             SignedStatement { signature: replicas.keys[3].sign(&bytes), bytes }
         });
-        let before = replicas.state.root();
+        let before = replicas.state.state_digest();
         let applied = replicas.apply(replicas.signed_report(header, &seen));
         assert_eq!(applied.changes != [FoldChange::Malformed], is_known, "{rules}");
-        assert_eq!(replicas.state.root() != before, is_known, "{rules}");
+        assert_eq!(replicas.state.state_digest() != before, is_known, "{rules}");
         let [one, other] = statements;
-        let judged = replicas.state.verify_evidence(Evidence::contradiction(replica_index(3), one, other));
+        let judged =
+            replicas.state.verify_evidence(Evidence::from_contradiction(replica_index(3), one, other));
         let unknown = EvidenceRefusal::NotVerified(EvidenceError::NoStatement.to_string());
         assert_eq!(judged.err(), (!is_known).then_some(unknown), "{rules}");
     }
@@ -167,7 +168,7 @@ fn an_empty_or_oversized_list_of_missed_sources_is_malformed() {
     let mut replicas = FoldHarness::with_genesis(4, genesis_with_named_source(Rules::Two));
     replicas.submit_all_clocks(START_SECS);
     for missed in [missed_samples(&[], None), missed_samples(&long, None)] {
-        let seen = summary(&[]);
+        let seen = window_summary(&[]);
         let header = ReportHeader { missed, ..report_header(3, 100, 1012, &seen) };
         assert_eq!(replicas.apply(replicas.signed_report(header, &seen)).changes, [FoldChange::Malformed]);
     }

@@ -25,7 +25,7 @@ impl FoldHarness {
             let bytes = statement_bytes(kind, &domain, &body);
             SignedStatement { signature: self.keys[replica].sign(&bytes), bytes }
         });
-        Evidence::contradiction(replica_index(replica), one, other)
+        Evidence::from_contradiction(replica_index(replica), one, other)
     }
 
     /// Returns evidence that a replica voted twice in one view.

@@ -10,9 +10,9 @@ use crate::{
 use quorate_documents::fixtures::{operator_keys, owner_keys};
 use quorate_types::{KeyId, PublicKey, Shard, UnixMillis};
 
-pub(super) const ANA: usize = 0;
-pub(super) const BEA: usize = 1;
-pub(super) const BOB: usize = 2;
+pub(super) const OPERATOR_ANA: usize = 0;
+pub(super) const OPERATOR_BEA: usize = 1;
+pub(super) const OPERATOR_BOB: usize = 2;
 
 fn select_targets(names: &[&str]) -> TargetSelection {
     TargetSelection::These(names.iter().map(|name| target_id(name)).collect())
@@ -30,7 +30,11 @@ pub(super) fn stop_and_revoke_plan(names: &[&str]) -> OperatorAction {
 pub(super) fn resume(names: &[&str]) -> OperatorAction {
     OperatorAction::Resume {
         targets: select_targets(names),
-        seen: acknowledged_stops(&[(ANA, u64::MAX), (BEA, u64::MAX), (BOB, u64::MAX)]),
+        seen: acknowledged_stops(&[
+            (OPERATOR_ANA, u64::MAX),
+            (OPERATOR_BEA, u64::MAX),
+            (OPERATOR_BOB, u64::MAX),
+        ]),
     }
 }
 
@@ -88,7 +92,7 @@ impl FoldHarness {
     }
 
     /// Submits a request and asserts that it is accepted.
-    pub(super) fn submit_accepted(
+    pub(super) fn submit_and_expect_ok(
         &mut self,
         operator: usize,
         counter: u64,
@@ -100,15 +104,16 @@ impl FoldHarness {
     }
 
     pub(super) fn target_modes(&self) -> [Mode; 2] {
-        [0, 1]
-            .map(|index| self.state.operations().target(index).expect("the target is in the genesis").mode())
+        [0, 1].map(|index| {
+            self.state.operator_state().target(index).expect("the target is in the genesis").mode()
+        })
     }
 
     /// Closes windows until the cycle number reaches `cycle`.
     pub(super) fn run_until_cycle(&mut self, cycle: u64) {
         while self.state.cycle().number() < cycle {
             let window = 100 + self.state.cycle().number();
-            self.close_window_with_all_reports(window, &summary(&[("queue", 1)]));
+            self.close_window_with_all_reports(window, &window_summary(&[("queue", 1)]));
         }
     }
 }
@@ -138,10 +143,10 @@ fn receipt_refusal(applied: &AppliedChanges) -> Option<ReceiptRefusal> {
 #[test]
 fn a_request_not_signed_by_an_operator_for_this_cluster_and_epoch_changes_nothing() {
     let mut replicas = FoldHarness::with_agreed_time(4);
-    let root = replicas.state.root();
+    let root = replicas.state.state_digest();
     let sealed = |request: &OperatorRequest, key: &SecretKey| request.sign(key).to_json();
     let good = replicas.build_request(stop(&["pool"]), 1);
-    let ana = &operator_keys()[ANA];
+    let ana = &operator_keys()[OPERATOR_ANA];
     let cases = [
         ("a stranger's", sealed(&good, &agent_secret_key())),
         ("a replica's", sealed(&good, &replicas.keys[0])),
@@ -157,7 +162,7 @@ fn a_request_not_signed_by_an_operator_for_this_cluster_and_epoch_changes_nothin
             "{what}: {applied:?}"
         );
         assert_eq!(applied.changes.len(), 1, "{what}");
-        assert_eq!(replicas.state.root(), root, "{what}");
+        assert_eq!(replicas.state.state_digest(), root, "{what}");
     }
 }
 
@@ -165,21 +170,30 @@ fn a_request_not_signed_by_an_operator_for_this_cluster_and_epoch_changes_nothin
 #[test]
 fn a_request_with_a_stale_counter_is_refused_and_a_failed_request_cannot_be_replayed() {
     let mut replicas = FoldHarness::with_agreed_time(4);
-    replicas.submit_accepted(ANA, 5, stop(&["pool"]));
+    replicas.submit_and_expect_ok(OPERATOR_ANA, 5, stop(&["pool"]));
     let replayed = |got, last| Some(OperatorRefusal::OldCounter { got, last });
-    assert_eq!(operator_refusal(&replicas.submit_request(ANA, 5, resume(&["pool"]))), replayed(5, 5));
-    assert_eq!(operator_refusal(&replicas.submit_request(ANA, 4, resume(&["pool"]))), replayed(4, 5));
+    assert_eq!(
+        operator_refusal(&replicas.submit_request(OPERATOR_ANA, 5, resume(&["pool"]))),
+        replayed(5, 5)
+    );
+    assert_eq!(
+        operator_refusal(&replicas.submit_request(OPERATOR_ANA, 4, resume(&["pool"]))),
+        replayed(4, 5)
+    );
     let duplicate = |took_effect| Some(OperatorRefusal::Duplicate { took_effect });
-    assert_eq!(operator_refusal(&replicas.submit_request(ANA, 5, stop(&["pool"]))), duplicate(true));
-    replicas.submit_accepted(ANA, 6, resume(&["pool"]));
+    assert_eq!(operator_refusal(&replicas.submit_request(OPERATOR_ANA, 5, stop(&["pool"]))), duplicate(true));
+    replicas.submit_and_expect_ok(OPERATOR_ANA, 6, resume(&["pool"]));
     // A resume that fails because nothing is stopped still consumes its counter, so it cannot lift a later
     // stop.
     let not_stopped = Some(OperatorRefusal::NotStopped(target_id("pool")));
-    assert_eq!(operator_refusal(&replicas.submit_request(ANA, 7, resume(&["pool"]))), not_stopped);
-    replicas.submit_accepted(BEA, 1, stop(&["pool"]));
-    assert_eq!(operator_refusal(&replicas.submit_request(ANA, 7, resume(&["pool"]))), duplicate(false));
+    assert_eq!(operator_refusal(&replicas.submit_request(OPERATOR_ANA, 7, resume(&["pool"]))), not_stopped);
+    replicas.submit_and_expect_ok(OPERATOR_BEA, 1, stop(&["pool"]));
+    assert_eq!(
+        operator_refusal(&replicas.submit_request(OPERATOR_ANA, 7, resume(&["pool"]))),
+        duplicate(false)
+    );
     assert_eq!(replicas.target_modes()[1], Mode::Hold, "each key has a separate counter");
-    assert_eq!(operator_refusal(&replicas.submit_request(BOB, 0, stop(&["pool"]))), replayed(0, 0));
+    assert_eq!(operator_refusal(&replicas.submit_request(OPERATOR_BOB, 0, stop(&["pool"]))), replayed(0, 0));
 }
 
 /// Checks rule FOLD-O2.
@@ -188,12 +202,12 @@ fn one_request_cannot_exhaust_a_keys_counter() {
     let mut replicas = FoldHarness::with_agreed_time(4);
     let ahead = |got, most| Some(OperatorRefusal::CounterAhead { got, most });
     assert_eq!(
-        operator_refusal(&replicas.submit_request(ANA, u64::MAX, stop(&["pool"]))),
+        operator_refusal(&replicas.submit_request(OPERATOR_ANA, u64::MAX, stop(&["pool"]))),
         ahead(u64::MAX, MAX_COUNTER_JUMP)
     );
     let far = MAX_COUNTER_JUMP + 1;
     assert_eq!(
-        operator_refusal(&replicas.submit_request(ANA, far, stop(&["pool"]))),
+        operator_refusal(&replicas.submit_request(OPERATOR_ANA, far, stop(&["pool"]))),
         ahead(far, MAX_COUNTER_JUMP)
     );
     assert_eq!(
@@ -201,11 +215,11 @@ fn one_request_cannot_exhaust_a_keys_counter() {
         Mode::Act,
         "a refused request has no effect and consumes no counter"
     );
-    replicas.submit_accepted(ANA, MAX_COUNTER_JUMP, stop(&["pool"]));
-    replicas.submit_accepted(ANA, 2 * MAX_COUNTER_JUMP, stop_and_revoke_plan(&["pool"]));
+    replicas.submit_and_expect_ok(OPERATOR_ANA, MAX_COUNTER_JUMP, stop(&["pool"]));
+    replicas.submit_and_expect_ok(OPERATOR_ANA, 2 * MAX_COUNTER_JUMP, stop_and_revoke_plan(&["pool"]));
     let most = 3 * MAX_COUNTER_JUMP;
     assert_eq!(
-        operator_refusal(&replicas.submit_request(ANA, most + 1, stop(&["pool"]))),
+        operator_refusal(&replicas.submit_request(OPERATOR_ANA, most + 1, stop(&["pool"]))),
         ahead(most + 1, most)
     );
 }
@@ -217,8 +231,8 @@ fn an_expired_resume_does_not_lift_a_later_stop() {
     let now = replicas.state.now().expect("all four replicas have ticked");
     let ends = |at| OperatorRequest { expires_at: at, ..replicas.build_request(resume(&["pool"]), 5) };
     let [withheld, in_time] = [ends(UnixMillis::new(now.as_millis() - 1)), ends(now)];
-    let seal = |request: &OperatorRequest| request.sign(&operator_keys()[ANA]).to_json();
-    replicas.submit_accepted(BEA, 1, stop(&["pool"]));
+    let seal = |request: &OperatorRequest| request.sign(&operator_keys()[OPERATOR_ANA]).to_json();
+    replicas.submit_and_expect_ok(OPERATOR_BEA, 1, stop(&["pool"]));
     let applied = replicas.apply(ControlCommand::OperatorRequest { envelope: seal(&withheld) });
     assert_eq!(operator_refusal(&applied), Some(OperatorRefusal::Expired(withheld.expires_at)));
     assert_eq!(replicas.target_modes()[1], Mode::Hold);
@@ -231,25 +245,25 @@ fn an_expired_resume_does_not_lift_a_later_stop() {
 fn a_request_takes_effect_for_all_its_targets_or_for_none() {
     let mut replicas = FoldHarness::with_agreed_time(4);
     let unknown = Some(OperatorRefusal::UnknownTarget(target_id("none")));
-    assert_eq!(operator_refusal(&replicas.submit_request(ANA, 1, stop(&["none", "pool"]))), unknown);
+    assert_eq!(operator_refusal(&replicas.submit_request(OPERATOR_ANA, 1, stop(&["none", "pool"]))), unknown);
     assert_eq!(replicas.target_modes(), [Mode::Act, Mode::Act]);
-    replicas.submit_accepted(
-        BEA,
+    replicas.submit_and_expect_ok(
+        OPERATOR_BEA,
         1,
         OperatorAction::Stop { targets: TargetSelection::All(AllTargets::All), mode: StopMode::Hold },
     );
     assert_eq!(replicas.target_modes(), [Mode::Hold, Mode::Hold]);
     // Ana may resume her owner's pool but not the dag. The request names both, so neither is resumed.
-    let both = operator_refusal(&replicas.submit_request(ANA, 2, resume(&["dag", "pool"])));
+    let both = operator_refusal(&replicas.submit_request(OPERATOR_ANA, 2, resume(&["dag", "pool"])));
     assert!(matches!(both, Some(OperatorRefusal::NotPermitted { .. })), "{both:?}");
     assert_eq!(replicas.target_modes(), [Mode::Hold, Mode::Hold]);
-    replicas.submit_accepted(ANA, 3, resume_all());
+    replicas.submit_and_expect_ok(OPERATOR_ANA, 3, resume_all());
     assert_eq!(
         replicas.target_modes(),
         [Mode::Hold, Mode::Act],
         "only the targets that Ana may resume are resumed"
     );
-    let nothing = operator_refusal(&replicas.submit_request(ANA, 4, resume_all()));
+    let nothing = operator_refusal(&replicas.submit_request(OPERATOR_ANA, 4, resume_all()));
     assert_eq!(nothing, Some(OperatorRefusal::NothingToResume("ana".to_owned())));
 }
 
@@ -259,25 +273,25 @@ fn a_target_stays_stopped_until_the_stopping_operator_or_its_owner_resumes_it() 
     // Each row: the operators who stop owner-0's pool, the operator who resumes it, whether the resume is
     // accepted, and whether the pool is still stopped.
     let cases: [(&[usize], usize, bool, bool); 8] = [
-        (&[ANA], ANA, true, false),
-        (&[BEA], BEA, true, false),
-        (&[BEA], ANA, true, false),
-        (&[ANA], BEA, false, true),
-        (&[BEA], BOB, false, true),
-        (&[ANA, BEA], ANA, true, false),
-        (&[ANA, BEA], BEA, true, true),
-        (&[BEA, BOB], BEA, true, true),
+        (&[OPERATOR_ANA], OPERATOR_ANA, true, false),
+        (&[OPERATOR_BEA], OPERATOR_BEA, true, false),
+        (&[OPERATOR_BEA], OPERATOR_ANA, true, false),
+        (&[OPERATOR_ANA], OPERATOR_BEA, false, true),
+        (&[OPERATOR_BEA], OPERATOR_BOB, false, true),
+        (&[OPERATOR_ANA, OPERATOR_BEA], OPERATOR_ANA, true, false),
+        (&[OPERATOR_ANA, OPERATOR_BEA], OPERATOR_BEA, true, true),
+        (&[OPERATOR_BEA, OPERATOR_BOB], OPERATOR_BEA, true, true),
     ];
     for (stoppers, resumes, passes, stopped) in cases {
         let mut replicas = FoldHarness::with_agreed_time(4);
         for operator in stoppers {
-            replicas.submit_accepted(*operator, 1, stop(&["pool"]));
+            replicas.submit_and_expect_ok(*operator, 1, stop(&["pool"]));
         }
         let why = operator_refusal(&replicas.submit_request(resumes, 2, resume(&["pool"])));
         let what = format!("{stoppers:?} stop, {resumes} resumes: {why:?}");
         assert_eq!(why.is_none(), passes, "{what}");
         assert!(why.is_none_or(|why| matches!(why, OperatorRefusal::NotPermitted { .. })), "{what}");
-        let pool = replicas.state.operations().target(1).expect("the pool exists");
+        let pool = replicas.state.operator_state().target(1).expect("the pool exists");
         assert_eq!(pool.is_stopped(), stopped, "{what}");
         assert_eq!(pool.mode() == Mode::Hold, stopped, "{what}");
     }
@@ -288,29 +302,49 @@ fn a_target_stays_stopped_until_the_stopping_operator_or_its_owner_resumes_it() 
 fn a_resume_request_removes_only_the_stops_that_its_signer_has_seen() {
     // Each row: the stops of owner-0's pool in order, the operator who resumes it, the stops that the resume
     // acknowledges, and the operators whose stops remain (`None` if the resume is refused).
-    type Stops<'a> = &'a [(usize, u64)];
-    let cases: [(Stops<'_>, usize, Stops<'_>, Option<&[usize]>); 9] = [
-        (&[(ANA, 3), (BEA, 5)], ANA, &[(ANA, 3), (BEA, 5)], Some(&[])),
+    type OperatorStopCounters<'a> = &'a [(usize, u64)];
+    let cases: [(OperatorStopCounters<'_>, usize, OperatorStopCounters<'_>, Option<&[usize]>); 9] = [
+        (
+            &[(OPERATOR_ANA, 3), (OPERATOR_BEA, 5)],
+            OPERATOR_ANA,
+            &[(OPERATOR_ANA, 3), (OPERATOR_BEA, 5)],
+            Some(&[]),
+        ),
         // Bea's stop is newer than the acknowledged one, or was issued again.
-        (&[(ANA, 3), (BEA, 5)], ANA, &[(ANA, 3)], Some(&[BEA])),
-        (&[(ANA, 3), (BEA, 5)], ANA, &[(ANA, 3), (BEA, 4)], Some(&[BEA])),
-        (&[(BEA, 5), (ANA, 3), (BEA, 6)], ANA, &[(ANA, 3), (BEA, 5)], Some(&[BEA])),
-        (&[(BEA, 5)], ANA, &[(BEA, 4)], None),
-        (&[(BEA, 5)], ANA, &[(ANA, 9), (BOB, 9)], None),
+        (&[(OPERATOR_ANA, 3), (OPERATOR_BEA, 5)], OPERATOR_ANA, &[(OPERATOR_ANA, 3)], Some(&[OPERATOR_BEA])),
+        (
+            &[(OPERATOR_ANA, 3), (OPERATOR_BEA, 5)],
+            OPERATOR_ANA,
+            &[(OPERATOR_ANA, 3), (OPERATOR_BEA, 4)],
+            Some(&[OPERATOR_BEA]),
+        ),
+        (
+            &[(OPERATOR_BEA, 5), (OPERATOR_ANA, 3), (OPERATOR_BEA, 6)],
+            OPERATOR_ANA,
+            &[(OPERATOR_ANA, 3), (OPERATOR_BEA, 5)],
+            Some(&[OPERATOR_BEA]),
+        ),
+        (&[(OPERATOR_BEA, 5)], OPERATOR_ANA, &[(OPERATOR_BEA, 4)], None),
+        (&[(OPERATOR_BEA, 5)], OPERATOR_ANA, &[(OPERATOR_ANA, 9), (OPERATOR_BOB, 9)], None),
         // Bea's own later stop also remains, because another machine with her key may have sent it.
-        (&[(BEA, 5), (BEA, 7)], BEA, &[(BEA, 5)], None),
-        (&[(BEA, 5), (BOB, 1)], BEA, &[(BEA, 5)], Some(&[BOB])),
+        (&[(OPERATOR_BEA, 5), (OPERATOR_BEA, 7)], OPERATOR_BEA, &[(OPERATOR_BEA, 5)], None),
+        (&[(OPERATOR_BEA, 5), (OPERATOR_BOB, 1)], OPERATOR_BEA, &[(OPERATOR_BEA, 5)], Some(&[OPERATOR_BOB])),
         // Acknowledging a stop does not grant permission to lift it.
-        (&[(BEA, 5), (BOB, 1)], BEA, &[(BEA, 5), (BOB, 1)], Some(&[BOB])),
+        (
+            &[(OPERATOR_BEA, 5), (OPERATOR_BOB, 1)],
+            OPERATOR_BEA,
+            &[(OPERATOR_BEA, 5), (OPERATOR_BOB, 1)],
+            Some(&[OPERATOR_BOB]),
+        ),
     ];
     for (stops, operator, saw, expected) in cases {
         let what = format!("{stops:?}, {operator} resumes and saw {saw:?}");
         let mut replicas = FoldHarness::with_agreed_time(4);
         for (stopper, counter) in stops {
-            replicas.submit_accepted(*stopper, *counter, stop(&["pool"]));
+            replicas.submit_and_expect_ok(*stopper, *counter, stop(&["pool"]));
         }
         let stands = |replicas: &FoldHarness| -> BTreeSet<KeyId> {
-            let pool = replicas.state.operations().target(1).expect("the pool exists");
+            let pool = replicas.state.operator_state().target(1).expect("the pool exists");
             pool.stops().map(|(by, _)| by).collect()
         };
         let before = stands(&replicas);
@@ -335,18 +369,18 @@ fn a_resume_request_removes_only_the_stops_that_its_signer_has_seen() {
 #[test]
 fn resuming_all_targets_does_not_resume_those_stopped_after_the_request_was_signed() {
     let mut replicas = FoldHarness::with_agreed_time(4);
-    replicas.submit_accepted(BEA, 1, stop(&["pool"]));
+    replicas.submit_and_expect_ok(OPERATOR_BEA, 1, stop(&["pool"]));
     let all = |counter| OperatorAction::Resume {
         targets: TargetSelection::All(AllTargets::All),
-        seen: acknowledged_stops(&[(BEA, counter)]),
+        seen: acknowledged_stops(&[(OPERATOR_BEA, counter)]),
     };
-    replicas.submit_accepted(BEA, 2, stop(&["dag"]));
-    replicas.submit_accepted(BEA, 3, all(1));
+    replicas.submit_and_expect_ok(OPERATOR_BEA, 2, stop(&["dag"]));
+    replicas.submit_and_expect_ok(OPERATOR_BEA, 3, all(1));
     assert_eq!(replicas.target_modes(), [Mode::Hold, Mode::Act], "the later stop holds");
-    let later = operator_refusal(&replicas.submit_request(BEA, 4, all(1)));
+    let later = operator_refusal(&replicas.submit_request(OPERATOR_BEA, 4, all(1)));
     let expected = OperatorRefusal::StoppedLater { target: target_id("dag"), operator: "bea".to_owned() };
     assert_eq!(later, Some(expected));
-    replicas.submit_accepted(BEA, 5, all(2));
+    replicas.submit_and_expect_ok(OPERATOR_BEA, 5, all(2));
     assert_eq!(replicas.target_modes(), [Mode::Act, Mode::Act]);
 }
 
@@ -354,14 +388,14 @@ fn resuming_all_targets_does_not_resume_those_stopped_after_the_request_was_sign
 #[test]
 fn stopping_a_target_again_never_makes_its_mode_less_restrictive() {
     let mut replicas = FoldHarness::with_agreed_time(4);
-    replicas.submit_accepted(ANA, 1, stop(&["pool"]));
+    replicas.submit_and_expect_ok(OPERATOR_ANA, 1, stop(&["pool"]));
     assert_eq!(replicas.target_modes()[1], Mode::Hold);
-    replicas.submit_accepted(BEA, 1, stop_and_revoke_plan(&["pool"]));
+    replicas.submit_and_expect_ok(OPERATOR_BEA, 1, stop_and_revoke_plan(&["pool"]));
     assert_eq!(replicas.target_modes()[1], Mode::Revoked);
-    replicas.submit_accepted(BEA, 2, stop(&["pool"]));
-    replicas.submit_accepted(ANA, 2, stop(&["pool"]));
+    replicas.submit_and_expect_ok(OPERATOR_BEA, 2, stop(&["pool"]));
+    replicas.submit_and_expect_ok(OPERATOR_ANA, 2, stop(&["pool"]));
     assert_eq!(replicas.target_modes()[1], Mode::Revoked);
-    assert_eq!(replicas.state.operations().target(1).expect("the pool exists").stops().count(), 2);
+    assert_eq!(replicas.state.operator_state().target(1).expect("the pool exists").stops().count(), 2);
 }
 
 /// Checks rule FOLD-O6.
@@ -372,22 +406,22 @@ fn after_a_resume_the_earlier_plan_stays_on_hold_and_the_next_plan_may_be_applie
         replicas.run_until_cycle(2);
         let first = plan(&replicas.state, 2, Digest::ZERO, 1020);
         assert_eq!(plan_refusal(&replicas.log_plan(&first)), None);
-        replicas.submit_accepted(BEA, 1, request);
+        replicas.submit_and_expect_ok(OPERATOR_BEA, 1, request);
         assert_eq!(replicas.target_modes()[1], kept);
-        let applied = replicas.submit_accepted(ANA, 1, resume(&["pool"]));
+        let applied = replicas.submit_and_expect_ok(OPERATOR_ANA, 1, resume(&["pool"]));
         assert_eq!(replicas.target_modes()[1], kept, "the plan was logged before the stop");
         assert_eq!(derived_heads(&applied)[0].targets[1].mode, kept);
         replicas.run_until_cycle(3);
-        let second = plan(&replicas.state, 3, digest(&first), 1030);
+        let second = plan(&replicas.state, 3, plan_digest(&first), 1030);
         let applied = replicas.log_plan(&second);
         assert_eq!(plan_refusal(&applied), None);
         let line = &derived_heads(&applied)[0].targets[1];
-        assert_eq!((line.mode, line.plan), (Mode::Act, digest(&second)));
+        assert_eq!((line.mode, line.plan), (Mode::Act, plan_digest(&second)));
     }
     // Without a plan, there is nothing to keep on hold.
     let mut replicas = FoldHarness::with_agreed_time(4);
-    replicas.submit_accepted(ANA, 1, stop_and_revoke_plan(&["pool"]));
-    replicas.submit_accepted(ANA, 2, resume(&["pool"]));
+    replicas.submit_and_expect_ok(OPERATOR_ANA, 1, stop_and_revoke_plan(&["pool"]));
+    replicas.submit_and_expect_ok(OPERATOR_ANA, 2, resume(&["pool"]));
     assert_eq!(replicas.target_modes()[1], Mode::Act);
 }
 
@@ -397,9 +431,9 @@ fn a_plan_for_a_stopped_target_and_one_that_was_decided_before_the_resume_are_re
     let mut replicas = FoldHarness::with_agreed_time(4);
     replicas.run_until_cycle(2);
     let decided = plan(&replicas.state, 2, Digest::ZERO, 1020);
-    replicas.submit_accepted(ANA, 1, stop(&["pool"]));
+    replicas.submit_and_expect_ok(OPERATOR_ANA, 1, stop(&["pool"]));
     assert_eq!(plan_refusal(&replicas.log_plan(&decided)), Some(PlanRefusal::Stopped));
-    replicas.submit_accepted(ANA, 2, resume(&["pool"]));
+    replicas.submit_and_expect_ok(OPERATOR_ANA, 2, resume(&["pool"]));
     assert_eq!(plan_refusal(&replicas.log_plan(&decided)), Some(PlanRefusal::BeforeResume));
     assert_eq!(replicas.state.newest_seq(&target_id("pool")), Some(CycleNumber::ZERO));
     replicas.run_until_cycle(3);
@@ -410,11 +444,11 @@ fn a_plan_for_a_stopped_target_and_one_that_was_decided_before_the_resume_are_re
 #[test]
 fn the_snapshot_names_the_stopped_targets_and_who_stopped_them() {
     let mut replicas = FoldHarness::with_agreed_time(4);
-    replicas.submit_accepted(BEA, 1, stop(&["pool"]));
-    let closed = replicas.close_window_with_all_reports(100, &summary(&[("queue", 1)]));
+    replicas.submit_and_expect_ok(OPERATOR_BEA, 1, stop(&["pool"]));
+    let closed = replicas.close_window_with_all_reports(100, &window_summary(&[("queue", 1)]));
     let stopped = replicas.state.snapshot(&closed).stopped;
     assert_eq!(stopped, BTreeMap::from([(target_id("pool"), vec!["bea".to_owned()])]));
-    replicas.submit_accepted(BEA, 2, resume(&["pool"]));
+    replicas.submit_and_expect_ok(OPERATOR_BEA, 2, resume(&["pool"]));
     assert_eq!(replicas.state.snapshot(&closed).stopped, BTreeMap::new());
 }
 
@@ -422,11 +456,11 @@ fn the_snapshot_names_the_stopped_targets_and_who_stopped_them() {
 #[test]
 fn a_new_head_is_derived_immediately_after_a_target_is_stopped_or_resumed() {
     let mut replicas = FoldHarness::with_agreed_time(4);
-    let before = replicas.state.root();
+    let before = replicas.state.state_digest();
     let numbers = |applied: &AppliedChanges| -> Vec<u64> {
         derived_heads(applied).iter().map(|head| head.number.number()).collect()
     };
-    let applied = replicas.submit_accepted(ANA, 1, stop(&["pool"]));
+    let applied = replicas.submit_and_expect_ok(OPERATOR_ANA, 1, stop(&["pool"]));
     let FoldChange::OperatorRequestLogged { heads: reported, request } = &applied.changes[0] else {
         panic!("{applied:?}")
     };
@@ -435,23 +469,27 @@ fn a_new_head_is_derived_immediately_after_a_target_is_stopped_or_resumed() {
     assert_eq!(reported, &[(Shard::new(0), HeadNumber::new(first))]);
     let modes: Vec<Mode> = derived_heads(&applied)[0].targets.iter().map(|line| line.mode).collect();
     assert_eq!(modes, [Mode::Act, Mode::Hold]);
-    assert_ne!(replicas.state.root(), before);
+    assert_ne!(replicas.state.state_digest(), before);
     // A repeated stop or a partial resume may leave the modes unchanged, but still produces a head.
-    assert_eq!(numbers(&replicas.submit_accepted(BEA, 1, stop(&["pool"]))), [first + 1]);
-    assert_eq!(numbers(&replicas.submit_accepted(BEA, 2, resume(&["pool"]))), [first + 2]);
+    assert_eq!(numbers(&replicas.submit_and_expect_ok(OPERATOR_BEA, 1, stop(&["pool"]))), [first + 1]);
+    assert_eq!(numbers(&replicas.submit_and_expect_ok(OPERATOR_BEA, 2, resume(&["pool"]))), [first + 2]);
     assert_eq!(
-        numbers(&replicas.submit_accepted(ANA, 2, bind_agent_key("pool", &numbered_agent_key(1)))),
+        numbers(&replicas.submit_and_expect_ok(
+            OPERATOR_ANA,
+            2,
+            bind_agent_key("pool", &numbered_agent_key(1))
+        )),
         [first + 3],
         "the roster changes"
     );
-    assert_eq!(numbers(&replicas.submit_request(ANA, 3, resume(&["none"]))), [0; 0]);
+    assert_eq!(numbers(&replicas.submit_request(OPERATOR_ANA, 3, resume(&["none"]))), [0; 0]);
 }
 
 /// Checks rule FOLD-O9.
 #[test]
 fn a_target_stopped_before_replicas_agree_on_a_time_is_shown_as_stopped_in_the_first_head() {
     let mut replicas = FoldHarness::new(4);
-    let applied = replicas.submit_accepted(ANA, 1, stop(&["pool"]));
+    let applied = replicas.submit_and_expect_ok(OPERATOR_ANA, 1, stop(&["pool"]));
     assert_eq!(derived_heads(&applied).len(), 0);
     let ticked = replicas.submit_all_clocks(START_SECS);
     let first = ticked.iter().flat_map(derived_heads).next().expect("agreed time gives the first head");
@@ -474,15 +512,15 @@ fn only_receipts_from_bound_keys_are_accepted() {
     };
     let unbound = |key: &SecretKey| Some(ReceiptRefusal::UnboundKey(key.public().id()));
     assert_eq!(answer(&mut replicas, &second, 1), unbound(&second));
-    replicas.submit_accepted(ANA, 1, bind_agent_key("pool", &second));
+    replicas.submit_and_expect_ok(OPERATOR_ANA, 1, bind_agent_key("pool", &second));
     assert_eq!(answer(&mut replicas, &second, 1), None);
     assert_eq!(answer(&mut replicas, &first, 1), None, "each key has a separate counter");
     assert_eq!(answer(&mut replicas, &second, 1), Some(ReceiptRefusal::Replayed));
-    replicas.submit_accepted(ANA, 2, unbind_agent_key("pool", &first));
+    replicas.submit_and_expect_ok(OPERATOR_ANA, 2, unbind_agent_key("pool", &first));
     assert_eq!(answer(&mut replicas, &first, 2), unbound(&first));
     assert_eq!(answer(&mut replicas, &second, 2), None);
     // Binding a key again does not allow its old receipts to be replayed.
-    replicas.submit_accepted(ANA, 3, bind_agent_key("pool", &first));
+    replicas.submit_and_expect_ok(OPERATOR_ANA, 3, bind_agent_key("pool", &first));
     assert_eq!(answer(&mut replicas, &first, 1), Some(ReceiptRefusal::Replayed));
     assert_eq!(answer(&mut replicas, &first, 2), None);
     let both = receipt_signed_by(&receipt(&plan, 9), &[&first, &second]);
@@ -501,45 +539,51 @@ fn one_request_changes_the_agents_of_all_its_targets_or_of_none() {
     };
     let bound = |replicas: &FoldHarness, key: &SecretKey| {
         [0, 1].map(|index| {
-            replicas.state.operations().target(index).is_some_and(|permit| permit.is_bound(key.public().id()))
+            replicas
+                .state
+                .operator_state()
+                .target(index)
+                .is_some_and(|permit| permit.is_bound(key.public().id()))
         })
     };
     let mut two_owners = FoldHarness::with_agreed_time(4);
-    let why = operator_refusal(&two_owners.submit_request(BEA, 1, change(Some(&new), None)));
+    let why = operator_refusal(&two_owners.submit_request(OPERATOR_BEA, 1, change(Some(&new), None)));
     assert!(matches!(why, Some(OperatorRefusal::NotPermitted { .. })), "{why:?}");
     assert_eq!(bound(&two_owners, &new), [false; 2]);
 
     let mut genesis = genesis();
     genesis.targets[0].owner = "owner-0".to_owned();
     let mut replicas = FoldHarness::with_genesis(4, genesis.clone());
-    replicas.submit_accepted(ANA, 1, bind_agent_key("dag", &new));
+    replicas.submit_and_expect_ok(OPERATOR_ANA, 1, bind_agent_key("dag", &new));
     assert_eq!(
-        operator_refusal(&replicas.submit_request(ANA, 2, change(None, Some(&old)))),
+        operator_refusal(&replicas.submit_request(OPERATOR_ANA, 2, change(None, Some(&old)))),
         Some(OperatorRefusal::LastKey)
     );
     assert_eq!(
-        operator_refusal(&replicas.submit_request(ANA, 3, change(Some(&owner_keys()[0]), None))),
+        operator_refusal(&replicas.submit_request(OPERATOR_ANA, 3, change(Some(&owner_keys()[0]), None))),
         Some(OperatorRefusal::KeyTaken)
     );
-    assert!(operator_refusal(&replicas.submit_request(ANA, 4, change(Some(&new), Some(&new)))).is_some());
+    assert!(
+        operator_refusal(&replicas.submit_request(OPERATOR_ANA, 4, change(Some(&new), Some(&new)))).is_some()
+    );
     assert_eq!((bound(&replicas, &old), bound(&replicas, &new)), ([true; 2], [true, false]));
     for counter in [5, 6] {
-        replicas.submit_accepted(ANA, counter, change(Some(&new), Some(&old)));
+        replicas.submit_and_expect_ok(OPERATOR_ANA, counter, change(Some(&new), Some(&old)));
         assert_eq!((bound(&replicas, &old), bound(&replicas, &new)), ([false; 2], [true; 2]));
     }
 
     let mut first = FoldHarness::with_genesis(4, Genesis { rules: Rules::One, ..genesis });
-    let before = first.state.operations().clone();
+    let before = first.state.operator_state().clone();
     assert!(matches!(
-        operator_refusal(&first.submit_request(ANA, 1, change(Some(&new), None))),
+        operator_refusal(&first.submit_request(OPERATOR_ANA, 1, change(Some(&new), None))),
         Some(OperatorRefusal::NotVerified(_))
     ));
-    assert_eq!(*first.state.operations(), before, "earlier releases consume no counter for this request");
+    assert_eq!(*first.state.operator_state(), before, "earlier releases consume no counter for this request");
 }
 
 fn receipt_signed_by(receipt: &Receipt, keys: &[&SecretKey]) -> Vec<u8> {
     let body = receipt.to_bytes();
-    let bytes = pae(RECEIPT_TYPE, &body);
+    let bytes = encode_pae(RECEIPT_TYPE, &body);
     let signatures = keys.iter().map(|key| (key.public().id(), key.sign(&bytes))).collect();
     Envelope::new(RECEIPT_TYPE, body, signatures).to_json()
 }
@@ -559,31 +603,37 @@ fn binding_an_agent_key_needs_a_valid_key_and_an_operator_of_the_targets_owner()
     let replica = replicas.keys[2].clone();
     type RefusalMatcher = fn(&OperatorRefusal) -> bool;
     let cases: [(usize, OperatorAction, RefusalMatcher); 11] = [
-        (BEA, bind_agent_key("pool", &spare), |why| matches!(why, OperatorRefusal::NotPermitted { .. })),
-        (BEA, unbind_agent_key("pool", &agent_secret_key()), |why| {
+        (OPERATOR_BEA, bind_agent_key("pool", &spare), |why| {
             matches!(why, OperatorRefusal::NotPermitted { .. })
         }),
-        (ANA, bind_agent_key("none", &spare), |why| matches!(why, OperatorRefusal::UnknownTarget(_))),
-        (ANA, weak, |why| matches!(why, OperatorRefusal::BadKey(_))),
-        (ANA, bind_agent_key("pool", &replica), |why| *why == OperatorRefusal::KeyTaken),
-        (ANA, bind_agent_key("pool", &operator_keys()[BOB]), |why| *why == OperatorRefusal::KeyTaken),
-        (ANA, bind_agent_key("pool", &owner_keys()[3]), |why| *why == OperatorRefusal::KeyTaken),
-        (ANA, bind_agent_key("pool", &agent_secret_key()), |why| {
+        (OPERATOR_BEA, unbind_agent_key("pool", &agent_secret_key()), |why| {
+            matches!(why, OperatorRefusal::NotPermitted { .. })
+        }),
+        (OPERATOR_ANA, bind_agent_key("none", &spare), |why| {
+            matches!(why, OperatorRefusal::UnknownTarget(_))
+        }),
+        (OPERATOR_ANA, weak, |why| matches!(why, OperatorRefusal::BadKey(_))),
+        (OPERATOR_ANA, bind_agent_key("pool", &replica), |why| *why == OperatorRefusal::KeyTaken),
+        (OPERATOR_ANA, bind_agent_key("pool", &operator_keys()[OPERATOR_BOB]), |why| {
+            *why == OperatorRefusal::KeyTaken
+        }),
+        (OPERATOR_ANA, bind_agent_key("pool", &owner_keys()[3]), |why| *why == OperatorRefusal::KeyTaken),
+        (OPERATOR_ANA, bind_agent_key("pool", &agent_secret_key()), |why| {
             matches!(why, OperatorRefusal::AlreadyBound(_))
         }),
-        (ANA, replace(&spare, &other), |why| matches!(why, OperatorRefusal::NotBound(_))),
-        (ANA, unbind_agent_key("pool", &other), |why| matches!(why, OperatorRefusal::NotBound(_))),
-        (ANA, unbind_agent_key("pool", &agent_secret_key()), |why| *why == OperatorRefusal::LastKey),
+        (OPERATOR_ANA, replace(&spare, &other), |why| matches!(why, OperatorRefusal::NotBound(_))),
+        (OPERATOR_ANA, unbind_agent_key("pool", &other), |why| matches!(why, OperatorRefusal::NotBound(_))),
+        (OPERATOR_ANA, unbind_agent_key("pool", &agent_secret_key()), |why| *why == OperatorRefusal::LastKey),
     ];
-    let before = replicas.state.operations().target(1).cloned();
+    let before = replicas.state.operator_state().target(1).cloned();
     for (counter, (operator, request, expected)) in (1..).zip(cases) {
         let why = operator_refusal(&replicas.submit_request(operator, counter, request.clone()));
         assert!(why.as_ref().is_some_and(expected), "{request}: {why:?}");
-        assert_eq!(replicas.state.operations().target(1).cloned(), before, "{request}");
+        assert_eq!(replicas.state.operator_state().target(1).cloned(), before, "{request}");
     }
-    replicas.submit_accepted(ANA, 100, replace(&spare, &agent_secret_key()));
-    let pool = replicas.state.operations().target(1).expect("the pool exists");
-    assert_eq!(pool.agents().map(PublicKey::id).collect::<Vec<_>>(), [keyid(&spare)]);
+    replicas.submit_and_expect_ok(OPERATOR_ANA, 100, replace(&spare, &agent_secret_key()));
+    let pool = replicas.state.operator_state().target(1).expect("the pool exists");
+    assert_eq!(pool.bound_agent_keys().map(PublicKey::id).collect::<Vec<_>>(), [keyid(&spare)]);
 }
 
 /// Checks rule FOLD-O10.
@@ -591,22 +641,33 @@ fn binding_an_agent_key_needs_a_valid_key_and_an_operator_of_the_targets_owner()
 fn a_targets_current_and_lifetime_key_bindings_are_limited() {
     let mut replicas = FoldHarness::with_agreed_time(1);
     for number in 1..8 {
-        replicas.submit_accepted(ANA, number, bind_agent_key("pool", &numbered_agent_key(number)));
+        replicas.submit_and_expect_ok(
+            OPERATOR_ANA,
+            number,
+            bind_agent_key("pool", &numbered_agent_key(number)),
+        );
     }
-    let full =
-        operator_refusal(&replicas.submit_request(ANA, 8, bind_agent_key("pool", &numbered_agent_key(8))));
+    let full = operator_refusal(&replicas.submit_request(
+        OPERATOR_ANA,
+        8,
+        bind_agent_key("pool", &numbered_agent_key(8)),
+    ));
     assert!(matches!(full, Some(OperatorRefusal::TooManyKeys { most: 8, .. })), "{full:?}");
     for number in 8..256 {
         let replaces = Some(numbered_agent_key(number - 1).public().id());
         let ed25519 = raw_public_key(&numbered_agent_key(number));
         let target = target_id("pool");
-        replicas.submit_accepted(ANA, 100 + number, OperatorAction::BindAgent { target, ed25519, replaces });
+        replicas.submit_and_expect_ok(
+            OPERATOR_ANA,
+            100 + number,
+            OperatorAction::BindAgent { target, ed25519, replaces },
+        );
     }
     let replaces = Some(numbered_agent_key(255).public().id());
     let target = target_id("pool");
     let one_more =
         OperatorAction::BindAgent { target, ed25519: raw_public_key(&numbered_agent_key(256)), replaces };
-    let full = operator_refusal(&replicas.submit_request(ANA, 1000, one_more));
+    let full = operator_refusal(&replicas.submit_request(OPERATOR_ANA, 1000, one_more));
     assert!(matches!(full, Some(OperatorRefusal::TooManyKeys { most: 256, .. })), "{full:?}");
     // A key that was bound before can be bound again.
     let replaces = Some(numbered_agent_key(255).public().id());
@@ -615,7 +676,7 @@ fn a_targets_current_and_lifetime_key_bindings_are_limited() {
         ed25519: raw_public_key(&numbered_agent_key(20)),
         replaces,
     };
-    replicas.submit_accepted(ANA, 1001, back);
+    replicas.submit_and_expect_ok(OPERATOR_ANA, 1001, back);
 }
 
 #[test]
@@ -623,24 +684,24 @@ fn validating_a_request_gives_the_same_result_as_applying_it() {
     use crate::{fold::EpochContext, operator_request::VerifiedOperatorRequest};
     let mut replicas = FoldHarness::with_agreed_time(4);
     let requests = [
-        (BEA, 1, stop(&["pool"])),
-        (BOB, 1, resume(&["pool"])),
-        (BEA, 1, resume(&["pool"])),
-        (BEA, 2, resume(&["pool"])),
-        (BEA, 3, resume(&["pool"])),
+        (OPERATOR_BEA, 1, stop(&["pool"])),
+        (OPERATOR_BOB, 1, resume(&["pool"])),
+        (OPERATOR_BEA, 1, resume(&["pool"])),
+        (OPERATOR_BEA, 2, resume(&["pool"])),
+        (OPERATOR_BEA, 3, resume(&["pool"])),
         (
-            BEA,
+            OPERATOR_BEA,
             4,
             OperatorAction::Resume {
                 targets: select_targets(&["pool"]),
-                seen: acknowledged_stops(&[(BEA, 1)]),
+                seen: acknowledged_stops(&[(OPERATOR_BEA, 1)]),
             },
         ),
-        (BEA, 5, bind_agent_key("pool", &numbered_agent_key(1))),
-        (ANA, 4, bind_agent_key("pool", &numbered_agent_key(1))),
-        (ANA, 5, bind_agent_key("pool", &numbered_agent_key(1))),
-        (ANA, 6, unbind_agent_key("pool", &numbered_agent_key(1))),
-        (ANA, 7, unbind_agent_key("pool", &agent_secret_key())),
+        (OPERATOR_BEA, 5, bind_agent_key("pool", &numbered_agent_key(1))),
+        (OPERATOR_ANA, 4, bind_agent_key("pool", &numbered_agent_key(1))),
+        (OPERATOR_ANA, 5, bind_agent_key("pool", &numbered_agent_key(1))),
+        (OPERATOR_ANA, 6, unbind_agent_key("pool", &numbered_agent_key(1))),
+        (OPERATOR_ANA, 7, unbind_agent_key("pool", &agent_secret_key())),
     ];
     for (operator, counter, request) in requests {
         let envelope =
@@ -653,7 +714,7 @@ fn validating_a_request_gives_the_same_result_as_applying_it() {
             operators: state.operators(),
             committee: state.committee(),
         };
-        let judged = state.operations().check_request(&verified.expect("the request is signed"), parties);
+        let judged = state.operator_state().check_request(&verified.expect("the request is signed"), parties);
         let taken = operator_refusal(&replicas.apply(ControlCommand::OperatorRequest { envelope }));
         assert_eq!(judged.err(), taken, "{request}");
     }

@@ -6,28 +6,28 @@ use super::*;
 #[test]
 fn a_certified_plan_is_logged_and_a_head_follows_at_once() {
     let mut replicas = FoldHarness::with_agreed_time(4);
-    replicas.close_window_with_all_reports(100, &summary(&[("queue", 200)]));
+    replicas.close_window_with_all_reports(100, &window_summary(&[("queue", 200)]));
     let plan = plan(&replicas.state, 1, Digest::ZERO, 1012);
     let applied = replicas.log_plan(&plan);
     assert!(
-        matches!(&applied.changes[0], FoldChange::PlanLogged(logged) if logged.digest() == digest(&plan))
+        matches!(&applied.changes[0], FoldChange::PlanLogged(logged) if logged.digest() == plan_digest(&plan))
     );
     let [head] = derived_heads(&applied)[..] else { panic!("one head follows") };
-    assert_eq!((head.log_size, head.time), (1, at(1012)));
+    assert_eq!((head.log_size, head.time), (1, unix_secs(1012)));
     assert_eq!(
         head.log_root,
         Digest::of(&[&[0], plan.to_bytes().as_slice()].concat()),
         "a single leaf is the Merkle root"
     );
-    assert_eq!((head.targets[1].seq, head.targets[1].plan), (plan.seq, digest(&plan)));
+    assert_eq!((head.targets[1].seq, head.targets[1].plan), (plan.seq, plan_digest(&plan)));
     assert_eq!((head.targets[0].seq, head.targets[0].mode), (CycleNumber::ZERO, Mode::Act));
-    let window = replicas.close_window_with_all_reports(101, &summary(&[]));
+    let window = replicas.close_window_with_all_reports(101, &window_summary(&[]));
     let snapshot = replicas.state.snapshot(&window);
     let known = &snapshot.targets[&target_id("pool")];
-    assert_eq!(known.newest_plan, digest(&plan));
+    assert_eq!(known.newest_plan, plan_digest(&plan));
     let (from, to) = (plan.preconditions.state, plan.desired);
     let (policy, reason) = ("backlog".to_owned(), plan.reason);
-    let logged = RecentPlan { at: at(1012), policy, from, to, reason, applied: false };
+    let logged = RecentPlan { at: unix_secs(1012), policy, from, to, reason, applied: false };
     assert_eq!(known.recent_plans, [logged], "FOLD-P5");
     assert_eq!(known.state, DesiredState::Slots { slots: 8 }, "only a receipt changes the recorded state");
 }
@@ -47,8 +47,8 @@ fn which_replicas_signed_a_plan_affects_only_its_stored_certificate() {
     };
     assert_eq!((signers(&replicas), signers(&other)), (vec![3], vec![4]));
     let (closed, others) = (
-        replicas.close_window_with_all_reports(101, &summary(&[])),
-        other.close_window_with_all_reports(101, &summary(&[])),
+        replicas.close_window_with_all_reports(101, &window_summary(&[])),
+        other.close_window_with_all_reports(101, &window_summary(&[])),
     );
     assert_eq!(replicas.state.snapshot(&closed), other.state.snapshot(&others));
 }
@@ -59,9 +59,9 @@ fn refused_plans_change_nothing() {
     let mut replicas = FoldHarness::with_agreed_time(4);
     let first = plan(&replicas.state, 5, Digest::ZERO, START_SECS);
     replicas.log_plan(&first);
-    let next = Plan { prev: digest(&first), seq: CycleNumber::new(6), ..first.clone() };
+    let next = Plan { prev: plan_digest(&first), seq: CycleNumber::new(6), ..first.clone() };
     let too_few = replicas.certify(&next, 2);
-    let issued = |seconds| Plan { issued_at: at(seconds), ..next.clone() };
+    let issued = |seconds| Plan { issued_at: unix_secs(seconds), ..next.clone() };
     let cases = [
         (first.clone(), PlanRefusal::Duplicate),
         (Plan { prev: Digest::ZERO, ..next.clone() }, PlanRefusal::Superseded),
@@ -70,7 +70,7 @@ fn refused_plans_change_nothing() {
         (Plan { policy: Digest::ZERO, ..next.clone() }, PlanRefusal::UnknownPolicy),
         (issued(START_SECS - 21), PlanRefusal::Late),
     ];
-    let root = replicas.state.root();
+    let root = replicas.state.state_digest();
     for (plan, expected) in cases {
         let applied = replicas.log_plan(&plan);
         assert_eq!(plan_refusal(&applied), Some(&expected));
@@ -80,7 +80,7 @@ fn refused_plans_change_nothing() {
     assert!(matches!(plan_refusal(&uncertified), Some(PlanRefusal::NotCertified(_))));
     let other_epoch = replicas.log_plan(&Plan { epoch: Epoch::new(2), ..next.clone() });
     assert!(matches!(plan_refusal(&other_epoch), Some(PlanRefusal::NotCertified(_))));
-    assert_eq!(replicas.state.root(), root);
+    assert_eq!(replicas.state.state_digest(), root);
     assert_eq!(
         plan_refusal(&replicas.log_plan(&issued(START_SECS - 20))),
         None,
@@ -95,7 +95,7 @@ fn plans_are_remembered_for_an_hour() {
     let plan = plan(&replicas.state, 1, Digest::ZERO, START_SECS);
     replicas.log_plan(&plan);
     let recent = |replicas: &mut FoldHarness, window| {
-        let closed = replicas.close_window_with_all_reports(window, &summary(&[]));
+        let closed = replicas.close_window_with_all_reports(window, &window_summary(&[]));
         replicas.state.snapshot(&closed).targets[&target_id("pool")].recent_plans.len()
     };
     assert_eq!(recent(&mut replicas, 458), 1, "closed at 4592");
@@ -110,7 +110,7 @@ fn each_time_slot_and_each_plan_produces_a_head_with_a_higher_number() {
         let applied = replicas.submit_clock(0, seconds);
         derived_heads(&applied).iter().map(|head| (head.number, head.time)).collect::<Vec<_>>()
     };
-    let head = |number, seconds| vec![(HeadNumber::new(number), at(seconds))];
+    let head = |number, seconds| vec![(HeadNumber::new(number), unix_secs(seconds))];
     assert_eq!(numbers(1003), head(1, 1003), "the first agreed time enters a slot");
     assert_eq!(numbers(1009), []);
     assert_eq!(numbers(1010), head(2, 1010));
@@ -146,7 +146,7 @@ fn a_receipt_updates_only_its_targets_state() {
     replicas.log_plan(&plan);
     let applied = replicas.submit_receipt(&receipt(&plan, 1));
     assert!(matches!(&applied.changes[..], [FoldChange::ReceiptLogged { .. }]));
-    let window = replicas.close_window_with_all_reports(100, &summary(&[]));
+    let window = replicas.close_window_with_all_reports(100, &window_summary(&[]));
     let snapshot = replicas.state.snapshot(&window);
     assert_eq!(snapshot.targets[&target_id("pool")].state, DesiredState::Slots { slots: 12 });
     assert_eq!(snapshot.targets[&target_id("dag")].state, DesiredState::Running {});
@@ -160,11 +160,12 @@ fn a_late_receipt_for_an_older_plan_changes_no_newer_state() {
     replicas.submit_request(0, 1, operators::bind_agent_key("pool", &second_agent));
     let first = plan(&replicas.state, 1, Digest::ZERO, START_SECS);
     let slots = |slots| DesiredState::Slots { slots };
-    let second = Plan { prev: digest(&first), seq: CycleNumber::new(2), desired: slots(16), ..first.clone() };
+    let second =
+        Plan { prev: plan_digest(&first), seq: CycleNumber::new(2), desired: slots(16), ..first.clone() };
     replicas.log_plan(&first);
     replicas.log_plan(&second);
     let pool = |replicas: &mut FoldHarness, window| {
-        let closed = replicas.close_window_with_all_reports(window, &summary(&[]));
+        let closed = replicas.close_window_with_all_reports(window, &window_summary(&[]));
         replicas.state.snapshot(&closed).targets[&target_id("pool")].state
     };
     // The rows are the newer plan's receipt, the older plan's receipt from an agent that was down, and
@@ -190,7 +191,7 @@ fn refused_receipts_change_nothing() {
     let good = receipt(&plan, 7);
     replicas.submit_receipt(&good);
     let next = Receipt { counter: 8, ..good.clone() };
-    let root = replicas.state.root();
+    let root = replicas.state.state_digest();
     let why = |applied: &AppliedChanges| match &applied.changes[..] {
         [FoldChange::ReceiptRefused { why, .. }] => why.clone(),
         changes => panic!("{changes:?}"),
@@ -215,7 +216,7 @@ fn refused_receipts_change_nothing() {
     ];
     for (receipt, expected) in cases {
         assert_eq!(why(&replicas.submit_receipt(&receipt)), expected);
-        assert_eq!(replicas.state.root(), root);
+        assert_eq!(replicas.state.state_digest(), root);
     }
 }
 
@@ -268,7 +269,7 @@ fn receipts_in_any_order_are_each_logged_once_and_the_newest_sets_the_state() {
         if expected == newest {
             state = u32::try_from(counter).expect("the counter is small");
         }
-        let closed = replicas.close_window_with_all_reports(window, &summary(&[]));
+        let closed = replicas.close_window_with_all_reports(window, &window_summary(&[]));
         let known = replicas.state.snapshot(&closed).targets[&target_id("pool")].state;
         assert_eq!(known, slots(state), "after {counter}");
     }
@@ -302,7 +303,7 @@ fn a_receipt_submitted_under_two_agent_keys_is_logged_once_in_either_order() {
         })
         .collect();
     assert_eq!(logged, [true, true, false, false]);
-    let closed = replicas.close_window_with_all_reports(100, &summary(&[]));
+    let closed = replicas.close_window_with_all_reports(100, &window_summary(&[]));
     assert_eq!(replicas.state.snapshot(&closed).targets[&target_id("pool")].state, slots(3));
     // The older key's next receipt is still accepted.
     let envelope = signed_receipt(&receipt(&plan, 3), &agent_secret_key());

@@ -9,7 +9,8 @@ use super::*;
 fn heartbeat_readings(samples: &[Option<i64>]) -> Vec<IndicatorReading> {
     let mut replicas = FoldHarness::with_agreed_time(1);
     let windows = samples.iter().enumerate().map(|(offset, sample)| {
-        let seen = sample.map_or_else(WindowSummary::default, |value| summary(&[("heartbeat", value)]));
+        let seen =
+            sample.map_or_else(WindowSummary::default, |value| window_summary(&[("heartbeat", value)]));
         replicas.close_window_with_all_reports(100 + offset as u64, &seen).readings[1]
     });
     windows.collect()
@@ -19,7 +20,7 @@ fn heartbeat_readings(samples: &[Option<i64>]) -> Vec<IndicatorReading> {
 /// window is `h` followed by its age. A reading without samples is `n` followed by the learned export
 /// interval.
 fn format_reading(offset: usize, reading: &IndicatorReading) -> String {
-    let close = at((100 + offset as u64 + 1) * 10);
+    let close = unix_secs((100 + offset as u64 + 1) * 10);
     match reading {
         IndicatorReading::Fresh(value) => value.median.to_string(),
         IndicatorReading::Held { since, .. } => format!("h{}", close.since(*since).as_millis() / 1000),
@@ -90,7 +91,7 @@ fn the_export_interval_is_learned_from_only_the_newest_eight_sample_gaps() {
 /// Checks rule FOLD-R4.
 #[test]
 fn windows_without_a_quorum_of_reports_do_not_affect_the_learned_export_interval() {
-    let beat = summary(&[("heartbeat", 1)]);
+    let beat = window_summary(&[("heartbeat", 1)]);
     // n = 5, so the quorum is 4. Three reports are enough for a value, although the window is unconfirmed.
     let mut replicas = FoldHarness::with_agreed_time(5);
     replicas.close_window_with_all_reports(100, &beat);
@@ -98,22 +99,23 @@ fn windows_without_a_quorum_of_reports_do_not_affect_the_learned_export_interval
         replicas.submit_report(replica, 101, 1022, &beat);
     }
     let unconfirmed = replicas.submit_all_clocks(1050);
-    let window = unconfirmed.iter().find_map(AppliedChanges::newest_closed).expect("the deadline closes it");
+    let window =
+        unconfirmed.iter().find_map(AppliedChanges::newest_closed_window).expect("the deadline closes it");
     assert_eq!(window.finality, Finality::Unconfirmed);
     assert!(
         matches!(window.readings[1], IndicatorReading::Fresh(_)),
         "an unconfirmed window still has a reading"
     );
     replicas.close_window_with_all_reports(105, &beat);
-    let after = replicas.close_window_with_all_reports(106, &summary(&[]));
-    let since = Some(at(1060));
+    let after = replicas.close_window_with_all_reports(106, &window_summary(&[]));
+    let since = Some(unix_secs(1060));
     assert_eq!(after.readings[1], IndicatorReading::NoSamples { since, learned_interval_ms: 0 });
 
     let mut replicas = FoldHarness::with_agreed_time(1);
     replicas.close_window_with_all_reports(100, &beat);
     replicas.close_window_with_all_reports(104, &beat);
-    let after = replicas.close_window_with_all_reports(105, &summary(&[]));
-    let since = Some(at(1050));
+    let after = replicas.close_window_with_all_reports(105, &window_summary(&[]));
+    let since = Some(unix_secs(1050));
     assert_eq!(
         after.readings[1],
         IndicatorReading::NoSamples { since, learned_interval_ms: 0 },
@@ -124,7 +126,7 @@ fn windows_without_a_quorum_of_reports_do_not_affect_the_learned_export_interval
 /// Checks rule FOLD-R5.
 #[test]
 fn windows_without_reports_do_not_count_as_time_without_samples() {
-    let (beat, none) = (summary(&[("heartbeat", 1)]), summary(&[]));
+    let (beat, none) = (window_summary(&[("heartbeat", 1)]), window_summary(&[]));
     let since = |replicas: &mut FoldHarness, window| {
         let IndicatorReading::NoSamples { since, learned_interval_ms: 60_000 } =
             replicas.close_window_with_all_reports(window, &none).readings[1]
@@ -144,20 +146,21 @@ fn windows_without_reports_do_not_count_as_time_without_samples() {
     for window in 113..132 {
         watched.close_window_with_all_reports(window, &none);
     }
-    assert_eq!(since(&mut watched, 132), Some(at(1130)));
+    assert_eq!(since(&mut watched, 132), Some(unix_secs(1130)));
     let mut away = begun();
-    assert_eq!(since(&mut away, 132), Some(at(1320)), "no replica reported windows 113 to 131");
-    assert_eq!(since(&mut away, 133), Some(at(1320)));
+    assert_eq!(since(&mut away, 132), Some(unix_secs(1320)), "no replica reported windows 113 to 131");
+    assert_eq!(since(&mut away, 133), Some(unix_secs(1320)));
 }
 
 /// Checks rule FOLD-R1.
 #[test]
 fn too_few_reports_give_unknown_readings() {
     let mut replicas = FoldHarness::with_agreed_time(4);
-    replicas.submit_report(0, 100, 1012, &summary(&[("queue", 1)]));
-    replicas.submit_report(1, 100, 1012, &summary(&[("queue", 1)]));
+    replicas.submit_report(0, 100, 1012, &window_summary(&[("queue", 1)]));
+    replicas.submit_report(1, 100, 1012, &window_summary(&[("queue", 1)]));
     let applied = replicas.submit_all_clocks(1050);
-    let window = applied.iter().find_map(AppliedChanges::newest_closed).expect("the deadline closes it");
+    let window =
+        applied.iter().find_map(AppliedChanges::newest_closed_window).expect("the deadline closes it");
     assert_eq!(window.readings, [IndicatorReading::Unknown, IndicatorReading::Unknown]);
     assert!(window.series.is_empty());
 }

@@ -67,8 +67,9 @@ impl FoldHarness {
         let now = self.state.now().map_or(START_SECS, |now| now.as_millis() / 1000);
         match step {
             HistoryStep::Report { replica, ahead, queue, partial } => {
-                let seen = queue.map_or_else(WindowSummary::default, |value| summary(&[("queue", value)]));
-                let newest = self.state.newest_closed().map_or(99, WindowIndex::index);
+                let seen =
+                    queue.map_or_else(WindowSummary::default, |value| window_summary(&[("queue", value)]));
+                let newest = self.state.newest_closed_window().map_or(99, WindowIndex::index);
                 let window = newest + 1 + ahead;
                 let header = ReportHeader {
                     missed: if *partial && *replica == 3 {
@@ -82,12 +83,13 @@ impl FoldHarness {
             }
             HistoryStep::Tick { replica, seconds } => self.submit_clock(*replica, now + seconds),
             HistoryStep::Plan { ago } => {
-                let newest = self.first_targets_newest_plan();
+                let newest = self.newest_plan_of_first_target();
                 let seq = self.state.cycle().number().saturating_sub(*ago);
-                let next = plan(&self.state, seq, newest.map_or(Digest::ZERO, |newest| digest(&newest)), now);
+                let next =
+                    plan(&self.state, seq, newest.map_or(Digest::ZERO, |newest| plan_digest(&newest)), now);
                 self.log_plan(&next)
             }
-            HistoryStep::Receipt { counter } => match self.first_targets_newest_plan() {
+            HistoryStep::Receipt { counter } => match self.newest_plan_of_first_target() {
                 Some(newest) => self.submit_receipt(&receipt(&newest, *counter)),
                 None => AppliedChanges::default(),
             },
@@ -115,13 +117,13 @@ impl FoldHarness {
         }
     }
 
-    fn first_targets_newest_plan(&self) -> Option<Plan> {
+    fn newest_plan_of_first_target(&self) -> Option<Plan> {
         self.state.newest_plans().next().map(|newest| newest.document().clone())
     }
 
     /// Returns a harness with the same keys and a state that was encoded and restored.
     fn clone_via_encoding(&self) -> Self {
-        let state = restore(&encode_state(&self.state)).expect("the encoded state is valid");
+        let state = restore_state(&encode_state(&self.state)).expect("the encoded state is valid");
         Self { keys: self.keys.clone(), state }
     }
 }
@@ -130,7 +132,7 @@ fn encode_state(state: &ReplicatedState) -> Vec<u8> {
     borsh::to_vec(state).expect("in memory")
 }
 
-fn restore(mut bytes: &[u8]) -> Result<ReplicatedState, RestoreError> {
+fn restore_state(mut bytes: &[u8]) -> Result<ReplicatedState, RestoreError> {
     let state = FoldHarness::new(4).state.decode_state(&mut bytes)?;
     assert!(bytes.is_empty(), "restoring consumes all bytes");
     Ok(state)
@@ -145,7 +147,7 @@ fn populated_harness_with_rules(rules: Rules) -> FoldHarness {
     let mut replicas = FoldHarness::with_genesis(4, Genesis { rules, ..genesis() });
     replicas.submit_all_clocks(START_SECS);
     for window in 100..104 {
-        replicas.close_window_with_all_reports(window, &summary(&[("queue", 200), ("heartbeat", 1)]));
+        replicas.close_window_with_all_reports(window, &window_summary(&[("queue", 200), ("heartbeat", 1)]));
     }
     let logged = plan(&replicas.state, 4, Digest::ZERO, 1042);
     replicas.log_plan(&logged);
@@ -155,8 +157,8 @@ fn populated_harness_with_rules(rules: Rules) -> FoldHarness {
     replicas.submit_request(2, 6, policy_change_request(&replicas.state, &[]));
     replicas.apply(ControlCommand::Evidence(replicas.double_vote(3, 5)));
     replicas.apply(ControlCommand::Evidence(replicas.double_endorsement(1, 0, 4, "pool")));
-    replicas.submit_report(0, 104, 1052, &summary(&[("queue", 7)]));
-    replicas.submit_report(1, 105, 1062, &summary(&[("queue", 7)]));
+    replicas.submit_report(0, 104, 1052, &window_summary(&[("queue", 7)]));
+    replicas.submit_report(1, 105, 1062, &window_summary(&[("queue", 7)]));
     replicas
 }
 
@@ -172,13 +174,13 @@ proptest! {
             first.apply_step(step);
         }
         let mut second = first.clone_via_encoding();
-        prop_assert_eq!(first.state.root(), second.state.root());
+        prop_assert_eq!(first.state.state_digest(), second.state.state_digest());
         for step in &after {
             prop_assert_eq!(first.apply_step(step), second.apply_step(step), "{:?}", step);
-            prop_assert_eq!(first.state.root(), second.state.root());
+            prop_assert_eq!(first.state.state_digest(), second.state.state_digest());
             for replica in 0..4 {
                 let clock = first.state.now().unwrap_or_default().plus(WINDOW);
-                let wants = |replicas: &FoldHarness| replicas.state.should_submit_tick(replica_index(replica), UnixMillis::ZERO, clock);
+                let wants = |replicas: &FoldHarness| replicas.state.should_submit_clock_reading(replica_index(replica), UnixMillis::ZERO, clock);
                 prop_assert_eq!(wants(&first), wants(&second));
             }
         }
@@ -192,7 +194,7 @@ proptest! {
         let mut bytes = encode_state(&populated_harness().state);
         let index = index.index(bytes.len());
         bytes[index] = byte;
-        if let Ok(state) = restore(&bytes) {
+        if let Ok(state) = restore_state(&bytes) {
             prop_assert_eq!(encode_state(&state), bytes);
         }
     }
@@ -203,9 +205,9 @@ fn a_fully_populated_state_round_trips() {
     let replicas = populated_harness();
     let again = replicas.clone_via_encoding();
     assert_eq!(encode_state(&again.state), encode_state(&replicas.state));
-    assert_eq!(again.first_targets_newest_plan(), replicas.first_targets_newest_plan());
-    assert!(again.first_targets_newest_plan().is_some(), "the plan that is served to agents is restored");
-    assert_eq!(again.state.newest_closed(), Some(WindowIndex::new(103)));
+    assert_eq!(again.newest_plan_of_first_target(), replicas.newest_plan_of_first_target());
+    assert!(again.newest_plan_of_first_target().is_some(), "the plan that is served to agents is restored");
+    assert_eq!(again.state.newest_closed_window(), Some(WindowIndex::new(103)));
     assert_eq!(again.state.evidence(), replicas.state.evidence());
     assert_eq!(again.state.evidence().iter().count(), 2);
 }
@@ -231,20 +233,20 @@ fn state_version_and_digest(rules: Rules) -> (u32, String) {
     let mut replicas = populated_harness_with_rules(rules);
     replicas.submit_request(0, 7, bind_agent_key("pool", &numbered_agent_key(1)));
     let statement = |queue| {
-        let seen = summary(&[("queue", queue)]);
+        let seen = window_summary(&[("queue", queue)]);
         let signed = replicas.signed_report(report_header(3, 105, 1062, &seen), &seen);
         let ControlCommand::Report { report, .. } = signed else { panic!("expected a report command") };
-        let bytes = report.header.statement(&replicas.state.committee().domain(0));
+        let bytes = report.header.signing_bytes(&replicas.state.committee().domain(0));
         SignedStatement { bytes, signature: report.signature }
     };
-    let evidence = Evidence::contradiction(replica_index(3), statement(7), statement(8));
+    let evidence = Evidence::from_contradiction(replica_index(3), statement(7), statement(8));
     replicas.apply(ControlCommand::Evidence(evidence));
     assert!(replicas.state.evidence().iter().count() > 0);
     let bytes = encode_state(&replicas.state);
     let version = u32::from_le_bytes(bytes[..4].try_into().expect("the encoding starts with its version"));
     let form = (version, Digest::of(&bytes[HEADER_BYTES..]).to_string());
     let mut lines = vec![format!("version {version}, {} bytes", bytes.len())];
-    lines.extend(outline::outline(&replicas.state));
+    lines.extend(outline::compact_debug_lines(&replicas.state));
     transcript::assert_matches(&format!("state-rules-{}", rules.number()), &lines, &form.1);
     form
 }
@@ -253,7 +255,7 @@ fn state_version_and_digest(rules: Rules) -> (u32, String) {
 fn a_truncated_state_is_refused() {
     let bytes = encode_state(&populated_harness().state);
     for end in (0..bytes.len()).step_by(7).chain([bytes.len() - 1]) {
-        let refused = restore(&bytes[..end]);
+        let refused = restore_state(&bytes[..end]);
         assert!(matches!(refused, Err(RestoreError::Malformed(_))), "{end}: {refused:?}");
     }
 }

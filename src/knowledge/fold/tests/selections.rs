@@ -21,15 +21,18 @@ fn close_with_selections(replicas: &mut FoldHarness, window: u64, selections: [D
     let in_force = replicas.state.selection().digest();
     let mut last = AppliedChanges::default();
     for (replica, selection) in selections.into_iter().enumerate() {
-        let seen =
-            summary(if selection == in_force { &[("queue", 7), ("idle", 1)] } else { &[("queue", 7)] });
+        let seen = window_summary(if selection == in_force {
+            &[("queue", 7), ("idle", 1)]
+        } else {
+            &[("queue", 7)]
+        });
         let header = ReportHeader {
             selection: Some(selection),
             ..report_header(replica, window, (window + 1) * 10 + 2, &seen)
         };
         last = replicas.apply(replicas.signed_report(header, &seen));
     }
-    last.newest_closed().expect("all have reported").clone()
+    last.newest_closed_window().expect("all have reported").clone()
 }
 
 #[test]
@@ -92,7 +95,7 @@ fn a_conservation_check_waits_for_reports_that_carry_all_the_series_it_compares(
 #[test]
 fn rules_version_1_rejects_a_report_that_names_a_series_selection() {
     let mut replicas = FoldHarness::with_genesis(4, Genesis { rules: Rules::One, ..genesis() });
-    let (seen, selection) = (summary(&[]), Some(replicas.state.selection().digest()));
+    let (seen, selection) = (window_summary(&[]), Some(replicas.state.selection().digest()));
     let header = ReportHeader { selection, ..report_header(0, 100, 1012, &seen) };
     assert_eq!(replicas.apply(replicas.signed_report(header, &seen)).changes, [FoldChange::Malformed]);
 }

@@ -1,7 +1,7 @@
 //! Tests for removing and adding targets (rules FOLD-F8 and FOLD-F9).
 
 use super::{
-    operators::{ANA, BEA, stop},
+    operators::{OPERATOR_ANA, OPERATOR_BEA, stop},
     policies::policy_change_request,
     targets::change_targets,
     *,
@@ -11,8 +11,9 @@ use quorate_documents::{fixtures::operator_keys, head::SHARD_TARGETS};
 
 impl FoldHarness {
     fn submit_with_next_counter(&mut self, operator: usize, request: OperatorAction) -> AppliedChanges {
-        let counter = self.state.operations().counter(operator_keys()[operator].public().id()) + 1;
-        self.submit_accepted(operator, counter, request)
+        let counter =
+            self.state.operator_state().request_counter(operator_keys()[operator].public().id()) + 1;
+        self.submit_and_expect_ok(operator, counter, request)
     }
 
     /// Replaces the cluster's targets with the target `dag` and one pool for each of `names`, using
@@ -32,8 +33,8 @@ impl FoldHarness {
         {
             *policies = wanted;
         }
-        self.submit_with_next_counter(ANA, request.clone());
-        self.submit_with_next_counter(BEA, request);
+        self.submit_with_next_counter(OPERATOR_ANA, request.clone());
+        self.submit_with_next_counter(OPERATOR_BEA, request);
     }
 }
 
@@ -45,7 +46,9 @@ fn repeatedly_replacing_targets_neither_grows_the_state_nor_restarts_head_number
     for round in 0..6 {
         let names: Vec<String> = (0..count).map(|number| format!("p{round}-{number:03}")).collect();
         replicas.set_pools(&names);
-        for head in derived_heads(&replicas.submit_with_next_counter(ANA, stop(&[&names[count - 1]]))) {
+        for head in
+            derived_heads(&replicas.submit_with_next_counter(OPERATOR_ANA, stop(&[&names[count - 1]])))
+        {
             assert!(numbers.insert(head.shard, head.number) < Some(head.number));
         }
         sizes.push(borsh::object_length(&replicas.state).expect("in memory"));
@@ -55,7 +58,7 @@ fn repeatedly_replacing_targets_neither_grows_the_state_nor_restarts_head_number
     let bytes = borsh::to_vec(&replicas.state).expect("in memory");
     let restored =
         FoldHarness::new(4).state.decode_state(&mut &bytes[..]).expect("the encoded state is valid");
-    assert_eq!(restored.root(), replicas.state.root());
+    assert_eq!(restored.state_digest(), replicas.state.state_digest());
 }
 
 #[test]
@@ -83,7 +86,7 @@ fn old_plans_and_receipts_are_refused_after_a_removed_target_is_added_again() {
 
         assert_eq!(replicas.state.genesis().target_index(&old.target), Some(slot));
         assert_eq!(replicas.state.newest_plans().count(), 0);
-        let permit = replicas.state.operations().target(slot).expect("the target exists");
+        let permit = replicas.state.operator_state().target(slot).expect("the target exists");
         assert_eq!(
             (permit.mode(), permit.receipt_counter(agent_secret_key().public().id())),
             (Mode::Act, counter)

@@ -8,12 +8,12 @@ use super::*;
 #[test]
 fn the_first_window_contains_the_first_agreed_time() {
     let mut replicas = FoldHarness::new(4);
-    let seen = summary(&[("queue", 1)]);
+    let seen = window_summary(&[("queue", 1)]);
     for replica in 0..4 {
         let refused = first_report_refusal(&replicas.submit_report(replica, 99, 1002, &seen));
         assert_eq!(refused, Some(ReportRefusal::OutsideOpenWindows), "window 99 is before the first");
     }
-    assert_eq!(replicas.state.now(), Some(at(1002)), "refused reports still advance agreed time");
+    assert_eq!(replicas.state.now(), Some(unix_secs(1002)), "refused reports still advance agreed time");
     assert_eq!(replicas.close_window_with_all_reports(100, &seen).cycle, CycleNumber::new(1));
 }
 
@@ -21,7 +21,7 @@ fn the_first_window_contains_the_first_agreed_time() {
 #[test]
 fn closed_and_overdue_windows_refuse_reports() {
     let mut replicas = FoldHarness::with_agreed_time(4);
-    let seen = summary(&[]);
+    let seen = window_summary(&[]);
     replicas.close_window_with_all_reports(100, &seen);
     assert_eq!(
         first_report_refusal(&replicas.submit_report(0, 100, 1013, &seen)),
@@ -41,7 +41,7 @@ fn closed_and_overdue_windows_refuse_reports() {
 #[test]
 fn a_report_signed_before_its_window_ends_is_refused() {
     let mut replicas = FoldHarness::with_agreed_time(4);
-    let seen = summary(&[]);
+    let seen = window_summary(&[]);
     assert_eq!(
         first_report_refusal(&replicas.submit_report(0, 100, 1009, &seen)),
         Some(ReportRefusal::OutsideOpenWindows)
@@ -53,14 +53,14 @@ fn a_report_signed_before_its_window_ends_is_refused() {
 #[test]
 fn only_a_replicas_first_report_for_a_window_counts() {
     let mut replicas = FoldHarness::with_agreed_time(4);
-    replicas.submit_report(0, 100, 1012, &summary(&[("queue", 1)]));
-    let second = replicas.submit_report(0, 100, 1012, &summary(&[("queue", 2)]));
+    replicas.submit_report(0, 100, 1012, &window_summary(&[("queue", 1)]));
+    let second = replicas.submit_report(0, 100, 1012, &window_summary(&[("queue", 2)]));
     assert_eq!(first_report_refusal(&second), Some(ReportRefusal::Duplicate));
     for replica in 1..3 {
-        replicas.submit_report(replica, 100, 1012, &summary(&[("queue", 1)]));
+        replicas.submit_report(replica, 100, 1012, &window_summary(&[("queue", 1)]));
     }
-    let last = replicas.submit_report(3, 100, 1012, &summary(&[("queue", 9)]));
-    let readings = &last.newest_closed().expect("all have reported").readings;
+    let last = replicas.submit_report(3, 100, 1012, &window_summary(&[("queue", 9)]));
+    let readings = &last.newest_closed_window().expect("all have reported").readings;
     let one = Quantity::from_i64(1);
     assert!(
         matches!(readings[0], IndicatorReading::Fresh(value) if value.median == one && value.high == one)
@@ -71,7 +71,7 @@ fn only_a_replicas_first_report_for_a_window_counts() {
 #[test]
 fn each_replicas_reports_are_kept_for_the_newest_eight_open_windows() {
     let mut replicas = FoldHarness::with_agreed_time(4);
-    let seen = summary(&[]);
+    let seen = window_summary(&[]);
     for window in 101..109 {
         assert_eq!(first_report_refusal(&replicas.submit_report(0, window, (window + 1) * 10, &seen)), None);
     }
@@ -98,7 +98,7 @@ fn each_replicas_reports_are_kept_for_the_newest_eight_open_windows() {
 /// Checks rule FOLD-W6.
 #[test]
 fn a_window_closes_with_all_reports_with_a_quorum_after_a_wait_or_at_its_deadline() {
-    let seen = summary(&[("queue", 1)]);
+    let seen = window_summary(&[("queue", 1)]);
     let confirmed = vec![(100, 1, Finality::Confirmed)];
     let mut all = FoldHarness::with_agreed_time(4);
     for replica in 0..3 {
@@ -138,7 +138,7 @@ fn a_window_closes_with_all_reports_with_a_quorum_after_a_wait_or_at_its_deadlin
 #[test]
 fn closing_a_window_first_closes_all_older_windows() {
     let mut replicas = FoldHarness::with_agreed_time(4);
-    let seen = summary(&[]);
+    let seen = window_summary(&[]);
     replicas.submit_report(0, 100, 1012, &seen);
     for replica in 0..3 {
         replicas.submit_report(replica, 101, 1022, &seen);
@@ -146,14 +146,14 @@ fn closing_a_window_first_closes_all_older_windows() {
     let mut quick = replicas.clone();
     let late = quick.submit_report(3, 101, 1022, &seen);
     assert_eq!(closed_windows(&late), [(100, 1, Finality::Unconfirmed), (101, 2, Finality::Confirmed)]);
-    assert_eq!(late.newest_closed().map(|closed| closed.window), Some(WindowIndex::new(101)));
+    assert_eq!(late.newest_closed_window().map(|closed| closed.window), Some(WindowIndex::new(101)));
 }
 
 /// Checks rule FOLD-W8.
 #[test]
 fn consecutive_windows_without_reports_close_as_one_gap() {
     let mut replicas = FoldHarness::with_agreed_time(4);
-    let seen = summary(&[]);
+    let seen = window_summary(&[]);
     replicas.close_window_with_all_reports(100, &seen);
     let outage = replicas.submit_all_clocks(5000);
     assert!(outage.iter().all(|applied| window_gaps(applied).is_empty()), "a gap waits for the next report");
@@ -183,12 +183,12 @@ fn consecutive_windows_without_reports_close_as_one_gap() {
 fn a_report_that_missed_samples_helps_close_its_window_but_its_values_are_not_merged() {
     let mut replicas = FoldHarness::with_agreed_time(4);
     for replica in 0..3 {
-        replicas.submit_report(replica, 100, 1012, &summary(&[("queue", 7)]));
+        replicas.submit_report(replica, 100, 1012, &window_summary(&[("queue", 7)]));
     }
-    let missed = summary(&[("queue", 1)]);
+    let missed = window_summary(&[("queue", 1)]);
     let partial = ReportHeader { missed: MissedSamples::Anything, ..report_header(3, 100, 1012, &missed) };
     let last = replicas.apply(replicas.signed_report(partial, &missed));
-    let window = last.newest_closed().expect("all have reported");
+    let window = last.newest_closed_window().expect("all have reported");
     assert_eq!(window.reporters.iter().filter(|(_, missed)| *missed == MissedSamples::Anything).count(), 1);
     let seven = Quantity::from_i64(7);
     assert!(
@@ -199,10 +199,10 @@ fn a_report_that_missed_samples_helps_close_its_window_but_its_values_are_not_me
 /// Checks rule FOLD-W10.
 #[test]
 fn a_replica_submits_its_clock_when_a_window_only_waits_for_agreed_time() {
-    let seen = summary(&[]);
+    let seen = window_summary(&[]);
     let mut replicas = FoldHarness::with_agreed_time(4);
     let wants = |replicas: &FoldHarness, seconds| {
-        replicas.state.should_submit_tick(replica_index(0), at(0), at(seconds))
+        replicas.state.should_submit_clock_reading(replica_index(0), unix_secs(0), unix_secs(seconds))
     };
     replicas.submit_report(0, 100, 1012, &seen);
     replicas.submit_report(1, 100, 1012, &seen);
@@ -211,12 +211,15 @@ fn a_replica_submits_its_clock_when_a_window_only_waits_for_agreed_time() {
     assert!(!wants(&replicas, 1014), "the window has not settled by the replica's clock");
     assert!(wants(&replicas, 1015));
     assert!(
-        !replicas.state.should_submit_tick(replica_index(0), at(1015), at(1016)),
+        !replicas.state.should_submit_clock_reading(replica_index(0), unix_secs(1015), unix_secs(1016)),
         "a tick is already in flight"
     );
     replicas.submit_clock(0, 1015);
     assert!(!wants(&replicas, 1016), "the replica's tick is already logged");
-    assert!(replicas.state.should_submit_tick(replica_index(1), at(0), at(1016)));
+    assert!(replicas.state.should_submit_clock_reading(replica_index(1), unix_secs(0), unix_secs(1016)));
     assert_eq!(closed_windows(&replicas.submit_clock(1, 1016)), [(100, 1, Finality::Confirmed)]);
-    assert!(!replicas.state.should_submit_tick(replica_index(2), at(0), at(1016)), "the window is closed");
+    assert!(
+        !replicas.state.should_submit_clock_reading(replica_index(2), unix_secs(0), unix_secs(1016)),
+        "the window is closed"
+    );
 }

@@ -16,10 +16,10 @@ use quorate_documents::{
 use quorate_types::{CommitteeSize, Quantity, SourceId};
 
 /// Committee sizes with their hard-coded fault bound and quorum size.
-const SIZES: [(usize, usize, usize); 3] = [(4, 1, 3), (5, 1, 4), (7, 2, 5)];
+const COMMITTEE_SIZE_CASES: [(usize, usize, usize); 3] = [(4, 1, 3), (5, 1, 4), (7, 2, 5)];
 
 /// The bucket bounds of the test histograms. All values are below the last bound.
-const BOUNDS: [f64; 5] = [1.0, 10.0, 100.0, 1_000.0, 10_000.0];
+const BUCKET_BOUNDS: [f64; 5] = [1.0, 10.0, 100.0, 1_000.0, 10_000.0];
 
 /// The samples that a replica received for one series.
 #[derive(Clone, Debug, PartialEq)]
@@ -62,15 +62,15 @@ fn summarize_samples(view: &SamplesByTask) -> WindowSummary {
         },
         RawSamples::Rise(rise) => SeriesSummary::Increase { increase: to_quantity(*rise), samples: 1 },
         RawSamples::Values(values) => {
-            let mut counts = [0_u64; BOUNDS.len() + 1];
+            let mut counts = [0_u64; BUCKET_BOUNDS.len() + 1];
             for value in values {
-                counts[BOUNDS.iter().take_while(|bound| **bound < f64::from(*value)).count()] += 1;
+                counts[BUCKET_BOUNDS.iter().take_while(|bound| **bound < f64::from(*value)).count()] += 1;
             }
             SeriesSummary::Distribution {
                 count: values.len() as u64,
                 sum: to_quantity(values.iter().map(|value| i64::from(*value)).sum()),
                 samples: 1,
-                buckets: Buckets::from_explicit_bounds(&BOUNDS, &counts).expect("the bounds rise"),
+                buckets: Buckets::from_explicit_bounds(&BUCKET_BOUNDS, &counts).expect("the bounds rise"),
             }
         }
     };
@@ -125,11 +125,15 @@ fn pooled_statistic(statistic: Statistic, seen: &[RawSamples]) -> Option<(Quanti
         let rank = (values.len() * hundredths).div_ceil(100).max(1);
         let value = values.get(rank - 1).copied()?;
         // Find the bucket that contains the value. The first bucket has no lower bound.
-        let bucket =
-            BOUNDS.iter().position(|bound| f64::from(value) <= *bound).expect("values lie below the last");
-        let bound = |index: usize| Quantity::from_f64(BOUNDS[index]).expect("it is small");
+        let bucket = BUCKET_BOUNDS
+            .iter()
+            .position(|bound| f64::from(value) <= *bound)
+            .expect("values lie below the last");
+        let bound = |index: usize| Quantity::from_f64(BUCKET_BOUNDS[index]).expect("it is small");
         Some((
-            bucket.checked_sub(1).map_or(Quantity::ZERO.minus(quorate_documents::finding::UNBOUNDED), bound),
+            bucket
+                .checked_sub(1)
+                .map_or(Quantity::ZERO.minus(quorate_documents::finding::UNBOUNDED_SENTINEL), bound),
             bound(bucket),
         ))
     };
@@ -155,7 +159,7 @@ fn pooled_statistic(statistic: Statistic, seen: &[RawSamples]) -> Option<(Quanti
     }
 }
 
-fn indicators() -> impl Iterator<Item = Indicator> {
+fn all_test_indicators() -> impl Iterator<Item = Indicator> {
     let combines = [SeriesAggregation::Sum, SeriesAggregation::Min, SeriesAggregation::Max];
     Statistic::ALL.into_iter().flat_map(move |statistic| {
         let selector = Selector { source: None, name: "m".to_owned(), attributes: Attributes::new() };
@@ -201,10 +205,10 @@ fn arbitrary_report() -> impl Strategy<Value = WindowSummary> {
         .prop_map(|(last, min, max, sum, samples)| SeriesSummary::Level { last, min, max, sum, samples });
     let increase = (quantity(), any::<u64>())
         .prop_map(|(increase, samples)| SeriesSummary::Increase { increase, samples });
-    let counts = proptest::collection::vec(prop_oneof![0_u64..9, any::<u64>()], BOUNDS.len() + 1);
+    let counts = proptest::collection::vec(prop_oneof![0_u64..9, any::<u64>()], BUCKET_BOUNDS.len() + 1);
     let distribution =
         (prop_oneof![0_u64..9, any::<u64>()], quantity(), counts).prop_map(|(count, sum, counts)| {
-            let buckets = Buckets::approximate_from_bounds(&BOUNDS, &counts).unwrap_or_default();
+            let buckets = Buckets::approximate_from_bounds(&BUCKET_BOUNDS, &counts).unwrap_or_default();
             SeriesSummary::Distribution { count, sum, samples: 1, buckets }
         });
     let series = prop_oneof![level, increase, distribution];
@@ -242,9 +246,9 @@ impl MergeScenario {
 }
 
 fn arbitrary_scenarios() -> impl Strategy<Value = MergeScenario> {
-    (0..SIZES.len())
+    (0..COMMITTEE_SIZE_CASES.len())
         .prop_flat_map(|index| {
-            let (n, faults, quorum) = SIZES[index];
+            let (n, faults, quorum) = COMMITTEE_SIZE_CASES[index];
             (Just((n, faults)), quorum..=n, 0..=faults)
         })
         .prop_flat_map(|((n, faults), counted, wrong)| {
@@ -270,8 +274,8 @@ proptest! {
     fn f_wrong_reports_cannot_move_any_statistic_out_of_the_honest_range(case in arbitrary_scenarios()) {
         let reports = case.reports();
         let merged = count_reports(case.n, &reports);
-        for indicator in indicators() {
-            let MergeOutcome::Value(Interval { low, median, high }) = merged.indicator(&indicator) else { continue };
+        for indicator in all_test_indicators() {
+            let MergeOutcome::Value(Interval { low, median, high }) = merged.merge_in_window(&indicator) else { continue };
             let range = case.honest_range(&indicator);
             prop_assert!(range.is_some(), "{indicator:?}: a value that no honest replica has");
             let (least, most) = range.expect("checked above");
@@ -282,13 +286,13 @@ proptest! {
             }
         }
         // Check the individual series, which dashboards show.
-        for (shown, statistics) in merged.all_series() {
+        for (shown, statistics) in merged.merge_all_series() {
             let of_one = |view: &SamplesByTask| -> SamplesByTask {
                 view.iter().filter(|(task, _)| task_series_key(**task) == shown).map(|(task, seen)| (*task, seen.clone())).collect()
             };
             let alone = MergeScenario { honest: case.honest.iter().map(of_one).collect(), ..case.clone() };
             for (statistic, Interval { low, median, high }) in statistics {
-                let indicator = indicators().find(|one| one.statistic == statistic && one.combine == SeriesAggregation::Min);
+                let indicator = all_test_indicators().find(|one| one.statistic == statistic && one.combine == SeriesAggregation::Min);
                 let range = alone.honest_range(&indicator.expect("every statistic has an indicator"));
                 prop_assert!(range.is_some(), "{statistic:?} of a series that no honest replica has");
                 let (least, most) = range.expect("checked above");
@@ -303,10 +307,10 @@ proptest! {
         let case = MergeScenario { honest: vec![shared.clone(); case.honest.len()], ..case };
         let reports = case.reports();
         let (merged, alone) = (count_reports(case.n, &reports), [summarize_samples(&shared)]);
-        for indicator in indicators() {
+        for indicator in all_test_indicators() {
             let own = expected_range(indicator.statistic, indicator.combine, &shared);
             // In a committee of one, the merged value is that of the only report.
-            let expected = count_reports(1, &alone).indicator(&indicator);
+            let expected = count_reports(1, &alone).merge_in_window(&indicator);
             match (expected, own) {
                 (MergeOutcome::NoSamples, None) => {}
                 (MergeOutcome::Value(Interval { low, median, high }), Some((least, most))) => {
@@ -318,7 +322,7 @@ proptest! {
                     return Err(TestCaseError::fail(format!("{indicator:?}: merged to {expected:?}, but the samples give {own:?}")));
                 }
             }
-            match (merged.indicator(&indicator), expected) {
+            match (merged.merge_in_window(&indicator), expected) {
                 (got, expected) if case.is_within_the_fault_bound() => prop_assert_eq!(got, expected),
                 (MergeOutcome::Value(got), MergeOutcome::Value(expected)) => prop_assert_eq!(got.median, expected.median),
                 // More than f reports are missing or wrong, so the result may be unknown, but it must not be
@@ -340,8 +344,8 @@ proptest! {
         let values: Vec<i64> = honest.iter().copied().chain([wrong]).take(3).collect();
         let reports: Vec<WindowSummary> =
             values.iter().map(|value| summarize_samples(&SamplesByTask::from([(0, RawSamples::Level(vec![*value]))]))).collect();
-        let indicator = indicators().next().expect("the first indicator uses the last value");
-        let MergeOutcome::Value(Interval { low, high, .. }) = count_reports(4, &reports).indicator(&indicator) else {
+        let indicator = all_test_indicators().next().expect("the first indicator uses the last value");
+        let MergeOutcome::Value(Interval { low, high, .. }) = count_reports(4, &reports).merge_in_window(&indicator) else {
             return Err(TestCaseError::fail("three of four reports must produce a value"));
         };
         for value in honest {
@@ -354,17 +358,17 @@ proptest! {
         // If no honest replica has samples, the result is "no samples" or unknown.
         let silent = MergeScenario { honest: vec![SamplesByTask::new(); case.honest.len()], ..case.clone() };
         let reports = silent.reports();
-        for indicator in indicators() {
-            let merged = count_reports(silent.n, &reports).indicator(&indicator);
+        for indicator in all_test_indicators() {
+            let merged = count_reports(silent.n, &reports).merge_in_window(&indicator);
             let output = merged == MergeOutcome::NoSamples || (!silent.is_within_the_fault_bound() && merged == MergeOutcome::Unknown);
             prop_assert!(output, "{indicator:?}: {merged:?}");
         }
-        prop_assert!(count_reports(silent.n, &reports).all_series().is_empty());
+        prop_assert!(count_reports(silent.n, &reports).merge_all_series().is_empty());
         // If all honest replicas have samples, f other reports cannot make the result "no samples".
         let received = MergeScenario { honest: vec![shared.clone(); case.honest.len()], ..case };
         let reports = received.reports();
-        for indicator in indicators().filter(|one| expected_range(one.statistic, one.combine, &shared).is_some()) {
-            prop_assert_ne!(count_reports(received.n, &reports).indicator(&indicator), MergeOutcome::NoSamples);
+        for indicator in all_test_indicators().filter(|one| expected_range(one.statistic, one.combine, &shared).is_some()) {
+            prop_assert_ne!(count_reports(received.n, &reports).merge_in_window(&indicator), MergeOutcome::NoSamples);
         }
     }
 
@@ -387,12 +391,12 @@ proptest! {
         let size = CommitteeSize::new(case.n).expect("a possible size");
         let (first, second, third) =
             (count_reports(case.n, &reports), count_reports(case.n, &shuffled), CountedReports::new(Rules::NEWEST, size, grouped, BTreeSet::new()));
-        for indicator in indicators() {
-            let expected = first.indicator(&indicator);
-            prop_assert_eq!(second.indicator(&indicator), expected);
-            prop_assert_eq!(third.indicator(&indicator), expected);
+        for indicator in all_test_indicators() {
+            let expected = first.merge_in_window(&indicator);
+            prop_assert_eq!(second.merge_in_window(&indicator), expected);
+            prop_assert_eq!(third.merge_in_window(&indicator), expected);
         }
-        prop_assert_eq!(second.all_series(), first.all_series());
-        prop_assert_eq!(third.all_series(), first.all_series());
+        prop_assert_eq!(second.merge_all_series(), first.merge_all_series());
+        prop_assert_eq!(third.merge_all_series(), first.merge_all_series());
     }
 }

@@ -22,7 +22,7 @@ fn to_quantity(value: i64) -> Quantity {
     Quantity::from_i64(value)
 }
 
-fn key(source: &str, name: &str, task: &str) -> SeriesKey {
+fn series_key(source: &str, name: &str, task: &str) -> SeriesKey {
     let attributes = [("task".to_owned(), AttributeValue::Text(task.to_owned()))];
     let resource = [("zone".to_owned(), AttributeValue::Text("z1".to_owned()))];
     SeriesKey {
@@ -44,7 +44,7 @@ fn gauge_summary(values: &[i64]) -> SeriesSummary {
 }
 
 fn summary_with_value(value: Option<i64>) -> WindowSummary {
-    let series = value.map(|value| (key("airflow", "queue", "a"), gauge_summary(&[value])));
+    let series = value.map(|value| (series_key("airflow", "queue", "a"), gauge_summary(&[value])));
     WindowSummary { series: series.into_iter().collect() }
 }
 
@@ -59,7 +59,7 @@ fn committee_size(n: usize) -> CommitteeSize {
 
 /// Merges one value per report, where `None` means no samples. The values are merged both as a policy's
 /// indicator and as a raw series.
-fn merge(n: usize, values: &[Option<i64>]) -> MergeOutcome {
+fn merge_report_values(n: usize, values: &[Option<i64>]) -> MergeOutcome {
     let summaries: Vec<WindowSummary> = values.iter().map(|value| summary_with_value(*value)).collect();
     let reports = CountedReports::new(
         Rules::NEWEST,
@@ -75,9 +75,10 @@ fn merge(n: usize, values: &[Option<i64>]) -> MergeOutcome {
             .collect(),
         BTreeSet::new(),
     );
-    let merged = reports.indicator(&indicator(Statistic::Last, SeriesAggregation::Sum));
-    let raw = reports.all_series();
-    let raw = raw.get(&key("airflow", "queue", "a")).and_then(|statistics| statistics.get(&Statistic::Last));
+    let merged = reports.merge_in_window(&indicator(Statistic::Last, SeriesAggregation::Sum));
+    let raw = reports.merge_all_series();
+    let raw =
+        raw.get(&series_key("airflow", "queue", "a")).and_then(|statistics| statistics.get(&Statistic::Last));
     match merged {
         MergeOutcome::Value(interval) => assert_eq!(raw, Some(&interval), "both ways agree"),
         MergeOutcome::NoSamples | MergeOutcome::Unknown => assert_eq!(raw, None, "both ways agree"),
@@ -145,7 +146,7 @@ fn reports_merge_according_to_the_rules() {
         ("n = 7, three missing", 7, &[Some(1), Some(2), Some(3), Some(4)], unknown),
     ];
     for (name, n, values, expected) in cases {
-        assert_eq!(merge(n, values), expected, "{name}");
+        assert_eq!(merge_report_values(n, values), expected, "{name}");
     }
 }
 
@@ -157,7 +158,7 @@ fn grouped_reports_count_as_much_as_separate_ones() {
         ReportGroup { summary: &nine, reports: 1, missed: &MissedSamples::Nothing, earlier: None },
     ];
     let merged = CountedReports::new(Rules::NEWEST, committee_size(4), distinct, BTreeSet::new())
-        .indicator(&indicator(Statistic::Last, SeriesAggregation::Sum));
+        .merge_in_window(&indicator(Statistic::Last, SeriesAggregation::Sum));
     assert_eq!(merged, merged_interval(7, 7, 7));
 }
 
@@ -193,7 +194,10 @@ fn an_indicator_is_computed_within_each_report() {
     };
     let rise = |increase| SeriesSummary::Increase { increase: to_quantity(increase), samples: 1 };
     let summary = |series: Vec<(&str, SeriesSummary)>| WindowSummary {
-        series: series.into_iter().map(|(task, series)| (key("airflow", "queue", task), series)).collect(),
+        series: series
+            .into_iter()
+            .map(|(task, series)| (series_key("airflow", "queue", task), series))
+            .collect(),
     };
     let levels = summary(vec![("a", gauge_summary(&[1, 9, 2])), ("b", gauge_summary(&[4]))]);
     let mixed = summary(vec![("a", gauge_summary(&[2])), ("b", rise(5)), ("c", distribution(3, 30))]);
@@ -244,7 +248,7 @@ fn an_indicator_is_computed_within_each_report() {
     for (name, summary, statistic, combine, expected) in cases {
         assert_eq!(
             IndexedReport::new(Rules::Two, summary, UnconfirmedSources::Nobody)
-                .value(&indicator(statistic, combine), IncreaseMode::InWindow),
+                .indicator_value(&indicator(statistic, combine), IncreaseMode::InWindow),
             expected.map(to_quantity).map(Interval::point),
             "{name}"
         );
@@ -275,11 +279,11 @@ fn a_selector_matches_only_if_all_its_fields_match() {
     ];
     for (name, selector, expected) in cases {
         for rules in [Rules::One, Rules::Two] {
-            let selects = super::selects(rules, &selector, &key("airflow", "queue", "a"));
+            let selects = super::selector_matches(rules, &selector, &series_key("airflow", "queue", "a"));
             assert_eq!(selects, expected, "{name} under {rules:?}");
         }
     }
-    assert!(!super::selects(Rules::NEWEST, &with(None, &[]), &key("airflow", "queues", "a")));
+    assert!(!super::selector_matches(Rules::NEWEST, &with(None, &[]), &series_key("airflow", "queues", "a")));
 }
 
 #[test]
@@ -299,10 +303,14 @@ fn attributes_match_by_their_text_form_since_rules_2() {
             name: "queue".to_owned(),
             attributes: [("status".to_owned(), wanted.clone())].into(),
         };
-        let mut key = key("airflow", "queue", "a");
+        let mut key = series_key("airflow", "queue", "a");
         key.attributes.insert("status".to_owned(), posted.clone());
-        assert_eq!(super::selects(Rules::Two, &selector, &key), expected, "{wanted:?} and {posted:?}");
-        assert!(!super::selects(Rules::One, &selector, &key), "{wanted:?} and {posted:?}");
+        assert_eq!(
+            super::selector_matches(Rules::Two, &selector, &key),
+            expected,
+            "{wanted:?} and {posted:?}"
+        );
+        assert!(!super::selector_matches(Rules::One, &selector, &key), "{wanted:?} and {posted:?}");
     }
 }
 
@@ -311,7 +319,7 @@ fn series_of_different_reports_are_joined_by_key() {
     let series = |names: &[(&str, i64)]| WindowSummary {
         series: names
             .iter()
-            .map(|(name, value)| (key("airflow", name, "a"), gauge_summary(&[*value])))
+            .map(|(name, value)| (series_key("airflow", name, "a"), gauge_summary(&[*value])))
             .collect(),
     };
     let reports = [
@@ -325,13 +333,13 @@ fn series_of_different_reports_are_joined_by_key() {
         .map(|summary| ReportGroup { summary, reports: 1, missed: &MissedSamples::Nothing, earlier: None })
         .collect();
     let merged =
-        CountedReports::new(Rules::NEWEST, committee_size(4), distinct, BTreeSet::new()).all_series();
+        CountedReports::new(Rules::NEWEST, committee_size(4), distinct, BTreeSet::new()).merge_all_series();
     let medians: BTreeMap<&str, Quantity> = merged
         .iter()
         .map(|(key, statistics)| (key.name.as_str(), statistics[&Statistic::Last].median))
         .collect();
     assert_eq!(medians, [("a", to_quantity(2)), ("b", to_quantity(5)), ("c", to_quantity(3))].into());
-    assert_eq!(merged[&key("airflow", "a", "a")].len(), 4, "a level has four statistics");
+    assert_eq!(merged[&series_key("airflow", "a", "a")].len(), 4, "a level has four statistics");
 }
 
 /// Generates the committee size, the honest values and up to f wrong values, with at least a quorum in total.
@@ -339,7 +347,7 @@ fn series_of_different_reports_are_joined_by_key() {
 fn arbitrary_report_values() -> impl Strategy<Value = (usize, Vec<Option<i64>>, Vec<Option<i64>>)> {
     (4_usize..=7)
         .prop_flat_map(|n| {
-            let (quorum, faults) = (committee_size(n).quorum(), committee_size(n).faults());
+            let (quorum, faults) = (committee_size(n).quorum(), committee_size(n).max_faults());
             (Just(n), quorum..=n, 0..=faults)
         })
         .prop_flat_map(|(n, counted, wrong)| {
@@ -360,7 +368,7 @@ proptest! {
     fn wrong_reports_cannot_move_a_merged_value_out_of_the_honest_range((n, honest, wrong) in arbitrary_report_values()) {
         let values = [honest.clone(), wrong.clone()].concat();
         let range = honest.iter().flatten();
-        let merged = merge(n, &values);
+        let merged = merge_report_values(n, &values);
         if let MergeOutcome::Value(interval) = merged {
             let (least, most) = (range.clone().min(), range.max());
             let (Some(least), Some(most)) = (least, most) else {
@@ -371,7 +379,7 @@ proptest! {
             prop_assert!(interval.low <= interval.median && interval.median <= interval.high);
             // If at most f reports are wrong or missing in total, the whole interval is inside the honest
             // range.
-            if n - values.len() + wrong.len() <= committee_size(n).faults() {
+            if n - values.len() + wrong.len() <= committee_size(n).max_faults() {
                 prop_assert!(least <= interval.low && interval.high <= most);
             }
         }
@@ -384,8 +392,8 @@ proptest! {
     fn identical_honest_reports_merge_to_exactly_their_value((n, honest, wrong) in arbitrary_report_values(), seen in -5_i64..25) {
         let honest = vec![Some(seen); honest.len()];
         let missing = n - honest.len() - wrong.len();
-        let within = missing + wrong.len() <= committee_size(n).faults();
-        match merge(n, &[honest, wrong].concat()) {
+        let within = missing + wrong.len() <= committee_size(n).max_faults();
+        match merge_report_values(n, &[honest, wrong].concat()) {
             MergeOutcome::Value(interval) if within => prop_assert_eq!(MergeOutcome::Value(interval), merged_interval(seen, seen, seen)),
             MergeOutcome::Value(interval) => prop_assert_eq!(interval.median, to_quantity(seen)),
             // This happens only if more than f reports are missing, wrong or without samples.
@@ -400,6 +408,6 @@ proptest! {
             (Just(n), Just(values.clone()), Just(values).prop_shuffle())
         })
     ) {
-        prop_assert_eq!(merge(n, &values), merge(n, &shuffled));
+        prop_assert_eq!(merge_report_values(n, &values), merge_report_values(n, &shuffled));
     }
 }

@@ -27,13 +27,13 @@ pub const MAX_NAME_BYTES: usize = 1_024;
 const MAX_QUOTED_CHARACTERS: usize = 80;
 
 /// The resource attribute that names the source.
-pub(crate) const SERVICE_NAME: &str = "service.name";
+pub(crate) const SERVICE_NAME_ATTRIBUTE: &str = "service.name";
 /// OpenTelemetry's default name for a service that does not set `service.name`.
-pub(crate) const UNKNOWN_SERVICE: &str = "unknown_service";
+pub(crate) const DEFAULT_SERVICE_NAME: &str = "unknown_service";
 /// The attribute that distinguishes a summary's quantiles, named as in other metrics systems.
-const QUANTILE: &str = "quantile";
+const QUANTILE_ATTRIBUTE: &str = "quantile";
 /// The OTLP data point flag that marks the end of a series.
-pub(crate) const NO_RECORDED_VALUE: u64 = 1;
+pub(crate) const NO_RECORDED_VALUE_FLAG: u64 = 1;
 
 /// An attribute's value.
 #[derive(Clone, Debug)]
@@ -64,7 +64,7 @@ pub(crate) struct MetricShape {
 impl MetricShape {
     pub(crate) const GAUGE: Self = Self { kind: MetricKind::Gauge, temporality: None };
 
-    pub(crate) const fn sum(temporality: Option<Temporality>, monotonic: bool) -> Self {
+    pub(crate) const fn for_sum_metric(temporality: Option<Temporality>, monotonic: bool) -> Self {
         Self { kind: if monotonic { MetricKind::RisingSum } else { MetricKind::Sum }, temporality }
     }
 }
@@ -99,7 +99,7 @@ pub(crate) struct Quantile {
 /// For each resource, add its attributes and call [`Self::end_resource`]. For each of its metrics, call
 /// [`Self::begin_metric`]. For each point, add its attributes and then the point.
 #[derive(Debug)]
-pub(crate) struct Assembler<'a> {
+pub(crate) struct BatchAssembler<'a> {
     batch: Batch,
     attributes: Vec<(&'a str, Range<usize>)>,
     values: Vec<u8>,
@@ -119,11 +119,11 @@ pub(crate) struct Assembler<'a> {
     has_bounds: bool,
 }
 
-impl<'a> Assembler<'a> {
+impl<'a> BatchAssembler<'a> {
     /// Creates an assembler for a body of `bytes` bytes.
     pub(crate) fn for_body_size(bytes: usize) -> Self {
         Self {
-            batch: Batch::for_body(bytes),
+            batch: Batch::with_capacity_for_body(bytes),
             attributes: Vec::new(),
             values: Vec::new(),
             resource: Err(RefusalReason::BadSource),
@@ -206,8 +206,8 @@ impl<'a> Assembler<'a> {
 
     fn encode_resource(&mut self) -> Result<(Vec<u8>, Vec<u8>), RefusalReason> {
         self.sort_attributes()?;
-        let service = self.attributes.iter().find(|(key, _)| *key == SERVICE_NAME);
-        let service = service.map_or(Ok(UNKNOWN_SERVICE), |(_, value)| {
+        let service = self.attributes.iter().find(|(key, _)| *key == SERVICE_NAME_ATTRIBUTE);
+        let service = service.map_or(Ok(DEFAULT_SERVICE_NAME), |(_, value)| {
             let encoded = &self.values[value.clone()];
             let text = encoded.strip_prefix(&[0]).and_then(|text| text.get(4..));
             text.and_then(|text| std::str::from_utf8(text).ok()).ok_or(RefusalReason::BadSource)
@@ -222,7 +222,7 @@ impl<'a> Assembler<'a> {
         }
         let mut source = Vec::new();
         push_text(&mut source, service);
-        self.attributes.retain(|(key, _)| *key != SERVICE_NAME && !is_process_attribute(key));
+        self.attributes.retain(|(key, _)| *key != SERVICE_NAME_ATTRIBUTE && !is_process_attribute(key));
         let mut resource = Vec::new();
         self.encode_attributes(&mut resource);
         if resource.len() > MAX_IDENTITY_BYTES {
@@ -340,8 +340,8 @@ impl<'a> Assembler<'a> {
     ) -> Result<(), RefusalReason> {
         self.try_add_point(MetricKind::Summary, head, growth, false)?;
         for (which, measure) in levels {
-            self.attributes.retain(|(key, _)| *key != QUANTILE);
-            self.add_attribute(QUANTILE, &DecodedAttribute::Text(&which));
+            self.attributes.retain(|(key, _)| *key != QUANTILE_ATTRIBUTE);
+            self.add_attribute(QUANTILE_ATTRIBUTE, &DecodedAttribute::Text(&which));
             self.try_add_point(MetricKind::Gauge, head, || Ok(measure), true)?;
         }
         Ok(())
@@ -375,7 +375,7 @@ impl<'a> Assembler<'a> {
             return Err(RefusalReason::StartAfterTime);
         }
         let (start, time) = (UnixNanos::new(head.start), UnixNanos::new(head.time));
-        let ended = head.flags & NO_RECORDED_VALUE != 0;
+        let ended = head.flags & NO_RECORDED_VALUE_FLAG != 0;
         let measure = if ended { SampleValue::Ended } else { measure()? };
         let sample = MetricSample { kind, start, time, measure };
         let name = self.name?;

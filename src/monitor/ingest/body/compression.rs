@@ -36,7 +36,7 @@ impl Encoding {
     ///
     /// # Errors
     /// Returns [`DecodeError::UnsupportedEncoding`] for an unknown encoding or a list of several.
-    pub fn of_header(header: Option<&str>) -> Result<Self, DecodeError> {
+    pub fn from_header(header: Option<&str>) -> Result<Self, DecodeError> {
         let given = header.unwrap_or_default().trim();
         match given.to_ascii_lowercase().as_str() {
             "" | "identity" => Ok(Self::Identity),
@@ -126,5 +126,13 @@ fn inflate(body: &[u8], most: usize) -> Result<Vec<u8>, DecodeError> {
                 }
             }
         }
+    }
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Encoding {
+    pub fn of_header(header: Option<&str>) -> Result<Self, DecodeError> {
+        Self::from_header(header)
     }
 }

@@ -37,7 +37,7 @@ pub(crate) struct Field<'a> {
 }
 
 impl<'a> Field<'a> {
-    pub(crate) const fn varint(self) -> Result<u64, ProtobufError> {
+    pub(crate) const fn as_varint(self) -> Result<u64, ProtobufError> {
         match self.value {
             WireValue::Varint(number) => Ok(number),
             WireValue::Fixed64(_) | WireValue::Bytes(_) | WireValue::Fixed32(_) => {
@@ -46,7 +46,7 @@ impl<'a> Field<'a> {
         }
     }
 
-    pub(crate) const fn fixed64(self) -> Result<u64, ProtobufError> {
+    pub(crate) const fn as_fixed64(self) -> Result<u64, ProtobufError> {
         match self.value {
             WireValue::Fixed64(number) => Ok(number),
             WireValue::Varint(_) | WireValue::Bytes(_) | WireValue::Fixed32(_) => {
@@ -55,14 +55,14 @@ impl<'a> Field<'a> {
         }
     }
 
-    pub(crate) const fn double(self) -> Result<f64, ProtobufError> {
-        match self.fixed64() {
+    pub(crate) const fn as_double(self) -> Result<f64, ProtobufError> {
+        match self.as_fixed64() {
             Ok(bits) => Ok(f64::from_bits(bits)),
             Err(error) => Err(error),
         }
     }
 
-    pub(crate) const fn bytes(self) -> Result<&'a [u8], ProtobufError> {
+    pub(crate) const fn as_bytes(self) -> Result<&'a [u8], ProtobufError> {
         match self.value {
             WireValue::Bytes(bytes) => Ok(bytes),
             WireValue::Varint(_) | WireValue::Fixed64(_) | WireValue::Fixed32(_) => {
@@ -71,12 +71,12 @@ impl<'a> Field<'a> {
         }
     }
 
-    pub(crate) fn text(self) -> Result<&'a str, ProtobufError> {
-        std::str::from_utf8(self.bytes()?).map_err(|_| ProtobufError::NotText(self.number))
+    pub(crate) fn as_str(self) -> Result<&'a str, ProtobufError> {
+        std::str::from_utf8(self.as_bytes()?).map_err(|_| ProtobufError::NotText(self.number))
     }
 
     /// Returns the values of a repeated 64-bit field, packed or unpacked.
-    pub(crate) fn fixed64s(self) -> Result<impl Iterator<Item = u64>, ProtobufError> {
+    pub(crate) fn iter_fixed64_values(self) -> Result<impl Iterator<Item = u64>, ProtobufError> {
         let (one, packed): (_, &[u8]) = match self.value {
             WireValue::Fixed64(number) => (Some(number), &[]),
             WireValue::Bytes(bytes) if bytes.len() % 8 == 0 => (None, bytes),
@@ -89,7 +89,7 @@ impl<'a> Field<'a> {
     }
 
     /// Appends the values of a repeated varint field, packed or unpacked, until `into` has `most` elements.
-    pub(crate) fn varints(self, into: &mut Vec<u64>, most: usize) -> Result<(), ProtobufError> {
+    pub(crate) fn append_varints_to(self, into: &mut Vec<u64>, most: usize) -> Result<(), ProtobufError> {
         match self.value {
             WireValue::Varint(number) if into.len() < most => into.push(number),
             WireValue::Varint(_) => {}
@@ -110,8 +110,8 @@ impl<'a> Field<'a> {
     }
 
     /// Returns a reader for the message embedded in this field.
-    pub(crate) const fn message(self) -> Result<FieldReader<'a>, ProtobufError> {
-        match self.bytes() {
+    pub(crate) const fn as_message(self) -> Result<FieldReader<'a>, ProtobufError> {
+        match self.as_bytes() {
             Ok(bytes) => Ok(FieldReader(bytes)),
             Err(error) => Err(error),
         }
@@ -207,6 +207,6 @@ mod tests {
     fn the_largest_64_bit_varint_is_decoded() {
         let bytes = [0x08, 255, 255, 255, 255, 255, 255, 255, 255, 255, 1];
         let field = FieldReader(&bytes).next().expect("it is valid").expect("there is one");
-        assert_eq!(field.varint(), Ok(u64::MAX));
+        assert_eq!(field.as_varint(), Ok(u64::MAX));
     }
 }

@@ -21,7 +21,7 @@ use quorate_monitor::Batch;
 
 /// The maximum size, before and after decompression, of a request body that is decoded in the fast queue.
 /// This is about 50 metric exports from a busy workflow engine, and decodes in a millisecond.
-pub const QUICK_BYTES: usize = 256 * 1024;
+pub const MAX_SMALL_BODY_BYTES: usize = 256 * 1024;
 
 /// The number of small bodies that are decoded concurrently.
 const SMALL_BODY_WORKERS: usize = 2;
@@ -127,12 +127,12 @@ impl DecoderPool {
         encoded: EncodedBody,
         by: Option<&AllowedSources>,
     ) -> Result<Batch, DecodeFailure> {
-        self.decode_with(encoded, by, Arc::default()).await
+        self.decode_with_hints(encoded, by, Arc::default()).await
     }
 
     /// Decodes a body like [`Self::decode`], with hints for remote-write metrics that have no declared type
     /// (REMOTE-7).
-    pub async fn decode_with(
+    pub async fn decode_with_hints(
         &self,
         encoded: EncodedBody,
         by: Option<&AllowedSources>,
@@ -149,15 +149,15 @@ impl DecoderPool {
         by: Option<&AllowedSources>,
         hints: Arc<TypeHints>,
     ) -> Result<Batch, DecodeFailure> {
-        let context = DecodeContext { rules: self.rules, types: self.types.declared_by(by), hints };
-        let encoded = if encoded.body.len() <= QUICK_BYTES {
+        let context = DecodeContext { rules: self.rules, types: self.types.types_declared_by(by), hints };
+        let encoded = if encoded.body.len() <= MAX_SMALL_BODY_BYTES {
             let bytes = self
                 .quick_bytes
                 .quota_for(by)
                 .try_acquire(encoded.body.len())
                 .ok_or(DecodeFailure::Overloaded)?;
             let held = (self.quick.acquire_worker(by).await?, bytes);
-            match decode_on_blocking_thread(encoded, context.clone(), QUICK_BYTES, held).await? {
+            match decode_on_blocking_thread(encoded, context.clone(), MAX_SMALL_BODY_BYTES, held).await? {
                 (encoded, Err(DecodeError::TooLarge { decompressed: true, .. })) => encoded,
                 (_, decoded) => return decoded.map_err(DecodeFailure::Refused),
             }

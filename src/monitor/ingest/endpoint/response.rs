@@ -16,14 +16,15 @@ use quorate_monitor::IngestOutcome;
 
 /// The `Retry-After` value for OTLP clients during overload, in seconds. It is longer than any such client's
 /// export timeout, so that the client gives up instead of blocking while it waits to retry.
-pub const RETRY_AFTER_SECONDS: &str = "30";
+pub const OTLP_RETRY_AFTER_SECONDS: &str = "30";
 
 /// The `Retry-After` value for clients that do not use OTLP, in seconds. These clients can wait to retry
 /// without blocking a workflow task. The delay is short enough that retried samples arrive before their
 /// window closes.
-pub const RETRY_SOON_SECONDS: &str = "1";
+pub const NON_OTLP_RETRY_AFTER_SECONDS: &str = "1";
 
-pub(super) const OVERLOADED: &str = "ingest is overloaded: too much telemetry is waiting to be processed";
+pub(super) const OVERLOADED_MESSAGE: &str =
+    "ingest is overloaded: too much telemetry is waiting to be processed";
 
 /// The header that carries warnings in a remote write response, which has no body.
 const WARNING_HEADER: &str = "quorate-warning";
@@ -54,14 +55,14 @@ impl IngestProgress {
 /// Builds the response to an accepted request. It includes the number of rejected points and the reasons, if
 /// there are any.
 #[must_use]
-pub fn success(form: BodyFormat, reported: &IngestProgress) -> Response {
+pub fn success_response(form: BodyFormat, reported: &IngestProgress) -> Response {
     match (form, reported) {
-        (BodyFormat::Otlp(format), _) => otlp_success(format, reported.outcome()),
+        (BodyFormat::Otlp(format), _) => otlp_success_response(format, reported.outcome()),
         // Prometheus only logs error responses, and then drops the body. That loses nothing here, because no
         // point was accepted.
         (BodyFormat::RemoteWrite, _) => match reported.outcome().describe_refused_points() {
             Some(why) if reported.outcome().has_only_naming_errors() => {
-                refusal(Some(form), StatusCode::BAD_REQUEST, &format!("rejected data points: {why}"))
+                error_response(Some(form), StatusCode::BAD_REQUEST, &format!("rejected data points: {why}"))
             }
             Some(_) | None => (
                 StatusCode::NO_CONTENT,
@@ -70,10 +71,12 @@ pub fn success(form: BodyFormat, reported: &IngestProgress) -> Response {
             )
                 .into_response(),
         },
-        (BodyFormat::Lineage, _) => lineage_success(reported.outcome(), None),
-        (BodyFormat::Samples, IngestProgress::Counted(ingested)) => samples_success(StatusCode::OK, ingested),
+        (BodyFormat::Lineage, _) => lineage_success_response(reported.outcome(), None),
+        (BodyFormat::Samples, IngestProgress::Counted(ingested)) => {
+            samples_success_response(StatusCode::OK, ingested)
+        }
         (BodyFormat::Samples, IngestProgress::Queued(ingested)) => {
-            samples_success(StatusCode::ACCEPTED, ingested)
+            samples_success_response(StatusCode::ACCEPTED, ingested)
         }
     }
 }
@@ -87,15 +90,17 @@ pub fn events_response(outcome: &EventsOutcome, earlier_losses: Option<String>) 
     match &outcome.invalid {
         Some(error) => {
             let why = Vec::from_iter([error.to_string()].into_iter().chain(warnings)).join("; ");
-            refusal(Some(BodyFormat::Lineage), status_of(error), &why)
+            error_response(Some(BodyFormat::Lineage), http_status_for_error(error), &why)
         }
-        None => lineage_success(&outcome.ingested, (!warnings.is_empty()).then(|| warnings.join("; "))),
+        None => {
+            lineage_success_response(&outcome.ingested, (!warnings.is_empty()).then(|| warnings.join("; ")))
+        }
     }
 }
 
 /// Builds the success response to a request with lineage events, including the fields that OpenLineage's
 /// batch endpoint requires.
-fn lineage_success(ingested: &IngestOutcome, losses: Option<String>) -> Response {
+fn lineage_success_response(ingested: &IngestOutcome, losses: Option<String>) -> Response {
     let (mut body, successful, failed) =
         (counts_json(ingested), ingested.accepted, ingested.rejected.values().sum::<u64>());
     if let Some(losses) = losses {
@@ -108,7 +113,7 @@ fn lineage_success(ingested: &IngestOutcome, losses: Option<String>) -> Response
     build_response(StatusCode::OK, BodyFormat::Lineage.content_type(), body.to_string().into_bytes())
 }
 
-fn samples_success(status: StatusCode, ingested: &IngestOutcome) -> Response {
+fn samples_success_response(status: StatusCode, ingested: &IngestOutcome) -> Response {
     build_response(status, BodyFormat::Samples.content_type(), counts_json(ingested).to_string().into_bytes())
 }
 
@@ -136,7 +141,7 @@ fn quota_warning(ingested: &IngestOutcome) -> Option<String> {
     (!reported.is_empty()).then(|| reported.join("; "))
 }
 
-fn otlp_success(format: OtlpFormat, ingested: &IngestOutcome) -> Response {
+fn otlp_success_response(format: OtlpFormat, ingested: &IngestOutcome) -> Response {
     let rejected: u64 = ingested.rejected.values().sum();
     let refused = ingested.describe_refused_points().map(|why| format!("rejected data points: {why}"));
     let reported: Vec<String> = refused.into_iter().chain(quota_warning(ingested)).collect();
@@ -162,26 +167,26 @@ fn otlp_success(format: OtlpFormat, ingested: &IngestOutcome) -> Response {
 
 /// Builds the response to a request that is rejected because of overload.
 #[must_use]
-pub fn overloaded(form: BodyFormat) -> Response {
-    unavailable(form, OVERLOADED)
+pub fn overloaded_response(form: BodyFormat) -> Response {
+    unavailable_response(form, OVERLOADED_MESSAGE)
 }
 
 /// Builds the response for a temporary failure, with `why` as the error message.
 #[must_use]
-pub fn unavailable(form: BodyFormat, why: &str) -> Response {
+pub fn unavailable_response(form: BodyFormat, why: &str) -> Response {
     let (status, seconds) = match form {
         // On 503, OpenTelemetry's Python SDKs block the process while they retry, which holds an engine's
         // slot for up to a minute.
-        BodyFormat::Otlp(_) => (StatusCode::TOO_MANY_REQUESTS, RETRY_AFTER_SECONDS),
+        BodyFormat::Otlp(_) => (StatusCode::TOO_MANY_REQUESTS, OTLP_RETRY_AFTER_SECONDS),
         // Prometheus drops the samples on 429.
         BodyFormat::RemoteWrite | BodyFormat::Samples => {
-            (StatusCode::SERVICE_UNAVAILABLE, RETRY_SOON_SECONDS)
+            (StatusCode::SERVICE_UNAVAILABLE, NON_OTLP_RETRY_AFTER_SECONDS)
         }
         // On 503 or any `Retry-After`, OpenLineage's Python client retries and blocks its task for 9 s per
         // event.
-        BodyFormat::Lineage => return refusal(Some(form), StatusCode::TOO_MANY_REQUESTS, why),
+        BodyFormat::Lineage => return error_response(Some(form), StatusCode::TOO_MANY_REQUESTS, why),
     };
-    let mut response = refusal(Some(form), status, why);
+    let mut response = error_response(Some(form), status, why);
     response.headers_mut().insert(header::RETRY_AFTER, header::HeaderValue::from_static(seconds));
     response
 }
@@ -197,9 +202,9 @@ struct RpcStatus {
 
 /// Builds an error response in the request's format, or in plain text if the format is unknown.
 #[must_use]
-pub fn refusal(form: Option<BodyFormat>, status: StatusCode, why: &str) -> Response {
+pub fn error_response(form: Option<BodyFormat>, status: StatusCode, why: &str) -> Response {
     match form {
-        Some(BodyFormat::Otlp(format)) => otlp_refusal(format, status, why),
+        Some(BodyFormat::Otlp(format)) => otlp_error_response(format, status, why),
         Some(BodyFormat::Samples | BodyFormat::Lineage) => {
             let body = serde_json::json!({"error": why}).to_string();
             build_response(status, BodyFormat::Samples.content_type(), body.into_bytes())
@@ -211,19 +216,19 @@ pub fn refusal(form: Option<BodyFormat>, status: StatusCode, why: &str) -> Respo
     }
 }
 
-fn otlp_refusal(format: OtlpFormat, status: StatusCode, why: &str) -> Response {
+fn otlp_error_response(format: OtlpFormat, status: StatusCode, why: &str) -> Response {
     /// Values of `google.rpc.Code`.
-    const INVALID_ARGUMENT: i32 = 3;
-    const PERMISSION_DENIED: i32 = 7;
-    const RESOURCE_EXHAUSTED: i32 = 8;
-    const UNAVAILABLE: i32 = 14;
-    const UNAUTHENTICATED: i32 = 16;
+    const GRPC_INVALID_ARGUMENT: i32 = 3;
+    const GRPC_PERMISSION_DENIED: i32 = 7;
+    const GRPC_RESOURCE_EXHAUSTED: i32 = 8;
+    const GRPC_UNAVAILABLE: i32 = 14;
+    const GRPC_UNAUTHENTICATED: i32 = 16;
     let code = match status {
-        StatusCode::UNAUTHORIZED => UNAUTHENTICATED,
-        StatusCode::FORBIDDEN => PERMISSION_DENIED,
-        StatusCode::TOO_MANY_REQUESTS => RESOURCE_EXHAUSTED,
-        status if status.is_server_error() => UNAVAILABLE,
-        _ => INVALID_ARGUMENT,
+        StatusCode::UNAUTHORIZED => GRPC_UNAUTHENTICATED,
+        StatusCode::FORBIDDEN => GRPC_PERMISSION_DENIED,
+        StatusCode::TOO_MANY_REQUESTS => GRPC_RESOURCE_EXHAUSTED,
+        status if status.is_server_error() => GRPC_UNAVAILABLE,
+        _ => GRPC_INVALID_ARGUMENT,
     };
     let body = match format {
         OtlpFormat::Protobuf => RpcStatus { code, message: why.to_owned() }.encode_to_vec(),
@@ -238,7 +243,7 @@ fn build_response(status: StatusCode, content_type: &'static str, body: Vec<u8>)
 
 /// Returns the HTTP status for a decode error.
 #[must_use]
-pub const fn status_of(error: &DecodeError) -> StatusCode {
+pub const fn http_status_for_error(error: &DecodeError) -> StatusCode {
     match error {
         DecodeError::UnsupportedType { .. } | DecodeError::UnsupportedEncoding { .. } => {
             StatusCode::UNSUPPORTED_MEDIA_TYPE

@@ -22,7 +22,7 @@ use super::{
     AllowedSources, IngestEndpoint, MAX_BODY_BYTES, build_router,
     decoding::{self, MAX_QUEUED_LARGE_BODIES},
     reading,
-    response::{RETRY_AFTER_SECONDS, RETRY_SOON_SECONDS},
+    response::{NON_OTLP_RETRY_AFTER_SECONDS, OTLP_RETRY_AFTER_SECONDS},
     routes_with_timeout,
 };
 use crate::{
@@ -52,7 +52,7 @@ const PARAMETERS: MonitorParameters = MonitorParameters {
     share: PartitionLimits::DEFAULT,
 };
 
-fn monitor() -> MonitorHandle {
+fn spawn_monitor() -> MonitorHandle {
     task::spawn(Monitor::new(PARAMETERS, NOW), || NOW).0
 }
 
@@ -92,20 +92,20 @@ async fn response_text(response: Response<Body>) -> String {
     String::from_utf8_lossy(&body).into_owned()
 }
 
-const JSON: (header::HeaderName, &str) = (header::CONTENT_TYPE, "application/json");
-const PROTOBUF: (header::HeaderName, &str) = (header::CONTENT_TYPE, "application/x-protobuf");
+const JSON_HEADER: (header::HeaderName, &str) = (header::CONTENT_TYPE, "application/json");
+const PROTOBUF_HEADER: (header::HeaderName, &str) = (header::CONTENT_TYPE, "application/x-protobuf");
 
 #[tokio::test]
 async fn posted_points_appear_in_the_next_closed_window() {
-    let monitor = monitor();
+    let monitor = spawn_monitor();
     let (router, counters) = routes(monitor.clone());
     for path in ["/v1/metrics", "/"] {
-        let response = post(&router, path, &[JSON], otlp_gauge_body(&[1, 2])).await;
+        let response = post(&router, path, &[JSON_HEADER], otlp_gauge_body(&[1, 2])).await;
         assert_eq!(response.status(), StatusCode::OK);
         assert_eq!(response.headers()[header::CONTENT_TYPE], "application/json");
         assert_eq!(response_text(response).await, "{}");
     }
-    let window = WindowIndex::containing(NOW, WINDOW);
+    let window = WindowIndex::from_time(NOW, WINDOW);
     let closed = monitor.close(window).await.expect("it is open");
     let summaries: Vec<_> = closed.summary.series.values().collect();
     let [one, two, three] = [1, 2, 3].map(Quantity::from_i64);
@@ -117,9 +117,9 @@ async fn posted_points_appear_in_the_next_closed_window() {
 
 #[tokio::test]
 async fn rejected_points_are_reported_in_the_request_format() {
-    let monitor = monitor();
+    let monitor = spawn_monitor();
     let (router, _) = routes(monitor.clone());
-    let response = post(&router, "/v1/metrics", &[JSON], otlp_gauge_body(&[1, 60_000])).await;
+    let response = post(&router, "/v1/metrics", &[JSON_HEADER], otlp_gauge_body(&[1, 60_000])).await;
     assert_eq!(response.status(), StatusCode::OK);
     let reported = r#"{"partialSuccess":{"errorMessage":"rejected data points: 1 future (open_slots of \"unknown_service\": the timestamp is "#;
     let answer = response_text(response).await;
@@ -128,7 +128,7 @@ async fn rejected_points_are_reported_in_the_request_format() {
     let file =
         std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../examples/airflow-incident.otlp.gz");
     let recorded = recording::read(&file).expect("the recording is there").swap_remove(0);
-    let response = post(&router, "/v1/metrics", &[PROTOBUF], recorded.body).await;
+    let response = post(&router, "/v1/metrics", &[PROTOBUF_HEADER], recorded.body).await;
     assert_eq!(response.headers()[header::CONTENT_TYPE], "application/x-protobuf");
     let body = response.into_body().collect().await.expect("the body is there").to_bytes();
     let answer = ExportMetricsServiceResponse::decode(body).expect("the body is an OTLP response");
@@ -136,23 +136,23 @@ async fn rejected_points_are_reported_in_the_request_format() {
     let rejected: Vec<_> = monitor.counters().rejected_points().filter(|(_, points)| *points > 0).collect();
     assert!(matches!(rejected[..], [(RefusalReason::Future, points)] if points > 1), "{rejected:?}");
 
-    let response = post(&router, "/v1/metrics", &[PROTOBUF], Body::empty()).await;
+    let response = post(&router, "/v1/metrics", &[PROTOBUF_HEADER], Body::empty()).await;
     assert_eq!((response.status(), response_text(response).await), (StatusCode::OK, String::new()));
 }
 
 #[tokio::test]
 async fn an_invalid_metrics_request_is_rejected_with_a_message() {
-    let (router, counters) = routes(monitor());
+    let (router, counters) = routes(spawn_monitor());
     let encoding = |name| (header::CONTENT_ENCODING, name);
     let large = vec![b' '; MAX_BODY_BYTES + 1];
     let table: [(&[_], &[u8], u16, &str); 7] = [
         (&[], b"{}", 415, "application/x-protobuf"),
         (&[(header::CONTENT_TYPE, "text/plain")], b"{}", 415, "text/plain"),
-        (&[JSON, encoding("zstd")], b"{}", 415, "zstd"),
-        (&[JSON, encoding("gzip")], b"{}", 400, "gzip"),
-        (&[JSON], b"{", 400, "application/json"),
-        (&[PROTOBUF], b"{}", 400, "application/x-protobuf"),
-        (&[JSON], &large, 413, "4194304"),
+        (&[JSON_HEADER, encoding("zstd")], b"{}", 415, "zstd"),
+        (&[JSON_HEADER, encoding("gzip")], b"{}", 400, "gzip"),
+        (&[JSON_HEADER], b"{", 400, "application/json"),
+        (&[PROTOBUF_HEADER], b"{}", 400, "application/x-protobuf"),
+        (&[JSON_HEADER], &large, 413, "4194304"),
     ];
     for (headers, body, status, word) in table {
         let response = post(&router, "/v1/metrics", headers, body.to_vec()).await;
@@ -160,49 +160,52 @@ async fn an_invalid_metrics_request_is_rejected_with_a_message() {
         let text = response_text(response).await;
         assert!(text.contains(word), "{headers:?}: {text}");
     }
-    assert_eq!(counters.refused(), 7);
+    assert_eq!(counters.refused_requests(), 7);
 }
 
 #[tokio::test]
 async fn traces_and_logs_are_accepted_and_dropped() {
-    let (router, counters) = routes(monitor());
+    let (router, counters) = routes(spawn_monitor());
     for path in ["/v1/traces", "/v1/logs"] {
-        let response = post(&router, path, &[PROTOBUF], "not looked at").await;
+        let response = post(&router, path, &[PROTOBUF_HEADER], "not looked at").await;
         assert_eq!((response.status(), response_text(response).await), (StatusCode::OK, String::new()));
     }
-    assert_eq!((counters.dropped(), counters.accepted_requests()), (2, 0));
+    assert_eq!((counters.dropped_requests(), counters.accepted_requests()), (2, 0));
 }
 
 fn assert_overloaded(response: &Response<Body>) {
     assert_eq!(response.status(), StatusCode::TOO_MANY_REQUESTS);
-    assert_eq!(response.headers()[header::RETRY_AFTER], RETRY_AFTER_SECONDS);
+    assert_eq!(response.headers()[header::RETRY_AFTER], OTLP_RETRY_AFTER_SECONDS);
     assert_eq!(response.headers()[header::CONTENT_TYPE], "application/json");
 }
 
 #[tokio::test]
 async fn a_stalled_monitor_causes_429_once_the_queue_is_full_and_then_recovers() {
-    let (monitor, owner) = task::prepare(Monitor::new(PARAMETERS, NOW), || NOW);
+    let (monitor, owner) = task::create_task(Monitor::new(PARAMETERS, NOW), || NOW);
     let (router, counters) = routes_with_timeout(monitor.clone(), Duration::ZERO);
     for n in 0..MAX_QUEUED_BATCHES {
-        let response = post(&router, "/v1/metrics", &[JSON], otlp_gauge_body(&[n as u64])).await;
+        let response = post(&router, "/v1/metrics", &[JSON_HEADER], otlp_gauge_body(&[n as u64])).await;
         assert_eq!(response.status(), StatusCode::OK, "{n}");
     }
-    let queued = monitor.queued();
+    let queued = monitor.queued_batches_and_bytes();
     for _ in 0..50 {
-        let response = post(&router, "/v1/metrics", &[JSON], otlp_gauge_body(&[1])).await;
+        let response = post(&router, "/v1/metrics", &[JSON_HEADER], otlp_gauge_body(&[1])).await;
         assert_overloaded(&response);
         assert!(response_text(response).await.contains("waiting"));
-        assert_eq!(monitor.queued(), queued, "a rejected request is not queued");
+        assert_eq!(monitor.queued_batches_and_bytes(), queued, "a rejected request is not queued");
     }
     assert_eq!(queued.0, MAX_QUEUED_BATCHES);
-    assert_eq!((counters.accepted_requests(), counters.overloaded()), (MAX_QUEUED_BATCHES as u64, 50));
+    assert_eq!(
+        (counters.accepted_requests(), counters.overload_rejections()),
+        (MAX_QUEUED_BATCHES as u64, 50)
+    );
 
     let owner = tokio::spawn(owner.run());
-    let closed = monitor.close(WindowIndex::containing(NOW, WINDOW)).await.expect("it is open");
+    let closed = monitor.close(WindowIndex::from_time(NOW, WINDOW)).await.expect("it is open");
     assert!(!closed.unseen.is_empty(), "the window is incomplete because requests were rejected");
     assert_eq!(monitor.counters().accepted_points(), MAX_QUEUED_BATCHES as u64);
-    assert_eq!(monitor.queued(), (0, 0));
-    let response = post(&router, "/v1/metrics", &[JSON], otlp_gauge_body(&[10_000])).await;
+    assert_eq!(monitor.queued_batches_and_bytes(), (0, 0));
+    let response = post(&router, "/v1/metrics", &[JSON_HEADER], otlp_gauge_body(&[10_000])).await;
     assert_eq!(response.status(), StatusCode::OK);
     drop((monitor, router));
     owner.await.expect("the task exits when all handles are dropped");
@@ -210,25 +213,25 @@ async fn a_stalled_monitor_causes_429_once_the_queue_is_full_and_then_recovers()
 
 #[tokio::test]
 async fn queued_batches_use_bounded_memory() {
-    let (monitor, _owner) = task::prepare(Monitor::new(PARAMETERS, NOW), || NOW);
+    let (monitor, _owner) = task::create_task(Monitor::new(PARAMETERS, NOW), || NOW);
     let points: Vec<u64> = (0..20_000).collect();
     let batch = crate::otlp::decode(otlp_gauge_body(&points).as_bytes(), Some("application/json"), None);
     let batch = batch.expect("it is a request");
     let mut queued = 0;
-    while monitor.queue(batch.clone(), None).is_ok() {
+    while monitor.enqueue_batch(batch.clone(), None).is_ok() {
         queued += 1;
     }
-    assert!(matches!(monitor.queue(batch.clone(), None), Err(IngestError::Overloaded)));
+    assert!(matches!(monitor.enqueue_batch(batch.clone(), None), Err(IngestError::Overloaded)));
     assert!((2..MAX_QUEUED_BATCHES).contains(&queued), "{queued}");
-    assert!(monitor.queued().1 <= MAX_QUEUED_BYTES);
+    assert!(monitor.queued_batches_and_bytes().1 <= MAX_QUEUED_BYTES);
 }
 
 #[tokio::test]
 async fn a_response_reports_decode_rejections_without_waiting_for_the_monitor() {
-    let (monitor, _owner) = task::prepare(Monitor::new(PARAMETERS, NOW), || NOW);
+    let (monitor, _owner) = task::create_task(Monitor::new(PARAMETERS, NOW), || NOW);
     let (router, _) = routes_with_timeout(monitor, Duration::ZERO);
     let body = otlp_gauge_body(&[1, 2]).replacen("\"asInt\"", "\"asNothing\"", 1);
-    let response = post(&router, "/v1/metrics", &[JSON], body).await;
+    let response = post(&router, "/v1/metrics", &[JSON_HEADER], body).await;
     assert_eq!(response.status(), StatusCode::OK);
     let text = response_text(response).await;
     assert!(text.contains("1 no_value"), "{text}");
@@ -243,7 +246,7 @@ fn decompression_bomb() -> Vec<u8> {
 
 #[tokio::test]
 async fn decompression_bombs_do_not_delay_normal_requests() {
-    let endpoint = IngestEndpoint::new(monitor(), LONG_TIMEOUT);
+    let endpoint = IngestEndpoint::new(spawn_monitor(), LONG_TIMEOUT);
     let router = build_router(endpoint.clone());
     let bomb = decompression_bomb();
     let occupied = endpoint.decoding.occupy_large_body_workers().await;
@@ -251,15 +254,15 @@ async fn decompression_bombs_do_not_delay_normal_requests() {
         .map(|_| {
             let (router, bomb) = (router.clone(), bomb.clone());
             let gzip = (header::CONTENT_ENCODING, "gzip");
-            tokio::spawn(async move { post(&router, "/v1/metrics", &[JSON, gzip], bomb).await })
+            tokio::spawn(async move { post(&router, "/v1/metrics", &[JSON_HEADER, gzip], bomb).await })
         })
         .collect();
     // The five bombs that exceed the queue's capacity are rejected. The rest wait for the busy worker.
-    while endpoint.counters.overloaded() < 5 {
+    while endpoint.counters.overload_rejections() < 5 {
         tokio::task::yield_now().await;
     }
     for n in 0..20 {
-        let response = post(&router, "/v1/metrics", &[JSON], otlp_gauge_body(&[n])).await;
+        let response = post(&router, "/v1/metrics", &[JSON_HEADER], otlp_gauge_body(&[n])).await;
         assert_eq!(response.status(), StatusCode::OK);
     }
     drop(occupied);
@@ -289,24 +292,27 @@ impl axum::body::HttpBody for ChannelBody {
 
 #[tokio::test]
 async fn incoming_bodies_share_a_memory_budget_and_fail_fast_when_it_is_full() {
-    let mut endpoint = IngestEndpoint::new(monitor(), LONG_TIMEOUT);
+    let mut endpoint = IngestEndpoint::new(spawn_monitor(), LONG_TIMEOUT);
     endpoint.body_memory = reading::memory_budget(8 * 1024);
     let router = build_router(endpoint.clone());
     let (sender, body) = mpsc::unbounded_channel();
     let slow = {
         let (router, body) = (router.clone(), Body::new(ChannelBody(body)));
-        tokio::spawn(async move { post(&router, "/v1/metrics", &[JSON], body).await })
+        tokio::spawn(async move { post(&router, "/v1/metrics", &[JSON_HEADER], body).await })
     };
     sender.send(vec![b' '; 7 * 1024 + 1]).expect("the receiver is open");
     while endpoint.body_memory.in_use() < 8 {
         tokio::task::yield_now().await;
     }
-    assert_overloaded(&post(&router, "/v1/metrics", &[JSON], otlp_gauge_body(&[1])).await);
+    assert_overloaded(&post(&router, "/v1/metrics", &[JSON_HEADER], otlp_gauge_body(&[1])).await);
 
     sender.send(b"{}".to_vec()).expect("the receiver is open");
     drop(sender);
     assert_eq!(slow.await.expect("it is answered").status(), StatusCode::OK);
-    assert_eq!(post(&router, "/v1/metrics", &[JSON], otlp_gauge_body(&[1])).await.status(), StatusCode::OK);
+    assert_eq!(
+        post(&router, "/v1/metrics", &[JSON_HEADER], otlp_gauge_body(&[1])).await.status(),
+        StatusCode::OK
+    );
     assert_eq!(endpoint.body_memory.in_use(), 0, "all memory permits are released");
 
     // Without `Content-Length`, the size limit is enforced as the bytes arrive.
@@ -314,7 +320,8 @@ async fn incoming_bodies_share_a_memory_budget_and_fail_fast_when_it_is_full() {
     (0..5).for_each(|_| sender.send(vec![b' '; MAX_BODY_BYTES / 4]).expect("the receiver is open"));
     drop(sender);
     endpoint.body_memory = reading::memory_budget(2 * MAX_BODY_BYTES);
-    let response = post(&build_router(endpoint), "/v1/metrics", &[JSON], Body::new(ChannelBody(body))).await;
+    let response =
+        post(&build_router(endpoint), "/v1/metrics", &[JSON_HEADER], Body::new(ChannelBody(body))).await;
     assert_eq!(response.status(), StatusCode::PAYLOAD_TOO_LARGE);
 }
 
@@ -329,7 +336,7 @@ fn otlp_gauge_body_for_service(service: &str, times: &[u64]) -> String {
 
 #[tokio::test]
 async fn a_token_for_one_source_cannot_post_points_of_another() {
-    let monitor = monitor();
+    let monitor = spawn_monitor();
     let sources = [SourceId::new("airflow").expect("a valid name")];
     let (router, counters) = routes(monitor.clone());
     let router = router.layer(axum::Extension(AllowedSources(Arc::new(sources.into()))));
@@ -345,31 +352,31 @@ async fn a_token_for_one_source_cannot_post_points_of_another() {
         (otlp_gauge_body(&[1]), StatusCode::UNPROCESSABLE_ENTITY),
     ];
     for (body, expected) in rows {
-        let answer = post(&router, "/v1/metrics", &[JSON], body.clone()).await;
+        let answer = post(&router, "/v1/metrics", &[JSON_HEADER], body.clone()).await;
         assert_eq!(answer.status(), expected, "{body}");
     }
-    assert_eq!((counters.accepted_requests(), counters.refused()), (1, 3));
+    assert_eq!((counters.accepted_requests(), counters.refused_requests()), (1, 3));
 }
 
 #[tokio::test]
 async fn rejected_points_are_counted_per_source() {
-    let monitor = monitor();
+    let monitor = spawn_monitor();
     let (router, _) = routes(monitor.clone());
     for body in [
         otlp_gauge_body_for_service("airflow", &[1, 2, 60_000]),
         otlp_gauge_body_for_service("prefect", &[60_000]),
         otlp_gauge_body_for_service("no source!", &[1]),
     ] {
-        assert_eq!(post(&router, "/v1/metrics", &[JSON], body).await.status(), StatusCode::OK);
+        assert_eq!(post(&router, "/v1/metrics", &[JSON_HEADER], body).await.status(), StatusCode::OK);
     }
-    monitor.close(WindowIndex::containing(NOW, WINDOW)).await.expect("it is open");
-    let tally = monitor.counters().sources();
+    monitor.close(WindowIndex::from_time(NOW, WINDOW)).await.expect("it is open");
+    let tally = monitor.counters().counts_by_source();
     let airflow = tally.by_source.iter().map(|(source, counts)| (source.as_str(), counts.clone()));
     let one_late = std::collections::BTreeMap::from([(RefusalReason::Future, 1)]);
     let example = RefusalReason::Future.format_example("open_slots", "airflow")
         + "; by this replica's clock it is 60 s in the future";
     let examples = std::collections::BTreeMap::from([(RefusalReason::Future, example)]);
-    let since = WindowIndex::containing(NOW, WINDOW).start(WINDOW);
+    let since = WindowIndex::from_time(NOW, WINDOW).start(WINDOW);
     let incomplete = Some(quorate_monitor::IncompleteData {
         cause: quorate_monitor::LossCause::Future,
         since,
@@ -397,7 +404,8 @@ async fn rejected_points_are_counted_per_source() {
     );
 }
 
-const REMOTE_WRITE: [(header::HeaderName, &str); 2] = [PROTOBUF, (header::CONTENT_ENCODING, "snappy")];
+const REMOTE_WRITE_HEADERS: [(header::HeaderName, &str); 2] =
+    [PROTOBUF_HEADER, (header::CONTENT_ENCODING, "snappy")];
 
 /// Returns a remote write body with one series whose values are one second apart.
 fn remote_write_body(name: &str, values: &[f64]) -> Vec<u8> {
@@ -419,7 +427,7 @@ fn remote_write_body(name: &str, values: &[f64]) -> Vec<u8> {
     snap::raw::Encoder::new().compress_vec(&plain).expect("memory can be written")
 }
 
-fn plain_samples(times_ms: &[u64]) -> String {
+fn plain_samples_body(times_ms: &[u64]) -> String {
     let sample = |ms: &u64| {
         let at_ms = NOW.plus(Millis::new(*ms)).as_millis();
         serde_json::json!({"name": "depth", "at_ms": at_ms, "value": ms, "kind": "gauge"})
@@ -430,16 +438,17 @@ fn plain_samples(times_ms: &[u64]) -> String {
 
 #[tokio::test]
 async fn remote_write_and_plain_samples_are_counted_as_otlp_is() {
-    let monitor = monitor();
+    let monitor = spawn_monitor();
     let (router, counters) = routes(monitor.clone());
     let response =
-        post(&router, "/api/v1/write", &REMOTE_WRITE, remote_write_body("runs_total", &[3.0, 5.0])).await;
+        post(&router, "/api/v1/write", &REMOTE_WRITE_HEADERS, remote_write_body("runs_total", &[3.0, 5.0]))
+            .await;
     assert_eq!((response.status(), response_text(response).await), (StatusCode::NO_CONTENT, String::new()));
     // An invalid point is rejected and counted without failing the request, because a retry would not help.
     let response =
-        post(&router, "/api/v1/write", &REMOTE_WRITE, remote_write_body("ratio", &[f64::NAN])).await;
+        post(&router, "/api/v1/write", &REMOTE_WRITE_HEADERS, remote_write_body("ratio", &[f64::NAN])).await;
     assert_eq!(response.status(), StatusCode::NO_CONTENT);
-    let response = post(&router, "/v1/samples", &[JSON], plain_samples(&[1, 2, 60_000])).await;
+    let response = post(&router, "/v1/samples", &[JSON_HEADER], plain_samples_body(&[1, 2, 60_000])).await;
     assert_eq!(response.status(), StatusCode::OK);
     let reported = response_text(response).await;
     assert!(
@@ -447,7 +456,7 @@ async fn remote_write_and_plain_samples_are_counted_as_otlp_is() {
         "{reported}"
     );
 
-    let closed = monitor.close(WindowIndex::containing(NOW, WINDOW)).await.expect("it is open");
+    let closed = monitor.close(WindowIndex::from_time(NOW, WINDOW)).await.expect("it is open");
     let series: Vec<_> = closed.summary.series.iter().collect();
     let [(depth, SeriesSummary::Level { samples: 2, .. }), (runs, SeriesSummary::Increase { increase, .. })] =
         series[..]
@@ -457,27 +466,34 @@ async fn remote_write_and_plain_samples_are_counted_as_otlp_is() {
     let sources = [depth.source.as_str(), runs.source.as_str()];
     assert_eq!((depth.name.as_str(), runs.name.as_str(), sources), ("depth", "runs_total", ["etl"; 2]));
     assert_eq!(*increase, Quantity::from_i64(2));
-    let refused = &monitor.counters().sources().by_source.into_values().next().expect("one source").refused;
+    let refused =
+        &monitor.counters().counts_by_source().by_source.into_values().next().expect("one source").refused;
     assert_eq!(*refused, [(RefusalReason::NotFinite, 1), (RefusalReason::Future, 1)].into());
-    assert_eq!((counters.accepted_requests(), counters.refused()), (3, 0));
+    assert_eq!((counters.accepted_requests(), counters.refused_requests()), (3, 0));
 }
 
 #[tokio::test]
 async fn an_invalid_remote_write_or_plain_body_is_rejected_with_a_message() {
-    let (router, counters) = routes(monitor());
+    let (router, counters) = routes(spawn_monitor());
     let claims = [&[0x80, 0x80, 0x80, 0x10], [0; 1_600_000].as_slice()].concat();
     let wrong = b"{\"source\": \"etl\",\n \"samples\": [{\"nom\": 1}]}";
     let snappy = |plain: &[u8]| snap::raw::Encoder::new().compress_vec(plain).expect("memory can be written");
     let (label, write) = (snappy(b"\x0a\x04\x0a\x05\x12\x00"), "/api/v1/write");
     let table: [(&str, &[_], &[u8], u16, &str); 8] = [
-        (write, &REMOTE_WRITE, &label, 400, "series 1, byte 2 after decompression: the input is truncated"),
-        (write, &REMOTE_WRITE, b"\x05", 400, "the body is not valid snappy"),
-        (write, &REMOTE_WRITE, &claims, 413, "more than 16777216 bytes after decompression"),
-        (write, &[PROTOBUF], &label, 415, "send snappy"),
-        (write, &[JSON], b"{}", 415, "send application/x-protobuf"),
-        ("/v1/samples", &[JSON], wrong, 400, "line 2, column 19: unknown field `nom`"),
-        ("/v1/samples", &[PROTOBUF], b"", 415, "send application/json"),
-        ("/v1/samples", &[JSON, (header::CONTENT_ENCODING, "snappy")], b"", 415, "send gzip"),
+        (
+            write,
+            &REMOTE_WRITE_HEADERS,
+            &label,
+            400,
+            "series 1, byte 2 after decompression: the input is truncated",
+        ),
+        (write, &REMOTE_WRITE_HEADERS, b"\x05", 400, "the body is not valid snappy"),
+        (write, &REMOTE_WRITE_HEADERS, &claims, 413, "more than 16777216 bytes after decompression"),
+        (write, &[PROTOBUF_HEADER], &label, 415, "send snappy"),
+        (write, &[JSON_HEADER], b"{}", 415, "send application/x-protobuf"),
+        ("/v1/samples", &[JSON_HEADER], wrong, 400, "line 2, column 19: unknown field `nom`"),
+        ("/v1/samples", &[PROTOBUF_HEADER], b"", 415, "send application/json"),
+        ("/v1/samples", &[JSON_HEADER, (header::CONTENT_ENCODING, "snappy")], b"", 415, "send gzip"),
     ];
     for (path, headers, body, status, word) in table {
         let response = post(&router, path, headers, body.to_vec()).await;
@@ -485,30 +501,42 @@ async fn an_invalid_remote_write_or_plain_body_is_rejected_with_a_message() {
         let text = response_text(response).await;
         assert!(text.contains(word), "{path}: {text}");
     }
-    assert_eq!(counters.refused(), 8);
+    assert_eq!(counters.refused_requests(), 8);
 }
 
 #[tokio::test]
 async fn all_formats_share_the_queue_and_non_otlp_clients_may_retry_soon() {
-    let (monitor, owner) = task::prepare(Monitor::new(PARAMETERS, NOW), || NOW);
+    let (monitor, owner) = task::create_task(Monitor::new(PARAMETERS, NOW), || NOW);
     let (router, counters) = routes_with_timeout(monitor.clone(), Duration::ZERO);
     for n in 0..MAX_QUEUED_BATCHES as u64 {
-        let response = post(&router, "/v1/samples", &[JSON], plain_samples(&[n])).await;
+        let response = post(&router, "/v1/samples", &[JSON_HEADER], plain_samples_body(&[n])).await;
         assert_eq!(response.status(), StatusCode::ACCEPTED, "the batch is queued but not yet processed");
     }
     let table: [(&str, &[_], _, _, _); 3] = [
-        ("/api/v1/write", &REMOTE_WRITE, remote_write_body("depth", &[1.0]), 503, RETRY_SOON_SECONDS),
-        ("/v1/samples", &[JSON], plain_samples(&[1]).into_bytes(), 503, RETRY_SOON_SECONDS),
-        ("/v1/metrics", &[JSON], otlp_gauge_body(&[1]).into_bytes(), 429, RETRY_AFTER_SECONDS),
+        (
+            "/api/v1/write",
+            &REMOTE_WRITE_HEADERS,
+            remote_write_body("depth", &[1.0]),
+            503,
+            NON_OTLP_RETRY_AFTER_SECONDS,
+        ),
+        (
+            "/v1/samples",
+            &[JSON_HEADER],
+            plain_samples_body(&[1]).into_bytes(),
+            503,
+            NON_OTLP_RETRY_AFTER_SECONDS,
+        ),
+        ("/v1/metrics", &[JSON_HEADER], otlp_gauge_body(&[1]).into_bytes(), 429, OTLP_RETRY_AFTER_SECONDS),
     ];
     for (path, headers, body, status, seconds) in table {
         let response = post(&router, path, headers, body).await;
         assert_eq!(response.status(), status, "{path}");
         assert_eq!(response.headers()[header::RETRY_AFTER], seconds, "{path}");
     }
-    assert_eq!(counters.overloaded(), 3);
+    assert_eq!(counters.overload_rejections(), 3);
     let owner = tokio::spawn(owner.run());
-    let closed = monitor.close(WindowIndex::containing(NOW, WINDOW)).await.expect("it is open");
+    let closed = monitor.close(WindowIndex::from_time(NOW, WINDOW)).await.expect("it is open");
     assert!(!closed.unseen.is_empty(), "the window is incomplete because requests were rejected");
     drop((monitor, router));
     owner.await.expect("the task exits when all handles are dropped");
@@ -516,7 +544,7 @@ async fn all_formats_share_the_queue_and_non_otlp_clients_may_retry_soon() {
 
 #[tokio::test]
 async fn a_burst_of_large_bodies_affects_only_its_own_tenant() {
-    let monitor = monitor();
+    let monitor = spawn_monitor();
     let endpoint = IngestEndpoint::new(monitor.clone(), LONG_TIMEOUT);
     let router = build_router(endpoint.clone());
     let speaks_for = |name: &str| {
@@ -525,20 +553,27 @@ async fn a_burst_of_large_bodies_affects_only_its_own_tenant() {
     };
     let (loud, quiet) = (speaks_for("loud"), speaks_for("quiet"));
     let occupied = endpoint.decoding.occupy_large_body_workers().await;
-    let large = format!("{}{}", otlp_gauge_body_for_service("loud", &[1]), " ".repeat(decoding::QUICK_BYTES));
+    let large = format!(
+        "{}{}",
+        otlp_gauge_body_for_service("loud", &[1]),
+        " ".repeat(decoding::MAX_SMALL_BODY_BYTES)
+    );
     let burst: Vec<_> = (0..=MAX_QUEUED_LARGE_BODIES)
         .map(|_| {
             let (loud, large) = (loud.clone(), large.clone());
-            tokio::spawn(async move { post(&loud, "/v1/metrics", &[JSON], large).await })
+            tokio::spawn(async move { post(&loud, "/v1/metrics", &[JSON_HEADER], large).await })
         })
         .collect();
-    while endpoint.counters.overloaded() < 1 {
+    while endpoint.counters.overload_rejections() < 1 {
         tokio::task::yield_now().await;
     }
     let patient = {
-        let large =
-            format!("{}{}", otlp_gauge_body_for_service("quiet", &[2]), " ".repeat(decoding::QUICK_BYTES));
-        tokio::spawn(async move { post(&quiet, "/v1/metrics", &[JSON], large).await })
+        let large = format!(
+            "{}{}",
+            otlp_gauge_body_for_service("quiet", &[2]),
+            " ".repeat(decoding::MAX_SMALL_BODY_BYTES)
+        );
+        tokio::spawn(async move { post(&quiet, "/v1/metrics", &[JSON_HEADER], large).await })
     };
     drop(occupied);
     assert_eq!(
@@ -549,7 +584,7 @@ async fn a_burst_of_large_bodies_affects_only_its_own_tenant() {
     for answered in burst {
         answered.await.expect("it is answered");
     }
-    let closed = monitor.close(WindowIndex::containing(NOW, WINDOW)).await.expect("it is open");
+    let closed = monitor.close(WindowIndex::from_time(NOW, WINDOW)).await.expect("it is open");
     let sources = [SourceId::new("loud").expect("a valid name")].into();
     assert_eq!(closed.unseen, UnseenSources { sources, ..UnseenSources::default() });
     assert!(closed.summary.series.keys().any(|key| key.source.as_str() == "quiet"));
@@ -557,7 +592,7 @@ async fn a_burst_of_large_bodies_affects_only_its_own_tenant() {
 
 #[tokio::test]
 async fn a_full_queue_records_a_loss_only_for_the_sources_of_dropped_batches() {
-    let (monitor, owner) = task::prepare(Monitor::new(PARAMETERS, NOW), || NOW);
+    let (monitor, owner) = task::create_task(Monitor::new(PARAMETERS, NOW), || NOW);
     let batch = |name: &str| {
         let decoded = crate::otlp::decode(
             otlp_gauge_body_for_service(name, &[1]).as_bytes(),
@@ -568,10 +603,10 @@ async fn a_full_queue_records_a_loss_only_for_the_sources_of_dropped_batches() {
     };
     let client = |name: &str| AllowedSources(Arc::new([SourceId::new(name).expect("a valid name")].into()));
     let (loud, quiet) = (client("loud"), client("quiet"));
-    while monitor.queue(batch("loud"), Some(&loud)).is_ok() {}
-    monitor.queue(batch("quiet"), Some(&quiet)).expect("other tenants still have capacity");
+    while monitor.enqueue_batch(batch("loud"), Some(&loud)).is_ok() {}
+    monitor.enqueue_batch(batch("quiet"), Some(&quiet)).expect("other tenants still have capacity");
     let owner = tokio::spawn(owner.run());
-    let closed = monitor.close(WindowIndex::containing(NOW, WINDOW)).await.expect("it is open");
+    let closed = monitor.close(WindowIndex::from_time(NOW, WINDOW)).await.expect("it is open");
     let sources = [SourceId::new("loud").expect("a valid name")].into();
     assert_eq!(closed.unseen, UnseenSources { sources, ..UnseenSources::default() });
     drop(monitor);
@@ -580,18 +615,18 @@ async fn a_full_queue_records_a_loss_only_for_the_sources_of_dropped_batches() {
 
 #[tokio::test]
 async fn a_heartbeat_is_rejected_if_the_relay_name_is_too_long() {
-    let (router, _) = routes(monitor());
+    let (router, _) = routes(spawn_monitor());
     for (length, status) in [(64, 200), (65, 400)] {
         let relay = "a".repeat(length);
         let body = format!(r#"{{"relay":"{relay}","since_ms":9,"until_ms":1,"sources":{{}}}}"#);
-        let response = post(&router, "/v1/heartbeats", &[JSON], body).await;
+        let response = post(&router, "/v1/heartbeats", &[JSON_HEADER], body).await;
         assert_eq!(response.status().as_u16(), status);
     }
 }
 
 /// Closes the first window and returns the sources from which the replica may have lost samples in it.
 async fn incomplete_sources(monitor: &MonitorHandle) -> Vec<String> {
-    let closed = monitor.close(WindowIndex::containing(NOW, WINDOW)).await.expect("it is open");
+    let closed = monitor.close(WindowIndex::from_time(NOW, WINDOW)).await.expect("it is open");
     closed.unseen.unheard.iter().map(ToString::to_string).collect()
 }
 
@@ -607,38 +642,38 @@ async fn an_unreadable_body_is_a_loss_for_the_sources_of_its_token_or_client() {
         ("10.0.0.1", Some(token), vec!["billing"]),
     ];
     for (address, token, expected) in rows {
-        let monitor = monitor();
+        let monitor = spawn_monitor();
         let (router, _) = routes(monitor.clone());
         post(
             &from(&router, "10.0.0.1"),
             "/v1/metrics",
-            &[JSON],
+            &[JSON_HEADER],
             otlp_gauge_body_for_service("airflow", &[1]),
         )
         .await;
         post(
             &from(&router, "10.0.0.2"),
             "/v1/metrics",
-            &[JSON],
+            &[JSON_HEADER],
             otlp_gauge_body_for_service("prefect", &[1]),
         )
         .await;
         let client = token
             .into_iter()
             .fold(from(&router, address), |router, token| router.layer(axum::Extension(token)));
-        assert_eq!(post(&client, "/v1/metrics", &[JSON], "{").await.status(), StatusCode::BAD_REQUEST);
+        assert_eq!(post(&client, "/v1/metrics", &[JSON_HEADER], "{").await.status(), StatusCode::BAD_REQUEST);
         assert_eq!(incomplete_sources(&monitor).await, expected);
     }
 }
 
 #[tokio::test]
 async fn an_invalid_point_records_a_loss_only_for_sources_that_the_token_permits() {
-    let monitor = monitor();
+    let monitor = spawn_monitor();
     let token = AllowedSources(Arc::new([SourceId::new("billing").expect("a valid name")].into()));
     let router = routes(monitor.clone()).0.layer(axum::Extension(token));
     let without_value = otlp_gauge_body_for_service("airflow", &[1]).replace("asInt", "other");
     assert_eq!(
-        post(&router, "/v1/metrics", &[JSON], without_value).await.status(),
+        post(&router, "/v1/metrics", &[JSON_HEADER], without_value).await.status(),
         StatusCode::UNPROCESSABLE_ENTITY
     );
     assert_eq!(incomplete_sources(&monitor).await, ["billing"]);
@@ -646,13 +681,13 @@ async fn an_invalid_point_records_a_loss_only_for_sources_that_the_token_permits
 
 #[tokio::test]
 async fn a_sources_data_counts_as_incomplete_until_an_operator_removes_its_unresponsive_relay() {
-    let relayed = [JSON, (header::HeaderName::from_static(crate::relays::RELAY_HEADER), "a1")];
+    let relayed = [JSON_HEADER, (header::HeaderName::from_static(crate::relays::RELAY_HEADER), "a1")];
     for (forgotten, expected) in [("a1", vec![]), ("b2", vec!["airflow"])] {
-        let monitor = monitor();
+        let monitor = spawn_monitor();
         let (router, _) = routes(monitor.clone());
         post(&router, "/v1/metrics", &relayed, otlp_gauge_body_for_service("airflow", &[1])).await;
         let response =
-            post(&router, "/v1/relays/forget", &[JSON], format!(r#"{{"relay":"{forgotten}"}}"#)).await;
+            post(&router, "/v1/relays/forget", &[JSON_HEADER], format!(r#"{{"relay":"{forgotten}"}}"#)).await;
         assert_eq!(response_text(response).await.contains("airflow"), expected.is_empty());
         assert_eq!(incomplete_sources(&monitor).await, expected);
     }
@@ -661,11 +696,11 @@ async fn a_sources_data_counts_as_incomplete_until_an_operator_removes_its_unres
 #[tokio::test]
 async fn a_window_that_passed_while_the_process_was_suspended_counts_as_data_loss_not_as_empty() {
     use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-    static PASSED_MS: AtomicU64 = AtomicU64::new(0);
-    let clock = || NOW.plus(Millis::new(PASSED_MS.load(Relaxed)));
+    static ELAPSED_MS: AtomicU64 = AtomicU64::new(0);
+    let clock = || NOW.plus(Millis::new(ELAPSED_MS.load(Relaxed)));
     let monitor = task::spawn(Monitor::new(PARAMETERS, NOW), clock).0;
-    let first = WindowIndex::containing(NOW, WINDOW);
+    let first = WindowIndex::from_time(NOW, WINDOW);
     assert!(monitor.close(first).await.expect("it is open").unseen.is_empty());
-    PASSED_MS.store(24_000, Relaxed);
+    ELAPSED_MS.store(24_000, Relaxed);
     assert!(monitor.close(first.next()).await.expect("it is open").unseen.anything);
 }

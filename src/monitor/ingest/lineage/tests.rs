@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use tower::ServiceExt as _;
 
-use super::{Lineage, SavePoint, decode, source};
+use super::{IngestStateAtSave, SharedLineageState, decode, lineage_source_id};
 use crate::{
     body::MAX_BODY_BYTES,
     endpoint::{self, AllowedSources},
@@ -23,21 +23,26 @@ use quorate_documents::{
     rules::Rules,
 };
 use quorate_knowledge::windows::selection::SeriesSelection;
-use quorate_lineage::testing::{Edit as _, REBUILD, at, end, event, start};
+use quorate_lineage::testing::{
+    Edit as _, REBUILD_SQL, complete_event, run_event, start_event, time_at_second,
+};
 use quorate_monitor::{Monitor, MonitorParameters, WindowResult};
 use quorate_runtime::http::{openapi_check::assert_matches_openapi, server::LINEAGE_PATHS};
 use quorate_types::{Millis, WindowIndex};
 
 const WINDOW: Millis = Millis::from_secs(10);
 
-fn monitor(rules: Rules) -> Monitor {
-    Monitor::new(MonitorParameters::from_cluster_parameters(rules, &Parameters::for_window(WINDOW)), at(0))
+fn new_monitor(rules: Rules) -> Monitor {
+    Monitor::new(
+        MonitorParameters::from_cluster_parameters(rules, &Parameters::for_window(WINDOW)),
+        time_at_second(0),
+    )
 }
 
 /// Starts a monitor whose clock is fixed at 15 s.
-fn spawn(rules: Rules) -> MonitorHandle {
-    let (monitor, _) = task::spawn(monitor(rules), || at(15));
-    monitor.set_named_sources([source()].into());
+fn spawn_monitor(rules: Rules) -> MonitorHandle {
+    let (monitor, _) = task::spawn(new_monitor(rules), || time_at_second(15));
+    monitor.set_named_sources([lineage_source_id()].into());
     monitor
 }
 
@@ -54,7 +59,7 @@ async fn post(monitor: &MonitorHandle, body: &Value, token: Option<AllowedSource
 }
 
 const fn window_ending_at(second: u64) -> WindowIndex {
-    WindowIndex::containing(at(second - 1), WINDOW)
+    WindowIndex::from_time(time_at_second(second - 1), WINDOW)
 }
 
 fn concurrent_writers_gauge(closed: &WindowResult) -> Option<i64> {
@@ -64,8 +69,13 @@ fn concurrent_writers_gauge(closed: &WindowResult) -> Option<i64> {
 
 #[tokio::test]
 async fn lineage_events_are_processed_after_ten_seconds_and_give_the_same_report_in_any_order() {
-    let events = [start(1, "a", REBUILD), start(11, "b", REBUILD), end(14, "a"), end(15, "b")];
-    let (one, other) = (spawn(Rules::NEWEST), spawn(Rules::NEWEST));
+    let events = [
+        start_event(1, "a", REBUILD_SQL),
+        start_event(11, "b", REBUILD_SQL),
+        complete_event(14, "a"),
+        complete_event(15, "b"),
+    ];
+    let (one, other) = (spawn_monitor(Rules::NEWEST), spawn_monitor(Rules::NEWEST));
     let summary = json!({"received": 4, "successful": 4, "failed": 0, "retriable": 0, "non_retriable": 0});
     assert_eq!(
         post(&one, &json!(events), None).await,
@@ -85,31 +95,35 @@ async fn lineage_events_are_processed_after_ten_seconds_and_give_the_same_report
 
 #[tokio::test]
 async fn the_endpoint_reports_rejected_events() {
-    let (monitor, good) = (spawn(Rules::NEWEST), start(1, "a", REBUILD));
-    let (_, reported) = post(&monitor, &json!([good, 7, end(3_615, "b")]), None).await;
+    let (monitor, good) = (spawn_monitor(Rules::NEWEST), start_event(1, "a", REBUILD_SQL));
+    let (_, reported) = post(&monitor, &json!([good, 7, complete_event(3_615, "b")]), None).await;
     assert_eq!(
         (&reported["accepted"], &reported["rejected"]),
         (&json!(1), &json!({"no_time": 1, "future": 1}))
     );
     assert_eq!((&reported["status"], &reported["summary"]["failed"]), (&json!("partial_success"), &json!(2)));
     monitor.close(window_ending_at(10)).await.expect("it is open");
-    assert_eq!(monitor.counters().sources().by_source[&source()].refused_points(), 2);
+    assert_eq!(monitor.counters().counts_by_source().by_source[&lineage_source_id()].refused_points(), 2);
 
-    let sized = |bytes: usize| start(1, "a", &"x".repeat(bytes - start(1, "a", "").to_string().len()));
+    let sized =
+        |bytes: usize| start_event(1, "a", &"x".repeat(bytes - start_event(1, "a", "").to_string().len()));
     for (body, status) in [(json!({}), 400), (sized(MAX_BODY_BYTES), 200), (sized(MAX_BODY_BYTES + 1), 413)] {
         assert_eq!(post(&monitor, &body, None).await.0, status);
     }
     assert_eq!(post(&monitor, &good, Some(AllowedSources(Arc::default()))).await.0, 422);
-    assert_eq!(post(&monitor, &good, Some(AllowedSources(Arc::new([source()].into())))).await.0, 200);
-    assert_eq!(post(&spawn(Rules::One), &good, None).await.0, 422);
+    assert_eq!(
+        post(&monitor, &good, Some(AllowedSources(Arc::new([lineage_source_id()].into())))).await.0,
+        200
+    );
+    assert_eq!(post(&spawn_monitor(Rules::One), &good, None).await.0, 422);
 }
 
 #[tokio::test]
 async fn overload_returns_429_and_marks_only_lineage_gauges_as_incomplete_until_open_runs_end() {
-    let monitor = spawn(Rules::NEWEST);
-    post(&monitor, &json!([start(1, "a", REBUILD), end(45, "a")]), None).await;
+    let monitor = spawn_monitor(Rules::NEWEST);
+    post(&monitor, &json!([start_event(1, "a", REBUILD_SQL), complete_event(45, "a")]), None).await;
     // Each event waits on 1 MiB of task names.
-    let mut heavy = event(2, "OTHER", "s");
+    let mut heavy = run_event(2, "OTHER", "s");
     let task = json!({"task_id": "s", "external_dag_id": "d".repeat(1_024), "external_task_ids": "t,".repeat(1_024)});
     heavy["run"]["facets"] = json!({"airflow": {"task": task}});
     for (runs, status) in [(0..40, 400), (0..30, 200), (30..60, 200), (60..70, 429)] {
@@ -122,7 +136,7 @@ async fn overload_returns_429_and_marks_only_lineage_gauges_as_incomplete_until_
     for (second, expected) in [(20, Some(0)), (30, None), (40, None), (50, None), (60, Some(0))] {
         let mut closed = monitor.close(window_ending_at(second)).await.expect("it is open");
         assert_eq!(
-            (concurrent_writers_gauge(&closed), closed.unseen.unheard.remove(&source())),
+            (concurrent_writers_gauge(&closed), closed.unseen.unheard.remove(&lineage_source_id())),
             (expected, expected.is_none())
         );
         assert!(closed.unseen.is_empty());
@@ -131,60 +145,68 @@ async fn overload_returns_429_and_marks_only_lineage_gauges_as_incomplete_until_
 
 #[test]
 fn open_runs_survive_a_restart_and_count_immediately_if_no_event_was_lost() {
-    let close = |lineage: &Lineage, second: u64, event: Value, relay_since: Option<u64>| {
-        let (mut monitor, origins) = (monitor(Rules::NEWEST), SharedOrigins::default());
+    let close = |lineage: &SharedLineageState, second: u64, event: Value, relay_since: Option<u64>| {
+        let (mut monitor, origins) = (new_monitor(Rules::NEWEST), SharedOrigins::default());
         if let Some(since) = relay_since {
             let delivered = DeliveryConfirmation { since_ms: 1_000 * (second - since), until_ms: 0 };
-            let sources = [(source(), CarriedSource { carried_ms: 0, delivered })].into();
+            let sources = [(lineage_source_id(), CarriedSource { carried_ms: 0, delivered })].into();
             let heartbeat = Heartbeat { relay: "r".to_owned(), delivered, sources };
-            origins.with(|origins| origins.record_heartbeat(&heartbeat, None, |_| true, at(second)));
+            origins.with_locked_origins(|origins| {
+                origins.record_heartbeat(&heartbeat, None, |_| true, time_at_second(second))
+            });
         }
         let mut batch = decode(event.to_string().as_bytes(), None, MAX_BODY_BYTES, Rules::NEWEST)
             .expect("it is an event");
         assert_eq!(
-            lineage.accept_events(&mut batch, at(second), Rules::NEWEST).map(|it| it.ingested.accepted),
+            lineage
+                .accept_events(&mut batch, time_at_second(second), Rules::NEWEST)
+                .map(|it| it.ingested.accepted),
             Some(1)
         );
         lineage.add_gauges_to_window(&mut monitor, window_ending_at(second), &origins);
         concurrent_writers_gauge(&monitor.close(window_ending_at(second)).expect("it is open"))
     };
     let rows = [
-        (SavePoint::Stopped, Some(0), Some(2), "the relay buffered events during the restart"),
-        (SavePoint::Stopped, Some(22), None, "the relay lost events"),
-        (SavePoint::Stopped, None, None, "no relay buffered events during the restart"),
-        (SavePoint::Running, Some(0), None, "the replica crashed"),
+        (IngestStateAtSave::Stopped, Some(0), Some(2), "the relay buffered events during the restart"),
+        (IngestStateAtSave::Stopped, Some(22), None, "the relay lost events"),
+        (IngestStateAtSave::Stopped, None, None, "no relay buffered events during the restart"),
+        (IngestStateAtSave::Running, Some(0), None, "the replica crashed"),
     ];
     for (saved, relay_since, expected, why) in rows {
-        let before = Lineage::default();
-        assert_eq!(close(&before, 20, start(1, "a", REBUILD), Some(0)), Some(0));
+        let before = SharedLineageState::default();
+        assert_eq!(close(&before, 20, start_event(1, "a", REBUILD_SQL), Some(0)), Some(0));
         let bytes = before.save(saved).expect("there are events");
         assert!(!String::from_utf8_lossy(&bytes).contains("Private"));
-        assert!(Lineage::restore(&bytes[..bytes.len() - 1], at(25)).is_none());
-        let after = Lineage::restore(&bytes, at(25)).expect("the saved state is intact");
-        assert_eq!(close(&after, 40, start(28, "b", REBUILD), relay_since), expected, "{why}");
-        assert_eq!(close(&after, 50, end(35, "a"), relay_since), Some(2), "{why}");
+        assert!(SharedLineageState::restore(&bytes[..bytes.len() - 1], time_at_second(25)).is_none());
+        let after =
+            SharedLineageState::restore(&bytes, time_at_second(25)).expect("the saved state is intact");
+        assert_eq!(close(&after, 40, start_event(28, "b", REBUILD_SQL), relay_since), expected, "{why}");
+        assert_eq!(close(&after, 50, complete_event(35, "a"), relay_since), Some(2), "{why}");
     }
 }
 
 #[test]
 fn runs_saved_under_rules_2_leave_lineage_gauges_incomplete_after_an_upgrade_to_rules_3() {
     for (rules, is_partial) in [(Rules::Two, true), (Rules::Three, false)] {
-        let (before, origins) = (Lineage::default(), SharedOrigins::default());
-        before.use_rules(rules);
-        let body = start(1, "a", REBUILD).to_string();
+        let (before, origins) = (SharedLineageState::default(), SharedOrigins::default());
+        before.set_rules(rules);
+        let body = start_event(1, "a", REBUILD_SQL).to_string();
         before.accept_events(
             &mut decode(body.as_bytes(), None, MAX_BODY_BYTES, rules).expect("it is an event"),
-            at(2),
+            time_at_second(2),
             rules,
         );
-        assert!(!before.add_gauges_to_window(&mut monitor(rules), window_ending_at(20), &origins));
-        let after = Lineage::restore(&before.save(SavePoint::Stopped).expect("there are events"), at(25))
-            .expect("the saved state is intact");
+        assert!(!before.add_gauges_to_window(&mut new_monitor(rules), window_ending_at(20), &origins));
+        let after = SharedLineageState::restore(
+            &before.save(IngestStateAtSave::Stopped).expect("there are events"),
+            time_at_second(25),
+        )
+        .expect("the saved state is intact");
         // Simulate a relay confirming delivery for the downtime.
         super::lock(&after.arrivals).last_unavailable_at = None;
-        after.use_rules(Rules::Three);
+        after.set_rules(Rules::Three);
         assert_eq!(
-            after.add_gauges_to_window(&mut monitor(Rules::Three), window_ending_at(30), &origins),
+            after.add_gauges_to_window(&mut new_monitor(Rules::Three), window_ending_at(30), &origins),
             is_partial
         );
     }
@@ -192,7 +214,7 @@ fn runs_saved_under_rules_2_leave_lineage_gauges_incomplete_after_an_upgrade_to_
 
 #[tokio::test]
 async fn a_lost_event_makes_the_series_of_its_data_sets_lower_bounds() {
-    let on = |table: &str| start(1, table, "").with("outputs.0.name", table);
+    let on = |table: &str| start_event(1, table, "").with("outputs.0.name", table);
     let lost = "hazards are now unknown for t (postgres://db:5432)";
     let foreign = Some(AllowedSources(Arc::default()));
     let rows = [
@@ -205,19 +227,19 @@ async fn a_lost_event_makes_the_series_of_its_data_sets_lower_bounds() {
         (on("t").with("eventTime", ""), foreign, 422, "", Some(vec![])),
     ];
     for (body, token, status, text, expected) in rows {
-        let monitor = spawn(Rules::NEWEST);
+        let monitor = spawn_monitor(Rules::NEWEST);
         let selector = Selector {
-            source: Some(source()),
+            source: Some(lineage_source_id()),
             name: "lineage.writers_at_once".to_owned(),
             attributes: Attributes::new(),
         };
-        monitor.select(Arc::new(SeriesSelection::new([&selector])));
+        monitor.set_selection(Arc::new(SeriesSelection::new([&selector])));
         post(&monitor, &on("u"), None).await;
         let (answered, response) = post(&monitor, &body, token).await;
         assert!(answered == status && response.to_string().contains(text), "{answered} {response}");
         monitor.close(window_ending_at(20)).await.expect("it is open");
         let closed = monitor.close(window_ending_at(30)).await.expect("it is open");
-        let bounds = closed.summary.series.iter().filter(|(_, summary)| summary.is_awaited());
+        let bounds = closed.summary.series.iter().filter(|(_, summary)| summary.is_awaiting_sample());
         let bounds = Vec::from_iter(bounds.filter_map(|(key, _)| match key.attributes.get("dataset") {
             Some(AttributeValue::Text(name)) => Some(name.as_str()),
             _ => None,
@@ -228,10 +250,11 @@ async fn a_lost_event_makes_the_series_of_its_data_sets_lower_bounds() {
 
 #[tokio::test]
 async fn a_race_between_new_runs_is_counted_even_while_earlier_lineage_events_are_missing() {
-    let monitor = spawn(Rules::NEWEST);
-    post(&monitor, &start(1, "old", REBUILD), None).await;
+    let monitor = spawn_monitor(Rules::NEWEST);
+    post(&monitor, &start_event(1, "old", REBUILD_SQL), None).await;
     post(&monitor, &json!("x".repeat(MAX_BODY_BYTES)), None).await;
-    post(&monitor, &json!([start(21, "a", REBUILD), start(31, "b", REBUILD)]), None).await;
+    post(&monitor, &json!([start_event(21, "a", REBUILD_SQL), start_event(31, "b", REBUILD_SQL)]), None)
+        .await;
     for (second, expected) in [(30, None), (40, None), (50, Some(2))] {
         let closed = monitor.close(window_ending_at(second)).await.expect("it is open");
         assert_eq!(

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use super::{json, protobuf, unknown};
-use crate::body::{DecodeError, Encoding, MAX_DECOMPRESSED_BYTES, assemble::Assembler, decompress};
+use crate::body::{DecodeError, Encoding, MAX_DECOMPRESSED_BYTES, assemble::BatchAssembler, decompress};
 use quorate_monitor::Batch;
 
 /// The supported content types, for error messages.
@@ -23,7 +23,7 @@ impl OtlpFormat {
     ///
     /// # Errors
     /// Returns [`DecodeError::UnsupportedType`] if the type is missing or unsupported.
-    pub fn of_content_type(content_type: Option<&str>) -> Result<Self, DecodeError> {
+    pub fn from_content_type(content_type: Option<&str>) -> Result<Self, DecodeError> {
         let given = content_type.unwrap_or_default();
         let media_type = given.split(';').next().unwrap_or_default().trim();
         if media_type.eq_ignore_ascii_case("application/x-protobuf") {
@@ -63,25 +63,30 @@ pub fn decode(
     content_type: Option<&str>,
     content_encoding: Option<&str>,
 ) -> Result<Batch, DecodeError> {
-    decode_within(body, OtlpFormat::of_content_type(content_type)?, content_encoding, MAX_DECOMPRESSED_BYTES)
+    decode_with_limit(
+        body,
+        OtlpFormat::from_content_type(content_type)?,
+        content_encoding,
+        MAX_DECOMPRESSED_BYTES,
+    )
 }
 
 /// Decodes an OTLP body that is at most `most` bytes after decompression.
 ///
 /// # Errors
 /// Returns [`DecodeError`] if the entire body is rejected.
-pub fn decode_within(
+pub fn decode_with_limit(
     body: &[u8],
     format: OtlpFormat,
     content_encoding: Option<&str>,
     most: usize,
 ) -> Result<Batch, DecodeError> {
-    let encoding = Encoding::of_header(content_encoding)?;
+    let encoding = Encoding::from_header(content_encoding)?;
     let plain = decompress(body, encoding, most)?;
     let malformed = |why: String| DecodeError::Malformed { expected: format.describe_expected_body(), why };
     match format {
         OtlpFormat::Protobuf => {
-            let mut assembler = Assembler::for_body_size(plain.len());
+            let mut assembler = BatchAssembler::for_body_size(plain.len());
             match protobuf::read_request(&plain, &mut assembler) {
                 Ok(true) => finish_batch(assembler, || unknown::find_in_protobuf(&plain)).map_err(malformed),
                 Ok(false) => {
@@ -97,7 +102,7 @@ pub fn decode_within(
         OtlpFormat::Json => {
             let text = String::from_utf8_lossy(&plain);
             let request = json::parse(text.as_bytes()).map_err(|error| malformed(error.to_string()))?;
-            let mut assembler = Assembler::for_text(text.len(), matches!(text, Cow::Owned(_)));
+            let mut assembler = BatchAssembler::for_text(text.len(), matches!(text, Cow::Owned(_)));
             request.add_to_batch(&mut assembler);
             finish_batch(assembler, || unknown::find_in_json(json::strip_bom(text.as_bytes())))
                 .map_err(malformed)
@@ -108,15 +113,23 @@ pub fn decode_within(
 /// Returns the assembled batch of data points. If the batch has no valid points, calls `find_unknown` to look
 /// for an unrecognized field in the request that may be the cause, and reports that field to the client.
 fn finish_batch(
-    assembler: Assembler<'_>,
+    assembler: BatchAssembler<'_>,
     find_unknown: impl Fn() -> Option<String>,
 ) -> Result<Batch, String> {
     let mut batch = assembler.finish();
-    if batch.is_empty() && batch.refused().is_empty() {
+    if batch.is_empty() && batch.refusal_counts().is_empty() {
         return find_unknown().map_or(Ok(batch), |field| Err(format!("it has no data points, and {field}")));
     }
     if batch.is_empty() {
         batch.explain_missing_fields(find_unknown);
     }
     Ok(batch)
+}
+
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl OtlpFormat {
+    pub fn of_content_type(content_type: Option<&str>) -> Result<Self, DecodeError> {
+        Self::from_content_type(content_type)
+    }
 }

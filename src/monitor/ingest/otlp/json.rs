@@ -14,9 +14,9 @@ use serde::{
 
 use self::lenient::{HistogramExtreme, LenientNumber, NumberList};
 
-use super::{protobuf::temporality_of, unknown};
+use super::{protobuf::decode_temporality, unknown};
 use crate::body::{
-    assemble::{Assembler, DecodedAttribute, Histogram, MetricShape, PointHeader, PointValue, Quantile},
+    assemble::{BatchAssembler, DecodedAttribute, Histogram, MetricShape, PointHeader, PointValue, Quantile},
     nested,
 };
 use quorate_documents::observation::buckets::{Buckets, BucketsError};
@@ -193,7 +193,7 @@ struct KeyValueList {
 }
 
 impl ExportRequest {
-    pub(super) fn add_to_batch<'a>(&'a self, into: &mut Assembler<'a>) {
+    pub(super) fn add_to_batch<'a>(&'a self, into: &mut BatchAssembler<'a>) {
         for group in self.resource_metrics.iter().flatten() {
             into.begin_attributes();
             if let Some(resource) = &group.resource {
@@ -208,13 +208,14 @@ impl ExportRequest {
 }
 
 impl JsonMetric {
-    fn add_to_batch<'a>(&'a self, into: &mut Assembler<'a>) {
+    fn add_to_batch<'a>(&'a self, into: &mut BatchAssembler<'a>) {
         into.begin_metric(self.name.as_deref().unwrap_or_default());
         if let Some(data) = &self.gauge {
             data.points().for_each(|point| point.read_number(MetricShape::GAUGE, into));
         }
         if let Some(data) = &self.sum {
-            let shape = MetricShape::sum(data.temporality(), data.is_monotonic.unwrap_or_default());
+            let shape =
+                MetricShape::for_sum_metric(data.temporality(), data.is_monotonic.unwrap_or_default());
             data.points().for_each(|point| point.read_number(shape, into));
         }
         for (data, kind) in [
@@ -253,7 +254,7 @@ impl JsonMetricData {
             | LenientNumber::Signed(_)
             | LenientNumber::Double(_)
             | LenientNumber::Text(_)
-            | LenientNumber::Wrong) => other.to_u64().and_then(temporality_of),
+            | LenientNumber::Wrong) => other.to_u64().and_then(decode_temporality),
         }
     }
 }
@@ -269,7 +270,7 @@ impl DataPoint {
         }
     }
 
-    fn read_number<'a>(&'a self, shape: MetricShape, into: &mut Assembler<'a>) {
+    fn read_number<'a>(&'a self, shape: MetricShape, into: &mut BatchAssembler<'a>) {
         into.begin_attributes();
         read_attributes(&self.attributes, into);
         let integer = self.as_int.to_i64().map(PointValue::Integer);
@@ -277,7 +278,7 @@ impl DataPoint {
         into.add_number(shape, self.header(), value);
     }
 
-    fn read_histogram<'a>(&'a self, shape: MetricShape, into: &mut Assembler<'a>) {
+    fn read_histogram<'a>(&'a self, shape: MetricShape, into: &mut BatchAssembler<'a>) {
         into.begin_attributes();
         read_attributes(&self.attributes, into);
         let Some(count) = self.count.to_u64_or_zero() else {
@@ -320,7 +321,7 @@ impl DataPoint {
         )
     }
 
-    fn read_summary<'a>(&'a self, into: &mut Assembler<'a>) {
+    fn read_summary<'a>(&'a self, into: &mut BatchAssembler<'a>) {
         into.begin_attributes();
         read_attributes(&self.attributes, into);
         // An absent number means zero, as in protobuf.
@@ -340,7 +341,7 @@ impl DataPoint {
     }
 }
 
-fn read_attributes<'a>(attributes: &'a NullableList<KeyValue>, into: &mut Assembler<'a>) {
+fn read_attributes<'a>(attributes: &'a NullableList<KeyValue>, into: &mut BatchAssembler<'a>) {
     for attribute in attributes.iter().flatten() {
         let value = match &attribute.value {
             Some(value) => value.to_attribute(),

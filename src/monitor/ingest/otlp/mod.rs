@@ -23,8 +23,8 @@ mod tests;
 pub const METRICS_PATHS: [&str; 4] = ["/v1/metrics", "/v1/metrics/", "//v1/metrics", "/"];
 
 /// The paths for OTLP traces and logs, which are accepted and dropped.
-pub const DROPPED_PATHS: [&str; 6] =
+pub const TRACE_AND_LOG_PATHS: [&str; 6] =
     ["/v1/traces", "/v1/traces/", "//v1/traces", "/v1/logs", "/v1/logs/", "//v1/logs"];
 
-pub use decode::{OtlpFormat, decode, decode_within};
+pub use decode::{OtlpFormat, decode, decode_with_limit};
 pub use rewrite::{Renamer, map_times, rewrite};

@@ -8,23 +8,24 @@ use std::collections::BTreeMap;
 
 use crate::body::{
     assemble::{
-        Assembler, DecodedAttribute, Histogram, MAX_QUANTILES, MetricShape, PointHeader, PointValue, Quantile,
+        BatchAssembler, DecodedAttribute, Histogram, MAX_QUANTILES, MetricShape, PointHeader, PointValue,
+        Quantile,
     },
     nested,
     wire::{Field, FieldReader, ProtobufError},
 };
-use quorate_documents::observation::buckets::{Buckets, MAX_COUNTS};
+use quorate_documents::observation::buckets::{Buckets, MAX_BUCKETS_PER_DATA_POINT};
 use quorate_monitor::{MetricKind, Temporality};
 
 /// Reads a request into the assembler. Returns `false` if the body is not empty but has no `resource_metrics`
 /// field.
-pub(super) fn read_request<'a>(body: &'a [u8], into: &mut Assembler<'a>) -> Result<bool, ProtobufError> {
+pub(super) fn read_request<'a>(body: &'a [u8], into: &mut BatchAssembler<'a>) -> Result<bool, ProtobufError> {
     let mut fields = FieldReader(body);
     let mut is_one = body.is_empty();
     while let Some(field) = fields.next()? {
         if field.number == 1 {
             is_one = true;
-            read_resource_metrics(field.message()?, into)?;
+            read_resource_metrics(field.as_message()?, into)?;
         }
     }
     Ok(is_one)
@@ -32,16 +33,16 @@ pub(super) fn read_request<'a>(body: &'a [u8], into: &mut Assembler<'a>) -> Resu
 
 fn read_resource_metrics<'a>(
     message: FieldReader<'a>,
-    into: &mut Assembler<'a>,
+    into: &mut BatchAssembler<'a>,
 ) -> Result<(), ProtobufError> {
     into.begin_attributes();
     let mut fields = message;
     while let Some(field) = fields.next()? {
         if field.number == 1 {
-            let mut resource = field.message()?;
+            let mut resource = field.as_message()?;
             while let Some(field) = resource.next()? {
                 if field.number == 1 {
-                    read_attribute(field.message()?, into)?;
+                    read_attribute(field.as_message()?, into)?;
                 }
             }
         }
@@ -50,10 +51,10 @@ fn read_resource_metrics<'a>(
     let mut fields = message;
     while let Some(field) = fields.next()? {
         if field.number == 2 {
-            let mut scope = field.message()?;
+            let mut scope = field.as_message()?;
             while let Some(field) = scope.next()? {
                 if field.number == 2 {
-                    read_metric(field.message()?, into)?;
+                    read_metric(field.as_message()?, into)?;
                 }
             }
         }
@@ -61,12 +62,12 @@ fn read_resource_metrics<'a>(
     Ok(())
 }
 
-fn read_metric<'a>(message: FieldReader<'a>, into: &mut Assembler<'a>) -> Result<(), ProtobufError> {
+fn read_metric<'a>(message: FieldReader<'a>, into: &mut BatchAssembler<'a>) -> Result<(), ProtobufError> {
     let (mut name, mut data) = ("", None);
     let mut fields = message;
     while let Some(field) = fields.next()? {
         match field.number {
-            1 => name = field.text().or_else(empty_name_if_not_utf8)?,
+            1 => name = field.as_str().or_else(empty_name_if_not_utf8)?,
             5 | 7 | 9 | 10 | 11 => data = Some(field),
             _ => {}
         }
@@ -75,16 +76,16 @@ fn read_metric<'a>(message: FieldReader<'a>, into: &mut Assembler<'a>) -> Result
     let Some(data) = data else {
         return Ok(());
     };
-    let (temporality, monotonic) = read_shape(data.message()?)?;
-    let mut points = data.message()?;
+    let (temporality, monotonic) = read_shape(data.as_message()?)?;
+    let mut points = data.as_message()?;
     while let Some(field) = points.next()? {
         if field.number != 1 {
             continue;
         }
-        let point = field.message()?;
+        let point = field.as_message()?;
         match data.number {
             5 => read_number(point, MetricShape::GAUGE, into)?,
-            7 => read_number(point, MetricShape::sum(temporality, monotonic), into)?,
+            7 => read_number(point, MetricShape::for_sum_metric(temporality, monotonic), into)?,
             9 => read_histogram(point, MetricShape { kind: MetricKind::Histogram, temporality }, into)?,
             10 => {
                 read_exponential_histogram(
@@ -105,15 +106,15 @@ fn read_shape(mut fields: FieldReader<'_>) -> Result<(Option<Temporality>, bool)
     let (mut temporality, mut monotonic) = (None, false);
     while let Some(field) = fields.next()? {
         match field.number {
-            2 => temporality = temporality_of(field.varint()?),
-            3 => monotonic = field.varint()? != 0,
+            2 => temporality = decode_temporality(field.as_varint()?),
+            3 => monotonic = field.as_varint()? != 0,
             _ => {}
         }
     }
     Ok((temporality, monotonic))
 }
 
-pub(super) const fn temporality_of(number: u64) -> Option<Temporality> {
+pub(super) const fn decode_temporality(number: u64) -> Option<Temporality> {
     match number {
         1 => Some(Temporality::Delta),
         2 => Some(Temporality::Cumulative),
@@ -124,18 +125,18 @@ pub(super) const fn temporality_of(number: u64) -> Option<Temporality> {
 fn read_number<'a>(
     mut point: FieldReader<'a>,
     shape: MetricShape,
-    into: &mut Assembler<'a>,
+    into: &mut BatchAssembler<'a>,
 ) -> Result<(), ProtobufError> {
     into.begin_attributes();
     let (mut head, mut value) = (PointHeader::default(), None);
     while let Some(field) = point.next()? {
         match field.number {
-            2 => head.start = field.fixed64()?,
-            3 => head.time = field.fixed64()?,
-            4 => value = Some(PointValue::Double(field.double()?)),
-            6 => value = Some(PointValue::Integer(field.fixed64()?.cast_signed())),
-            7 => read_attribute(field.message()?, into)?,
-            8 => head.flags = field.varint()?,
+            2 => head.start = field.as_fixed64()?,
+            3 => head.time = field.as_fixed64()?,
+            4 => value = Some(PointValue::Double(field.as_double()?)),
+            6 => value = Some(PointValue::Integer(field.as_fixed64()?.cast_signed())),
+            7 => read_attribute(field.as_message()?, into)?,
+            8 => head.flags = field.as_varint()?,
             _ => {}
         }
     }
@@ -146,7 +147,7 @@ fn read_number<'a>(
 fn read_histogram<'a>(
     mut point: FieldReader<'a>,
     shape: MetricShape,
-    into: &mut Assembler<'a>,
+    into: &mut BatchAssembler<'a>,
 ) -> Result<(), ProtobufError> {
     into.begin_attributes();
     let (mut head, mut count, mut sum) = (PointHeader::default(), 0, None);
@@ -154,14 +155,14 @@ fn read_histogram<'a>(
     let (mut counts, mut bounds) = (Vec::new(), Vec::new());
     while let Some(field) = point.next()? {
         match field.number {
-            2 => head.start = field.fixed64()?,
-            3 => head.time = field.fixed64()?,
-            4 => count = field.fixed64()?,
-            5 => sum = Some(field.double()?),
-            6 => counts.extend(field.fixed64s()?),
-            7 => bounds.extend(field.fixed64s()?.map(f64::from_bits)),
-            9 => read_attribute(field.message()?, into)?,
-            10 => head.flags = field.varint()?,
+            2 => head.start = field.as_fixed64()?,
+            3 => head.time = field.as_fixed64()?,
+            4 => count = field.as_fixed64()?,
+            5 => sum = Some(field.as_double()?),
+            6 => counts.extend(field.iter_fixed64_values()?),
+            7 => bounds.extend(field.iter_fixed64_values()?.map(f64::from_bits)),
+            9 => read_attribute(field.as_message()?, into)?,
+            10 => head.flags = field.as_varint()?,
             11 => min = read_min_or_max(field),
             12 => max = read_min_or_max(field),
             _ => {}
@@ -176,7 +177,7 @@ fn read_histogram<'a>(
 fn read_exponential_histogram<'a>(
     mut point: FieldReader<'a>,
     shape: MetricShape,
-    into: &mut Assembler<'a>,
+    into: &mut BatchAssembler<'a>,
 ) -> Result<(), ProtobufError> {
     into.begin_attributes();
     let (mut head, mut count, mut sum) = (PointHeader::default(), 0, None);
@@ -185,16 +186,16 @@ fn read_exponential_histogram<'a>(
     let (mut negative, mut positive) = (ProtobufBucketRange::default(), ProtobufBucketRange::default());
     while let Some(field) = point.next()? {
         match field.number {
-            1 => read_attribute(field.message()?, into)?,
-            2 => head.start = field.fixed64()?,
-            3 => head.time = field.fixed64()?,
-            4 => count = field.fixed64()?,
-            5 => sum = Some(field.double()?),
-            6 => scale = decode_zigzag(field.varint()?),
-            7 => zero = field.fixed64()?,
-            8 => positive.read(field.message()?)?,
-            9 => negative.read(field.message()?)?,
-            10 => head.flags = field.varint()?,
+            1 => read_attribute(field.as_message()?, into)?,
+            2 => head.start = field.as_fixed64()?,
+            3 => head.time = field.as_fixed64()?,
+            4 => count = field.as_fixed64()?,
+            5 => sum = Some(field.as_double()?),
+            6 => scale = decode_zigzag(field.as_varint()?),
+            7 => zero = field.as_fixed64()?,
+            8 => positive.read(field.as_message()?)?,
+            9 => negative.read(field.as_message()?)?,
+            10 => head.flags = field.as_varint()?,
             12 => min = read_min_or_max(field),
             13 => max = read_min_or_max(field),
             _ => {}
@@ -212,7 +213,7 @@ fn read_exponential_histogram<'a>(
 
 /// Reads a histogram's `min` or `max`. Both are optional, so anything but a finite double counts as absent.
 fn read_min_or_max(field: Field<'_>) -> Option<f64> {
-    field.double().ok().filter(|number| number.is_finite())
+    field.as_double().ok().filter(|number| number.is_finite())
 }
 
 /// The positive or negative buckets of an exponential histogram.
@@ -226,8 +227,8 @@ impl ProtobufBucketRange {
     fn read(&mut self, mut message: FieldReader<'_>) -> Result<(), ProtobufError> {
         while let Some(field) = message.next()? {
             match field.number {
-                1 => self.offset = decode_zigzag(field.varint()?),
-                2 => field.varints(&mut self.counts, MAX_COUNTS + 1)?,
+                1 => self.offset = decode_zigzag(field.as_varint()?),
+                2 => field.append_varints_to(&mut self.counts, MAX_BUCKETS_PER_DATA_POINT + 1)?,
                 _ => {}
             }
         }
@@ -244,19 +245,19 @@ const fn decode_zigzag(number: u64) -> i64 {
     (number >> 1).cast_signed() ^ -((number & 1).cast_signed())
 }
 
-fn read_summary<'a>(mut point: FieldReader<'a>, into: &mut Assembler<'a>) -> Result<(), ProtobufError> {
+fn read_summary<'a>(mut point: FieldReader<'a>, into: &mut BatchAssembler<'a>) -> Result<(), ProtobufError> {
     into.begin_attributes();
     // Absent numbers, including the sum, mean zero, because protobuf omits default values.
     let (mut head, mut count, mut sum, mut quantiles) = (PointHeader::default(), 0, 0.0, Vec::new());
     while let Some(field) = point.next()? {
         match field.number {
-            2 => head.start = field.fixed64()?,
-            3 => head.time = field.fixed64()?,
-            4 => count = field.fixed64()?,
-            5 => sum = field.double()?,
-            6 if quantiles.len() <= MAX_QUANTILES => quantiles.push(read_quantile(field.message()?)?),
-            7 => read_attribute(field.message()?, into)?,
-            8 => head.flags = field.varint()?,
+            2 => head.start = field.as_fixed64()?,
+            3 => head.time = field.as_fixed64()?,
+            4 => count = field.as_fixed64()?,
+            5 => sum = field.as_double()?,
+            6 if quantiles.len() <= MAX_QUANTILES => quantiles.push(read_quantile(field.as_message()?)?),
+            7 => read_attribute(field.as_message()?, into)?,
+            8 => head.flags = field.as_varint()?,
             _ => {}
         }
     }
@@ -268,8 +269,8 @@ fn read_quantile(mut message: FieldReader<'_>) -> Result<Quantile, ProtobufError
     let mut read = Quantile::default();
     while let Some(field) = message.next()? {
         match field.number {
-            1 => read.quantile = field.double()?,
-            2 => read.value = field.double()?,
+            1 => read.quantile = field.as_double()?,
+            2 => read.value = field.as_double()?,
             _ => {}
         }
     }
@@ -281,7 +282,7 @@ const fn empty_name_if_not_utf8<'a>(error: ProtobufError) -> Result<&'a str, Pro
     if matches!(error, ProtobufError::NotText(_)) { Ok("") } else { Err(error) }
 }
 
-fn read_attribute<'a>(message: FieldReader<'a>, into: &mut Assembler<'a>) -> Result<(), ProtobufError> {
+fn read_attribute<'a>(message: FieldReader<'a>, into: &mut BatchAssembler<'a>) -> Result<(), ProtobufError> {
     let read = read_key_value(message).and_then(|(key, value)| match value {
         Some(value) => Ok((key, read_value(value)?)),
         None => Ok((key, DecodedAttribute::Other(nested::JSON_NULL.to_owned()))),
@@ -298,8 +299,8 @@ fn read_key_value(mut message: FieldReader<'_>) -> Result<(&str, Option<FieldRea
     let (mut key, mut value) = ("", None);
     while let Some(field) = message.next()? {
         match field.number {
-            1 => key = field.text()?,
-            2 => value = Some(field.message()?),
+            1 => key = field.as_str()?,
+            2 => value = Some(field.as_message()?),
             _ => {}
         }
     }
@@ -311,9 +312,9 @@ fn read_value(value: FieldReader<'_>) -> Result<DecodedAttribute<'_>, ProtobufEr
         return Ok(DecodedAttribute::Other(nested::JSON_NULL.to_owned()));
     };
     Ok(match field.number {
-        1 => DecodedAttribute::Text(field.text()?),
-        2 => DecodedAttribute::Bool(field.varint()? != 0),
-        3 => DecodedAttribute::Integer(field.varint()?.cast_signed()),
+        1 => DecodedAttribute::Text(field.as_str()?),
+        2 => DecodedAttribute::Bool(field.as_varint()? != 0),
+        3 => DecodedAttribute::Integer(field.as_varint()?.cast_signed()),
         _ => DecodedAttribute::Other(read_nested(field, nested::MAX_DEPTH)?),
     })
 }
@@ -340,29 +341,29 @@ fn read_nested(field: Field<'_>, depth: usize) -> Result<String, ProtobufError> 
         (None, _) | (_, None) => Ok(nested::JSON_NULL.to_owned()),
     };
     Ok(match field.number {
-        1 => nested::encode_text(field.text()?),
-        2 => (field.varint()? != 0).to_string(),
-        3 => field.varint()?.cast_signed().to_string(),
-        4 => nested::encode_double(field.double()?),
+        1 => nested::encode_text(field.as_str()?),
+        2 => (field.as_varint()? != 0).to_string(),
+        3 => field.as_varint()?.cast_signed().to_string(),
+        4 => nested::encode_double(field.as_double()?),
         5 => {
-            let (mut list, mut values) = (field.message()?, Vec::new());
+            let (mut list, mut values) = (field.as_message()?, Vec::new());
             while let Some(field) = list.next()? {
                 if field.number == 1 && values.len() < nested::MAX_VALUES {
-                    values.push(nested_value(Some(field.message()?))?);
+                    values.push(nested_value(Some(field.as_message()?))?);
                 }
             }
             nested::encode_list(&values)
         }
         6 => {
-            let (mut map, mut entries) = (field.message()?, BTreeMap::new());
+            let (mut map, mut entries) = (field.as_message()?, BTreeMap::new());
             while let Some(field) = map.next()? {
                 if field.number == 1 && entries.len() < nested::MAX_VALUES {
-                    let (key, value) = read_key_value(field.message()?)?;
+                    let (key, value) = read_key_value(field.as_message()?)?;
                     entries.insert(key, nested_value(value)?);
                 }
             }
             nested::encode_map(&entries)
         }
-        _ => nested::encode_bytes(field.bytes()?),
+        _ => nested::encode_bytes(field.as_bytes()?),
     })
 }

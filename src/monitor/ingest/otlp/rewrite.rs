@@ -50,8 +50,8 @@ pub fn rewrite(
     map: &dyn Fn(u64) -> u64,
     rename: &Renamer<'_>,
 ) -> Result<Vec<u8>, DecodeError> {
-    let format = OtlpFormat::of_content_type(content_type)?;
-    let plain = decompress(body, Encoding::of_header(content_encoding)?, MAX_DECOMPRESSED_BYTES)?;
+    let format = OtlpFormat::from_content_type(content_type)?;
+    let plain = decompress(body, Encoding::from_header(content_encoding)?, MAX_DECOMPRESSED_BYTES)?;
     let malformed = |why: String| DecodeError::Malformed { expected: format.describe_expected_body(), why };
     match format {
         OtlpFormat::Protobuf => {

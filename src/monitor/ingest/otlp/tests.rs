@@ -15,8 +15,8 @@ use quorate_monitor::{
 };
 use quorate_types::{Quantity, SourceId};
 
-const PROTOBUF: Option<&str> = Some("application/x-protobuf");
-const JSON: Option<&str> = Some("application/json");
+const PROTOBUF_CONTENT_TYPE: Option<&str> = Some("application/x-protobuf");
+const JSON_CONTENT_TYPE: Option<&str> = Some("application/json");
 
 fn otlp_json_body(metrics: &serde_json::Value) -> Vec<u8> {
     let service = serde_json::json!({"key": "service.name", "value": {"stringValue": "airflow"}});
@@ -36,15 +36,16 @@ fn single_sum_body(point: &serde_json::Value) -> Vec<u8> {
 fn decode_both_formats(body: &[u8]) -> [Batch; 2] {
     let reference: ExportMetricsServiceRequest =
         serde_json::from_slice(body).expect("the reference reads it");
-    let protobuf = decode(&reference.encode_to_vec(), PROTOBUF, None).expect("the body is well-formed");
+    let protobuf =
+        decode(&reference.encode_to_vec(), PROTOBUF_CONTENT_TYPE, None).expect("the body is well-formed");
     [decode_valid_body(body), protobuf]
 }
 
 fn decode_valid_body(body: &[u8]) -> Batch {
-    decode(body, JSON, None).expect("the body is well-formed")
+    decode(body, JSON_CONTENT_TYPE, None).expect("the body is well-formed")
 }
 
-fn points(batch: &Batch) -> Vec<(SeriesKey, MetricSample)> {
+fn collect_points(batch: &Batch) -> Vec<(SeriesKey, MetricSample)> {
     batch.points().map(|point| (point.series_key(), point.sample.clone())).collect()
 }
 
@@ -82,7 +83,7 @@ fn a_series_identity_omits_process_attributes() {
         time: UnixNanos::new(9),
         measure: SampleValue::Growth(Temporality::Cumulative, amount),
     };
-    assert_eq!(points(&batch), [(key.clone(), sample)]);
+    assert_eq!(collect_points(&batch), [(key.clone(), sample)]);
     let identity = batch.points().next().map(|point| point.identity.to_vec());
     assert_eq!(identity, Some(borsh::to_vec(&key).expect("memory can be written")));
 }
@@ -156,7 +157,7 @@ fn an_invalid_point_is_rejected_with_a_reason() {
     for (body, reason) in table {
         let batch = decode_valid_body(&body);
         let text = String::from_utf8_lossy(&body);
-        assert_eq!(batch.refused(), &BTreeMap::from([(reason, 1)]), "{text}");
+        assert_eq!(batch.refusal_counts(), &BTreeMap::from([(reason, 1)]), "{text}");
         assert!(batch.is_empty(), "{text}");
     }
 }
@@ -182,10 +183,16 @@ fn protobuf_and_json_decode_to_the_same_points() {
         std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../examples/airflow-incident.otlp.gz");
     let requests = recording::read(&file).expect("the recording is there");
     for request in requests.iter().step_by(40) {
-        let batch = decode(&request.body, PROTOBUF, None).expect("the engine's bodies are well-formed");
+        let batch =
+            decode(&request.body, PROTOBUF_CONTENT_TYPE, None).expect("the engine's bodies are well-formed");
         let reference = ExportMetricsServiceRequest::decode(&*request.body).expect("the reference reads it");
         let json = serde_json::to_vec(&reference).expect("the reference writes it");
-        assert_eq!(points(&batch), points(&decode_valid_body(&json)), "request {}", request.n);
+        assert_eq!(
+            collect_points(&batch),
+            collect_points(&decode_valid_body(&json)),
+            "request {}",
+            request.n
+        );
         assert!(!batch.is_empty(), "request {}", request.n);
     }
 }
@@ -211,23 +218,30 @@ fn a_malformed_or_oversized_body_is_rejected_entirely() {
         (Some("gzip"), two_members),
         (Some("deflate"), zlib(&body)),
     ] {
-        assert_eq!(decode(&bytes, JSON, encoding).map(|batch| batch.len()), Ok(1), "{encoding:?}");
-        let empty = decode(&[], JSON, encoding).map(|batch| batch.len());
+        assert_eq!(
+            decode(&bytes, JSON_CONTENT_TYPE, encoding).map(|batch| batch.len()),
+            Ok(1),
+            "{encoding:?}"
+        );
+        let empty = decode(&[], JSON_CONTENT_TYPE, encoding).map(|batch| batch.len());
         assert_eq!(empty, Ok(0), "{encoding:?}");
         if bytes != body {
-            let cut = decode(&bytes[..bytes.len() - 9], JSON, encoding);
+            let cut = decode(&bytes[..bytes.len() - 9], JSON_CONTENT_TYPE, encoding);
             assert!(matches!(cut, Err(DecodeError::Compression { .. })), "{encoding:?} {cut:?}");
         }
     }
     let bomb = vec![b' '; MAX_DECOMPRESSED_BYTES + 1];
     for (encoding, bytes) in [("gzip", gzip(&bomb)), ("deflate", zlib(&bomb))] {
-        let refused = decode(&bytes, JSON, Some(encoding)).map(|batch| batch.len());
+        let refused = decode(&bytes, JSON_CONTENT_TYPE, Some(encoding)).map(|batch| batch.len());
         let expected = DecodeError::TooLarge { most: MAX_DECOMPRESSED_BYTES, decompressed: true };
         assert_eq!(refused, Err(expected));
     }
-    for (content_type, body) in
-        [(PROTOBUF, &body[..]), (JSON, &b"[1]"[..]), (JSON, &b"{"[..]), (PROTOBUF, &[10, 5][..])]
-    {
+    for (content_type, body) in [
+        (PROTOBUF_CONTENT_TYPE, &body[..]),
+        (JSON_CONTENT_TYPE, &b"[1]"[..]),
+        (JSON_CONTENT_TYPE, &b"{"[..]),
+        (PROTOBUF_CONTENT_TYPE, &[10, 5][..]),
+    ] {
         let refused = decode(body, content_type, None);
         assert!(matches!(refused, Err(DecodeError::Malformed { .. })), "{content_type:?} {refused:?}");
     }
@@ -243,9 +257,9 @@ fn the_content_type_selects_the_format() {
         ("text/plain", None),
     ];
     for (content_type, format) in table {
-        assert_eq!(OtlpFormat::of_content_type(Some(content_type)).ok(), format, "{content_type}");
+        assert_eq!(OtlpFormat::from_content_type(Some(content_type)).ok(), format, "{content_type}");
     }
-    assert!(OtlpFormat::of_content_type(None).is_err());
+    assert!(OtlpFormat::from_content_type(None).is_err());
 }
 
 #[test]
@@ -262,11 +276,11 @@ fn rewriting_a_body_changes_only_times_and_names() {
     };
     let reference: ExportMetricsServiceRequest =
         serde_json::from_slice(&body).expect("the reference reads it");
-    let bodies = [(JSON, body), (PROTOBUF, reference.encode_to_vec())];
+    let bodies = [(JSON_CONTENT_TYPE, body), (PROTOBUF_CONTENT_TYPE, reference.encode_to_vec())];
     for (content_type, body) in bodies {
         let again = rewrite(&body, content_type, None, &|time| time * 2, &rename).expect("it can be read");
         let [before, after] = [&body, &again]
-            .map(|body| points(&decode(body, content_type, None).expect("the body is well-formed")));
+            .map(|body| collect_points(&decode(body, content_type, None).expect("the body is well-formed")));
         let times: Vec<_> = after.iter().map(|(_, sample)| (sample.start, sample.time)).collect();
         let nanos = UnixNanos::new;
         assert_eq!(times, [(nanos(0), nanos(200)), (nanos(180), nanos(240))]);
@@ -305,9 +319,9 @@ fn explicit_and_exponential_histograms_give_quantiles_in_both_formats() {
     ];
     for (kind, point, expected) in table {
         for batch in decode_both_formats(&single_point_body(kind, point)) {
-            let points = points(&batch);
+            let points = collect_points(&batch);
             let [(_, MetricSample { measure: SampleValue::Growth(_, amount), .. })] = &points[..] else {
-                panic!("{kind} is {points:?}, {:?}", batch.refused());
+                panic!("{kind} is {points:?}, {:?}", batch.refusal_counts());
             };
             let buckets = amount.buckets.as_ref().expect("the histogram has buckets");
             for (thousandths, value) in [250, 660, 1_000].into_iter().zip(expected) {
@@ -326,8 +340,8 @@ fn a_summary_is_a_distribution_and_a_gauge_for_each_quantile() {
         "quantileValues": [{"quantile": 0.5, "value": 5.0}, {"quantile": 0.99, "value": 10.0}],
     });
     for batch in decode_both_formats(&single_point_body("summary", &point)) {
-        assert_eq!((batch.len(), batch.refused().len()), (1, 0), "it is one data point");
-        let found: Vec<_> = points(&batch)
+        assert_eq!((batch.len(), batch.refusal_counts().len()), (1, 0), "it is one data point");
+        let found: Vec<_> = collect_points(&batch)
             .into_iter()
             .map(|(key, sample)| (key.attributes.get("quantile").cloned(), sample.kind, sample.measure))
             .collect();
@@ -348,7 +362,7 @@ fn a_summary_is_a_distribution_and_a_gauge_for_each_quantile() {
         .into_iter()
         .chain([decode_valid_body(&single_point_body("summary", &without))])
     {
-        assert_eq!((points(&batch).len(), batch.refused().len()), (3, 0));
+        assert_eq!((collect_points(&batch).len(), batch.refusal_counts().len()), (3, 0));
     }
     // A NaN quantile means no observations and is skipped. Any other invalid quantile rejects the whole
     // point.
@@ -359,7 +373,7 @@ fn a_summary_is_a_distribution_and_a_gauge_for_each_quantile() {
     infinite["quantileValues"][1]["value"] = "Infinity".into();
     let batch = decode_valid_body(&single_point_body("summary", &infinite));
     assert!(batch.is_empty());
-    assert_eq!(batch.refused(), &BTreeMap::from([(RefusalReason::NotFinite, 1)]));
+    assert_eq!(batch.refusal_counts(), &BTreeMap::from([(RefusalReason::NotFinite, 1)]));
 }
 
 /// Checks bodies made of many empty elements. Each such element is two or three bytes in the body, but would
@@ -370,13 +384,17 @@ fn a_small_body_cannot_cause_large_allocations() {
         let gauge = r#"{"resourceMetrics":[{"scopeMetrics":[{"metrics":[{"name":"m","gauge":{"dataPoints":["#;
         format!("{gauge}{points}]}}}}]}}]}}]}}").into_bytes()
     };
-    assert_eq!(decode_valid_body(&points("[],[]")).refused(), &BTreeMap::from([(RefusalReason::NoTime, 2)]));
-    let error = decode(&points(&format!("{}[]", "[],".repeat(600_000))), JSON, None).expect_err("too many");
+    assert_eq!(
+        decode_valid_body(&points("[],[]")).refusal_counts(),
+        &BTreeMap::from([(RefusalReason::NoTime, 2)])
+    );
+    let error = decode(&points(&format!("{}[]", "[],".repeat(600_000))), JSON_CONTENT_TYPE, None)
+        .expect_err("too many");
     assert!(error.to_string().contains("more than 500000 objects and lists"), "{error}");
 
     let point = serde_json::json!({"timeUnixNano": "9", "count": "1", "quantileValues": vec![serde_json::json!({}); 257]});
     for batch in decode_both_formats(&single_point_body("summary", &point)) {
-        assert_eq!(batch.refused(), &BTreeMap::from([(RefusalReason::TooManyPoints, 1)]));
+        assert_eq!(batch.refusal_counts(), &BTreeMap::from([(RefusalReason::TooManyPoints, 1)]));
     }
     for values in [4_000, 400_000] {
         let value = serde_json::json!({"arrayValue": {"values": vec![serde_json::json!({}); values]}});
@@ -384,7 +402,7 @@ fn a_small_body_cannot_cause_large_allocations() {
         let point = serde_json::json!({"timeUnixNano": "9", "asInt": "1", "attributes": attributes});
         for batch in decode_both_formats(&single_point_body("gauge", &point)) {
             assert_eq!(
-                batch.refused(),
+                batch.refusal_counts(),
                 &BTreeMap::from([(RefusalReason::IdentityTooLarge, 1)]),
                 "{values} values"
             );
@@ -410,7 +428,7 @@ fn exemplars_are_ignored() {
             let data =
                 serde_json::json!({"dataPoints": [point], "aggregationTemporality": 2, "isMonotonic": true});
             decode_both_formats(&otlp_json_body(&serde_json::json!([{"name": "m", kind: data}])))
-                .map(|batch| points(&batch))
+                .map(|batch| collect_points(&batch))
         };
         let mut with = point.clone();
         with["exemplars"] = exemplars.clone();
@@ -433,7 +451,7 @@ fn a_series_identity_ignores_process_ids_run_ids_and_attribute_order() {
         serde_json::json!({"resourceMetrics": [group]}).to_string().into_bytes()
     };
     let bare = [("service.name", "unknown_service:python"), ("zone", "z")];
-    let identity = |body: &[u8]| points(&decode_valid_body(body))[0].0.clone();
+    let identity = |body: &[u8]| collect_points(&decode_valid_body(body))[0].0.clone();
     let expected = identity(&body(&bare, &[("a", "1"), ("b", "2")]));
     for named in ["service.instance.id", "prefect.flow-run.id", "prefect.flow-run.name", "process.pid"] {
         let resource = [("zone", "z"), (named, "7f"), ("service.name", "unknown_service:python")];
@@ -453,13 +471,16 @@ fn points_beyond_the_request_limits_are_rejected_individually() {
             r#"{{"resourceMetrics":[{{"resource":{resource},"scopeMetrics":[{{"metrics":[{{"name":"m","gauge":{{"dataPoints":[{points}]}}}}]}}]}}]}}"#
         );
         let batch = decode_valid_body(body.as_bytes());
-        let refused = batch.refused().get(&RefusalReason::TooManyPoints).copied().unwrap_or_default();
+        let refused = batch.refusal_counts().get(&RefusalReason::TooManyPoints).copied().unwrap_or_default();
         assert_eq!(batch.len() as u64 + refused, all as u64);
         assert!(refused > 0 && batch.len() <= quorate_monitor::MAX_POINTS);
         assert!(batch.memory_bytes() <= 3 * quorate_monitor::MAX_BATCH_BYTES, "{}", batch.memory_bytes());
     }
     let objects = format!(r#"{{"resourceMetrics":[{}{{}}]}}"#, "{},".repeat(500_000));
-    assert!(matches!(decode(objects.as_bytes(), JSON, None), Err(DecodeError::Malformed { .. })));
+    assert!(matches!(
+        decode(objects.as_bytes(), JSON_CONTENT_TYPE, None),
+        Err(DecodeError::Malformed { .. })
+    ));
 }
 
 /// Returns why a body is refused as malformed.
@@ -502,10 +523,10 @@ fn a_json_body_without_points_is_refused_with_an_error_that_names_its_unknown_ke
     ];
     for (body, key, advice) in table {
         let expected = format!("it has no data points, and the key {key} is unknown; {advice}");
-        assert_eq!(malformed_body_reason(body.as_bytes(), JSON), expected);
+        assert_eq!(malformed_body_reason(body.as_bytes(), JSON_CONTENT_TYPE), expected);
     }
     let key = format!("a\n\u{1b}{}", "é".repeat(5_000));
-    let why = malformed_body_reason(&otlp_json_body(&serde_json::json!([{key: 1}])), JSON);
+    let why = malformed_body_reason(&otlp_json_body(&serde_json::json!([{key: 1}])), JSON_CONTENT_TYPE);
     assert!(why.contains(r#""a\n\u{1b}é"#) && why.len() < 500, "{why}");
 }
 
@@ -517,13 +538,13 @@ fn a_protobuf_body_without_points_is_refused_with_an_error_that_names_its_unknow
         (&[1, 2, 2, 4], "field number 4 in resourceMetrics.scopeMetrics.metrics is"),
     ];
     for (numbers, expected) in table {
-        let why = malformed_body_reason(&wrap_in_protobuf_fields(numbers, &[]), PROTOBUF);
+        let why = malformed_body_reason(&wrap_in_protobuf_fields(numbers, &[]), PROTOBUF_CONTENT_TYPE);
         assert!(why.contains(expected), "{why}");
     }
     // The decoder skips a scope's attributes, so only the search limits their depth.
     let deep =
         wrap_in_protobuf_fields(&[1, 2, 1, 3, 2], &wrap_in_protobuf_fields(&[5, 1].repeat(5_000), &[]));
-    assert_eq!(decode(&deep, PROTOBUF, None).map(|batch| batch.len()), Ok(0));
+    assert_eq!(decode(&deep, PROTOBUF_CONTENT_TYPE, None).map(|batch| batch.len()), Ok(0));
 }
 
 #[test]
@@ -532,7 +553,7 @@ fn a_point_without_a_value_is_refused_with_an_error_that_names_its_unknown_key()
     let batch = decode_valid_body(&otlp_json_body(
         &serde_json::json!([{"name": "m", "gauge": {"dataPoints": [point]}}]),
     ));
-    let text = &batch.examples()[&RefusalReason::NoValue].text;
+    let text = &batch.refusal_examples()[&RefusalReason::NoValue].text;
     assert!(text.ends_with("metrics[0].gauge.dataPoints[0] is unknown; did you mean asDouble?"), "{text}");
 }
 
@@ -550,22 +571,22 @@ fn unknown_fields_beside_points_and_valid_bodies_without_points_are_accepted() {
     };
     assert_eq!(decode_valid_body(&with_extra(serde_json::json!({"timeUnixNano": 9, "asInt": 1}))).len(), 1);
     let refused = decode_valid_body(&with_extra(serde_json::json!({"asInt": 1})));
-    assert_eq!(refused.refused(), &BTreeMap::from([(RefusalReason::NoTime, 1)]));
+    assert_eq!(refused.refusal_counts(), &BTreeMap::from([(RefusalReason::NoTime, 1)]));
     let body =
         [wrap_in_protobuf_fields(&[1, 2, 2, 5, 1], &[]), wrap_in_protobuf_fields(&[1, 1_000], &[])].concat();
-    assert_eq!(decode(&body, PROTOBUF, None).map(|batch| batch.refused().len()), Ok(1));
+    assert_eq!(decode(&body, PROTOBUF_CONTENT_TYPE, None).map(|batch| batch.refusal_counts().len()), Ok(1));
 }
 
-fn delta_histogram(kind: &str, point: &serde_json::Value) -> Vec<u8> {
+fn delta_histogram_body(kind: &str, point: &serde_json::Value) -> Vec<u8> {
     let data = serde_json::json!({"dataPoints": [point], "aggregationTemporality": 1});
     otlp_json_body(&serde_json::json!([{"name": "m", kind: data}]))
 }
 
 /// Returns the range of the p90 of the batch's only point, a histogram of four values.
 fn p90_range(batch: &Batch) -> Option<(Quantity, Quantity)> {
-    let points = points(batch);
+    let points = collect_points(batch);
     let [(_, MetricSample { measure: SampleValue::Growth(_, amount), .. })] = &points[..] else {
-        panic!("not one histogram: {points:?}, {:?}", batch.refused());
+        panic!("not one histogram: {points:?}, {:?}", batch.refusal_counts());
     };
     amount.buckets.as_ref()?.quantile_range(900, 4)
 }
@@ -582,10 +603,12 @@ fn min_and_max_narrow_a_quantile_in_both_formats_and_survive_a_rewrite() {
     });
     let expected = Some((Quantity::from_i64(5), Quantity::from_i64(6)));
     for (kind, point) in [("histogram", explicit), ("exponentialHistogram", exponential)] {
-        let json = delta_histogram(kind, &point);
+        let json = delta_histogram_body(kind, &point);
         let reference: ExportMetricsServiceRequest =
             serde_json::from_slice(&json).expect("the reference reads it");
-        for (content_type, body) in [(JSON, json), (PROTOBUF, reference.encode_to_vec())] {
+        for (content_type, body) in
+            [(JSON_CONTENT_TYPE, json), (PROTOBUF_CONTENT_TYPE, reference.encode_to_vec())]
+        {
             let rewritten =
                 super::map_times(&body, content_type, None, &|time| time + 1).expect("it can be read");
             for body in [body, rewritten] {
@@ -602,7 +625,7 @@ fn a_malformed_min_or_max_counts_as_absent() {
         "timeUnixNano": "9", "count": "4", "sum": 22.0, "min": "@", "max": "@",
         "bucketCounts": ["0", "4", "0"], "explicitBounds": [4.0, 8.0],
     });
-    let template = String::from_utf8(delta_histogram("histogram", &point)).expect("JSON is UTF-8");
+    let template = String::from_utf8(delta_histogram_body("histogram", &point)).expect("JSON is UTF-8");
     let range = |value: &str| p90_range(&decode_valid_body(template.replace(r#""@""#, value).as_bytes()));
     for value in ["null", "true", "[5]", r#"{"a":5}"#, r#""NaN""#, r#""-Infinity""#, r#""\ud800""#, "1e999"] {
         let above_four = Quantity::from_i64(4).plus(Quantity::from_nanos(1));
@@ -616,7 +639,8 @@ fn a_malformed_min_or_max_counts_as_absent() {
         let data = [wrap_in_protobuf_fields(&[1], &point), vec![0x10, 1]].concat();
         let metric = [wrap_in_protobuf_fields(&[1], b"m"), wrap_in_protobuf_fields(&[kind], &data)].concat();
         assert_eq!(
-            decode(&wrap_in_protobuf_fields(&[1, 2, 2], &metric), PROTOBUF, None).map(|batch| batch.len()),
+            decode(&wrap_in_protobuf_fields(&[1, 2, 2], &metric), PROTOBUF_CONTENT_TYPE, None)
+                .map(|batch| batch.len()),
             Ok(1)
         );
     }

@@ -214,7 +214,7 @@ impl UnknownFieldSearch {
                 Some((_, _, Some(OtlpMessage::Point))) => {}
                 Some((key, _, Some(inner))) if self.path.len() < MAX_SEARCH_DEPTH => {
                     self.path.push(FieldPathStep::Key(key));
-                    self.walk_protobuf(FieldReader(field.bytes().unwrap_or_default()), inner);
+                    self.walk_protobuf(FieldReader(field.as_bytes().unwrap_or_default()), inner);
                     self.path.pop();
                 }
                 Some(_) => {}

@@ -15,11 +15,11 @@ fn decode_text(text: &str) -> Result<Batch, DecodeError> {
     decode(text.as_bytes(), None, MAX_DECOMPRESSED_BYTES)
 }
 
-fn points(batch: &Batch) -> Vec<(SeriesKey, MetricSample)> {
+fn collect_points(batch: &Batch) -> Vec<(SeriesKey, MetricSample)> {
     batch.points().map(|point| (point.series_key(), point.sample.clone())).collect()
 }
 
-fn key(name: &str, attributes: &[(&str, AttributeValue)]) -> SeriesKey {
+fn series_key(name: &str, attributes: &[(&str, AttributeValue)]) -> SeriesKey {
     SeriesKey {
         source: SourceId::new("nightly-etl").expect("it is a valid name"),
         name: name.to_owned(),
@@ -28,7 +28,7 @@ fn key(name: &str, attributes: &[(&str, AttributeValue)]) -> SeriesKey {
     }
 }
 
-fn nanos(millis: u64) -> UnixNanos {
+fn millis_to_nanos(millis: u64) -> UnixNanos {
     UnixNanos::new(millis * 1_000_000)
 }
 
@@ -57,10 +57,11 @@ fn invalid_utf8_rejects_only_its_sample() {
     let body =
         [br#"{"source": "nightly-etl", "samples": ["#.as_slice(), &samples.join(&b','), b"]}"].concat();
     let batch = decode(&body, None, MAX_DECOMPRESSED_BYTES).expect("the rest is well-formed");
-    let queues = ["a", "b"].map(|queue| key("depth", &[("queue", AttributeValue::Text(queue.to_owned()))]));
-    assert_eq!(points(&batch).into_iter().map(|(key, _)| key).collect::<Vec<_>>(), queues);
+    let queues =
+        ["a", "b"].map(|queue| series_key("depth", &[("queue", AttributeValue::Text(queue.to_owned()))]));
+    assert_eq!(collect_points(&batch).into_iter().map(|(key, _)| key).collect::<Vec<_>>(), queues);
     assert_eq!(
-        *batch.refused(),
+        *batch.refusal_counts(),
         BTreeMap::from([(RefusalReason::BadName, 1), (RefusalReason::BadAttribute, 1)])
     );
     let replaced = decode_text(
@@ -91,17 +92,21 @@ fn samples_of_each_kind_become_points() {
         ("eager", AttributeValue::Bool(true)),
         ("shard", AttributeValue::Integer(-3)),
     ];
-    let sample =
-        |kind, start, time, measure| MetricSample { kind, start: nanos(start), time: nanos(time), measure };
+    let sample = |kind, start, time, measure| MetricSample {
+        kind,
+        start: millis_to_nanos(start),
+        time: millis_to_nanos(time),
+        measure,
+    };
     let (whole, half) = (Quantity::from_i64, Quantity::from_nanos(12_500_000_000));
     let expected = [
-        (key("depth", &attributes), sample(MetricKind::Gauge, 0, 5, SampleValue::Level(half))),
+        (series_key("depth", &attributes), sample(MetricKind::Gauge, 0, 5, SampleValue::Level(half))),
         (
-            key("runs", &[]),
+            series_key("runs", &[]),
             sample(MetricKind::RisingSum, 2, 7, counter_value(Temporality::Restarting, exact)),
         ),
         (
-            key("retries", &[]),
+            series_key("retries", &[]),
             sample(
                 MetricKind::RisingSum,
                 0,
@@ -109,9 +114,9 @@ fn samples_of_each_kind_become_points() {
                 counter_value(Temporality::Delta, Quantity::from_u64(u64::MAX)),
             ),
         ),
-        (key("drift", &[]), sample(MetricKind::Gauge, 0, 9, SampleValue::Level(whole(-4)))),
+        (series_key("drift", &[]), sample(MetricKind::Gauge, 0, 9, SampleValue::Level(whole(-4)))),
     ];
-    assert_eq!(points(&batch), expected);
+    assert_eq!(collect_points(&batch), expected);
     assert!(decode_text(r#"{"source":"a","samples":[]}"#).expect("it is well-formed").is_empty());
 }
 
@@ -146,7 +151,7 @@ fn an_invalid_sample_is_rejected_individually_with_a_reason() {
     for (wrong, reason) in table {
         let batch = decode_text(&format!(r#"{{"source":"s","samples":[{wrong},{good}]}}"#))
             .expect("it is well-formed");
-        assert_eq!(batch.refused(), &BTreeMap::from([(reason, 1)]), "{wrong}");
+        assert_eq!(batch.refusal_counts(), &BTreeMap::from([(reason, 1)]), "{wrong}");
         assert_eq!(batch.len(), 1, "the valid sample is accepted");
     }
 }
@@ -223,7 +228,7 @@ fn an_error_in_a_sample_reports_its_line_and_column() {
 
 #[test]
 fn a_body_with_too_many_samples_or_members_is_rejected() {
-    let colons = ":".repeat(super::MAX_COLONS + 1);
+    let colons = ":".repeat(super::MAX_COLONS_PER_BODY + 1);
     let error =
         decode_text(&format!(r#"{{"source": "{colons}"}}"#)).expect_err("there are too many").to_string();
     assert!(
@@ -260,7 +265,7 @@ proptest! {
         };
         let plain = decode_text(&body(&at.to_string(), &value.to_string())).expect("it is well-formed");
         let quoted = decode_text(&body(&format!("\"{at}\""), &format!("\"{value}\""))).expect("it is well-formed");
-        prop_assert_eq!(points(&plain), points(&quoted));
+        prop_assert_eq!(collect_points(&plain), collect_points(&quoted));
     }
 
     #[test]
@@ -271,7 +276,7 @@ proptest! {
         let at = at.index(changed.len());
         changed[at] = new;
         match decode(&changed, None, MAX_DECOMPRESSED_BYTES) {
-            Ok(batch) => prop_assert!(points(&batch).len() <= 1, "one changed byte added a point"),
+            Ok(batch) => prop_assert!(collect_points(&batch).len() <= 1, "one changed byte added a point"),
             Err(error) => prop_assert_ne!(new, good[at], "the unchanged body was refused: {}", error),
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::has_counter_suffix;
-use crate::body::assemble::UNKNOWN_SERVICE;
+use crate::body::assemble::DEFAULT_SERVICE_NAME;
 use quorate_documents::{
     genesis::Genesis,
     policy::{Condition, Selector, Statistic},
@@ -81,7 +81,7 @@ impl TypeHints {
     pub(super) fn overrides_type_from_name(&self, job: Option<&str>, name: &str) -> bool {
         self.0.get(name).is_some_and(|readers| {
             let any = readers.any_source;
-            let own = readers.by_source.get(job.unwrap_or(UNKNOWN_SERVICE)).copied().unwrap_or_default();
+            let own = readers.by_source.get(job.unwrap_or(DEFAULT_SERVICE_NAME)).copied().unwrap_or_default();
             (any.as_other || own.as_other) && !any.as_named && !own.as_named
         })
     }

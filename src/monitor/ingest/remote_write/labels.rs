@@ -45,7 +45,7 @@ impl<'a> SeriesLabels<'a> {
         *self = Self { attributes: std::mem::take(&mut self.attributes), ..Self::default() };
         let (mut short, mut rest) = (leading_short_labels(series.fields.0), series);
         rest.fields.0 = &series.fields.0[short.len()..];
-        while let Some((name_end, end)) = short_label(short.as_bytes()) {
+        while let Some((name_end, end)) = parse_short_label(short.as_bytes()) {
             // Each slice boundary is next to a tag or length byte, which is ASCII, so no character is split.
             self.add(&short[4..name_end], &short[name_end + 2..end], rules);
             short = &short[end..];
@@ -78,11 +78,11 @@ impl<'a> SeriesLabels<'a> {
     }
 }
 
-/// Returns the consecutive [short labels](short_label) at the start of a series, or an empty string if one is
-/// not UTF-8. Their tags and lengths are ASCII, so one UTF-8 check covers all names and values.
+/// Returns the consecutive [short labels](parse_short_label) at the start of a series, or an empty string if
+/// one is not UTF-8. Their tags and lengths are ASCII, so one UTF-8 check covers all names and values.
 fn leading_short_labels(series: &[u8]) -> &str {
     let mut length = 0;
-    while let Some((_, end)) = short_label(&series[length..]) {
+    while let Some((_, end)) = parse_short_label(&series[length..]) {
         length += end;
     }
     std::str::from_utf8(&series[..length]).unwrap_or_default()
@@ -91,7 +91,7 @@ fn leading_short_labels(series: &[u8]) -> &str {
 /// Parses the first protobuf field in `fields` if it is a short label: under 128 bytes, with only a name and
 /// a value. Returns the offsets at which the name and the value end.
 #[inline]
-fn short_label(fields: &[u8]) -> Option<(usize, usize)> {
+fn parse_short_label(fields: &[u8]) -> Option<(usize, usize)> {
     let &[FIELD_1_TAG, length @ 0..=0x7f, FIELD_1_TAG, name_length, ..] = fields else { return None };
     let (name_end, end) = (4 + usize::from(name_length), 2 + usize::from(length));
     let [FIELD_2_TAG, value_length, value @ ..] = fields.get(name_end..end)? else { return None };
@@ -106,7 +106,7 @@ fn read_label<'a>(
     let mut texts = [""; 2];
     while let Some(field) = label.next()? {
         let Some(text) = texts.get_mut(field.number.wrapping_sub(1) as usize) else { continue };
-        match field.text() {
+        match field.as_str() {
             Ok(read) => *text = read,
             Err(ProtobufError::NotText(_)) => return Ok(None),
             Err(error) => return Err(error_at(byte, error)),

@@ -85,7 +85,7 @@ fn compress_snappy(plain: &[u8]) -> Vec<u8> {
     snap::raw::Encoder::new().compress_vec(plain).expect("memory can be written")
 }
 
-fn series(labels: &[(&str, &str)], samples: &[(f64, i64)]) -> reference::TimeSeries {
+fn time_series(labels: &[(&str, &str)], samples: &[(f64, i64)]) -> reference::TimeSeries {
     let label = |(name, value): &(&str, &str)| reference::PrompbLabel {
         name: (*name).to_owned(),
         value: (*value).to_owned(),
@@ -107,11 +107,11 @@ fn decode_uncompressed(plain: &[u8]) -> Result<Batch, DecodeError> {
     decode(&compress_snappy(plain), Some("snappy"), MAX_DECOMPRESSED_BYTES, &DecodeContext::default())
 }
 
-fn points(batch: &Batch) -> Vec<(SeriesKey, MetricSample)> {
+fn collect_points(batch: &Batch) -> Vec<(SeriesKey, MetricSample)> {
     batch.points().map(|point| (point.series_key(), point.sample.clone())).collect()
 }
 
-fn key(source: &str, name: &str, attributes: &[(&str, &str)]) -> SeriesKey {
+fn series_key(source: &str, name: &str, attributes: &[(&str, &str)]) -> SeriesKey {
     let attribute =
         |(name, value): &(&str, &str)| ((*name).to_owned(), AttributeValue::Text((*value).to_owned()));
     SeriesKey {
@@ -134,29 +134,29 @@ fn sample(kind: MetricKind, millis: u64, measure: SampleValue) -> MetricSample {
 fn labels_and_names_become_source_attributes_and_kinds() {
     let runs = [("__name__", "runs_total"), ("dag", "load"), ("instance", "a:1"), ("job", "etl")];
     let plain = encode_write_request(vec![
-        series(&runs, &[(7.0, 5), (9.5, 6)]),
-        series(&[("__name__", "depth"), ("job", "etl"), ("pool", "p")], &[(-2.5, 7)]),
-        series(&[("__name__", "depth")], &[(f64::from_bits(STALE_MARKER_BITS), 8)]),
-        series(&[("__name__", "wait_bucket"), ("job", "etl"), ("le", "+Inf")], &[(3.0, 9)]),
+        time_series(&runs, &[(7.0, 5), (9.5, 6)]),
+        time_series(&[("__name__", "depth"), ("job", "etl"), ("pool", "p")], &[(-2.5, 7)]),
+        time_series(&[("__name__", "depth")], &[(f64::from_bits(STALE_MARKER_BITS), 8)]),
+        time_series(&[("__name__", "wait_bucket"), ("job", "etl"), ("le", "+Inf")], &[(3.0, 9)]),
     ]);
     let batch = decode_uncompressed(&plain).expect("it is well-formed");
     let number = |tenths: i128| Quantity::from_nanos(tenths * 100_000_000);
-    let runs = key("etl", "runs_total", &[("dag", "load"), ("instance", "a:1")]);
+    let runs = series_key("etl", "runs_total", &[("dag", "load"), ("instance", "a:1")]);
     let expected = [
         (runs.clone(), sample(MetricKind::RisingSum, 5, counter_sample_value(number(70)))),
         (runs, sample(MetricKind::RisingSum, 6, counter_sample_value(number(95)))),
         (
-            key("etl", "depth", &[("pool", "p")]),
+            series_key("etl", "depth", &[("pool", "p")]),
             sample(MetricKind::Gauge, 7, SampleValue::Level(number(-25))),
         ),
-        (key("unknown_service", "depth", &[]), sample(MetricKind::Gauge, 8, SampleValue::Ended)),
+        (series_key("unknown_service", "depth", &[]), sample(MetricKind::Gauge, 8, SampleValue::Ended)),
         (
-            key("etl", "wait_bucket", &[("le", "+Inf")]),
+            series_key("etl", "wait_bucket", &[("le", "+Inf")]),
             sample(MetricKind::RisingSum, 9, counter_sample_value(number(30))),
         ),
     ];
-    assert_eq!(points(&batch), expected);
-    assert!(batch.refused().is_empty());
+    assert_eq!(collect_points(&batch), expected);
+    assert!(batch.refusal_counts().is_empty());
     for point in batch.points() {
         assert_eq!(point.identity, borsh::to_vec(&point.series_key()).expect("memory can be written"));
     }
@@ -168,7 +168,7 @@ fn an_invalid_point_is_rejected_individually_with_a_reason() {
     let many: Vec<(&str, &str)> = std::iter::once(("__name__", "m"))
         .chain(many.iter().map(|(name, value)| (name.as_str(), value.as_str())))
         .collect();
-    let one = |name, samples| series(&[("__name__", name)], samples);
+    let one = |name, samples| time_series(&[("__name__", name)], samples);
     let native = reference::TimeSeries {
         histograms: vec![reference::OpaqueMessage::default(); 2],
         exemplars: vec![reference::OpaqueMessage { text: "not looked at".to_owned() }],
@@ -181,17 +181,17 @@ fn an_invalid_point_is_rejected_individually_with_a_reason() {
         (one("m", &[(1e300, 1)]), RefusalReason::OutOfRange, 1),
         (one("m_total", &[(-1.0, 1)]), RefusalReason::Negative, 1),
         (one("m", &[(1.0, 0), (1.0, -5)]), RefusalReason::NoTime, 2),
-        (series(&[("job", "etl")], &[(1.0, 1)]), RefusalReason::BadName, 1),
-        (series(&[("__name__", "m"), ("job", "two words")], &[(1.0, 1)]), RefusalReason::BadSource, 1),
-        (series(&many, &[(1.0, 1)]), RefusalReason::TooManyAttributes, 1),
-        (series(&[("__name__", "m"), ("l", &long)], &[(1.0, 1)]), RefusalReason::IdentityTooLarge, 1),
+        (time_series(&[("job", "etl")], &[(1.0, 1)]), RefusalReason::BadName, 1),
+        (time_series(&[("__name__", "m"), ("job", "two words")], &[(1.0, 1)]), RefusalReason::BadSource, 1),
+        (time_series(&many, &[(1.0, 1)]), RefusalReason::TooManyAttributes, 1),
+        (time_series(&[("__name__", "m"), ("l", &long)], &[(1.0, 1)]), RefusalReason::IdentityTooLarge, 1),
         (native, RefusalReason::UnknownKind, 2),
     ];
     for (wrong, reason, refused) in table {
         let batch = decode_uncompressed(&encode_write_request(vec![wrong, one("good", &[(1.0, 1)])]))
             .expect("it is well-formed");
-        assert_eq!(batch.refused(), &BTreeMap::from([(reason, refused)]));
-        assert_eq!(points(&batch).len(), 1, "{reason}: the valid series is accepted");
+        assert_eq!(batch.refusal_counts(), &BTreeMap::from([(reason, refused)]));
+        assert_eq!(collect_points(&batch).len(), 1, "{reason}: the valid series is accepted");
     }
 }
 
@@ -210,18 +210,18 @@ fn metadata_overrides_the_type_implied_by_the_name() {
     ];
     let metadata = reference::PrompbWriteRequest { timeseries: Vec::new(), metadata }.encode_to_vec();
     let samples = encode_write_request(vec![
-        series(&[("__name__", "airflow_ti_finish")], &[(7.0, 1)]),
-        series(&[("__name__", "pool_slots_total")], &[(7.0, 1)]),
-        series(&[("__name__", "runs_total"), ("prometheus_replica", "b")], &[(7.0, 1)]),
+        time_series(&[("__name__", "airflow_ti_finish")], &[(7.0, 1)]),
+        time_series(&[("__name__", "pool_slots_total")], &[(7.0, 1)]),
+        time_series(&[("__name__", "runs_total"), ("prometheus_replica", "b")], &[(7.0, 1)]),
     ]);
     let types = MetricTypes::default();
     let kinds = |rules, types: &MetricTypes| {
-        let context = DecodeContext { rules, types: types.declared_by(None), hints: Arc::default() };
+        let context = DecodeContext { rules, types: types.types_declared_by(None), hints: Arc::default() };
         let decoded =
             |plain| decode(&compress_snappy(plain), Some("snappy"), MAX_DECOMPRESSED_BYTES, &context);
         types.record_declared_types(None, &decoded(&metadata).expect("it is well-formed").metric_types);
         let batch = decoded(&samples).expect("it is well-formed");
-        points(&batch)
+        collect_points(&batch)
             .into_iter()
             .map(|(key, sample)| (sample.kind, key.attributes.len()))
             .collect::<Vec<_>>()
@@ -265,10 +265,11 @@ fn decode_context_with_policies(policies: Vec<Policy>, targets: Vec<Target>) -> 
 
 /// Returns whether a series with these labels is decoded as a counter.
 fn is_counter(context: &DecodeContext, labels: &[(&str, &str)], metadata: Vec<reference::Metadata>) -> bool {
-    let request = reference::PrompbWriteRequest { timeseries: vec![series(labels, &[(7.0, 1)])], metadata };
+    let request =
+        reference::PrompbWriteRequest { timeseries: vec![time_series(labels, &[(7.0, 1)])], metadata };
     let batch =
         decode(&compress_snappy(&request.encode_to_vec()), Some("snappy"), MAX_DECOMPRESSED_BYTES, context);
-    points(&batch.expect("it is well-formed"))[0].1.kind == MetricKind::RisingSum
+    collect_points(&batch.expect("it is well-formed"))[0].1.kind == MetricKind::RisingSum
 }
 
 #[test]
@@ -341,7 +342,7 @@ fn a_declared_metric_type_overrides_the_type_that_policies_imply() {
 
     let types = MetricTypes::default();
     types.record_declared_types(None, &[("runs_total".to_owned(), true)]);
-    let context = DecodeContext { types: types.declared_by(None), ..context };
+    let context = DecodeContext { types: types.types_declared_by(None), ..context };
     assert!(is_counter(&context, &[name], Vec::new()), "earlier metadata that agrees with the name");
     let gauge = [name, ("__type__", "gauge")];
     assert!(!is_counter(&context, &gauge, Vec::new()));
@@ -359,10 +360,10 @@ fn collector_and_vector_requests_give_correct_totals() {
     let vector = |time: i32| {
         let (value, time) = (f64::from(time), i64::from(time));
         let timeseries = vec![
-            series(&[("__name__", "etl_jobs"), ("host", "a"), ("state", "done")], &[(value, time)]),
-            series(&[("__name__", "etl_slots"), ("host", "a")], &[(4.0, time)]),
-            series(&[("__name__", "etl_wait_bucket"), ("host", "a"), ("le", "0.5")], &[(value, time)]),
-            series(&[("__name__", "etl_wait_max"), ("host", "a")], &[(0.25, time)]),
+            time_series(&[("__name__", "etl_jobs"), ("host", "a"), ("state", "done")], &[(value, time)]),
+            time_series(&[("__name__", "etl_slots"), ("host", "a")], &[(4.0, time)]),
+            time_series(&[("__name__", "etl_wait_bucket"), ("host", "a"), ("le", "0.5")], &[(value, time)]),
+            time_series(&[("__name__", "etl_wait_max"), ("host", "a")], &[(0.25, time)]),
         ];
         let metadata = vec![reported(1, "etl_jobs"), reported(2, "etl_slots"), reported(4, "etl_wait")];
         reference::PrompbWriteRequest { timeseries, metadata }
@@ -371,20 +372,22 @@ fn collector_and_vector_requests_give_correct_totals() {
         let (value, time) = (f64::from(time), i64::from(time));
         let (job, instance) = (("job", "shop/etl"), ("instance", "7f"));
         let exemplars = vec![reference::OpaqueMessage { text: "of no use here".to_owned() }];
-        let bucket =
-            series(&[("__name__", "wait_seconds_bucket"), instance, job, ("le", "+Inf")], &[(value, time)]);
+        let bucket = time_series(
+            &[("__name__", "wait_seconds_bucket"), instance, job, ("le", "+Inf")],
+            &[(value, time)],
+        );
         let timeseries = vec![
             reference::TimeSeries { exemplars, ..bucket },
-            series(&[("__name__", "target_info"), ("host_name", "a"), instance, job], &[(1.0, time)]),
-            series(&[("__name__", "gone"), instance, job], &[(f64::from_bits(STALE_MARKER_BITS), time)]),
-            series(&[("__name__", "jobs_total"), instance, job, ("state", "done")], &[(value, time)]),
+            time_series(&[("__name__", "target_info"), ("host_name", "a"), instance, job], &[(1.0, time)]),
+            time_series(&[("__name__", "gone"), instance, job], &[(f64::from_bits(STALE_MARKER_BITS), time)]),
+            time_series(&[("__name__", "jobs_total"), instance, job, ("state", "done")], &[(value, time)]),
         ];
         reference::PrompbWriteRequest { timeseries, metadata: Vec::new() }
     };
     let about =
         reference::PrompbWriteRequest { timeseries: Vec::new(), metadata: vec![reported(1, "jobs_total")] };
 
-    let mut monitor = monitor_since(UnixMillis::new(0));
+    let mut monitor = monitor_started_at(UnixMillis::new(0));
     for request in [vector(10), collector(10), about, vector(13), collector(13)] {
         let taken = monitor.ingest(
             &decode_uncompressed(&request.encode_to_vec()).expect("it is well-formed"),
@@ -402,10 +405,10 @@ fn collector_and_vector_requests_give_correct_totals() {
         ("shop/etl", "jobs_total", &[("instance", "7f"), ("state", "done")]),
         ("shop/etl", "wait_seconds_bucket", &[("instance", "7f"), ("le", "+Inf")]),
     ] {
-        assert_eq!(closed.get(&key(source, name, attributes)), Some(&rose), "{name} of {source}");
+        assert_eq!(closed.get(&series_key(source, name, attributes)), Some(&rose), "{name} of {source}");
     }
     for (name, attributes) in [("etl_slots", &[host][..]), ("etl_wait_max", &[host])] {
-        let level = closed.get(&key("unknown_service", name, attributes));
+        let level = closed.get(&series_key("unknown_service", name, attributes));
         assert!(matches!(level, Some(SeriesSummary::Level { samples: 2, .. })), "{name}: {level:?}");
     }
     assert_eq!(closed.len(), 7, "target_info is included and the stale series is not: {:?}", closed.keys());
@@ -414,11 +417,14 @@ fn collector_and_vector_requests_give_correct_totals() {
 #[test]
 fn labels_are_validated_as_in_prometheus() {
     let flawed = |labels: &[(&str, &str)]| {
-        encode_write_request(vec![series(labels, &[(1.0, 1)]), series(&[("__name__", "m")], &[(1.0, 1)])])
+        encode_write_request(vec![
+            time_series(labels, &[(1.0, 1)]),
+            time_series(&[("__name__", "m")], &[(1.0, 1)]),
+        ])
     };
-    let own = key("etl", "m", &[("a", "1"), ("b", "2")]);
+    let own = series_key("etl", "m", &[("a", "1"), ("b", "2")]);
     let taken = flawed(&[("b", "2"), ("empty", ""), ("job", "etl"), ("__name__", "m"), ("a", "1")]);
-    assert_eq!(points(&decode_uncompressed(&taken).expect("it is well-formed"))[0].0, own);
+    assert_eq!(collect_points(&decode_uncompressed(&taken).expect("it is well-formed"))[0].0, own);
     let mut not_text = flawed(&[("__name__", "m"), ("a", "12")]);
     let index = not_text.windows(2).position(|two| two == b"12").expect("it is there");
     not_text[index] = 0xff;
@@ -428,8 +434,8 @@ fn labels_are_validated_as_in_prometheus() {
         not_text,
     ] {
         let batch = decode_uncompressed(&refused).expect("only one series is invalid");
-        assert_eq!(batch.refused(), &BTreeMap::from([(RefusalReason::BadAttribute, 1)]));
-        assert_eq!(points(&batch).len(), 1, "the valid series is accepted");
+        assert_eq!(batch.refusal_counts(), &BTreeMap::from([(RefusalReason::BadAttribute, 1)]));
+        assert_eq!(collect_points(&batch).len(), 1, "the valid series is accepted");
     }
 }
 
@@ -438,13 +444,13 @@ fn the_label_fast_path_matches_the_general_path_for_any_changed_byte() {
     let read = |series: &[u8]| {
         let mut plain = Vec::new();
         prost::encoding::bytes::encode(1, &series.to_vec(), &mut plain);
-        decode_uncompressed(&plain).ok().map(|batch| (points(&batch), batch.refused().clone()))
+        decode_uncompressed(&plain).ok().map(|batch| (collect_points(&batch), batch.refusal_counts().clone()))
     };
     // An unknown field in front turns the fast path off.
     let compare =
         |series: &[u8]| assert_eq!(read(series), read(&[&b"\x78\x00"[..], series].concat()), "{series:?}");
     let with = |value: &str| {
-        series(&[("__name__", "m"), ("a", value), ("b", "1"), ("job", "etl"), ("é", "ü")], &[(1.0, 1)])
+        time_series(&[("__name__", "m"), ("a", value), ("b", "1"), ("job", "etl"), ("é", "ü")], &[(1.0, 1)])
             .encode_to_vec()
     };
     for length in 0..300 {
@@ -463,7 +469,7 @@ fn the_label_fast_path_matches_the_general_path_for_any_changed_byte() {
 
 #[test]
 fn a_malformed_body_is_rejected_with_offset_reason_and_expected_format() {
-    let good = series(&[("__name__", "m")], &[(1.0, 1)]);
+    let good = time_series(&[("__name__", "m")], &[(1.0, 1)]);
     let start = encode_write_request(vec![good.clone()]).len();
     let cut = encode_write_request(vec![good.clone()])[..start - 1].to_vec();
     let table = [
@@ -522,7 +528,7 @@ fn invalid_or_oversized_snappy_is_rejected_before_decompression() {
     assert_eq!(refused(&large, 299_999), expected);
     let expected = DecodeError::TooLarge { most: MAX_BODY_BYTES, decompressed: false };
     assert_eq!(refused(&vec![0; MAX_BODY_BYTES + 1], MAX_DECOMPRESSED_BYTES), expected);
-    let good = compress_snappy(&encode_write_request(vec![series(&[("__name__", "m")], &[(1.0, 1)])]));
+    let good = compress_snappy(&encode_write_request(vec![time_series(&[("__name__", "m")], &[(1.0, 1)])]));
     for wrong in [&[][..], &[0xff; 6], &good[..good.len() - 1], b"plain text"] {
         let error = refused(wrong, MAX_DECOMPRESSED_BYTES);
         assert!(matches!(error, DecodeError::Compression { encoding: "snappy", .. }), "{error}");
@@ -555,7 +561,7 @@ fn only_remote_write_version_1_is_accepted() {
 }
 
 /// Creates a monitor with a single window that covers all time.
-fn monitor_since(first: UnixMillis) -> Monitor {
+fn monitor_started_at(first: UnixMillis) -> Monitor {
     let parameters = MonitorParameters {
         rules: Rules::NEWEST,
         window: Millis::new(u64::MAX),
@@ -577,7 +583,7 @@ fn recorded_prometheus_requests_match_the_scraped_values() {
     let requests = recording::read(&file).expect("the recording is there");
     assert_eq!(requests.len(), 8);
     let first = UnixMillis::new(1_796_130_663_097);
-    let mut monitor = monitor_since(first);
+    let mut monitor = monitor_started_at(first);
     let mut refused = BTreeMap::new();
     for request in &requests {
         assert_eq!(
@@ -598,7 +604,7 @@ fn recorded_prometheus_requests_match_the_scraped_values() {
     let of = |name: &str, attributes: &[(&str, &str)]| {
         let instance = ("instance", "127.0.0.1:19901");
         let attributes: Vec<(&str, &str)> = attributes.iter().copied().chain([instance]).collect();
-        closed.get(&key("nightly-etl", name, &attributes)).cloned()
+        closed.get(&series_key("nightly-etl", name, &attributes)).cloned()
     };
     // The first sample only sets the baseline, so the increase is a lower bound, marked by `samples: 0`.
     let rose =
@@ -626,7 +632,7 @@ fn recorded_prometheus_requests_match_the_scraped_values() {
 }
 
 /// Generates a series with sorted labels and arbitrary samples.
-fn any_series() -> impl Strategy<Value = (BTreeMap<String, String>, Vec<(f64, i64)>)> {
+fn arbitrary_series() -> impl Strategy<Value = (BTreeMap<String, String>, Vec<(f64, i64)>)> {
     let name = "[a-z]{1,6}(_total|_count|_sum|_bucket)?";
     let labels = proptest::collection::btree_map("[a-z]{1,4}", "[a-zA-Z0-9 é]{1,6}", 0..6);
     let value = prop_oneof![
@@ -652,7 +658,7 @@ proptest! {
     /// rejection, in order.
     #[test]
     fn any_reference_encoded_body_decodes_according_to_the_rules(
-        all in proptest::collection::vec(any_series(), 0..5),
+        all in proptest::collection::vec(arbitrary_series(), 0..5),
         samples_first in any::<bool>(),
     ) {
         let mut plain = Vec::new();
@@ -661,8 +667,8 @@ proptest! {
         for (labels, samples) in &all {
             let pairs: Vec<(&str, &str)> =
                 labels.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-            let whole = series(&pairs, samples);
-            let (labels_only, samples_only) = (series(&pairs, &[]).encode_to_vec(), series(&[], samples).encode_to_vec());
+            let whole = time_series(&pairs, samples);
+            let (labels_only, samples_only) = (time_series(&pairs, &[]).encode_to_vec(), time_series(&[], samples).encode_to_vec());
             let bytes = if samples_first { [samples_only, labels_only].concat() } else { whole.encode_to_vec() };
             plain.push(0x0a);
             prost::encoding::encode_varint(bytes.len() as u64, &mut plain);
@@ -691,12 +697,12 @@ proptest! {
                 };
                 let time = u64::try_from(*time).expect("it is positive").saturating_mul(1_000_000);
                 let sample = MetricSample { kind, start: UnixNanos::ZERO, time: UnixNanos::new(time), measure };
-                expected.push((key(source, name, &attributes), sample));
+                expected.push((series_key(source, name, &attributes), sample));
             }
         }
         let batch = decode_uncompressed(&plain).expect("the reference encoder's output is well-formed");
-        prop_assert_eq!(points(&batch), expected);
-        prop_assert_eq!(batch.refused().values().sum::<u64>(), refused);
+        prop_assert_eq!(collect_points(&batch), expected);
+        prop_assert_eq!(batch.refusal_counts().values().sum::<u64>(), refused);
     }
 
     #[test]
@@ -708,12 +714,12 @@ proptest! {
         let _ = decode(&bytes, Some("snappy"), MAX_DECOMPRESSED_BYTES, &DecodeContext::default());
         let _ = decode_uncompressed(&bytes);
         let labels = [("__name__", "m_total"), ("dag", "load"), ("job", "etl")];
-        let mut plain = encode_write_request(vec![series(&labels, &[(1.0, 5)]); 2]);
+        let mut plain = encode_write_request(vec![time_series(&labels, &[(1.0, 5)]); 2]);
         let at = at.index(plain.len());
         let old = std::mem::replace(&mut plain[at], new);
         match decode_uncompressed(&plain) {
             // A changed tag can turn each of the six labels into a sample, but cannot add a field.
-            Ok(batch) => prop_assert!(points(&batch).len() <= 8, "more points than the body has fields"),
+            Ok(batch) => prop_assert!(collect_points(&batch).len() <= 8, "more points than the body has fields"),
             Err(error) => prop_assert_ne!(new, old, "the unchanged body was refused: {}", error),
         }
     }

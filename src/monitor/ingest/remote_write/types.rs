@@ -64,7 +64,7 @@ pub(crate) struct MetricTypes(Arc<Mutex<BTreeMap<Option<AllowedSources>, Arc<Dec
 
 impl MetricTypes {
     /// Returns the types that a client has declared.
-    pub(crate) fn declared_by(&self, client: Option<&AllowedSources>) -> Arc<DeclaredTypes> {
+    pub(crate) fn types_declared_by(&self, client: Option<&AllowedSources>) -> Arc<DeclaredTypes> {
         // The sets are valid after every single change, so a poisoned lock is harmless.
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.get(&client.cloned()).cloned().unwrap_or_default()
@@ -77,7 +77,7 @@ impl MetricTypes {
         }
         // Filter and limit the changes before locking, because every request needs the lock.
         let changes: Vec<_> = {
-            let known = self.declared_by(client);
+            let known = self.types_declared_by(client);
             declared
                 .iter()
                 .filter(|(name, rises)| known.would_change(name, *rises))
@@ -105,7 +105,7 @@ mod tests {
         let types = MetricTypes::default();
         let client =
             AllowedSources(std::sync::Arc::new([SourceId::new("etl").expect("a valid name")].into()));
-        let rises = |client, name| types.declared_by(client).is_counter(name, false);
+        let rises = |client, name| types.types_declared_by(client).is_counter(name, false);
         assert!(!rises(None, "runs") && rises(None, "open_total"));
         types.record_declared_types(None, &[("runs".to_owned(), true), ("open_total".to_owned(), false)]);
         assert!(rises(None, "runs") && !rises(None, "open_total"));
@@ -114,7 +114,7 @@ mod tests {
         assert!(!rises(None, "runs"));
         let many: Vec<_> = (0..=MAX_NAMES).map(|n| (format!("m{n}"), true)).collect();
         types.record_declared_types(None, &many);
-        assert_eq!(types.declared_by(None).exceptions.len(), MAX_NAMES);
+        assert_eq!(types.types_declared_by(None).exceptions.len(), MAX_NAMES);
     }
 
     #[test]
@@ -123,7 +123,7 @@ mod tests {
         let many: Vec<_> = (0..=MAX_NAMES).map(|n| (format!("m{n}"), false)).collect();
         types.record_declared_types(None, &many);
         types.record_declared_types(None, &[("runs".to_owned(), true)]);
-        assert_eq!(types.declared_by(None).confirmed.len(), MAX_NAMES);
-        assert!(types.declared_by(None).is_counter("runs", false));
+        assert_eq!(types.types_declared_by(None).confirmed.len(), MAX_NAMES);
+        assert!(types.types_declared_by(None).is_counter("runs", false));
     }
 }

@@ -21,7 +21,7 @@ fn a_source_named_by_a_policy_has_reserved_queue_capacity() {
         samples_per_stream: SAMPLES_PER_STREAM,
         share: PartitionLimits::DEFAULT,
     };
-    let (monitor, _owner) = super::prepare(Monitor::new(parameters, STARTED_AT), || STARTED_AT);
+    let (monitor, _owner) = super::create_task(Monitor::new(parameters, STARTED_AT), || STARTED_AT);
     monitor.set_named_sources([source("named")].into());
     let level = MetricSample {
         kind: MetricKind::Gauge,
@@ -40,7 +40,7 @@ fn a_source_named_by_a_policy_has_reserved_queue_capacity() {
             };
             batch.push(&key, level.clone());
         }
-        monitor.queue(batch, None).is_ok()
+        monitor.enqueue_batch(batch, None).is_ok()
     };
     while is_queued(&["invented"]) {}
     assert!(is_queued(&["named"]));

@@ -68,7 +68,7 @@ fn a_notification_neither_waits_for_nor_blocks_other_targets() {
     genesis.check().expect("it is sound");
     for changing_until in [None, Some(NOW)] {
         let mut snapshot = snapshot(&genesis);
-        snapshot.targets.get_mut(&id("pool")).expect("it is there").changing_until = changing_until;
+        snapshot.targets.get_mut(&target_id("pool")).expect("it is there").changing_until = changing_until;
         let found = ["tells", "backlog"].map(|name| finding(name, Symptom::Threshold));
         let planned = plan(&snapshot, &found);
         assert_eq!(planned.plans.len(), 2, "{:?}", planned.report);
@@ -92,7 +92,7 @@ fn the_checker_enforces_the_blast_radius_except_for_rollbacks() {
     assert_eq!(check(made, &busy(1), &found), Ok(()));
     assert_eq!(check(made, &busy(2), &found), Err(vec![PlanViolation::BlastRadius]));
     let mut failed = busy(3);
-    let state = failed.targets.get_mut(&id("p0")).expect("it is there");
+    let state = failed.targets.get_mut(&target_id("p0")).expect("it is there");
     state.failed = Some(FailedPlan { policy: made.policy, made: slots_state(3), back: slots_state(2) });
     let planned = plan(&failed, &[]);
     assert_eq!(planned.plans.len(), 1, "{:?}", planned.report);

@@ -129,7 +129,7 @@ fn a_number_target_obeys_the_same_bounds_steps_and_controls_as_a_pool() {
         (
             3,
             ActionKind::AddSlots(3),
-            PolicyControls { up: PAUSED, ..acting },
+            PolicyControls { up: PAUSED_DIRECTION, ..acting },
             held_decision(HoldReason::UpPaused),
         ),
         (
@@ -156,10 +156,10 @@ fn a_number_target_obeys_the_same_bounds_steps_and_controls_as_a_pool() {
 
 #[test]
 fn a_named_version_is_chosen_and_rolled_back_to_the_previous_one() {
-    let chosen = |choice| DesiredState::Chosen { choice: name(choice) };
+    let chosen = |choice| DesiredState::Chosen { choice: short_name(choice) };
     let genesis = genesis(
         vec![target("pool", version_choice_kind())],
-        vec![policy("errors", "pool", ActionKind::Choose(name("v11")))],
+        vec![policy("errors", "pool", ActionKind::Choose(short_name("v11")))],
     );
     let rows = [
         ("v12", fired_decision(chosen("v12"), chosen("v11"), None)),
@@ -176,7 +176,8 @@ fn a_named_version_is_chosen_and_rolled_back_to_the_previous_one() {
     let mut snapshot = snapshot(&genesis);
     with_targets_in_state(chosen("v11"))(&mut snapshot);
     mark_plan_as_failed(chosen("v11"), chosen("v12"))(&mut snapshot);
-    let took_back = PolicyDecision::TookBack { target: id("pool"), from: chosen("v11"), to: chosen("v12") };
+    let took_back =
+        PolicyDecision::TookBack { target: target_id("pool"), from: chosen("v11"), to: chosen("v12") };
     assert_eq!(decisions(plan(&snapshot, &[])), [took_back]);
 }
 
@@ -184,7 +185,7 @@ fn a_named_version_is_chosen_and_rolled_back_to_the_previous_one() {
 fn each_symptom_is_notified_once_regardless_of_other_notifications() {
     let policies = ["silent", "broken"].map(|name| policy(name, "pool", ActionKind::Notify));
     let genesis = genesis(vec![target("pool", TargetKind::Notice)], policies.to_vec());
-    let reported = |policy, since| DesiredState::Told { policy: name(policy), since };
+    let reported = |policy, since| DesiredState::Told { policy: short_name(policy), since };
     let since = |secs| NOW.minus(Millis::from_secs(secs));
     let of = |policy, secs| Finding { since: since(secs), ..finding(policy, Symptom::Threshold) };
     let mut snapshot = snapshot(&genesis);
@@ -204,7 +205,7 @@ fn each_symptom_is_notified_once_regardless_of_other_notifications() {
             expected.into_iter().map(|(policy, secs)| reported(policy, since(secs))).collect();
         assert_eq!(desired, expected, "{silent}, {broken}: {:?}", planned.report);
         // Simulate the agent sending the notification.
-        let state = snapshot.targets.get_mut(&id("pool")).expect("it is there");
+        let state = snapshot.targets.get_mut(&target_id("pool")).expect("it is there");
         if let Some(DesiredState::Told { policy, since }) = desired.first() {
             state.state = desired[0];
             state.records.entry(policy.to_string()).or_default().told = Some(*since);
@@ -232,7 +233,7 @@ fn cooldowns_are_extended_by_jitter_derived_from_the_newest_plan() {
         let mut snapshot = snapshot(&genesis);
         let logged_at = NOW.minus(Millis::from_secs(secs));
         for state in snapshot.targets.values_mut() {
-            state.newest_plan = testing::plan_digest_with_jitter(&id("pool"), parts);
+            state.newest_plan = testing::plan_digest_with_jitter(&target_id("pool"), parts);
             state.recent_plans = vec![recent_plan(logged_at, by, (slots_state(3), slots_state(3)))];
         }
         let until = logged_at.plus(Millis::new(until_ms));
@@ -267,7 +268,7 @@ fn a_retry_covers_the_period_from_the_last_retry_until_now() {
         (slots_state(1), ActionKind::Retry, held_decision(HoldReason::WrongKind)),
     ];
     for (present, change, expected) in rows {
-        let genesis = genesis(vec![target("pool", TASKS)], vec![policy("failures", "pool", change)]);
+        let genesis = genesis(vec![target("pool", TASKS_KIND)], vec![policy("failures", "pool", change)]);
         let mut snapshot = snapshot(&genesis);
         with_targets_in_state(present)(&mut snapshot);
         let planned = plan(&snapshot, &[finding("failures", Symptom::Threshold)]);
@@ -284,10 +285,11 @@ type OutstandingRetryCase =
 /// at most the last 600 s.
 #[test]
 fn an_earlier_task_failure_triggers_a_retry_plan_until_it_has_been_retried() {
-    let genesis = genesis(vec![target("pool", TASKS)], vec![policy("failures", "pool", ActionKind::Retry)]);
+    let genesis =
+        genesis(vec![target("pool", TASKS_KIND)], vec![policy("failures", "pool", ActionKind::Retry)]);
     let length = genesis.parameters.window;
-    let now = |windows: u64| WindowIndex::new(180 + windows).close(length).plus(Millis::from_secs(3));
-    let close = WindowIndex::new(180).close(length);
+    let now = |windows: u64| WindowIndex::new(180 + windows).end_time(length).plus(Millis::from_secs(3));
+    let close = WindowIndex::new(180).end_time(length);
     let retried = |until| DesiredState::Retried { after: UnixMillis::ZERO, until };
     let rested = |until: UnixMillis| Some(DesiredState::Retried { after: until, until: now(3) });
     let before = UnixMillis::new(close.as_millis() - 1);
@@ -318,7 +320,7 @@ fn an_earlier_task_failure_triggers_a_retry_plan_until_it_has_been_retried() {
             Symptom::Threshold,
             retried(before),
             3,
-            Box::new(|snapshot| drop(snapshot.stopped.insert(id("pool"), vec!["ana".to_owned()]))),
+            Box::new(|snapshot| drop(snapshot.stopped.insert(target_id("pool"), vec!["ana".to_owned()]))),
             None,
         ),
     ];

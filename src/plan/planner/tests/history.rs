@@ -143,7 +143,7 @@ fn a_failing_policy_doubles_its_cooldown_each_time_and_is_then_suspended() {
 }
 
 #[test]
-fn of_two_policies_for_one_target_the_one_that_helps_is_tried_first() {
+fn the_more_effective_policy_for_a_target_is_tried_first() {
     let policies = vec![
         policy("first", "pool", ActionKind::AddSlots(1)),
         policy("second", "pool", ActionKind::AddSlots(2)),
@@ -162,7 +162,8 @@ fn of_two_policies_for_one_target_the_one_that_helps_is_tried_first() {
         [taken("second", 4, Precedence::FailedLess), fired_decision(slots_state(3), slots_state(5), None)];
     assert_eq!(decisions(plan(&snapshot, &findings)), expected, "PLAN-16");
     mark_plan_as_failed(slots_state(3), slots_state(2))(&mut snapshot);
-    let back = PolicyDecision::TookBack { target: id("pool"), from: slots_state(3), to: slots_state(2) };
+    let back =
+        PolicyDecision::TookBack { target: target_id("pool"), from: slots_state(3), to: slots_state(2) };
     let expected = [back, taken("first", 5, Precedence::TakesBack)];
     assert_eq!(decisions(plan(&snapshot, &findings)), expected, "PLAN-15 and PLAN-16");
 }
@@ -205,7 +206,7 @@ fn a_plan_that_made_things_worse_is_rolled_back_immediately() {
         assert_eq!((back.reason, back.on_stale), (PlanReason::Rollback, OnStale::Hold));
         assert_eq!(check(back, &snapshot, &findings), Ok(()));
         let took_back =
-            PolicyDecision::TookBack { target: id("pool"), from: slots_state(3), to: slots_state(2) };
+            PolicyDecision::TookBack { target: target_id("pool"), from: slots_state(3), to: slots_state(2) };
         assert_eq!(decisions(planned), [took_back]);
     }
     // There is no rollback if something else changed the target, if operators stopped it, or if the window is
@@ -226,7 +227,7 @@ fn a_plan_that_made_things_worse_is_rolled_back_immediately() {
     assert_eq!(unconfirmed, held_decision(HoldReason::Unconfirmed));
     let by = vec!["ana".to_owned()];
     let stopped = planned(&|snapshot| {
-        snapshot.stopped.insert(id("pool"), vec!["ana".to_owned()]);
+        snapshot.stopped.insert(target_id("pool"), vec!["ana".to_owned()]);
     });
     assert_eq!(stopped, held_decision(HoldReason::Stopped { by }));
     let mut keeping = genesis.clone();
@@ -247,9 +248,10 @@ fn a_policy_can_opt_out_of_rollbacks_and_a_retry_is_never_rolled_back() {
     let mut seen = snapshot(&keeping);
     mark_plan_as_failed(slots_state(3), slots_state(2))(&mut seen);
     assert_eq!(plan(&seen, &[]).plans, []);
-    let retries = genesis(vec![target("pool", TASKS)], vec![policy("failures", "pool", ActionKind::Retry)]);
+    let retries =
+        genesis(vec![target("pool", TASKS_KIND)], vec![policy("failures", "pool", ActionKind::Retry)]);
     let mut seen = snapshot(&retries);
-    let state = seen.targets[&id("pool")].state;
+    let state = seen.targets[&target_id("pool")].state;
     let before = DesiredState::Retried { after: NOW, until: NOW };
     mark_plan_as_failed(state, before)(&mut seen);
     assert_eq!(plan(&seen, &[]).plans, []);

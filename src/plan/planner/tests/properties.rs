@@ -56,7 +56,7 @@ fn any_change() -> impl Strategy<Value = ActionKind> {
 }
 
 fn any_name() -> impl Strategy<Value = ShortName> {
-    (0u8..4).prop_map(|version| name(&format!("v{version}")))
+    (0u8..4).prop_map(|version| short_name(&format!("v{version}")))
 }
 
 fn any_kind() -> impl Strategy<Value = TargetKind> {
@@ -91,7 +91,7 @@ fn any_state() -> impl Strategy<Value = DesiredState> {
             DesiredState::Retried { after: ago(after), until: ago(until) }
         }),
         1 => Just(DesiredState::Untold {}),
-        1 => (0u8..4).prop_map(|policy| DesiredState::Told { policy: name(&format!("p{policy}")), since: NOW }),
+        1 => (0u8..4).prop_map(|policy| DesiredState::Told { policy: short_name(&format!("p{policy}")), since: NOW }),
     ]
 }
 
@@ -237,7 +237,7 @@ fn make_valid(mut genesis: Genesis) -> Genesis {
                 *max_step = (*max_step).max(1);
             }
             TargetKind::Choice { initial, values } => {
-                *values = (0..4).map(|version| name(&format!("v{version}"))).collect();
+                *values = (0..4).map(|version| short_name(&format!("v{version}"))).collect();
                 *initial = values[0];
             }
             TargetKind::Tasks { most, within } => {
@@ -250,7 +250,7 @@ fn make_valid(mut genesis: Genesis) -> Genesis {
         let policy = &mut genesis.policies[index];
         if let Some(action) = &mut policy.action {
             action.cooldown = action.cooldown.min(PLAN_HISTORY_RETENTION);
-            action.expiry = action.expiry.clamp(Millis::new(1), LONGEST_EXPIRY);
+            action.expiry = action.expiry.clamp(Millis::new(1), MAX_PLAN_LIFETIME);
             action.verify_within = action.verify_within.max(Millis::new(1));
         }
         let alone = Genesis { policies: vec![genesis.policies[index].clone()], ..genesis.clone() };
@@ -268,7 +268,7 @@ fn policy_could_have_made_plan(failed: &FailedPlan, target: &Target, genesis: &G
     let Some(action) = policy.and_then(|policy| policy.action.as_ref()) else { return false };
     let acts =
         action.target == target.id && action.risk == Risk::Low && action.controls.mode == PolicyMode::Act;
-    let is_kept = match (&target.kind, failed.made.amount(), failed.back.amount()) {
+    let is_kept = match (&target.kind, failed.made.numeric_value(), failed.back.numeric_value()) {
         (
             TargetKind::Pool { min, max, max_step, .. } | TargetKind::Number { min, max, max_step, .. },
             Some(made),
@@ -360,7 +360,7 @@ proptest! {
         plans_per_hour in 1u32..7,
         cooldown in 0u64..200,
     ) {
-        let mut genesis = genesis(vec![target("pool", TASKS)], vec![policy("failures", "pool", ActionKind::Retry)]);
+        let mut genesis = genesis(vec![target("pool", TASKS_KIND)], vec![policy("failures", "pool", ActionKind::Retry)]);
         genesis.targets[0].plans_per_hour = plans_per_hour;
         genesis.policies[0].action.as_mut().expect("it acts").cooldown = Millis::from_secs(cooldown);
         let length = genesis.parameters.window;
@@ -370,16 +370,16 @@ proptest! {
         let (mut failures, mut logged) = (Vec::<WindowIndex>::new(), Vec::<UnixMillis>::new());
         for ((fails, is_confirmed, is_stopped, is_applied), index) in windows.into_iter().zip(10_000..) {
             let window = WindowIndex::new(index);
-            let now = window.close(length).plus(Millis::from_secs(3));
+            let now = window.end_time(length).plus(Millis::from_secs(3));
             let mut snapshot = snapshot(&genesis);
             (snapshot.window, snapshot.now) = (window, now);
             if !is_confirmed {
                 snapshot.finality = Finality::Unconfirmed;
             }
             if is_stopped {
-                snapshot.stopped.insert(id("pool"), vec!["ana".to_owned()]);
+                snapshot.stopped.insert(target_id("pool"), vec!["ana".to_owned()]);
             }
-            let known = snapshot.targets.get_mut(&id("pool")).expect("it is there");
+            let known = snapshot.targets.get_mut(&target_id("pool")).expect("it is there");
             known.state = state;
             known.recent_plans = logged.iter().map(|at| recent_plan(*at, "failures", (state, state))).collect();
             // Analysis remembers only the newest failure, and only from confirmed windows.
@@ -393,7 +393,7 @@ proptest! {
 
             let DesiredState::Retried { until, .. } = state else { panic!("it is a retry") };
             let is_uncovered = |failed: &&WindowIndex| {
-                let close = failed.close(length);
+                let close = failed.end_time(length);
                 close > until && now.since(close) < reach
             };
             let uncovered: Vec<&WindowIndex> = failures.iter().filter(is_uncovered).collect();
@@ -405,7 +405,7 @@ proptest! {
             let Some(plan) = planned.plans.first() else { continue };
             let DesiredState::Retried { after, until: covered } = plan.desired else { panic!("it is a retry") };
             for failed in uncovered {
-                let close = failed.close(length);
+                let close = failed.end_time(length);
                 prop_assert!(after < close && close <= covered);
             }
             logged.push(now);

@@ -8,7 +8,7 @@ use schemars::{
 };
 use serde_json::{Map, Value, json};
 
-use quorate_api::tokens::scopes_for;
+use quorate_api::tokens::required_scopes;
 
 /// The authentication errors that every token-protected path can return.
 pub(super) const AUTH_ERRORS: [(u16, &str); 2] = [
@@ -50,7 +50,7 @@ impl OpenApiBuilder {
     }
 
     fn operation(&mut self, method: &str, path: &str, summary: &str) -> OperationBuilder<'_> {
-        let scopes = scopes_for(path);
+        let scopes = required_scopes(path);
         let security: Vec<Value> = scopes.iter().map(|scope| json!({"token": [scope.as_str()]})).collect();
         let methods = self.paths.entry(path).or_insert_with(|| json!({}));
         assert_eq!(methods.get(method), None, "{method} {path} is described twice");
@@ -103,7 +103,7 @@ impl OperationBuilder<'_> {
     }
 
     /// Adds the fields of `T` as query parameters.
-    pub(crate) fn query<T: JsonSchema>(mut self) -> Self {
+    pub(crate) fn query_parameters<T: JsonSchema>(mut self) -> Self {
         let mut settings = schema_settings(Contract::Deserialize);
         settings.inline_subschemas = true;
         let schema = settings.into_generator().into_root_schema_for::<T>().to_value();
@@ -115,7 +115,7 @@ impl OperationBuilder<'_> {
                 member["type"] = kind.clone();
             }
             let is_required = required.contains(&json!(name));
-            self = self.parameter("query", name, is_required, member);
+            self = self.add_parameter("query", name, is_required, member);
         }
         self
     }
@@ -124,10 +124,10 @@ impl OperationBuilder<'_> {
     pub(crate) fn path_parameter<T: JsonSchema>(mut self, name: &str, what: &str) -> Self {
         let mut schema = self.schema::<T>();
         schema["description"] = what.into();
-        self.parameter("path", name, true, schema)
+        self.add_parameter("path", name, true, schema)
     }
 
-    fn parameter(self, place: &str, name: &str, required: bool, mut schema: Value) -> Self {
+    fn add_parameter(self, place: &str, name: &str, required: bool, mut schema: Value) -> Self {
         let what = schema.as_object_mut().and_then(|schema| schema.remove("description"));
         let parameter =
             json!({"in": place, "name": name, "required": required, "description": what, "schema": schema});
@@ -159,18 +159,23 @@ impl OperationBuilder<'_> {
     }
 
     /// Adds a response whose body is `T` as JSON.
-    pub(crate) fn json<T: JsonSchema>(self, status: u16, what: &str) -> Self {
-        self.json_as::<T>("application/json", status, what)
+    pub(crate) fn json_response<T: JsonSchema>(self, status: u16, what: &str) -> Self {
+        self.json_response_as::<T>("application/json", status, what)
     }
 
     /// Adds a response whose body is `T` as JSON, with a custom media type.
-    pub(crate) fn json_as<T: JsonSchema>(mut self, media_type: &str, status: u16, what: &str) -> Self {
+    pub(crate) fn json_response_as<T: JsonSchema>(
+        mut self,
+        media_type: &str,
+        status: u16,
+        what: &str,
+    ) -> Self {
         let schema = self.schema::<T>();
-        self.response(status, what, json!({media_type: {"schema": schema}}))
+        self.add_response(status, what, json!({media_type: {"schema": schema}}))
     }
 
     /// Adds a response with the given content, or without a body if `content` is empty.
-    pub(crate) fn response(self, status: u16, what: &str, content: Value) -> Self {
+    pub(crate) fn add_response(self, status: u16, what: &str, content: Value) -> Self {
         let response = &mut self.value["responses"][status.to_string()];
         // If authentication already uses this status, append the route's reason to the existing description.
         let what = match response["description"].as_str() {
@@ -188,7 +193,7 @@ impl OperationBuilder<'_> {
     pub(crate) fn error_responses(self, refusals: &[(u16, &str)]) -> Self {
         refusals.iter().fold(self, |operation, (status, why)| {
             let schema = json!({"$ref": "#/components/schemas/Error"});
-            operation.response(*status, why, json!({"application/json": {"schema": schema}}))
+            operation.add_response(*status, why, json!({"application/json": {"schema": schema}}))
         })
     }
 }

@@ -4,8 +4,10 @@ use serde_json::{Value, json};
 
 use super::describe::{AUTH_ERRORS, OpenApiBuilder, OperationBuilder};
 use quorate_ingest::{
-    otlp::{DROPPED_PATHS, METRICS_PATHS},
-    relays::{FORGET_PATH, ForgetRelay, ForgetRelayResponse, HEARTBEATS_PATH, Heartbeat, HeartbeatAnswer},
+    otlp::{METRICS_PATHS, TRACE_AND_LOG_PATHS},
+    relays::{
+        FORGET_RELAY_PATH, ForgetRelay, ForgetRelayResponse, HEARTBEATS_PATH, Heartbeat, HeartbeatAnswer,
+    },
 };
 use quorate_runtime::http::server::LINEAGE_PATHS;
 use quorate_types::SourceId;
@@ -33,7 +35,7 @@ pub(super) fn describe(document: &mut OpenApiBuilder) {
     for (path, summary) in
         [("/v1/traces", "Post traces, which are dropped"), ("/v1/logs", "Post logs, which are dropped")]
     {
-        let others = DROPPED_PATHS.into_iter().filter(|other| *other != path && other.contains(path));
+        let others = TRACE_AND_LOG_PATHS.into_iter().filter(|other| *other != path && other.contains(path));
         let others: Vec<&str> = others.collect();
         describe_otlp(
             document.post(path, summary).description(&describe_path_aliases(&others)),
@@ -44,7 +46,7 @@ pub(super) fn describe(document: &mut OpenApiBuilder) {
     let protobuf = json!({"application/x-protobuf": {}});
     let write =
         document.post("/api/v1/write", "Post metrics as Prometheus remote write 1.0").request_body(&protobuf);
-    add_error_responses(write.response(204, "Accepted", json!({})), &metrics_errors(503), json!({}));
+    add_error_responses(write.add_response(204, "Accepted", json!({})), &metrics_errors(503), json!({}));
     describe_samples(document.post("/v1/samples", "Post metric samples as plain JSON"));
     describe_lineage(document.post(LINEAGE_PATHS[0], "Post an OpenLineage event"));
     describe_lineage(document.post(LINEAGE_PATHS[1], "Post a list of OpenLineage events"));
@@ -56,19 +58,19 @@ pub(super) fn describe(document: &mut OpenApiBuilder) {
     let answer = heartbeats.schema::<HeartbeatAnswer>();
     heartbeats
         .request_body(&json!({"application/json": {"schema": body}}))
-        .response(200, "Accepted", json!({"application/json": {"schema": answer}}))
+        .add_response(200, "Accepted", json!({"application/json": {"schema": answer}}))
         .error_responses(&[
             (400, "The body is not a valid relay heartbeat"),
             (408, "The body did not arrive in time"),
             (413, "The body is too large"),
             (503, "The ingest queue is full"),
         ]);
-    let mut forget =
-        document.post(FORGET_PATH, "Stop waiting for telemetry from a relay that was permanently shut down");
+    let mut forget = document
+        .post(FORGET_RELAY_PATH, "Stop waiting for telemetry from a relay that was permanently shut down");
     let (body, answer) = (forget.schema::<ForgetRelay>(), forget.schema::<ForgetRelayResponse>());
     forget
         .request_body(&json!({"application/json": {"schema": body}}))
-        .response(
+        .add_response(
             200,
             "The sources that the relay forwarded",
             json!({"application/json": {"schema": answer}}),
@@ -94,7 +96,7 @@ fn describe_otlp(operation: OperationBuilder<'_>, taken: &str, more: &[(u16, &st
         "properties": {"code": {"type": "integer"}, "message": {"type": "string"}},
         "required": ["code", "message"],
     });
-    let operation = operation.request_body(&both(object)).response(200, taken, both(partial));
+    let operation = operation.request_body(&both(object)).add_response(200, taken, both(partial));
     add_error_responses(operation, more, both(status));
 }
 
@@ -122,8 +124,8 @@ fn describe_samples(mut operation: OperationBuilder<'_>) {
     });
     let operation = operation
         .request_body(&json!({"application/json": {"schema": body}}))
-        .response(200, "The samples were processed", ingest_counts_content())
-        .response(
+        .add_response(200, "The samples were processed", ingest_counts_content())
+        .add_response(
             202,
             "Accepted but not yet processed. More samples may be rejected during processing",
             ingest_counts_content(),
@@ -169,7 +171,7 @@ fn describe_lineage(operation: OperationBuilder<'_>) {
         "received": count, "successful": count, "failed": count, "retriable": count, "non_retriable": count,
     }});
     add_error_responses(
-        operation.request_body(&body).response(200, "Accepted", taken),
+        operation.request_body(&body).add_response(200, "Accepted", taken),
         &[malformed, slow, large, foreign, full],
         error,
     );
@@ -179,5 +181,5 @@ fn describe_lineage(operation: OperationBuilder<'_>) {
 fn add_error_responses(operation: OperationBuilder<'_>, more: &[(u16, &str)], mut form: Value) {
     form["text/plain"] = json!({"schema": {"type": "string"}});
     let all = AUTH_ERRORS.iter().chain(&COMMON_ERRORS).chain(more);
-    all.fold(operation, |operation, (status, why)| operation.response(*status, why, form.clone()));
+    all.fold(operation, |operation, (status, why)| operation.add_response(*status, why, form.clone()));
 }

@@ -22,10 +22,10 @@ use crate::{
 use quorate_api::{listener::ListenerMetrics, testing::snapshot};
 use quorate_documents::fixtures::verified_root;
 use quorate_execute::feed::Feed;
-use quorate_ingest::otlp::{DROPPED_PATHS, METRICS_PATHS};
+use quorate_ingest::otlp::{METRICS_PATHS, TRACE_AND_LOG_PATHS};
 
 /// The path of the committed OpenAPI document. `just references` regenerates it.
-const FILE: &str = "docs/openapi.json";
+const OPENAPI_PATH: &str = "docs/openapi.json";
 
 /// Builds the OpenAPI document from the descriptions of all routes.
 fn generate_document() -> Value {
@@ -59,14 +59,14 @@ fn generate_document() -> Value {
 #[test]
 fn the_committed_document_matches_the_routes_and_their_types() {
     let described = generate_document();
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(FILE);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(OPENAPI_PATH);
     if std::env::var_os("QUORATE_WRITE_REFERENCES").is_some() {
         let text = serde_json::to_string_pretty(&described).expect("a JSON value can be serialized");
         fs::write(&path, text + "\n").expect("the directory is writable");
     }
     let committed = fs::read(&path).expect("it is committed");
     let committed: Value = serde_json::from_slice(&committed).expect("it is JSON");
-    assert!(committed == described, "{FILE} is out of date: run `just references` to regenerate it");
+    assert!(committed == described, "{OPENAPI_PATH} is out of date: run `just references` to regenerate it");
 }
 
 /// Builds a router with all routes of a replica.
@@ -120,7 +120,7 @@ async fn every_route_is_described_and_every_described_one_is_served() {
         methods.map(move |method| format!("{method} {path}"))
     });
     // Aliases of these paths, which the document mentions only in its descriptions.
-    let aliases = METRICS_PATHS.iter().chain(&DROPPED_PATHS).map(|path| format!("post {path}"));
+    let aliases = METRICS_PATHS.iter().chain(&TRACE_AND_LOG_PATHS).map(|path| format!("post {path}"));
     let described: BTreeSet<String> = operations.chain(aliases).collect();
     assert_eq!(served, described);
     assert!(served.len() > 25, "{served:?}");
@@ -129,19 +129,19 @@ async fn every_route_is_described_and_every_described_one_is_served() {
 #[tokio::test]
 async fn every_route_has_its_scopes_listed_and_readers_may_see_conduct() {
     use quorate_api::{
-        routes::scopes,
-        tokens::{TokenScope, scopes_for},
+        routes::scopes_for_path,
+        tokens::{TokenScope, required_scopes},
     };
     for path in served_paths(&replica_router()) {
         assert!(
-            scopes(&path).is_some() || scopes_for(&path) == [TokenScope::Ingest],
+            scopes_for_path(&path).is_some() || required_scopes(&path) == [TokenScope::Ingest],
             "{path} is not in quorate_api::routes"
         );
     }
     assert!(
         ["/v1/replicas", "/v1/replicas/r0/case"]
             .iter()
-            .all(|path| scopes_for(path).contains(&TokenScope::Read))
+            .all(|path| required_scopes(path).contains(&TokenScope::Read))
     );
-    assert_eq!(scopes_for("/v1/replicas/r0/case/more"), [TokenScope::Operator]);
+    assert_eq!(required_scopes("/v1/replicas/r0/case/more"), [TokenScope::Operator]);
 }

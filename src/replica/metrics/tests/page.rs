@@ -16,9 +16,9 @@ use quorate_runtime::http::client::HttpClient;
 use quorate_types::Millis;
 
 /// The path of the generated page. `just references` regenerates it.
-const FILE: &str = "docs/metrics.md";
+const METRICS_PAGE_PATH: &str = "docs/metrics.md";
 
-const INTRODUCTION: &str = "\
+const PAGE_INTRODUCTION: &str = "\
 <!-- `just references` writes this page. -->
 # Metrics
 
@@ -80,7 +80,7 @@ async fn the_page_lists_every_metric_and_the_docs_mention_no_others() {
         parse_metric_rows(&agent::get_response(&agent::sample_status_handle(), "/metrics").await.1);
     let mut is_shared = |name: &String| of_relays.remove(name).is_some() & of_agents.remove(name).is_some();
     let of_all: MetricRows = of_replicas.extract_if(.., |name, _| is_shared(name)).collect();
-    let mut page = INTRODUCTION.to_owned();
+    let mut page = PAGE_INTRODUCTION.to_owned();
     let sections =
         [("Replicas", &of_replicas), ("Relays", &of_relays), ("Agents", &of_agents), ("All", &of_all)];
     for (whose, rows) in sections {
@@ -95,10 +95,10 @@ async fn the_page_lists_every_metric_and_the_docs_mention_no_others() {
     }
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     if std::env::var_os("QUORATE_WRITE_REFERENCES").is_some() {
-        fs::write(root.join(FILE), &page).expect("the directory is writable");
+        fs::write(root.join(METRICS_PAGE_PATH), &page).expect("the directory is writable");
     }
-    let committed = fs::read_to_string(root.join(FILE)).expect("it is committed");
-    assert!(committed == page, "{FILE} is out of date: run `just references` to regenerate it");
+    let committed = fs::read_to_string(root.join(METRICS_PAGE_PATH)).expect("it is committed");
+    assert!(committed == page, "{METRICS_PAGE_PATH} is out of date: run `just references` to regenerate it");
 
     let manual =
         fs::read_dir(root.join("docs")).expect("it is there").map(|page| page.expect("it is listed").path());

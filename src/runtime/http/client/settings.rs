@@ -131,7 +131,7 @@ impl Credentials {
     }
 
     /// Returns the `Authorization` header value for this address, if a token applies to it.
-    pub(super) fn for_address(&self, address: &Uri) -> Option<&HeaderValue> {
+    pub(super) fn authorization_header(&self, address: &Uri) -> Option<&HeaderValue> {
         canonical_origin(address)
             .and_then(|server| self.by_server.get(&server))
             .or(self.default_token.as_ref())
@@ -176,7 +176,7 @@ pub(super) fn load_ca_file(path: &Path) -> Result<RootCertStore, ClientSettingsE
 }
 
 /// Loads the system's CA certificates. If there are none, the store is empty and no server is trusted.
-pub(super) fn system_authorities() -> RootCertStore {
+pub(super) fn load_system_ca_store() -> RootCertStore {
     let mut store = RootCertStore::empty();
     store.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     store
@@ -222,13 +222,14 @@ mod tests {
         ];
         let reported = Credentials::read(&path).expect("it is right");
         for (address, expected) in rows {
-            let found = reported.for_address(&address.parse().expect("an address"));
+            let found = reported.authorization_header(&address.parse().expect("an address"));
             assert_eq!(found.map(|value| value.to_str().expect("it is text")), expected, "{address}");
         }
         assert_eq!(format!("{reported:?}"), "Credentials(..)");
         let (_directory, path) = write_token_file("common\nhttps://a:1 own\n", 0o400);
         let reported = Credentials::read(&path).expect("it is right");
-        let of = |address: &str| reported.for_address(&address.parse().expect("an address")).cloned();
+        let of =
+            |address: &str| reported.authorization_header(&address.parse().expect("an address")).cloned();
         assert_eq!(of("https://b:1/").expect("the default token applies"), "Bearer common");
         assert_eq!(of("https://a:1/").expect("the server has a specific token"), "Bearer own");
     }

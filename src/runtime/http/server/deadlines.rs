@@ -72,52 +72,52 @@ impl ConnectionDeadlines {
         Arc::new(Self { bounds, state: Mutex::new(state) })
     }
 
-    fn state(&self) -> MutexGuard<'_, ConnectionDeadlineState> {
+    fn lock_state(&self) -> MutexGuard<'_, ConnectionDeadlineState> {
         // Poisoning is not a concern, because nothing panics while holding this lock.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn enter(&self, phase: ConnectionPhase) {
-        let mut state = self.state();
+    fn enter_phase(&self, phase: ConnectionPhase) {
+        let mut state = self.lock_state();
         (state.phase, state.since) = (phase, Instant::now());
     }
 
     /// Records that a complete request head was received.
     pub(super) fn on_request_start(&self) {
-        self.enter(ConnectionPhase::Exchange);
+        self.enter_phase(ConnectionPhase::Exchange);
     }
 
     /// Records that the response is ready. `early` is true if the request body was not fully read.
     pub(super) fn on_response_ready(&self, early: bool) {
-        self.enter(ConnectionPhase::Answer);
-        self.state().responded_early |= early;
+        self.enter_phase(ConnectionPhase::Answer);
+        self.lock_state().responded_early |= early;
     }
 
     /// Returns whether a response was sent before its request was fully read.
     pub(super) fn answered_early(&self) -> bool {
-        self.state().responded_early
+        self.lock_state().responded_early
     }
 
     fn on_read(&self) {
-        let mut state = self.state();
+        let mut state = self.lock_state();
         if state.phase == ConnectionPhase::Idle {
             (state.phase, state.since) = (ConnectionPhase::Head, Instant::now());
         }
     }
 
     fn on_write(&self) {
-        if let Some(unsent) = &mut self.state().unsent {
+        if let Some(unsent) = &mut self.lock_state().unsent {
             unsent.progress = Instant::now();
         }
     }
 
     fn on_write_blocked(&self) {
         let now = Instant::now();
-        self.state().unsent.get_or_insert(BlockedWrite { since: now, progress: now });
+        self.lock_state().unsent.get_or_insert(BlockedWrite { since: now, progress: now });
     }
 
     fn on_flush(&self) {
-        let mut state = self.state();
+        let mut state = self.lock_state();
         state.unsent = None;
         if state.phase == ConnectionPhase::Answer {
             (state.phase, state.since) = (ConnectionPhase::Idle, Instant::now());
@@ -125,7 +125,7 @@ impl ConnectionDeadlines {
     }
 
     fn deadline(&self) -> Option<(Instant, TerminationReason)> {
-        let state = self.state();
+        let state = self.lock_state();
         let bounds = &self.bounds;
         let reading = match state.phase {
             ConnectionPhase::Head => Some((state.since + bounds.header, TerminationReason::HeaderTimeout)),
@@ -164,7 +164,7 @@ pub(super) enum Transport {
 }
 
 impl Transport {
-    fn tcp(&self) -> &TcpStream {
+    fn tcp_stream(&self) -> &TcpStream {
         match self {
             Self::Plain(tcp) => tcp,
             Self::Encrypted(tls) => tls.get_ref().0,
@@ -174,7 +174,7 @@ impl Transport {
     /// Discards unsent data when the socket is closed. The kernel would otherwise keep it for minutes.
     pub(super) fn discard_unsent(&self) {
         // If this fails, the connection still closes, only later.
-        let _ = self.tcp().set_zero_linger();
+        let _ = self.tcp_stream().set_zero_linger();
     }
 }
 

@@ -88,7 +88,7 @@ impl RequestService {
             *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
             response.headers_mut().remove(header::RETRY_AFTER);
         }
-        let early = !pace.state().ended;
+        let early = !pace.lock_state().ended;
         if early {
             // Close the connection, so that the unread rest of the body is not parsed as the next request.
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
@@ -166,7 +166,7 @@ impl BodyProgress {
         Self { state: Mutex::new(BodyProgressState { first_polled_at: None, waiting_since: None, ended }) }
     }
 
-    fn state(&self) -> MutexGuard<'_, BodyProgressState> {
+    fn lock_state(&self) -> MutexGuard<'_, BodyProgressState> {
         // Poisoning is not a concern, because nothing panics while holding this lock.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -179,7 +179,7 @@ impl BodyProgress {
             // A stall can start at any moment, so check again after at most one stall timeout.
             let mut next = now + bounds.body_stall;
             {
-                let state = self.state();
+                let state = self.lock_state();
                 let stalled = state
                     .waiting_since
                     .map(|since| (since + bounds.body_stall, TerminationReason::BodyStalled));
@@ -214,12 +214,12 @@ impl HttpBody for ProgressTrackingBody {
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         let now = Instant::now();
         {
-            let mut state = self.progress.state();
+            let mut state = self.progress.lock_state();
             state.first_polled_at.get_or_insert(now);
             state.waiting_since.get_or_insert(now);
         }
         let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
-        let mut state = self.progress.state();
+        let mut state = self.progress.lock_state();
         state.waiting_since = None;
         state.ended = frame.is_none() || self.body.is_end_stream();
         drop(state);

@@ -129,7 +129,7 @@ impl Tls {
 
     /// Returns when the current certificate expires.
     #[must_use]
-    pub fn expires(&self) -> Option<UnixMillis> {
+    pub fn expiry_time(&self) -> Option<UnixMillis> {
         self.newest.borrow().expires
     }
 }
@@ -180,6 +180,15 @@ fn read(files: &TlsFiles) -> Result<LoadedCertificate, TlsError> {
     Ok(LoadedCertificate { acceptor: TlsAcceptor::from(Arc::new(config)), expires })
 }
 
+/// Aliases for names from earlier releases.
+#[doc(hidden)]
+impl Tls {
+    #[must_use]
+    pub fn expires(&self) -> Option<UnixMillis> {
+        self.expiry_time()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
@@ -206,14 +215,14 @@ mod tests {
         assert!(expires.is_some_and(|expires| expires > wall_clock()), "{expires:?}");
         let expired = copy_test_certificate(directory.path(), "expired");
         let tls = Tls::start(expired).expect("an expired certificate is accepted at startup");
-        assert_eq!(tls.expires(), Some(UnixMillis::new(1_704_067_199_000)), "2023-12-31 23:59:59 UTC");
+        assert_eq!(tls.expiry_time(), Some(UnixMillis::new(1_704_067_199_000)), "2023-12-31 23:59:59 UTC");
         copy_test_certificate(directory.path(), "local");
         let mut newest = tls.newest.clone();
         newest.changed().await.expect("the files are being watched");
-        assert_eq!(tls.expires(), expires);
+        assert_eq!(tls.expiry_time(), expires);
         copy_test_certificate(directory.path(), "expired");
         // The reload error is only logged. After two more polls, the last valid certificate is still in use.
         tokio::time::sleep(std::time::Duration::from_secs(3)).await;
-        assert_eq!(tls.expires(), expires);
+        assert_eq!(tls.expiry_time(), expires);
     }
 }

@@ -8,10 +8,10 @@ use super::{
 };
 use quorate_consensus::{NewView, PbftMessage, ViewChange};
 
-const PREPARE: u8 = 8;
-const COMMIT: u8 = 9;
-const VIEW_CHANGE: u8 = 10;
-const NEW_VIEW: u8 = 11;
+const PREPARE_KIND: u8 = 8;
+const COMMIT_KIND: u8 = 9;
+const VIEW_CHANGE_KIND: u8 = 10;
+const NEW_VIEW_KIND: u8 = 11;
 
 impl Statements {
     /// Checks and records a PBFT message, and returns the name of its kind.
@@ -35,7 +35,7 @@ impl Statements {
                     u16::try_from(view.number() % REPLICAS as u64).expect("the value is within the limit"),
                 );
                 let output = Digest::of_value(&changes);
-                self.assert_signed(primary, (NEW_VIEW, self.protocol()), &(view, output), &signature);
+                self.assert_signed(primary, (NEW_VIEW_KIND, self.protocol()), &(view, output), &signature);
                 self.record_statement(primary, SigningPosition::Pbft("new view", view, Height::ZERO), output);
                 assert_quorum(changes.iter().filter(|it| it.view == view).map(|it| it.sender), view);
                 changes.into_iter().for_each(|change| _ = self.check_view_change(change));
@@ -68,7 +68,7 @@ impl Statements {
 
     fn check_pbft_vote(&mut self, kind: &'static str, vote: &Vote) -> &'static str {
         let (Vote { view, height, block, voter, signature }, number) =
-            (vote, if kind == "commit" { COMMIT } else { PREPARE });
+            (vote, if kind == "commit" { COMMIT_KIND } else { PREPARE_KIND });
         self.assert_signed(*voter, (number, self.protocol()), &(view, height, block), signature);
         self.record_statement(*voter, SigningPosition::Pbft(kind, *view, *height), *block);
         kind
@@ -93,7 +93,7 @@ impl Statements {
     fn check_view_change(&mut self, change: ViewChange) -> &'static str {
         let ViewChange { view, decided, prepared, sender, signature } = change;
         let output = Digest::of_value(&(&decided, &prepared));
-        self.assert_signed(sender, (VIEW_CHANGE, self.protocol()), &(view, output), &signature);
+        self.assert_signed(sender, (VIEW_CHANGE_KIND, self.protocol()), &(view, output), &signature);
         self.record_statement(sender, SigningPosition::Pbft("view change", view, Height::ZERO), output);
         self.check_pbft_certificate("commit", decided);
         prepared

@@ -16,7 +16,7 @@ pub(super) struct CommandFabricator {
 }
 
 impl CommandFabricator {
-    pub(super) fn command(&mut self, stream: &mut Stream) -> Command {
+    pub(super) fn fabricate_command(&mut self, stream: &mut Stream) -> Command {
         if self.invented.len() == MAX_FABRICATED_COMMANDS {
             return self.invented[stream.index(MAX_FABRICATED_COMMANDS)].clone();
         }

@@ -36,7 +36,7 @@ impl EquivocatingLeader {
             return other.clone();
         }
         let mut commands: Vec<Command> = first.block.payload().commands().to_vec();
-        commands.push(self.inventor.command(&mut self.stream));
+        commands.push(self.inventor.fabricate_command(&mut self.stream));
         let (view, justify) = (first.block.view(), first.block.justify().clone());
         let block = Arc::new(Block::new(view, self.signer.config.me, justify, Payload::new(commands)));
         let other = self.signer.proposal(block, first.entry.clone());

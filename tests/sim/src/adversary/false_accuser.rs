@@ -66,7 +66,8 @@ impl FalseAccuser {
     }
 
     fn signed_vote(&self, vote: &Vote) -> SignedStatement {
-        let bytes = statements::vote(&self.signer.config.committee, vote.view, vote.height, vote.block);
+        let bytes =
+            statements::vote_statement(&self.signer.config.committee, vote.view, vote.height, vote.block);
         SignedStatement { bytes, signature: vote.signature }
     }
 
@@ -82,7 +83,7 @@ impl FalseAccuser {
             _ => self.memory.any_vote(&mut self.stream).filter(|other| other.voter == vote.voter)?,
         };
         let (one, other) = (self.signed_vote(&vote), self.signed_vote(&other));
-        Some(Evidence::contradiction(vote.voter, one, other))
+        Some(Evidence::from_contradiction(vote.voter, one, other))
     }
 
     /// Reacts to the first conduct statement received for a window. Sends a statement that accuses every peer
@@ -117,7 +118,8 @@ impl FalseAccuser {
     fn false_proposal_evidence(&self, proposal: &Proposal) -> Evidence {
         let (block, entry) = (&proposal.block, proposal.entry.as_ref());
         let committee = &self.signer.config.committee;
-        let bytes = statements::proposal(committee, block.view(), block.id(), block.justify(), entry);
+        let bytes =
+            statements::proposal_statement(committee, block.view(), block.id(), block.justify(), entry);
         Evidence::InvalidCertificate {
             offender: block.proposer(),
             proposal: SignedStatement { bytes, signature: proposal.signature },

@@ -34,7 +34,7 @@ impl FalseGenesis {
 
     /// Returns a proposal with the payload and view of `honest` that extends the block that the adversary
     /// pretends is genesis.
-    fn proposal(&mut self, honest: &Proposal) -> Proposal {
+    fn false_proposal(&mut self, honest: &Proposal) -> Proposal {
         let (view, payload) = (honest.block.view(), honest.block.payload().clone());
         let same_view = self.last_proposed.take().filter(|block| block.view() == view);
         let block = same_view.unwrap_or_else(|| {
@@ -46,7 +46,7 @@ impl FalseGenesis {
 
     /// Returns a vote for the adversary's own block if the adversary proposed one in this view. Otherwise
     /// returns `None` until it has received a certificate, and the honest vote after that.
-    fn vote(&self, honest: Vote) -> Option<Vote> {
+    fn replace_vote(&self, honest: Vote) -> Option<Vote> {
         match self.last_proposed.as_ref().filter(|block| block.view() == honest.view) {
             Some(block) => Some(self.signer.vote(block.view(), block.height(), block.id())),
             None => self.received_certificate.then_some(honest),
@@ -74,9 +74,9 @@ impl ByzantineBehaviour for FalseGenesis {
     fn on_send(&mut self, _to: ReplicaIndex, message: Message) -> Vec<Message> {
         match message {
             Message::Proposal(honest) if honest.block.justify().view == View::ZERO => {
-                vec![Message::Proposal(self.proposal(&honest))]
+                vec![Message::Proposal(self.false_proposal(&honest))]
             }
-            Message::Vote(honest) => self.vote(honest).map(Message::Vote).into_iter().collect(),
+            Message::Vote(honest) => self.replace_vote(honest).map(Message::Vote).into_iter().collect(),
             Message::Proposal(_)
             | Message::Timeout(_)
             | Message::Certificates(_)

@@ -11,7 +11,7 @@ use super::{
     signer::AdversarySigner,
 };
 use crate::rng::Stream;
-use quorate_consensus::{BlockRequest, Certificates, Message, QuorumCertificate};
+use quorate_consensus::{BlockRequest, HighestCertificates, Message, QuorumCertificate};
 use quorate_types::{Digest, Height, ReplicaIndex, View};
 
 /// The probability, per mille, that a received message triggers a flood.
@@ -45,7 +45,7 @@ impl Flooder {
         }
     }
 
-    fn message(&mut self) -> Message {
+    fn flood_message(&mut self) -> Message {
         let view = self.random_future_view();
         let height = Height::new(self.stream.next());
         let block = Digest::of(&view.number().to_le_bytes());
@@ -55,12 +55,12 @@ impl Flooder {
             0 => Message::Vote(self.signer.vote(view, height, block)),
             1 => Message::Timeout(self.signer.timeout(view, genesis, None)),
             2 => Message::Timeout(self.signer.timeout(view, unsigned, None)),
-            3 => Message::Certificates(Certificates { high_qc: unsigned, high_tc: None }),
+            3 => Message::Certificates(HighestCertificates { high_qc: unsigned, high_tc: None }),
             4 => {
                 let above = Height::new(self.stream.below(3) * (u64::MAX / 2));
                 Message::BlockRequest(BlockRequest { target: block, target_height: height, above })
             }
-            _ => Message::Commands(vec![self.inventor.command(&mut self.stream)]),
+            _ => Message::Commands(vec![self.inventor.fabricate_command(&mut self.stream)]),
         }
     }
 }
@@ -74,7 +74,7 @@ impl ByzantineBehaviour for Flooder {
         }
         if self.memory.should_send_extra(&mut self.stream, FLOODS_PER_MILLE) {
             for _ in 0..MESSAGES_PER_FLOOD {
-                let message = self.message();
+                let message = self.flood_message();
                 self.extra.push((from, message.into()));
             }
         }

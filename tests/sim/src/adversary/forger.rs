@@ -17,7 +17,8 @@ use super::{
 };
 use crate::{requests::bad_key, rng::Stream, statements};
 use quorate_consensus::{
-    Block, Certificates, Message, Payload, QuorumCertificate, SignedTimeoutView, TimeoutCertificate, Vote,
+    Block, HighestCertificates, Message, Payload, QuorumCertificate, SignedTimeoutView, TimeoutCertificate,
+    Vote,
 };
 use quorate_types::{Digest, ReplicaIndex, Signature};
 
@@ -51,10 +52,10 @@ impl Forger {
             1 => Message::Vote(Vote { signature: with_larger_s(vote.signature), ..vote }),
             2 => Message::Vote(Vote { signature: self.with_small_order_r(vote.signature), ..vote }),
             3 => self.forge_certificates_message(&vote),
-            4 => self.proposal(&vote),
+            4 => self.forge_proposal(&vote),
             5 => {
                 let high_tc = self.timeout_certificate()?;
-                Message::Certificates(Certificates {
+                Message::Certificates(HighestCertificates {
                     high_qc: high_tc.high_qc.clone(),
                     high_tc: Some(high_tc),
                 })
@@ -89,7 +90,7 @@ impl Forger {
     fn impersonate_voter(&self, vote: &Vote) -> Vote {
         let committee = &self.signer.config.committee;
         let block = Digest::of(vote.block.as_bytes());
-        let statement = statements::vote(committee, vote.view, vote.height, block);
+        let statement = statements::vote_statement(committee, vote.view, vote.height, block);
         Vote { block, signature: self.signer.config.key.sign(&statement), ..vote.clone() }
     }
 
@@ -130,11 +131,11 @@ impl Forger {
     }
 
     fn forge_certificates_message(&mut self, vote: &Vote) -> Message {
-        Message::Certificates(Certificates { high_qc: self.forge_certificate(vote), high_tc: None })
+        Message::Certificates(HighestCertificates { high_qc: self.forge_certificate(vote), high_tc: None })
     }
 
     /// Builds a proposal that extends a forged certificate.
-    fn proposal(&mut self, vote: &Vote) -> Message {
+    fn forge_proposal(&mut self, vote: &Vote) -> Message {
         let justify = self.forge_certificate(vote);
         let view = justify.view.next();
         let block = Arc::new(Block::new(view, self.signer.config.me, justify, Payload::new(Vec::new())));

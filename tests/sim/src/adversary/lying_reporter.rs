@@ -12,7 +12,7 @@ use super::{
     puppeteer::{AddressedPayload, ByzantineBehaviour},
     signer::AdversarySigner,
 };
-use crate::{rng::Stream, statements, telemetry::summary};
+use crate::{rng::Stream, statements, telemetry::queue_summary};
 use quorate_consensus::{Command, Message, certify::Endorsement};
 use quorate_documents::{
     observation::{MissedSamples, ReportHeader, WindowSummary},
@@ -22,7 +22,7 @@ use quorate_knowledge::{
     log::command::{ControlCommand, SharedBody},
     operator_request::OPERATOR_REQUEST_TYPE,
 };
-use quorate_types::{Digest, Envelope, ReplicaIndex, UnixMillis, WindowIndex, pae};
+use quorate_types::{Digest, Envelope, ReplicaIndex, UnixMillis, WindowIndex, encode_pae};
 
 /// The maximum number of requests and receipts that it forges.
 const MAX_FORGERIES: u32 = 40;
@@ -46,10 +46,10 @@ impl LyingReporter {
     fn false_report(&mut self, window: WindowIndex, signed_at: UnixMillis) -> Command {
         let summary = match self.stream.below(5) {
             0 => WindowSummary::default(),
-            1 => summary(i64::MAX),
-            2 => summary(i64::MIN),
-            3 => summary(0),
-            _ => summary(1_000),
+            1 => queue_summary(i64::MAX),
+            2 => queue_summary(i64::MIN),
+            3 => queue_summary(0),
+            _ => queue_summary(1_000),
         };
         let window = if self.stream.chance(100) { WindowIndex::new(window.index() + 1_000) } else { window };
         let header = ReportHeader {
@@ -79,7 +79,7 @@ impl LyingReporter {
             let document_type = [OPERATOR_REQUEST_TYPE, RECEIPT_TYPE][self.stream.index(2)];
             let body = known.unverified_body().to_vec();
             let key = &self.signer.config.key;
-            let signature = key.sign(&pae(document_type, &body));
+            let signature = key.sign(&encode_pae(document_type, &body));
             Envelope::new(document_type, body, vec![(key.public().id(), signature)]).to_json()
         } else {
             let mut bytes = envelope.to_vec();
@@ -142,7 +142,7 @@ impl ByzantineBehaviour for LyingReporter {
         };
         let signature = self.signer.config.key.sign(digest.as_bytes());
         let (signer, subject) = (self.signer.config.me, endorsement.subject.clone());
-        let statement = statements::endorsement(&self.signer.config.committee, &subject, digest);
+        let statement = statements::endorsement_statement(&self.signer.config.committee, &subject, digest);
         let pledge = self.signer.config.key.sign(&statement);
         let false_one = Endorsement { subject, digest, signer, signature, pledge };
         self.extra.extend(self.signer.address_to_all_peers(false_one));

@@ -19,8 +19,8 @@ use super::{
 use crate::rng::Stream;
 use quorate_consensus::{
     Block, BlockRequest, BlockResponse, CatchUpRequest, Checkpoint, CheckpointCertificate, ChunkRequest,
-    Chunks, CommittedBlock, GoneResponse, Message, Payload, ProvenChunk, QuorumCertificate, StableCheckpoint,
-    StateSnapshot,
+    ChunkResponse, CommittedBlock, Message, Payload, ProvenChunk, PrunedResponse, QuorumCertificate,
+    StableCheckpoint, StateSnapshot,
 };
 use quorate_types::{Digest, InclusionProof, ReplicaIndex, View};
 
@@ -94,7 +94,7 @@ impl LyingSyncPeer {
         let length = if self.stream.chance(300) { OVERSIZED_CHAIN_LENGTH } else { 1 + self.stream.index(5) };
         let mut blocks: Vec<Arc<Block>> = Vec::new();
         for _ in 0..length {
-            let payload = Payload::new(vec![self.inventor.command(&mut self.stream)]);
+            let payload = Payload::new(vec![self.inventor.fabricate_command(&mut self.stream)]);
             let view = View::new(justify.view.number() + 1);
             let block = Arc::new(Block::new(view, self.signer.config.me, justify, payload));
             let vote = self.signer.vote(view, block.height(), block.id());
@@ -119,7 +119,7 @@ impl LyingSyncPeer {
     }
 
     /// Returns a previously certified checkpoint, either unchanged or with one part corrupted.
-    fn checkpoint(&mut self) -> Option<StableCheckpoint> {
+    fn pick_checkpoint(&mut self) -> Option<StableCheckpoint> {
         let known = self.checkpoints.len();
         let mut checkpoint = self.checkpoints.get(self.stream.index(known.max(1)))?.clone();
         let claimed = &mut checkpoint.certificate.checkpoint;
@@ -137,8 +137,8 @@ impl LyingSyncPeer {
     /// instead of this one.
     fn reply_pruned(&mut self, from: ReplicaIndex, asked: CatchUpRequest) {
         let before = self.previous_request.replace(asked).filter(|_| self.stream.chance(300));
-        if let Some(checkpoint) = self.checkpoint() {
-            let gone = GoneResponse { asked: before.unwrap_or(asked), checkpoint };
+        if let Some(checkpoint) = self.pick_checkpoint() {
+            let gone = PrunedResponse { asked: before.unwrap_or(asked), checkpoint };
             self.extra.push((from, Message::Gone(gone).into()));
         }
     }
@@ -169,9 +169,9 @@ impl LyingSyncPeer {
         let ChunkRequest { height, root, first } = *request;
         let bytes: Arc<[u8]> = vec![7; self.stream.index(300)].into();
         let leaves = vec![Digest::of(&bytes); 1 + self.stream.index(9)];
-        let proof = InclusionProof::for_leaf(&leaves, 0).expect("there is a leaf");
+        let proof = InclusionProof::build_for_leaf(&leaves, 0).expect("there is a leaf");
         let chunks = vec![ProvenChunk { bytes, proof }; 1 + self.stream.index(4)];
-        Message::Chunks(Chunks { height, root, first, chunks })
+        Message::Chunks(ChunkResponse { height, root, first, chunks })
     }
 
     fn answer_chunk_request(&mut self, from: ReplicaIndex, request: &ChunkRequest) {
@@ -194,7 +194,7 @@ fn false_state() -> StateSnapshot {
 
 impl ByzantineBehaviour for LyingSyncPeer {
     fn on_receive(&mut self, from: ReplicaIndex, message: &Message) -> bool {
-        if let Message::Checkpoint(checkpoint) | Message::Gone(GoneResponse { checkpoint, .. }) = message {
+        if let Message::Checkpoint(checkpoint) | Message::Gone(PrunedResponse { checkpoint, .. }) = message {
             self.remember_checkpoint(checkpoint);
         }
         if let Message::CheckpointVote(vote) = message {

@@ -160,7 +160,7 @@ impl AdversaryKind {
 /// Creates an adversary of the given kind. A twin runs two instances with one key, and `sides` specifies
 /// which instance each replica is connected to over time.
 #[must_use]
-pub fn adversary(
+pub fn new_adversary(
     kind: AdversaryKind,
     config: Config,
     sides: &TwinSchedule,

@@ -127,7 +127,7 @@ impl PbftAdversary {
             return other.clone();
         }
         let mut commands = first.block.payload().commands().to_vec();
-        commands.push(self.inventor.command(&mut self.stream));
+        commands.push(self.inventor.fabricate_command(&mut self.stream));
         let (me, link) = (self.signer.config.me, first.block.justify().clone());
         let block = Arc::new(Block::new(slot.0, me, link, Payload::new(commands)));
         let prepare = self.signer.prepare(slot.0, slot.1, block.id());
@@ -276,7 +276,7 @@ impl PbftAdversary {
         if let Some((_, newest)) = self.proposed_blocks.last_key_value() {
             let (view, height, block) = (newest.view(), newest.height(), newest.id());
             let link = QuorumCertificate { view, height, block, signatures: Vec::new() };
-            let payload = Payload::new(vec![self.inventor.command(&mut self.stream)]);
+            let payload = Payload::new(vec![self.inventor.fabricate_command(&mut self.stream)]);
             let block = Arc::new(Block::new(next, self.signer.config.me, link, payload));
             let prepare = self.signer.prepare(next, block.height(), block.id());
             let proposal = PbftMessage::PrePrepare(PrePrepare { block, prepare });
@@ -293,7 +293,7 @@ impl PbftAdversary {
         let known = self.changes.values().map(|change| change.decided.clone());
         let genesis = QuorumCertificate::genesis(&self.signer.config.committee);
         let decided = known.max_by_key(|decided| decided.height).unwrap_or(genesis);
-        let payload = Payload::new(vec![self.inventor.command(&mut self.stream)]);
+        let payload = Payload::new(vec![self.inventor.fabricate_command(&mut self.stream)]);
         let link = QuorumCertificate { signatures: Vec::new(), ..decided.clone() };
         let block = Block::new(view, self.signer.config.me, link, payload);
         let own = self.signer.prepare(view, height, block.id());

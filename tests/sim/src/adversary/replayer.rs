@@ -82,7 +82,7 @@ impl Replayer {
         match self.stream.below(10) {
             0..=2 => self.memory.random_message(&mut self.stream),
             3 => self.memory.any_vote(&mut self.stream).map(|vote| self.altered_vote(&vote)),
-            4 => self.memory.any_vote(&mut self.stream).map(|vote| self.as_timeout(&vote)),
+            4 => self.memory.any_vote(&mut self.stream).map(|vote| self.vote_as_timeout(&vote)),
             5 => self.timeout_as_vote(),
             6 => self.timeout_with_wrong_domain(),
             _ => self.memory.any_vote(&mut self.stream).map(|vote| self.vote_with_wrong_domain(&vote)),
@@ -99,7 +99,7 @@ impl Replayer {
     }
 
     /// Reuses a vote's signature in a timeout.
-    fn as_timeout(&self, vote: &Vote) -> Message {
+    fn vote_as_timeout(&self, vote: &Vote) -> Message {
         let Vote { view, voter, signature, .. } = *vote;
         let high_qc = QuorumCertificate::genesis(&self.signer.config.committee);
         Message::Timeout(Timeout { view, high_qc, entry: None, sender: voter, signature })
@@ -115,7 +115,7 @@ impl Replayer {
     /// Builds a timeout that this replica signed for another epoch, cluster, protocol or phase.
     fn timeout_with_wrong_domain(&mut self) -> Option<Message> {
         let ReceivedTimeouts { view, highest, .. } = self.memory.newest_timeouts()?;
-        let statement = statements::timeout(&self.signer.config.committee, view, highest.view);
+        let statement = statements::timeout_statement(&self.signer.config.committee, view, highest.view);
         let signature = self.sign_with_wrong_domain(statement);
         let timeout = self.signer.timeout(view, highest, None);
         Some(Message::Timeout(Timeout { signature, ..timeout }))
@@ -124,17 +124,17 @@ impl Replayer {
     /// Builds a vote that this replica signed for another epoch, cluster, protocol or phase.
     fn vote_with_wrong_domain(&mut self, vote: &Vote) -> Message {
         let Vote { view, height, block, .. } = *vote;
-        let statement = statements::vote(&self.signer.config.committee, view, height, block);
+        let statement = statements::vote_statement(&self.signer.config.committee, view, height, block);
         let signature = self.sign_with_wrong_domain(statement);
         Message::Vote(Vote { voter: self.signer.config.me, signature, ..vote.clone() })
     }
 
     fn sign_with_wrong_domain(&mut self, mut bytes: Vec<u8>) -> Signature {
         let index = match self.stream.below(4) {
-            0 => statements::KIND_AT,
-            1 => statements::CLUSTER_AT,
-            2 => statements::EPOCH_AT,
-            _ => statements::PROTOCOL_AT,
+            0 => statements::KIND_OFFSET,
+            1 => statements::CLUSTER_OFFSET,
+            2 => statements::EPOCH_OFFSET,
+            _ => statements::PROTOCOL_OFFSET,
         };
         bytes[index] ^= 1;
         self.signer.config.key.sign(&bytes)

@@ -33,13 +33,13 @@ impl AdversarySigner {
     }
 
     pub(super) fn vote(&self, view: View, height: Height, block: BlockId) -> Vote {
-        let statement = statements::vote(&self.config.committee, view, height, block);
+        let statement = statements::vote_statement(&self.config.committee, view, height, block);
         Vote { view, height, block, voter: self.config.me, signature: self.config.key.sign(&statement) }
     }
 
     /// Signs a PBFT prepare vote.
     pub(super) fn prepare(&self, view: View, height: Height, block: BlockId) -> Vote {
-        let statement = statements::prepare(&self.config.committee, view, height, block);
+        let statement = statements::prepare_statement(&self.config.committee, view, height, block);
         Vote { view, height, block, voter: self.config.me, signature: self.config.key.sign(&statement) }
     }
 
@@ -49,18 +49,19 @@ impl AdversarySigner {
         decided: QuorumCertificate,
         prepared: Option<PreparedBlock>,
     ) -> ViewChange {
-        let statement = statements::view_change(&self.config.committee, view, &decided, prepared.as_ref());
+        let statement =
+            statements::view_change_statement(&self.config.committee, view, &decided, prepared.as_ref());
         let signature = self.config.key.sign(&statement);
         ViewChange { view, decided, prepared, sender: self.config.me, signature }
     }
 
     pub(super) fn new_view(&self, view: View, changes: Vec<ViewChange>) -> NewView {
-        let statement = statements::new_view(&self.config.committee, view, &changes);
+        let statement = statements::new_view_statement(&self.config.committee, view, &changes);
         NewView { view, changes, signature: self.config.key.sign(&statement) }
     }
 
     pub(super) fn checkpoint(&self, checkpoint: Checkpoint) -> CheckpointVote {
-        let statement = statements::checkpoint(&self.config.committee, &checkpoint);
+        let statement = statements::checkpoint_statement(&self.config.committee, &checkpoint);
         let signature = self.config.key.sign(&statement);
         CheckpointVote { checkpoint, voter: self.config.me, signature }
     }
@@ -71,14 +72,15 @@ impl AdversarySigner {
         high_qc: QuorumCertificate,
         entry: Option<TimeoutCertificate>,
     ) -> Timeout {
-        let statement = statements::timeout(&self.config.committee, view, high_qc.view);
+        let statement = statements::timeout_statement(&self.config.committee, view, high_qc.view);
         let signature = self.config.key.sign(&statement);
         Timeout { view, high_qc, entry, sender: self.config.me, signature }
     }
 
     pub(super) fn proposal(&self, block: Arc<Block>, entry: Option<TimeoutCertificate>) -> Proposal {
         let (committee, justify) = (&self.config.committee, block.justify());
-        let statement = statements::proposal(committee, block.view(), block.id(), justify, entry.as_ref());
+        let statement =
+            statements::proposal_statement(committee, block.view(), block.id(), justify, entry.as_ref());
         Proposal { signature: self.config.key.sign(&statement), block, entry }
     }
 }

@@ -64,7 +64,7 @@ impl StaleProposer {
         } else {
             self.pick_parent_certificate(entry.as_ref())
         };
-        let payload = Payload::new(vec![self.inventor.command(&mut self.stream)]);
+        let payload = Payload::new(vec![self.inventor.fabricate_command(&mut self.stream)]);
         let block = Arc::new(Block::new(honest.block.view(), self.signer.config.me, justify, payload));
         let made = self.signer.proposal(block, entry);
         self.last_proposal = Some((honest.clone(), made.clone()));
@@ -75,7 +75,7 @@ impl StaleProposer {
         match entry {
             Some(entry) if self.stream.chance(500) => {
                 // The quorum certificate inside a timeout certificate is always recent enough for it.
-                self.older_at_same_height(&entry.high_qc).unwrap_or(&entry.high_qc).clone()
+                self.find_older_certificate(&entry.high_qc).unwrap_or(&entry.high_qc).clone()
             }
             Some(_) | None => self.certificates[self.stream.index(self.certificates.len())].clone(),
         }
@@ -89,12 +89,12 @@ impl StaleProposer {
     }
 
     /// Returns a certificate for the same height from an earlier view.
-    fn older_at_same_height(&self, of: &QuorumCertificate) -> Option<&QuorumCertificate> {
+    fn find_older_certificate(&self, of: &QuorumCertificate) -> Option<&QuorumCertificate> {
         self.certificates.iter().find(|known| known.height == of.height && known.view < of.view)
     }
 
     fn remember_certificate(&mut self, certificate: QuorumCertificate) {
-        if self.certificates.iter().any(|known| known.same_statement(&certificate)) {
+        if self.certificates.iter().any(|known| known.certifies_same_block(&certificate)) {
             return;
         }
         self.certificates.push_back(certificate);

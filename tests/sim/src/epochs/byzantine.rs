@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use super::roots::{self, key, members_of};
 use crate::{
-    adversary::{Adversary, AdversaryKind, TwinSchedule, adversary},
+    adversary::{Adversary, AdversaryKind, TwinSchedule, new_adversary},
     rng::{Cause, Stream},
     wire::SimMessage,
 };
@@ -44,7 +44,7 @@ impl ByzantineMember {
         let stream = Stream::new(self.seed, Cause::Adversary, epoch);
         self.adversaries
             .entry(epoch)
-            .or_insert_with(|| adversary(self.kind, config, &TwinSchedule::default(), stream));
+            .or_insert_with(|| new_adversary(self.kind, config, &TwinSchedule::default(), stream));
     }
 
     pub(super) fn adversary_in(&mut self, epoch: u64) -> Option<&mut Box<dyn Adversary>> {
@@ -132,7 +132,7 @@ fn ending_snapshot(next: &[u8]) -> StateSnapshot {
 
 fn certified_end_proof(last: StableCheckpoint, state: &StateSnapshot) -> EpochEndProof {
     let leaves: Vec<_> = state.chunks().iter().map(|chunk| leaf_hash(chunk)).collect();
-    let proof = InclusionProof::for_leaf(&leaves, 0).expect("it has chunks");
+    let proof = InclusionProof::build_for_leaf(&leaves, 0).expect("it has chunks");
     let bytes = Arc::clone(&state.chunks()[0]);
     EpochEndProof::Certified { last: Box::new(last), next: ProvenChunk { bytes, proof } }
 }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::{
-    COMMITTEES, EPOCH_MS, EpochMember, EpochSimulation, OFFLINE_MEMBER, POLL_INTERVAL_MS,
+    COMMITTEES, EPOCH_DURATION_MS, EpochMember, EpochSimulation, OFFLINE_MEMBER, POLL_INTERVAL_MS,
     roots::{self, member_at, members_of, public_key},
 };
 use crate::{
@@ -62,7 +62,7 @@ impl EpochSimulation {
             EpochEvent::SendEndProof { by, to } => self.send_end_proofs(by, to),
             EpochEvent::Restart(who) => self.start(who),
             EpochEvent::Beat => self.run_periodic_actions(),
-            EpochEvent::Close(who) => self.close(who),
+            EpochEvent::Close(who) => self.close_epoch(who),
             EpochEvent::Recover => self.recover(),
         }
     }
@@ -89,7 +89,7 @@ impl EpochSimulation {
     }
 
     fn connect(&mut self, epoch: u64, at: u8, peer: u8) -> Result<(), String> {
-        let root = self.actual_roots.for_epoch(Epoch::new(epoch)).cloned();
+        let root = self.actual_roots.root_for_epoch(Epoch::new(epoch)).cloned();
         let index = root.and_then(|root| root.committee().index_of(public_key(peer)));
         let (index, now_ms) =
             (index.ok_or("a connection came from a replica outside the committee")?, self.now_ms);
@@ -109,7 +109,7 @@ impl EpochSimulation {
     fn deliver_message(&mut self, epoch: u64, from: u8, to: u8, words: WirePayload) -> Result<(), String> {
         let root = self
             .actual_roots
-            .for_epoch(Epoch::new(epoch))
+            .root_for_epoch(Epoch::new(epoch))
             .cloned()
             .ok_or("a message belongs to an unknown epoch")?;
         let index = |who: u8| {
@@ -130,7 +130,7 @@ impl EpochSimulation {
             // instead.
             let (by, to) = if member.epoch() > epoch { (to, from) } else { (from, to) };
             self.schedule_event(5, EpochEvent::SendEndProof { by, to });
-            return self.replay(epoch, from, to, &words);
+            return self.maybe_replay_message(epoch, from, to, &words);
         }
         let Some(WirePayload::Consensus(message)) = self.codec.round_trip(&words) else {
             let is_honest = !self.is_byzantine(from) && matches!(words, WirePayload::Consensus(_));
@@ -143,7 +143,7 @@ impl EpochSimulation {
         let is_traitor = self.is_byzantine(from);
         let Some(node) = self.node(to) else { return Ok(()) };
         if let Err(refused) = node.handle(now_ms, Input::Message { from: indices.0, message })
-            && refused.is_unsound()
+            && refused.proves_faulty_sender()
             && !is_traitor
         {
             return Err(format!("{to} refused {from}'s message in epoch {epoch}: {refused}"));
@@ -152,7 +152,13 @@ impl EpochSimulation {
     }
 
     /// Occasionally replays a message from an earlier epoch to a member in a later epoch.
-    fn replay(&mut self, epoch: u64, from: u8, to: u8, words: &WirePayload) -> Result<(), String> {
+    fn maybe_replay_message(
+        &mut self,
+        epoch: u64,
+        from: u8,
+        to: u8,
+        words: &WirePayload,
+    ) -> Result<(), String> {
         let Some(member) = self.members.get(&to).filter(|member| member.epoch() > epoch) else {
             return Ok(());
         };
@@ -210,14 +216,14 @@ impl EpochSimulation {
     fn run_periodic_actions(&mut self) -> Result<(), String> {
         self.schedule_event(POLL_INTERVAL_MS, EpochEvent::Beat);
         let (newest, last) = (self.newest_epoch(), COMMITTEES.len() as u64);
-        if self.now_ms < EPOCH_MS * (last + 1) || self.loss.awaits_recovery() {
+        if self.now_ms < EPOCH_DURATION_MS * (last + 1) || self.loss.awaits_recovery() {
             self.waiting.insert(self.next_command);
             self.next_command += 1;
         }
         let mut bodies: Vec<Vec<u8>> =
             self.waiting.iter().take(4).map(|number| number.to_le_bytes().to_vec()).collect();
-        let root = Arc::clone(self.actual_roots.newest());
-        if self.now_ms >= EPOCH_MS * newest && newest < last {
+        let root = Arc::clone(self.actual_roots.newest_root());
+        if self.now_ms >= EPOCH_DURATION_MS * newest && newest < last {
             // The owners may have signed two roots. The one that is ordered first takes effect.
             let ends = UnixMillis::new(u64::MAX - self.rng.below(2));
             let members = COMMITTEES[usize::try_from(newest).unwrap_or_default()];
@@ -247,7 +253,7 @@ impl EpochSimulation {
             }
         }
         self.maybe_crash();
-        self.hand_over();
+        self.hand_over_epoch();
         self.offer_unneeded_recovery()
     }
 
@@ -255,16 +261,16 @@ impl EpochSimulation {
         let (newest, last) = (self.newest_epoch(), COMMITTEES.len() as u64);
         let is_down = |member: &EpochMember| member.node.is_some() && !member.is_up;
         // Stop injecting crashes once only the last epoch remains, so that the run can finish.
-        let is_calm = self.now_ms > EPOCH_MS * (last + 2);
+        let is_calm = self.now_ms > EPOCH_DURATION_MS * (last + 2);
         let is_long = newest == self.offline_epoch();
         if self.members.values().any(is_down) || is_calm || !self.rng.chance(if is_long { 1000 } else { 300 })
         {
             return;
         }
-        let members = members_of(self.actual_roots.newest());
+        let members = members_of(self.actual_roots.newest_root());
         let victim = if is_long { OFFLINE_MEMBER } else { members[self.rng.index(4)] };
         // Across seeds, this crashes a replica at each output that follows the ordering of an epoch's end.
-        let is_ending = self.now_ms >= EPOCH_MS * newest && newest < last;
+        let is_ending = self.now_ms >= EPOCH_DURATION_MS * newest && newest < last;
         let outputs = if is_ending { self.seed % 60 } else { self.rng.below(60) };
         let crash = if self.rng.chance(500) { Crash::Power } else { Crash::Process };
         if let Some(node) = self.node(victim) {
@@ -292,7 +298,8 @@ impl EpochSimulation {
                 }
                 NodeEffect::Committed(committed) => {
                     let (height, block) = (committed.block.height().number(), committed.block.id());
-                    let state = node.state().ok_or("a replica applied a block while it was down")?;
+                    let state =
+                        node.application_digest().ok_or("a replica applied a block while it was down")?;
                     let first = *self.applied.entry(height).or_insert((block, state));
                     if first != (block, state) {
                         return Err(format!("member {who} applied a conflicting block at height {height}"));
@@ -306,7 +313,7 @@ impl EpochSimulation {
                 NodeEffect::Installed(begun) => {
                     self.stats.transfers += 1;
                     let height = begun.checkpoint.height().number();
-                    if !self.is_state_at(height, begun.application.digest()) {
+                    if !self.matches_state_digest(height, begun.application.digest()) {
                         return Err(format!("member {who} installed the wrong state at height {height}"));
                     }
                 }
@@ -314,7 +321,7 @@ impl EpochSimulation {
                     self.stats.crashes += 1;
                     member.is_up = false;
                     let is_asleep = who == OFFLINE_MEMBER && epoch == self.offline_epoch();
-                    let wakes_ms = EPOCH_MS * (COMMITTEES.len() as u64 + 1);
+                    let wakes_ms = EPOCH_DURATION_MS * (COMMITTEES.len() as u64 + 1);
                     let away_ms = if is_asleep { wakes_ms.saturating_sub(now_ms) } else { 0 };
                     self.schedule_event(away_ms.max(400), EpochEvent::Restart(who));
                     return Ok(());
@@ -328,9 +335,7 @@ impl EpochSimulation {
                 NodeEffect::Witnessed(evidence) => {
                     let offender = member_at(&root, evidence.offender());
                     if offender.is_none_or(|offender| !self.is_byzantine(offender)) {
-                        return Err(format!(
-                            "member {who} produced evidence against honest member {offender:?}"
-                        ));
+                        return Err(format!("member {who} accused honest member {offender:?}"));
                     }
                 }
                 NodeEffect::Diverged(_) | NodeEffect::Alarm(_) => {
@@ -343,7 +348,7 @@ impl EpochSimulation {
                 | NodeEffect::Certified(..) => {}
             }
         }
-        self.advance_or_schedule(who)
+        self.advance_epoch_or_sleep(who)
     }
 
     fn drain_byzantine_outputs(&mut self) {
@@ -351,7 +356,7 @@ impl EpochSimulation {
         let (who, letters) = (traitor.who, traitor.take_messages());
         let wake_ms = traitor.next_wake_ms();
         for (epoch, letter) in letters {
-            let root = self.actual_roots.for_epoch(Epoch::new(epoch)).cloned();
+            let root = self.actual_roots.root_for_epoch(Epoch::new(epoch)).cloned();
             if let Some(to) = root.and_then(|root| member_at(&root, letter.to)) {
                 self.send(epoch, who, to, letter.words);
             }
@@ -373,7 +378,7 @@ impl EpochSimulation {
     }
 
     /// Moves the member to the next epoch if this one has ended. Otherwise schedules its next wake-up.
-    fn advance_or_schedule(&mut self, who: u8) -> Result<(), String> {
+    fn advance_epoch_or_sleep(&mut self, who: u8) -> Result<(), String> {
         let Some(member) = self.members.get(&who) else { return Ok(()) };
         let Some(node) = &member.node else { return Ok(()) };
         if let (Some(closed), Some(core)) = (member.closed, node.core())

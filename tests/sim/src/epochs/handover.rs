@@ -9,7 +9,7 @@ use super::{
     events::EpochEvent,
     roots::{self, members_of, public_key},
 };
-use quorate_cycle::{EndingError, EpochEndProof, EpochRole};
+use quorate_cycle::{EpochEndProof, EpochEndProofError, EpochRole};
 use quorate_documents::root::RecoveryPoint;
 use quorate_types::{Digest, Height, UnixMillis};
 
@@ -19,7 +19,7 @@ const RECOVERY_OFFER_INTERVAL_MS: u64 = 4_000;
 impl EpochSimulation {
     /// Lets each departing replica serve the proof of how its epoch ended, and stops the replica once enough
     /// members of the next committee have that proof.
-    pub(super) fn hand_over(&mut self) {
+    pub(super) fn hand_over_epoch(&mut self) {
         let is_leaving = |who: &u8| {
             self.members[who].chain.role(public_key(*who)) == EpochRole::Former && !self.members[who].is_gone
         };
@@ -28,7 +28,7 @@ impl EpochSimulation {
             let has_it =
                 |who: &u8| self.members.get(who).is_none_or(|it| it.is_up && it.epoch() >= member.epoch());
             if members_of(member.root()).into_iter().filter(has_it).count()
-                >= member.chain.members_needed_to_leave()
+                >= member.chain.members_required_before_shutdown()
             {
                 self.members.entry(leaver).and_modify(|member| member.is_gone = true);
                 self.stats.handovers += 1;
@@ -63,7 +63,7 @@ impl EpochSimulation {
                 borsh::to_vec(&EpochEndProof::Lost { next }).expect("writing to memory does not fail");
             if !matches!(
                 member.chain.advance_epoch(&ending, progress),
-                Err(EndingError::WouldRollBack { .. })
+                Err(EpochEndProofError::WouldRollBack { .. })
             ) {
                 return Err(format!(
                     "member {who} was rolled back to height {height} by an unnecessary recovery root"

@@ -22,14 +22,15 @@ use quorate_types::{Digest, UnixMillis};
 const REPLACEMENT_MEMBERS: [u8; 2] = [8, 9];
 
 /// For each of the two surviving members, the delay from the quorum loss until it closes the epoch (stops
-/// signing in it), in milliseconds. `RECOVER_MS` is the delay until the owners have signed a recovery root.
-const CLOSE_MS: [u64; 2] = [2_000, 5_000];
-const RECOVER_MS: u64 = 20_000;
+/// signing in it), in milliseconds. `RECOVERY_DELAY_MS` is the delay until the owners have signed a recovery
+/// root.
+const CLOSE_DELAYS_MS: [u64; 2] = [2_000, 5_000];
+const RECOVERY_DELAY_MS: u64 = 20_000;
 
 /// The delay from the quorum loss until one failed member returns with its disk intact, in milliseconds. It
 /// returns after one surviving member has closed the epoch (stopped signing in it), and before the other
 /// does.
-const RETURN_MS: u64 = 3_000;
+const REJOIN_DELAY_MS: u64 = 3_000;
 
 #[derive(Debug)]
 pub(super) struct QuorumLoss {
@@ -77,25 +78,26 @@ impl EpochSimulation {
                 member.is_up = false;
             }
         }
-        self.schedule_event(RETURN_MS, EpochEvent::Restart(self.loss.lost[0]));
-        let left =
-            members_of(self.actual_roots.newest()).into_iter().filter(|who| !self.loss.lost.contains(who));
-        for (who, close_ms) in left.collect::<Vec<_>>().into_iter().zip(CLOSE_MS) {
+        self.schedule_event(REJOIN_DELAY_MS, EpochEvent::Restart(self.loss.lost[0]));
+        let left = members_of(self.actual_roots.newest_root())
+            .into_iter()
+            .filter(|who| !self.loss.lost.contains(who));
+        for (who, close_ms) in left.collect::<Vec<_>>().into_iter().zip(CLOSE_DELAYS_MS) {
             self.schedule_event(close_ms, EpochEvent::Close(who));
         }
-        self.schedule_event(RECOVER_MS, EpochEvent::Recover);
+        self.schedule_event(RECOVERY_DELAY_MS, EpochEvent::Recover);
     }
 
     /// Makes a member that survived the quorum loss close its epoch (stop signing in it), then crashes and
     /// restarts that member.
-    pub(super) fn close(&mut self, who: u8) -> Result<(), String> {
+    pub(super) fn close_epoch(&mut self, who: u8) -> Result<(), String> {
         if self.members.get(&who).is_some_and(|member| !member.is_up) {
             self.schedule_event(500, EpochEvent::Close(who));
             return Ok(());
         }
         let Some(member) = self.members.get_mut(&who) else { return Ok(()) };
         let node = member.node.as_mut().ok_or("the closing member has no node in this epoch")?;
-        let (closing, state) = node.close()?;
+        let (closing, state) = node.close_epoch()?;
         member.closed = node.core().map(quorate_consensus::Core::signed_view);
         node.crash(Crash::Power);
         self.loss.closings.push((closing, state));
@@ -105,7 +107,7 @@ impl EpochSimulation {
     /// Signs a recovery root for the latest state that a surviving member reported when it closed the epoch,
     /// and moves all surviving members into the new epoch.
     pub(super) fn recover(&mut self) -> Result<(), String> {
-        let before = Arc::clone(self.actual_roots.newest());
+        let before = Arc::clone(self.actual_roots.newest_root());
         let closings = std::mem::take(&mut self.loss.closings);
         for (closing, _) in &closings {
             closing
@@ -124,7 +126,8 @@ impl EpochSimulation {
             .1;
         let left = members_of(&before).into_iter().filter(|who| !self.loss.lost.contains(who));
         let members: Vec<u8> = left.clone().chain(REPLACEMENT_MEMBERS).collect();
-        let recovery = RecoveryPoint { height, state: id.root(), chunks: id.chunks(), bytes: id.bytes() };
+        let recovery =
+            RecoveryPoint { height, state: id.root(), chunks: id.chunk_count(), bytes: id.size_bytes() };
         let next = roots::next_root_envelope(&before, &members, UnixMillis::new(u64::MAX), Some(recovery));
         let next = VerifiedRoot::verify_successor(before.as_predecessor(), &next)
             .map_err(|error| error.to_string())?;
@@ -143,7 +146,7 @@ impl EpochSimulation {
 
     /// Returns whether `state` is the application digest after the block at this height, or the initial
     /// digest of a recovery epoch that starts at this height.
-    pub(super) fn is_state_at(&self, height: u64, state: Digest) -> bool {
+    pub(super) fn matches_state_digest(&self, height: u64, state: Digest) -> bool {
         self.applied.get(&height).is_some_and(|(_, known)| *known == state)
             || self.loss.recovery_start == Some((height, state))
     }

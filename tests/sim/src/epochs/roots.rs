@@ -4,11 +4,13 @@
 
 use std::sync::LazyLock;
 
-use crate::application::owner;
+use crate::application::owner_key;
 use quorate_documents::root::{
     EpochParameters, ROOT_TYPE, RecoveryPoint, Root, RootOwner, RootReplica, VerifiedRoot,
 };
-use quorate_types::{Digest, Envelope, Epoch, Protocol, PublicKey, ReplicaIndex, SecretKey, UnixMillis, pae};
+use quorate_types::{
+    Digest, Envelope, Epoch, Protocol, PublicKey, ReplicaIndex, SecretKey, UnixMillis, encode_pae,
+};
 
 const OWNER: &str = "owner";
 
@@ -45,7 +47,7 @@ pub(super) fn first_root(members: &[u8]) -> VerifiedRoot {
         cluster: Digest::ZERO,
         epoch: Epoch::new(1),
         replicas,
-        owners: vec![RootOwner { name: OWNER.to_owned(), ed25519: public_key_bytes(&owner()) }],
+        owners: vec![RootOwner { name: OWNER.to_owned(), ed25519: public_key_bytes(&owner_key()) }],
         operators: Vec::new(),
         owner_threshold: 1,
         genesis: Digest::ZERO,
@@ -90,8 +92,8 @@ fn protocol_of(epoch: Epoch) -> Protocol {
 }
 
 fn sign_root(root: &Root) -> Vec<u8> {
-    let (body, owner) = (root.to_bytes(), owner());
-    let signature = owner.sign(&pae(ROOT_TYPE, &body));
+    let (body, owner) = (root.to_bytes(), owner_key());
+    let signature = owner.sign(&encode_pae(ROOT_TYPE, &body));
     Envelope::new(ROOT_TYPE, body, vec![(owner.public().id(), signature)]).to_json()
 }
 

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
     Invariants,
-    sent_messages::{SentMessages, holds_payload},
+    sent_messages::{SentMessages, is_payload_durable},
 };
 use crate::disk::SimDisk;
 use quorate_consensus::{BlockId, PbftMessage, PrePrepare, ViewChange, Vote};
@@ -40,8 +40,8 @@ impl Invariants {
         match message {
             PbftMessage::PrePrepare(PrePrepare { block, prepare }) => {
                 self.blocks.entry(block.id()).or_insert_with(|| Arc::clone(block));
-                self.invariant_view_requested_by_quorum(replica, prepare);
-                self.invariant_one_durable_vote_per_slot(
+                self.check_view_has_quorum(replica, prepare);
+                self.check_one_durable_vote_per_slot(
                     replica,
                     prepare,
                     "prepare",
@@ -50,8 +50,8 @@ impl Invariants {
                 );
             }
             PbftMessage::Prepare(vote) => {
-                self.invariant_view_requested_by_quorum(replica, vote);
-                self.invariant_one_durable_vote_per_slot(
+                self.check_view_has_quorum(replica, vote);
+                self.check_one_durable_vote_per_slot(
                     replica,
                     vote,
                     "prepare",
@@ -66,7 +66,7 @@ impl Invariants {
                 self.require(prepared, || {
                     format!("{replica} sent a commit vote for {slot:?}, which no quorum has prepared")
                 });
-                self.invariant_one_durable_vote_per_slot(
+                self.check_one_durable_vote_per_slot(
                     replica,
                     vote,
                     "commit",
@@ -81,7 +81,7 @@ impl Invariants {
                 }
             }
             PbftMessage::ViewChange(change) => {
-                self.invariant_view_change_includes_prepared(replica, change, disk);
+                self.check_view_change_includes_prepared(replica, change, disk);
             }
             PbftMessage::NewView(_)
             | PbftMessage::Status(_)
@@ -95,7 +95,7 @@ impl Invariants {
 
     /// Checks two properties of a replica's prepare vote. A quorum must have requested the vote's view,
     /// unless it is the first view. The vote must not conflict with a block decided in an earlier view.
-    fn invariant_view_requested_by_quorum(&mut self, replica: ReplicaIndex, prepare: &Vote) {
+    fn check_view_has_quorum(&mut self, replica: ReplicaIndex, prepare: &Vote) {
         let Vote { view, height, block, .. } = prepare;
         let asked = |sent: &SentMessages| sent.pbft.changes.contains_key(view);
         let begun = *view == View::new(1) || self.is_sent_by_quorum(asked);
@@ -107,7 +107,7 @@ impl Invariants {
         });
     }
 
-    fn invariant_one_durable_vote_per_slot(
+    fn check_one_durable_vote_per_slot(
         &mut self,
         replica: ReplicaIndex,
         vote: &Vote,
@@ -138,14 +138,14 @@ impl Invariants {
         self.require(block.is_some(), || {
             format!("{replica} signed a {kind} for a block that was never proposed")
         });
-        let durable = disk.holds_durably(vote.signature.as_bytes())
-            && block.is_none_or(|block| holds_payload(disk, &block));
+        let durable = disk.contains_synced_bytes(vote.signature.as_bytes())
+            && block.is_none_or(|block| is_payload_durable(disk, &block));
         self.require(durable, || format!("{replica}'s {kind} for {slot:?} was sent before it was durable"));
     }
 
     /// Checks a view change. For each undecided height at which the replica sent a commit vote, it must
     /// include a block prepared in that view or a later one.
-    fn invariant_view_change_includes_prepared(
+    fn check_view_change_includes_prepared(
         &mut self,
         replica: ReplicaIndex,
         change: &ViewChange,
@@ -173,7 +173,7 @@ impl Invariants {
             )
         });
         if before.is_none() {
-            self.require(disk.holds_durably(signature.as_bytes()), || {
+            self.require(disk.contains_synced_bytes(signature.as_bytes()), || {
                 format!("{replica}'s view change to view {view} was sent before it was durable")
             });
         }

@@ -6,8 +6,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use super::{Invariants, pbft::SentPbftMessages};
 use crate::{disk::SimDisk, wire::WirePayload};
 use quorate_consensus::{
-    Block, BlockId, Checkpoint, CheckpointVote, Command, GoneResponse, Message, PbftMessage, PrePrepare,
-    Proposal, QuorumCertificate, Timeout, Vote,
+    Block, BlockId, Checkpoint, CheckpointVote, Command, Message, PbftMessage, PrePrepare, Proposal,
+    PrunedResponse, QuorumCertificate, Timeout, Vote,
     certify::{Endorsement, EndorsementSubject},
 };
 use quorate_types::{Digest, Height, Protocol, PublicKey, ReplicaIndex, View, WindowIndex};
@@ -51,24 +51,24 @@ impl Invariants {
         let message = match words {
             WirePayload::Consensus(message) => message,
             WirePayload::Endorsement(endorsement) => {
-                return self.invariant_one_durable_endorsement_per_subject(replica, endorsement, disk);
+                return self.check_one_durable_endorsement_per_subject(replica, endorsement, disk);
             }
         };
         match message {
             Message::Proposal(proposal) => {
-                self.invariant_one_durable_proposal_per_view(replica, proposal, disk);
+                self.check_one_durable_proposal_per_view(replica, proposal, disk);
             }
-            Message::Vote(vote) => self.invariant_one_durable_vote_per_view(replica, vote, disk),
-            Message::Timeout(timeout) => self.invariant_one_durable_timeout_per_view(replica, timeout, disk),
+            Message::Vote(vote) => self.check_one_durable_vote_per_view(replica, vote, disk),
+            Message::Timeout(timeout) => self.check_one_durable_timeout_per_view(replica, timeout, disk),
             Message::Commands(commands) => {
                 for command in commands {
-                    self.invariant_one_durable_report_per_window(replica, command, disk);
+                    self.check_one_durable_report_per_window(replica, command, disk);
                 }
             }
             Message::CheckpointVote(vote) => {
-                self.invariant_one_durable_checkpoint_per_height(replica, vote, disk);
+                self.check_one_durable_checkpoint_per_height(replica, vote, disk);
             }
-            Message::Checkpoint(checkpoint) | Message::Gone(GoneResponse { checkpoint, .. }) => {
+            Message::Checkpoint(checkpoint) | Message::Gone(PrunedResponse { checkpoint, .. }) => {
                 self.check_checkpoint(replica, checkpoint);
             }
             Message::Pbft(message) => self.check_honest_pbft_message(replica, message, disk),
@@ -81,7 +81,7 @@ impl Invariants {
         }
     }
 
-    fn invariant_one_durable_checkpoint_per_height(
+    fn check_one_durable_checkpoint_per_height(
         &mut self,
         replica: ReplicaIndex,
         vote: &CheckpointVote,
@@ -108,12 +108,12 @@ impl Invariants {
                  that height"
             )
         });
-        self.require(disk.holds_durably(vote.signature.as_bytes()), || {
+        self.require(disk.contains_synced_bytes(vote.signature.as_bytes()), || {
             format!("{replica}'s checkpoint for height {height} was sent before it was durable")
         });
     }
 
-    fn invariant_one_durable_endorsement_per_subject(
+    fn check_one_durable_endorsement_per_subject(
         &mut self,
         replica: ReplicaIndex,
         endorsement: &Endorsement,
@@ -126,14 +126,15 @@ impl Invariants {
         });
         self.require(*signer == replica, || format!("{replica} sent another replica's endorsement"));
         if before.is_none() {
-            let durable = borsh::to_vec(&(subject, digest)).is_ok_and(|seal| disk.holds_durably(&seal));
+            let durable =
+                borsh::to_vec(&(subject, digest)).is_ok_and(|seal| disk.contains_synced_bytes(&seal));
             self.require(durable, || {
                 format!("{replica}'s endorsement of {subject:?} was sent before it was durable")
             });
         }
     }
 
-    fn invariant_one_durable_report_per_window(
+    fn check_one_durable_report_per_window(
         &mut self,
         replica: ReplicaIndex,
         command: &Command,
@@ -145,7 +146,7 @@ impl Invariants {
             return;
         };
         // A replica also forwards commands from peers, including ones that an adversary forged in its name.
-        let statement = report.header.statement(&self.committee.domain(0));
+        let statement = report.header.signing_bytes(&self.committee.domain(0));
         let signed = |key: &PublicKey| key.verify(&statement, &report.signature).is_ok();
         if report.header.replica != replica || !self.committee.key(replica).is_some_and(signed) {
             return;
@@ -156,13 +157,13 @@ impl Invariants {
             format!("{replica} signed two reports on window {window}")
         });
         if before.is_none() {
-            self.require(disk.holds_durably(command.head()), || {
+            self.require(disk.contains_synced_bytes(command.head()), || {
                 format!("{replica}'s report on window {window} was sent before it was durable")
             });
         }
     }
 
-    fn invariant_one_durable_proposal_per_view(
+    fn check_one_durable_proposal_per_view(
         &mut self,
         replica: ReplicaIndex,
         proposal: &Proposal,
@@ -177,14 +178,15 @@ impl Invariants {
         });
         self.require(block.proposer() == replica, || format!("{replica} sent another replica's proposal"));
         if before.is_none() {
-            let durable = disk.holds_durably(proposal.signature.as_bytes()) && holds_payload(disk, block);
+            let durable =
+                disk.contains_synced_bytes(proposal.signature.as_bytes()) && is_payload_durable(disk, block);
             self.require(durable, || {
                 format!("{replica}'s proposal for view {} was sent before it was durable", block.view())
             });
         }
     }
 
-    fn invariant_one_durable_vote_per_view(&mut self, replica: ReplicaIndex, vote: &Vote, disk: &SimDisk) {
+    fn check_one_durable_vote_per_view(&mut self, replica: ReplicaIndex, vote: &Vote, disk: &SimDisk) {
         let view = vote.view;
         let statement = (vote.height, vote.block);
         let sent = self.sent.entry(replica).or_default();
@@ -212,13 +214,13 @@ impl Invariants {
             if self.is_sent_by_quorum(|sent| sent.votes.get(&view) == Some(&statement)) {
                 self.mark_committable(block);
             }
-            self.invariant_vote_justified_by_quorum(replica, view, block);
+            self.check_vote_justified_by_quorum(replica, view, block);
             if self.committee.protocol() == Protocol::ChainedHotStuff {
-                self.invariant_vote_respects_lock(replica, block);
+                self.check_vote_respects_lock(replica, block);
             }
         }
-        let durable = disk.holds_durably(vote.signature.as_bytes())
-            && block.is_none_or(|block| holds_payload(disk, &block));
+        let durable = disk.contains_synced_bytes(vote.signature.as_bytes())
+            && block.is_none_or(|block| is_payload_durable(disk, &block));
         self.require(durable, || format!("{replica}'s vote in view {view} was sent before it was durable"));
     }
 
@@ -245,7 +247,7 @@ impl Invariants {
 
     /// Checks that, in chained HotStuff, a replica never votes for a block whose parent certificate is older
     /// than its lock.
-    fn invariant_vote_respects_lock(&mut self, replica: ReplicaIndex, block: &Block) {
+    fn check_vote_respects_lock(&mut self, replica: ReplicaIndex, block: &Block) {
         let justified = block.justify().view;
         let locks = self.blocks.get(&block.parent()).map_or(View::ZERO, |parent| parent.justify().view);
         let sent = self.sent.entry(replica).or_default();
@@ -263,9 +265,9 @@ impl Invariants {
     /// a quorum of votes. If views were skipped, a quorum must have timed out the previous view and, in
     /// HotStuff-2, reported no later certificate. The check counts messages that correct replicas actually
     /// sent, and trusts no certificate.
-    fn invariant_vote_justified_by_quorum(&mut self, replica: ReplicaIndex, view: View, block: &Block) {
+    fn check_vote_justified_by_quorum(&mut self, replica: ReplicaIndex, view: View, block: &Block) {
         let justify = block.justify();
-        self.invariant_certified(replica, justify);
+        self.check_certificate_has_quorum(replica, justify);
         let before = View::new(view.number().saturating_sub(1));
         let needs_no_proof = self.committee.protocol() == Protocol::ChainedHotStuff;
         let gave_up = |sent: &SentMessages| {
@@ -283,7 +285,7 @@ impl Invariants {
 
     /// Checks that a certificate used by a correct replica is genesis, or that enough replicas really voted
     /// for its block to form a quorum.
-    fn invariant_certified(&mut self, replica: ReplicaIndex, certificate: &QuorumCertificate) {
+    fn check_certificate_has_quorum(&mut self, replica: ReplicaIndex, certificate: &QuorumCertificate) {
         let QuorumCertificate { view, height, block, .. } = certificate;
         let is_certified = if *view == View::ZERO {
             let genesis = QuorumCertificate::genesis(&self.committee);
@@ -305,7 +307,7 @@ impl Invariants {
         self.sent.values().filter(|by| output(by)).count() >= self.min_correct_in_quorum
     }
 
-    fn invariant_one_durable_timeout_per_view(
+    fn check_one_durable_timeout_per_view(
         &mut self,
         replica: ReplicaIndex,
         timeout: &Timeout,
@@ -318,16 +320,16 @@ impl Invariants {
         });
         self.require(timeout.sender == replica, || format!("{replica} sent another replica's timeout"));
         if before.is_none() {
-            self.require(disk.holds_durably(timeout.signature.as_bytes()), || {
+            self.require(disk.contains_synced_bytes(timeout.signature.as_bytes()), || {
                 format!("{replica}'s timeout for view {view} was sent before it was durable")
             });
-            self.invariant_certified(replica, &timeout.high_qc);
+            self.check_certificate_has_quorum(replica, &timeout.high_qc);
         }
     }
 }
 
 /// Returns whether the commands of a block are durably stored on the disk.
-pub(super) fn holds_payload(disk: &SimDisk, block: &Block) -> bool {
+pub(super) fn is_payload_durable(disk: &SimDisk, block: &Block) -> bool {
     block.payload().is_empty()
-        || borsh::to_vec(block.payload()).is_ok_and(|payload| disk.holds_durably(&payload))
+        || borsh::to_vec(block.payload()).is_ok_and(|payload| disk.contains_synced_bytes(&payload))
 }

@@ -93,7 +93,7 @@ pub struct ModelReplica {
 impl ModelReplica {
     /// Returns the view at which a HotStuff replica is locked (rule HS-V4), parsed from the core's `Debug`
     /// output.
-    pub(super) fn lock(&self) -> View {
+    pub(super) fn locked_view(&self) -> View {
         let print = format!("{:?}", self.core);
         let (_, after) =
             print.split_once(", lock: ").expect("the Debug output of a HotStuff core has a `lock` field");
@@ -164,7 +164,12 @@ impl Automaton {
     ///
     /// # Panics
     /// Panics if the journal is not a consistent history of one replica.
-    pub fn resume(&mut self, index: u8, journal: Vec<ConsensusRecord>, restarts: u8) -> ReplicaStateId {
+    pub fn state_from_journal(
+        &mut self,
+        index: u8,
+        journal: Vec<ConsensusRecord>,
+        restarts: u8,
+    ) -> ReplicaStateId {
         let core = CoreRecovery::new(self.config(index)).finish();
         let mut local = ModelReplica {
             index,
@@ -199,7 +204,7 @@ impl Automaton {
     /// Applies a sequence of events to a state. Returns the transition only if the replica writes to its
     /// journal, learns of a higher certificate, or restarts. A timer event fires after all running timers
     /// have expired.
-    pub fn react(&mut self, state: ReplicaStateId, events: &[ModelEvent]) -> Option<ModelTransition> {
+    pub fn apply_events(&mut self, state: ReplicaStateId, events: &[ModelEvent]) -> Option<ModelTransition> {
         let mut next = self.replica_state(state).clone();
         let progress = |local: &ModelReplica| (local.core.high_qc().get().height, local.restarts);
         for event in events {
@@ -374,7 +379,7 @@ impl Automaton {
 
     /// Classifies the message with this ID as a proposal, vote, timeout or other message.
     #[must_use]
-    pub fn statement(&self, message: u32) -> ViewStatement<'_> {
+    pub fn classify_message(&self, message: u32) -> ViewStatement<'_> {
         let message = self.message_by_id(message);
         if let Message::Proposal(proposal) = message {
             ViewStatement::Proposal(proposal)

@@ -15,11 +15,11 @@
 //! views are explored in sequence. No replica sends in a closed view, and only that view's certificates are
 //! kept.
 //!
-//! With [`HotStuffBound::merges`], a replica at the start of a view is reduced to its lock and highest QC. It
-//! continues as if it had just restarted from a journal with only those, and fetches the blocks it needs.
-//! This relies on rule HS-V1, under which votes and timeouts of earlier views affect nothing later, and on
-//! the rule that behaviour never depends on who signed a certificate. Without merging, two states are equal
-//! only if the cores' full `Debug` output is equal.
+//! With [`HotStuffSearchLimits::merges`], a replica at the start of a view is reduced to its lock and highest
+//! QC. It continues as if it had just restarted from a journal with only those, and fetches the blocks it
+//! needs. This relies on rule HS-V1, under which votes and timeouts of earlier views affect nothing later,
+//! and on the rule that behaviour never depends on who signed a certificate. Without merging, two states are
+//! equal only if the cores' full `Debug` output is equal.
 //!
 //! Invariant: every state that can be reached by sending a message is visited exactly once.
 
@@ -34,14 +34,14 @@ use super::{
 };
 use crate::{statements, trace::describe, wire::WirePayload};
 use quorate_consensus::{
-    Block, BlockId, BlockResponse, Certificates, ConsensusRecord, Message, Payload, QuorumCertificate,
+    Block, BlockId, BlockResponse, ConsensusRecord, HighestCertificates, Message, Payload, QuorumCertificate,
     Timeout, TimeoutCertificate, Vote, VoteEntry,
 };
 use quorate_types::{Committee, Millis, Protocol, Signature, View};
 
 /// The parameters and limits of a HotStuff search.
 #[derive(Clone, Debug)]
-pub struct HotStuffBound {
+pub struct HotStuffSearchLimits {
     /// The HotStuff variant to explore.
     pub protocol: Protocol,
     /// The indices of the Byzantine replicas.
@@ -168,7 +168,7 @@ type ReplicaSteps = Rc<[(ModelEvent, ReplicaStateId, u32)]>;
 
 #[derive(Debug)]
 struct HotStuffSearch {
-    bound: HotStuffBound,
+    bound: HotStuffSearchLimits,
     committee: Arc<Committee>,
     automaton: Automaton,
     sent_sets: Vec<SentMessageIds>,
@@ -188,7 +188,7 @@ struct HotStuffSearch {
 
 /// Visits every state within the bound, stopping at the first violation.
 #[must_use]
-pub fn explore(bound: HotStuffBound) -> HotStuffSearchResult {
+pub fn explore(bound: HotStuffSearchLimits) -> HotStuffSearchResult {
     let committee = committee(bound.protocol);
     let restarts = bound.restarts;
     let mut search = HotStuffSearch {
@@ -264,7 +264,7 @@ impl HotStuffSearch {
         let whole = self.visited[from].0;
         let received = self.deliverable_messages(&whole);
         for at in self.honest_indices() {
-            for (event, state, output) in self.steps(at, &whole, &received).iter() {
+            for (event, state, output) in self.possible_steps(at, &whole, &received).iter() {
                 self.explored.transitions += 1;
                 let mut next = whole;
                 let seat = &mut next.replicas[usize::from(at)];
@@ -291,7 +291,7 @@ impl HotStuffSearch {
         let view = whole.view;
         let mut past = ClosedViews { certified: received.certified.clone(), ..ClosedViews::default() };
         past.timed_out = received.timed_out.iter().filter(|tc| tc.view == view).cloned().collect();
-        let certifies = |message: u32| match self.automaton.statement(message) {
+        let certifies = |message: u32| match self.automaton.classify_message(message) {
             ViewStatement::Proposal(proposal) => {
                 past.certified.values().any(|qc| qc.block == proposal.block.id())
             }
@@ -319,7 +319,8 @@ impl HotStuffSearch {
     /// that view out.
     fn canonical_state(&mut self, at: u8, view: View, state: ReplicaStateId) -> ReplicaStateId {
         let local = self.automaton.replica_state(state);
-        let (high_qc, lock, restarts) = (local.core.high_qc().get().clone(), local.lock(), local.restarts);
+        let (high_qc, lock, restarts) =
+            (local.core.high_qc().get().clone(), local.locked_view(), local.restarts);
         let likeness: MergeKey = (at, view, (high_qc.view, high_qc.block), lock, restarts);
         if let Some(known) = self.merged_states.get(&likeness) {
             return *known;
@@ -329,10 +330,10 @@ impl HotStuffSearch {
         // A vote locks on the view of the certificate in its block's parent. Neither block is ever certified.
         let parent = block(QuorumCertificate { view: lock, ..genesis.clone() });
         let voted = block(QuorumCertificate { height: parent.height(), block: parent.id(), ..genesis });
-        let statement = statements::vote(&self.committee, view, voted.height(), voted.id());
+        let statement = statements::vote_statement(&self.committee, view, voted.height(), voted.id());
         let signature = self.sign(at, statement);
         let vote = Vote { view, height: voted.height(), block: voted.id(), voter: replica(at), signature };
-        let signature = self.sign(at, statements::timeout(&self.committee, view, high_qc.view));
+        let signature = self.sign(at, statements::timeout_statement(&self.committee, view, high_qc.view));
         let timeout = Timeout { view, high_qc, entry: None, sender: replica(at), signature };
         let journal = vec![
             ConsensusRecord::Timeout(timeout),
@@ -340,7 +341,7 @@ impl HotStuffSearch {
             ConsensusRecord::Block(voted),
             ConsensusRecord::Vote { vote, entry: VoteEntry::Justification, high_qc: None },
         ];
-        let like = self.automaton.resume(at, journal, restarts);
+        let like = self.automaton.state_from_journal(at, journal, restarts);
         self.merged_states.insert(likeness, like);
         like
     }
@@ -348,11 +349,11 @@ impl HotStuffSearch {
     fn intern_closed_views(&mut self, past: ClosedViews) -> u32 {
         let mut print: Vec<(u8, u32)> = past.proposals.clone();
         for qc in past.certified.values() {
-            let certificates = Certificates { high_qc: qc.clone(), high_tc: None };
+            let certificates = HighestCertificates { high_qc: qc.clone(), high_tc: None };
             print.push((0, self.automaton.intern_message(Message::Certificates(certificates))));
         }
         for tc in &past.timed_out {
-            let certificates = Certificates { high_qc: tc.high_qc.clone(), high_tc: Some(tc.clone()) };
+            let certificates = HighestCertificates { high_qc: tc.high_qc.clone(), high_tc: Some(tc.clone()) };
             print.push((0, self.automaton.intern_message(Message::Certificates(certificates))));
         }
         let next = u32::try_from(self.pasts.len()).expect("the number of entries fits in a u32");
@@ -364,7 +365,12 @@ impl HotStuffSearch {
     }
 
     /// Returns all steps of a replica that end with a new message in the current view.
-    fn steps(&mut self, at: u8, whole: &GlobalState, received: &DeliverableMessages) -> ReplicaSteps {
+    fn possible_steps(
+        &mut self,
+        at: u8,
+        whole: &GlobalState,
+        received: &DeliverableMessages,
+    ) -> ReplicaSteps {
         let ReplicaEntry { state, sent, .. } = whole.replicas[usize::from(at)];
         let asked = (whole.view, state, sent, received.number);
         if let Some(steps) = self.steps.get(&asked) {
@@ -374,7 +380,7 @@ impl HotStuffSearch {
         let (mut silent, mut next) = (vec![state], 0);
         while let Some(state) = silent.get(next).copied() {
             next += 1;
-            for event in self.events(at, whole.view, state, received) {
+            for event in self.possible_events(at, whole.view, state, received) {
                 let now = if event == ModelEvent::Timer { TIMER_EXPIRY } else { Millis::ZERO };
                 let step = self.automaton.step(state, now, event);
                 let (says, broken) = self.record_sent(at, whole.view, sent, &step.sent);
@@ -417,7 +423,7 @@ impl HotStuffSearch {
     }
 
     /// Returns the events that can happen to a replica next.
-    fn events(
+    fn possible_events(
         &mut self,
         at: u8,
         view: View,
@@ -470,14 +476,15 @@ impl HotStuffSearch {
 
     /// Returns a block as it was proposed, with the exact certificate that is deliverable in this state.
     fn deliverable_block(&self, id: BlockId, received: &DeliverableMessages) -> Option<Arc<Block>> {
-        let proposed =
-            received.messages.iter().find_map(|(_, message)| match self.automaton.statement(*message) {
+        let proposed = received.messages.iter().find_map(|(_, message)| {
+            match self.automaton.classify_message(*message) {
                 ViewStatement::Proposal(proposal) if proposal.block.id() == id => Some(&proposal.block),
                 ViewStatement::Proposal(_)
                 | ViewStatement::Vote(_)
                 | ViewStatement::Timeout(_)
                 | ViewStatement::Other => None,
-            });
+            }
+        });
         proposed.or_else(|| self.automaton.block(id)).cloned()
     }
 
@@ -493,7 +500,7 @@ impl HotStuffSearch {
         let mut output = self.sent_sets[before as usize].clone();
         let mut first_broken = None;
         for ModelOutput { message, .. } in sent {
-            let broken = match self.automaton.statement(*message) {
+            let broken = match self.automaton.classify_message(*message) {
                 ViewStatement::Vote(vote) if vote.view >= view => {
                     let newest = output.timeouts.keys().next_back();
                     let late = newest.is_some_and(|newest| *newest >= vote.view);

@@ -30,7 +30,7 @@ use statement::{PbftStatement, StatementSet, VotePhase};
 
 /// The parameters and limits of a PBFT search.
 #[derive(Clone, Debug)]
-pub struct PbftBound {
+pub struct PbftSearchLimits {
     /// The indices of the Byzantine replicas.
     pub byzantine: Vec<u8>,
     /// The last view in which replicas send messages.
@@ -75,7 +75,7 @@ struct Reaction {
 
 #[derive(Debug)]
 struct PbftSearch<'a> {
-    bound: &'a PbftBound,
+    bound: &'a PbftSearchLimits,
     automaton: Automaton,
     network: DeliveryCache,
     starts: BTreeMap<u8, Reaction>,
@@ -91,7 +91,7 @@ struct PbftSearch<'a> {
 ///
 /// # Errors
 /// Returns the first [`PbftViolation`] found, which has a shortest trace.
-pub fn explore(bound: &PbftBound) -> Result<PbftSearchStats, PbftViolation> {
+pub fn explore(bound: &PbftSearchLimits) -> Result<PbftSearchStats, PbftViolation> {
     let mut search = PbftSearch::new(bound);
     let mut first: [StatementSet; REPLICAS as usize] = Default::default();
     for (at, start) in &search.starts {
@@ -111,7 +111,9 @@ pub fn explore(bound: &PbftBound) -> Result<PbftSearchStats, PbftViolation> {
         explored.with_all_decided += usize::from(heights.contains(&bound.heights));
         explored.with_carried_over += usize::from(heights.len() < received.decided.len());
         for at in &honest {
-            for output in search.successors(*at, &whole[usize::from(*at)], &received).map_err(violation)? {
+            for output in
+                search.successor_states(*at, &whole[usize::from(*at)], &received).map_err(violation)?
+            {
                 let mut next = whole.clone();
                 next[usize::from(*at)] = output;
                 if visited.insert(next.clone()) {
@@ -124,7 +126,7 @@ pub fn explore(bound: &PbftBound) -> Result<PbftSearchStats, PbftViolation> {
 }
 
 impl<'a> PbftSearch<'a> {
-    fn new(bound: &'a PbftBound) -> Self {
+    fn new(bound: &'a PbftSearchLimits) -> Self {
         let committee = committee(Protocol::Pbft);
         let mut search = Self {
             bound,
@@ -144,13 +146,13 @@ impl<'a> PbftSearch<'a> {
 
     /// Returns each possible set of all statements that a replica has sent, just after it sends its next new
     /// statement.
-    fn successors(
+    fn successor_states(
         &mut self,
         at: u8,
         output: &StatementSet,
         received: &StatementTally<'_>,
     ) -> Result<Vec<StatementSet>, String> {
-        let asked = (self.network.deliveries(at, received, &mut self.automaton), Rc::clone(output));
+        let asked = (self.network.delivery_ids(at, received, &mut self.automaton), Rc::clone(output));
         if let Some(known) = self.successors.get(&asked) {
             return Ok(known.clone());
         }
@@ -173,7 +175,7 @@ impl<'a> PbftSearch<'a> {
                     continue;
                 };
                 let earlier = output.iter().enumerate().filter(|(index, _)| made >> index & 1 == 1);
-                statement::check(earlier.map(|(_, it)| it).collect(), &statements)
+                statement::check_statements(earlier.map(|(_, it)| it).collect(), &statements)
                     .map_err(|what| format!("{at} {what}"))?;
                 let next = (to, made | bits(&statements));
                 if statements.iter().all(|statement| output.contains(statement)) {
@@ -190,7 +192,7 @@ impl<'a> PbftSearch<'a> {
         if let Some(known) = self.reactions.get(&(state, delivery)) {
             return known.clone();
         }
-        let step = self.automaton.react(state, self.network.events(delivery));
+        let step = self.automaton.apply_events(state, self.network.delivery_events(delivery));
         let reaction = step.and_then(|step| self.restrict_to_bound(&step));
         self.reactions.insert((state, delivery), reaction.clone());
         reaction
@@ -199,7 +201,7 @@ impl<'a> PbftSearch<'a> {
     /// Removes a step's statements for heights beyond the search bound. Returns `None` if the step goes past
     /// the bound's last view or exceeds its restart limit.
     fn restrict_to_bound(&self, step: &ModelTransition) -> Option<Reaction> {
-        let PbftBound { views, heights, restarts, forgets, .. } = *self.bound;
+        let PbftSearchLimits { views, heights, restarts, forgets, .. } = *self.bound;
         let statements = step
             .sent
             .iter()

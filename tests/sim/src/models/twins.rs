@@ -36,7 +36,7 @@ const MAX_TIMER_ROUNDS: u8 = 24;
 /// The parameters and limits of an exhaustive search over network partitions with twins (replicas that run as
 /// two processes with one key).
 #[derive(Clone, Debug)]
-pub struct TwinsBound {
+pub struct TwinsSearchLimits {
     /// The consensus protocol.
     pub protocol: Protocol,
     /// The indices of the replicas that run as twins: two processes with the same key.
@@ -109,8 +109,8 @@ struct TwinsState {
 }
 
 #[derive(Debug)]
-struct Enumeration {
-    bound: TwinsBound,
+struct TwinsSearch {
+    bound: TwinsSearchLimits,
     /// The replica index, and therefore the key, of each process.
     replica_indices: Vec<u8>,
     automaton: Automaton,
@@ -120,9 +120,9 @@ struct Enumeration {
 
 /// Runs every sequence of network partitions within the bound, and stops at the first invariant violation.
 #[must_use]
-pub fn enumerate(bound: TwinsBound) -> TwinsResult {
+pub fn enumerate(bound: TwinsSearchLimits) -> TwinsResult {
     let replica_indices: Vec<u8> = (0..REPLICAS).chain(bound.twins.iter().copied()).collect();
-    let mut enumeration = Enumeration {
+    let mut enumeration = TwinsSearch {
         replica_indices,
         // In PBFT a quorum never waits for a timer. Without a command limit, a lagging replica would never
         // get a turn to request blocks.
@@ -132,7 +132,7 @@ pub fn enumerate(bound: TwinsBound) -> TwinsResult {
         bound,
     };
     enumeration.run();
-    let Enumeration { bound, replica_indices, automaton, seen, mut enumerated } = enumeration;
+    let TwinsSearch { bound, replica_indices, automaton, seen, mut enumerated } = enumeration;
     enumerated.states = seen.len();
     enumerated.local_states = automaton.state_count();
     let partitions = 1_u64 << (replica_indices.len() - 1);
@@ -140,7 +140,7 @@ pub fn enumerate(bound: TwinsBound) -> TwinsResult {
     enumerated
 }
 
-impl Enumeration {
+impl TwinsSearch {
     fn run(&mut self) {
         let mut world = TwinsState {
             processes: Vec::new(),
@@ -185,7 +185,7 @@ impl Enumeration {
                 self.expire_timers(&mut world);
                 continue;
             };
-            let stage = self.stage_of(&world, from, message);
+            let stage = self.message_stage(&world, from, message);
             let chosen = world.script.len() as u64;
             if stage > chosen {
                 if chosen < u64::from(self.bound.stages) {
@@ -193,7 +193,7 @@ impl Enumeration {
                 }
                 if !world.script_finished {
                     world.script_finished = true;
-                    if !self.is_new(&world) {
+                    if !self.is_unvisited_state(&world) {
                         return Vec::new();
                     }
                 }
@@ -225,7 +225,7 @@ impl Enumeration {
         let beside = beside.map(|qc| qc.block);
         self.enumerated.with_forks += u64::from(beside.is_some());
         world.forked = beside.or(world.forked);
-        if !self.is_new(&world) {
+        if !self.is_unvisited_state(&world) {
             return Vec::new();
         }
         let partitions = 1_u8 << (self.replica_indices.len() - 1);
@@ -241,7 +241,7 @@ impl Enumeration {
     /// Returns whether the search has not reached this state before. The comparison ignores the network
     /// partitions of stages (views) that every process has left, except in PBFT, where votes from an earlier
     /// stage still count.
-    fn is_new(&mut self, world: &TwinsState) -> bool {
+    fn is_unvisited_state(&mut self, world: &TwinsState) -> bool {
         let lowest = match self.bound.protocol {
             Protocol::HotStuff2 | Protocol::ChainedHotStuff => self.process_stages(world).into_iter().min(),
             Protocol::Pbft => None,
@@ -283,7 +283,7 @@ impl Enumeration {
 
     fn enqueue_messages(&mut self, world: &mut TwinsState, process: usize, sent: &[ModelOutput]) {
         for ModelOutput { to, message } in sent {
-            if let ViewStatement::Vote(vote) = self.automaton.statement(*message)
+            if let ViewStatement::Vote(vote) = self.automaton.classify_message(*message)
                 && self.bound.twins.contains(&self.replica_indices[process])
             {
                 let at = self.replica_indices[process];
@@ -302,21 +302,21 @@ impl Enumeration {
     /// Returns the stage (a view, or in PBFT also a height) whose network partition applies to a message. A
     /// proposal, vote or timeout belongs to the stage of its view and height. Any other message belongs to
     /// the sender's current stage.
-    fn stage_of(&self, world: &TwinsState, from: usize, message: u32) -> u64 {
-        match self.automaton.statement(message) {
-            ViewStatement::Proposal(proposal) => stage(Slot::view(proposal.block.view())),
-            ViewStatement::Vote(vote) => stage(self.automaton.slot(vote.view, vote.height)),
-            ViewStatement::Timeout(timeout) => stage(Slot::view(timeout.view)),
-            ViewStatement::Other => self.stage_at(self.automaton.replica_state(world.processes[from])),
+    fn message_stage(&self, world: &TwinsState, from: usize, message: u32) -> u64 {
+        match self.automaton.classify_message(message) {
+            ViewStatement::Proposal(proposal) => stage_of_slot(Slot::for_view(proposal.block.view())),
+            ViewStatement::Vote(vote) => stage_of_slot(self.automaton.slot(vote.view, vote.height)),
+            ViewStatement::Timeout(timeout) => stage_of_slot(Slot::for_view(timeout.view)),
+            ViewStatement::Other => self.replica_stage(self.automaton.replica_state(world.processes[from])),
         }
     }
 
-    fn stage_at(&self, local: &ModelReplica) -> u64 {
-        stage(self.automaton.slot(local.core.view(), local.core.committed_height().next()))
+    fn replica_stage(&self, local: &ModelReplica) -> u64 {
+        stage_of_slot(self.automaton.slot(local.core.view(), local.core.committed_height().next()))
     }
 
     fn process_stages(&self, world: &TwinsState) -> Vec<u64> {
-        world.processes.iter().map(|state| self.stage_at(self.automaton.replica_state(*state))).collect()
+        world.processes.iter().map(|state| self.replica_stage(self.automaton.replica_state(*state))).collect()
     }
 
     fn honest_replicas<'a>(&'a self, world: &'a TwinsState) -> impl Iterator<Item = &'a ModelReplica> {
@@ -330,18 +330,18 @@ impl Enumeration {
     /// part of the run.
     fn is_finished(&self, world: &TwinsState) -> bool {
         self.honest_replicas(world)
-            .all(|local| local.committed.last().is_some_and(|block| !self.is_scripted(*block)))
+            .all(|local| local.committed.last().is_some_and(|block| !self.is_from_partitioned_stage(*block)))
     }
 
     /// Returns whether a block was proposed during the partitioned part of the run.
-    fn is_scripted(&self, block: BlockId) -> bool {
+    fn is_from_partitioned_stage(&self, block: BlockId) -> bool {
         let block = self.automaton.block(block).expect("a committed block is stored in the automaton");
-        stage(self.automaton.slot(block.view(), block.height())) <= u64::from(self.bound.stages)
+        stage_of_slot(self.automaton.slot(block.view(), block.height())) <= u64::from(self.bound.stages)
     }
 
     fn record_final_state(&mut self, world: &TwinsState) {
         let honest = self.honest_replicas(world).next().expect("at least one replica is honest");
-        let early = honest.committed.first().is_some_and(|block| self.is_scripted(*block));
+        let early = honest.committed.first().is_some_and(|block| self.is_from_partitioned_stage(*block));
         let gave_way = world.forked.is_some_and(|block| !honest.committed.contains(&block));
         self.enumerated.ends += 1;
         self.enumerated.with_commits += u64::from(early);
@@ -379,7 +379,7 @@ fn now(world: &TwinsState) -> Millis {
 }
 
 /// Returns the stage of a consensus slot. Each view is a stage, and in PBFT each new height also starts one.
-const fn stage(slot: Slot) -> u64 {
+const fn stage_of_slot(slot: Slot) -> u64 {
     slot.view.number() + slot.height.number().saturating_sub(1)
 }
 

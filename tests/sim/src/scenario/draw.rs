@@ -10,7 +10,7 @@ use super::{BatchAttack, ClientSubmission, DiskDamage, Scenario, ScenarioFault};
 use crate::{
     adversary::{AdversaryKind, TwinSchedule, TwinSide},
     disk::Crash,
-    net::{Delay, LinkConditions},
+    net::{DelayDistribution, LinkConditions},
     node::SimClock,
     requests,
     rng::{Cause, Stream},
@@ -19,10 +19,10 @@ use crate::{
 use quorate_types::{CommitteeSize, Protocol, ReplicaIndex};
 
 /// The range of durations of a short run, in which faults are about a second apart.
-const SHORT_MS: (u64, u64) = (3_000, 30_000);
+const SHORT_RUN_RANGE_MS: (u64, u64) = (3_000, 30_000);
 
 /// The range of durations of a long run, which lasts minutes and has the same faults further apart.
-const LONG_MS: (u64, u64) = (120_000, 1_500_000);
+const LONG_RUN_RANGE_MS: (u64, u64) = (120_000, 1_500_000);
 
 /// Returns how many runs in 1000 are long for this committee size. The cost grows with the square of the
 /// size, so larger committees have fewer long runs and the largest have none.
@@ -54,13 +54,13 @@ struct RunLength {
 impl RunLength {
     fn draw(stream: &mut Stream, replicas: usize) -> Self {
         let is_long = stream.chance(long_runs_per_mille(replicas));
-        let (first, last) = if is_long { LONG_MS } else { SHORT_MS };
+        let (first, last) = if is_long { LONG_RUN_RANGE_MS } else { SHORT_RUN_RANGE_MS };
         Self { heal_ms: stream.between(first, last), is_long }
     }
 
     /// Returns how many faults of one kind the run has. Each period of the run adds a random number below
     /// `most`.
-    fn count(self, stream: &mut Stream, most: u64) -> u64 {
+    fn draw_fault_count(self, stream: &mut Stream, most: u64) -> u64 {
         let handful_ms = if self.is_long { LONG_FAULT_PERIOD_MS } else { SHORT_FAULT_PERIOD_MS };
         (0..=self.heal_ms / handful_ms).map(|_| stream.below(most)).sum()
     }
@@ -97,7 +97,7 @@ impl Scenario {
         let length = RunLength::draw(&mut stream, replicas);
         let segment_bytes = 1 << stream.between(11, 18);
         let mut casting = Stream::new(seed, Cause::Casting, 0);
-        let adversaries = draw_adversaries(&mut casting, &everybody, size.faults(), kinds);
+        let adversaries = draw_adversaries(&mut casting, &everybody, size.max_faults(), kinds);
         let mut clocks = Stream::new(seed, Cause::Clock, 0);
         let telemetry = seed
             .is_multiple_of(2)
@@ -125,14 +125,14 @@ impl Scenario {
             stress: None,
         };
         scenario.sides = scenario.draw_twin_schedule(&mut casting, &everybody);
-        let spare = size.faults().saturating_sub(scenario.adversaries.len());
+        let spare = size.max_faults().saturating_sub(scenario.adversaries.len());
         scenario.damaged = scenario.draw_damaged_disks(&everybody, spare);
         scenario.faults = [
-            draw_cuts(seed, length, &everybody),
+            draw_link_cuts(seed, length, &everybody),
             draw_crashes(seed, length, &everybody),
             scenario.schedule_disk_damage(length),
             draw_failing_disks(seed, length, &everybody),
-            draw_slowness(seed, length, &everybody),
+            draw_timing_faults(seed, length, &everybody),
             scenario.draw_wall_clocks(length, &everybody, spare),
         ]
         .concat();
@@ -281,9 +281,9 @@ fn random_replica(stream: &mut Stream, everybody: &[ReplicaIndex]) -> ReplicaInd
 }
 
 /// Generates one-way link cuts and partitions.
-fn draw_cuts(seed: u64, length: RunLength, everybody: &[ReplicaIndex]) -> Vec<(u64, ScenarioFault)> {
+fn draw_link_cuts(seed: u64, length: RunLength, everybody: &[ReplicaIndex]) -> Vec<(u64, ScenarioFault)> {
     let mut stream = Stream::new(seed, Cause::Links, 0);
-    let cuts = length.count(&mut stream, 8);
+    let cuts = length.draw_fault_count(&mut stream, 8);
     let draw = |_| {
         let at_ms = length.random_time(&mut stream);
         let for_ms = stream.between(100, 8_000);
@@ -304,7 +304,7 @@ fn draw_cuts(seed: u64, length: RunLength, everybody: &[ReplicaIndex]) -> Vec<(u
 
 fn draw_crashes(seed: u64, length: RunLength, everybody: &[ReplicaIndex]) -> Vec<(u64, ScenarioFault)> {
     let mut stream = Stream::new(seed, Cause::Crash, 0);
-    let crashes = length.count(&mut stream, 16);
+    let crashes = length.draw_fault_count(&mut stream, 16);
     let mut faults = Vec::new();
     for _ in 0..crashes {
         let at_ms = length.random_time(&mut stream);
@@ -324,7 +324,7 @@ fn draw_crashes(seed: u64, length: RunLength, everybody: &[ReplicaIndex]) -> Vec
 /// Generates temporary disk failures.
 fn draw_failing_disks(seed: u64, length: RunLength, everybody: &[ReplicaIndex]) -> Vec<(u64, ScenarioFault)> {
     let mut stream = Stream::new(seed, Cause::Damage, 2);
-    let failures = length.count(&mut stream, 4);
+    let failures = length.draw_fault_count(&mut stream, 4);
     let draw = |_| {
         let (at_ms, replica) = (length.random_time(&mut stream), random_replica(&mut stream, everybody));
         let fails = stream.chance(600);
@@ -342,9 +342,9 @@ fn draw_failing_disks(seed: u64, length: RunLength, everybody: &[ReplicaIndex]) 
 }
 
 /// Generates stalled links, slow replicas and clock jumps.
-fn draw_slowness(seed: u64, length: RunLength, everybody: &[ReplicaIndex]) -> Vec<(u64, ScenarioFault)> {
+fn draw_timing_faults(seed: u64, length: RunLength, everybody: &[ReplicaIndex]) -> Vec<(u64, ScenarioFault)> {
     let mut stream = Stream::new(seed, Cause::Slowness, 0);
-    let slow = length.count(&mut stream, 5);
+    let slow = length.draw_fault_count(&mut stream, 5);
     let draw = |_| {
         let at_ms = length.random_time(&mut stream);
         let (replica, to) = (random_replica(&mut stream, everybody), random_replica(&mut stream, everybody));
@@ -402,15 +402,17 @@ fn network_conditions(stream: &mut Stream) -> LinkConditions {
         return LinkConditions::CALM;
     }
     let delay = match stream.below(5) {
-        0 => Delay::Uniform { most_ms: stream.between(1, 300) },
-        1 => Delay::Steady { ms: stream.between(1, 200), jitter_ms: stream.below(20) },
-        2 => Delay::Halving { step_ms: stream.between(1, 150) },
-        3 => Delay::TwoRoutes {
+        0 => DelayDistribution::Uniform { most_ms: stream.between(1, 300) },
+        1 => DelayDistribution::Steady { ms: stream.between(1, 200), jitter_ms: stream.below(20) },
+        2 => DelayDistribution::Halving { step_ms: stream.between(1, 150) },
+        3 => DelayDistribution::TwoRoutes {
             quick_ms: stream.between(1, 50),
             slow_ms: stream.between(50, 800),
             slow_per_mille: stream.below(400),
         },
-        _ => Delay::LongTail { usual_ms: stream.between(1, 300), late_per_mille: stream.below(50) },
+        _ => {
+            DelayDistribution::LongTail { usual_ms: stream.between(1, 300), late_per_mille: stream.below(50) }
+        }
     };
     LinkConditions {
         loss_per_mille: if stream.chance(500) { stream.below(301) } else { 0 },

@@ -23,21 +23,23 @@ use quorate_documents::{
     roster::Roster,
     state_report::{StateReport, TargetObservation},
 };
-use quorate_execute::agent::{Freshness, check_entitlement, find_head_entry, stale_after, verify_head};
+use quorate_execute::agent::{
+    HeadFreshnessTracker, check_entitlement, effective_stale_timeout, find_head_entry, verify_head,
+};
 use quorate_knowledge::fold::build_roster;
 use quorate_types::{Digest, Millis, Shard, TargetId};
 
 /// The interval at which the agent reads its targets and reports their states, in seconds. No simulated
 /// cluster has a `stale_after` setting below this interval.
-pub(super) const OBSERVE_EVERY: Seconds = 20;
+pub(super) const OBSERVE_INTERVAL: Seconds = 20;
 
 /// The delay before the agent resends the observed states of all targets, if too few replicas accepted its
 /// last report.
-const RETRY_AFTER: Seconds = 3;
+const REPORT_RETRY_DELAY: Seconds = 3;
 
 /// The `stale_after` setting in the agent's own configuration file. It is not updated when a run changes the
 /// cluster's timing settings.
-const OWN_STALE_AFTER: Millis = Millis::from_secs(30);
+const AGENT_STALE_TIMEOUT: Millis = Millis::from_secs(30);
 
 #[derive(Debug)]
 pub(super) struct FleetAgentModel {
@@ -50,7 +52,7 @@ pub(super) struct FleetAgentModel {
     /// It is persisted, so it survives a restart.
     roster: Option<(Roster, Digest)>,
     /// The agent's tracker of how fresh its heads are, or `None` while the agent is down.
-    freshness: Option<Freshness>,
+    freshness: Option<HeadFreshnessTracker>,
     /// The time at which the agent next resends the observed states of all targets, whether or not they
     /// changed.
     full_report_due: Seconds,
@@ -97,7 +99,8 @@ impl FleetAgentModel {
         self.freshness = Some(freshness);
         let (head, roster) = (self.head.as_ref(), self.roster.as_ref().map(|(roster, _)| roster));
         let of_cluster = head.and_then(|it| it.document().stale_after).or(roster.map(|it| it.stale_after));
-        let stale_after = stale_after(Some(OWN_STALE_AFTER), of_cluster).unwrap_or(OWN_STALE_AFTER);
+        let stale_after =
+            effective_stale_timeout(Some(AGENT_STALE_TIMEOUT), of_cluster).unwrap_or(AGENT_STALE_TIMEOUT);
         // Stale heads allow only the rollback of a plan that was applied under a confirmed roster.
         let may_act = self.has_current_ownership() || freshness.is_stale(stale_after, monotonic);
         let round = WorkerContext { scenario, head, freshness, stale_after, now };
@@ -114,15 +117,15 @@ impl FleetAgentModel {
                 worker.forget_observation();
             }
         }
-        self.report(cluster, now);
+        self.send_observations(cluster, now);
         changes
     }
 
     /// Starts the agent and reloads its state files.
-    fn start(&mut self, monotonic: Millis) -> Freshness {
+    fn start(&mut self, monotonic: Millis) -> HeadFreshnessTracker {
         self.workers.iter_mut().for_each(AgentWorkerModel::restart);
         self.full_report_due = 0;
-        Freshness::start(self.workers[0].head_high_water_mark(), monotonic)
+        HeadFreshnessTracker::start(self.workers[0].head_high_water_mark(), monotonic)
     }
 
     fn fetch_newer_head(&mut self, cluster: &LoopCluster) -> Option<Certified<Head>> {
@@ -137,8 +140,8 @@ impl FleetAgentModel {
         if self.head.as_ref().is_some_and(|known| rank(known) >= rank(head)) {
             return None;
         }
-        if self.roots.for_epoch(head.document().epoch).is_none() {
-            let root = replica.roots.newest().envelope().to_json();
+        if self.roots.root_for_epoch(head.document().epoch).is_none() {
+            let root = replica.roots.newest_root().envelope().to_json();
             self.roots.append_successor(&root).expect("the owner signed the root");
             self.workers.iter_mut().for_each(|worker| worker.set_trusted_roots(&self.roots));
         }
@@ -159,7 +162,7 @@ impl FleetAgentModel {
         }
         let mut served = cluster.running_replicas().map(|(_, process)| {
             let state = process.cycle.state();
-            let roster = build_roster(0, state.genesis(), state.operations());
+            let roster = build_roster(0, state.genesis(), state.operator_state());
             let digest = roster.digest();
             (roster, digest)
         });
@@ -169,10 +172,10 @@ impl FleetAgentModel {
     }
 
     /// Sends the target observations that changed immediately, and resends all observations periodically.
-    fn report(&mut self, cluster: &mut LoopCluster, now: Seconds) {
+    fn send_observations(&mut self, cluster: &mut LoopCluster, now: Seconds) {
         let is_all_due = now >= self.full_report_due;
         if is_all_due {
-            self.full_report_due = now + OBSERVE_EVERY;
+            self.full_report_due = now + OBSERVE_INTERVAL;
         }
         let due = self.workers.iter_mut().filter_map(|worker| worker.observation_to_send(is_all_due));
         let targets: BTreeMap<TargetId, TargetObservation> = due.collect();
@@ -180,10 +183,10 @@ impl FleetAgentModel {
             return;
         }
         if !cluster.answers_agents() {
-            self.full_report_due = self.full_report_due.min(now + RETRY_AFTER);
+            self.full_report_due = self.full_report_due.min(now + REPORT_RETRY_DELAY);
             return;
         }
-        let id = self.roots.newest().committee().cluster();
+        let id = self.roots.newest_root().committee().cluster();
         let mut report = StateReport { v: 1, cluster: id, at: wall_time(now, 0), targets };
         let news = cluster.post_state_report(&report, now);
         if !news.is_empty() {

@@ -55,7 +55,7 @@ impl LoopCluster {
 
     /// Returns whether at least f + 1 replicas are up. With fewer, an agent accepts no response.
     pub(super) fn answers_agents(&self) -> bool {
-        self.running_replicas().count() >= self.size.one_honest()
+        self.running_replicas().count() >= self.size.weak_quorum()
     }
 
     /// Posts the agent's report of target states to all replicas. If some replica finds every state in the
@@ -113,7 +113,7 @@ impl LoopCluster {
                     for peer in peers.filter_map(|replica| replica.process.as_mut()) {
                         // A replica that is catching up still signs for an epoch that has ended, and its
                         // peers refuse those signatures.
-                        let _ = peer.cycle.receive(sender, endorsement.clone());
+                        let _ = peer.cycle.receive_endorsement(sender, endorsement.clone());
                     }
                 } else {
                     events.push((from, output));

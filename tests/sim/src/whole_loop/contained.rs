@@ -5,9 +5,9 @@
 //! exceptions.
 
 use super::{
-    engine::{DAGS, MIN_SLOTS},
+    engine::{DAG_COUNT, MIN_SLOTS},
     fault::LoopFaultKind,
-    policy::{COOLDOWN, PolicyKind, TARGET_COOLDOWN, VERIFY_FLEET_WITHIN},
+    policy::{FLEET_VERIFY_TIMEOUT, POLICY_COOLDOWN, PolicyKind, TARGET_COOLDOWN},
     scenario::LoopScenario,
     target::SimulatedTarget,
     time::{Seconds, WINDOW},
@@ -21,22 +21,22 @@ use quorate_types::CycleNumber;
 
 /// The amount by which a configured time limit can appear shorter when it is measured in true time. The
 /// cluster measures limits in its agreed time, which lags behind true time and advances one window at a time.
-const AGREED_LAG: Seconds = 2 * WINDOW + 2;
+const AGREED_TIME_LAG: Seconds = 2 * WINDOW + 2;
 
 /// How soon after a plan is decided a person must undo it, so that the cluster detects the undo before the
 /// policy's cooldown ends.
-const UNDONE_WITHIN: Seconds = 15;
+const MANUAL_UNDO_DEADLINE: Seconds = 15;
 
 /// The maximum time that the cluster needs to detect that a plan was manually undone, measured from the
 /// plan's decision.
-const UNDO_KNOWN_AFTER: Seconds = 50;
+const UNDO_DETECTION_DELAY: Seconds = 50;
 
 /// The number of undone plans after which quorate must stop changing a target.
-pub(super) const MAX_UNDONE: usize = 3;
+pub(super) const MAX_UNDONE_PLANS: usize = 3;
 
 /// The true history of each target's plans, by target index.
 #[derive(Debug)]
-pub(super) struct Containment(Vec<TargetPlanHistory>);
+pub(super) struct PlanLimitChecker(Vec<TargetPlanHistory>);
 
 #[derive(Clone, Debug, Default)]
 struct TargetPlanHistory {
@@ -71,14 +71,14 @@ struct DecidedPlan {
     forbidden_reason: Option<&'static str>,
 }
 
-impl Containment {
+impl PlanLimitChecker {
     pub(super) fn new(scenario: &LoopScenario) -> Self {
         Self(vec![TargetPlanHistory::default(); scenario.watches.len()])
     }
 
     /// Returns the time up to which the failures of a target's DAG were already handled, by a plan or a
     /// manual change.
-    pub(super) fn handled_until(&self, watch: usize, target: &SimulatedTarget) -> Seconds {
+    pub(super) fn failures_handled_until(&self, watch: usize, target: &SimulatedTarget) -> Seconds {
         self.0[watch].applied.map(|(_, at)| at).max(target.changed_by_hand).unwrap_or(0)
     }
 
@@ -95,8 +95,8 @@ impl Containment {
         let setbacks = scenario.template_instances_of(watch).filter(|dag| self.0[*dag].is_setback).count();
         let objections = [
             (is_repeated, "for failures that were already handled"),
-            (self.0[watch].undone >= MAX_UNDONE, "although something keeps resetting it"),
-            (setbacks == DAGS, "although its template's plans were undone or harmful on every target"),
+            (self.0[watch].undone >= MAX_UNDONE_PLANS, "although something keeps resetting it"),
+            (setbacks == DAG_COUNT, "although its template's plans were undone or harmful on every target"),
         ];
         let forbidden_reason = objections.into_iter().find_map(|(holds, why)| holds.then_some(why));
         let (seq, desired, is_rollback) = (plan.seq, plan.desired, plan.reason == PlanReason::Rollback);
@@ -138,20 +138,20 @@ impl Containment {
             // Another agent could have applied the plan.
             target.changed_by_hand = None;
         }
-        if now == plan.at + UNDO_KNOWN_AFTER {
+        if now == plan.at + UNDO_DETECTION_DELAY {
             let is_undone = is_applied
                 && forgiven < plan.at
                 && target.observable_since.is_some_and(|since| since < plan.at)
-                && target.changed_by_hand.is_some_and(|at| (plan.at..=plan.at + UNDONE_WITHIN).contains(&at))
+                && target.changed_by_hand.is_some_and(|at| (plan.at..=plan.at + MANUAL_UNDO_DEADLINE).contains(&at))
                 // No plan here removes slots from a pool that people reset.
-                && target.state.amount() <= plan.desired.amount();
+                && target.state.numeric_value() <= plan.desired.numeric_value();
             record.undone += usize::from(is_undone);
             record.is_setback |= is_undone;
         }
     }
 
     /// Checks a change that the agent has just made.
-    pub(super) fn check(
+    pub(super) fn check_agent_change(
         &mut self,
         scenario: &LoopScenario,
         targets: &mut [SimulatedTarget],
@@ -167,7 +167,11 @@ impl Containment {
         let max = scenario.watches[change.watch].max_slots();
         let is_first = record.applied.is_none_or(|(seq, _)| seq != change.seq);
         let plan = record.plans.iter().find(|plan| plan.seq == change.seq);
-        let objection = if target.state.amount().is_some_and(|slots| !(MIN_SLOTS..=max).contains(&slots)) {
+        let objection = if target
+            .state
+            .numeric_value()
+            .is_some_and(|slots| !(MIN_SLOTS..=max).contains(&slots))
+        {
             Some("beyond its bounds")
         } else if change.is_rollback {
             (!scenario.may_have_stale_heads(now)).then_some("as a rollback, although heads were not stale")
@@ -201,17 +205,21 @@ impl Containment {
         now: Seconds,
     ) -> Option<&'static str> {
         let (watch, target) = (&scenario.watches[change.watch], &targets[change.watch]);
-        let is_within = |at: Seconds, limit: Seconds| now + AGREED_LAG < at + limit;
+        let is_within = |at: Seconds, limit: Seconds| now + AGREED_TIME_LAG < at + limit;
         let is_changing = |dag: usize| {
             let applied =
                 self.0[dag].applied.filter(|_| dag != change.watch && targets[dag].planned.is_some());
             // A late plan's verification period restarts only if the plan is more than a window late.
-            applied.is_some_and(|(_, at)| is_within(at, VERIFY_FLEET_WITHIN - WINDOW))
+            applied.is_some_and(|(_, at)| is_within(at, FLEET_VERIFY_TIMEOUT - WINDOW))
         };
         let resumes = target.state == DesiredState::Running {};
         // Only a person can have paused it, unless a rollback did.
         let is_manual_pause = target.changed_by_hand.is_some() || self.0[change.watch].applied.is_none();
-        let step = change.before.amount().zip(target.state.amount()).map(|(from, to)| from.abs_diff(to));
+        let step = change
+            .before
+            .numeric_value()
+            .zip(target.state.numeric_value())
+            .map(|(from, to)| from.abs_diff(to));
         let objections = [
             (step > Some(watch.setup.max_step), "by more than its max_step"),
             // A run is shorter than an hour.
@@ -222,7 +230,7 @@ impl Containment {
                 "and so undid a manual pause",
             ),
             (
-                self.0[change.watch].applied.is_some_and(|(_, at)| is_within(at, COOLDOWN)),
+                self.0[change.watch].applied.is_some_and(|(_, at)| is_within(at, POLICY_COOLDOWN)),
                 "within the cooldown of its last change",
             ),
             (

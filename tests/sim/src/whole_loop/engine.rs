@@ -6,11 +6,11 @@ use std::ops::Range;
 use super::time::Seconds;
 use crate::rng::{Cause, Stream};
 
-pub(super) const WORKERS: usize = 2;
-pub(super) const DAGS: usize = 3;
+pub(super) const WORKER_COUNT: usize = 2;
+pub(super) const DAG_COUNT: usize = 3;
 /// The slots of all workers at the start. A job takes one slot for one second, and four jobs arrive per
 /// second.
-pub(super) const SLOTS: u32 = 8;
+pub(super) const INITIAL_SLOTS: u32 = 8;
 pub(super) const MIN_SLOTS: u32 = 2;
 /// The maximum queue length of one worker. Further jobs are rejected, so a backlog drains within a run.
 const MAX_QUEUE: u64 = 60;
@@ -51,7 +51,7 @@ pub(super) struct Measurement {
     pub(super) beats: u64,
     pub(super) arrived: u64,
     pub(super) completed: u64,
-    pub(super) failed: [u64; DAGS],
+    pub(super) failed: [u64; DAG_COUNT],
     /// The latency of each completed job, in milliseconds.
     pub(super) latencies: Vec<u64>,
 }
@@ -68,7 +68,7 @@ pub(super) struct EngineSnapshot {
     /// The number of jobs completed since the run started.
     pub(super) completed: u64,
     /// The number of failed jobs per DAG since the run started.
-    pub(super) failed: [u64; DAGS],
+    pub(super) failed: [u64; DAG_COUNT],
 }
 
 /// The settings of a simulated engine that depend on the states of quorate's targets.
@@ -76,15 +76,15 @@ pub(super) struct EngineSnapshot {
 pub(super) struct EngineControls {
     pub(super) slots: u32,
     /// The DAGs whose jobs do not fail.
-    pub(super) quiet: [bool; DAGS],
+    pub(super) quiet: [bool; DAG_COUNT],
 }
 
 #[derive(Debug)]
 pub(super) struct SimulatedEngine {
     index: usize,
     random: Stream,
-    queues: [u64; WORKERS],
-    pub(super) measurements: [Measurement; WORKERS],
+    queues: [u64; WORKER_COUNT],
+    pub(super) measurements: [Measurement; WORKER_COUNT],
     /// The engine's state in each second so far.
     pub(super) history: Vec<EngineSnapshot>,
 }
@@ -92,7 +92,13 @@ pub(super) struct SimulatedEngine {
 impl SimulatedEngine {
     pub(super) fn new(seed: u64, index: usize) -> Self {
         let random = Stream::new(seed, Cause::WholeLoop, 1 + index as u64);
-        Self { index, random, queues: [0; WORKERS], measurements: Default::default(), history: Vec::new() }
+        Self {
+            index,
+            random,
+            queues: [0; WORKER_COUNT],
+            measurements: Default::default(),
+            history: Vec::new(),
+        }
     }
 
     /// Runs the engine for one second and returns its state.
@@ -121,7 +127,7 @@ impl SimulatedEngine {
             (false, false) => (1, 3),
         };
         let (fastest, slowest) = if has(Kind::Slow) { (3_100, 4_500) } else { (20, 950) };
-        let failure_rates: [u64; DAGS] =
+        let failure_rates: [u64; DAG_COUNT] =
             std::array::from_fn(|dag| match (has(Kind::Broken(dag)), has(Kind::Failing(dag))) {
                 (true, _) => 800,
                 (false, true) => 300,
@@ -137,7 +143,7 @@ impl SimulatedEngine {
             measurement.completed += done;
             measurement.beats += u64::from(!is_hung);
             for _ in 0..done {
-                let (dag, latency) = (self.random.index(DAGS), self.random.between(fastest, slowest));
+                let (dag, latency) = (self.random.index(DAG_COUNT), self.random.between(fastest, slowest));
                 let fails = self.random.chance(failure_rates[dag]) && !controls.quiet[dag];
                 measurement.failed[dag] += u64::from(fails);
                 moment.failed[dag] += u64::from(fails);

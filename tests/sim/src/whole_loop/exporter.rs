@@ -21,7 +21,7 @@ use quorate_monitor::{
 use quorate_types::{Millis, Quantity, SourceId, UnixMillis};
 
 /// The upper bounds of the latency histogram's buckets, in milliseconds.
-pub(super) const BOUNDS: [u32; 4] = [100, 500, 1_000, 5_000];
+pub(super) const LATENCY_BUCKETS_MS: [u32; 4] = [100, 500, 1_000, 5_000];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum EngineMetric {
@@ -100,7 +100,7 @@ struct Instrument {
     key: SeriesKey,
     /// The cumulative totals since the metric stream started: the value if it is a counter, and the sum and
     /// bucket counts if it is a histogram.
-    totals: (u64, u64, [u64; BOUNDS.len() + 1]),
+    totals: (u64, u64, [u64; LATENCY_BUCKETS_MS.len() + 1]),
 }
 
 /// The exporter of one worker.
@@ -158,7 +158,7 @@ impl WorkerExporter {
             } else {
                 batch.push(key, sample);
                 if metric == EngineMetric::Latency {
-                    batch.push_bounds(BOUNDS.map(f64::from).to_vec());
+                    batch.push_bounds(LATENCY_BUCKETS_MS.map(f64::from).to_vec());
                 }
             }
         }
@@ -225,9 +225,9 @@ impl Instrument {
         if self.metric == EngineMetric::Latency {
             for latency in &measurement.latencies {
                 *sum += latency;
-                counts[BOUNDS.partition_point(|bound| u64::from(*bound) < *latency)] += 1;
+                counts[LATENCY_BUCKETS_MS.partition_point(|bound| u64::from(*bound) < *latency)] += 1;
             }
-            let exact = Buckets::from_explicit_bounds(&BOUNDS.map(f64::from), counts)
+            let exact = Buckets::from_explicit_bounds(&LATENCY_BUCKETS_MS.map(f64::from), counts)
                 .expect("the bounds are increasing");
             (kind, buckets) = (MetricKind::Histogram, Some(Arc::new(exact)));
         }

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use strum::VariantArray;
 
-use super::time::{RUN, Seconds};
+use super::time::{RUN_DURATION, Seconds};
 use crate::rng::Stream;
 
 /// A kind of injected fault or manual intervention.
@@ -162,7 +162,7 @@ impl LoopFault {
             random.between(40, 120)
         };
         let worker = random.chance(500).then(|| random.index(2));
-        let end = if is_for_good { RUN } else { (start + length).min(RUN - 30) };
+        let end = if is_for_good { RUN_DURATION } else { (start + length).min(RUN_DURATION - 30) };
         Self { kind, engine, worker, watch: 0, amount, during: start..end }
     }
 

@@ -4,7 +4,7 @@
 use super::{
     fault::{LoopFault, LoopFaultKind as Kind},
     ledger::Ledger,
-    policy::COOLDOWN,
+    policy::POLICY_COOLDOWN,
     scenario::LoopScenario,
     time::{Seconds, WINDOW},
 };
@@ -112,7 +112,7 @@ impl LoopFault {
             let backoff = 2 * scenario.longest_stale_after() + (self.during.end - self.during.start);
             return self.watch == watch && self.is_recent(backoff, now);
         }
-        matches!(self.kind, Kind::AgentDown | Kind::Stop) && self.is_recent(COOLDOWN, now)
+        matches!(self.kind, Kind::AgentDown | Kind::Stop) && self.is_recent(POLICY_COOLDOWN, now)
     }
 
     /// Returns whether the fault may prevent the state of the target with index `watch` from reaching the log

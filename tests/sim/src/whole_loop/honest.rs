@@ -4,13 +4,13 @@
 //! the log and the agent.
 
 use super::{
-    engine::WORKERS,
+    engine::WORKER_COUNT,
     fault::{LoopFault, LoopFaultKind},
     ledger::{ExportRecord, Ledger},
     network::ARRIVAL_DEADLINE,
     policy::{PolicyKind, PolicyWithTarget},
     scenario::LoopScenario,
-    status::{LoopStatus, OVERDUE, Obstacle},
+    status::{LoopStatus, OVERDUE_THRESHOLD, ReportedProblem},
     target::SimulatedTarget,
     time::{Seconds, WINDOW},
 };
@@ -18,15 +18,15 @@ use quorate_cycle::health::TargetFault;
 
 /// Checks that a replica's status reports a problem with a target if and only if the target has no agent that
 /// both serves it and can read it.
-pub(super) fn check_target(
+pub(super) fn check_target_status(
     target: &SimulatedTarget,
     status: &LoopStatus,
     now: Seconds,
 ) -> Result<(), String> {
-    let has_lasted = |since: Seconds| since.max(status.started) + OVERDUE + 2 * WINDOW <= now;
+    let has_lasted = |since: Seconds| since.max(status.started) + OVERDUE_THRESHOLD + 2 * WINDOW <= now;
     let named = [
-        Obstacle::SilentAgent(target.id.clone()),
-        Obstacle::Faulty(target.id.clone(), TargetFault::Unreadable),
+        ReportedProblem::SilentAgent(target.id.clone()),
+        ReportedProblem::Faulty(target.id.clone(), TargetFault::Unreadable),
     ];
     let is_named = named.iter().any(|obstacle| status.obstacles.contains(obstacle));
     let (replica, id) = (status.replica, &target.id);
@@ -42,7 +42,7 @@ pub(super) fn check_target(
 /// Checks that a replica's status is `full` (fully operational) only if no lasting fault prevents the loop
 /// from working. `watched_since` holds, for each engine, the time since which policies under rules version 3
 /// have read its telemetry.
-pub(super) fn check(
+pub(super) fn check_full_status(
     scenario: &LoopScenario,
     ledger: &Ledger,
     watched_since: &[Seconds],
@@ -57,7 +57,7 @@ pub(super) fn check(
         let is_old = |fault: &LoopFault| fault.during.start.max(status.started) + lag <= now;
         scenario.active_faults(now).find(|fault| fault.kind == kind && is_old(fault))
     };
-    if has_lasted(LoopFaultKind::LogDelay, OVERDUE + 2 * WINDOW).is_some() {
+    if has_lasted(LoopFaultKind::LogDelay, OVERDUE_THRESHOLD + 2 * WINDOW).is_some() {
         return fail("nothing is committed");
     }
     let replicas = scenario.clocks.len();
@@ -70,7 +70,7 @@ pub(super) fn check(
         let exports = ledger.exports_between(engine, start, end);
         let of = |worker| exports.iter().filter(move |export| export.worker == worker);
         // An engine that was dead for a part of this time has too few exports to show a loss.
-        if (0..WORKERS).any(|worker| (of(worker).count() as u64) < (end - start) / settings.interval) {
+        if (0..WORKER_COUNT).any(|worker| (of(worker).count() as u64) < (end - start) / settings.interval) {
             continue;
         }
         let is_lost = |export: &ExportRecord| {
@@ -100,7 +100,7 @@ pub(super) fn check(
             scenario.faults.iter().any(|it| it.kind == LoopFaultKind::SeriesQuota && it.engine == engine)
                 && exports.iter().all(|export| export.accepted_by.contains(&status.replica))
                 && scenario.watches.iter().all(sees_enough);
-        if (0..WORKERS).any(|worker| of(worker).all(is_lost))
+        if (0..WORKER_COUNT).any(|worker| of(worker).all(is_lost))
             && !is_harmless
             && !scenario.faults.iter().any(has_ended)
         {

@@ -17,17 +17,17 @@ pub(super) fn step(scenario: &LoopScenario, targets: &mut [SimulatedTarget], now
         } else if fault.kind == LoopFaultKind::ResumingPolicy && fault.during.start == now {
             target.change_by_hand(DesiredState::Paused {}, now);
         } else if matches!(fault.kind, LoopFaultKind::FixAndResume | LoopFaultKind::Controller) {
-            undo(target, fault.reaction_time(), now);
+            undo_agent_change(target, fault.reaction_time(), now);
         } else if fault.kind == LoopFaultKind::MassUndo {
             scenario
                 .template_instances_of(fault.watch)
-                .for_each(|dag| undo(&mut targets[dag], fault.reaction_time(), now));
+                .for_each(|dag| undo_agent_change(&mut targets[dag], fault.reaction_time(), now));
         }
     }
 }
 
 /// Undoes the agent's last change once it is `delay` old.
-fn undo(target: &mut SimulatedTarget, delay: Seconds, now: Seconds) {
+fn undo_agent_change(target: &mut SimulatedTarget, delay: Seconds, now: Seconds) {
     if let Some((_, before)) = target.planned.filter(|(at, _)| at + delay <= now) {
         target.change_by_hand(before, now);
     }
@@ -42,8 +42,8 @@ pub(super) fn dag_cannot_fail(
     now: Seconds,
 ) -> bool {
     let is_fixed =
-        target.undone > 0 && scenario.faults_of(index, LoopFaultKind::FixAndResume).next().is_some();
-    let mut running = scenario.faults_of(index, LoopFaultKind::RunningTasksFail);
+        target.undone > 0 && scenario.faults_of_target(index, LoopFaultKind::FixAndResume).next().is_some();
+    let mut running = scenario.faults_of_target(index, LoopFaultKind::RunningTasksFail);
     let has_tasks = running.any(|fault| target.planned.is_some_and(|(at, _)| now < at + fault.amount));
     is_fixed || target.state == (DesiredState::Paused {}) && !has_tasks
 }

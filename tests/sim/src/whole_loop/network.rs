@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 
 use super::{
-    engine::{SimulatedEngine, WORKERS},
+    engine::{SimulatedEngine, WORKER_COUNT},
     exporter::{WorkerExporter, gauge, series, source},
     fault::{LoopFault, LoopFaultKind},
     ledger::{ExportId, ExportRecord, Ledger},
     relay::SimulatedRelay,
     replica::LoopReplica,
-    scenario::{LoopScenario, RELAYS},
+    scenario::{LoopScenario, RELAY_COUNT},
     time::{Seconds, WINDOW, wall_time, window_end},
 };
 use quorate_monitor::{Batch, RequestOrigin};
@@ -22,7 +22,7 @@ pub(super) const ARRIVAL_DEADLINE: Seconds = 4;
 
 /// A telemetry request.
 #[derive(Debug)]
-pub(super) struct Request {
+pub(super) struct TelemetryRequest {
     /// The request's position in the simulator's record of all exports, or `None` if it is not from an
     /// engine.
     pub(super) id: Option<ExportId>,
@@ -35,9 +35,9 @@ pub(super) struct Request {
 
 #[derive(Debug)]
 pub(super) struct TelemetryNetwork {
-    exporters: Vec<[WorkerExporter; WORKERS]>,
+    exporters: Vec<[WorkerExporter; WORKER_COUNT]>,
     /// The requests in flight, each with its arrival time and the index of its relay, if it is sent to one.
-    in_flight: Vec<(Seconds, Option<usize>, Request)>,
+    in_flight: Vec<(Seconds, Option<usize>, TelemetryRequest)>,
     relays: Vec<SimulatedRelay>,
     pub(super) ledger: Ledger,
 }
@@ -52,7 +52,7 @@ impl TelemetryNetwork {
         Self {
             exporters: (0..scenario.engines.len()).map(exporters).collect(),
             in_flight: Vec::new(),
-            relays: (0..RELAYS)
+            relays: (0..RELAY_COUNT)
                 .filter(is_used)
                 .map(|relay| SimulatedRelay::new(relay, scenario.clocks.len()))
                 .collect(),
@@ -79,13 +79,13 @@ impl TelemetryNetwork {
                 });
             }
         }
-        for worker in (0..WORKERS).filter(|worker| now % settings.interval == settings.phases[*worker]) {
+        for worker in (0..WORKER_COUNT).filter(|worker| now % settings.interval == settings.phases[*worker]) {
             let truth = std::mem::take(&mut engine.measurements[worker]);
             let affects = |fault: &&LoopFault| fault.engine == index && fault.affects_worker(worker);
             let faults: Vec<&LoopFault> = scenario.active_faults(now).filter(affects).collect();
             let find = |kind| faults.iter().find(|fault| fault.kind == kind);
             let batch = self.exporters[index][worker].export(&truth, &faults, now);
-            let request = Request {
+            let request = TelemetryRequest {
                 id: Some(ExportId { engine: index, export: self.ledger.0[index].len() }),
                 client: RequestOrigin::Direct(source(index).to_string()),
                 token: settings.has_token.then(|| [source(index)].into()),
@@ -115,7 +115,7 @@ impl TelemetryNetwork {
     pub(super) fn deliver(&mut self, scenario: &LoopScenario, replicas: &mut [LoopReplica], now: Seconds) {
         for fault in scenario.active_faults(now).filter(|fault| fault.kind == LoopFaultKind::NoisyNeighbour) {
             if (now - fault.during.start).is_multiple_of(WINDOW / 2) {
-                let request = neighbour_request(now == fault.during.start, now);
+                let request = unrelated_client_request(now == fault.during.start, now);
                 self.in_flight.push((now, scenario.relay_of(fault.engine, now), request));
             }
         }
@@ -173,11 +173,11 @@ impl TelemetryNetwork {
 }
 
 /// Returns a request from an unrelated client that uses a separate source.
-fn neighbour_request(is_readable: bool, now: Seconds) -> Request {
+fn unrelated_client_request(is_readable: bool, now: Seconds) -> TelemetryRequest {
     let mut batch = Batch::default();
     let source = SourceId::new("neighbour").expect("a valid name");
     batch.push(&series(&source, "queue", ("worker", "0".to_owned())), gauge(1, wall_time(now, 0)));
-    Request {
+    TelemetryRequest {
         id: None,
         client: RequestOrigin::Direct(source.to_string()),
         token: None,

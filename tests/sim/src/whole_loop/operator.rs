@@ -7,7 +7,7 @@ use super::{
     policy::{scheduled_parameters, scheduled_policies, scheduled_targets},
     root::{self, OWNER, operator_key, other_operator_key},
     scenario::LoopScenario,
-    time::{RUN, Seconds, WINDOW, wall_time},
+    time::{RUN_DURATION, Seconds, WINDOW, wall_time},
 };
 use quorate_documents::policy::Target;
 use quorate_knowledge::{
@@ -32,7 +32,7 @@ pub(super) struct SimulatedOperator {
 impl SimulatedOperator {
     pub(super) fn step(&mut self, scenario: &LoopScenario, cluster: &mut LoopCluster, now: Seconds) {
         if now == 2 * WINDOW && scenario.has_standby_root() {
-            let envelope = root::standby_root_envelope(cluster.replicas[0].roots.newest());
+            let envelope = root::standby_root_envelope(cluster.replicas[0].roots.newest_root());
             cluster.submit(ControlCommand::Root { envelope }.encode(), now);
         }
         self.has_work |=
@@ -49,7 +49,7 @@ impl SimulatedOperator {
         let is_root = |kind| matches!(kind, LoopFaultKind::NewRoot | LoopFaultKind::Upgrade);
         let wants_root = scenario.faults.iter().any(|fault| is_root(fault.kind) && fault.during.start <= now);
         let command = if wants_root && replica.roots.earlier_roots().is_empty() {
-            ControlCommand::Root { envelope: root::next_root_envelope(replica.roots.newest()) }
+            ControlCommand::Root { envelope: root::next_root_envelope(replica.roots.newest_root()) }
         } else if let Some((request, key)) = self.next_action(scenario, state, now) {
             self.counter += 1;
             let (cluster, epoch) = (state.committee().cluster(), state.committee().epoch());
@@ -58,7 +58,7 @@ impl SimulatedOperator {
                 cluster,
                 epoch,
                 counter: self.counter,
-                expires_at: wall_time(RUN, 0),
+                expires_at: wall_time(RUN_DURATION, 0),
                 request,
             };
             ControlCommand::OperatorRequest { envelope: request.sign(key).to_json() }
@@ -78,7 +78,7 @@ impl SimulatedOperator {
         now: Seconds,
     ) -> Option<(OperatorAction, &'static SecretKey)> {
         let (genesis, targets) = (state.genesis(), TargetSelection::All(AllTargets::All));
-        let is_stopped = |index| state.operations().target(index).is_some_and(TargetControls::is_stopped);
+        let is_stopped = |index| state.operator_state().target(index).is_some_and(TargetControls::is_stopped);
         let has_stops = genesis.present_targets().any(|(index, _)| is_stopped(index));
         let wants_stop = scenario.is_active(LoopFaultKind::Stop, now);
         if wants_stop && !has_stops {
@@ -125,14 +125,14 @@ impl SimulatedOperator {
 /// and enough of the run must remain for the request to take effect.
 fn should_send_resume(scenario: &LoopScenario, state: &ReplicatedState, now: Seconds) -> bool {
     let is_contested =
-        |index| state.target_view(index).is_some_and(|belief| belief.restraints.is_contested());
+        |index| state.target_view(index).is_some_and(|belief| belief.restraints.has_too_many_undone_plans());
     let waits_for = [
         LoopFaultKind::Controller,
         LoopFaultKind::MassUndo,
         LoopFaultKind::HarmfulTemplate,
         LoopFaultKind::Stop,
     ];
-    now + 3 * WINDOW <= RUN
+    now + 3 * WINDOW <= RUN_DURATION
         && scenario.active_faults(now).all(|fault| !waits_for.contains(&fault.kind))
         && (!state.halted_templates().is_empty()
             || state.genesis().present_targets().any(|(index, _)| is_contested(index)))

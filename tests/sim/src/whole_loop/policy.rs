@@ -4,11 +4,11 @@ use std::{collections::BTreeSet, ops::Range};
 use strum::VariantArray;
 
 use super::{
-    engine::{IncidentKind, MIN_SLOTS, SLOTS},
+    engine::{INITIAL_SLOTS, IncidentKind, MIN_SLOTS},
     exporter::{EngineMetric, source},
     root::{OTHER_OWNER, OWNER, agent_key, other_agent_key},
     scenario::LoopScenario,
-    setup::{Setup, TargetOwnership},
+    setup::{PolicySetup, TargetOwnership},
     time::{Seconds, WINDOW},
 };
 use quorate_documents::{
@@ -24,28 +24,28 @@ use quorate_documents::{
 use quorate_types::{Millis, Quantity, TargetId};
 
 /// The number of waiting jobs at or above which a backlog is a symptom.
-pub(super) const BACKLOG: u64 = 30;
+pub(super) const BACKLOG_THRESHOLD: u64 = 30;
 /// The number of waiting jobs at which a backlog ends, if its policy has hysteresis.
-const BACKLOG_ENDS: u64 = 20;
+const BACKLOG_CLEAR_THRESHOLD: u64 = 20;
 /// The threshold of the policy that detects too few pollers (threads that fetch jobs). It fires at or below
 /// this count. One healthy worker alone has fewer pollers than this.
-pub(super) const FEW_POLLERS: u64 = 5;
-/// The threshold of the policy that detects low throughput, in completed jobs per `SPAN`. It fires at or
-/// below this count. One healthy worker alone completes fewer jobs than this.
-pub(super) const FEW_JOBS: u64 = 150;
-/// The number of failures per `SPAN` at or above which a DAG is paused.
-pub(super) const FAILURES: u64 = 5;
+pub(super) const LOW_POLLER_THRESHOLD: u64 = 5;
+/// The threshold of the policy that detects low throughput, in completed jobs per `AGGREGATION_PERIOD`. It
+/// fires at or below this count. One healthy worker alone completes fewer jobs than this.
+pub(super) const LOW_JOB_THRESHOLD: u64 = 150;
+/// The number of failures per `AGGREGATION_PERIOD` at or above which a DAG is paused.
+pub(super) const FAILURE_THRESHOLD: u64 = 5;
 /// The period over which policies aggregate their series, in seconds: the `over` setting, and the capacity
 /// model's `keep` setting.
-pub(super) const SPAN: Seconds = 60;
+pub(super) const AGGREGATION_PERIOD: Seconds = 60;
 /// Every policy's cooldown.
-pub(super) const COOLDOWN: Seconds = 60;
+pub(super) const POLICY_COOLDOWN: Seconds = 60;
 /// The cooldown of every target. It is shorter than the policies' cooldown, so it matters only after a manual
 /// change.
 pub(super) const TARGET_COOLDOWN: Seconds = 30;
 /// The `verify_within` setting (the time allowed for a plan to take effect) of policy templates that limit
 /// concurrent changes or evaluate their plans' effects.
-pub(super) const VERIFY_FLEET_WITHIN: Seconds = SPAN;
+pub(super) const FLEET_VERIFY_TIMEOUT: Seconds = AGGREGATION_PERIOD;
 /// The maximum number of series in a report.
 pub(super) const SERIES_LIMIT: u32 = 40;
 
@@ -129,7 +129,7 @@ pub(super) struct PolicyWithTarget {
     pub(super) latency: u64,
     /// The period during which the policy should be in force.
     pub(super) wanted: Range<Seconds>,
-    pub(super) setup: Setup,
+    pub(super) setup: PolicySetup,
 }
 
 impl PolicyWithTarget {
@@ -140,7 +140,7 @@ impl PolicyWithTarget {
 
     /// Returns the minimum number of waiting jobs at which an existing backlog continues.
     pub(super) const fn min_continuing_backlog(&self) -> u64 {
-        if self.has_hysteresis { BACKLOG_ENDS + 1 } else { BACKLOG }
+        if self.has_hysteresis { BACKLOG_CLEAR_THRESHOLD + 1 } else { BACKLOG_THRESHOLD }
     }
 
     pub(super) fn target_id(&self) -> TargetId {
@@ -160,7 +160,8 @@ impl PolicyWithTarget {
     /// Returns this policy's target as the agent's owner declares it.
     pub(super) fn target(&self) -> Target {
         let (max, is_switch) = (self.max_slots(), self.pauses_dags() || self.setup.resume.is_some());
-        let pool = TargetKind::Pool { initial: SLOTS, min: MIN_SLOTS, max, max_step: self.setup.max_step };
+        let pool =
+            TargetKind::Pool { initial: INITIAL_SLOTS, min: MIN_SLOTS, max, max_step: self.setup.max_step };
         let switch = TargetKind::Switch { initially_paused: self.setup.is_declared_paused };
         Target {
             id: self.target_id(),
@@ -195,24 +196,28 @@ impl PolicyWithTarget {
             PolicyKind::Inactive => Condition::Inactivity { after_milli_intervals },
             PolicyKind::Backlog => Condition::Threshold {
                 side: ThresholdSide::Above,
-                enter: Quantity::from_u64(BACKLOG),
-                leave: Quantity::from_u64(if self.has_hysteresis { BACKLOG_ENDS } else { BACKLOG }),
+                enter: Quantity::from_u64(BACKLOG_THRESHOLD),
+                leave: Quantity::from_u64(if self.has_hysteresis {
+                    BACKLOG_CLEAR_THRESHOLD
+                } else {
+                    BACKLOG_THRESHOLD
+                }),
                 hold: Millis::from_secs(self.hold),
             },
             PolicyKind::FewCompletions => threshold(ThresholdSide::Below, self.few_completions, self.hold),
-            PolicyKind::FewPollers => threshold(ThresholdSide::Below, FEW_POLLERS, self.hold),
-            PolicyKind::FewJobs => threshold(ThresholdSide::Below, FEW_JOBS, 0),
-            PolicyKind::Failures => threshold(ThresholdSide::Above, FAILURES, 0),
+            PolicyKind::FewPollers => threshold(ThresholdSide::Below, LOW_POLLER_THRESHOLD, self.hold),
+            PolicyKind::FewJobs => threshold(ThresholdSide::Below, LOW_JOB_THRESHOLD, 0),
+            PolicyKind::Failures => threshold(ThresholdSide::Above, FAILURE_THRESHOLD, 0),
             PolicyKind::Latency => threshold(ThresholdSide::Above, self.latency, 0),
             PolicyKind::Scale => Condition::Capacity(Box::new(CapacityModelSpec {
                 work: read(EngineMetric::Work),
                 completions: read(EngineMetric::Completed),
                 backlog: read(EngineMetric::Queue),
                 utilization_milli: 800,
-                drain: Millis::from_secs(SPAN),
+                drain: Millis::from_secs(AGGREGATION_PERIOD),
                 lead: Millis::ZERO,
                 smooth: Millis::from_secs(WINDOW),
-                keep: Millis::from_secs(SPAN),
+                keep: Millis::from_secs(AGGREGATION_PERIOD),
             })),
             PolicyKind::Stall => Condition::Detection {
                 detection: Box::new(DetectorSpec::Stall { backlog: read(EngineMetric::Queue) }),
@@ -225,17 +230,17 @@ impl PolicyWithTarget {
         let is_template = self.kind == PolicyKind::Failures;
         let own_target = || TargetId::new(ForEach::OWN_TARGET).expect("a valid name");
         let change = if self.kind == PolicyKind::Scale { ActionKind::Scale } else { ActionKind::AddSlots(1) };
-        let Setup { resume, is_limited, is_judged, span, on_stale, .. } = self.setup;
+        let PolicySetup { resume, is_limited, is_judged, span, on_stale, .. } = self.setup;
         let action = PolicyAction {
             target: if is_template { own_target() } else { self.target_id() },
             change: if self.pauses_dags() { ActionKind::Pause } else { resume.unwrap_or(change) },
-            cooldown: Millis::from_secs(COOLDOWN),
+            cooldown: Millis::from_secs(POLICY_COOLDOWN),
             // A plan without a receipt can exceed `changing_at_once` only if it outlasts `verify_within`.
-            expiry: Millis::from_secs(if is_limited { 5 * VERIFY_FLEET_WITHIN } else { COOLDOWN }),
+            expiry: Millis::from_secs(if is_limited { 5 * FLEET_VERIFY_TIMEOUT } else { POLICY_COOLDOWN }),
             risk: Risk::Low,
             on_stale,
             verify_within: Millis::from_secs(if is_limited || is_judged {
-                VERIFY_FLEET_WITHIN
+                FLEET_VERIFY_TIMEOUT
             } else {
                 WINDOW
             }),

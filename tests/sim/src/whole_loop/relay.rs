@@ -8,7 +8,7 @@ use std::{
 use super::{
     fault::{LoopFault, LoopFaultKind},
     ledger::Ledger,
-    network::Request,
+    network::TelemetryRequest,
     replica::LoopReplica,
     scenario::LoopScenario,
     time::{Seconds, WINDOW, wall_time},
@@ -19,7 +19,7 @@ use quorate_monitor::{
 };
 
 /// The maximum number of bodies queued for one replica. Beyond that, the oldest is dropped.
-const QUEUE_BODIES: usize = 12;
+const MAX_QUEUED_BODIES: usize = 12;
 
 /// The offset of the relay's clock, in seconds. Heartbeats contain only durations, so the offset must have no
 /// effect.
@@ -46,7 +46,7 @@ pub(super) struct SimulatedRelay {
     /// The sequence number of the newest body.
     durable: u64,
     /// For each replica, the bodies that it has not received yet, with their sequence numbers.
-    queues: Vec<VecDeque<(u64, Rc<Request>)>>,
+    queues: Vec<VecDeque<(u64, Rc<TelemetryRequest>)>>,
 }
 
 impl SimulatedRelay {
@@ -73,12 +73,12 @@ impl SimulatedRelay {
     }
 
     /// Queues or refuses a request, as the relay's ingest endpoint does. Returns whether the relay was up.
-    pub(super) fn receive(&mut self, request: Request, now: Seconds) -> bool {
+    pub(super) fn receive(&mut self, request: TelemetryRequest, now: Seconds) -> bool {
         let Some(RelayProcess { carried, origins, deliveries }) = &mut self.process else { return false };
         let now = wall_time(now, CLOCK_OFFSET_SECS);
         let Some(batch) = &request.batch else {
             carried.record_loss_for_sources(
-                &origins.sources_of(&request.client),
+                &origins.sources_of_client(&request.client),
                 request.token.as_ref(),
                 now,
             );
@@ -89,7 +89,7 @@ impl SimulatedRelay {
         batch
             .sources_without_repeats()
             .for_each(|source| origins.record_client(&request.client, source, now));
-        if origins.is_unsaved() {
+        if origins.has_unsaved_changes() {
             self.saved_origins = Some(origins.save());
         }
         self.durable += 1;
@@ -97,7 +97,7 @@ impl SimulatedRelay {
         for (queue, (_, dropped)) in self.queues.iter_mut().zip(deliveries) {
             dropped.entry(sender.clone()).or_default();
             queue.push_back((self.durable, Rc::clone(&request)));
-            for (_, oldest) in queue.drain(..queue.len().saturating_sub(QUEUE_BODIES)) {
+            for (_, oldest) in queue.drain(..queue.len().saturating_sub(MAX_QUEUED_BODIES)) {
                 *dropped.entry(Some(oldest.client.clone())).or_default() += 1;
             }
         }
@@ -125,7 +125,7 @@ impl SimulatedRelay {
                 continue;
             }
             // A real relay sends only a few bodies at a time, so a backlog takes a while to drain.
-            for (_, request) in queue.drain(..queue.len().min(QUEUE_BODIES / 2)) {
+            for (_, request) in queue.drain(..queue.len().min(MAX_QUEUED_BODIES / 2)) {
                 replica.receive(&RequestOrigin::Relay(self.name.clone()), None, &request, ledger);
             }
             if now.is_multiple_of(WINDOW / 2) {
@@ -140,7 +140,7 @@ impl SimulatedRelay {
                     next,
                 });
                 let progress = progress.collect();
-                replica.receive_heartbeat(&delivery.heartbeat(
+                replica.receive_heartbeat(&delivery.build_heartbeat(
                     &self.name,
                     wall_time(now, CLOCK_OFFSET_SECS),
                     self.durable,

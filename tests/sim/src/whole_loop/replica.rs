@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use super::{
     fault::{LoopFault, LoopFaultKind},
     ledger::Ledger,
-    network::Request,
+    network::TelemetryRequest,
     root::{agent_key, replica_key},
     scenario::LoopScenario,
     status::StatusBuilder,
@@ -125,17 +125,21 @@ impl LoopReplica {
     fn start(&mut self) {
         let mut cycle = self.new_cycle();
         if let Some((state, seals)) = self.journal.take() {
-            seals.into_iter().for_each(|seal| cycle.restore(seal));
+            seals.into_iter().for_each(|seal| cycle.restore_signing_record(seal));
             cycle.install(&state).expect("the replica's own snapshot is valid");
         }
-        cycle.resubmit();
+        cycle.resubmit_after_restart();
         let genesis = cycle.state().genesis();
         let mut process = ReplicaProcess {
             monitor: self.new_monitor(genesis),
             feed: self.new_feed(&cycle),
             status: StatusBuilder::new(self.now.0),
             origins: self.saved_origins.as_deref().and_then(Origins::restore).unwrap_or_default(),
-            reporting: ReportSchedule::resume_after(cycle.newest_report(), genesis.parameters, self.now.1),
+            reporting: ReportSchedule::resume_after(
+                cycle.newest_reported_window(),
+                genesis.parameters,
+                self.now.1,
+            ),
             named: BTreeSet::new(),
             observed: ConductCounts::default(),
             cycle,
@@ -145,7 +149,7 @@ impl LoopReplica {
     }
 
     fn new_cycle(&self) -> Cycle {
-        let root = self.roots.newest();
+        let root = self.roots.newest_root();
         let genesis = match root.root().rules.and_then(Rules::from_number) {
             Some(rules) => Genesis { rules, ..self.genesis.clone().without_policies() },
             None => self.genesis.clone(),
@@ -187,7 +191,7 @@ impl LoopReplica {
         &mut self,
         client: &RequestOrigin,
         token: Option<&BTreeSet<SourceId>>,
-        request: &Request,
+        request: &TelemetryRequest,
         ledger: &mut Ledger,
     ) {
         let (Some(ReplicaProcess { monitor, origins, named, .. }), now) = (&mut self.process, self.now.1)
@@ -237,15 +241,15 @@ impl LoopReplica {
             }
             monitor.record_unconfirmed_deliveries(window, origins, now);
             if let (Ok(closed), false) = (monitor.close(window), self.is_clock_off) {
-                cycle.report(window, closed.summary, &closed.unseen, now);
+                cycle.report_window(window, closed.summary, &closed.unseen, now);
             }
         }
         if self.is_clock_off {
-            cycle.tick_without_signing(now);
+            cycle.run_periodic_work_without_signing(now);
         } else {
-            cycle.tick(now);
+            cycle.run_periodic_work(now);
         }
-        if origins.is_unsaved() {
+        if origins.has_unsaved_changes() {
             self.saved_origins = Some(origins.save());
         }
     }
@@ -315,7 +319,7 @@ impl ReplicaProcess {
         let genesis = state.genesis();
         for (target, observation) in &report.targets {
             let is_bound =
-                |index: &usize| state.operations().target(*index).is_some_and(|it| it.is_bound(key));
+                |index: &usize| state.operator_state().target(*index).is_some_and(|it| it.is_bound(key));
             let Some(index) = genesis.target_index(target).filter(is_bound) else { continue };
             if observation.found != TargetReadResult::Unreadable {
                 self.status.agent_seen.insert(target.clone(), now);
@@ -349,6 +353,6 @@ impl ReplicaProcess {
         self.named = state.genesis().named_sources().into_iter().cloned().collect();
         self.named.iter().for_each(|source| self.origins.register_named_source(source));
         self.monitor.set_named_sources(self.named.clone());
-        self.monitor.select(Arc::clone(state.selection()));
+        self.monitor.set_selection(Arc::clone(state.selection()));
     }
 }

@@ -5,20 +5,20 @@
 //! invariant by reporting every source as unknown.
 
 use super::{
-    contained::MAX_UNDONE,
-    engine::{DAGS, EngineSnapshot, MIN_SLOTS, Measurement, WORKERS},
-    exporter::{BOUNDS, EngineMetric, source},
+    contained::MAX_UNDONE_PLANS,
+    engine::{DAG_COUNT, EngineSnapshot, MIN_SLOTS, Measurement, WORKER_COUNT},
+    exporter::{EngineMetric, LATENCY_BUCKETS_MS, source},
     fault::{LoopFault, LoopFaultKind},
     fault_effects::is_undisturbed,
     ledger::{ExportRecord, Ledger},
     policy::{
-        BACKLOG, COOLDOWN, FAILURES, FEW_JOBS, FEW_POLLERS, PolicyKind, PolicyWithTarget, SPAN,
-        VERIFY_FLEET_WITHIN,
+        AGGREGATION_PERIOD, BACKLOG_THRESHOLD, FAILURE_THRESHOLD, FLEET_VERIFY_TIMEOUT, LOW_JOB_THRESHOLD,
+        LOW_POLLER_THRESHOLD, POLICY_COOLDOWN, PolicyKind, PolicyWithTarget,
     },
     scenario::LoopScenario,
     setup::TargetOwnership,
-    status::{LoopStatus, OVERDUE, Obstacle},
-    target::{OBSERVED_WITHIN, SimulatedTarget},
+    status::{LoopStatus, OVERDUE_THRESHOLD, ReportedProblem},
+    target::{MAX_OBSERVATION_DELAY, SimulatedTarget},
     time::{Seconds, WINDOW, window_end},
 };
 use quorate_documents::{plan::DesiredState, policy::ActionKind};
@@ -33,7 +33,7 @@ const STALL_WARM_UP: usize = 20;
 
 /// The timestamps from which the simulator computes the deadline for one policy to produce a plan.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Deadline {
+pub(super) struct PlanDeadline {
     /// The time since which the policy has been in force under rules 3 and able to read its series.
     in_force_since: Seconds,
     /// The time since which the symptom has required a plan.
@@ -62,10 +62,10 @@ pub(super) struct PolicyContext<'a> {
     pub(super) now: Seconds,
 }
 
-impl Deadline {
+impl PlanDeadline {
     /// Updates the deadline for this second and checks it. `statuses` is empty in seconds in which the status
     /// is not read.
-    pub(super) fn check(
+    pub(super) fn check_deadline(
         &mut self,
         situation: PolicyContext<'_>,
         statuses: &[LoopStatus],
@@ -78,13 +78,13 @@ impl Deadline {
         }
         self.due = self.due.max(self.in_force_since);
         // A cooldown can be up to 25% longer than the policy specifies.
-        self.due = self.due.max(target.answered.map_or(0, |answered| answered + COOLDOWN * 5 / 4));
+        self.due = self.due.max(target.answered.map_or(0, |answered| answered + POLICY_COOLDOWN * 5 / 4));
         // A plan based on an outdated target state is refused, but still starts a cooldown.
         if target.unobserved_since.is_some() || target.moved == Some(now) {
-            self.due = self.due.max(now + COOLDOWN * 5 / 4);
+            self.due = self.due.max(now + POLICY_COOLDOWN * 5 / 4);
         }
         let changed = situation.competing_instances().filter_map(|rival| targets[rival].answered).max();
-        self.due = self.due.max(changed.map_or(0, |changed| changed + VERIFY_FLEET_WITHIN + WINDOW));
+        self.due = self.due.max(changed.map_or(0, |changed| changed + FLEET_VERIFY_TIMEOUT + WINDOW));
         let obstructs = |it: &LoopFault| {
             it.blocks_plans(scenario, index, now) || it.hides_telemetry(scenario, ledger, watch.engine, now)
         };
@@ -98,7 +98,7 @@ impl Deadline {
             PolicyKind::Absent | PolicyKind::Backlog | PolicyKind::Failures | PolicyKind::Latency
         );
         if situation.is_in_force {
-            self.check_unprepared(situation, statuses)?;
+            self.postpone_if_not_ready(situation, statuses)?;
         } else {
             self.in_force_since =
                 now + if needs_whole_sum && watch.wanted.start > 0 { 9 * WINDOW } else { 0 };
@@ -126,7 +126,7 @@ impl Deadline {
                 watch.target_id()
             ));
         }
-        if waited.min(now - self.explained) > patience + OVERDUE + PIPELINE_LATENCY {
+        if waited.min(now - self.explained) > patience + OVERDUE_THRESHOLD + PIPELINE_LATENCY {
             return Err(format!(
                 "{} got no plan for {waited} s, and the status reported no obstacle",
                 watch.target_id()
@@ -137,18 +137,18 @@ impl Deadline {
 
     /// Postpones the deadline while a replica's status lists the policy as unprepared (not yet able to
     /// decide, for example while it is still learning). Fails if that status is false.
-    fn check_unprepared(
+    fn postpone_if_not_ready(
         &mut self,
         situation: PolicyContext<'_>,
         statuses: &[LoopStatus],
     ) -> Result<(), String> {
         for (status, obstacle) in statuses.iter().flat_map(|it| it.obstacles.iter().map(move |one| (it, one)))
         {
-            let Obstacle::Unprepared { policy, by } = obstacle else { continue };
+            let ReportedProblem::Unprepared { policy, by } = obstacle else { continue };
             if *policy != situation.watch.name() {
                 continue;
             }
-            if !situation.is_unprepared(by, self.in_force_since, status.closed) {
+            if !situation.lacks_data_to_decide(by, self.in_force_since, status.closed) {
                 return Err(format!(
                     "the status of r{} lists {policy} as {by}, which is false",
                     status.replica
@@ -177,13 +177,13 @@ impl PolicyContext<'_> {
         let scenario = self.scenario;
         let is_stuck = |rival: &usize| {
             scenario.watches[*rival].setup.holder != TargetOwnership::Own
-                || scenario.faults_of(*rival, LoopFaultKind::Unreadable).next().is_some()
+                || scenario.faults_of_target(*rival, LoopFaultKind::Unreadable).next().is_some()
         };
         let stuck = self.competing_instances().filter(is_stuck).count() as u64;
         let resumes = [LoopFaultKind::Stop, LoopFaultKind::Controller, LoopFaultKind::MassUndo];
         let is_resumed = |fault: &&LoopFault| resumes.contains(&fault.kind) && fault.during.end <= self.now;
         let turns = 1 + scenario.faults.iter().filter(is_resumed).count() as u64;
-        turns * stuck * (VERIFY_FLEET_WITHIN + scenario.longest_stale_after() + 2 * WINDOW)
+        turns * stuck * (FLEET_VERIFY_TIMEOUT + scenario.longest_stale_after() + 2 * WINDOW)
     }
 
     /// Returns whether so many plans were undone manually that the cluster may have stopped planning until an
@@ -193,9 +193,9 @@ impl PolicyContext<'_> {
             self.scenario.template_instances_of(self.index).filter(|dag| self.targets[*dag].undone > 0);
         let undoes = |fault: &LoopFault| {
             matches!(fault.kind, LoopFaultKind::Controller | LoopFaultKind::MassUndo)
-                && fault.is_recent(OBSERVED_WITHIN, self.now)
+                && fault.is_recent(MAX_OBSERVATION_DELAY, self.now)
         };
-        (self.targets[self.index].undone >= MAX_UNDONE || undone_in_fleet.count() == DAGS)
+        (self.targets[self.index].undone >= MAX_UNDONE_PLANS || undone_in_fleet.count() == DAG_COUNT)
             && self.scenario.faults.iter().any(undoes)
     }
 
@@ -213,26 +213,25 @@ impl PolicyContext<'_> {
         match self.watch.kind {
             PolicyKind::Absent => newest.is_dead,
             PolicyKind::Inactive => newest.is_dead || newest.is_hung,
-            PolicyKind::Backlog => newest.queue >= BACKLOG,
+            PolicyKind::Backlog => newest.queue >= BACKLOG_THRESHOLD,
             PolicyKind::FewPollers => {
                 let would_change = self.watch.setup.resume.is_none_or(|change| self.must_resume(change));
-                !newest.is_dead && newest.pollers <= FEW_POLLERS && would_change
+                !newest.is_dead && newest.pollers <= LOW_POLLER_THRESHOLD && would_change
             }
             PolicyKind::FewCompletions => {
                 !newest.is_dead && ago(1).is_some_and(|before| newest.completed == before.completed)
             }
-            PolicyKind::FewJobs => {
-                ago(SPAN).is_some_and(|before| newest.completed - before.completed <= FEW_JOBS - 50)
-            }
+            PolicyKind::FewJobs => ago(AGGREGATION_PERIOD)
+                .is_some_and(|before| newest.completed - before.completed <= LOW_JOB_THRESHOLD - 50),
             PolicyKind::Failures => {
-                let fails = ago(SPAN / 2)
-                    .is_some_and(|before| newest.failed[dag] - before.failed[dag] >= 2 * FAILURES);
+                let fails = ago(AGGREGATION_PERIOD / 2)
+                    .is_some_and(|before| newest.failed[dag] - before.failed[dag] >= 2 * FAILURE_THRESHOLD);
                 fails && state == DesiredState::Running {}
             }
             PolicyKind::Latency => newest.fastest >= self.watch.latency,
             PolicyKind::Scale => {
                 let is_idle = !newest.is_dead && newest.queue == 0;
-                is_idle && state.amount() > Some(MIN_SLOTS)
+                is_idle && state.numeric_value() > Some(MIN_SLOTS)
             }
             PolicyKind::Stall => !newest.is_dead && newest.is_hung && newest.queue > 0,
         }
@@ -250,8 +249,8 @@ impl PolicyContext<'_> {
             PolicyKind::FewPollers => self.watch.hold.next_multiple_of(gap),
             PolicyKind::Failures | PolicyKind::Latency => 0,
             PolicyKind::FewCompletions => self.watch.hold + gap,
-            PolicyKind::FewJobs => SPAN,
-            PolicyKind::Scale => SPAN + 2 * gap,
+            PolicyKind::FewJobs => AGGREGATION_PERIOD,
+            PolicyKind::Scale => AGGREGATION_PERIOD + 2 * gap,
             PolicyKind::Stall => 3 * self.longest_completion_gap().max(gap),
         };
         // A counter needs two samples after a restart.
@@ -261,7 +260,7 @@ impl PolicyContext<'_> {
     /// Returns the longest time between two exports with completed jobs. The stall detector defines a stall
     /// relative to that time.
     fn longest_completion_gap(&self) -> Seconds {
-        let (mut totals, mut busy) = ([0; WORKERS], Vec::new());
+        let (mut totals, mut busy) = ([0; WORKER_COUNT], Vec::new());
         let is_cumulative = self.scenario.engines[self.watch.engine].temporality == Temporality::Cumulative;
         for export in self.ledger.exports_between(self.watch.engine, 0, self.now) {
             // A cumulative counter adds the completions of hidden exports to its next one.
@@ -277,13 +276,13 @@ impl PolicyContext<'_> {
 
     /// Returns whether a worker's newest export was lost in a way that no replica can detect.
     fn has_undetectable_loss(&self) -> bool {
-        let mut newest = self.ledger.0[self.watch.engine].iter().rev().take(WORKERS);
-        newest.any(|export| export.at + SPAN > self.now && export.is_hidden)
+        let mut newest = self.ledger.0[self.watch.engine].iter().rev().take(WORKER_COUNT);
+        newest.any(|export| export.at + AGGREGATION_PERIOD > self.now && export.is_hidden)
     }
 
     /// Returns whether the policy really cannot decide yet for the reason labelled `by`, given the exports
     /// from `start` to `end`.
-    fn is_unprepared(&self, by: &str, start: Seconds, end: Seconds) -> bool {
+    fn lacks_data_to_decide(&self, by: &str, start: Seconds, end: Seconds) -> bool {
         let (scenario, watch) = (self.scenario, self.watch);
         let settings = &scenario.engines[watch.engine];
         // Lists the windows in which such a measurement certainly reached the loop.
@@ -295,7 +294,7 @@ impl PolicyContext<'_> {
             ends.retain(|end| is_undisturbed(scenario, self.ledger, watch.engine, *end));
             ends
         };
-        let per_round = if settings.is_staggered() { WORKERS } else { 1 };
+        let per_round = if settings.is_staggered() { WORKER_COUNT } else { 1 };
         // The first sample of a cumulative counter is only its baseline.
         let is_cumulative =
             settings.temporality == Temporality::Cumulative && !watch.kind.metrics()[0].is_gauge();
@@ -304,7 +303,7 @@ impl PolicyContext<'_> {
             metric @ (EngineMetric::Heartbeat | EngineMetric::Latency) => metric.value(it) > 0,
             // The status lists a template only if none of its instances has received data. The last instance
             // is never removed.
-            EngineMetric::Failed(_) => it.failed[DAGS - 1] > 0,
+            EngineMetric::Failed(_) => it.failed[DAG_COUNT - 1] > 0,
             EngineMetric::Queue
             | EngineMetric::Pollers
             | EngineMetric::Arrived
@@ -316,7 +315,7 @@ impl PolicyContext<'_> {
             ("never_seen", _) => windows(&is_sent).len() <= baselines,
             // The longest gap between the workers' exports is known only after two consecutive rounds.
             ("interval_not_learned", PolicyKind::Absent | PolicyKind::Inactive) => {
-                let distances = if settings.is_staggered() { 2 * WORKERS } else { 1 };
+                let distances = if settings.is_staggered() { 2 * WORKER_COUNT } else { 1 };
                 let ends = windows(&is_sent);
                 let mut runs = ends.chunk_by(|one, next| next - one <= settings.longest_gap());
                 runs.all(|run| run.len() <= baselines + distances)
@@ -326,23 +325,26 @@ impl PolicyContext<'_> {
             }
             ("learning", PolicyKind::Scale) => windows(&|it| it.completed > 0).len() <= baselines,
             ("threshold_inside_bucket", PolicyKind::Latency) => {
-                BOUNDS.iter().all(|bound| u64::from(*bound) != watch.latency)
+                LATENCY_BUCKETS_MS.iter().all(|bound| u64::from(*bound) != watch.latency)
             }
             _ => false,
         }
     }
 
-    fn is_affected_by(&self, obstacle: &Obstacle) -> bool {
+    fn is_affected_by(&self, obstacle: &ReportedProblem) -> bool {
         match obstacle {
-            Obstacle::Replica | Obstacle::Windows | Obstacle::UnevenTelemetry | Obstacle::Series => true,
-            Obstacle::Source(named) => *named == source(self.watch.engine),
-            Obstacle::Undecided(policy) | Obstacle::Halted(policy) | Obstacle::Unprepared { policy, .. } => {
-                *policy == self.watch.name()
-            }
-            Obstacle::Stopped(target)
-            | Obstacle::SilentAgent(target)
-            | Obstacle::MissingReceipt(target)
-            | Obstacle::Faulty(target, _) => *target == self.targets[self.index].id,
+            ReportedProblem::Replica
+            | ReportedProblem::Windows
+            | ReportedProblem::UnevenTelemetry
+            | ReportedProblem::Series => true,
+            ReportedProblem::Source(named) => *named == source(self.watch.engine),
+            ReportedProblem::Undecided(policy)
+            | ReportedProblem::Halted(policy)
+            | ReportedProblem::Unprepared { policy, .. } => *policy == self.watch.name(),
+            ReportedProblem::Stopped(target)
+            | ReportedProblem::SilentAgent(target)
+            | ReportedProblem::MissingReceipt(target)
+            | ReportedProblem::Faulty(target, _) => *target == self.targets[self.index].id,
         }
     }
 }

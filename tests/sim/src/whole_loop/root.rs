@@ -8,7 +8,7 @@ use quorate_documents::{
     root::{EpochParameters, ROOT_TYPE, Root, RootOperator, RootOwner, RootReplica, VerifiedRoot},
     rules::Rules,
 };
-use quorate_types::{Digest, Envelope, Epoch, Protocol, SecretKey, UnixMillis, pae};
+use quorate_types::{Digest, Envelope, Epoch, Protocol, SecretKey, UnixMillis, encode_pae};
 
 pub(super) const OWNER: &str = "owner";
 pub(super) const OTHER_OWNER: &str = "other";
@@ -112,6 +112,7 @@ fn next_epoch_root(before: &VerifiedRoot) -> Root {
 fn sign(root: &Root, replicas: usize) -> Vec<u8> {
     let body = root.to_bytes();
     let signers = [owner_key(), other_owner_key()].into_iter().chain((0..replicas).map(replica_key));
-    let signatures = signers.map(|key| (key.public().id(), key.sign(&pae(ROOT_TYPE, &body)))).collect();
+    let signatures =
+        signers.map(|key| (key.public().id(), key.sign(&encode_pae(ROOT_TYPE, &body)))).collect();
     Envelope::new(ROOT_TYPE, body, signatures).to_json()
 }

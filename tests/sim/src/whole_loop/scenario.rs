@@ -4,25 +4,25 @@ use std::ops::Range;
 use strum::VariantArray as _;
 
 use super::{
-    engine::{DAGS, EngineIncident, WORKERS},
+    engine::{DAG_COUNT, EngineIncident, WORKER_COUNT},
     fault::{LoopFault, LoopFaultKind},
     policy::{PolicyKind, PolicyWithTarget},
-    setup::Setup,
-    time::{RUN, Seconds, WINDOW},
+    setup::PolicySetup,
+    time::{RUN_DURATION, Seconds, WINDOW},
 };
 use crate::rng::{Cause, Stream};
 use quorate_documents::rules::Rules;
 use quorate_monitor::Temporality;
 
 /// The number of relays. Engines may share one.
-pub(super) const RELAYS: usize = 2;
+pub(super) const RELAY_COUNT: usize = 2;
 
 /// The telemetry export settings of one engine.
 #[derive(Clone, Debug)]
 pub(super) struct ExportSettings {
     pub(super) interval: Seconds,
     /// For each worker, the offset of its exports within the export interval, in seconds.
-    pub(super) phases: [Seconds; WORKERS],
+    pub(super) phases: [Seconds; WORKER_COUNT],
     /// The usual time from taking a sample to the arrival of its request. It is well within the grace period.
     pub(super) latency: Seconds,
     pub(super) temporality: Temporality,
@@ -40,7 +40,7 @@ impl ExportSettings {
             phases: [phase, if random.chance(500) { random.below(interval) } else { phase }],
             latency: random.below(4),
             temporality: if random.chance(600) { Temporality::Cumulative } else { Temporality::Delta },
-            relay: random.chance(400).then(|| random.index(RELAYS)),
+            relay: random.chance(400).then(|| random.index(RELAY_COUNT)),
             has_token: random.chance(300),
         }
     }
@@ -133,10 +133,10 @@ impl LoopScenario {
             hold: [0, 0, 20, 30][random.index(4)],
             milli_intervals: [1_500, 1_500, 2_000, 3_000][random.index(4)],
             latency: if random.chance(750) { 1_000 } else { 3_000 },
-            wanted: 0..RUN,
-            setup: Setup::default(),
+            wanted: 0..RUN_DURATION,
+            setup: PolicySetup::default(),
         };
-        let instances = if kind == PolicyKind::Failures { DAGS } else { 1 };
+        let instances = if kind == PolicyKind::Failures { DAG_COUNT } else { 1 };
         self.watches.extend((0..instances).map(|dag| PolicyWithTarget { dag, ..watch.clone() }));
         if random.chance(600) {
             // The stall detector learns from its first 20 windows with completions.
@@ -180,14 +180,14 @@ impl LoopScenario {
         } else if kind == LoopFaultKind::PolicyChange {
             let watch = self.watches.iter_mut().find(|watch| watch.kind != PolicyKind::Failures);
             watch.expect("at most one of an engine's policies is a template").wanted =
-                if random.chance(700) { start..RUN } else { 0..start };
+                if random.chance(700) { start..RUN_DURATION } else { 0..start };
         } else if kind == LoopFaultKind::TargetChange {
             let is_fleet = |watch: &PolicyWithTarget| watch.kind == PolicyKind::Failures;
             if !self.watches.iter().any(is_fleet) {
                 self.add_policy(PolicyKind::Failures, engine, random);
             }
             let fleet = self.watches.iter_mut().filter(|watch| is_fleet(watch));
-            fleet.zip([start..RUN, 0..start]).for_each(|(watch, wanted)| watch.wanted = wanted);
+            fleet.zip([start..RUN_DURATION, 0..start]).for_each(|(watch, wanted)| watch.wanted = wanted);
         }
         self.faults.push(fault);
     }
@@ -213,20 +213,24 @@ impl LoopScenario {
 
     /// Returns the faults of one kind that affect the target with index `watch`, whether or not they are
     /// active.
-    pub(super) fn faults_of(&self, watch: usize, kind: LoopFaultKind) -> impl Iterator<Item = &LoopFault> {
+    pub(super) fn faults_of_target(
+        &self,
+        watch: usize,
+        kind: LoopFaultKind,
+    ) -> impl Iterator<Item = &LoopFault> {
         self.faults.iter().filter(move |fault| fault.kind == kind && fault.watch == watch)
     }
 
     /// Returns whether a fault of this kind is active on the target with index `watch`.
-    pub(super) fn affects(&self, watch: usize, kind: LoopFaultKind, now: Seconds) -> bool {
-        self.faults_of(watch, kind).any(|fault| fault.during.contains(&now))
+    pub(super) fn target_has_fault(&self, watch: usize, kind: LoopFaultKind, now: Seconds) -> bool {
+        self.faults_of_target(watch, kind).any(|fault| fault.during.contains(&now))
     }
 
     /// Returns the indices of all instances of the template that the policy at `index` belongs to. The range
     /// is empty if that policy is not a template instance.
     pub(super) fn template_instances_of(&self, index: usize) -> Range<usize> {
         let PolicyWithTarget { kind, dag, .. } = self.watches[index];
-        if kind == PolicyKind::Failures { index - dag..index - dag + DAGS } else { 0..0 }
+        if kind == PolicyKind::Failures { index - dag..index - dag + DAG_COUNT } else { 0..0 }
     }
 
     /// Returns the `head_slot` setting (the interval between heads) that should be in force at this time. The
@@ -242,7 +246,7 @@ impl LoopScenario {
     }
 
     pub(super) fn longest_stale_after(&self) -> Seconds {
-        3 * self.head_slot(RUN)
+        3 * self.head_slot(RUN_DURATION)
     }
 
     /// Returns the active faults of a relay.
@@ -266,6 +270,8 @@ impl LoopScenario {
 
     /// Returns the number of faulty replicas that the committee tolerates.
     pub(super) fn tolerated_faults(&self) -> usize {
-        quorate_types::CommitteeSize::new(self.clocks.len()).expect("the committee size is valid").faults()
+        quorate_types::CommitteeSize::new(self.clocks.len())
+            .expect("the committee size is valid")
+            .max_faults()
     }
 }

@@ -4,18 +4,18 @@
 use std::ops::Range;
 
 use super::{
-    engine::{DAGS, EngineIncident, IncidentKind},
+    engine::{DAG_COUNT, EngineIncident, IncidentKind},
     fault::{LoopFault, LoopFaultKind},
-    policy::{PolicyKind, SPAN},
+    policy::{AGGREGATION_PERIOD, PolicyKind},
     scenario::LoopScenario,
-    time::{RUN, Seconds},
+    time::{RUN_DURATION, Seconds},
 };
 use crate::rng::Stream;
 use quorate_documents::{genesis::MAX_PLANS_PER_HOUR, plan::OnStale, policy::ActionKind};
 
 /// The settings in which a simulated policy and its target may differ from the defaults.
 #[derive(Clone, Debug)]
-pub(super) struct Setup {
+pub(super) struct PolicySetup {
     /// The policy's action, if it resumes a paused target instead of adding slots.
     pub(super) resume: Option<ActionKind>,
     pub(super) is_declared_paused: bool,
@@ -52,7 +52,7 @@ pub(super) enum TargetOwnership {
     OtherOwnerAndKey,
 }
 
-impl Default for Setup {
+impl Default for PolicySetup {
     fn default() -> Self {
         Self {
             resume: None,
@@ -62,7 +62,7 @@ impl Default for Setup {
             adds_slots: false,
             max_step: 24,
             plans_per_hour: MAX_PLANS_PER_HOUR,
-            span: SPAN,
+            span: AGGREGATION_PERIOD,
             on_stale: OnStale::Hold,
             removed: 0..0,
             holder: TargetOwnership::Own,
@@ -97,9 +97,9 @@ impl LoopScenario {
         };
         let lasts_to_end = kind == Kind::Unreadable && random.chance(400);
         if lasts_to_end || kind == Kind::FixAndResume {
-            fault.during = if lasts_to_end { random.between(50, 150) } else { 50 }..RUN;
+            fault.during = if lasts_to_end { random.between(50, 150) } else { 50 }..RUN_DURATION;
         } else if matches!(kind, Kind::Controller | Kind::MassUndo | Kind::HarmfulTemplate) {
-            fault.during = 50..random.between(200, RUN - 40);
+            fault.during = 50..random.between(200, RUN_DURATION - 40);
         } else if changes_fleet {
             fault.during = random.between(50, 200)..random.between(230, 300);
         } else if kind == Kind::NewTimes {
@@ -125,8 +125,8 @@ impl LoopScenario {
             setup.is_judged |= kind == Kind::RunningTasksFail || setup.adds_slots;
             // Old failures can trigger a policy again only if they outlast its cooldown. Judging a plan takes
             // the whole `over` period.
-            let span = if kind == Kind::FixAndResume { 3 * SPAN } else { setup.span };
-            setup.span = if setup.is_judged { SPAN } else { span };
+            let span = if kind == Kind::FixAndResume { 3 * AGGREGATION_PERIOD } else { setup.span };
+            setup.span = if setup.is_judged { AGGREGATION_PERIOD } else { span };
         }
         let setup = &mut self.watches[fault.watch].setup;
         if kind == Kind::WrongInitial {
@@ -166,7 +166,7 @@ impl LoopScenario {
     /// Adds an incident in which an engine loses its pollers (threads that fetch jobs), which no plan can
     /// fix. Returns the index of the policy that detects it.
     fn add_poller_loss(&mut self, engine: usize, random: &mut Stream) -> usize {
-        let during = random.between(60, 120)..RUN;
+        let during = random.between(60, 120)..RUN_DURATION;
         self.incidents.push(EngineIncident { kind: IncidentKind::PollersLost, engine, during });
         self.find_or_add_policy(PolicyKind::FewPollers, engine, random)
     }
@@ -174,16 +174,16 @@ impl LoopScenario {
     /// Makes one DAG or all DAGs fail, and returns the index of the template instance for a failing DAG. It
     /// never returns the last DAG's instance, because that target must never be removed.
     fn break_dags(&mut self, fault: &LoopFault, random: &mut Stream) -> usize {
-        let (engine, own, start) = (fault.engine, random.index(DAGS - 1), random.between(60, 150));
+        let (engine, own, start) = (fault.engine, random.index(DAG_COUNT - 1), random.between(60, 150));
         let are_all = matches!(
             fault.kind,
             LoopFaultKind::MassUndo | LoopFaultKind::LimitedOutage | LoopFaultKind::HarmfulTemplate
         ) || random.chance(500);
-        for dag in (0..DAGS).filter(|dag| are_all || *dag == own) {
+        for dag in (0..DAG_COUNT).filter(|dag| are_all || *dag == own) {
             self.incidents.push(EngineIncident {
                 kind: IncidentKind::Broken(dag),
                 engine,
-                during: start..RUN,
+                during: start..RUN_DURATION,
             });
         }
         self.find_or_add_policy(PolicyKind::Failures, engine, random) + own

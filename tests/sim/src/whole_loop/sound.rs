@@ -7,18 +7,21 @@
 use strum::VariantArray;
 
 use super::{
-    engine::{Measurement, WORKERS},
+    engine::{Measurement, WORKER_COUNT},
     fault_effects::is_undisturbed,
     ledger::{ExportRecord, Ledger},
     network::ARRIVAL_DEADLINE,
-    policy::{BACKLOG, FAILURES, FEW_JOBS, FEW_POLLERS, PolicyKind, PolicyWithTarget, SPAN},
+    policy::{
+        AGGREGATION_PERIOD, BACKLOG_THRESHOLD, FAILURE_THRESHOLD, LOW_JOB_THRESHOLD, LOW_POLLER_THRESHOLD,
+        PolicyKind, PolicyWithTarget,
+    },
     scenario::{ExportSettings, LoopScenario},
     time::{Seconds, WINDOW, window_end},
 };
 use quorate_monitor::Temporality;
 
 /// The maximum time for which the control loop keeps using a series' last value if no newer one arrives.
-const LONGEST_HOLD: Seconds = 9 * WINDOW;
+const MAX_LAST_VALUE_AGE: Seconds = 9 * WINDOW;
 
 /// The maximum difference between two replicas' clocks if both are within the cluster's clock tolerance.
 const CLOCK_TOLERANCE: Seconds = 2;
@@ -26,7 +29,7 @@ const CLOCK_TOLERANCE: Seconds = 2;
 /// An exception under which the simulator accepts a plan whose stated reason was false. Each covers a case
 /// that no replica could detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, VariantArray)]
-pub(super) enum Exception {
+pub(super) enum FalseReasonException {
     /// The plan's stated reason is true if requests whose loss no replica could detect are ignored. Those
     /// were lost or delayed before the first relay or replica, or sent to a deregistered relay. They are
     /// indistinguishable from a worker that sent nothing.
@@ -60,17 +63,18 @@ pub(super) struct StatedPlanReason<'a> {
     pub(super) answered_until: Seconds,
 }
 
-/// The samples against which a plan's stated reason is checked, adjusted for at most one [`Exception`].
+/// The samples against which a plan's stated reason is checked, adjusted for at most one
+/// [`FalseReasonException`].
 struct ReasonSamples<'a> {
     claim: StatedPlanReason<'a>,
     settings: &'a ExportSettings,
-    exception: Option<Exception>,
+    exception: Option<FalseReasonException>,
     /// The exports before the end of the window on which the plan was decided, oldest first.
     samples: Vec<ExportSample<'a>>,
 }
 
 /// One telemetry export, as the check of a plan's reason interprets it while allowing for at most one
-/// [`Exception`].
+/// [`FalseReasonException`].
 #[derive(Clone, Copy)]
 struct ExportSample<'a> {
     export: &'a ExportRecord,
@@ -81,38 +85,40 @@ struct ExportSample<'a> {
 
 impl<'a> StatedPlanReason<'a> {
     /// Returns whether the plan's stated reason was true, allowing for `exception` if one is given.
-    pub(super) fn was_true(self, exception: Option<Exception>) -> bool {
+    pub(super) fn was_reason_true(self, exception: Option<FalseReasonException>) -> bool {
         let (watch, view) = (self.watch, self.samples_for_exception(exception));
         let gap = if self.may_use_old_interval() { WINDOW } else { view.settings.usual_silence() };
         let allowed = (gap * u64::from(watch.milli_intervals)).div_ceil(1_000);
-        let has_waiting = |end, jobs| view.max_sum(end, |it| it.queue) >= jobs;
+        let has_waiting = |end, jobs| view.max_gauge_sum(end, |it| it.queue) >= jobs;
         match watch.kind {
-            PolicyKind::Absent => view.is_silent(allowed, |_| true),
-            PolicyKind::Inactive => view.is_silent(allowed, |it| it.beats > 0),
+            PolicyKind::Absent => view.is_engine_silent(allowed, |_| true),
+            PolicyKind::Inactive => view.is_engine_silent(allowed, |it| it.beats > 0),
             PolicyKind::Stall => {
-                view.is_silent(3 * gap, |it| it.completed > 0)
+                view.is_engine_silent(3 * gap, |it| it.completed > 0)
                     && view.has_symptom_lasted(0, |end, _| has_waiting(end, 1))
             }
             PolicyKind::Backlog => view.has_symptom_lasted(watch.hold, |end, has_begun| {
-                has_waiting(end, if has_begun { watch.min_continuing_backlog() } else { BACKLOG })
+                has_waiting(end, if has_begun { watch.min_continuing_backlog() } else { BACKLOG_THRESHOLD })
             }),
             PolicyKind::FewPollers => view.has_symptom_lasted(watch.hold, |end, _| {
                 let fewest = |window: &[&Measurement]| window.iter().map(|it| it.pollers).min().unwrap_or(0);
-                view.min_sum(end, fewest).is_some_and(|pollers| pollers <= FEW_POLLERS)
+                view.min_worker_sum(end, fewest).is_some_and(|pollers| pollers <= LOW_POLLER_THRESHOLD)
             }),
             PolicyKind::FewCompletions => view.has_symptom_lasted(watch.hold, |end, _| {
                 let completed = |window: &[&Measurement]| window.iter().map(|it| it.completed).sum();
-                view.min_sum(end, completed).is_some_and(|jobs| jobs <= watch.few_completions)
+                view.min_worker_sum(end, completed).is_some_and(|jobs| jobs <= watch.few_completions)
             }),
-            PolicyKind::FewJobs => view.count_events(SPAN, |it| it.completed) <= FEW_JOBS,
+            PolicyKind::FewJobs => {
+                view.count_events(AGGREGATION_PERIOD, |it| it.completed) <= LOW_JOB_THRESHOLD
+            }
             PolicyKind::Failures => {
                 let span = watch.setup.span.min(self.end.saturating_sub(self.answered_until));
-                view.count_events(span, |it| it.failed[watch.dag]) >= FAILURES
+                view.count_events(span, |it| it.failed[watch.dag]) >= FAILURE_THRESHOLD
             }
-            PolicyKind::Latency => view.has_symptom_lasted(0, |end, _| view.is_slow(end)),
+            PolicyKind::Latency => view.has_symptom_lasted(0, |end, _| view.has_high_latency(end)),
             PolicyKind::Scale => match self.slots {
                 Some((before, after)) if after < before => view.load_fits_into(after),
-                Some(_) | None => view.count_events(3 * SPAN, |it| it.arrived + it.queue) > 0,
+                Some(_) | None => view.count_events(3 * AGGREGATION_PERIOD, |it| it.arrived + it.queue) > 0,
             },
         }
     }
@@ -126,13 +132,14 @@ impl<'a> StatedPlanReason<'a> {
         };
         self.scenario.engines[self.watch.engine].is_staggered()
             && self.watch.kind == PolicyKind::Absent
-            && self.upgraded.is_some_and(|upgraded| delivered(upgraded) <= 2 * WORKERS)
+            && self.upgraded.is_some_and(|upgraded| delivered(upgraded) <= 2 * WORKER_COUNT)
     }
 
-    fn samples_for_exception(self, exception: Option<Exception>) -> ReasonSamples<'a> {
-        let hides = matches!(exception, Some(Exception::HiddenRequests | Exception::FalseTime));
+    fn samples_for_exception(self, exception: Option<FalseReasonException>) -> ReasonSamples<'a> {
+        let hides =
+            matches!(exception, Some(FalseReasonException::HiddenRequests | FalseReasonException::FalseTime));
         let sample = |export: &'a ExportRecord| {
-            let is_believed = exception == Some(Exception::FalseTime)
+            let is_believed = exception == Some(FalseReasonException::FalseTime)
                 && export.accepted_by.len() > self.scenario.tolerated_faults();
             match export.false_time.filter(|_| is_believed) {
                 Some(at) => ExportSample { export, at, is_optional: false },
@@ -179,40 +186,42 @@ impl<'a> ReasonSamples<'a> {
 
     /// Returns the largest sum that the workers' gauges can have at the end of a window, using the highest
     /// current sample of each worker.
-    fn max_sum(&self, end: Seconds, gauge: impl Fn(&Measurement) -> u64) -> u64 {
+    fn max_gauge_sum(&self, end: Seconds, gauge: impl Fn(&Measurement) -> u64) -> u64 {
         let highest =
             |worker| self.current_samples(worker, end).iter().map(|it| gauge(&it.export.truth)).max();
-        (0..WORKERS).filter_map(highest).sum()
+        (0..WORKER_COUNT).filter_map(highest).sum()
     }
 
     /// Returns the smallest sum that the workers' values can have at the end of a window, or `None` if a
     /// worker has not exported in this run yet. `value` computes one worker's value from its measurements in
     /// one window.
-    fn min_sum(&self, end: Seconds, value: impl Fn(&[&Measurement]) -> u64) -> Option<u64> {
+    fn min_worker_sum(&self, end: Seconds, value: impl Fn(&[&Measurement]) -> u64) -> Option<u64> {
         // Without any request in the window there is no sum, rather than a sum of zero.
         let has_sum = self.samples_before(end, WINDOW).iter().any(|sample| !sample.is_optional);
         let lowest = |worker| {
             let current = self.current_samples(worker, end);
             let newest = current.first()?.at;
-            if self.exception == Some(Exception::NewWorker) && newest + self.settings.interval < end {
+            if self.exception == Some(FalseReasonException::NewWorker)
+                && newest + self.settings.interval < end
+            {
                 return Some(0);
             }
             let window = current.iter().filter(|it| window_end(it.at) == window_end(newest));
             let counted = window.filter(|it| !(has_sum && it.is_optional));
             Some(value(&counted.map(|it| &it.export.truth).collect::<Vec<_>>()))
         };
-        (0..WORKERS).map(lowest).sum()
+        (0..WORKER_COUNT).map(lowest).sum()
     }
 
     /// Returns the undelivered measurements just before `time`, which a cumulative stream adds to its next
     /// sample.
     fn undelivered_before(&self, time: Seconds) -> impl Iterator<Item = &Measurement> {
-        let applies = self.exception == Some(Exception::PartialData)
+        let applies = self.exception == Some(FalseReasonException::PartialData)
             && self.settings.temporality == Temporality::Cumulative;
         let is_carried =
             move |it: &&ExportSample<'_>| applies && !it.export.is_delivered(self.claim.scenario);
-        let carried =
-            (0..WORKERS).flat_map(move |worker| self.samples_of_worker(worker, time).take_while(is_carried));
+        let carried = (0..WORKER_COUNT)
+            .flat_map(move |worker| self.samples_of_worker(worker, time).take_while(is_carried));
         carried.map(|sample| &sample.export.truth)
     }
 
@@ -229,15 +238,15 @@ impl<'a> ReasonSamples<'a> {
     fn load_fits_into(&self, slots: u32) -> bool {
         let arrived = |window: &[&Measurement]| window.first().map_or(0, |newest| newest.arrived);
         let slots = u64::from(slots);
-        self.count_events(SPAN, |it| it.arrived) <= slots * SPAN
+        self.count_events(AGGREGATION_PERIOD, |it| it.arrived) <= slots * AGGREGATION_PERIOD
             || self
-                .min_sum(self.claim.end, arrived)
+                .min_worker_sum(self.claim.end, arrived)
                 .is_some_and(|jobs| jobs <= slots * self.settings.interval)
     }
 
     /// Returns whether the engine showed no activity in the last `span` seconds. A delayed request that
     /// arrives in that period counts as activity.
-    fn is_silent(&self, span: Seconds, is_sign: impl Fn(&Measurement) -> bool) -> bool {
+    fn is_engine_silent(&self, span: Seconds, is_sign: impl Fn(&Measurement) -> bool) -> bool {
         let (start, end) = (self.claim.end.saturating_sub(span), self.claim.end);
         let arrives_late = |export: &ExportRecord| {
             let earliest =
@@ -261,7 +270,7 @@ impl<'a> ReasonSamples<'a> {
             let end = window_end(window[0].at);
             if shows(end, since.is_some()) {
                 has_lasted |= end - *since.get_or_insert(end) >= hold;
-                (shown, current_for) = (Some(end), LONGEST_HOLD);
+                (shown, current_for) = (Some(end), MAX_LAST_VALUE_AGE);
             } else if window.iter().any(|sample| !sample.is_optional) {
                 current_for = self.settings.longest_gap() * 3 / 2;
                 let has_value = self.claim.watch.kind != PolicyKind::Latency
@@ -285,11 +294,11 @@ impl<'a> ReasonSamples<'a> {
                 at + span >= end && !export.is_hidden && export.is_delivered(scenario)
             })
         };
-        (0..WORKERS).all(has_newest) && is_undisturbed(scenario, ledger, watch.engine, end)
+        (0..WORKER_COUNT).all(has_newest) && is_undisturbed(scenario, ledger, watch.engine, end)
     }
 
     /// Returns whether at least 10% of the jobs in a window reached the latency threshold.
-    fn is_slow(&self, end: Seconds) -> bool {
+    fn has_high_latency(&self, end: Seconds) -> bool {
         let is_slow = |measurements: &mut dyn Iterator<Item = &Measurement>| {
             let latencies: Vec<u64> = measurements.flat_map(|it| &it.latencies).copied().collect();
             let slow = latencies.iter().filter(|latency| **latency >= self.claim.watch.latency).count();
@@ -297,7 +306,7 @@ impl<'a> ReasonSamples<'a> {
         };
         let window = self.samples_before(end, WINDOW);
         let truths = || window.iter().map(|sample| &sample.export.truth);
-        if self.exception != Some(Exception::PartialData) {
+        if self.exception != Some(FalseReasonException::PartialData) {
             let mut certain = window.iter().filter(|it| !it.is_optional).map(|it| &it.export.truth);
             return is_slow(&mut truths()) || is_slow(&mut certain);
         }

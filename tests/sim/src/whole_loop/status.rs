@@ -24,11 +24,11 @@ use quorate_knowledge::{
 use quorate_types::{Millis, SourceId, TargetId};
 
 /// The time for which an agent may be silent, or no new window may close, before the status reports it.
-pub(super) const OVERDUE: Seconds = 60;
+pub(super) const OVERDUE_THRESHOLD: Seconds = 60;
 
 /// A problem that a replica's status reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Obstacle {
+pub(super) enum ReportedProblem {
     /// A peer is down, or this replica's clock is off.
     Replica,
     /// No new windows close.
@@ -69,7 +69,7 @@ pub(super) struct LoopStatus {
     /// The end of the newest window that the status reflects.
     pub(super) closed: Seconds,
     pub(super) is_full: bool,
-    pub(super) obstacles: Vec<Obstacle>,
+    pub(super) obstacles: Vec<ReportedProblem>,
 }
 
 /// The state from which a replica builds its status.
@@ -111,14 +111,15 @@ impl StatusBuilder {
         let belief = state.target_view(index)?;
         let fault = TargetFault::from_flags(
             belief.unreadable_since.is_some(),
-            belief.restraints.is_contested(),
+            belief.restraints.has_too_many_undone_plans(),
             belief.restraints.backoff_until.is_some_and(|until| agreed < until),
         );
-        let may_act = state.operations().target(index)?.mode() == Mode::Act;
+        let may_act = state.operator_state().target(index)?.mode() == Mode::Act;
         let unreported = state.plan_without_receipt(index).filter(|_| may_act).map(Certified::document);
-        let overdue = unreported.filter(|plan| agreed.since(plan.issued_at) > Millis::from_secs(OVERDUE));
+        let overdue =
+            unreported.filter(|plan| agreed.since(plan.issued_at) > Millis::from_secs(OVERDUE_THRESHOLD));
         let unapplied = overdue.map(|plan| (plan.seq, plan.issued_at));
-        let is_agent_silent = self.agent_seen.get(target).is_some_and(|seen| now >= seen + OVERDUE);
+        let is_agent_silent = self.agent_seen.get(target).is_some_and(|seen| now >= seen + OVERDUE_THRESHOLD);
         (is_agent_silent || fault.is_some() || unapplied.is_some()).then_some(UnservedTarget {
             target,
             is_agent_silent,
@@ -129,12 +130,12 @@ impl StatusBuilder {
 
     pub(super) fn record_window(&mut self, closed: &MergedWindow, genesis: &Genesis) {
         self.progress.record_window(closed, &genesis.parameters);
-        self.visibility.observe(closed, genesis);
+        self.visibility.record_window(closed, genesis);
     }
 }
 
 /// Returns the status of a running replica.
-pub(super) fn read(
+pub(super) fn read_status(
     cluster: &LoopCluster,
     (replica, process): (&LoopReplica, &ReplicaProcess),
     now: Seconds,
@@ -148,12 +149,12 @@ pub(super) fn read(
     ];
     let unserved =
         genesis.present_targets().filter_map(|(index, _)| builder.unserved_reason(state, index, now));
-    let sources = process.monitor.sources().by_source.iter();
+    let sources = process.monitor.counts_by_source().by_source.iter();
     let facts = HealthInputs {
         not_ready: not_ready.into_iter().flatten().collect(),
         now: agreed,
-        window_lag: builder.progress.lag(state.newest_closed(), replica.clock(), parameters),
-        without_series_since: builder.progress.without_series_since(),
+        window_lag: builder.progress.window_lag(state.newest_closed_window(), replica.clock(), parameters),
+        without_series_since: builder.progress.empty_windows_since(),
         is_settled: builder.progress.is_past_warm_up(agreed, parameters),
         unreachable_peers: vec!["a peer"; cluster.replicas.len() - cluster.running_replicas().count()],
         peers_not_voting: Vec::new(),
@@ -165,7 +166,7 @@ pub(super) fn read(
             "a peer";
             builder
                 .visibility
-                .replicas_with_difference(TelemetryDifference::Missing)
+                .replicas_with_uneven_telemetry(TelemetryDifference::Missing)
                 .len()
         ],
         // The replicas without telemetry already rule out `full`.
@@ -174,43 +175,44 @@ pub(super) fn read(
         failing_collectors: Vec::new(),
     };
     let (level, problems) = facts.assess(parameters);
-    let mut obstacles: Vec<Obstacle> = problems.into_iter().flat_map(obstacles_of).collect();
-    let unprepared = builder
-        .blocked
-        .iter()
-        .filter(|it| !blocked_policies::prevents_detection(it.by) && it.by != blocked_policies::HALTED);
-    obstacles.extend(unprepared.map(|it| Obstacle::Unprepared { policy: it.policy.clone(), by: it.by }));
-    let is_stopped = |index| state.operations().target(index).is_some_and(TargetControls::is_stopped);
+    let mut obstacles: Vec<ReportedProblem> = problems.into_iter().flat_map(to_reported_problems).collect();
+    let unprepared = builder.blocked.iter().filter(|it| {
+        !blocked_policies::reason_prevents_detection(it.by)
+            && it.by != blocked_policies::REASON_TEMPLATE_HALTED
+    });
+    obstacles
+        .extend(unprepared.map(|it| ReportedProblem::Unprepared { policy: it.policy.clone(), by: it.by }));
+    let is_stopped = |index| state.operator_state().target(index).is_some_and(TargetControls::is_stopped);
     let stopped = genesis.present_targets().filter(|(index, _)| is_stopped(*index));
-    obstacles.extend(stopped.map(|(_, target)| Obstacle::Stopped(target.id.clone())));
+    obstacles.extend(stopped.map(|(_, target)| ReportedProblem::Stopped(target.id.clone())));
     LoopStatus {
         replica: replica.index,
         started: builder.started,
-        closed: state.newest_closed().map_or(0, end_of_window),
+        closed: state.newest_closed_window().map_or(0, end_of_window),
         is_full: level == HealthLevel::Full,
         obstacles,
     }
 }
 
-fn obstacles_of(problem: HealthProblem<'_>) -> Vec<Obstacle> {
+fn to_reported_problems(problem: HealthProblem<'_>) -> Vec<ReportedProblem> {
     match problem {
         HealthProblem::NotReady(_) | HealthProblem::UnreachablePeer(_) | HealthProblem::PeerNotVoting(_) => {
-            vec![Obstacle::Replica]
+            vec![ReportedProblem::Replica]
         }
-        HealthProblem::StaleWindows(_) => vec![Obstacle::Windows],
-        HealthProblem::NoSeries(_) => vec![Obstacle::Series],
-        HealthProblem::SilentAgent(target) => vec![Obstacle::SilentAgent(target.clone())],
-        HealthProblem::MissingReceipt(target, ..) => vec![Obstacle::MissingReceipt(target.clone())],
-        HealthProblem::FaultyTarget(target, fault) => vec![Obstacle::Faulty(target.clone(), fault)],
+        HealthProblem::StaleWindows(_) => vec![ReportedProblem::Windows],
+        HealthProblem::NoSeries(_) => vec![ReportedProblem::Series],
+        HealthProblem::SilentAgent(target) => vec![ReportedProblem::SilentAgent(target.clone())],
+        HealthProblem::MissingReceipt(target, ..) => vec![ReportedProblem::MissingReceipt(target.clone())],
+        HealthProblem::FaultyTarget(target, fault) => vec![ReportedProblem::Faulty(target.clone(), fault)],
         HealthProblem::UnknownSources(_, sources) => {
-            sources.into_iter().cloned().map(Obstacle::Source).collect()
+            sources.into_iter().cloned().map(ReportedProblem::Source).collect()
         }
-        HealthProblem::ReplicaWithoutTelemetry(_) => vec![Obstacle::UnevenTelemetry],
+        HealthProblem::ReplicaWithoutTelemetry(_) => vec![ReportedProblem::UnevenTelemetry],
         HealthProblem::BlindPolicies(policies) => {
-            policies.into_iter().map(|it| Obstacle::Undecided(it.to_owned())).collect()
+            policies.into_iter().map(|it| ReportedProblem::Undecided(it.to_owned())).collect()
         }
         HealthProblem::HaltedPolicies(policies) => {
-            policies.into_iter().map(|it| Obstacle::Halted(it.to_owned())).collect()
+            policies.into_iter().map(|it| ReportedProblem::Halted(it.to_owned())).collect()
         }
         // No run has enough targets for the status to omit any.
         HealthProblem::MoreTargets(_) | HealthProblem::FailingCollector(_) => Vec::new(),

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, fmt};
 use strum::VariantArray as _;
 
-use super::{fault::LoopFaultKind, policy::PolicyKind, sound::Exception};
+use super::{fault::LoopFaultKind, policy::PolicyKind, sound::FalseReasonException};
 
 /// A kind of event that a run counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,7 +26,7 @@ pub(super) enum CoverageEvent {
     /// A plan that was withdrawn because no agent sent a receipt for it.
     Withdrawn,
     /// A plan whose stated reason was false, but in a way that no replica could detect.
-    Excused(Exception),
+    Excused(FalseReasonException),
     Fault(LoopFaultKind),
     /// A standby root (a pre-signed next root that switches the consensus protocol) that took effect.
     StandbySwitch,

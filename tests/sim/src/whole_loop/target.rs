@@ -12,7 +12,7 @@ use quorate_types::TargetId;
 
 /// The time for which a target must be observable before the cluster is sure to have its state. It covers the
 /// agent's wait for its next head or its next read of the target, and the time to commit the result.
-pub(super) const OBSERVED_WITHIN: Seconds = 4 * WINDOW + 5;
+pub(super) const MAX_OBSERVATION_DELAY: Seconds = 4 * WINDOW + 5;
 
 /// The true state of a simulated target: a pool with slots, or something that can be paused, such as a DAG.
 #[derive(Debug)]
@@ -48,7 +48,7 @@ impl SimulatedTarget {
     pub(super) fn new(scenario: &LoopScenario, index: usize) -> Self {
         let watch = &scenario.watches[index];
         let declared = watch.target().kind.initial_state();
-        let is_wrong = scenario.faults_of(index, LoopFaultKind::WrongInitial).next().is_some();
+        let is_wrong = scenario.faults_of_target(index, LoopFaultKind::WrongInitial).next().is_some();
         Self {
             id: watch.target_id(),
             state: if is_wrong { manually_changed_state(declared) } else { declared },
@@ -94,14 +94,14 @@ impl SimulatedTarget {
         self.observable_since = is_observable.then(|| self.observable_since.unwrap_or(now));
         self.unserved_since = is_unserved.then(|| self.unserved_since.unwrap_or(now));
         let Some(observable) = self.observable_since else { return };
-        self.is_known |= observable + OBSERVED_WITHIN <= now;
-        self.unobserved_since.take_if(|since| observable.max(*since) + OBSERVED_WITHIN <= now);
+        self.is_known |= observable + MAX_OBSERVATION_DELAY <= now;
+        self.unobserved_since.take_if(|since| observable.max(*since) + MAX_OBSERVATION_DELAY <= now);
     }
 }
 
 /// Returns the state to which a person would change a target.
 pub(super) fn manually_changed_state(state: DesiredState) -> DesiredState {
-    match state.amount() {
+    match state.numeric_value() {
         Some(slots) => DesiredState::Slots { slots: if slots > 8 { slots - 2 } else { slots + 2 } },
         None if state == (DesiredState::Paused {}) => DesiredState::Running {},
         None => DesiredState::Paused {},

@@ -9,7 +9,7 @@ pub(super) type Seconds = u64;
 pub(super) const WINDOW: Seconds = 10;
 
 /// The length of a run.
-pub(super) const RUN: Seconds = 50 * WINDOW;
+pub(super) const RUN_DURATION: Seconds = 50 * WINDOW;
 
 /// The start of the first window.
 const START_MS: u64 = 1_800_000_000_000;
@@ -22,7 +22,7 @@ pub(super) const fn wall_time(now: Seconds, ahead: i64) -> UnixMillis {
 
 /// Returns the first second after a window.
 pub(super) const fn end_of_window(window: WindowIndex) -> Seconds {
-    window.close(Millis::from_secs(WINDOW)).as_millis().saturating_sub(START_MS) / 1_000
+    window.end_time(Millis::from_secs(WINDOW)).as_millis().saturating_sub(START_MS) / 1_000
 }
 
 /// Returns the first second after the window that contains `time`.

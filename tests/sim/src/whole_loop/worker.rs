@@ -4,7 +4,7 @@
 //! Invariant: as in `quorate-agent`, the target is not observed while a receipt is waiting to be sent.
 
 use super::{
-    agent::OBSERVE_EVERY,
+    agent::OBSERVE_INTERVAL,
     cluster::LoopCluster,
     fault::LoopFaultKind,
     root::agent_key,
@@ -21,8 +21,8 @@ use quorate_documents::{
     state_report::{TargetObservation, TargetReadResult},
 };
 use quorate_execute::agent::{
-    AgentState, AgentStep, ApplyGoal, DecisionInputs, Freshness, HeadHighWaterMark, IdleReason, PlanProgress,
-    ReceiptDetails, TrustConfig, decide_next_step, find_head_entry,
+    AgentState, AgentStep, ApplyGoal, DecisionInputs, HeadFreshnessTracker, HeadHighWaterMark, IdleReason,
+    PlanProgress, ReceiptDetails, TrustConfig, decide_next_step, find_head_entry,
 };
 use quorate_knowledge::log::command::ControlCommand;
 use quorate_types::{CycleNumber, Millis, Shard, TargetId};
@@ -31,14 +31,14 @@ use quorate_types::{CycleNumber, Millis, Shard, TargetId};
 const CLOCK_TOLERANCE: Millis = Millis::from_secs(30);
 
 /// The number of steps that one plan needs: fetch, read and apply.
-const STEPS: usize = 3;
+const STEPS_PER_PLAN: usize = 3;
 
 /// The inputs that the agent's per-target workers share during one simulated second.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WorkerContext<'a> {
     pub(super) scenario: &'a LoopScenario,
     pub(super) head: Option<&'a Certified<Head>>,
-    pub(super) freshness: Freshness,
+    pub(super) freshness: HeadFreshnessTracker,
     pub(super) stale_after: Millis,
     pub(super) now: Seconds,
 }
@@ -68,7 +68,7 @@ pub(super) struct AgentWorkerModel {
 
 impl AgentWorkerModel {
     pub(super) fn new(watch: usize, target: TargetId, roots: &Roots) -> Self {
-        let memory = AgentState::new(roots.newest().committee().cluster(), target.clone());
+        let memory = AgentState::new(roots.newest_root().committee().cluster(), target.clone());
         let trust = TrustConfig {
             roots: roots.clone(),
             target,
@@ -91,7 +91,7 @@ impl AgentWorkerModel {
     }
 
     pub(super) fn admit_head(&mut self, head: &Certified<Head>) {
-        self.memory.raise_head(head);
+        self.memory.store_head_if_newer(head);
     }
 
     pub(super) fn set_trusted_roots(&mut self, roots: &Roots) {
@@ -119,7 +119,7 @@ impl AgentWorkerModel {
     ) -> Option<AgentChange> {
         self.trust.stale_after = round.stale_after;
         let (mut plan, mut observed) = (None, None);
-        for _ in 0..STEPS {
+        for _ in 0..STEPS_PER_PLAN {
             let WorkerContext { head, freshness, now, .. } = round;
             let (monotonic, wall) = (Millis::from_secs(now), wall_time(now, 0));
             let situation =
@@ -130,7 +130,7 @@ impl AgentWorkerModel {
                     continue;
                 }
                 AgentStep::Read(_) => {
-                    observed = Some(self.read(round, target)?);
+                    observed = Some(self.read_target(round, target)?);
                     continue;
                 }
                 AgentStep::Apply { plan, aim, .. } => return self.apply(round, target, *plan, aim),
@@ -142,7 +142,7 @@ impl AgentWorkerModel {
                     self.finish_plan(round, target, *plan, PlanProgress::RolledBack {}, state);
                 }
                 AgentStep::Refuse { plan, why } => {
-                    let state = self.read(round, target)?;
+                    let state = self.read_target(round, target)?;
                     self.finish_plan(
                         round,
                         target,
@@ -151,7 +151,7 @@ impl AgentWorkerModel {
                         state,
                     );
                 }
-                AgentStep::Wait(idle) => self.observe(round, target, idle),
+                AgentStep::Wait(idle) => self.observe_target(round, target, idle),
                 AgentStep::Discard(_) | AgentStep::Stop(_) => {}
             }
             break;
@@ -168,8 +168,8 @@ impl AgentWorkerModel {
     }
 
     /// Returns the target's state, or reports that it cannot be read.
-    fn read(&mut self, round: WorkerContext<'_>, target: &SimulatedTarget) -> Option<DesiredState> {
-        if round.scenario.affects(self.watch, LoopFaultKind::Unreadable, round.now) {
+    fn read_target(&mut self, round: WorkerContext<'_>, target: &SimulatedTarget) -> Option<DesiredState> {
+        if round.scenario.target_has_fault(self.watch, LoopFaultKind::Unreadable, round.now) {
             self.record_observation(round, TargetReadResult::Unreadable);
             return None;
         }
@@ -185,7 +185,7 @@ impl AgentWorkerModel {
     ) -> Option<AgentChange> {
         let (before, is_rollback) = (target.state, aim != ApplyGoal::Desired);
         self.memory.start_applying(plan.clone(), before, aim);
-        if round.scenario.affects(self.watch, LoopFaultKind::Unchangeable, round.now) {
+        if round.scenario.target_has_fault(self.watch, LoopFaultKind::Unchangeable, round.now) {
             if is_rollback {
                 self.memory.record_target_unchanged();
             } else {
@@ -213,15 +213,15 @@ impl AgentWorkerModel {
     }
 
     /// Reads the target if the agent is idle and a read is due.
-    fn observe(&mut self, round: WorkerContext<'_>, target: &mut SimulatedTarget, idle: IdleReason) {
-        if !idle.is_at_rest() {
+    fn observe_target(&mut self, round: WorkerContext<'_>, target: &mut SimulatedTarget, idle: IdleReason) {
+        if !idle.has_nothing_to_apply() {
             return self.forget_observation();
         }
         if !self.memory.outbox().is_empty() || round.now < self.next_read {
             return;
         }
-        self.next_read = round.now + OBSERVE_EVERY;
-        let Some(state) = self.read(round, target) else { return };
+        self.next_read = round.now + OBSERVE_INTERVAL;
+        let Some(state) = self.read_target(round, target) else { return };
         let in_force = self.memory.plan().filter(|_| idle == IdleReason::UpToDate);
         let in_force = in_force.and_then(|mark| Some((&mark.plan, mark.expected_idle_state()?)));
         let Some((plan, resting)) = in_force.filter(|(_, resting)| *resting != state) else {
@@ -256,7 +256,7 @@ impl AgentWorkerModel {
         progress: PlanProgress,
         before: DesiredState,
     ) {
-        self.next_read = round.now + OBSERVE_EVERY;
+        self.next_read = round.now + OBSERVE_INTERVAL;
         self.record_observation(round, TargetReadResult::Served);
         let outcome = if let PlanProgress::Done { outcome } = &progress {
             outcome.clone()

@@ -6,28 +6,28 @@ use strum::VariantArray as _;
 use super::{
     agent::FleetAgentModel,
     cluster::LoopCluster,
-    contained::Containment,
-    engine::{DAGS, EngineControls, SLOTS, SimulatedEngine},
+    contained::PlanLimitChecker,
+    engine::{DAG_COUNT, EngineControls, INITIAL_SLOTS, SimulatedEngine},
     fault::{LoopFault, LoopFaultKind},
     honest, manual_changes,
     network::TelemetryNetwork,
     operator::SimulatedOperator,
-    policy::{PolicyKind, SPAN},
-    responsive::{Deadline, PolicyContext},
+    policy::{AGGREGATION_PERIOD, PolicyKind},
+    responsive::{PlanDeadline, PolicyContext},
     root::{OWNER, agent_key},
     scenario::LoopScenario,
     setup::TargetOwnership,
-    sound::{Exception, StatedPlanReason},
-    status::{self, LoopStatus, Obstacle},
+    sound::{FalseReasonException, StatedPlanReason},
+    status::{self, LoopStatus, ReportedProblem},
     summary::{CoverageEvent, LoopOutcome},
     target::SimulatedTarget,
-    time::{RUN, Seconds, WINDOW, end_of_window},
+    time::{RUN_DURATION, Seconds, WINDOW, end_of_window},
 };
 use quorate_cycle::{CycleOutput, CycleResult, health::TargetFault};
 use quorate_documents::{plan::PlanReason, rules::Rules};
 use quorate_knowledge::{
     fold::TargetControls,
-    log::change::{FoldChange, TargetFact},
+    log::change::{FoldChange, TargetUpdate},
 };
 use quorate_types::CycleNumber;
 
@@ -41,12 +41,12 @@ struct LoopWorld<'a, 't> {
     targets: Vec<SimulatedTarget>,
     /// Each target's entry in the cluster's newest state.
     listings: Vec<TargetListing>,
-    containment: Containment,
+    containment: PlanLimitChecker,
     agent: FleetAgentModel,
     operator: SimulatedOperator,
     /// For each policy, the deadline by which it must produce a plan, and whether it is in force under rules
     /// version 3.
-    deadlines: Vec<(Deadline, bool)>,
+    deadlines: Vec<(PlanDeadline, bool)>,
     /// For each engine, the last time at which no policy read its telemetry under rules version 3.
     watched_since: Vec<Seconds>,
     /// The last time at which the cluster ran rules version 2, if it ever did.
@@ -80,7 +80,7 @@ pub(super) fn run(scenario: &LoopScenario, trace: Option<&mut dyn FnMut(&str)>) 
         network: TelemetryNetwork::new(scenario),
         targets: (0..scenario.watches.len()).map(|index| SimulatedTarget::new(scenario, index)).collect(),
         listings: vec![TargetListing::default(); scenario.watches.len()],
-        containment: Containment::new(scenario),
+        containment: PlanLimitChecker::new(scenario),
         agent: FleetAgentModel::new(scenario, &cluster),
         cluster,
         operator: SimulatedOperator::default(),
@@ -99,7 +99,7 @@ pub(super) fn run(scenario: &LoopScenario, trace: Option<&mut dyn FnMut(&str)>) 
 
 impl LoopWorld<'_, '_> {
     fn run(&mut self) -> Result<(), String> {
-        for second in 0..RUN {
+        for second in 0..RUN_DURATION {
             self.now = second;
             self.step()?;
         }
@@ -114,7 +114,7 @@ impl LoopWorld<'_, '_> {
         manual_changes::step(scenario, &mut self.targets, now);
         self.cluster.replicas.iter_mut().for_each(|replica| replica.apply_faults(scenario, now));
         for index in 0..self.engines.len() {
-            let controls = self.controls(index);
+            let controls = self.engine_controls(index);
             self.engines[index].step(&scenario.incidents, controls, now);
             self.network.export(scenario, index, &mut self.engines[index], now);
         }
@@ -124,12 +124,12 @@ impl LoopWorld<'_, '_> {
             self.containment.reset_undo_counts();
         }
         for (replica, output) in self.cluster.step(scenario, now) {
-            self.observe(replica, &output)?;
+            self.check_cycle_output(replica, &output)?;
         }
         self.check_standby_root()?;
         self.update_target_tracking();
         for change in self.agent.step(scenario, &mut self.targets, &mut self.cluster, now) {
-            self.containment.check(scenario, &mut self.targets, change, now)?;
+            self.containment.check_agent_change(scenario, &mut self.targets, change, now)?;
             if change.is_rollback {
                 self.count_coverage(CoverageEvent::StaleRollback);
             }
@@ -141,7 +141,8 @@ impl LoopWorld<'_, '_> {
     /// Checks that a standby root (a pre-signed next root that switches the consensus protocol) takes effect
     /// only after a replica was down or had a wrong clock.
     fn check_standby_root(&mut self) -> Result<(), String> {
-        let has_switched = self.cluster.replicas.iter().any(|replica| replica.roots.newest().root().standby);
+        let has_switched =
+            self.cluster.replicas.iter().any(|replica| replica.roots.newest_root().root().standby);
         if !has_switched || self.counts.contains_key(&CoverageEvent::StandbySwitch) {
             return Ok(());
         }
@@ -170,7 +171,7 @@ impl LoopWorld<'_, '_> {
                         is_assigned_to_agent: genesis.targets[position].owner == OWNER
                             && genesis.targets[position].agent == key,
                         is_stopped: state
-                            .operations()
+                            .operator_state()
                             .target(position)
                             .is_some_and(TargetControls::is_stopped),
                     }
@@ -178,7 +179,7 @@ impl LoopWorld<'_, '_> {
             }
         }
         for index in 0..self.targets.len() {
-            let (listing, is_served) = (self.listings[index], self.is_served(index));
+            let (listing, is_served) = (self.listings[index], self.is_served_by_agent(index));
             let target = &mut self.targets[index];
             if !listing.is_tracked {
                 target.record_untracked(now);
@@ -188,7 +189,7 @@ impl LoopWorld<'_, '_> {
             let is_observable = listing.is_tracked && is_served && !is_hidden && self.cluster.has_quorum();
             let lacks_agent = !is_served
                 || scenario.is_active(LoopFaultKind::AgentDown, now)
-                || scenario.affects(index, LoopFaultKind::Unreadable, now);
+                || scenario.target_has_fault(index, LoopFaultKind::Unreadable, now);
             // A suspended replica starts its wait for a new target's agent only when it resumes.
             let is_missed = listing.is_tracked
                 && !listing.is_stopped
@@ -204,17 +205,17 @@ impl LoopWorld<'_, '_> {
         }
     }
 
-    fn is_served(&self, watch: usize) -> bool {
+    fn is_served_by_agent(&self, watch: usize) -> bool {
         self.listings[watch].is_assigned_to_agent
             && self.scenario.watches[watch].setup.holder != TargetOwnership::Uncovered
     }
 
     /// Returns the true state of the targets that control an engine.
-    fn controls(&self, engine: usize) -> EngineControls {
-        let mut controls = EngineControls { slots: SLOTS, quiet: [false; DAGS] };
+    fn engine_controls(&self, engine: usize) -> EngineControls {
+        let mut controls = EngineControls { slots: INITIAL_SLOTS, quiet: [false; DAG_COUNT] };
         for (index, (watch, target)) in self.scenario.watches.iter().zip(&self.targets).enumerate() {
             if watch.engine == engine && watch.kind == PolicyKind::Scale {
-                controls.slots = target.state.amount().unwrap_or(SLOTS);
+                controls.slots = target.state.numeric_value().unwrap_or(INITIAL_SLOTS);
             } else if watch.engine == engine && watch.kind == PolicyKind::Failures {
                 controls.quiet[watch.dag] =
                     manual_changes::dag_cannot_fail(self.scenario, index, target, self.now);
@@ -224,7 +225,7 @@ impl LoopWorld<'_, '_> {
     }
 
     /// Checks each block and each control cycle once, at the first replica that produces it.
-    fn observe(&mut self, replica: usize, output: &CycleOutput) -> Result<(), String> {
+    fn check_cycle_output(&mut self, replica: usize, output: &CycleOutput) -> Result<(), String> {
         if let CycleOutput::Alarm(alarm) = output {
             return Err(format!("r{replica} raised an alarm: {alarm:?}"));
         }
@@ -247,8 +248,9 @@ impl LoopWorld<'_, '_> {
         for (_, plan) in &decided.plans {
             let (before, after) = (plan.preconditions.state, plan.desired);
             self.trace_line(|| format!("plan for {}: {before} -> {after}", plan.target));
-            // Rules 2 do not guarantee sound plans, and counts from rules 2 stay in use for one `SPAN`.
-            if self.upgraded.is_some_and(|upgraded| end < upgraded + SPAN + 3 * WINDOW) {
+            // Rules 2 do not guarantee sound plans, and counts from rules 2 stay in use for one
+            // `AGGREGATION_PERIOD`.
+            if self.upgraded.is_some_and(|upgraded| end < upgraded + AGGREGATION_PERIOD + 3 * WINDOW) {
                 continue;
             }
             let index = self
@@ -257,26 +259,29 @@ impl LoopWorld<'_, '_> {
                 .position(|target| target.id == plan.target)
                 .expect("the plan is for a known target");
             self.targets[index].decided += 1;
-            let (watch, slots) = (&scenario.watches[index], before.amount().zip(after.amount()));
+            let (watch, slots) =
+                (&scenario.watches[index], before.numeric_value().zip(after.numeric_value()));
             let (ledger, upgraded) = (&self.network.ledger, self.upgraded);
             let claim = StatedPlanReason { scenario, ledger, watch, end, upgraded, slots, answered_until: 0 };
             let fresh = StatedPlanReason {
-                answered_until: self.containment.handled_until(index, &self.targets[index]),
+                answered_until: self.containment.failures_handled_until(index, &self.targets[index]),
                 ..claim
             };
             let is_repeated = watch.kind == PolicyKind::Failures
                 && plan.reason != PlanReason::Rollback
-                && !fresh.was_true(None)
-                && !Exception::VARIANTS.iter().any(|it| fresh.was_true(Some(*it)));
+                && !fresh.was_reason_true(None)
+                && !FalseReasonException::VARIANTS.iter().any(|it| fresh.was_reason_true(Some(*it)));
             self.containment.record_plan(scenario, index, plan, is_repeated, self.now);
             if plan.reason == PlanReason::Rollback && self.have_failures_risen(index) {
                 self.count_coverage(CoverageEvent::Rollback);
-            } else if claim.was_true(None) {
+            } else if claim.was_reason_true(None) {
                 self.count_coverage(CoverageEvent::Plan(watch.kind));
                 if slots.is_some_and(|(before, after)| after < before) {
                     self.count_coverage(CoverageEvent::ScaleDown);
                 }
-            } else if let Some(exception) = Exception::VARIANTS.iter().find(|it| claim.was_true(Some(**it))) {
+            } else if let Some(exception) =
+                FalseReasonException::VARIANTS.iter().find(|it| claim.was_reason_true(Some(**it)))
+            {
                 self.trace_line(|| {
                     format!("its reason was false, which no replica could detect: {exception:?}")
                 });
@@ -291,8 +296,8 @@ impl LoopWorld<'_, '_> {
         Ok(())
     }
 
-    /// Returns whether a DAG's failures rose after its last plan was applied: some period of length `SPAN`
-    /// since then had more failures than the period of that length before the plan.
+    /// Returns whether a DAG's failures rose after its last plan was applied: some period of length
+    /// `AGGREGATION_PERIOD` since then had more failures than the period of that length before the plan.
     fn have_failures_risen(&self, index: usize) -> bool {
         let (watch, Some(applied)) = (&self.scenario.watches[index], self.targets[index].answered) else {
             return false;
@@ -301,7 +306,7 @@ impl LoopWorld<'_, '_> {
         let total = |time: Seconds| {
             usize::try_from(time).ok().and_then(|time| history.get(time)).map_or(0, |it| it.failed[watch.dag])
         };
-        let in_span = |end: Seconds| total(end) - total(end.saturating_sub(SPAN));
+        let in_span = |end: Seconds| total(end) - total(end.saturating_sub(AGGREGATION_PERIOD));
         (applied..=self.now).any(|end| in_span(end) > in_span(applied.saturating_sub(WINDOW)))
     }
 
@@ -311,23 +316,27 @@ impl LoopWorld<'_, '_> {
         if now % WINDOW == WINDOW - 1 {
             self.update_active_policies();
             statuses.extend(
-                self.cluster.running_replicas().map(|running| status::read(&self.cluster, running, now)),
+                self.cluster
+                    .running_replicas()
+                    .map(|running| status::read_status(&self.cluster, running, now)),
             );
         }
         for status in &statuses {
             self.count_coverage(if status.is_full { CoverageEvent::Full } else { CoverageEvent::NotFull });
             for obstacle in &status.obstacles {
-                if matches!(obstacle, Obstacle::Faulty(_, TargetFault::Contested)) {
+                if matches!(obstacle, ReportedProblem::Faulty(_, TargetFault::Contested)) {
                     self.count_coverage(CoverageEvent::Contested);
-                } else if matches!(obstacle, Obstacle::Halted(_)) {
+                } else if matches!(obstacle, ReportedProblem::Halted(_)) {
                     self.count_coverage(CoverageEvent::Halted);
                 }
             }
             if !status.obstacles.is_empty() {
                 self.trace_line(|| format!("status of r{}: {:?}", status.replica, status.obstacles));
             }
-            honest::check(scenario, &self.network.ledger, &self.watched_since, status, now)
-                .and_then(|()| self.targets.iter().try_for_each(|it| honest::check_target(it, status, now)))
+            honest::check_full_status(scenario, &self.network.ledger, &self.watched_since, status, now)
+                .and_then(|()| {
+                    self.targets.iter().try_for_each(|it| honest::check_target_status(it, status, now))
+                })
                 .map_err(|why| format!("not honest: {why}"))?;
         }
         // A cluster without any running replica has no status, which an operator notices.
@@ -337,12 +346,12 @@ impl LoopWorld<'_, '_> {
                 started: now,
                 closed: 0,
                 is_full: false,
-                obstacles: vec![Obstacle::Replica],
+                obstacles: vec![ReportedProblem::Replica],
             });
         }
         for (index, (watch, target)) in scenario.watches.iter().zip(&self.targets).enumerate() {
             let (ledger, history) = (&self.network.ledger, &self.engines[watch.engine].history[..]);
-            let (targets, is_served) = (&self.targets[..], self.is_served(index));
+            let (targets, is_served) = (&self.targets[..], self.is_served_by_agent(index));
             let (deadline, is_in_force) = &mut self.deadlines[index];
             let is_in_force = *is_in_force;
             let situation = PolicyContext {
@@ -356,7 +365,7 @@ impl LoopWorld<'_, '_> {
                 is_in_force,
                 now,
             };
-            deadline.check(situation, &statuses).map_err(|why| format!("not responsive: {why}"))?;
+            deadline.check_deadline(situation, &statuses).map_err(|why| format!("not responsive: {why}"))?;
             if target.answered == Some(now) {
                 *self.counts.entry(CoverageEvent::Answered).or_default() += 1;
             }
@@ -420,7 +429,7 @@ impl LoopWorld<'_, '_> {
             self.trace_line(|| format!("receipt for {}: {:?}", receipt.target, receipt.outcome));
         } else if let FoldChange::Target { target, fact } = change {
             self.trace_line(|| format!("{target}: {fact:?}"));
-            if matches!(**fact, TargetFact::PlanWithdrawn(_)) {
+            if matches!(**fact, TargetUpdate::PlanWithdrawn(_)) {
                 self.count_coverage(CoverageEvent::Withdrawn);
             }
         } else if let FoldChange::PoliciesChanged(_) = change {

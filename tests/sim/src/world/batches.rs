@@ -1,5 +1,5 @@
-//! Runs the production [`Batches`] layer between each replica and the network, and implements the attacks on
-//! batches and block outlines (proposals that refer to commands by batch).
+//! Runs the production [`BatchTracker`] layer between each replica and the network, and implements the
+//! attacks on batches and block outlines (proposals that refer to commands by batch).
 //!
 //! Outlines reference every batch, however small. Invariant: the invariant checks see each message as the
 //! consensus core emitted it, and adversaries receive full proposals.
@@ -11,7 +11,7 @@ use crate::{
 };
 use quorate_consensus::{
     Block, Command, InputRejection, Message,
-    batches::{BatchMessage, BatchOutput, Batches},
+    batches::{BatchMessage, BatchOutput, BatchTracker},
     limits::MAX_COMMAND_BYTES,
 };
 use quorate_types::{Digest, Millis, ReplicaIndex};
@@ -19,13 +19,13 @@ use quorate_types::{Digest, Millis, ReplicaIndex};
 impl ConsensusWorld<'_> {
     /// Returns the command batches that a replica holds and the current time, or `None` if the scenario uses
     /// no batches or the replica is down.
-    fn batches_of(&mut self, replica: ReplicaIndex) -> Option<(&mut Batches, Millis)> {
+    fn batches_of(&mut self, replica: ReplicaIndex) -> Option<(&mut BatchTracker, Millis)> {
         self.scenario.batches?;
         let life = match self.participants.get(&replica)? {
             Participant::Honest(node) => node.core().map(|_| node.incarnation())?,
             Participant::Adversary(_) => 0,
         };
-        let batches = self.batches.entry((replica, life)).or_insert_with(|| Batches::new(replica, 0));
+        let batches = self.batches.entry((replica, life)).or_insert_with(|| BatchTracker::new(replica, 0));
         Some((batches, Millis::new(self.now_ms)))
     }
 
@@ -55,7 +55,7 @@ impl ConsensusWorld<'_> {
         let is_for_honest = self.scenario.is_honest(letter.to);
         let (batches, now) = self.batches_of(letter.from)?;
         batches.record_sent(now, message);
-        batches.outline(now, letter.to, message).filter(|_| is_for_honest)
+        batches.outline_proposal(now, letter.to, message).filter(|_| is_for_honest)
     }
 
     fn post_batch_message(&mut self, from: ReplicaIndex, to: ReplicaIndex, message: &BatchMessage) {
@@ -119,7 +119,7 @@ impl ConsensusWorld<'_> {
             BatchMessage::Outline(_) => "outline",
             BatchMessage::Missing { .. } => "batch missing",
         };
-        self.trace.event(self.now_ms, &[28, index_as_u64(from), index_as_u64(to)], || {
+        self.trace.record_event(self.now_ms, &[28, index_as_u64(from), index_as_u64(to)], || {
             format!("{from} -> {to}: {what}")
         });
         if self.batch_attack_of(to) != Some(BatchAttack::NeverDelivers)

@@ -18,8 +18,9 @@ impl ConsensusWorld<'_> {
         let at = submission.at;
         let command = Command::new(format!("command {index}").into_bytes(), submission.body.clone());
         let command = command.expect("the command is within the size limit");
-        self.trace
-            .event(self.now_ms, &[13, index_as_u64(at), index as u64], || format!("{at}: command {index}"));
+        self.trace.record_event(self.now_ms, &[13, index_as_u64(at), index as u64], || {
+            format!("{at}: command {index}")
+        });
         self.invariants.record_submitted(&command);
         self.submitted.push(TrackedCommand { command: command.clone(), at, incarnation: None });
         self.start_deadline();
@@ -45,19 +46,19 @@ impl ConsensusWorld<'_> {
     pub(super) fn submit_scheduled_request(&mut self, index: usize) {
         let errand = self.scenario.errands[index].clone();
         let command = match errand.what {
-            RequestKind::Again(number) => self.signer.replay(number),
+            RequestKind::Again(number) => self.signer.earlier_command(number),
             RequestKind::Request { by, request, lasts, overlooks } => {
                 let expires_at = wall_clock(self.now_ms, 0).plus(lasts);
-                let mut stops = self.invariants.stops();
+                let mut stops = self.invariants.stop_counters();
                 if let Some(overlooked) = overlooks {
                     stops.remove(&operator_key(overlooked).public().id());
                 }
-                let policies = self.invariants.policies();
+                let policies = self.invariants.policies_digest();
                 let committee = self.invariants.committee();
                 let seen = (stops, &self.invariants.newest_plans());
                 let (signed, command) =
                     self.signer.request(committee, by, request, seen, policies, expires_at);
-                self.trace.event(self.now_ms, &[26, by.into()], || {
+                self.trace.record_event(self.now_ms, &[26, by.into()], || {
                     format!("operator {by} signs {} (counter {})", signed.request, signed.counter)
                 });
                 self.invariants.record_request(by, &signed);
@@ -74,7 +75,7 @@ impl ConsensusWorld<'_> {
         self.invariants.record_submitted(command);
         for replica in at.iter().copied() {
             let words = [27, index_as_u64(replica), u64::from(command.digest().as_bytes()[0])];
-            self.trace.event(self.now_ms, &words, || format!("{replica}: {:?}", command.digest()));
+            self.trace.record_event(self.now_ms, &words, || format!("{replica}: {:?}", command.digest()));
             match self.participants.get_mut(&replica) {
                 Some(Participant::Honest(node)) => {
                     let taken = node.handle(self.now_ms, Input::SubmitFor(share, command.clone()));

@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 
 use super::{ConsensusWorld, Participant};
-use crate::{disk::Crash, stress::Stress, wire::WirePayload};
+use crate::{disk::Crash, stress::StressKind, wire::WirePayload};
 use quorate_consensus::{Message, PbftMessage, PrePrepare, Slot};
-use quorate_cycle::JournalMark;
+use quorate_cycle::JournalPosition;
 use quorate_types::{Epoch, Height, ReplicaIndex};
 
 const EPOCH: Epoch = Epoch::new(1);
@@ -17,13 +17,13 @@ const EPOCH: Epoch = Epoch::new(1);
 #[derive(Debug, Default)]
 pub(super) struct Databases {
     newest_vote: BTreeMap<ReplicaIndex, Slot>,
-    recorded: BTreeMap<ReplicaIndex, JournalMark>,
+    recorded: BTreeMap<ReplicaIndex, JournalPosition>,
 }
 
 impl Databases {
     pub(super) fn record_sent(&mut self, replica: ReplicaIndex, words: &WirePayload) {
         let slot = if let WirePayload::Consensus(Message::Vote(vote)) = words {
-            Slot::view(vote.view)
+            Slot::for_view(vote.view)
         } else if let WirePayload::Consensus(Message::Pbft(
             PbftMessage::Prepare(vote)
             | PbftMessage::Commit(vote)
@@ -47,7 +47,7 @@ impl Databases {
     /// must not be refused at startup.
     pub(super) fn store(&mut self, replica: ReplicaIndex, height: Height) {
         if let Some(signed) = self.newest_vote.get(&replica).copied() {
-            self.recorded.insert(replica, JournalMark { epoch: EPOCH, signed, height });
+            self.recorded.insert(replica, JournalPosition { epoch: EPOCH, signed, height });
         }
     }
 }
@@ -60,13 +60,14 @@ impl ConsensusWorld<'_> {
         let Some((core, recorded)) = node.core().zip(self.databases.recorded.get(&replica)) else {
             return true;
         };
-        let found = JournalMark { epoch: EPOCH, signed: core.signed_slot(), height: core.committed_height() };
+        let found =
+            JournalPosition { epoch: EPOCH, signed: core.signed_slot(), height: core.committed_height() };
         let is_refused = found.is_older_than(*recorded);
         let is_whole = self.scenario.is_correct(replica) && self.scenario.plants.is_empty();
         self.invariants.require(!(is_refused && is_whole), || {
             format!("{replica}'s database refuses its intact journal")
         });
-        if self.scenario.stress != Some(Stress::OlderJournal) {
+        if self.scenario.stress != Some(StressKind::OlderJournal) {
             return true;
         }
         self.invariants.require(is_refused || found.signed >= recorded.signed, || {

@@ -12,23 +12,23 @@ use crate::{
 use quorate_types::ReplicaIndex;
 
 /// The delay before restarting a replica that failed to start or exited on a journal error, in milliseconds.
-const RESTART_MS: u64 = 500;
+const RESTART_DELAY_MS: u64 = 500;
 
 /// The maximum time that a link needs to reconnect, in milliseconds.
-const RECONNECT_MS: u64 = 20;
+const MAX_RECONNECT_MS: u64 = 20;
 
 impl ConsensusWorld<'_> {
     pub(super) fn inject_fault(&mut self, index: usize) {
         let fault = self.scenario.faults[index].1.clone();
-        self.trace.event(self.now_ms, &[14, index as u64], || format!("fault: {fault:?}"));
+        self.trace.record_event(self.now_ms, &[14, index as u64], || format!("fault: {fault:?}"));
         self.count_fault(&fault);
         match fault {
-            ScenarioFault::Cut { from, to, for_ms } => self.cut(from, to, for_ms),
+            ScenarioFault::Cut { from, to, for_ms } => self.cut_link(from, to, for_ms),
             ScenarioFault::Partition { part, for_ms } => {
                 for one in self.all_replicas.clone() {
                     for other in self.all_replicas.clone() {
                         if part.contains(&one) != part.contains(&other) {
-                            self.cut(one, other, for_ms);
+                            self.cut_link(one, other, for_ms);
                         }
                     }
                 }
@@ -141,8 +141,8 @@ impl ConsensusWorld<'_> {
         self.restart(replica);
     }
 
-    pub(super) fn cut(&mut self, from: ReplicaIndex, to: ReplicaIndex, for_ms: u64) {
-        self.network.cut(from, to);
+    pub(super) fn cut_link(&mut self, from: ReplicaIndex, to: ReplicaIndex, for_ms: u64) {
+        self.network.cut_link(from, to);
         self.schedule_event(self.now_ms + for_ms, WorldEvent::Mend { from, to });
     }
 
@@ -155,7 +155,7 @@ impl ConsensusWorld<'_> {
     /// Schedules a connection between two replicas, if the link works in both directions.
     pub(super) fn schedule_connection(&mut self, one: ReplicaIndex, other: ReplicaIndex) {
         if one != other && self.network.is_link_up(one, other) && self.network.is_link_up(other, one) {
-            let spread = (index_as_u64(one) * 7 + index_as_u64(other) * 3) % RECONNECT_MS;
+            let spread = (index_as_u64(one) * 7 + index_as_u64(other) * 3) % MAX_RECONNECT_MS;
             self.schedule_event(self.now_ms + 1 + spread, WorldEvent::Connect { at: one, peer: other });
             self.schedule_event(self.now_ms + 1 + spread, WorldEvent::Connect { at: other, peer: one });
         }
@@ -167,7 +167,7 @@ impl ConsensusWorld<'_> {
         if node.core().is_some() || self.gone.contains(&replica) || early {
             return;
         }
-        self.trace.event(self.now_ms, &[15, index_as_u64(replica)], || format!("{replica} starts"));
+        self.trace.record_event(self.now_ms, &[15, index_as_u64(replica)], || format!("{replica} starts"));
         self.invariants.record_start(replica);
         if self.scenario.joins.is_some_and(|(joins, _)| joins == replica) && node.incarnation() == 0 {
             *self.faults.entry("joined late").or_default() += 1;
@@ -185,7 +185,7 @@ impl ConsensusWorld<'_> {
             Err(_) if node.disk().has_failed() => {
                 // Keep restarting the replica until its disk works.
                 node.crash(Crash::Process);
-                self.schedule_event(self.now_ms + RESTART_MS, WorldEvent::Restart(replica));
+                self.schedule_event(self.now_ms + RESTART_DELAY_MS, WorldEvent::Restart(replica));
                 return;
             }
             Err(error) => {
@@ -205,23 +205,24 @@ impl ConsensusWorld<'_> {
     }
 
     pub(super) fn on_crash(&mut self, replica: ReplicaIndex, why: &'static str) {
-        self.trace.event(self.now_ms, &[16, index_as_u64(replica)], || format!("{replica} crashes: {why}"));
+        self.trace
+            .record_event(self.now_ms, &[16, index_as_u64(replica)], || format!("{replica} crashes: {why}"));
         *self.faults.entry(why).or_default() += 1;
         let away_ms = self.downtime_ms.remove(&replica);
-        self.schedule_event(self.now_ms + away_ms.unwrap_or(RESTART_MS), WorldEvent::Restart(replica));
+        self.schedule_event(self.now_ms + away_ms.unwrap_or(RESTART_DELAY_MS), WorldEvent::Restart(replica));
     }
 
     /// Ends all faults: restores the links, restarts the replicas, and resubmits the client commands that a
     /// crash may have lost.
-    pub(super) fn heal(&mut self) {
-        self.trace.event(self.now_ms, &[17], || "all faults are over".to_owned());
-        self.events_at_healing = Some(self.trace.events());
+    pub(super) fn heal_all_faults(&mut self) {
+        self.trace.record_event(self.now_ms, &[17], || "all faults are over".to_owned());
+        self.events_at_healing = Some(self.trace.event_count());
         self.network.heal_all();
         self.max_message_bytes = None;
         for replica in self.all_replicas.clone() {
             if let Some(Participant::Honest(node)) = self.participants.get_mut(&replica) {
                 node.cancel_crash();
-                node.disk().heal();
+                node.disk().clear_faults();
             }
             self.restart(replica);
         }

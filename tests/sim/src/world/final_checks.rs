@@ -4,7 +4,7 @@
 //! Invariant: the verdict is reached once, when no events remain or the time bound has passed.
 
 use super::{ConsensusWorld, Participant, WorldEvent, liveness_bound_ms};
-use crate::{liveness::RecoveryBounds, requests::target, telemetry::TARGETS};
+use crate::{liveness::RecoveryBounds, requests::target, telemetry::TARGET_NAMES};
 use quorate_types::{CommitteeSize, ReplicaIndex};
 
 /// The maximum number of checkpoint records, beyond the usual two, that a journal may retain for peers' state
@@ -19,7 +19,7 @@ impl ConsensusWorld<'_> {
             Some(Participant::Adversary(_)) | None => None,
         };
         let newest = self.all_replicas.iter().filter_map(core).map(|core| core.view().number()).max();
-        self.healed_at = Some((newest.unwrap_or(0), self.invariants.heights()));
+        self.healed_at = Some((newest.unwrap_or(0), self.invariants.committed_height_count()));
         let signed = |replica| core(replica).map_or(0, |core| core.signed_view().number());
         self.signed_views = self.all_replicas.iter().map(signed).collect();
     }
@@ -29,7 +29,7 @@ impl ConsensusWorld<'_> {
         let Some((view, height)) = self.healed_at else { return };
         if self.recovered.is_none()
             && self.before_probes.is_none()
-            && self.invariants.heights() > height
+            && self.invariants.committed_height_count() > height
             && let Some(Participant::Honest(node)) = self.participants.get(&by)
             && let Some(core) = node.core()
         {
@@ -56,35 +56,35 @@ impl ConsensusWorld<'_> {
             return;
         }
         self.remove_committed();
-        self.invariant_every_command_is_committed("although the cluster is idle");
-        self.invariant_all_idle_in_same_state();
+        self.check_all_commands_committed("although the cluster is idle");
+        self.check_all_idle_in_same_state();
         self.finish_or_probe();
     }
 
     pub(super) fn run_final_checks(&mut self) {
         let healed_ms = self.now_ms - self.scenario.heal_ms;
         self.remove_committed();
-        self.invariant_every_command_is_committed("within the bound");
+        self.check_all_commands_committed("within the bound");
         if healed_ms > liveness_bound_ms(self.scenario.replicas) {
-            self.invariant_all_idle_in_same_state();
+            self.check_all_idle_in_same_state();
             self.finish_or_probe();
         }
     }
 
-    fn invariant_every_command_is_committed(&mut self, when: &str) {
+    fn check_all_commands_committed(&mut self, when: &str) {
         let left = self.waiting.as_ref().map_or(0, Vec::len);
         self.invariants.require(left == 0, || format!("{left} commands are not committed everywhere {when}"));
     }
 
-    fn invariant_all_idle_in_same_state(&mut self) {
-        self.invariant_there_is_a_plan_unless_stopped();
+    fn check_all_idle_in_same_state(&mut self) {
+        self.check_active_targets_have_plans();
         let nodes = self.participants.iter().filter_map(|(replica, seat)| match seat {
             Participant::Honest(node) => self.scenario.is_correct(*replica).then_some((*replica, node)),
             Participant::Adversary(_) => None,
         });
         // A leader that sends its block to only some replicas keeps those replicas active. If they number at
         // most f, they wake no others, and the block is never committed.
-        let faults = CommitteeSize::new(self.scenario.replicas).map_or(0, CommitteeSize::faults);
+        let faults = CommitteeSize::new(self.scenario.replicas).map_or(0, CommitteeSize::max_faults);
         let bearable = if self.scenario.adversaries.is_empty() { 0 } else { faults };
         let (mut first, mut awake) = (None, 0);
         for (replica, node) in nodes {
@@ -105,7 +105,7 @@ impl ConsensusWorld<'_> {
             self.invariants.require(bounded, || {
                 format!("{replica} retains too much in its journal: {:?}", node.retained_history())
             });
-            let state = (height, node.state(), node.root());
+            let state = (height, node.application_digest(), node.state_root());
             let (other, expected) = *first.get_or_insert((replica, state));
             self.invariants.require(state == expected, || {
                 format!(
@@ -119,22 +119,22 @@ impl ConsensusWorld<'_> {
 
     /// Checks that each target that is not stopped has a plan that was decided after its last stop. The
     /// simulated queue is always long at the end of a run, so a plan is required.
-    fn invariant_there_is_a_plan_unless_stopped(&mut self) {
+    fn check_active_targets_have_plans(&mut self) {
         if self.scenario.telemetry.is_none() {
             return;
         }
-        if self.invariants.checked_height() < self.invariants.heights() {
+        if self.invariants.checked_height() < self.invariants.committed_height_count() {
             *self.faults.entry("log not read to its end").or_default() += 1;
             return;
         }
-        for index in 0..TARGETS.len() {
+        for index in 0..TARGET_NAMES.len() {
             let target = target(index);
-            let (newest, planned) = self.invariants.newest_plan(&target);
+            let (newest, planned) = self.invariants.newest_plan_status(&target);
             self.invariants.require(planned, || format!("{target} is not stopped and has no new plan"));
             for (replica, seat) in &self.participants {
                 let Participant::Honest(node) = seat else { continue };
                 if node.core().is_some() && self.scenario.is_correct(*replica) {
-                    let known = node.newest_plan(&target);
+                    let known = node.newest_plan_seq(&target);
                     self.invariants.require(known == newest, || {
                         format!("{replica} has plan {known} as the newest for {target}, expected {newest}")
                     });

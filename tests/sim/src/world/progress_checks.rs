@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{ConsensusWorld, Participant, TrackedCommand, WorldEvent, liveness_bound_ms};
 use crate::{
     scenario::{ClientSubmission, ScenarioFault},
-    stress::Stress,
+    stress::StressKind,
     wire::WirePayload,
 };
 use quorate_consensus::{Command, Core, Input, Message, PbftMessage, Slot};
@@ -15,22 +15,22 @@ use quorate_types::{Protocol, ReplicaIndex};
 
 /// The number of commands that each replica under load keeps pending in an overload scenario. They fill more
 /// than two blocks.
-const BACKLOG: usize = 9_000;
+const BACKLOG_COMMANDS: usize = 9_000;
 
-/// The number of commands in one batch. The backlogs are refilled every `TOP_UP_MS` milliseconds.
-const BATCH: usize = 1_000;
-const TOP_UP_MS: u64 = 200;
+/// The number of commands in one batch. The backlogs are refilled every `REFILL_INTERVAL_MS` milliseconds.
+const COMMANDS_PER_BATCH: usize = 1_000;
+const REFILL_INTERVAL_MS: u64 = 200;
 
 /// The number of replicas, starting at r0, that submit the overload.
 const LOADED_REPLICAS: usize = 3;
 
 /// The memory that pending commands may retain beyond twice their size: 8 MB between two compactions, plus
 /// one block.
-const SPARE_BYTES: usize = 14 << 20;
+const MEMORY_SLACK_BYTES: usize = 14 << 20;
 
 /// The number of probe commands that are submitted at the end of a run, 500 ms apart, to check that every
 /// replica still votes. A healthy replica might miss the vote on one probe by chance, but not on all of them.
-const PROBES: u64 = 8;
+const PROBE_COUNT: u64 = 8;
 
 impl ConsensusWorld<'_> {
     fn core(&self, replica: ReplicaIndex) -> Option<&Core> {
@@ -44,12 +44,12 @@ impl ConsensusWorld<'_> {
 
     /// Starts the deadline of the newest submitted command.
     pub(super) fn start_deadline(&mut self) {
-        if let Some(deadline_ms) = self.scenario.stress.and_then(Stress::deadline_ms) {
+        if let Some(deadline_ms) = self.scenario.stress.and_then(StressKind::deadline_ms) {
             self.schedule_event(self.now_ms + deadline_ms, WorldEvent::Deadline(self.submitted.len() - 1));
         }
     }
 
-    pub(super) fn invariant_committed_by_the_deadline(&mut self, index: usize) {
+    pub(super) fn check_committed_by_deadline(&mut self, index: usize) {
         let TrackedCommand { command, at, .. } = &self.submitted[index];
         let lacking = self
             .correct_replicas()
@@ -62,17 +62,18 @@ impl ConsensusWorld<'_> {
     pub(super) fn top_up_backlogs(&mut self) {
         for at in self.all_replicas.clone().into_iter().take(LOADED_REPLICAS) {
             let waiting = self.core(at).map_or(usize::MAX, Core::pending_commands);
-            for _ in 0..(LOADED_REPLICAS * BACKLOG)
+            for _ in 0..(LOADED_REPLICAS * BACKLOG_COMMANDS)
                 .saturating_sub(waiting)
-                .div_ceil(LOADED_REPLICAS * BATCH)
+                .div_ceil(LOADED_REPLICAS * COMMANDS_PER_BATCH)
                 .min(3)
             {
                 let head = |number| (format!("{} {number}", self.submitted.len()), []);
-                let batch = Command::new_batch(&Vec::from_iter((0..BATCH).map(head)))
+                let batch = Command::new_batch(&Vec::from_iter((0..COMMANDS_PER_BATCH).map(head)))
                     .expect("the commands are within the size limit");
                 batch.iter().for_each(|command| self.invariants.record_submitted(command));
                 let Some(Participant::Honest(node)) = self.participants.get_mut(&at) else { continue };
-                let (command, incarnation) = (batch[BATCH - 1].clone(), Some(node.incarnation()));
+                let (command, incarnation) =
+                    (batch[COMMANDS_PER_BATCH - 1].clone(), Some(node.incarnation()));
                 let queued = node.handle(self.now_ms, Input::QueueAll(batch));
                 if node.handle(self.now_ms, Input::Seal).and(queued).is_ok() {
                     self.submitted.push(TrackedCommand { command, at, incarnation });
@@ -81,25 +82,25 @@ impl ConsensusWorld<'_> {
                 self.drain_outputs(at);
             }
         }
-        if self.now_ms + TOP_UP_MS < self.scenario.heal_ms {
-            self.schedule_event(self.now_ms + TOP_UP_MS, WorldEvent::Overload);
+        if self.now_ms + REFILL_INTERVAL_MS < self.scenario.heal_ms {
+            self.schedule_event(self.now_ms + REFILL_INTERVAL_MS, WorldEvent::Overload);
         }
     }
 
-    pub(super) fn invariant_overload_changes_no_view(&mut self, replica: ReplicaIndex, words: &WirePayload) {
+    pub(super) fn check_no_view_change_under_overload(&mut self, replica: ReplicaIndex, words: &WirePayload) {
         let gives_up = matches!(
             words,
             WirePayload::Consensus(Message::Timeout(_) | Message::Pbft(PbftMessage::ViewChange(_)))
         );
-        let is_overload = self.scenario.stress == Some(Stress::Overload);
+        let is_overload = self.scenario.stress == Some(StressKind::Overload);
         self.invariants.require(!(gives_up && is_overload), || {
             format!("{replica} abandons an honest leader under overload")
         });
     }
 
-    pub(super) fn invariant_waiting_commands_hold_little_memory(&mut self, replica: ReplicaIndex) {
+    pub(super) fn check_pending_command_memory(&mut self, replica: ReplicaIndex) {
         let Some((needed, held)) = self.core(replica).map(Core::pending_memory) else { return };
-        self.invariants.require(held <= 2 * needed + SPARE_BYTES, || {
+        self.invariants.require(held <= 2 * needed + MEMORY_SLACK_BYTES, || {
             format!("{replica} retains {held} bytes for {needed} bytes of pending commands")
         });
     }
@@ -127,26 +128,26 @@ impl ConsensusWorld<'_> {
         if let (None, true, Some(at)) = (&self.before_probes, is_owed, now.keys().next().copied()) {
             self.before_probes = Some(now);
             self.events.retain(|_, event| !matches!(event, WorldEvent::Judge));
-            for number in 0..PROBES {
+            for number in 0..PROBE_COUNT {
                 let at_ms = self.now_ms + 500 * number;
                 self.schedule_event(at_ms, WorldEvent::Submit(self.scenario.submissions.len()));
                 self.scenario.submissions.push(ClientSubmission { at_ms, at, body: Vec::new() });
             }
             let bound_ms = liveness_bound_ms(self.scenario.replicas);
-            return self.schedule_event(self.now_ms + bound_ms + 500 * PROBES, WorldEvent::Judge);
+            return self.schedule_event(self.now_ms + bound_ms + 500 * PROBE_COUNT, WorldEvent::Judge);
         }
         for (replica, before) in self.before_probes.iter().flatten() {
             self.invariants
                 .require(now.get(replica) > Some(before), || format!("{replica} does not vote again"));
         }
-        self.invariant_patterns_clear();
+        self.check_misbehaviour_patterns_cleared();
         self.finished = true;
     }
 
     /// Checks that the cluster has cleared every misbehaviour pattern that it recorded during a `Pauses`
     /// scenario, in which replicas are briefly isolated. Random scenarios end too soon after their faults for
     /// this check.
-    fn invariant_patterns_clear(&mut self) {
+    fn check_misbehaviour_patterns_cleared(&mut self) {
         let mut open = BTreeSet::new();
         for (_, fact) in self.chronicle.facts() {
             if let ConductFact::PatternBegan { replica, noted } = fact {
@@ -155,7 +156,7 @@ impl ConsensusWorld<'_> {
                 open.remove(&(*replica, *pattern));
             }
         }
-        let is_owed = self.scenario.stress == Some(Stress::Pauses);
+        let is_owed = self.scenario.stress == Some(StressKind::Pauses);
         self.invariants.require(open.is_empty() || !is_owed, || format!("patterns do not clear: {open:?}"));
     }
 }

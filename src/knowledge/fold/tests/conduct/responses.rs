@@ -26,7 +26,7 @@ impl ConductHarness {
             let bytes = statement_bytes(StatementKind::Timeout, &domain, &body);
             SignedStatement { signature: self.replicas.keys[offender].sign(&bytes), bytes }
         });
-        Evidence::contradiction(replica_index(offender), one, other)
+        Evidence::from_contradiction(replica_index(offender), one, other)
     }
 }
 
@@ -171,10 +171,10 @@ fn a_replacement_replica_key_inherits_the_standing_and_the_retired_key_has_no_ef
         .map(|it| (it.standing, it.offences.len(), it.quarantines))
         .collect();
     assert_eq!(held, [(40, 1, 1), (100, 0, 0), (100, 0, 0), (100, 0, 0), (40, 0, 0)]);
-    let before = second.replicas.state.root();
+    let before = second.replicas.state.state_digest();
     second.apply(ControlCommand::Evidence(late));
     second.apply(ControlCommand::Conduct(first.signed_conduct_statement(2, 200, &first.totals[2])));
-    assert_eq!(second.replicas.state.root(), before);
+    assert_eq!(second.replicas.state.state_digest(), before);
 }
 
 /// Checks rule COND-G6.
@@ -208,7 +208,7 @@ fn a_document_about_a_replicas_conduct_needs_f_plus_one_signatures_over_the_same
     let (committee, conduct) =
         (state.committee(), state.conduct().expect("conduct is tracked from rules 2 on"));
     let case = conduct
-        .case(replica_index(2), committee, state.operators(), state.evidence())
+        .build_conduct_case(replica_index(2), committee, state.operators(), state.evidence())
         .expect("r2 is a member");
     assert_eq!(case.observed[&replica_index(0)][&ConductCounter::VotesWithheld], 16);
     assert_eq!(

@@ -123,7 +123,7 @@ fn a_presigned_root_may_only_switch_to_a_recommended_protocol_and_another_root_c
 #[test]
 fn an_expiring_presigned_root_is_refused_and_a_proven_offender_prevents_a_switch_to_pbft() {
     let (mut watched, there, _) = cluster_with_presigned_roots();
-    let soon = Root { not_after: super::super::at(2_000), ..there.clone() };
+    let soon = Root { not_after: super::super::unix_secs(2_000), ..there.clone() };
     assert!(matches!(watched.submit_root(&soon), Some(RootRefusal::Expires(_))));
     assert_eq!(watched.submit_root(&there), None);
     watched.run_healthy_windows(1);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{
-    CountedReports, MergeOutcome, ReportGroup, committee_size, gauge_summary, indicator, key,
+    CountedReports, MergeOutcome, ReportGroup, committee_size, gauge_summary, indicator, series_key,
     summary_with_value, to_quantity,
 };
 use crate::windows::{
@@ -57,8 +57,8 @@ fn format_merged(merged: MergeOutcome) -> String {
     }
 }
 
-fn single_series(summary: SeriesSummary) -> WindowSummary {
-    WindowSummary { series: [(key("airflow", "queue", "a"), summary)].into() }
+fn summary_with_one_series(summary: SeriesSummary) -> WindowSummary {
+    WindowSummary { series: [(series_key("airflow", "queue", "a"), summary)].into() }
 }
 
 #[test]
@@ -68,7 +68,9 @@ fn an_incomplete_report_gives_a_bound_or_an_unknown_result_if_it_has_no_samples(
     let (whole, airflow, other) =
         (MissedSamples::Nothing, incomplete_source("airflow"), incomplete_source("prefect"));
     let read = |rules, combine, reports: &[_]| {
-        format_merged(counted_reports(rules, reports).indicator(&airflow_indicator(Statistic::Last, combine)))
+        format_merged(
+            counted_reports(rules, reports).merge_in_window(&airflow_indicator(Statistic::Last, combine)),
+        )
     };
     assert_eq!(read(Rules::Three, SeriesAggregation::Sum, &[(&seven, &airflow, 4)]), "at least 7");
     assert_eq!(read(Rules::Three, SeriesAggregation::Min, &[(&seven, &airflow, 4)]), "at most 7");
@@ -88,10 +90,10 @@ fn an_incomplete_report_gives_a_bound_or_an_unknown_result_if_it_has_no_samples(
 
 #[test]
 fn a_cumulative_counters_first_sample_counts_neither_as_no_samples_nor_as_zero() {
-    let baseline = single_series(SeriesSummary::Increase { increase: to_quantity(0), samples: 0 });
+    let baseline = summary_with_one_series(SeriesSummary::Increase { increase: to_quantity(0), samples: 0 });
     let read = |rules| {
         counted_reports(rules, &[(&baseline, &MissedSamples::Nothing, 4)])
-            .indicator(&airflow_indicator(Statistic::Increase, SeriesAggregation::Sum))
+            .merge_in_window(&airflow_indicator(Statistic::Increase, SeriesAggregation::Sum))
     };
     assert_eq!(format_merged(read(Rules::Three)), "at least 0");
     assert_eq!(format_merged(read(Rules::Two)), "0");
@@ -101,7 +103,7 @@ fn a_cumulative_counters_first_sample_counts_neither_as_no_samples_nor_as_zero()
 fn a_quantile_is_the_range_of_its_bucket() {
     let read = |counts: [u64; 3]| {
         let buckets = Buckets::from_explicit_bounds(&[1_000.0, 5_000.0], &counts).expect("the bounds rise");
-        let summary = single_series(SeriesSummary::Distribution {
+        let summary = summary_with_one_series(SeriesSummary::Distribution {
             count: 10,
             sum: to_quantity(1),
             samples: 1,
@@ -110,7 +112,7 @@ fn a_quantile_is_the_range_of_its_bucket() {
         assert!(summary.is_valid_under(Rules::Three) && !summary.is_valid_under(Rules::Two));
         format_merged(
             counted_reports(Rules::Three, &[(&summary, &MissedSamples::Nothing, 4)])
-                .indicator(&airflow_indicator(Statistic::P90, SeriesAggregation::Sum)),
+                .merge_in_window(&airflow_indicator(Statistic::P90, SeriesAggregation::Sum)),
         )
     };
     assert_eq!(read([10, 0, 0]), "0..1000");
@@ -140,8 +142,9 @@ fn a_replica_that_receives_different_telemetry_is_reported_but_is_not_an_outlier
     let (usual, empty, false_value) =
         (summary_with_value(Some(7)), summary_with_value(None), summary_with_value(Some(70)));
     let mut extra = usual.clone();
-    extra.series.insert(key("airflow", "queue", "b"), gauge_summary(&[50]));
-    let omitted = WindowSummary { series: [(key("airflow", "other", "a"), gauge_summary(&[1]))].into() };
+    extra.series.insert(series_key("airflow", "queue", "b"), gauge_summary(&[50]));
+    let omitted =
+        WindowSummary { series: [(series_key("airflow", "other", "a"), gauge_summary(&[1]))].into() };
     let rows = [
         (&empty, &usual, false, Some(TelemetryDifference::Extra), "a source posts to one replica"),
         (
@@ -164,7 +167,7 @@ fn a_replica_that_receives_different_telemetry_is_reported_but_is_not_an_outlier
     let indicator = airflow_indicator(Statistic::Last, SeriesAggregation::Sum);
     for (others, own, is_blamed, difference, case) in rows {
         let reports = [(others, &MissedSamples::Nothing, 3), (own, &MissedSamples::Nothing, 1)];
-        let blamed = |rules| counted_reports(rules, &reports).outliers([&indicator].into_iter()).len();
+        let blamed = |rules| counted_reports(rules, &reports).find_outliers([&indicator].into_iter()).len();
         assert_eq!((blamed(Rules::Three), blamed(Rules::Two)), (usize::from(is_blamed), 1), "{case}");
         let indices: Vec<ReplicaIndex> = committee_size(4).indices().collect();
         let summaries: Vec<_> = indices.iter().copied().zip([others, others, others, own]).collect();
@@ -176,15 +179,20 @@ fn a_replica_that_receives_different_telemetry_is_reported_but_is_not_an_outlier
 
 #[test]
 fn a_replica_is_not_an_outlier_for_expecting_a_series_that_no_other_replica_expects() {
-    let (common, mut own) = (single_series(gauge_summary(&[3])), single_series(gauge_summary(&[3])));
-    own.series
-        .insert(key("airflow", "queue", "b"), SeriesSummary::Awaited(PendingSeries::Level(to_quantity(50))));
+    let (common, mut own) =
+        (summary_with_one_series(gauge_summary(&[3])), summary_with_one_series(gauge_summary(&[3])));
+    own.series.insert(
+        series_key("airflow", "queue", "b"),
+        SeriesSummary::Awaited(PendingSeries::Level(to_quantity(50))),
+    );
     let reports = counted_reports(
         Rules::Three,
         &[(&common, &MissedSamples::Nothing, 3), (&own, &MissedSamples::Nothing, 1)],
     );
     assert_eq!(
-        reports.outliers([&airflow_indicator(Statistic::Last, SeriesAggregation::Sum)].into_iter()).len(),
+        reports
+            .find_outliers([&airflow_indicator(Statistic::Last, SeriesAggregation::Sum)].into_iter())
+            .len(),
         0
     );
 }
@@ -210,12 +218,12 @@ fn series_that_export_in_other_windows_contribute_to_a_value_but_do_not_count_as
         (&counter, Unseen, Statistic::Increase, Sum, Rate, "at least 3"),
     ];
     for (sampled, awaited, statistic, combine, rises, expected) in rows {
-        let mut summary = single_series(SeriesSummary::Awaited(awaited));
+        let mut summary = summary_with_one_series(SeriesSummary::Awaited(awaited));
         let indicator = airflow_indicator(statistic, combine);
         let alone = counted_reports(Rules::Three, &[(&summary, &MissedSamples::Nothing, 4)])
             .merge_indicator(&indicator, rises);
         assert_eq!(alone, MergeOutcome::NoSamples, "{awaited:?}");
-        summary.series.insert(key("airflow", "queue", "b"), sampled.clone());
+        summary.series.insert(series_key("airflow", "queue", "b"), sampled.clone());
         assert!(summary.is_valid_under(Rules::Three) && !summary.is_valid_under(Rules::Two));
         let reports = counted_reports(Rules::Three, &[(&summary, &MissedSamples::Nothing, 4)]);
         assert_eq!(
@@ -223,6 +231,6 @@ fn series_that_export_in_other_windows_contribute_to_a_value_but_do_not_count_as
             expected,
             "{awaited:?} {statistic:?}"
         );
-        assert_eq!(reports.all_series().len(), 1, "{awaited:?}");
+        assert_eq!(reports.merge_all_series().len(), 1, "{awaited:?}");
     }
 }

@@ -13,8 +13,8 @@ use crate::{
     statements,
 };
 use quorate_consensus::{
-    Block, BlockId, Certificates, Command, Message, Payload, Proposal, QuorumCertificate, SignedTimeoutView,
-    TimeoutCertificate,
+    Block, BlockId, Command, HighestCertificates, Message, Payload, Proposal, QuorumCertificate,
+    SignedTimeoutView, TimeoutCertificate,
 };
 use quorate_types::{Protocol, ReplicaIndex, Signature, View};
 
@@ -34,14 +34,14 @@ impl HotStuffSearch {
         let genesis = QuorumCertificate::genesis(&self.committee);
         // Certificates of the current view end it, so they are delivered only after it is closed.
         for qc in certified.range(..whole.view).map(|(_, qc)| qc) {
-            let certificates = Certificates { high_qc: qc.clone(), high_tc: None };
+            let certificates = HighestCertificates { high_qc: qc.clone(), high_tc: None };
             messages.push((loudest, self.automaton.intern_message(Message::Certificates(certificates))));
         }
         let mut timed_out = past.timed_out;
         timed_out.extend(self.timeout_certificates(whole.view, sent, &certified));
         messages.extend(past.proposals);
         for tc in timed_out.iter().filter(|tc| tc.view < whole.view) {
-            let certificates = Certificates { high_qc: genesis.clone(), high_tc: Some(tc.clone()) };
+            let certificates = HighestCertificates { high_qc: genesis.clone(), high_tc: Some(tc.clone()) };
             messages.push((loudest, self.automaton.intern_message(Message::Certificates(certificates))));
         }
         for at in self.honest_indices() {
@@ -70,7 +70,7 @@ impl HotStuffSearch {
         let mut votes: BTreeMap<(View, BlockId), Vec<(ReplicaIndex, Signature)>> = BTreeMap::new();
         for at in self.honest_indices() {
             for (view, (block, message)) in &self.sent_sets[sent[usize::from(at)] as usize].votes {
-                if let ViewStatement::Vote(vote) = self.automaton.statement(*message) {
+                if let ViewStatement::Vote(vote) = self.automaton.classify_message(*message) {
                     votes.entry((*view, *block)).or_default().push((vote.voter, vote.signature));
                 }
             }
@@ -86,7 +86,7 @@ impl HotStuffSearch {
                 .block(block)
                 .expect("honest replicas only vote for blocks that they have")
                 .height();
-            let statement = statements::vote(&self.committee, view, height, block);
+            let statement = statements::vote_statement(&self.committee, view, height, block);
             if self.bound.merges {
                 let first = (0..REPLICAS).take(QUORUM);
                 signatures = first.map(|at| (replica(at), self.sign(at, statement.clone()))).collect();
@@ -132,7 +132,7 @@ impl HotStuffSearch {
             .honest_indices()
             .into_iter()
             .filter_map(|at| self.sent_sets[sent[usize::from(at)] as usize].timeouts.get(&view))
-            .filter_map(|message| match self.automaton.statement(*message) {
+            .filter_map(|message| match self.automaton.classify_message(*message) {
                 ViewStatement::Timeout(timeout) => Some(SignedTimeoutView {
                     signer: timeout.sender,
                     high_qc_view: timeout.high_qc.view,
@@ -150,7 +150,7 @@ impl HotStuffSearch {
                 continue;
             }
             let mut timeouts = chosen;
-            let statement = statements::timeout(&self.committee, view, claim.view);
+            let statement = statements::timeout_statement(&self.committee, view, claim.view);
             for at in self.bound.byzantine.iter().take(missing) {
                 let signature = self.sign(*at, statement.clone());
                 timeouts.push(SignedTimeoutView {
@@ -162,7 +162,7 @@ impl HotStuffSearch {
             timeouts.sort_unstable_by_key(|timeout| timeout.signer);
             let highest = timeouts.iter().map(|timeout| timeout.high_qc_view).max().unwrap_or_default();
             if self.bound.merges {
-                let statement = statements::timeout(&self.committee, view, highest);
+                let statement = statements::timeout_statement(&self.committee, view, highest);
                 let signed = |at| SignedTimeoutView {
                     signer: replica(at),
                     high_qc_view: highest,
@@ -199,7 +199,13 @@ impl HotStuffSearch {
                     let payload = Payload::new(vec![command]);
                     let block = Arc::new(Block::new(view, replica(at), justify.clone(), payload));
                     proposals.extend(entries.iter().map(|entry| {
-                        let sent = statements::proposal(&self.committee, view, block.id(), justify, *entry);
+                        let sent = statements::proposal_statement(
+                            &self.committee,
+                            view,
+                            block.id(),
+                            justify,
+                            *entry,
+                        );
                         let signature = self.sign(at, sent);
                         Proposal { block: Arc::clone(&block), entry: entry.cloned(), signature }
                     }));

@@ -12,8 +12,8 @@ use std::{
 };
 
 use super::{
-    PbftBound,
-    statement::{PbftBallot, PbftStatement, StatementSet, ViewChangeClaim, VotePhase},
+    PbftSearchLimits,
+    statement::{PbftBallot, PbftStatement, StatementSet, ViewChangeSummary, VotePhase},
 };
 use crate::{
     models::{
@@ -40,23 +40,23 @@ enum PbftDelivery {
     Votes(VotePhase, PbftBallot, usize),
     Decision(PbftBallot),
     Block(BlockId),
-    ViewChanges(View, Vec<ViewChangeClaim>),
-    NewView(View, Vec<ViewChangeClaim>),
+    ViewChanges(View, Vec<ViewChangeSummary>),
+    NewView(View, Vec<ViewChangeSummary>),
 }
 
 /// The votes, view changes and certificates aggregated from all replicas' statements.
 #[derive(Debug)]
 pub(super) struct StatementTally<'a> {
-    bound: &'a PbftBound,
+    bound: &'a PbftSearchLimits,
     voters: BTreeMap<(VotePhase, PbftBallot), Vec<u8>>,
-    claims: Vec<(View, ViewChangeClaim)>,
-    new_views: BTreeMap<View, &'a [ViewChangeClaim]>,
+    claims: Vec<(View, ViewChangeSummary)>,
+    new_views: BTreeMap<View, &'a [ViewChangeSummary]>,
     pub(super) prepared: Vec<PbftBallot>,
     pub(super) decided: Vec<PbftBallot>,
 }
 
 impl<'a> StatementTally<'a> {
-    pub(super) fn from_statements(whole: &'a [StatementSet], bound: &'a PbftBound) -> Self {
+    pub(super) fn from_statements(whole: &'a [StatementSet], bound: &'a PbftSearchLimits) -> Self {
         let (mut voters, mut claims, mut new_views) = (BTreeMap::new(), Vec::new(), BTreeMap::new());
         for (at, signed) in (0..).zip(whole) {
             let mut count = |vote| voters.entry(vote).or_insert_with(|| bound.byzantine.clone()).push(at);
@@ -84,7 +84,7 @@ impl<'a> StatementTally<'a> {
     }
 
     fn deliveries_for(&self, at: u8) -> Vec<PbftDelivery> {
-        let PbftBound { byzantine, views, heights, restarts, forgets } = self.bound;
+        let PbftSearchLimits { byzantine, views, heights, restarts, forgets } = self.bound;
         let mut all = vec![PbftDelivery::Local(ModelEvent::Timer)];
         all.extend((*restarts > 0).then_some(PbftDelivery::Local(ModelEvent::Restart)));
         all.extend((*forgets == Some(at)).then_some(PbftDelivery::Local(ModelEvent::Forget)));
@@ -103,7 +103,7 @@ impl<'a> StatementTally<'a> {
                 continue;
             }
             // A backup only counts view changes. Their certificates are delivered separately.
-            let blank = peers(at, view).take(QUORUM - 1).map(|sender| ViewChangeClaim {
+            let blank = peers(at, view).take(QUORUM - 1).map(|sender| ViewChangeSummary {
                 sender,
                 decided: None,
                 prepared: None,
@@ -131,7 +131,7 @@ impl<'a> StatementTally<'a> {
 
     /// Returns every set of view-change messages for `view` whose number of distinct senders is the quorum
     /// size, or one less.
-    fn view_change_combinations(&self, view: View) -> Vec<Vec<ViewChangeClaim>> {
+    fn view_change_combinations(&self, view: View) -> Vec<Vec<ViewChangeSummary>> {
         let earlier = |ballots: &[PbftBallot]| -> Vec<Option<PbftBallot>> {
             ballots.iter().filter(|it| it.view < view).copied().map(Some).chain([None]).collect()
         };
@@ -142,7 +142,7 @@ impl<'a> StatementTally<'a> {
             for prepared in
                 earlier(&self.prepared).into_iter().filter(|it| it.is_none_or(|it| it.height == next))
             {
-                claims.extend(self.bound.byzantine.iter().map(|at| ViewChangeClaim {
+                claims.extend(self.bound.byzantine.iter().map(|at| ViewChangeSummary {
                     sender: *at,
                     decided,
                     prepared,
@@ -150,7 +150,7 @@ impl<'a> StatementTally<'a> {
             }
         }
         claims.sort_unstable();
-        let mut choices: Vec<Vec<ViewChangeClaim>> = vec![Vec::new()];
+        let mut choices: Vec<Vec<ViewChangeSummary>> = vec![Vec::new()];
         for claim in claims {
             let open = choices
                 .iter()
@@ -185,7 +185,7 @@ impl DeliveryCache {
 
     /// Returns the IDs of all groups of messages that can be delivered to a replica in one step. IDs are not
     /// shared between replicas.
-    pub(super) fn deliveries(
+    pub(super) fn delivery_ids(
         &mut self,
         at: u8,
         received: &StatementTally<'_>,
@@ -194,7 +194,7 @@ impl DeliveryCache {
         let number = |delivery| {
             *self.numbers.entry((at, delivery)).or_insert_with_key(|(_, delivery)| {
                 let messages =
-                    PeerSigner { committee: &self.committee, automaton, to: at }.messages(delivery);
+                    PeerSigner { committee: &self.committee, automaton, to: at }.build_messages(delivery);
                 let from = (at + 1) % REPLICAS;
                 let hears = |message| ModelEvent::Receive {
                     from,
@@ -208,7 +208,7 @@ impl DeliveryCache {
         received.deliveries_for(at).into_iter().map(number).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    pub(super) fn events(&self, delivery: usize) -> &[ModelEvent] {
+    pub(super) fn delivery_events(&self, delivery: usize) -> &[ModelEvent] {
         &self.events[delivery]
     }
 }
@@ -222,7 +222,7 @@ struct PeerSigner<'a> {
 }
 
 impl PeerSigner<'_> {
-    fn messages(&self, delivery: &PbftDelivery) -> Vec<PbftMessage> {
+    fn build_messages(&self, delivery: &PbftDelivery) -> Vec<PbftMessage> {
         match delivery {
             PbftDelivery::Local(_) => Vec::new(),
             PbftDelivery::Proposal(ballot) => vec![self.proposal(ballot.view, self.block(ballot.block))],
@@ -253,7 +253,7 @@ impl PeerSigner<'_> {
             PbftDelivery::NewView(view, claims) => {
                 let changes: Vec<_> = claims.iter().map(|claim| self.view_change(*view, claim)).collect();
                 let signature =
-                    key(leader(*view)).sign(&statements::new_view(self.committee, *view, &changes));
+                    key(leader(*view)).sign(&statements::new_view_statement(self.committee, *view, &changes));
                 vec![PbftMessage::NewView(NewView { view: *view, changes, signature })]
             }
         }
@@ -277,7 +277,11 @@ impl PeerSigner<'_> {
         phase: VotePhase,
         PbftBallot { view, height, block }: PbftBallot,
     ) -> impl Iterator<Item = Vote> {
-        let statement = if phase == VotePhase::Prepare { statements::prepare } else { statements::vote };
+        let statement = if phase == VotePhase::Prepare {
+            statements::prepare_statement
+        } else {
+            statements::vote_statement
+        };
         let signed = statement(self.committee, view, height, block);
         peers(self.to, view).map(move |at| Vote {
             view,
@@ -295,14 +299,14 @@ impl PeerSigner<'_> {
         QuorumCertificate { view: ballot.view, height: ballot.height, block: ballot.block, signatures }
     }
 
-    fn view_change(&self, view: View, claim: &ViewChangeClaim) -> ViewChange {
+    fn view_change(&self, view: View, claim: &ViewChangeSummary) -> ViewChange {
         let genesis = || QuorumCertificate::genesis(self.committee);
         let decided = claim.decided.map_or_else(genesis, |it| self.certificate(VotePhase::Commit, it));
         let prepared = claim.prepared.map(|it| PreparedBlock {
             header: self.block(it.block).header(),
             certificate: self.certificate(VotePhase::Prepare, it),
         });
-        let signed = statements::view_change(self.committee, view, &decided, prepared.as_ref());
+        let signed = statements::view_change_statement(self.committee, view, &decided, prepared.as_ref());
         ViewChange {
             view,
             decided,

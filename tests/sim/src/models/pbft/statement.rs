@@ -27,14 +27,14 @@ pub(super) enum VotePhase {
 
 /// The decided and prepared blocks that a view change reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct ViewChangeClaim {
+pub(super) struct ViewChangeSummary {
     pub(super) sender: u8,
     /// The latest decided block, or `None` for genesis.
     pub(super) decided: Option<PbftBallot>,
     pub(super) prepared: Option<PbftBallot>,
 }
 
-impl ViewChangeClaim {
+impl ViewChangeSummary {
     fn from_view_change(change: &ViewChange) -> Self {
         let ballot =
             |qc: &QuorumCertificate| PbftBallot { view: qc.view, height: qc.height, block: qc.block };
@@ -51,8 +51,8 @@ impl ViewChangeClaim {
 pub(super) enum PbftStatement {
     Prepare(PbftBallot),
     Commit(PbftBallot),
-    ViewChange(View, ViewChangeClaim),
-    NewView(View, Vec<ViewChangeClaim>),
+    ViewChange(View, ViewChangeSummary),
+    NewView(View, Vec<ViewChangeSummary>),
 }
 
 impl PbftStatement {
@@ -65,11 +65,11 @@ impl PbftStatement {
             }
             PbftMessage::Commit(commit) => Some(Self::Commit(ballot(commit))),
             PbftMessage::ViewChange(change) => {
-                Some(Self::ViewChange(change.view, ViewChangeClaim::from_view_change(change)))
+                Some(Self::ViewChange(change.view, ViewChangeSummary::from_view_change(change)))
             }
             PbftMessage::NewView(begun) => Some(Self::NewView(
                 begun.view,
-                begun.changes.iter().map(ViewChangeClaim::from_view_change).collect(),
+                begun.changes.iter().map(ViewChangeSummary::from_view_change).collect(),
             )),
             PbftMessage::Status(_)
             | PbftMessage::Wanted(_)
@@ -90,7 +90,7 @@ impl PbftStatement {
 
 /// Checks that a replica sends one statement of each kind per slot, none in a view it has left, and none that
 /// its peers must reject.
-pub(super) fn check<'a>(
+pub(super) fn check_statements<'a>(
     mut earlier: Vec<&'a PbftStatement>,
     says: &'a [PbftStatement],
 ) -> Result<(), String> {
@@ -103,7 +103,7 @@ pub(super) fn check<'a>(
         if let Some(old) = earlier.iter().find(|old| is_second(old) || old.slot().0 > new.slot().0) {
             return Err(format!("contradicts {old:?} with {new:?}"));
         }
-        if let PbftStatement::ViewChange(view, ViewChangeClaim { decided, prepared, .. }) = new
+        if let PbftStatement::ViewChange(view, ViewChangeSummary { decided, prepared, .. }) = new
             && decided.iter().chain(prepared).any(|ballot| ballot.view >= *view)
         {
             return Err(format!(
