@@ -305,7 +305,9 @@ impl MockReplicaHandler {
             }
             MockReplicaBehaviour::OtherTargets => {
                 head.targets[0].target = TargetId::new("other").expect("a valid name");
-                head.number = HeadNumber::new(1_000_000);
+                // With a higher number than the agent's newest head, this would be a valid removal of the
+                // target (AGENT-12).
+                head.number = HeadNumber::new(1);
                 vec![signed_head(&head)]
             }
             MockReplicaBehaviour::TwoHeads => vec![self.first_head.clone(), signed_head(&head)],
