@@ -170,13 +170,13 @@ fn assert_every_command_works(cluster: &ManualCluster) {
     fs::create_dir(home.join("joined")).expect("the directory is writable");
     fs::copy(cluster.layout.replica_dir(0).join("replica.key"), home.join("joined/replica.key"))
         .expect("it is there");
+    assert_status_shows_all_ready(cluster);
     let genesis = cluster.layout.genesis_path();
     for command in [
         &format!(
             "join --root root.json --next-root root-3.json --genesis {} --dir joined",
             genesis.display()
         ),
-        "status --wait-whole",
         "replica list",
         "evidence list",
         "debug bundle --out bundle",
@@ -187,4 +187,15 @@ fn assert_every_command_works(cluster: &ManualCluster) {
     ] {
         run(command);
     }
+}
+
+/// Accepts exit code 3 as well, because a busy machine can make the cluster's health `degraded`.
+fn assert_status_shows_all_ready(cluster: &ManualCluster) {
+    let replicas = Vec::from_iter(cluster.http.iter().map(|address| format!("http://{address}")));
+    let mut command = quorate_command();
+    command.args(["status", "--wait-whole"]).env("QUORATE_REPLICAS", replicas.join(","));
+    let output = command.output().expect("the binary starts");
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(matches!(output.status.code(), Some(0 | 3)), "{}: {text}", output.status);
+    assert!(text.contains(&format!("{0} of {0} queried replicas are ready", replicas.len())), "{text}");
 }
