@@ -164,7 +164,7 @@ pub enum ReplicaEvent {
         /// The operators who signed the change.
         signed_by: Vec<String>,
         /// The targets that were added or whose limits changed.
-        #[serde(skip_serializing_if = "Vec::is_empty")]
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
         targets: Vec<TargetId>,
     },
     /// The epoch ended because the owners signed a new root.
@@ -300,7 +300,7 @@ impl fmt::Display for ReplicaEvent {
                 )
             }
             Self::Found { replica, cycle, policy, claim, symptom, observed, against, .. } => {
-                let about = policy.as_deref().or(claim.as_deref()).unwrap_or("the loop");
+                let about = policy.as_deref().or(claim.as_deref()).unwrap_or("about the cluster");
                 let seen = finding_details(symptom, observed.as_deref(), against.as_deref());
                 write!(f, "{replica} cycle {cycle}: finding {symptom} ({about}){seen}")
             }
@@ -363,7 +363,20 @@ impl fmt::Display for ReplicaEvent {
 
 #[cfg(test)]
 mod tests {
-    use super::finding_details;
+    use super::{Digest, ReplicaEvent, finding_details};
+
+    #[test]
+    fn a_policy_change_without_targets_can_be_read_back() {
+        let event = ReplicaEvent::PoliciesChanged {
+            replica: "r0".to_owned(),
+            count: 1,
+            policies: Digest::ZERO,
+            signed_by: vec!["ana".to_owned()],
+            targets: Vec::new(),
+        };
+        let json = serde_json::to_string(&event).expect("it serializes");
+        assert_eq!(serde_json::from_str::<ReplicaEvent>(&json).expect(&json), event);
+    }
 
     #[test]
     fn finding_details_describe_the_compared_value_in_neutral_words() {
