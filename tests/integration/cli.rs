@@ -261,6 +261,8 @@ fn old_command_line_names_work_but_are_hidden_from_help_completions_and_man_page
             assert_eq!(out.join(format!("quorate-{}.1", command.replace(' ', "-"))).exists(), is_visible);
         }
     }
+    let page = std::fs::read_to_string(out.join("quorate-status.1")).expect("the page was written");
+    assert!(page.contains("QUORATE_REPLICAS"), "{page}");
     assert!(script.contains("enroll") && !script.contains("keygen"));
     let help = run(&["--help"]).1;
     assert!(help.contains("Everyday commands:\n  status") && !help.contains("\n  plans"), "{help}");
@@ -284,6 +286,15 @@ fn config_check_warns_and_strict_makes_warnings_errors() {
         assert!(code == Some(0) && warnings.contains(&out.matches("warning: ").count()), "{out}{error}");
         let strict = run(&["config", "check", "--strict", &path(name)]).0;
         assert_eq!(strict, Some(if warnings.contains(&0) { 0 } else { 78 }), "{name}");
+    }
+    for (http, conflicts) in [("127.0.0.1:7100", true), ("127.0.0.1:7101", false)] {
+        let others =
+            replica.lines().filter(|line| !line.starts_with("listen ") && !line.starts_with("http "));
+        let others = Vec::from_iter(others).join("\n");
+        let text = format!("listen = \"0.0.0.0:7100\"\nhttp = \"{http}\"\n{others}");
+        std::fs::write(path("ports.toml"), text).expect("the directory is writable");
+        let (code, out, error) = run(&["config", "check", &path("ports.toml")]);
+        assert_eq!((code, out.contains("both use port 7100")), (Some(0), conflicts), "{out}{error}");
     }
 }
 

@@ -7,6 +7,7 @@
 use serde::Serialize;
 use std::{
     fmt,
+    net::SocketAddr,
     path::{Path, PathBuf},
 };
 
@@ -127,6 +128,12 @@ fn replica_warnings(path: &Path) -> Vec<String> {
         Err(error) => return vec![refused(&error)],
     };
     let mut warnings = config.warnings();
+    if addresses_conflict(config.listen, config.http) {
+        let port = config.http.port();
+        warnings.push(format!(
+            "`quorate run` would refuse this file: `listen` and `http` both use port {port}; change one of them"
+        ));
+    }
     warnings.extend(quorate_replica::preflight(&config).iter().map(|error| refused(error)));
     let collector = config.otlp_traces.as_deref();
     warnings
@@ -140,6 +147,14 @@ fn replica_warnings(path: &Path) -> Vec<String> {
         warnings.push(refused(error.as_ref()));
     }
     warnings
+}
+
+/// Returns whether two listeners would compete for the same port. Port 0 selects any free port.
+fn addresses_conflict(one: SocketAddr, other: SocketAddr) -> bool {
+    let includes =
+        |all: SocketAddr, it: SocketAddr| all.ip().is_unspecified() && all.is_ipv4() == it.is_ipv4();
+    let overlap = one.ip() == other.ip() || includes(one, other) || includes(other, one);
+    overlap && one.port() == other.port() && one.port() != 0
 }
 
 /// The result of checking a valid configuration file.
