@@ -626,7 +626,7 @@ impl StatusSnapshot {
     }
 
     pub fn raise(&mut self, kind: AlarmKind, replica: &str, detail: String, now: UnixMillis) {
-        self.raise_alarm(kind, replica, detail, now)
+        self.raise_alarm(kind, replica, detail, now);
     }
 }
 

@@ -384,7 +384,7 @@ impl Draft {
     }
 
     pub fn close(&mut self, closing: &ClosingStatement, epoch: &VerifiedRoot) {
-        self.add_closing_statement(closing, epoch)
+        self.add_closing_statement(closing, epoch);
     }
 
     pub fn genesis(&self) -> Result<Genesis, DraftError> {

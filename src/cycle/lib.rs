@@ -753,7 +753,7 @@ fn encode_missed_samples(unseen: &UnseenSources, genesis: &Genesis) -> MissedSam
 #[doc(hidden)]
 impl Cycle {
     pub fn restore(&mut self, seal: SigningRecord) {
-        self.restore_signing_record(seal)
+        self.restore_signing_record(seal);
     }
 
     pub fn receive(&mut self, from: ReplicaIndex, endorsement: Endorsement) -> Result<(), EndorsementError> {
@@ -767,19 +767,19 @@ impl Cycle {
         unseen: &UnseenSources,
         now: UnixMillis,
     ) {
-        self.report_window(window, summary, unseen, now)
+        self.report_window(window, summary, unseen, now);
     }
 
     pub fn resubmit(&mut self) {
-        self.resubmit_after_restart()
+        self.resubmit_after_restart();
     }
 
     pub fn tick(&mut self, now: UnixMillis) {
-        self.run_periodic_work(now)
+        self.run_periodic_work(now);
     }
 
     pub const fn withhold(&mut self, withheld: WithheldEndorsements) {
-        self.set_withheld_endorsements(withheld)
+        self.set_withheld_endorsements(withheld);
     }
 
     #[must_use]

@@ -627,7 +627,7 @@ fn each_snapshot_format_has_a_distinct_version() {
         let form = (version, Digest::of(&analysis).to_string());
         let mut lines = vec![format!("version {version}, {} bytes", analysis.len())];
         lines.extend(outline::compact_debug_lines(&cycle.analyzer));
-        transcript::assert_matches(&format!("snapshot-rules-{}", rules.number()), &lines, &form.1);
+        transcript::assert_matches_transcript(&format!("snapshot-rules-{}", rules.number()), &lines, &form.1);
         assert_eq!(
             form,
             (pinned_version, digest.to_owned()),

@@ -368,7 +368,7 @@ fn estimate_bytes<T: QuorumDocument>(document: &Certified<T>) -> usize {
 #[doc(hidden)]
 impl Feed {
     pub fn keep_bundle(&mut self, bundle: Arc<[u8]>) {
-        self.insert_bundle(bundle)
+        self.insert_bundle(bundle);
     }
 
     #[must_use]

@@ -121,7 +121,7 @@ impl<'a> DatasetAccess<'a> {
                 together = TableEffect { read: together.read, is_locked: false, ..later.effect.clone() }
             }
             (Some(WriteKind::Delete), WriteKind::Append | WriteKind::Unknown) => {
-                together.add_write(WriteKind::Append, rows)
+                together.add_write(WriteKind::Append, rows);
             }
             _ => return None,
         }

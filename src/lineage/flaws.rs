@@ -93,6 +93,6 @@ impl Flaws {
 #[doc(hidden)]
 impl Flaws {
     pub fn note(&mut self, flaw: Flaw, example: impl fmt::Display) {
-        self.record(flaw, example)
+        self.record(flaw, example);
     }
 }

@@ -83,7 +83,7 @@ impl SeriesExportState {
     ///
     /// While the series' own export interval is unknown, a sample is expected for up to `limit` after the
     /// last one, because the series may export less often than other series of its metric.
-    fn to_pending_series(
+    fn pending_series_at(
         &self,
         kind: MetricKind,
         of_metric: Option<Millis>,
@@ -267,7 +267,7 @@ impl ExportTracker {
                 interval = interval
                     .max(cadence.shortest_interval().or(may_be_slow.then(|| longest_interval(length))));
                 if let Some(state) =
-                    cadence.to_pending_series(entry.kind, metric.interval, longest_interval(length), end)
+                    cadence.pending_series_at(entry.kind, metric.interval, longest_interval(length), end)
                 {
                     awaited.insert(((*entry.key).clone(), entry.kind), SeriesSummary::Awaited(state));
                 }

@@ -852,7 +852,7 @@ impl UnseenSources {
 #[doc(hidden)]
 impl Monitor {
     pub fn select(&mut self, selection: Arc<SeriesSelection>) {
-        self.set_selection(selection)
+        self.set_selection(selection);
     }
 
     #[must_use]

@@ -154,10 +154,9 @@ impl RelayEndpoint {
         body: Body,
     ) -> RelayResponse {
         let encoding = content_encoding(headers);
-        let form = protocol.body_format(content_type(headers));
         let tenant = by.get();
         let read = reading::read(body, Some(&self.memory_permits.quota_for(tenant))).await;
-        let form = match form {
+        let form = match protocol.body_format(content_type(headers)) {
             Ok(form) => form,
             Err(error) => {
                 return RelayResponse::Refused(None, http_status_for_error(&error), error.to_string());
@@ -189,8 +188,7 @@ impl RelayEndpoint {
         if encoding.is_some_and(|encoding| encoding.len() > MAX_HEADER_BYTES) {
             return refused(StatusCode::BAD_REQUEST, "the Content-Encoding header is too long".to_owned());
         }
-        let tenant = client_name_of(by, &batch);
-        let now = wall_clock();
+        let (tenant, now) = (client_name_of(by, &batch), wall_clock());
         self.delivery.with_sources(|carried| carried.record_batch(&batch, &tenant, now));
         self.origins.with_locked_origins(|origins| {
             batch.sources_without_repeats().for_each(|source| origins.record_client(client, source, now));
@@ -232,7 +230,7 @@ impl RelayEndpoint {
     fn record_lost_request(&self, protocol: IngestProtocol, client: &RequestOrigin, by: &Extensions) {
         if lineage::may_hold_events(protocol, by.get()) {
             self.delivery.with_sources(|carried| {
-                carried.record_loss_for_source(&lineage::lineage_source_id(), wall_clock())
+                carried.record_loss_for_source(&lineage::lineage_source_id(), wall_clock());
             });
         } else if protocol != IngestProtocol::Lineage {
             let sent = self.origins.with_locked_origins(|origins| origins.sources_of_client(client));

@@ -176,7 +176,7 @@ impl ControlTask {
         let (parameters, now) = (self.cycle.state().genesis().parameters, clock::wall_clock());
         match &reported {
             Some(SigningRecord::Report { window, .. }) => {
-                self.windows.schedule_after_window(*window, parameters)
+                self.windows.schedule_after_window(*window, parameters);
             }
             Some(
                 SigningRecord::Endorsed { .. } | SigningRecord::Forgotten(_) | SigningRecord::Conduct { .. },

@@ -305,7 +305,7 @@ fn ambiguous_or_invalid_input_is_rejected_with_its_line_and_a_fix() {
             "line 2, column value: \"1.990\" is ambiguous: it could mean 1990 or 1.990",
             "1.9900",
         ),
-        (b"time;value\n1;1,5\n2;1.5\n3;1.990", "line 4, column value: \"1.990\" may be", "write 1990"),
+        (b"time;value\n1;1,5\n2;1.5\n3;1.990", "line 4, column value: \"1.990\" is ambiguous", "write 1990"),
         (
             b"time;value\n04/05/2024;1",
             "line 2, column time: \"04/05/2024\" is ambiguous: it could mean 2024-05-04 or 2024-04-05",

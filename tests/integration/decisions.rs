@@ -446,10 +446,8 @@ fn every_plan_is_replayed_and_explained_from_its_bundle_in_an_empty_directory() 
         let output = String::from_utf8_lossy(&explained.stdout).into_owned();
         assert!(output.contains(", which matches the served plan") && !output.contains("NOT"), "{output}");
 
-        let forged = self::signed_plan_envelope(&Plan {
-            expires_at: plan.expires_at.plus(Millis::new(1)),
-            ..plan.clone()
-        });
+        let forged =
+            signed_plan_envelope(&Plan { expires_at: plan.expires_at.plus(Millis::new(1)), ..plan.clone() });
         let files = [("bundle", &bundle[..]), ("plan.json", &forged)];
         let refused = run_plan_command(&files, &["replay", "--bundle", "bundle", "--plan", "plan.json"]);
         assert_eq!(refused.status.code(), Some(4), "{refused:?}");

@@ -39,6 +39,7 @@ const RELEASED_NAMES: &[&str] = &[
     "ForeignFolder",
     "Founding",
     "HinderedPolicyStatus",
+    "Hindrance",
     "NotAsFounded",
     "Speaker",
     "Trouble",

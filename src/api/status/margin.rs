@@ -198,7 +198,10 @@ mod telemetry_tests {
         assert!(margin.to_string().contains("r3 receives no telemetry from airflow"), "{margin}");
         let one_down = Margin { missing: [replicas[0]].into(), ..Margin::default() };
         let margin = one_down.with_telemetry(size, &lacking, &BTreeMap::new());
-        assert!(margin.to_string().starts_with("too few replicas receive airflow"), "{margin}");
+        assert!(
+            margin.to_string().starts_with("too few replicas receive telemetry from airflow"),
+            "{margin}"
+        );
     }
 }
 

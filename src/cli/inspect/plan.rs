@@ -51,14 +51,14 @@ pub struct PlanArgs {
 #[derive(Debug, clap::Subcommand)]
 enum PlanCommand {
     List(super::plans::PlanListArgs),
-    /// Show a control cycle's inputs, why each policy did or did not fire, and whether its plans pass the
-    /// safety checks
+    /// For a control cycle that made a plan, show its inputs, why each policy did or did not fire, and
+    /// whether its plans pass the safety checks
     Explain {
         #[command(flatten)]
         plan: PlanInputArgs,
         /// Limit policies that use `for_each` to these targets, such as 'airflow/dag/etl_*' [default: the
         /// selected plan's target, or, if a cycle is selected, every target with a finding]
-        #[arg(long, value_name = "PATTERN")]
+        #[arg(long, value_name = "PATTERN", help_heading = None::<&str>)]
         target: Option<String>,
     },
     /// Recompute a cycle's plans and compare them with the certified plan
@@ -85,7 +85,7 @@ struct PlanInputArgs {
     #[command(flatten)]
     source: BundleSource,
     /// The certified plan's envelope file, to compare the result with
-    #[arg(long, value_name = "FILE", requires = "bundle")]
+    #[arg(long, value_name = "FILE", requires = "bundle", help_heading = None::<&str>)]
     plan: Option<PathBuf>,
 }
 
@@ -94,7 +94,7 @@ struct SaveBundleArgs {
     #[command(flatten)]
     source: BundleSource,
     /// Where to write the bundle
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", help_heading = None::<&str>)]
     write: PathBuf,
 }
 

@@ -71,7 +71,7 @@ struct DrillScopeArgs {
     #[arg(value_name = "REPLICA", required = true)]
     names: Vec<ReplicaIndex>,
     /// How long the drill lasts; at most 10m
-    #[arg(long = "for", value_name = "SPAN", default_value = "1m", value_parser = parse_duration)]
+    #[arg(long = "for", value_name = "DURATION", default_value = "1m", value_parser = parse_duration)]
     lasts: Millis,
     #[command(flatten)]
     operator: OperatorArguments,
@@ -80,7 +80,7 @@ struct DrillScopeArgs {
 #[derive(Debug, clap::Args)]
 struct DrillDelayArgs {
     /// The delay to add; at most 2s
-    #[arg(long, value_name = "SPAN", default_value = "200ms", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "200ms", value_parser = parse_duration)]
     by: Millis,
     #[command(flatten)]
     drilled: DrillScopeArgs,

@@ -55,7 +55,7 @@ pub struct PolicyArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum PolicyCommand {
-    /// Validate a policy file; with --replica, also check that its series exist
+    /// Validate a policy file; with --replica or `QUORATE_REPLICAS`, also check that its series exist
     Check(series::PolicyCheckArgs),
     /// Print the active policies as a policy file
     Show(ReplicaQueryArgs),

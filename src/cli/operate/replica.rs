@@ -116,17 +116,17 @@ struct SettingFlags {
     #[arg(long, value_name = "LEVEL", value_parser = parse_sensitivity)]
     sensitivity: Option<Sensitivity>,
     /// Duration of a replica's first quarantine [initially: 1h]
-    #[arg(long, value_name = "SPAN", value_parser = parse_long_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_long_duration)]
     quarantine: Option<Millis>,
     /// How long evidence stays in a replica's conduct record [initially: 90d]
-    #[arg(long, value_name = "SPAN", value_parser = parse_long_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_long_duration)]
     retention: Option<Millis>,
     /// Whether the cluster may switch its consensus protocol automatically, by activating a next root that
     /// the owners signed in advance [initially: on]
     #[arg(long)]
     switch: Option<OnOffFlag>,
     /// Minimum time between two protocol switches [initially: 1h]
-    #[arg(long, value_name = "SPAN", value_parser = parse_long_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_long_duration)]
     switch_pause: Option<Millis>,
 }
 

@@ -36,7 +36,7 @@ Examples:
 
 Exit codes: 0 success, 1 a file cannot be written, 4 the root, the draft or the key was refused.";
 
-/// Set up a replica's directory from the signed root, the cluster's draft file and the replica's key
+/// Set up a replica's directory from the signed root, the draft and its key
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct JoinArgs {

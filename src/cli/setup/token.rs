@@ -67,7 +67,7 @@ struct TokenCreateArgs {
     #[arg(long = "source", value_name = "NAME", value_parser = parse_source)]
     sources: Vec<SourceId>,
     /// How long the token is valid, such as 12h or 90d [default: no expiry]
-    #[arg(long, value_name = "SPAN", value_parser = parse_long_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_long_duration)]
     expires: Option<Millis>,
     /// File to create for the token, readable only by its owner [default: standard output]
     #[arg(long, value_name = "FILE")]

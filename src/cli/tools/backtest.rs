@@ -73,13 +73,13 @@ pub struct BacktestArgs {
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=13))]
     replicas: u16,
     /// Virtual time per simulation step; must divide the window length evenly
-    #[arg(long, value_name = "SPAN", default_value = "1s", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_duration)]
     step: Millis,
     /// Maximum duration of the run, in virtual time
-    #[arg(long = "max-time", alias = "at-most", value_name = "SPAN", default_value = "24h", value_parser = parse_duration)]
+    #[arg(long = "max-time", alias = "at-most", value_name = "DURATION", default_value = "24h", value_parser = parse_duration)]
     at_most: Millis,
     /// Timeout for each response from the simulated system
-    #[arg(long = "timeout", alias = "time-out", value_name = "SPAN", default_value = "10s", value_parser = parse_duration)]
+    #[arg(long = "timeout", alias = "time-out", value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
     time_out: Millis,
     #[command(flatten)]
     queue: QueueFlags,
@@ -98,16 +98,16 @@ struct QueueFlags {
     #[arg(long, value_name = "[COLUMN=]MS", value_parser = parse_job_time)]
     job_time: Vec<JobTime>,
     /// Time that a worker takes to start
-    #[arg(long = "startup-time", alias = "start-up", value_name = "SPAN", default_value = "60s", value_parser = parse_duration)]
+    #[arg(long = "startup-time", alias = "start-up", value_name = "DURATION", default_value = "60s", value_parser = parse_duration)]
     start_up: Millis,
     /// Maximum time that a job may wait; a longer wait is a violation
-    #[arg(long, value_name = "SPAN", default_value = "2m", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = parse_duration)]
     wait_bound: Millis,
     /// The target that represents the worker pool; optional if the policy file has only one pool
     #[arg(long, value_name = "NAME", value_parser = parse_target)]
     target: Option<TargetId>,
     /// Interval between the queue's metric exports [default: every step]
-    #[arg(long, value_name = "SPAN", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     export_every: Option<Millis>,
     /// Compare, on the same arrivals: the policy with metrics every 10, 30 and 60 s, static pools, target
     /// tracking, and a schedule with perfect foresight

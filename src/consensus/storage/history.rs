@@ -589,7 +589,7 @@ pub struct HistoryStats {
 #[doc(hidden)]
 impl<D: Disk> ConsensusHistory<D> {
     pub const fn keep_above(&mut self, height: Height) {
-        self.retain_blocks_above(height)
+        self.retain_blocks_above(height);
     }
 
     pub fn blocks_above(&self, above: Height) -> Result<Vec<Arc<Block>>, ArchiveError> {

@@ -78,7 +78,7 @@ impl BlockFetcher {
             // Keep the pending request and its deadline. Otherwise an unresponsive peer would be asked
             // forever while new certificates keep arriving.
             Some(wanted) if target_slot(&wanted.target) < target_slot(target) => {
-                wanted.target = target.clone()
+                wanted.target = target.clone();
             }
             Some(_) => {}
             None => {

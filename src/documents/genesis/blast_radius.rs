@@ -71,7 +71,7 @@ impl ChangingTargets {
 #[doc(hidden)]
 impl ChangingTargets {
     pub fn set(&mut self, genesis: &Genesis, index: usize, is_changing: bool) {
-        self.set_changing(genesis, index, is_changing)
+        self.set_changing(genesis, index, is_changing);
     }
 
     #[must_use]

@@ -552,7 +552,7 @@ impl AgentState {
     }
 
     pub fn stop(&mut self, equivocation: Equivocation) {
-        self.stop_on_equivocation(equivocation)
+        self.stop_on_equivocation(equivocation);
     }
 
     pub fn sign_outbox(&mut self, key: &SecretKey) -> bool {

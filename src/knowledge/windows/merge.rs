@@ -338,7 +338,8 @@ impl<'a> CountedReports<'a> {
                     Some(_) | None if !self.is_usable_for_source(weighted.missed, source) => {}
                     Some(summary) if summary.is_partial() && self.rules.partial_values_are_bounds() => {}
                     Some(summary) => here.push((summary, weighted.reports)),
-                    None if weighted.earlier.is_some_and(|earlier| !earlier.includes_series(key)) => {} // MERGE-12
+                    // MERGE-12
+                    None if weighted.earlier.is_some_and(|earlier| !earlier.includes_series(key)) => {}
                     None if cursor.indexed.is_complete(source) => silent += weighted.reports,
                     None => {}
                 }

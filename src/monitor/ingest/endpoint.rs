@@ -223,7 +223,7 @@ async fn handle_forget_relay(
     let sources =
         endpoint.monitor.origins.with_locked_origins(|origins| origins.forget_relay(&relay, permitted));
     if !sources.is_empty() {
-        tracing::info!(target: LOG_TARGET, ?relay, sources = sources.len(), "forgot a relay as requested; this replica no longer waits for its telemetry");
+        tracing::info!(target: LOG_TARGET, ?relay, sources = sources.len(), "an operator removed a relay; this replica no longer waits for its telemetry");
     }
     Json(ForgetRelayResponse { sources }).into_response()
 }

@@ -373,7 +373,7 @@ impl MonitorTask {
 
     fn close(&mut self, window: WindowIndex) -> Result<WindowResult, AlreadyClosed> {
         self.origins.with_locked_origins(|origins| {
-            self.monitor.record_unconfirmed_deliveries(window, origins, (self.clock)())
+            self.monitor.record_unconfirmed_deliveries(window, origins, (self.clock)());
         });
         let is_partial = self.lineage.add_gauges_to_window(&mut self.monitor, window, &self.origins);
         // Mark lineage as incomplete only if a policy names it, because the mark also affects every policy
@@ -604,7 +604,7 @@ impl MonitorHandle {
         let named = self.named_sources.borrow();
         let (permitted, now) = (client.map(|client| &*client.0), self.now());
         self.origins.with_locked_origins(|origins| {
-            origins.record_heartbeat(heartbeat, permitted, |it| named.contains(it), now)
+            origins.record_heartbeat(heartbeat, permitted, |it| named.contains(it), now);
         });
         self.heartbeat
     }
@@ -732,7 +732,7 @@ impl MonitorHandle {
     }
 
     pub fn select(&self, selection: Arc<SeriesSelection>) {
-        self.set_selection(selection)
+        self.set_selection(selection);
     }
 
     #[must_use]

@@ -76,6 +76,6 @@ impl RefusedDocuments {
 #[doc(hidden)]
 impl RefusedDocuments {
     pub fn count(&self, kind: SubmissionKind, stage: RejectionStage, reason: &'static str) {
-        self.increment(kind, stage, reason)
+        self.increment(kind, stage, reason);
     }
 }

@@ -135,7 +135,7 @@ async fn connect_unless_refused(config: &StoreConfig) -> Result<Option<StoreWrit
         };
         match error.failure_kind() {
             StoreFailureKind::InUse if watch.elapsed() < DATABASE_LOCK_TIMEOUT => {
-                tokio::time::sleep(LOCK_RETRY_INTERVAL).await
+                tokio::time::sleep(LOCK_RETRY_INTERVAL).await;
             }
             // `InUse` is fatal, because two processes with the same key would equivocate regardless of the
             // database.

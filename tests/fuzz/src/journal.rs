@@ -127,7 +127,9 @@ impl InMemoryFiles {
         match script.pick(8) {
             0 => drop(files.remove(&name)),
             1 => {
-                drop(files.insert(format!("{:016}.journal", script.read_u64()), script.read_bytes().to_vec()))
+                drop(
+                    files.insert(format!("{:016}.journal", script.read_u64()), script.read_bytes().to_vec()),
+                );
             }
             2 => {
                 let copied = files.get(&name).cloned().unwrap_or_default();

@@ -97,10 +97,10 @@ pub(crate) fn audit_journal(replica_file: &Path) -> JournalAudit {
     let mut rules = JournalAudit::default();
     let opened = Journal::open(disk, journal_config, |entry| match entry.kind {
         CONSENSUS_ENTRY_KIND => {
-            rules.audit_record(borsh::from_slice(entry.payload).expect("a record decodes"))
+            rules.audit_record(borsh::from_slice(entry.payload).expect("a record decodes"));
         }
         APPLICATION_ENTRY_KIND => {
-            rules.add_signing_record(borsh::from_slice(entry.payload).expect("a note decodes"))
+            rules.add_signing_record(borsh::from_slice(entry.payload).expect("a note decodes"));
         }
         // A checkpoint record only repeats the content of other entries.
         CHECKPOINT_ENTRY_KIND => {}

@@ -113,14 +113,14 @@ async fn pool_slots_are_set_with_the_requests_recorded_from_a_real_airflow() {
         .set(&certified_plan(&slot_change_plan()), ApplyGoal::Rollback, PlanAttempt::FIRST)
         .await
         .expect("the change succeeds");
-    assert_eq!(server.engine().slots["extract_pool"], 3);
-    assert_eq!(server.engine().logins, 1);
+    assert_eq!(server.lock_state().slots["extract_pool"], 3);
+    assert_eq!(server.lock_state().logins, 1);
 }
 
 #[tokio::test]
 async fn setting_slots_preserves_the_pools_include_deferred_setting() {
     let (airflow, server, _directory) = start_actuator(pool_target("extract_pool")).await;
-    server.engine().include_deferred = true;
+    server.lock_state().include_deferred = true;
     airflow
         .set(&certified_plan(&slot_change_plan()), ApplyGoal::Desired, PlanAttempt::FIRST)
         .await
@@ -128,7 +128,7 @@ async fn setting_slots_preserves_the_pools_include_deferred_setting() {
     assert!(
         server.take_requests().last().expect("a request was sent").contains(r#""include_deferred":true"#)
     );
-    assert!(server.engine().include_deferred);
+    assert!(server.lock_state().include_deferred);
 }
 
 #[tokio::test]
@@ -223,11 +223,11 @@ async fn the_actuator_waits_for_failures_that_airflow_records_late() {
     let (airflow, server, _directory) =
         start_actuator(AirflowTarget::FailedTasks("flaky_ingest".to_owned())).await;
     let airflow = AirflowActuator { recording_delay: Millis::from_secs(1), ..airflow };
-    server.engine().failed = Vec::new();
+    server.lock_state().failed = Vec::new();
     let plan = retry_plan(20);
     let note = async {
         tokio::time::sleep(Duration::from_millis(100)).await;
-        server.engine().failed = vec!["manual__one"];
+        server.lock_state().failed = vec!["manual__one"];
     };
     let (state, ()) = tokio::join!(airflow.read(&plan), note);
     assert_eq!(state.expect("the read succeeds"), plan.preconditions.state);
@@ -237,8 +237,8 @@ async fn the_actuator_waits_for_failures_that_airflow_records_late() {
 async fn failures_in_the_same_run_before_the_plan_period_are_not_cleared() {
     let (airflow, server, _directory) =
         start_actuator(AirflowTarget::FailedTasks("flaky_ingest".to_owned())).await;
-    server.engine().failed = vec!["manual__one"];
-    server.engine().older = vec!["manual__one"];
+    server.lock_state().failed = vec!["manual__one"];
+    server.lock_state().older = vec!["manual__one"];
     let after = UnixMillis::new(1_790_000_000_000);
     let DesiredState::Retried { until, .. } = retry_plan(2).desired else { panic!("it is a retry") };
     let plan = Plan { desired: DesiredState::Retried { after, until }, ..retry_plan(2) };
@@ -246,8 +246,8 @@ async fn failures_in_the_same_run_before_the_plan_period_are_not_cleared() {
         .set(&certified_plan(&plan), ApplyGoal::Desired, PlanAttempt::FIRST)
         .await
         .expect("two tasks are within the limit");
-    assert_eq!(server.engine().failed, Vec::<&str>::new());
-    assert_eq!(server.engine().older, ["manual__one"]);
+    assert_eq!(server.lock_state().failed, Vec::<&str>::new());
+    assert_eq!(server.lock_state().older, ["manual__one"]);
     let row = |is_dry, tasks: &str| (is_dry, "manual__one".to_owned(), tasks.to_owned());
     assert_eq!(
         extract_clear_requests(&server.take_requests()),
@@ -260,9 +260,9 @@ async fn only_mapped_task_instances_that_failed_in_the_plans_period_are_retried(
     for clears_other_indexes in [false, true] {
         let (airflow, server, _directory) =
             start_actuator(AirflowTarget::FailedTasks("flaky_ingest".to_owned())).await;
-        server.engine().failed = vec!["manual__one"];
-        server.engine().is_mapped = true;
-        server.engine().clears_other_indexes = clears_other_indexes;
+        server.lock_state().failed = vec!["manual__one"];
+        server.lock_state().is_mapped = true;
+        server.lock_state().clears_other_indexes = clears_other_indexes;
         let done =
             airflow.set(&certified_plan(&retry_plan(20)), ApplyGoal::Desired, PlanAttempt::FIRST).await;
         let asked = extract_clear_requests(&server.take_requests());
@@ -278,7 +278,7 @@ async fn only_mapped_task_instances_that_failed_in_the_plans_period_are_retried(
                 refused.contains("fetch[1]") && refused.contains("next: retry the tasks manually"),
                 "{refused}"
             );
-            assert_eq!((asked.len(), server.engine().failed.len()), (2, 1));
+            assert_eq!((asked.len(), server.lock_state().failed.len()), (2, 1));
         } else {
             done.expect("only the listed index is cleared");
             assert_eq!(asked[2], (false, "manual__one".to_owned(), named));
@@ -297,7 +297,7 @@ async fn an_untested_version_is_rejected_for_retries_and_accepted_for_other_targ
         ("4.0.0", pool_target("extract_pool"), true),
     ] {
         let (airflow, server, _directory) = start_actuator(target).await;
-        server.engine().version = version;
+        server.lock_state().version = version;
         let checked = airflow.check().await;
         assert_eq!(checked.is_ok(), is_taken, "{version}: {checked:?}");
     }
@@ -322,7 +322,7 @@ async fn no_task_is_retried_if_too_many_failed_or_none_failed_in_the_plans_perio
             "most {most}"
         );
     }
-    assert_eq!(server.engine().failed.len(), 2);
+    assert_eq!(server.lock_state().failed.len(), 2);
     let (after, until) = (UnixMillis::new(1), UnixMillis::new(1_000_000_000_000));
     let early = Plan { desired: DesiredState::Retried { after, until }, ..retry_plan(20) };
     assert_eq!(airflow.read(&early).await.expect("the read succeeds"), early.desired);
@@ -330,7 +330,7 @@ async fn no_task_is_retried_if_too_many_failed_or_none_failed_in_the_plans_perio
         .set(&certified_plan(&early), ApplyGoal::Desired, PlanAttempt::FIRST)
         .await
         .expect("there is nothing to do");
-    assert_eq!(server.engine().failed.len(), 2);
+    assert_eq!(server.lock_state().failed.len(), 2);
     airflow.read(&pause_plan()).await.expect_err("the target is not a switch");
 }
 
@@ -339,15 +339,15 @@ async fn a_partial_retry_reports_how_many_tasks_were_retried() {
     let reported = async |change: &dyn Fn(&mut MockAirflowState)| {
         let (airflow, server, _directory) =
             start_actuator(AirflowTarget::FailedTasks("flaky_ingest".to_owned())).await;
-        change(&mut server.engine());
+        change(&mut server.lock_state());
         let plan = retry_plan(4);
         let error = airflow
             .set(&certified_plan(&plan), ApplyGoal::Desired, PlanAttempt::FIRST)
             .await
             .expect_err("it fails");
         let reads = airflow.read(&plan).await.expect("the read succeeds");
-        change(&mut server.engine());
-        let left = server.engine().failed.len();
+        change(&mut server.lock_state());
+        let left = server.lock_state().failed.len();
         (error, reads == plan.desired, left)
     };
     let (error, is_done, left) = reported(&|engine| engine.refuses_run = Some("manual__two")).await;
@@ -372,16 +372,16 @@ async fn a_rejected_token_is_renewed_once() {
     for refusal in ["token_expired", "token_invalid"] {
         let (airflow, server, _directory) = start_actuator(pool_target("extract_pool")).await;
         airflow.read(&slot_change_plan()).await.expect("the read succeeds");
-        server.engine().token = "token-2".to_owned();
-        server.engine().other_token = refusal;
+        server.lock_state().token = "token-2".to_owned();
+        server.lock_state().other_token = refusal;
         assert_eq!(
             airflow.read(&slot_change_plan()).await.expect("the read succeeds"),
             slots_state(3),
             "{refusal}"
         );
-        assert_eq!(server.engine().logins, 2);
+        assert_eq!(server.lock_state().logins, 2);
         airflow.read(&slot_change_plan()).await.expect("the read succeeds");
-        assert_eq!(server.engine().logins, 2, "the new token is kept");
+        assert_eq!(server.lock_state().logins, 2, "the new token is kept");
     }
 }
 
@@ -396,7 +396,7 @@ async fn a_token_from_a_file_is_read_again_when_it_is_refused() {
     };
     let airflow = AirflowActuator::new(settings, HttpClient::new()).expect("the settings are right");
     airflow.read(&slot_change_plan()).await.expect("the token is right");
-    server.engine().token = "token-2".to_owned();
+    server.lock_state().token = "token-2".to_owned();
     match airflow.read(&slot_change_plan()).await {
         Err(ActuatorError::EngineRefused { status: StatusCode::UNAUTHORIZED, said: output, .. }) => {
             assert!(output.contains("Token Expired"), "{output}");
@@ -405,7 +405,7 @@ async fn a_token_from_a_file_is_read_again_when_it_is_refused() {
     }
     write_secret_file(directory.path(), "token-2");
     assert_eq!(airflow.read(&slot_change_plan()).await.expect("the token is new"), slots_state(3));
-    assert_eq!(server.engine().logins, 0);
+    assert_eq!(server.lock_state().logins, 0);
 }
 
 #[tokio::test]
@@ -432,7 +432,7 @@ async fn airflow_errors_suggest_a_next_step_and_change_nothing() {
             .await
             .expect_err("it is refused");
     }
-    server.engine().slots.insert("extract_pool", -1);
+    server.lock_state().slots.insert("extract_pool", -1);
     let unlimited = actuator(pool_target("extract_pool"), &right).read(&slot_change_plan()).await;
     let error = unlimited.expect_err("-1 is not a number of slots").to_string();
     assert!(error.contains("-1 slots, which means no limit; next:"), "{error}");
@@ -447,17 +447,17 @@ async fn airflow_errors_suggest_a_next_step_and_change_nothing() {
     let error = error.to_string();
     assert!(error.contains("log in as admin") && error.contains("Invalid credentials"), "{error}");
     assert!(error.contains("next: check the user, the password"), "{error}");
-    assert_eq!(server.engine().slots["extract_pool"], -1);
-    assert!(!server.engine().is_paused);
+    assert_eq!(server.lock_state().slots["extract_pool"], -1);
+    assert!(!server.lock_state().is_paused);
 }
 
 #[tokio::test]
 async fn an_unreachable_or_non_airflow_server_is_reported() {
     let (airflow, server, _directory) = start_actuator(pool_target("extract_pool")).await;
-    server.engine().broken = Some(StatusCode::BAD_GATEWAY);
+    server.lock_state().broken = Some(StatusCode::BAD_GATEWAY);
     let error = airflow.read(&slot_change_plan()).await.expect_err("Airflow is down").to_string();
     assert!(error.contains("502 Bad Gateway: upstream is away; next: wait"), "{error}");
-    server.engine().broken = Some(StatusCode::OK);
+    server.lock_state().broken = Some(StatusCode::OK);
     let error = airflow.read(&slot_change_plan()).await.expect_err("this is not Airflow").to_string();
     assert!(
         error.contains("not in the format of Airflow 3") && error.contains("upstream is away"),

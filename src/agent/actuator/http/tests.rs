@@ -154,8 +154,8 @@ async fn a_reused_idempotency_key_counts_as_done_and_rollbacks_and_new_attempts_
             .await
             .expect("done now or before");
     }
-    assert_eq!(server.engine().slots["extract_pool"], 6);
-    assert_eq!(server.engine().runs.len(), 1, "the second request got a 409");
+    assert_eq!(server.lock_state().slots["extract_pool"], 6);
+    assert_eq!(server.lock_state().runs.len(), 1, "the second request got a 409");
     http.set(&certified_plan(&plan()), ApplyGoal::Rollback, PlanAttempt::FIRST)
         .await
         .expect("the change succeeds");
@@ -170,7 +170,7 @@ async fn a_reused_idempotency_key_counts_as_done_and_rollbacks_and_new_attempts_
         "the change is applied a second time"
     );
     let keys = ["1-desired", "1-rollback", "2-desired"].map(|change| format!("{digest}-{change}"));
-    assert_eq!(server.engine().runs, keys);
+    assert_eq!(server.lock_state().runs, keys);
     let last = server
         .take_requests()
         .into_iter()
@@ -326,7 +326,7 @@ async fn a_notification_includes_the_policy_series_and_start_time() {
 async fn a_rejected_token_is_not_leaked_and_its_file_is_read_again() {
     let (server, directory) = (RecordedAirflow::start().await, dir_with_token());
     let http = http_actuator(POOL_REQUEST_FILE, &server.url, directory.path());
-    server.engine().token = "token-2".to_owned();
+    server.lock_state().token = "token-2".to_owned();
     let error = http.read(&plan()).await.expect_err("the token is old").to_string();
     assert!(error.contains("401") && error.contains("Token Expired") && error.contains("next:"), "{error}");
     assert!(!error.contains("token-1"), "{error}");

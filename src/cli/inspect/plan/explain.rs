@@ -138,7 +138,8 @@ impl fmt::Display for CycleExplanation {
             write!(f, "; replicas whose reports are incomplete and not counted: {}", self.partial.join(" "))?;
         }
         for (replica, sources) in &self.missed {
-            write!(f, "; the report of {replica} is not counted for the sources {}", sources.join(", "))?;
+            // Each entry is a source, or a question that starts with "whether".
+            write!(f, "; {replica} lacks the data to report on: {}", sources.join(", "))?;
         }
         for finding in &self.findings {
             write!(f, "\n  found      {finding}")?;

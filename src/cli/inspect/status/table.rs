@@ -391,7 +391,9 @@ fn describe_target_mode(target: &TargetStatus) -> String {
         (_, false, _) => format!("{mode}, stopped by {}", stops.join(" and by ")),
         (Some(awaits), true, _) => format!("{mode}, waits for approvals: {}", ApprovalProgress(awaits)),
         (None, true, Mode::Act) => mode.to_owned(),
-        (None, true, Mode::Waiting | Mode::Hold | Mode::Revoked) => format!("{mode} until its next plan"),
+        (None, true, Mode::Waiting | Mode::Hold | Mode::Revoked) => {
+            format!("{mode} until the target gets a new plan")
+        }
     }
 }
 

@@ -337,7 +337,7 @@ mod tests {
             (
                 "airflow --airflow http://localhost:1 --airflow-dag ~ --airflow-token-file MISSING",
                 ExitCode::Usage,
-                "all of them",
+                "treats as a wildcard",
             ),
             (
                 "airflow --airflow http://a --airflow-dag d --airflow-token-file MISSING",

@@ -109,7 +109,7 @@ mod tests {
         let values = |file: &str| {
             let mut values = Vec::new();
             parse_csv_samples(file.as_bytes(), |_, sample| {
-                values.extend(sample.map(|sample| sample.value.to_string()))
+                values.extend(sample.map(|sample| sample.value.to_string()));
             })?;
             Ok::<_, super::TableError>(values)
         };

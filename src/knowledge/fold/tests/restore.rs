@@ -247,7 +247,7 @@ fn state_version_and_digest(rules: Rules) -> (u32, String) {
     let form = (version, Digest::of(&bytes[HEADER_BYTES..]).to_string());
     let mut lines = vec![format!("version {version}, {} bytes", bytes.len())];
     lines.extend(outline::compact_debug_lines(&replicas.state));
-    transcript::assert_matches(&format!("state-rules-{}", rules.number()), &lines, &form.1);
+    transcript::assert_matches_transcript(&format!("state-rules-{}", rules.number()), &lines, &form.1);
     form
 }
 

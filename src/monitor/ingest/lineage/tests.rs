@@ -152,7 +152,7 @@ fn open_runs_survive_a_restart_and_count_immediately_if_no_event_was_lost() {
             let sources = [(lineage_source_id(), CarriedSource { carried_ms: 0, delivered })].into();
             let heartbeat = Heartbeat { relay: "r".to_owned(), delivered, sources };
             origins.with_locked_origins(|origins| {
-                origins.record_heartbeat(&heartbeat, None, |_| true, time_at_second(second))
+                origins.record_heartbeat(&heartbeat, None, |_| true, time_at_second(second));
             });
         }
         let mut batch = decode(event.to_string().as_bytes(), None, MAX_BODY_BYTES, Rules::NEWEST)
