@@ -12,7 +12,7 @@ use quorate_types::Quantity;
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct AbsenceDetector {
     after_milli_intervals: u32,
-    /// The ongoing symptom that the series has no samples, if any. It stays active through a window in which
+    /// Set while the series is reported as absent. It stays active through a window in which
     /// it is unknown whether the series had samples (ANA-W5).
     active: Option<DetectedSymptom>,
 }

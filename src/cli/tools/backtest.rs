@@ -328,7 +328,9 @@ fn print_baseline_rows(
     print_progress("the smallest static pool without violations");
     let smallest = world.find_smallest_fixed_pool(MAX_STATIC_WORKERS);
     let workers = smallest.map_or_else(|| "none".to_owned(), |(workers, _)| workers.to_string());
-    let serves = smallest.map(|(_, measured)| measured).ok_or("no static pool size avoids violations");
+    let serves = smallest
+        .map(|(_, measured)| measured)
+        .ok_or("no static pool size meets the service level in every step");
     tell(format!("static, the smallest that serves: {workers}"), serves)?;
     print_progress("foresight");
     let most = smallest.map_or(pool.max, |(workers, _)| workers);

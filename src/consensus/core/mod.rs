@@ -298,8 +298,8 @@ impl CoreRecovery {
         with!(&mut self.0.0, machine => machine.replay_record(record))
     }
 
-    /// Replays a complete checkpoint record (rule CONS-K3). Like any other record, it only advances the
-    /// state.
+    /// Replays a complete checkpoint record (rule CONS-K3). Like any other record, it never moves the state
+    /// backwards.
     ///
     /// # Errors
     /// Fails in the same cases as [`Self::replay_record`].

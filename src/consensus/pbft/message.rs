@@ -48,8 +48,8 @@ pub enum PbftMessage {
     Decided(#[borsh(deserialize_with = "read_committed_blocks")] Vec<CommittedBlock>),
     /// A non-binding request for a later view (rule PBFT-V7).
     Suspicion(Suspicion),
-    /// A quorum's non-binding requests for a later view. If they cause a replica to send a view change, the
-    /// replica sends them first.
+    /// Proof that a quorum wants a later view. A replica that starts a view change because of this proof
+    /// sends it to its peers before the view change, so that they can follow.
     Suspected(SuspicionCertificate),
 }
 

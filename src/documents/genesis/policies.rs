@@ -315,12 +315,12 @@ fn check_approvals(action: &PolicyAction, parameters: &Parameters) -> Result<(),
 
 fn check_condition(condition: &Condition) -> Result<(), &'static str> {
     match condition {
-        Condition::Threshold { side: ThresholdSide::Above, enter, leave, .. } if leave > enter => {
-            Err("leave must be at most enter for an `above` threshold")
-        }
-        Condition::Threshold { side: ThresholdSide::Below, enter, leave, .. } if leave < enter => {
-            Err("leave must be at least enter for a `below` threshold")
-        }
+        Condition::Threshold { side: ThresholdSide::Above, enter, leave, .. } if leave > enter => Err(
+            "the threshold that ends the symptom must not exceed the one that starts it, for an `above` threshold",
+        ),
+        Condition::Threshold { side: ThresholdSide::Below, enter, leave, .. } if leave < enter => Err(
+            "the threshold that ends the symptom must not be below the one that starts it, for a `below` threshold",
+        ),
         Condition::Threshold { enter, leave, .. }
             if [enter, leave]
                 .iter()

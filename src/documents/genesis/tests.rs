@@ -164,13 +164,13 @@ fn each_invalid_policy_has_a_specific_error() {
         ("policy \"backlog\": a policy's name", Box::new(|g| g.policies.push(g.policies[0].clone()))),
         ("there is no target nowhere", Box::new(|g| first_policy_action(g).target = target_id("nowhere"))),
         (
-            "leave must be at most enter",
+            "must not exceed the one that starts it",
             Box::new(move |g| {
                 g.policies[0].condition = threshold(ThresholdSide::Above, 1, 2);
             }),
         ),
         (
-            "leave must be at least enter",
+            "must not be below the one that starts it",
             Box::new(move |g| {
                 g.policies[0].condition = threshold(ThresholdSide::Below, 2, 1);
             }),

@@ -51,9 +51,9 @@ impl ArchiveReader {
         Self { url: url.to_owned(), session: Mutex::default() }
     }
 
-    /// Reads up to `limit` plan envelopes of a target, newest first. The list starts with the oldest plan
-    /// whose sequence number is at least `before`, so that the caller can follow the `prev` links from there.
-    /// Without such a plan, it starts with the newest plan.
+    /// Reads up to `limit` plan envelopes of a target, going back in time from sequence number `before`. The
+    /// first entry is the plan at `before` or the next one after it, so that the caller can follow the `prev`
+    /// links from there. If there is no such plan, the first entry is the newest plan.
     ///
     /// # Errors
     /// [`ConnectError`] if the database fails or is too slow.
