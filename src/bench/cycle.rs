@@ -19,7 +19,8 @@ use quorate_runtime::{
 };
 use quorate_types::{CycleNumber, Millis, UnixMillis, WindowIndex};
 
-/// A policy file with a permanent anomaly, and a target that every cycle may change.
+/// A policy file with a permanent anomaly, and a target without a cooldown. The policy still waits until the
+/// effect of its last plan has been evaluated, so most windows produce no plan.
 const POLICY_TOML: &str = r#"
 [cycle]
 grace = "2s"

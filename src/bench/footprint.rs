@@ -29,7 +29,8 @@ pub struct FootprintBenchConfig {
     pub otlp_port: u16,
     /// The duration of the measurement.
     pub measure: Duration,
-    /// Whether the benchmark posts telemetry. If so, it posts [`ingest::SERIES`] series once per window.
+    /// Whether the benchmark posts telemetry. If so, it posts [`ingest::SERIES_COUNT`] series once per
+    /// window.
     pub telemetry: bool,
 }
 

@@ -178,7 +178,7 @@ impl Draft {
     /// Returns the default rules version for a next root: the higher of `in_force` and the newest version
     /// that needs no agent upgrade.
     ///
-    /// A first root does not state its rules, so [`Self::from_root`] and [`Self::next_root`] assume the
+    /// A first root does not state its rules, so [`Self::from_root`] and [`Self::build_next_root`] assume the
     /// oldest version. In the first epoch, pass the rules of the genesis to this function and the result to
     /// [`Self::set_rules_version`].
     #[must_use]
@@ -194,7 +194,7 @@ impl Draft {
         self.rules
     }
 
-    /// Sets the rules version of the next epoch. [`Self::next_root`] rejects an unknown version.
+    /// Sets the rules version of the next epoch. [`Self::build_next_root`] rejects an unknown version.
     pub const fn set_rules_version(&mut self, number: u32) {
         self.rules = Some(number);
     }

@@ -47,7 +47,7 @@ pub struct HealthInputs<'a> {
     pub now: UnixMillis,
     /// How far the newest closed window lags behind the current time. See [`WindowProgress::window_lag`].
     pub window_lag: Millis,
-    /// The time since which all closed windows were empty. See [`WindowProgress::without_series_since`].
+    /// The time since which all closed windows were empty. See [`WindowProgress::empty_windows_since`].
     pub without_series_since: Option<UnixMillis>,
     /// Whether the replica has run long enough to assess its telemetry. See
     /// [`WindowProgress::is_past_warm_up`].

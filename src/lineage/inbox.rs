@@ -79,7 +79,7 @@ impl EventInbox {
         &self.seen
     }
 
-    /// Restores the saved [`Self::seen`].
+    /// Restores the saved [`Self::seen_events`].
     pub fn restore_seen_events(&mut self, seen: SeenEvents) {
         self.seen = seen;
     }

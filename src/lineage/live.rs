@@ -282,7 +282,7 @@ impl Tracker {
             return measured;
         }
         if self.uses_rules_3() {
-            // This must follow `is_partial`, which may exclude runs.
+            // This must follow `check_window_incomplete`, which may exclude runs.
             window.unknown.extend(self.uncertainty_check(&window.updated_runs).uncertain_datasets());
         }
         self.runs.record_data_problems(Some(self.now), &mut measured.flaws);

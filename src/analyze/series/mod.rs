@@ -123,7 +123,7 @@ impl fmt::Display for DetectorNotReady {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, IntoStaticStr, VariantArray)]
 #[strum(serialize_all = "kebab-case")]
 pub enum DetectionMethod {
-    /// The [`Incidents`] detector.
+    /// The [`IncidentDetector`] detector.
     Novelty,
     /// The [`Outlier`] detector.
     Outlier,

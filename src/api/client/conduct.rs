@@ -37,7 +37,8 @@ impl OperatorClient {
         self.fetch_conduct(StatusPart::Whole, root, is_awaited, progress).await
     }
 
-    /// Works like [`Self::conduct`], but reads only the [summary](StatusSnapshot::summary) of each status.
+    /// Works like [`Self::await_conduct`], but reads only the [summary](StatusSnapshot::summary) of each
+    /// status.
     ///
     /// # Errors
     /// Returns [`OperatorClientError::NoAgreement`] if too few replicas agree.

@@ -95,7 +95,7 @@ pub struct BatchTracker {
 #[derive(Debug, Default)]
 struct PeerBatchState {
     /// The peer's queued messages, each with its deadline (BATCH-4). A full message is stored as an
-    /// [`Outline`] that references no batches.
+    /// [`ProposalOutline`] that references no batches.
     held: VecDeque<(Millis, ProposalOutline)>,
     /// The slot of the newest proposal sent to the peer.
     newest: Option<Slot>,

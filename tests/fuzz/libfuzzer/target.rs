@@ -18,7 +18,7 @@ fn target() -> &'static FuzzTarget {
     static TARGET: OnceLock<&'static FuzzTarget> = OnceLock::new();
     TARGET.get_or_init(|| {
         let name = std::env::var("QUORATE_FUZZ_TARGET").expect("QUORATE_FUZZ_TARGET must be set to the name of a fuzz target");
-        FuzzTarget::named(&name).expect("QUORATE_FUZZ_TARGET is not the name of a fuzz target")
+        FuzzTarget::find_by_name(&name).expect("QUORATE_FUZZ_TARGET is not the name of a fuzz target")
     })
 }
 

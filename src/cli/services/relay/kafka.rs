@@ -72,7 +72,7 @@ impl KafkaFlags {
     pub(super) fn attach(self, _: &mut Relay) -> Result<(), Failure> {
         self.kafka_topic.map_or(Ok(()), |_| {
             let error = anyhow::anyhow!("this quorate was built without Kafka");
-            Err(Failure::usage(error).next("build it with `cargo build --release --features kafka`"))
+            Err(Failure::usage_error(error).next("build it with `cargo build --release --features kafka`"))
         })
     }
 }
