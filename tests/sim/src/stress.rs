@@ -1,8 +1,8 @@
 //! Scenarios for conditions that random faults rarely produce: large commands, overload, unfair primaries and
 //! badly timed restarts.
 //!
-//! Each seed has one [`Stress`], with random victims, times and sizes. Invariant: the scenario depends only
-//! on the seed.
+//! Each seed has one [`StressKind`], with random victims, times and sizes. Invariant: the scenario depends
+//! only on the seed.
 
 use std::sync::Arc;
 
