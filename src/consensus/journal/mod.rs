@@ -2,7 +2,7 @@
 //! sent.
 //!
 //! The journal stores typed, opaque entries in append order and replays them at the next start. It does not
-//! interpret them: [`History`](crate::History) decides what an entry means and when to sync. It reads no
+//! interpret them: [`History`](crate::ConsensusHistory) decides what an entry means and when to sync. It reads no
 //! clock and does all I/O through the [`Disk`](quorate_disk::Disk) trait.
 //!
 //! Invariant: [`Journal::open`] either returns exactly the appended entries, in order, without gaps and at

@@ -444,9 +444,9 @@
 //! it closes, given the same earlier windows. The order can affect which reports those are, and the agreed
 //! time at which the window closes, because a report that is ordered after the window has closed is refused.
 //!
-//! [`Change::EpochEnded`]: crate::log::change::Change::EpochEnded
-//! [`Change::Malformed`]: crate::log::change::Change::Malformed
-//! [`Change::TimeMoved`]: crate::log::change::Change::TimeMoved
+//! [`Change::EpochEnded`]: crate::log::change::FoldChange::EpochEnded
+//! [`Change::Malformed`]: crate::log::change::FoldChange::Malformed
+//! [`Change::TimeMoved`]: crate::log::change::FoldChange::TimeMoved
 
 mod agreed_time;
 mod approvals;
