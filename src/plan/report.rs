@@ -416,7 +416,11 @@ impl fmt::Display for HoldReason {
                 )
             }
             Self::Awaiting { until } => {
-                write!(f, "the target's newest plan is waiting for operator approval until {}", Utc(*until))
+                write!(
+                    f,
+                    "the target's newest plan is waiting for operator approval, or for its agent, until {}",
+                    Utc(*until)
+                )
             }
             Self::UnknownTarget => f.write_str("the policy's target is not in the cluster's configuration"),
             Self::TargetTaken { by, wanted, because } => {

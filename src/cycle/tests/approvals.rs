@@ -105,6 +105,8 @@ fn a_high_risk_plan_requires_two_sources_and_two_operators() {
     }
     cluster.approve(1, &plan);
     assert_eq!(cluster.newest_head_entry(), (Mode::Act, digest));
+    let replacement = cluster.run_window(FIRST_WINDOW + 14, &backlog_and_complaints(37, 37));
+    assert_eq!(replacement, None, "an approved plan is not replaced before its agent can apply it");
 }
 
 #[test]

@@ -300,11 +300,17 @@ impl ReplicatedState {
     }
 
     /// Returns the targets whose newest plan is waiting for approvals at agreed time `now`, each with its
-    /// deadline.
+    /// deadline. Under rules 3, an approved plan also waits for its receipt, until it expires (PLAN-29).
     fn targets_awaiting_approval(&self, now: UnixMillis) -> BTreeMap<TargetId, UnixMillis> {
         let permits = self.genesis.targets.iter().zip(0..);
         let awaiting = permits.filter_map(|(target, index)| {
-            let until = self.operations.target(index)?.plan_approvals()?.pending_deadline(now)?;
+            let controls = self.operations.target(index)?;
+            let approved = || {
+                let expires = self.targets.plan_without_receipt(index)?.document().expires_at;
+                let is_kept = self.genesis.rules.keeps_approved_plans() && controls.mode() == Mode::Act;
+                (is_kept && now < expires).then_some(expires)
+            };
+            let until = controls.plan_approvals()?.pending_deadline(now).or_else(approved)?;
             Some((target.id.clone(), until))
         });
         awaiting.collect()
