@@ -95,7 +95,17 @@ impl PolicyFile {
     /// Returns [`ConfigError`] with the problem and its location.
     pub fn parse(file: &str, text: &str) -> Result<Self, ConfigError> {
         let source = ConfigText { file, text };
-        source.parse::<PolicyFileText>()?.into_policy_file(source)
+        let parsed = source.parse::<PolicyFileText>()?;
+        // Check the count first, because some checks compare every policy with every other.
+        let count = parsed.policy.len() + parsed.conservation.len();
+        if count > quorate_documents::genesis::MAX_POLICIES {
+            let most = quorate_documents::genesis::MAX_POLICIES;
+            let message = format!(
+                "the file has {count} policies, but at most {most} are allowed; use `for_each` to apply one policy to many targets"
+            );
+            return Err(ConfigError::for_whole_file(file, message));
+        }
+        parsed.into_policy_file(source)
     }
 
     /// Returns the timing parameters and limits of the control cycle.

@@ -2,6 +2,9 @@
 
 use std::{fs::File, io, path::Path};
 
+/// The size limit of a file. A policy file with 20,000 targets in separate tables has about 6 MiB.
+const MAX_FILE_BYTES: u64 = 32 * 1024 * 1024;
+
 /// Converts text that starts with a byte-order mark to UTF-8 without the mark. Returns any other input
 /// unchanged.
 #[must_use]
@@ -31,14 +34,28 @@ pub fn read_from(mut reader: impl io::Read) -> io::Result<String> {
 /// Reads a text file.
 ///
 /// # Errors
-/// Returns the same errors as [`read_from`].
+/// Returns the same errors as [`read_from`], and `FileTooLarge` for a file of more than 32 MiB.
 pub fn read(path: &Path) -> io::Result<String> {
-    read_from(File::open(path)?)
+    let mut bytes = Vec::new();
+    io::Read::read_to_end(&mut io::Read::take(File::open(path)?, MAX_FILE_BYTES + 1), &mut bytes)?;
+    if bytes.len() as u64 > MAX_FILE_BYTES {
+        return Err(io::Error::new(
+            io::ErrorKind::FileTooLarge,
+            "the file is larger than the limit of 32 MiB",
+        ));
+    }
+    read_from(bytes.as_slice())
 }
 
 #[cfg(test)]
 mod tests {
     use super::read_from;
+
+    #[test]
+    fn an_endless_file_is_refused() {
+        let error = super::read("/dev/zero".as_ref()).expect_err("it has no end");
+        assert_eq!(error.kind(), std::io::ErrorKind::FileTooLarge);
+    }
 
     #[test]
     fn a_byte_order_mark_selects_the_encoding_and_invalid_text_is_rejected() {
