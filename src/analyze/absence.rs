@@ -4,9 +4,12 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use crate::detector_io::{DetectedSymptom, WindowContext};
+use crate::{
+    active_symptom::SymptomProgress,
+    detector_io::{DetectedSymptom, WindowContext},
+};
 use quorate_documents::{finding::Symptom, reading::IndicatorReading};
-use quorate_types::Quantity;
+use quorate_types::{Millis, Quantity};
 
 /// The absence detector and its state.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -24,6 +27,10 @@ impl AbsenceDetector {
 
     pub(crate) const fn reset(&mut self) {
         self.active = None;
+    }
+
+    pub(crate) fn progress(&self) -> Option<SymptomProgress> {
+        Some(SymptomProgress { started: self.active?.since, hold: Millis::ZERO, is_reported: true })
     }
 
     pub(crate) fn observe(

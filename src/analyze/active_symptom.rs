@@ -17,6 +17,14 @@ pub(crate) struct ActiveSymptom {
     pub(crate) is_past_hold: bool,
 }
 
+/// The progress of an active symptom towards being reported. It is used only for explanations.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SymptomProgress {
+    pub(crate) started: UnixMillis,
+    pub(crate) hold: Millis,
+    pub(crate) is_reported: bool,
+}
+
 impl ActiveSymptom {
     /// Continues the symptom `before`, or starts a new symptom in the current window if there is none.
     /// `measured` is the time of the newest measurement that shows the symptom, in event time.
@@ -31,6 +39,11 @@ impl ActiveSymptom {
         // ANA-T2.
         lasting.is_past_hold |= measured.since(lasting.started_at(moment)) >= hold;
         lasting
+    }
+
+    /// Returns how far the symptom has come towards its hold time `hold`, with windows of length `window`.
+    pub(crate) const fn progress(self, hold: Millis, window: Millis) -> SymptomProgress {
+        SymptomProgress { started: self.start_window.end_time(window), hold, is_reported: self.is_past_hold }
     }
 
     /// Returns the event time at which the symptom started.

@@ -9,6 +9,7 @@ use std::{
 
 use crate::{
     absence::AbsenceDetector,
+    active_symptom::SymptomProgress,
     blindness::MissingDataTimer,
     budget::{FindingBudget, FindingBudgets},
     capacity::{CapacityDetector, WorkloadReadings as CapacitySide},
@@ -106,6 +107,16 @@ impl ConditionDetector {
         }
     }
 
+    fn progress(&self, window: Millis) -> Option<SymptomProgress> {
+        match self {
+            Self::Threshold(threshold) => threshold.progress(window),
+            Self::Expression(expression) => expression.progress(window),
+            Self::Absence(absence) => absence.progress(),
+            Self::Detection(detection) => detection.progress(),
+            Self::Conservation(_) | Self::Capacity(_) => None,
+        }
+    }
+
     /// Returns whether the detector reads other policies' findings.
     const fn reads_other_findings(&self) -> bool {
         match self {
@@ -194,6 +205,21 @@ impl Analyzer {
             | ConditionDetector::Conservation(_)
             | ConditionDetector::Expression(_) => None,
         })
+    }
+
+    /// Returns the start and the hold time of the symptom of the policy at `index`, if that symptom is present
+    /// but has not lasted long enough to be reported.
+    #[must_use]
+    pub fn pending_symptom(&self, index: usize) -> Option<(UnixMillis, Millis)> {
+        let progress = self.policies.get(index)?.detector.progress(self.window)?;
+        (!progress.is_reported && progress.hold > Millis::ZERO).then_some((progress.started, progress.hold))
+    }
+
+    /// Returns the policies whose symptom has been reported and has not ended.
+    pub fn policies_with_symptom(&self) -> impl Iterator<Item = &str> {
+        let is_reported =
+            |it: &&PolicyAnalyzer| it.detector.progress(self.window).is_some_and(|it| it.is_reported);
+        self.policies.iter().filter(is_reported).map(|it| it.policy.as_str())
     }
 
     /// Processes the next closed window at agreed time `now` and returns its findings.

@@ -6,6 +6,7 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::{
+    active_symptom::SymptomProgress,
     budget::FindingBudget,
     detector_io::{DetectedSymptom, WindowContext},
     series::{
@@ -110,6 +111,11 @@ impl AnomalyDetector {
             IndicatorReading::Unknown => self.handle_gap(),
         }
         self.symptom_to_report(moment, moment.last_measured_at(own), budget)
+    }
+
+    pub(crate) fn progress(&self) -> Option<SymptomProgress> {
+        let CurrentAnomaly { symptom, raised } = self.current?;
+        Some(SymptomProgress { started: symptom.since, hold: self.hold, is_reported: raised })
     }
 
     /// Returns whether a reading that the detector would learn from lacks a lower or an upper bound. The

@@ -5,7 +5,7 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::{
-    active_symptom::ActiveSymptom,
+    active_symptom::{ActiveSymptom, SymptomProgress},
     detector_io::{DetectedSymptom, DetectorInput, WindowContext},
 };
 use quorate_documents::{
@@ -28,6 +28,10 @@ pub(crate) struct ExpressionDetector {
 impl ExpressionDetector {
     pub(crate) fn new(policy: &str, expression: &expression::Expression, hold: Millis) -> Self {
         Self { policy: policy.to_owned(), expression: expression.clone(), hold, active: None }
+    }
+
+    pub(crate) fn progress(&self, window: Millis) -> Option<SymptomProgress> {
+        Some(self.active?.progress(self.hold, window))
     }
 
     pub(crate) fn observe(

@@ -4,7 +4,7 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use crate::{
-    active_symptom::ActiveSymptom,
+    active_symptom::{ActiveSymptom, SymptomProgress},
     detector_io::{DetectedSymptom, WindowContext},
 };
 use quorate_documents::{
@@ -27,6 +27,10 @@ pub(crate) struct ThresholdDetector {
 impl ThresholdDetector {
     pub(crate) const fn new(side: ThresholdSide, enter: Quantity, leave: Quantity, hold: Millis) -> Self {
         Self { side, enter, leave, hold, active: None }
+    }
+
+    pub(crate) fn progress(&self, window: Millis) -> Option<SymptomProgress> {
+        Some(self.active?.progress(self.hold, window))
     }
 
     pub(crate) fn observe(

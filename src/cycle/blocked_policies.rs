@@ -6,7 +6,7 @@
 use crate::{Cycle, TelemetryProblemTracker, UndecidedReason};
 use quorate_documents::{
     genesis::Genesis,
-    policy::{Condition, split_instance_name},
+    policy::{Condition, Statistic, split_instance_name},
     reading::IndicatorReading,
 };
 use quorate_knowledge::fold::ReplicatedState;
@@ -88,6 +88,28 @@ pub fn policies_without_data(report: &PlanningReport) -> impl Iterator<Item = Bl
             .iter()
             .all(|line| line.decision == lines[0].decision || line.decision.blocked_reason().is_some());
         none_sees.then(|| BlockedPolicy { policy: declared_name(&lines[0]).to_owned(), by, detail })
+    })
+}
+
+/// Lists the policies that read a level, such as a queue's length, whose series has stopped. A policy with
+/// `for_each` is listed only if the series has stopped for all its targets.
+pub fn policies_with_stopped_series(
+    genesis: &Genesis,
+    readings: &[IndicatorReading],
+) -> impl Iterator<Item = BlockedPolicy> {
+    genesis.declarations().filter_map(|(declared, indices)| {
+        let watches_silence =
+            matches!(declared.condition, Condition::Absence { .. } | Condition::Inactivity { .. });
+        let reads_level =
+            matches!(declared.indicator.statistic, Statistic::Last | Statistic::Min | Statistic::Max);
+        let readings = readings.get(indices).filter(|_| reads_level && !watches_silence)?;
+        let has_stopped = readings.iter().all(|it| matches!(it, IndicatorReading::NoSamples { .. }))
+            && readings.iter().any(|it| matches!(it, IndicatorReading::NoSamples { since: Some(_), .. }));
+        has_stopped.then(|| BlockedPolicy {
+            policy: declared.name.clone(),
+            by: "no_samples",
+            detail: format!("its series {} has stopped", declared.indicator.selector.name.escape_debug()),
+        })
     })
 }
 

@@ -123,6 +123,14 @@ pub enum CycleOutput {
     Alarm(CycleAlarm),
 }
 
+impl CycleOutput {
+    /// Returns the result of a control cycle, if this output is one.
+    #[must_use]
+    pub const fn as_result(&self) -> Option<&CycleResult> {
+        if let Self::Decided(result) = self { Some(result) } else { None }
+    }
+}
+
 /// The kinds of document that a replica still computes but refuses to sign (endorse).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WithheldEndorsements {
@@ -475,6 +483,17 @@ impl Cycle {
     /// name, a machine-readable reason and a description.
     pub fn unready_detectors(&self) -> impl Iterator<Item = (&str, &'static str, String)> {
         self.analyzer.unready_detectors().map(|(policy, why)| (policy, why.name(), why.to_string()))
+    }
+
+    /// See [`Analyzer::pending_symptom`].
+    #[must_use]
+    pub fn pending_symptom(&self, index: usize) -> Option<(UnixMillis, quorate_types::Millis)> {
+        self.analyzer.pending_symptom(index)
+    }
+
+    /// See [`Analyzer::policies_with_symptom`].
+    pub fn policies_with_symptom(&self) -> impl Iterator<Item = &str> {
+        self.analyzer.policies_with_symptom()
     }
 
     /// Returns the newest window that this replica has reported, including before a restart.

@@ -82,7 +82,9 @@ impl TelemetryProblemTracker {
         self.readings.clone_from(&closed.readings);
     }
 
-    pub(crate) fn readings(&self) -> &[IndicatorReading] {
+    /// Returns the readings of the newest closed window.
+    #[must_use]
+    pub fn readings(&self) -> &[IndicatorReading] {
         &self.readings
     }
 
