@@ -20,18 +20,18 @@ use quorate_documents::{
     observation::MissedSamples,
     plan::{Limits, Plan},
     policy::{
-        Condition, DetectorSpec, Indicator, Policy, SeriesAggregation, Statistic, ThresholdSide,
-        TunableDetector,
+        Condition, DetectorSpec, Indicator, Policy,
         expression::{ExpressionStep, StepValue, Truth, ValueRange},
     },
     reading::IndicatorReading,
 };
+use quorate_explain::text::{describe_condition, describe_indicator, describe_reading, format_duration};
 use quorate_knowledge::windows::snapshot::{AdviceRecord, Finality, Snapshot, TargetState, TrackRecord};
 use quorate_plan::{
     CheckContext, HoldReason, PlanningReport, PolicyDecision, PolicyReport, check_with_context,
 };
 use quorate_types::{
-    CycleNumber, Digest, Millis, ShortName, TargetId, UnixMillis, Utc, WindowIndex, from_strict_json,
+    CycleNumber, Digest, ShortName, TargetId, UnixMillis, Utc, WindowIndex, from_strict_json,
 };
 
 pub(super) fn run(
@@ -374,125 +374,6 @@ fn overridden_policies(report: &PlanningReport) -> BTreeMap<&String, Vec<String>
     passed
 }
 
-fn describe_indicator(indicator: &Indicator) -> String {
-    let statistic = match indicator.statistic {
-        Statistic::Last => "newest value",
-        Statistic::Min => "smallest value",
-        Statistic::Max => "largest value",
-        Statistic::Mean => "mean",
-        Statistic::Increase => "increase",
-        Statistic::P50 => "median",
-        Statistic::P90 => "90 % quantile",
-        Statistic::P99 => "99 % quantile",
-    };
-    let combine = match indicator.combine {
-        SeriesAggregation::Sum => "summed over all series",
-        SeriesAggregation::Min => "minimum over all series",
-        SeriesAggregation::Max => "maximum over all series",
-    };
-    let selector = &indicator.selector;
-    let source = selector.source.as_ref().map_or(String::new(), |source| format!(" of {source}"));
-    let attributes: Vec<String> =
-        selector.attributes.iter().map(|(name, value)| format!("{name}={value}")).collect();
-    let attributes =
-        if attributes.is_empty() { String::new() } else { format!("{{{}}}", attributes.join(",")) };
-    format!("{statistic} of {}{attributes}{source}, {combine}", selector.name)
-}
-
-fn describe_condition(condition: &Condition) -> String {
-    match condition {
-        Condition::Threshold { side, enter, leave, hold } => {
-            let (from, back) = match side {
-                ThresholdSide::Above => ("at least", "down to"),
-                ThresholdSide::Below => ("at most", "up to"),
-            };
-            let hold = if *hold == Millis::ZERO {
-                String::new()
-            } else {
-                format!(" for {}", format_duration(*hold))
-            };
-            format!("{from} {enter}{hold}, until it is {back} {leave}")
-        }
-        Condition::Inactivity { after_milli_intervals } => {
-            let (whole, thousandths) = (after_milli_intervals / 1000, after_milli_intervals % 1000);
-            format!("silent or not rising for {whole}.{thousandths:03} times the series' usual interval")
-        }
-        Condition::Absence { after_milli_intervals } => {
-            let (whole, thousandths) = (after_milli_intervals / 1000, after_milli_intervals % 1000);
-            format!("silent for {whole}.{thousandths:03} times the series' usual sample interval")
-        }
-        Condition::Conservation { outflow, stock, tolerance, over } => format!(
-            "the inflow minus the outflow {} must match the change in the stock {}, within \
-                 {tolerance}, over {}",
-            outflow.name,
-            stock.name,
-            format_duration(*over)
-        ),
-        Condition::Capacity(capacity) => {
-            let (milli, drain) = (capacity.utilization_milli, format_duration(capacity.drain));
-            let (whole, thousandths) = (milli / 1000, milli % 1000);
-            format!(
-                "enough slots for the load at a utilization of {whole}.{thousandths:03}, and enough to \
-                     drain the backlog within {drain}"
-            )
-        }
-        Condition::Detection { detection, hold } => {
-            let hold = if *hold == Millis::ZERO {
-                String::new()
-            } else {
-                format!(", for {}", format_duration(*hold))
-            };
-            describe_detector(detection) + &hold
-        }
-        Condition::Expression { expression, hold, .. } if *hold == Millis::ZERO => expression.text(),
-        Condition::Expression { expression, hold, .. } => {
-            format!("{}, for {}", expression.text(), format_duration(*hold))
-        }
-    }
-}
-
-fn describe_detector(detection: &DetectorSpec) -> String {
-    match detection {
-        DetectorSpec::Novelty | DetectorSpec::Tuned { unusual: TunableDetector::Novelty, .. } => {
-            "the value, or its combination with the mean of the last 300 values, is unlike any seen \
-                 before"
-                .to_owned()
-        }
-        // Rules 1 and 2 compute the expected value with different methods.
-        DetectorSpec::Holt | DetectorSpec::Range => "far from the expected value".to_owned(),
-        DetectorSpec::Outlier | DetectorSpec::Tuned { unusual: TunableDetector::Outlier, .. } => {
-            "unusually far from its normal level, even for this time of day".to_owned()
-        }
-        DetectorSpec::LevelShift => "the level of the series has shifted".to_owned(),
-        DetectorSpec::Frozen => "a value that usually changes is constant".to_owned(),
-        DetectorSpec::BurnRate { objective, of } => {
-            format!(
-                "errors, as a fraction of {}, burn the error budget of the objective {objective} too fast",
-                of.selector.name
-            )
-        }
-        DetectorSpec::Limit { limit, within } => {
-            format!("reaches {limit} within {}", format_duration(*within))
-        }
-        DetectorSpec::Stall { backlog } => {
-            format!("nothing completes while {} shows a backlog", backlog.selector.name)
-        }
-    }
-}
-
-fn describe_reading(reading: &IndicatorReading) -> String {
-    match reading {
-        IndicatorReading::Fresh(value) => value.to_string(),
-        IndicatorReading::Held { value, since } => format!("{value}, carried forward since {}", Utc(*since)),
-        IndicatorReading::NoSamples { since: None, .. } => "no samples yet".to_owned(),
-        IndicatorReading::NoSamples { since: Some(since), learned_interval_ms } => {
-            let interval = format_duration(Millis::new(*learned_interval_ms));
-            format!("no samples since {}, the usual sample interval is {interval}", Utc(*since))
-        }
-        IndicatorReading::Unknown => "too few valid reports from replicas".to_owned(),
-    }
-}
-
 fn describe_finding(finding: &Finding, window: WindowIndex) -> String {
     let mut words = finding.to_string();
     words += &format!(", since {}", Utc(finding.since));
@@ -558,11 +439,6 @@ fn describe_plan_history(state: &TargetState) -> String {
             &format!("; the newest plan made things worse, and a rollback would restore {}", failed.back);
     }
     words
-}
-
-fn format_duration(span: Millis) -> String {
-    let millis = span.as_millis();
-    if millis.is_multiple_of(1000) { format!("{} s", millis / 1000) } else { format!("{millis} ms") }
 }
 
 #[cfg(test)]

@@ -1,0 +1,3 @@
+//! Explains the control loop to people.
+
+pub mod text;

@@ -1,0 +1,284 @@
+//! Describes policies, readings and changes in words, and escapes text that comes from outside.
+
+use std::borrow::Cow;
+
+use quorate_documents::{
+    finding::{Finding, Symptom},
+    plan::{DesiredState, Limits},
+    policy::{
+        Condition, DetectorSpec, Indicator, Policy, Selector, SeriesAggregation, Statistic, ThresholdSide,
+        TunableDetector,
+    },
+    reading::IndicatorReading,
+};
+use quorate_types::{Millis, UnixMillis, Utc};
+
+/// Escapes every character that could control a terminal, start a new line or reorder the text around it.
+#[must_use]
+pub fn escape_line(text: &str) -> Cow<'_, str> {
+    escape_except(text, &[])
+}
+
+/// Escapes like [`escape_line`], but keeps line feeds and tabs.
+#[must_use]
+pub fn escape_lines(text: &str) -> Cow<'_, str> {
+    escape_except(text, &['\n', '\t'])
+}
+
+fn escape_except<'a>(text: &'a str, kept: &[char]) -> Cow<'a, str> {
+    // The ranges hold the line and paragraph separators, and the controls for bidirectional text.
+    let is_unsafe = |it: char| {
+        (it.is_control() || matches!(it, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}'))
+            && !kept.contains(&it)
+    };
+    if !text.contains(is_unsafe) {
+        return text.into();
+    }
+    let mut escaped = String::with_capacity(text.len() + 8);
+    for character in text.chars() {
+        if is_unsafe(character) {
+            escaped.extend(character.escape_default());
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped.into()
+}
+
+/// Formats a time to the second, such as `2026-03-01 02:31:40 UTC`.
+#[must_use]
+pub fn format_date(time: UnixMillis) -> String {
+    let full = Utc(time).to_string();
+    format!("{} UTC", full.split('.').next().unwrap_or_default())
+}
+
+/// Formats a time without its date, such as `02:31:40 UTC`.
+#[must_use]
+pub fn format_time(time: UnixMillis) -> String {
+    format_date(time).split_once(' ').map(|(_, time)| time.to_owned()).unwrap_or_default()
+}
+
+/// Formats a configured duration exactly, in seconds or milliseconds.
+#[must_use]
+pub fn format_duration(duration: Millis) -> String {
+    let millis = duration.as_millis();
+    if millis.is_multiple_of(1000) { format!("{} s", millis / 1000) } else { format!("{millis} ms") }
+}
+
+/// Formats a measured duration, rounded down to a unit that suits its size.
+#[must_use]
+pub fn format_elapsed(duration: Millis) -> String {
+    match duration.as_millis() / 1000 {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ ..7_200 => format!("{} min", seconds / 60),
+        seconds @ ..172_800 => format!("{} h", seconds / 3_600),
+        seconds => format!("{} days", seconds / 86_400),
+    }
+}
+
+/// Formats a count with its noun, such as "1 plan" or "2 policies".
+#[must_use]
+pub fn format_count(count: usize, noun: &str) -> String {
+    match (count, noun.strip_suffix("cy")) {
+        (1, _) => format!("1 {noun}"),
+        (_, Some(stem)) => format!("{count} {stem}cies"),
+        (_, None) => format!("{count} {noun}s"),
+    }
+}
+
+/// Describes a change of a target with its unit, such as `3 -> 6 slots`.
+#[must_use]
+pub fn describe_change(from: DesiredState, to: DesiredState, limits: Option<&Limits>) -> String {
+    match (from, to, limits) {
+        (DesiredState::Slots { slots }, DesiredState::Slots { .. }, _) => format!("{slots} -> {to}"),
+        (_, DesiredState::Number { .. }, Some(Limits::Number { unit, .. })) => {
+            format!("{from} -> {to} {}", escape_line(unit))
+        }
+        (_, DesiredState::Told { policy, since }, _) => {
+            format!("notify: {policy}, firing since {}", format_time(since))
+        }
+        (_, DesiredState::Retried { after, until }, _) if after < until => {
+            format!("retry the failures from {} to {}", format_time(after), format_time(until))
+        }
+        _ => format!("{from} -> {to}"),
+    }
+}
+
+/// Describes the series that a selector matches, such as `queued{pool=a} of airflow`.
+#[must_use]
+pub fn describe_selector(selector: &Selector) -> String {
+    let source = selector.source.as_ref().map_or(String::new(), |source| format!(" of {source}"));
+    let attributes: Vec<String> =
+        selector.attributes.iter().map(|(name, value)| format!("{name}={value}")).collect();
+    let attributes =
+        if attributes.is_empty() { String::new() } else { format!("{{{}}}", attributes.join(",")) };
+    escape_line(&format!("{}{attributes}{source}", selector.name)).into_owned()
+}
+
+/// Describes what a policy found, with the numbers, such as `80 >= 20`.
+#[must_use]
+pub fn describe_symptom(policy: &Policy, finding: &Finding) -> String {
+    let since = format_time(finding.since);
+    match (&policy.condition, finding.symptom, finding.observed) {
+        (_, Symptom::Blind, _) => format!("no usable reading since {since}, so the fallback is due"),
+        (_, Symptom::Absence, _) => format!("no activity since {since}"),
+        (_, Symptom::Capacity, Some(slots)) => format!("the load needs {slots} slots"),
+        (Condition::Threshold { side, enter, leave, .. }, Symptom::Threshold, Some(value)) => match side {
+            ThresholdSide::Above if value.low >= *enter => format!("{value} >= {enter}"),
+            ThresholdSide::Below if value.high <= *enter => format!("{value} <= {enter}"),
+            ThresholdSide::Above => format!("{value} > {leave} after reaching {enter}"),
+            ThresholdSide::Below => format!("{value} < {leave} after reaching {enter}"),
+        },
+        (Condition::Expression { expression, .. }, Symptom::Expression, _) => {
+            format!("{} is true", escape_line(&expression.text()))
+        }
+        _ => finding.to_string(),
+    }
+}
+
+/// Describes what an indicator reads, such as "newest value of queued{pool=a} of airflow".
+#[must_use]
+pub fn describe_indicator(indicator: &Indicator) -> String {
+    let statistic = match indicator.statistic {
+        Statistic::Last => "newest value",
+        Statistic::Min => "smallest value",
+        Statistic::Max => "largest value",
+        Statistic::Mean => "mean",
+        Statistic::Increase => "increase",
+        Statistic::P50 => "median",
+        Statistic::P90 => "90 % quantile",
+        Statistic::P99 => "99 % quantile",
+    };
+    let combine = match indicator.combine {
+        SeriesAggregation::Sum => "summed over all series",
+        SeriesAggregation::Min => "minimum over all series",
+        SeriesAggregation::Max => "maximum over all series",
+    };
+    format!("{statistic} of {}, {combine}", describe_selector(&indicator.selector))
+}
+
+/// Describes when a condition holds, such as "at least 20 for 60 s, until it is down to 5".
+#[must_use]
+pub fn describe_condition(condition: &Condition) -> String {
+    match condition {
+        Condition::Threshold { side, enter, leave, hold } => {
+            let (from, back) = match side {
+                ThresholdSide::Above => ("at least", "down to"),
+                ThresholdSide::Below => ("at most", "up to"),
+            };
+            let hold = if *hold == Millis::ZERO {
+                String::new()
+            } else {
+                format!(" for {}", format_duration(*hold))
+            };
+            format!("{from} {enter}{hold}, until it is {back} {leave}")
+        }
+        Condition::Inactivity { after_milli_intervals } => {
+            let (whole, thousandths) = (after_milli_intervals / 1000, after_milli_intervals % 1000);
+            format!("silent or not rising for {whole}.{thousandths:03} times the series' usual interval")
+        }
+        Condition::Absence { after_milli_intervals } => {
+            let (whole, thousandths) = (after_milli_intervals / 1000, after_milli_intervals % 1000);
+            format!("silent for {whole}.{thousandths:03} times the series' usual sample interval")
+        }
+        Condition::Conservation { outflow, stock, tolerance, over } => format!(
+            "the inflow minus the outflow {} must match the change in the stock {}, within \
+                 {tolerance}, over {}",
+            outflow.name,
+            stock.name,
+            format_duration(*over)
+        ),
+        Condition::Capacity(capacity) => {
+            let (milli, drain) = (capacity.utilization_milli, format_duration(capacity.drain));
+            let (whole, thousandths) = (milli / 1000, milli % 1000);
+            format!(
+                "enough slots for the load at a utilization of {whole}.{thousandths:03}, and enough to \
+                     drain the backlog within {drain}"
+            )
+        }
+        Condition::Detection { detection, hold } => {
+            let hold = if *hold == Millis::ZERO {
+                String::new()
+            } else {
+                format!(", for {}", format_duration(*hold))
+            };
+            describe_detector(detection) + &hold
+        }
+        Condition::Expression { expression, hold, .. } if *hold == Millis::ZERO => expression.text(),
+        Condition::Expression { expression, hold, .. } => {
+            format!("{}, for {}", expression.text(), format_duration(*hold))
+        }
+    }
+}
+
+fn describe_detector(detection: &DetectorSpec) -> String {
+    match detection {
+        DetectorSpec::Novelty | DetectorSpec::Tuned { unusual: TunableDetector::Novelty, .. } => {
+            "the value, or its combination with the mean of the last 300 values, is unlike any seen \
+                 before"
+                .to_owned()
+        }
+        // Rules 1 and 2 compute the expected value with different methods.
+        DetectorSpec::Holt | DetectorSpec::Range => "far from the expected value".to_owned(),
+        DetectorSpec::Outlier | DetectorSpec::Tuned { unusual: TunableDetector::Outlier, .. } => {
+            "unusually far from its normal level, even for this time of day".to_owned()
+        }
+        DetectorSpec::LevelShift => "the level of the series has shifted".to_owned(),
+        DetectorSpec::Frozen => "a value that usually changes is constant".to_owned(),
+        DetectorSpec::BurnRate { objective, of } => {
+            format!(
+                "errors, as a fraction of {}, burn the error budget of the objective {objective} too fast",
+                of.selector.name
+            )
+        }
+        DetectorSpec::Limit { limit, within } => {
+            format!("reaches {limit} within {}", format_duration(*within))
+        }
+        DetectorSpec::Stall { backlog } => {
+            format!("nothing completes while {} shows a backlog", backlog.selector.name)
+        }
+    }
+}
+
+/// Describes a reading's value, or why it has none.
+#[must_use]
+pub fn describe_reading(reading: &IndicatorReading) -> String {
+    match reading {
+        IndicatorReading::Fresh(value) => value.to_string(),
+        IndicatorReading::Held { value, since } => format!("{value}, carried forward since {}", Utc(*since)),
+        IndicatorReading::NoSamples { since: None, .. } => "no samples yet".to_owned(),
+        IndicatorReading::NoSamples { since: Some(since), learned_interval_ms } => {
+            let interval = format_duration(Millis::new(*learned_interval_ms));
+            format!("no samples since {}, the usual sample interval is {interval}", Utc(*since))
+        }
+        IndicatorReading::Unknown => "too few valid reports from replicas".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{escape_line, escape_lines, format_count, format_date, format_elapsed, format_time};
+    use quorate_types::{Millis, UnixMillis};
+
+    #[test]
+    fn control_characters_are_escaped_and_other_text_is_kept() {
+        let hostile = "a\u{1b}[2J\r\n\u{9b}\u{202e}é";
+        assert_eq!(escape_line(hostile), r"a\u{1b}[2J\r\n\u{9b}\u{202e}é");
+        assert_eq!(escape_lines(hostile), "a\\u{1b}[2J\\r\n\\u{9b}\\u{202e}é");
+    }
+
+    #[test]
+    fn times_and_counts_are_short() {
+        let time = UnixMillis::new(1_700_000_000_123);
+        assert_eq!(
+            (format_date(time), format_time(time)),
+            ("2023-11-14 22:13:20 UTC".into(), "22:13:20 UTC".into())
+        );
+        let elapsed = [119, 120, 7_200, 200_000].map(|seconds| format_elapsed(Millis::from_secs(seconds)));
+        assert_eq!(elapsed, ["119 s", "2 min", "2 h", "2 days"]);
+        assert_eq!(
+            [format_count(1, "policy"), format_count(2, "policy"), format_count(0, "plan")],
+            ["1 policy", "2 policies", "0 plans"]
+        );
+    }
+}
