@@ -1,0 +1,99 @@
+//! What the newest control cycle read, found and decided for each policy.
+
+use std::{collections::BTreeMap, ops::Range};
+
+use quorate_cycle::{Cycle, CycleResult};
+use quorate_documents::{finding::Finding, policy::Condition, reading::IndicatorReading};
+use quorate_knowledge::log::change::MergedWindow;
+use quorate_plan::{PolicyDecision, QuietReason};
+use quorate_types::CycleNumber;
+
+const NO_SYMPTOM: PolicyDecision = PolicyDecision::Quiet { why: QuietReason::NoSymptom };
+
+/// The inputs and results of one control cycle, by policy index.
+#[derive(Debug)]
+pub(crate) struct Evaluation {
+    pub(crate) window: MergedWindow,
+    /// The position of each policy's additional readings.
+    extra_readings: Vec<Range<usize>>,
+    /// The decisions other than "no symptom", each with the cycle that made it.
+    decisions: BTreeMap<usize, (PolicyDecision, CycleNumber)>,
+    findings: BTreeMap<usize, Finding>,
+    /// Why detectors cannot produce findings yet.
+    unready: BTreeMap<usize, String>,
+}
+
+impl Evaluation {
+    /// Collects the results of the cycle that `window` started. `before` is the previous evaluation of the
+    /// same policies.
+    pub(crate) fn new(
+        window: &MergedWindow,
+        result: &CycleResult,
+        cycle: &Cycle,
+        before: Option<Self>,
+    ) -> Self {
+        let genesis = cycle.state().genesis();
+        let mut end = genesis.policies.len();
+        let extra_readings = genesis.policies.iter().map(|policy| {
+            let start = end;
+            end += policy.condition.additional_indicators().len();
+            start..end
+        });
+        let decisions =
+            result.report.policies.iter().enumerate().filter(|(_, line)| line.decision != NO_SYMPTOM);
+        let findings = result
+            .findings
+            .iter()
+            .filter_map(|finding| Some((genesis.policy_index(finding.policy.as_deref()?)?, finding.clone())));
+        let unready = cycle
+            .unready_detectors()
+            .filter_map(|(policy, _, why)| Some((genesis.policy_index(policy)?, why)));
+        let mut this = Self {
+            window: window.without_series(),
+            extra_readings: extra_readings.collect(),
+            decisions: decisions
+                .map(|(index, line)| (index, (line.decision.clone(), result.cycle)))
+                .collect(),
+            findings: findings.collect(),
+            unready: unready.collect(),
+        };
+        // A capacity model decides only in windows with new samples. Its decision holds in between.
+        let Some(mut before) = before else { return this };
+        for (index, decision) in before.decisions {
+            let is_capacity =
+                genesis.policies.get(index).is_some_and(|it| matches!(it.condition, Condition::Capacity(_)));
+            let is_between = matches!(window.readings.get(index), Some(IndicatorReading::Held { .. }));
+            if is_capacity
+                && is_between
+                && !this.decisions.contains_key(&index)
+                && let Some(finding) = before.findings.remove(&index)
+            {
+                this.decisions.insert(index, decision);
+                this.findings.insert(index, finding);
+            }
+        }
+        this
+    }
+
+    /// Returns a policy's decision and the cycle that made it.
+    pub(crate) fn decision(&self, policy: usize) -> (&PolicyDecision, CycleNumber) {
+        self.decisions
+            .get(&policy)
+            .map_or((&NO_SYMPTOM, self.window.cycle), |(decision, cycle)| (decision, *cycle))
+    }
+
+    pub(crate) fn finding(&self, policy: usize) -> Option<&Finding> {
+        self.findings.get(&policy)
+    }
+
+    pub(crate) fn unready_reason(&self, policy: usize) -> Option<&str> {
+        self.unready.get(&policy).map(String::as_str)
+    }
+
+    /// Returns a policy's readings, with that of its main indicator first.
+    pub(crate) fn readings(&self, policy: usize) -> impl Iterator<Item = IndicatorReading> {
+        let extra = self.extra_readings.get(policy).cloned().unwrap_or_default();
+        let reading = |index| self.window.readings.get(index).copied().unwrap_or(IndicatorReading::Unknown);
+        std::iter::once(policy).chain(extra).map(reading)
+    }
+}

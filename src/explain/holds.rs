@@ -1,0 +1,163 @@
+//! Translates the planner's reasons for holding a policy back into links of the chain.
+
+use crate::{
+    explanation::{
+        Link, Obstacle,
+        StepState::{Blocked, Quiet, Waiting},
+    },
+    text::{format_elapsed, format_time},
+};
+use quorate_documents::policy::{Policy, PolicyAction};
+use quorate_plan::HoldReason as Hold;
+
+/// The limits that the planner checks, in its order, each with the text for a passed check.
+pub(crate) const LIMIT_CHECKS: [(Link, &str); 3] = [
+    (Link::Cooldown, "the cooldowns after the last plan have passed"),
+    (Link::Budget, "within the hourly limits on plans"),
+    (Link::BlastRadius, "within `changing_at_once`"),
+];
+
+/// Returns how many of [`LIMIT_CHECKS`] the planner has certainly passed when it gives this reason.
+pub(crate) fn passed_limit_checks(why: &Hold) -> usize {
+    if matches!(why, Hold::PlansPerHour { .. } | Hold::PolicyPlansPerHour { .. }) {
+        1
+    } else if matches!(why, Hold::TooManyChanging { .. }) {
+        2
+    } else if matches!(
+        why,
+        Hold::Noop
+            | Hold::Told
+            | Hold::DeadBand { .. }
+            | Hold::UpPaused
+            | Hold::DownPaused
+            | Hold::OutOfBounds
+            | Hold::SlotsPerHour { .. }
+            | Hold::TargetTaken { .. }
+    ) {
+        3
+    } else {
+        0
+    }
+}
+
+#[expect(clippy::too_many_lines, reason = "one arm for each reason")]
+pub(crate) fn obstacle(why: &Hold, policy: &Policy, action: &PolicyAction) -> Box<Obstacle> {
+    let target = &action.target;
+    let new =
+        |link, state, reason, summary: &str| Obstacle::new((link, state), reason, summary, why.to_string());
+    let change = |key: &str| format!("change {key} with `quorate policy apply`");
+    let resume = || format!("fix the cause, then run `quorate resume --target {target}`");
+    match why {
+        Hold::Disputed => new(Link::Reading, Blocked, "undecided", "its reading cannot decide the condition"),
+        Hold::Unconfirmed => new(Link::Telemetry, Blocked, "unconfirmed", "too few replicas report"),
+        Hold::Withheld => new(Link::Condition, Waiting, "withheld", "its detector has reported too often"),
+        Hold::Unwitnessed { by } => {
+            new(Link::Witness, Waiting, "witness", &format!("its witness {by} does not confirm the symptom"))
+                .next(format!("see `quorate why {by}`"))
+        }
+        Hold::Stopped { .. } => new(Link::Stop, Blocked, "stopped", "its target is stopped").next(resume()),
+        Hold::Awaiting { until } => {
+            new(Link::Approval, Waiting, "other_approval", "another plan waits for approval or for its agent")
+                .until(Some(*until))
+                .next("see `quorate review`")
+        }
+        Hold::Judging { by } => {
+            let detail = format!("the effect of the last plan is evaluated at {}", format_time(*by));
+            Obstacle::new((Link::Effect, Waiting), "evaluating", "the last plan is being evaluated", detail)
+                .until(Some(*by))
+        }
+        Hold::PolicyCooldown { until } => {
+            let detail = format!(
+                "{} plus up to 25% after each plan of {}",
+                format_elapsed(action.cooldown),
+                policy.name
+            );
+            Obstacle::new((Link::Cooldown, Waiting), "cooldown", "cooldown", detail).until(Some(*until))
+        }
+        Hold::TargetCooldown { until } => {
+            let detail = format!("the target's cooldown follows every plan for {target}");
+            Obstacle::new((Link::Cooldown, Waiting), "target_cooldown", "the target's cooldown", detail)
+                .until(Some(*until))
+        }
+        Hold::ChangedByHand { until } => {
+            new(Link::Cooldown, Waiting, "changed_by_hand", "cooldown after a manual change")
+                .until(Some(*until))
+        }
+        Hold::Reversal { until } => {
+            new(Link::Cooldown, Waiting, "reversal", "it may not reverse the last change").until(Some(*until))
+        }
+        Hold::FellBack { until } => {
+            new(Link::Cooldown, Waiting, "fell_back", "it has already fallen back").until(Some(*until))
+        }
+        Hold::BackedOff { until, .. } => {
+            new(Link::Cooldown, Waiting, "backoff", "backoff after plans that did not help")
+                .until(Some(*until))
+        }
+        Hold::KeepsFailing { .. } => {
+            new(Link::Effect, Blocked, "keeps_failing", "it is suspended after plans that did not help").next(
+                format!(
+                    "fix the cause, then run `quorate stop` and `quorate resume` with `--target {target}`"
+                ),
+            )
+        }
+        Hold::Unapplied { until, .. } => {
+            new(Link::Agent, Blocked, "unapplied", "backoff after plans that were not applied")
+                .until(Some(*until))
+                .next(format!("`quorate history --target {target}` shows what the agent reported"))
+        }
+        Hold::PlansPerHour { until } => {
+            new(Link::Budget, Waiting, "target_budget", "the target's hourly budget is used up")
+                .until(*until)
+                .next(change("the target's `plans_per_hour`"))
+        }
+        Hold::PolicyPlansPerHour { until } => {
+            new(Link::Budget, Waiting, "budget", "its hourly budget is used up")
+                .until(*until)
+                .next(change("the policy's `plans_per_hour`"))
+        }
+        Hold::SlotsPerHour { until } => {
+            new(Link::Budget, Waiting, "slot_budget", "its hourly budget of slots is used up")
+                .until(*until)
+                .next(change("`up_per_hour` or `down_per_hour`"))
+        }
+        Hold::TooManyChanging { .. } => {
+            new(Link::BlastRadius, Waiting, "blast_radius", "too many targets are changing")
+                .next(format!("wait until their plans are evaluated, or {}", change("`changing_at_once`")))
+        }
+        Hold::Halted { .. } => new(Link::BlastRadius, Blocked, "halted", "it is halted for all its targets"),
+        Hold::Contradicted { .. } => {
+            new(Link::Target, Blocked, "contradicted", "the metrics contradict the target's state")
+                .next("check that the agent and the target's `seen` series refer to the same thing")
+        }
+        Hold::Contested { .. } => {
+            new(Link::Target, Blocked, "contested", "something else keeps resetting the target")
+                .next(resume())
+        }
+        Hold::PausedByHand => new(Link::Target, Blocked, "paused_by_hand", "the target was paused manually")
+            .next("resume it in the engine"),
+        Hold::OutOfBounds => new(Link::Target, Blocked, "out_of_bounds", "the target is outside its limits")
+            .next(format!("correct it in the engine, or {}", change("its `min` or `max`"))),
+        Hold::UnknownTarget | Hold::WrongKind | Hold::Unrepresentable | Hold::Rejected { .. } => {
+            new(Link::Change, Blocked, "invalid_plan", "its plan would be invalid").next(change("the policy"))
+        }
+        Hold::UpPaused | Hold::DownPaused => {
+            new(Link::Change, Blocked, "direction_paused", "changes in that direction are off")
+                .next(change("`up` or `down`"))
+        }
+        Hold::TargetTaken { by, .. } => {
+            new(Link::Change, Waiting, "target_taken", &format!("{by} took precedence"))
+        }
+        // One reason for both, because a capacity model alternates between them.
+        Hold::Noop | Hold::DeadBand { .. } => {
+            let detail = if *why == Hold::Noop {
+                "the target is already in the desired state, or at its limit".to_owned()
+            } else {
+                why.to_string()
+            };
+            Obstacle::new((Link::Change, Quiet), "no_change", "there is nothing to change", detail)
+        }
+        Hold::Told | Hold::Answered => {
+            new(Link::Change, Quiet, "answered", "it has already responded to this symptom")
+        }
+    }
+}
