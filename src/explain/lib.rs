@@ -1,8 +1,15 @@
-//! Explains the control loop to people.
+//! Explains the control loop to people: why a policy acted or did not ([`Explanation`]), and what changed
+//! ([`HistoryEntry`]).
+//!
+//! A [`DecisionRecorder`] observes the committed blocks and the results of control cycles. It is not part of
+//! the replicated state, and no decision depends on it. Invariant: its records depend only on the log, so
+//! honest replicas record the same, and a database that is refilled from the journal gets the same rows.
 
+mod chain;
 mod evaluation;
 mod explanation;
 mod holds;
 pub mod text;
 
+pub use chain::LocalFacts;
 pub use explanation::{Explanation, Link, Step, StepState};

@@ -1,0 +1,240 @@
+//! Walks the chain from telemetry to effect for one policy, and stops at the first unsatisfied link.
+//!
+//! The links follow the order of the planner's checks. Invariant: a link is shown as satisfied only if it was
+//! really checked.
+
+mod inputs;
+mod plan;
+
+use crate::{
+    evaluation::Evaluation,
+    explanation::{Explanation, Link, Obstacle, Step, StepState},
+    holds,
+    text::{describe_change, escape_line, format_date},
+};
+use quorate_cycle::Cycle;
+use quorate_documents::policy::{Policy, PolicyAction, PolicyMode};
+use quorate_monitor::Catalog;
+use quorate_plan::{HoldReason, PolicyDecision, check_witness_independence};
+use quorate_types::{TargetId, UnixMillis};
+
+/// What one replica has observed outside the log. It improves an explanation of the present, and is never
+/// stored.
+#[derive(Clone, Copy, Default)]
+pub struct LocalFacts<'a> {
+    /// The metrics that this replica receives.
+    pub catalog: Option<&'a Catalog>,
+    /// What the replica lacks, if no new plans are being certified.
+    pub stalled_without: Option<&'a str>,
+    /// Returns the time since which a target has had no live agent.
+    pub agent_silent_since: Option<&'a TargetTimeLookup<'a>>,
+}
+
+type TargetTimeLookup<'a> = dyn Fn(&TargetId) -> Option<UnixMillis> + 'a;
+
+impl std::fmt::Debug for LocalFacts<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("LocalFacts").field("stalled_without", &self.stalled_without).finish_non_exhaustive()
+    }
+}
+
+/// The result of checking some links: `Ok` if all of them are satisfied.
+type Check = Result<(), Box<Obstacle>>;
+
+struct ChainWalk<'a> {
+    cycle: &'a Cycle,
+    evaluation: &'a Evaluation,
+    local: LocalFacts<'a>,
+    index: usize,
+    policy: &'a Policy,
+    steps: Vec<Step>,
+}
+
+/// Explains the policy at `index` of the policies in force.
+pub(crate) fn explain(
+    cycle: &Cycle,
+    evaluation: Option<&Evaluation>,
+    index: usize,
+    local: LocalFacts<'_>,
+) -> Explanation {
+    let policy = &cycle.state().genesis().policies[index];
+    let (mut steps, obstacle) = match (local.stalled_without, evaluation) {
+        (Some(without), _) => {
+            let detail = format!("this replica is without {without}");
+            let stalled = Obstacle::new(
+                (Link::Cycle, StepState::Blocked),
+                "stalled",
+                "the control loop is not running",
+                detail,
+            );
+            (Vec::new(), stalled.next("see `quorate status`"))
+        }
+        (None, None) => (
+            Vec::new(),
+            awaits_cycle("no control cycle has run since the replica started or the policies changed"),
+        ),
+        (None, Some(evaluation)) => {
+            let mut walk = ChainWalk { cycle, evaluation, local, index, policy, steps: Vec::new() };
+            let obstacle = walk.first_obstacle();
+            (walk.steps, obstacle)
+        }
+    };
+    let Obstacle { step, reason, summary, until, next, plan } = *obstacle;
+    steps.push(step);
+    for step in &mut steps {
+        step.detail = escape_line(&step.detail).into_owned();
+    }
+    Explanation {
+        policy: policy.name.clone(),
+        policy_digest: quorate_types::Digest::of_value(policy),
+        target: policy.action.as_ref().map(|action| action.target.clone()),
+        time_ms: cycle.state().now().unwrap_or_default(),
+        reason: reason.to_owned(),
+        summary,
+        until_ms: until,
+        next,
+        plan,
+        steps,
+    }
+}
+
+fn awaits_cycle(detail: &str) -> Box<Obstacle> {
+    Obstacle::new((Link::Cycle, StepState::Waiting), "next_cycle", "the next control cycle decides", detail)
+}
+
+impl ChainWalk<'_> {
+    fn pass(&mut self, link: Link, detail: impl Into<String>) {
+        self.steps.push(Step { link, state: StepState::Ok, detail: detail.into() });
+    }
+
+    fn first_obstacle(&mut self) -> Box<Obstacle> {
+        let inputs = self.check_inputs();
+        // A plan in flight matters even if its symptom has ended.
+        let walked = self.check_plan_in_flight().and(inputs).and_then(|()| self.check_decision());
+        walked.err().unwrap_or_else(|| awaits_cycle("the state has changed since the last control cycle"))
+    }
+
+    /// Checks the links between a finding and a plan. Returns `Ok` if the last cycle's reason no longer holds.
+    fn check_decision(&mut self) -> Check {
+        let Some(action) = &self.policy.action else {
+            let detail = "the policy has no action, so it only reports a finding";
+            return Err(Obstacle::new(
+                (Link::Mode, StepState::Quiet),
+                "no_action",
+                "its condition holds, but it has no action",
+                detail,
+            ));
+        };
+        let (decision, decided_in) = self.evaluation.decision(self.index);
+        if let PolicyDecision::Held { why: why @ HoldReason::Unwitnessed { .. } } = decision {
+            return Err(holds::obstacle(why, self.policy, action));
+        }
+        let confirms = |witness: &String| {
+            let finding = self
+                .cycle
+                .state()
+                .genesis()
+                .policy_index(witness)
+                .and_then(|index| self.evaluation.finding(index));
+            finding.is_some_and(|finding| {
+                finding.symptom.certainty() == quorate_documents::finding::Certainty::Proven
+            })
+        };
+        if !action.witnesses.is_empty() && action.witnesses.iter().all(confirms) {
+            self.pass(Link::Witness, format!("confirmed by {}", action.witnesses.join(", ")));
+        }
+        self.check_mode(action, decision)?;
+        self.check_stops(action)?;
+        match decision {
+            PolicyDecision::Held { why: HoldReason::Stopped { .. } } => Ok(()),
+            PolicyDecision::Held { why: HoldReason::Awaiting { .. } }
+                if self.newest_plan().is_none_or(|plan| !plan.is_in_flight()) =>
+            {
+                Ok(())
+            }
+            PolicyDecision::Held { why } => {
+                let (obstacle, window) = (self.explain_hold(why, action), &self.evaluation.window);
+                // A capacity model's decision can be several windows old.
+                let has_ended = decided_in < window.cycle
+                    && obstacle.until.is_some_and(|until| until <= window.closed_at);
+                if has_ended { Ok(()) } else { Err(obstacle) }
+            }
+            PolicyDecision::Fired { from, to, .. } => {
+                self.pass_limits(holds::LIMIT_CHECKS.len(), Link::Certificate);
+                self.check_new_plan(decided_in, (*from, *to))
+            }
+            PolicyDecision::TookBack { from, to, .. } => self.check_new_plan(decided_in, (*from, *to)),
+            PolicyDecision::Quiet { .. } | PolicyDecision::Found | PolicyDecision::Advised { .. } => Ok(()),
+        }
+    }
+
+    fn check_mode(&mut self, action: &PolicyAction, decision: &PolicyDecision) -> Check {
+        let genesis = self.cycle.state().genesis();
+        let target = genesis.target(&action.target);
+        let next = if action.controls.mode == PolicyMode::Shadow {
+            "to let it act, set the policy's `mode` to \"act\" and run `quorate policy apply`"
+        } else if target.is_some_and(|target| target.mode == PolicyMode::Shadow) {
+            "to let it act, set the target's `mode` to \"act\" and run `quorate policy apply`"
+        } else if check_witness_independence(self.policy, action, genesis).is_err() {
+            "a policy above low risk acts only with a `witness` that reads another owner's sources; add one"
+        } else {
+            self.pass(Link::Mode, "act");
+            return Ok(());
+        };
+        let detail = if let PolicyDecision::Advised { from, to, .. } = decision {
+            let limits = target.map(|target| target.kind.limits());
+            format!("shadow; it would plan {}", describe_change(*from, *to, limits.as_ref()))
+        } else if let PolicyDecision::Held { why } = decision {
+            format!("shadow; it would not act now anyway: {why}")
+        } else {
+            "shadow".to_owned()
+        };
+        Err(Obstacle::new((Link::Mode, StepState::Blocked), "shadow", "it is in shadow mode", detail)
+            .next(next))
+    }
+
+    /// Checks the current stops, because a stop takes effect between two cycles.
+    fn check_stops(&self, action: &PolicyAction) -> Check {
+        let state = self.cycle.state();
+        let controls = state
+            .genesis()
+            .target_index(&action.target)
+            .and_then(|index| state.operator_state().target(index));
+        let stops = controls.into_iter().flat_map(quorate_knowledge::fold::TargetControls::stops).map(
+            |(key, stop)| {
+                let by = state
+                    .operators()
+                    .find_by_key(key)
+                    .map_or("a former operator or a lost quorum", |it| &it.name);
+                stop.since.map_or_else(|| by.to_owned(), |since| format!("{by} since {}", format_date(since)))
+            },
+        );
+        let stops: Vec<String> = stops.collect();
+        if stops.is_empty() {
+            return Ok(());
+        }
+        let detail = format!("stopped by {}", stops.join(", and by "));
+        Err(Obstacle::new((Link::Stop, StepState::Blocked), "stopped", "its target is stopped", detail)
+            .next(format!("`quorate resume --target {}` lifts the stop", action.target)))
+    }
+
+    /// Marks the first `count` of the planner's limit checks as satisfied, except for the link `failing`.
+    fn pass_limits(&mut self, count: usize, failing: Link) {
+        for (link, detail) in holds::LIMIT_CHECKS.into_iter().take(count).filter(|(link, _)| *link != failing)
+        {
+            self.pass(link, detail);
+        }
+    }
+
+    fn explain_hold(&mut self, why: &HoldReason, action: &PolicyAction) -> Box<Obstacle> {
+        let mut obstacle = holds::obstacle(why, self.policy, action);
+        self.pass_limits(holds::passed_limit_checks(why), obstacle.step.link);
+        let is_after_plan = matches!(obstacle.step.link, Link::Cooldown | Link::Effect | Link::Approval)
+            && !matches!(why, HoldReason::ChangedByHand { .. });
+        if let Some(plan) = self.newest_plan().filter(|_| is_after_plan) {
+            obstacle.step.detail += &format!("; the newest is {}", plan.describe());
+            obstacle = obstacle.about(plan.document.seq);
+        }
+        obstacle
+    }
+}

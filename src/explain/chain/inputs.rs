@@ -1,0 +1,240 @@
+//! The links from telemetry to a finding.
+
+use super::{ChainWalk, Check};
+use crate::{
+    explanation::{Link, Obstacle, StepState},
+    text::{
+        describe_condition, describe_reading, describe_selector, describe_symptom, format_date,
+        format_duration, format_elapsed, format_time,
+    },
+};
+use quorate_documents::{
+    finding::Symptom,
+    policy::{Condition, Indicator, Statistic, ThresholdSide},
+    reading::IndicatorReading,
+};
+use quorate_knowledge::windows::snapshot::Finality;
+use quorate_monitor::MissingValueDiagnosis;
+use quorate_plan::{HoldReason, PolicyDecision, QuietReason};
+use quorate_types::{Millis, UnixMillis};
+
+impl ChainWalk<'_> {
+    pub(super) fn check_inputs(&mut self) -> Check {
+        let (decision, _) = self.evaluation.decision(self.index);
+        let finding = self.evaluation.finding(self.index);
+        if self.evaluation.window.finality == Finality::Unconfirmed {
+            let detail =
+                format!("{} reported the last window, which is less than a quorum", self.reporters());
+            return Err(Obstacle::new(
+                (Link::Telemetry, StepState::Blocked),
+                "unconfirmed",
+                "too few replicas report",
+                detail,
+            )
+            .next("see `quorate status`"));
+        }
+        let is_unconfirmed = finding.is_some_and(|finding| finding.symptom == Symptom::Unconfirmed);
+        // An expression can be false without all of its inputs.
+        let is_decided = matches!(self.policy.condition, Condition::Expression { .. })
+            && matches!(decision, PolicyDecision::Quiet { why: QuietReason::NoSymptom });
+        let is_quiet = matches!(decision, PolicyDecision::Quiet { .. });
+        if is_unconfirmed || is_quiet && !is_decided {
+            self.check_readings_exist()?;
+        }
+        self.pass_readings();
+        match (decision, finding) {
+            (PolicyDecision::Held { why: HoldReason::Disputed | HoldReason::Unconfirmed }, _) => {
+                Err(self.undecided())
+            }
+            (PolicyDecision::Held { why: why @ HoldReason::Withheld }, _) => Err(Obstacle::new(
+                (Link::Condition, StepState::Waiting),
+                "withheld",
+                "its detector has reported too often",
+                why.to_string(),
+            )),
+            (PolicyDecision::Quiet { why: why @ QuietReason::NoValue { .. } }, _) => Err(Obstacle::new(
+                (Link::Reading, StepState::Blocked),
+                "no_value",
+                "its expression has no value",
+                why.to_string(),
+            )),
+            (PolicyDecision::Quiet { why: why @ QuietReason::IntervalNotLearned }, _) => {
+                Err(learning(why.to_string()))
+            }
+            (PolicyDecision::Quiet { .. }, _) => Err(self.explain_no_finding()),
+            (_, Some(finding)) => {
+                let mut detail = describe_symptom(self.policy, finding);
+                if !matches!(finding.symptom, Symptom::Capacity | Symptom::Absence | Symptom::Blind) {
+                    detail += &format!(
+                        " for {}",
+                        format_elapsed(self.evaluation.window.closed_at.since(finding.since))
+                    );
+                }
+                self.pass(Link::Condition, detail);
+                Ok(())
+            }
+            (_, None) => {
+                self.pass(Link::Condition, "an earlier failure or plan still needs a response");
+                Ok(())
+            }
+        }
+    }
+
+    fn inputs(&self) -> Vec<(&Indicator, IndicatorReading)> {
+        let indicators =
+            std::iter::once(&self.policy.indicator).chain(self.policy.condition.additional_indicators());
+        indicators.zip(self.evaluation.readings(self.index)).collect()
+    }
+
+    fn reading(&self) -> IndicatorReading {
+        self.evaluation.readings(self.index).next().unwrap_or(IndicatorReading::Unknown)
+    }
+
+    fn reporters(&self) -> String {
+        let replicas = self.cycle.state().committee().size().replicas();
+        format!("{} of {replicas} replicas", self.evaluation.window.reporters.len())
+    }
+
+    fn window_end(&self) -> UnixMillis {
+        self.evaluation.window.window.end_time(self.cycle.state().genesis().parameters.window)
+    }
+
+    fn check_readings_exist(&self) -> Check {
+        let watches_silence =
+            matches!(self.policy.condition, Condition::Absence { .. } | Condition::Inactivity { .. });
+        for (indicator, reading) in self.inputs() {
+            let series = describe_selector(&indicator.selector);
+            match reading {
+                IndicatorReading::Fresh(_) | IndicatorReading::Held { .. } => {}
+                IndicatorReading::Unknown => {
+                    let detail = format!("samples of {series} may be lost, or reach too few replicas");
+                    return Err(Obstacle::new(
+                        (Link::Telemetry, StepState::Blocked),
+                        "unknown",
+                        "its reading is unknown",
+                        detail,
+                    )
+                    .next("`quorate status --details` names the source and the cause"));
+                }
+                IndicatorReading::NoSamples { since: None, .. } => {
+                    return Err(self.never_read(indicator, &series));
+                }
+                IndicatorReading::NoSamples { .. } if watches_silence => {}
+                IndicatorReading::NoSamples { since: Some(since), .. } => {
+                    let detail = format!("no samples of {series} since {}", format_date(since));
+                    // Many engines export a counter only while it increases.
+                    return Err(if indicator.statistic == Statistic::Increase {
+                        Obstacle::new(
+                            (Link::Telemetry, StepState::Quiet),
+                            "no_events",
+                            "no events are reported",
+                            detail,
+                        )
+                    } else {
+                        Obstacle::new(
+                            (Link::Telemetry, StepState::Blocked),
+                            "no_samples",
+                            "its series has stopped",
+                            detail,
+                        )
+                        .next("check the engine's exporter and the relay")
+                    });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn never_read(&self, indicator: &Indicator, series: &str) -> Box<Obstacle> {
+        let (link, detail) = match self.local.catalog.map(|catalog| catalog.explain_missing_value(indicator))
+        {
+            Some(MissingValueDiagnosis::Nothing) => {
+                (Link::Telemetry, format!("no samples of {series} have been received"))
+            }
+            Some(MissingValueDiagnosis::Pending(why) | MissingValueDiagnosis::Unusable(why)) => {
+                (Link::Series, why)
+            }
+            None => (Link::Series, format!("no value of {series} has been read")),
+        };
+        Obstacle::new((link, StepState::Blocked), "never_seen", "it has never had a reading", detail)
+            .next("`quorate policy check FILE --replica URL` compares the policy with the series that arrive")
+    }
+
+    /// Adds the satisfied links for the main reading, if it has a value.
+    fn pass_readings(&mut self) {
+        let (reading, indicator) = (self.reading(), &self.policy.indicator);
+        let sampled = match reading {
+            IndicatorReading::Fresh(_) => self.window_end(),
+            IndicatorReading::Held { since, .. } => since,
+            IndicatorReading::NoSamples { .. } | IndicatorReading::Unknown => return,
+        };
+        let source = indicator.selector.source.as_ref().map_or("any source", |source| source.as_str());
+        self.pass(
+            Link::Telemetry,
+            format!("{source}, last samples by {}, {} reported", format_time(sampled), self.reporters()),
+        );
+        self.pass(Link::Series, describe_selector(&indicator.selector));
+    }
+
+    fn undecided(&self) -> Box<Obstacle> {
+        let detail = format!(
+            "{} is not precise enough to decide: {}",
+            describe_reading(&self.reading()),
+            describe_condition(&self.policy.condition)
+        );
+        Obstacle::new((Link::Reading, StepState::Blocked), "undecided", "its reading cannot decide the condition", detail)
+            .next("`quorate status --details` shows lost samples, replicas that disagree and wide histogram buckets")
+    }
+
+    fn explain_no_finding(&self) -> Box<Obstacle> {
+        if let Some(why) = self.evaluation.unready_reason(self.index) {
+            return learning(why.to_owned());
+        }
+        let (condition, reading) = (&self.policy.condition, self.reading());
+        if matches!(condition, Condition::Capacity(_)) {
+            let detail = "a capacity model decides only in a window with new samples of all its series";
+            return Obstacle::new(
+                (Link::Condition, StepState::Waiting),
+                "awaits_samples",
+                "it waits for new samples",
+                detail,
+            );
+        }
+        let comparison = match (condition, reading.value()) {
+            (Condition::Threshold { enter, .. }, Some(value))
+                if value.low < *enter && *enter < value.high =>
+            {
+                return self.undecided();
+            }
+            (Condition::Threshold { side: ThresholdSide::Above, enter, .. }, Some(value))
+                if value.low >= *enter =>
+            {
+                format!("{value} >= {enter}")
+            }
+            (Condition::Threshold { side: ThresholdSide::Below, enter, .. }, Some(value))
+                if value.high <= *enter =>
+            {
+                format!("{value} <= {enter}")
+            }
+            _ => "true".to_owned(),
+        };
+        if let Some((started, hold)) = self.cycle.pending_symptom(self.index) {
+            let held = Millis::from_secs(self.window_end().since(started).min(hold).as_millis() / 1000);
+            let detail = format!("{comparison} for {} of {}", format_duration(held), format_duration(hold));
+            return Obstacle::new(
+                (Link::Condition, StepState::Waiting),
+                "pending",
+                "its condition must last",
+                detail,
+            )
+            .until(Some(started.plus(hold)));
+        }
+        let detail =
+            format!("reads {}; fires when: {}", describe_reading(&reading), describe_condition(condition));
+        Obstacle::new((Link::Condition, StepState::Quiet), "no_symptom", "its condition is not met", detail)
+    }
+}
+
+fn learning(detail: String) -> Box<Obstacle> {
+    Obstacle::new((Link::Condition, StepState::Waiting), "learning", "it is still learning", detail)
+}

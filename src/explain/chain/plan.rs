@@ -1,0 +1,166 @@
+//! The links from a derived plan to its effect.
+
+use super::{ChainWalk, Check};
+use crate::{
+    explanation::{Link, Obstacle, StepState},
+    text::{describe_change, format_date, format_time},
+};
+use quorate_documents::{
+    head::Mode,
+    plan::{DesiredState, Plan},
+    policy::OwnersApproval,
+};
+use quorate_knowledge::{fold::PlanApprovals, windows::snapshot::RecentPlan};
+use quorate_types::{CycleNumber, Digest, UnixMillis};
+
+/// The newest logged plan of a policy's target. Any of the target's policies may have made it.
+pub(super) struct NewestPlan<'a> {
+    pub(super) document: &'a Plan,
+    digest: Digest,
+    signers: usize,
+    record: &'a RecentPlan,
+    mode: Mode,
+    /// The approvals so far and their deadline, while the plan waits for them.
+    awaited: Option<(&'a PlanApprovals, UnixMillis)>,
+    has_receipt: bool,
+}
+
+impl NewestPlan<'_> {
+    pub(super) fn describe(&self) -> String {
+        let progress = match (self.record.applied, self.awaited, self.mode, self.has_receipt) {
+            (true, ..) => "applied",
+            (false, Some(_), ..) => "waiting for approval",
+            (false, None, Mode::Waiting, _) => "not approved",
+            (false, None, Mode::Act, false) => "no receipt",
+            (false, None, Mode::Act | Mode::Hold | Mode::Revoked, _) => "not applied",
+        };
+        let (seq, RecentPlan { at, policy, .. }) = (self.document.seq, self.record);
+        format!("plan {seq} of {policy} ({}, logged at {}, {progress})", self.change(), format_time(*at))
+    }
+
+    pub(super) fn is_in_flight(&self) -> bool {
+        self.awaited.is_some() || self.mode == Mode::Act && !self.has_receipt
+    }
+
+    fn change(&self) -> String {
+        describe_change(self.record.from, self.record.to, Some(&self.document.limits))
+    }
+}
+
+impl<'a> ChainWalk<'a> {
+    pub(super) fn newest_plan(&self) -> Option<NewestPlan<'a>> {
+        let (state, target) = (self.cycle.state(), &self.policy.action.as_ref()?.target);
+        let index = state.genesis().target_index(target)?;
+        let (plan, controls) = (state.newest_plan(target)?, state.operator_state().target(index)?);
+        let awaited = controls.plan_approvals().and_then(|it| Some((it, it.pending_deadline(state.now()?)?)));
+        Some(NewestPlan {
+            document: plan.document(),
+            digest: plan.digest(),
+            signers: plan.signers().len(),
+            record: state.target(index)?.recent_plans.last()?,
+            mode: controls.mode(),
+            awaited,
+            has_receipt: state.plan_without_receipt(index).is_none(),
+        })
+    }
+
+    /// Checks whether this policy's newest plan waits for operators or for an agent.
+    pub(super) fn check_plan_in_flight(&mut self) -> Check {
+        let Some(plan) = self.newest_plan().filter(|plan| plan.record.policy == self.policy.name) else {
+            return Ok(());
+        };
+        let (seq, now) = (plan.document.seq, self.cycle.state().now().unwrap_or_default());
+        let obstacle = if let Some((approvals, deadline)) = plan.awaited {
+            let required = approvals.required_approvals();
+            let owner = if required.of_owner == OwnersApproval::Required {
+                ", including the target's owner"
+            } else {
+                ""
+            };
+            let detail =
+                format!("{} of {} approvals{owner}", approvals.approver_keys().count(), required.needed);
+            Obstacle::new(
+                (Link::Approval, StepState::Waiting),
+                "approval",
+                format!("plan {seq} waits for approval"),
+                detail,
+            )
+            .until(Some(deadline))
+            .next(format!("`quorate review`, or `quorate plan approve {:.12}`", plan.digest.to_string()))
+        } else if plan.mode == Mode::Act && !plan.has_receipt && now < plan.document.expires_at {
+            let silent =
+                self.local.agent_silent_since.and_then(|silent_since| silent_since(&plan.document.target));
+            let (state, detail) = match silent {
+                Some(since) => (
+                    StepState::Blocked,
+                    format!("no agent has served the target since {}", format_date(since)),
+                ),
+                None => (
+                    StepState::Waiting,
+                    format!("no receipt yet; the plan expires at {}", format_time(plan.document.expires_at)),
+                ),
+            };
+            Obstacle::new((Link::Agent, state), "agent", format!("plan {seq} waits for its agent"), detail)
+                .next("if this lasts, check that the target's agent runs, and read its log")
+        } else {
+            return Ok(());
+        };
+        self.pass_certificate(&plan);
+        Err(obstacle.about(seq))
+    }
+
+    fn pass_certificate(&mut self, plan: &NewestPlan<'_>) {
+        let (seq, signers) = (plan.document.seq, plan.signers);
+        self.pass(
+            Link::Certificate,
+            format!("plan {seq} ({}), signed by {signers} of the replicas", plan.change()),
+        );
+    }
+
+    /// Follows the plan that the policy derived in cycle `seq`, if it is not waiting for operators or an agent.
+    pub(super) fn check_new_plan(
+        &mut self,
+        seq: CycleNumber,
+        (from, to): (DesiredState, DesiredState),
+    ) -> Check {
+        let Some(plan) = self.newest_plan().filter(|plan| plan.document.seq == seq) else {
+            let detail = format!(
+                "{} is derived, but not logged with a quorum's signatures yet",
+                describe_change(from, to, None)
+            );
+            // The cycle number is left out: a plan that is not certified is derived again in every cycle.
+            return Err(Obstacle::new(
+                (Link::Certificate, StepState::Waiting),
+                "certificate",
+                "its plan waits for a certificate",
+                detail,
+            )
+            .next("if this lasts, `quorate status` shows which replicas do not sign"));
+        };
+        self.pass_certificate(&plan);
+        Err(if plan.record.applied {
+            self.pass(Link::Agent, "applied");
+            let detail = if self.policy.evaluates_plan_effects() {
+                "not evaluated yet"
+            } else {
+                "this policy's plans are not evaluated"
+            };
+            Obstacle::new(
+                (Link::Effect, StepState::Quiet),
+                "applied",
+                format!("plan {seq} was applied"),
+                detail,
+            )
+        } else {
+            let link = if plan.mode == Mode::Waiting { Link::Approval } else { Link::Agent };
+            Obstacle::new(
+                (link, StepState::Blocked),
+                "not_applied",
+                format!("plan {seq} was not applied"),
+                plan.describe(),
+            )
+            .next(format!("`quorate history --target {}` shows why", plan.document.target))
+        }
+        .about(seq))
+    }
+}
