@@ -8,8 +8,12 @@
 mod chain;
 mod evaluation;
 mod explanation;
+mod history;
 mod holds;
+mod recorder;
 pub mod text;
 
 pub use chain::LocalFacts;
 pub use explanation::{Explanation, Link, Step, StepState};
+pub use history::{HistoryEntry, HistoryFilter, HistoryKind};
+pub use recorder::{BlockRecord, DecisionRecorder, DiffRenderer};

@@ -1,0 +1,131 @@
+//! The timeline of the control loop: one entry for each thing that happened, with who, what and why.
+
+mod builder;
+
+use serde::{Deserialize, Serialize};
+use strum::IntoStaticStr;
+
+pub(crate) use self::builder::HistoryBuilder;
+use quorate_documents::policy::split_instance_name;
+use quorate_types::{CycleNumber, Digest, Height, UnixMillis};
+
+/// One event in the history of the control loop.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct HistoryEntry {
+    /// The height of the block that caused the event.
+    pub height: Height,
+    /// The position among the entries of that block.
+    pub ordinal: u32,
+    /// The agreed time of the event.
+    pub time_ms: UnixMillis,
+    /// The kind of event.
+    pub kind: HistoryKind,
+    /// The policy, agent or operators that caused the event.
+    pub who: String,
+    /// What happened.
+    pub what: String,
+    /// Why it happened, if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub why: Option<String>,
+    /// The targets that the event is about. `*` means all targets.
+    #[serde(default)]
+    pub targets: Vec<String>,
+    /// The policies that the event is about.
+    #[serde(default)]
+    pub policies: Vec<String>,
+    /// The sequence number of the plan that the event is about.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub plan: Option<CycleNumber>,
+    /// The digest of that plan. For a policy change, the digest that operators signed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub digest: Option<Digest>,
+    /// A plan's effect or a receipt's outcome, which is `overridden` if a manual change undid the plan.
+    /// For a plan, `awaiting_approval` or `rollback` if either applies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outcome: Option<String>,
+    /// For a policy change, the digest of the policies that came into force.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub in_force: Option<Digest>,
+    /// For a policy change, the differences, one per line.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub diff: Option<String>,
+}
+
+impl HistoryEntry {
+    /// The element of [`Self::targets`] that stands for every target.
+    pub const ALL_TARGETS: &str = "*";
+
+    /// Returns the names under which a policy filter finds this entry: its policies and their templates.
+    pub fn policy_names(&self) -> impl Iterator<Item = &str> {
+        self.policies.iter().flat_map(|name| {
+            std::iter::once(name.as_str()).chain(split_instance_name(name).map(|(template, _)| template))
+        })
+    }
+}
+
+/// The kind of a history entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, IntoStaticStr)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+pub enum HistoryKind {
+    /// A policy's symptom started or ended.
+    Finding,
+    /// A policy in shadow mode would have made a plan.
+    ShadowPlan,
+    /// A plan was logged.
+    Plan,
+    /// An operator approved or rejected a plan.
+    Approval,
+    /// An agent reported what it did with a plan.
+    Receipt,
+    /// A plan's effect was evaluated.
+    Effect,
+    /// An operator stopped targets.
+    Stop,
+    /// An operator resumed targets.
+    Resume,
+    /// Something other than a plan changed a target.
+    ManualChange,
+    /// A target became unreadable or readable, or its plan or policy was put on hold.
+    Target,
+    /// An operator made another request, such as signing a policy change or binding an agent's key.
+    Request,
+    /// A policy change took effect.
+    PolicyChange,
+    /// A new epoch started.
+    Epoch,
+}
+
+/// A selection of history entries. An entry must match every field that is set.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HistoryFilter {
+    /// The earliest time.
+    pub since: Option<UnixMillis>,
+    /// The latest time.
+    pub until: Option<UnixMillis>,
+    /// A target's name.
+    pub target: Option<String>,
+    /// The name of a policy, or of a policy with `for_each`.
+    pub policy: Option<String>,
+    /// Whether to select only entries about plans.
+    pub only_plans: bool,
+    /// The height and ordinal that entries must precede.
+    pub before: Option<(Height, u32)>,
+}
+
+impl HistoryFilter {
+    /// Returns whether the filter selects the entry.
+    #[must_use]
+    pub fn matches(&self, entry: &HistoryEntry) -> bool {
+        let has_target =
+            |wanted: &String| entry.targets.iter().any(|it| it == wanted || it == HistoryEntry::ALL_TARGETS);
+        self.since.is_none_or(|since| since <= entry.time_ms)
+            && self.until.is_none_or(|until| entry.time_ms <= until)
+            && self.before.is_none_or(|before| (entry.height, entry.ordinal) < before)
+            && self.target.as_ref().is_none_or(has_target)
+            && self.policy.as_ref().is_none_or(|wanted| entry.policy_names().any(|name| name == wanted))
+            && (!self.only_plans || entry.plan.is_some())
+    }
+}

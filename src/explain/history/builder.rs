@@ -1,0 +1,343 @@
+//! Builds the history entries of one block from its state changes.
+
+use std::collections::BTreeSet;
+
+use super::{HistoryEntry, HistoryKind};
+use crate::{
+    evaluation::Evaluation,
+    text::{describe_change, describe_selector, describe_symptom, escape_line, format_count},
+};
+use quorate_documents::{
+    certified::Certified,
+    finding::{Finding, Symptom},
+    genesis::Genesis,
+    plan::{DesiredState, Plan, PlanReason},
+    policy::Policy,
+    receipt::{Receipt, ReceiptOutcome, Refusal},
+};
+use quorate_knowledge::{
+    fold::{ReplicatedState, requested_change_digest},
+    log::change::{FoldChange, PlanEffect, PolicyChange, TargetUpdate},
+    operator_request::{OperatorAction, TargetSelection, VerifiedOperatorRequest},
+};
+use quorate_types::{CycleNumber, Digest, Height, TargetId, UnixMillis};
+
+/// The entries of one block. `state` is the state after that block.
+pub(crate) struct HistoryBuilder<'a> {
+    pub(crate) state: &'a ReplicatedState,
+    pub(crate) height: Height,
+    pub(crate) entries: Vec<HistoryEntry>,
+}
+
+impl HistoryBuilder<'_> {
+    fn add(&mut self, kind: HistoryKind, who: &str, what: &str) -> &mut HistoryEntry {
+        let ordinal = u32::try_from(self.entries.len()).unwrap_or(u32::MAX);
+        self.entries.push_mut(HistoryEntry {
+            height: self.height,
+            ordinal,
+            time_ms: self.state.now().unwrap_or(UnixMillis::ZERO),
+            kind,
+            who: escape_line(who).into_owned(),
+            what: escape_line(what).into_owned(),
+            why: None,
+            targets: Vec::new(),
+            policies: Vec::new(),
+            plan: None,
+            digest: None,
+            outcome: None,
+            in_force: None,
+            diff: None,
+        })
+    }
+
+    fn add_for_policy(&mut self, kind: HistoryKind, policy: &Policy, what: &str) -> &mut HistoryEntry {
+        let entry = self.add(kind, &policy.name, what);
+        entry.policies.push(policy.name.clone());
+        entry.targets.extend(policy.action.iter().map(|action| action.target.to_string()));
+        entry
+    }
+
+    /// Adds an entry about a logged plan, with that plan's policy if the state still has it.
+    fn add_for_plan(
+        &mut self,
+        kind: HistoryKind,
+        who: &str,
+        what: &str,
+        (target, seq, digest): (&TargetId, CycleNumber, Digest),
+    ) -> &mut HistoryEntry {
+        let policy = self.policy_of_plan(target, digest);
+        let entry = self.add(kind, who, what);
+        (entry.targets, entry.policies) = (vec![target.to_string()], Vec::from_iter(policy));
+        (entry.plan, entry.digest) = (Some(seq), Some(digest));
+        entry
+    }
+
+    /// Returns the name of the policy that made the target's newest plan or the one before it.
+    fn policy_of_plan(&self, target: &TargetId, digest: Digest) -> Option<String> {
+        let newest = self.state.newest_plan(target)?;
+        let age = [newest.digest(), newest.document().prev].iter().position(|it| *it == digest)?;
+        let plans = &self.state.target(self.state.genesis().target_index(target)?)?.recent_plans;
+        Some(plans.iter().rev().nth(age)?.policy.clone())
+    }
+
+    fn describe_change(&self, target: &TargetId, from: DesiredState, to: DesiredState) -> String {
+        let limits = self.state.genesis().target(target).map(|target| target.kind.limits());
+        describe_change(from, to, limits.as_ref())
+    }
+
+    pub(crate) fn add_finding(&mut self, policy: &Policy, finding: Option<&Finding>) {
+        let entry = self.add_for_policy(
+            HistoryKind::Finding,
+            policy,
+            if finding.is_some() { "symptom started" } else { "symptom no longer found" },
+        );
+        entry.outcome = Some(if finding.is_some() { "started" } else { "ended" }.to_owned());
+        entry.why = finding.map(|finding| describe_cause(policy, finding));
+    }
+
+    pub(crate) fn add_shadow_plan(
+        &mut self,
+        policy: &Policy,
+        (target, from, to): (&TargetId, DesiredState, DesiredState),
+        finding: Option<&Finding>,
+    ) {
+        let what = format!("would have planned for {target}: {}", self.describe_change(target, from, to));
+        self.add_for_policy(HistoryKind::ShadowPlan, policy, &what).why =
+            finding.map(|it| describe_cause(policy, it));
+    }
+
+    /// Adds the entry for a change that needs no other context than the newest evaluation.
+    pub(crate) fn add_change(&mut self, change: &FoldChange, evaluation: Option<&Evaluation>) {
+        if let FoldChange::PlanLogged(plan) = change {
+            self.add_plan(plan, evaluation);
+        } else if let FoldChange::ReceiptLogged { receipt, .. } = change {
+            self.add_receipt(receipt);
+        } else if let FoldChange::EffectSettled { target, seq, plan, effect } = change {
+            let (verdict, why) = match effect {
+                PlanEffect::Better => ("helped", "the symptom ended"),
+                PlanEffect::Worse => ("did not help", "the symptom is as bad as before, or worse"),
+                PlanEffect::Inconclusive => {
+                    ("was inconclusive", "it was not applied, was superseded, or its effect is unclear")
+                }
+            };
+            let what = format!("plan {seq} for {target} {verdict}");
+            let entry = self.add_for_plan(HistoryKind::Effect, "the replicas", &what, (target, *seq, *plan));
+            (entry.why, entry.outcome) = (Some(why.to_owned()), Some(effect.as_str().to_owned()));
+        } else if let FoldChange::OperatorRequestLogged { request, .. } = change {
+            self.add_request(request);
+        } else if let FoldChange::Target { target, fact } = change {
+            self.add_target_update(target, fact);
+        } else if let FoldChange::EpochEnded(next) = change {
+            let committee = next.committee();
+            let what = format!(
+                "started epoch {} with {}",
+                committee.epoch(),
+                format_count(committee.size().replicas(), "replica")
+            );
+            self.add(HistoryKind::Epoch, "the owners", &what).why = Some("they signed a new root".to_owned());
+        }
+    }
+
+    fn add_plan(&mut self, certified: &Certified<Plan>, evaluation: Option<&Evaluation>) {
+        let (plan, digest, genesis) = (certified.document(), certified.digest(), self.state.genesis());
+        let Plan { target, seq, .. } = plan;
+        let name = self.policy_of_plan(target, digest).unwrap_or_else(|| "a policy".to_owned());
+        let controls =
+            genesis.target_index(target).and_then(|index| self.state.operator_state().target(index));
+        let needs_approval =
+            controls.and_then(|it| it.plan_approvals()).is_some_and(|it| it.plan_digest() == digest);
+        let cause = || {
+            let index = genesis.policy_index(&name)?;
+            let finding = evaluation.filter(|it| it.window.cycle == *seq)?.finding(index)?;
+            Some(describe_cause(&genesis.policies[index], finding))
+        };
+        let (why, outcome, suffix) = if plan.reason == PlanReason::Rollback {
+            (Some("the previous plan did not help".to_owned()), Some("rollback"), " (a rollback)")
+        } else if needs_approval {
+            (cause(), Some("awaiting_approval"), " (needs approval)")
+        } else {
+            (cause(), None, "")
+        };
+        let change = describe_change(plan.preconditions.state, plan.desired, Some(&plan.limits));
+        let what = format!("plan {seq} for {target}: {change}{suffix}");
+        let entry = self.add_for_plan(HistoryKind::Plan, &name, &what, (target, *seq, digest));
+        (entry.why, entry.outcome) = (why, outcome.map(str::to_owned));
+    }
+
+    fn add_receipt(&mut self, receipt: &Receipt) {
+        let Receipt { target, seq, plan, outcome, before, after, .. } = receipt;
+        let change = self.describe_change(target, *before, *after);
+        let (what, why) = match outcome {
+            ReceiptOutcome::Applied {} => (format!("applied plan {seq} to {target}: {change}"), None),
+            ReceiptOutcome::Noop {} => (
+                format!("had nothing to do for plan {seq} of {target}"),
+                Some("the target was already in that state"),
+            ),
+            ReceiptOutcome::Reverted {} if before == after => {
+                let what = format!("found {target} at {after}, so plan {seq} is no longer in effect");
+                let entry =
+                    self.add_for_plan(HistoryKind::Receipt, "the agent", &what, (target, *seq, *plan));
+                (entry.why, entry.outcome) =
+                    (Some("it was changed outside quorate".to_owned()), Some("overridden".to_owned()));
+                return;
+            }
+            ReceiptOutcome::Partial {} => (
+                format!("applied part of plan {seq} to {target}: {change}"),
+                Some("the engine rejected the rest"),
+            ),
+            ReceiptOutcome::Reverted {} => (
+                format!("plan {seq} of {target} is no longer in effect: {change}"),
+                Some("it was rolled back, or the target was changed"),
+            ),
+            ReceiptOutcome::Refused { why } => {
+                (format!("did not apply plan {seq} to {target}"), Some(describe_refusal(*why)))
+            }
+        };
+        let entry = self.add_for_plan(HistoryKind::Receipt, "the agent", &what, (target, *seq, *plan));
+        (entry.why, entry.outcome) = (why.map(str::to_owned), Some(outcome.as_str().to_owned()));
+    }
+
+    fn add_request(&mut self, request: &VerifiedOperatorRequest) {
+        let (operator, action) = (request.operator(), &request.request().request);
+        let who = format!("{} ({})", operator.name, operator.owner);
+        let selected = |selection: &TargetSelection| match selection {
+            TargetSelection::All(_) => vec![HistoryEntry::ALL_TARGETS.to_owned()],
+            TargetSelection::These(names) => names.iter().map(ToString::to_string).collect(),
+        };
+        let (kind, targets) = match action {
+            OperatorAction::Approve { target, plan } | OperatorAction::Reject { target, plan } => {
+                let verb =
+                    if matches!(action, OperatorAction::Approve { .. }) { "approved" } else { "rejected" };
+                let seq = self.state.newest_seq(target).unwrap_or(CycleNumber::ZERO);
+                let what = format!("{verb} plan {seq} for {target}");
+                self.add_for_plan(HistoryKind::Approval, &who, &what, (target, seq, *plan)).outcome =
+                    Some(verb.to_owned());
+                return;
+            }
+            OperatorAction::ChangePolicies { .. } => {
+                let mut pending = self.state.operator_state().policies().pending_signatures();
+                let digest =
+                    pending.find(|(_, it)| it.request == request.digest()).map(|(_, it)| it.policies);
+                let name = digest.map_or_else(
+                    || "a policy change".to_owned(),
+                    |it| format!("policy change {:.12}", it.to_string()),
+                );
+                self.add(HistoryKind::Request, &who, &format!("signed {name}")).digest = digest;
+                return;
+            }
+            OperatorAction::Stop { targets, .. } => (HistoryKind::Stop, selected(targets)),
+            OperatorAction::Resume { targets, .. } => (HistoryKind::Resume, selected(targets)),
+            OperatorAction::BindAgent { target, .. } | OperatorAction::UnbindAgent { target, .. } => {
+                (HistoryKind::Request, vec![target.to_string()])
+            }
+            OperatorAction::ChangeAgents { targets, .. } => {
+                (HistoryKind::Request, targets.iter().map(ToString::to_string).collect())
+            }
+            OperatorAction::WithdrawPolicies {} | OperatorAction::Conduct { .. } => {
+                (HistoryKind::Request, Vec::new())
+            }
+        };
+        self.add(kind, &who, &action.to_string()).targets = targets;
+    }
+
+    fn add_target_update(&mut self, target: &TargetId, update: &TargetUpdate) {
+        let entry = match update {
+            TargetUpdate::Observed(_) => return,
+            TargetUpdate::ChangedByHand { from, to } => {
+                let what = format!("changed {target}: {}", self.describe_change(target, *from, *to));
+                self.add(HistoryKind::ManualChange, "someone outside quorate", &what)
+            }
+            TargetUpdate::Unreadable => {
+                self.add(HistoryKind::Target, "the agent", &format!("cannot read {target}"))
+            }
+            TargetUpdate::Readable => {
+                self.add(HistoryKind::Target, "the agent", &format!("can read {target} again"))
+            }
+            TargetUpdate::PlanWithdrawn(seq) => {
+                let entry = self.add(
+                    HistoryKind::Target,
+                    "the replicas",
+                    &format!("put plan {seq} for {target} on hold"),
+                );
+                (entry.plan, entry.outcome) = (Some(*seq), Some("withdrawn".to_owned()));
+                entry.why = Some("no agent sent a receipt".to_owned());
+                entry
+            }
+            TargetUpdate::HaltedTemplate(template) => {
+                let entry = self.add(
+                    HistoryKind::Target,
+                    "the replicas",
+                    &format!("halted policy {template} for all its targets"),
+                );
+                entry.policies.push(template.clone());
+                entry.why = Some(format!("its plans did not help or were undone, also on {target}"));
+                entry
+            }
+        };
+        entry.targets.push(target.to_string());
+    }
+
+    /// Adds a policy change. `completing` is the request that supplied the last signature, and `before` is the
+    /// configuration that the change replaced.
+    pub(crate) fn add_policy_change(
+        &mut self,
+        change: &PolicyChange,
+        completing: Option<&OperatorAction>,
+        before: &Genesis,
+        diff: Option<String>,
+    ) {
+        let after = self.state.genesis();
+        let signed = match completing.filter(|_| diff.is_some()) {
+            Some(OperatorAction::ChangePolicies { targets, sources, times, .. }) => {
+                let targets = targets.as_ref().map(|change| &change.targets);
+                Some(requested_change_digest(after, targets, sources.as_deref(), times.as_deref(), before))
+            }
+            Some(_) | None => None,
+        };
+        let in_force = quorate_documents::genesis::policies_digest(&change.after);
+        let signed_as = signed.map_or_else(String::new, |it| format!("signed as {:.12}, ", it.to_string()));
+        let what = format!("changed the policies ({signed_as}in force as {:.12})", in_force.to_string());
+        let who = Vec::from_iter(change.signed_by.keys().map(String::as_str)).join(", ");
+        let differing = |these: &[Policy], those: &[Policy]| {
+            these
+                .iter()
+                .filter(|policy| !those.contains(policy))
+                .map(|policy| policy.name.clone())
+                .collect::<BTreeSet<_>>()
+        };
+        let entry = self.add(HistoryKind::PolicyChange, &who, &what);
+        entry.policies = Vec::from_iter(
+            &differing(&change.before, &change.after) | &differing(&change.after, &change.before),
+        );
+        let is_changed =
+            |policy: &&Policy| entry.policies.iter().any(|name| policy.name.split('@').next() == Some(name));
+        let acted_on = change
+            .ran
+            .iter()
+            .chain(&after.policies)
+            .filter(is_changed)
+            .filter_map(|it| Some(&it.action.as_ref()?.target));
+        entry.targets =
+            BTreeSet::from_iter(acted_on.chain(&change.targets)).iter().map(ToString::to_string).collect();
+        (entry.digest, entry.in_force, entry.diff) = (signed, Some(in_force), diff);
+    }
+}
+
+fn describe_cause(policy: &Policy, finding: &Finding) -> String {
+    let symptom = describe_symptom(policy, finding);
+    if finding.symptom == Symptom::Expression {
+        symptom
+    } else {
+        format!("{}: {symptom}", describe_selector(&policy.indicator.selector))
+    }
+}
+
+const fn describe_refusal(refusal: Refusal) -> &'static str {
+    match refusal {
+        Refusal::Expired => "the plan had expired",
+        Refusal::Precondition => "the target was not in the state that the plan assumes",
+        Refusal::TargetFailed => "the target could not be read or changed; the agent's log has the error",
+        Refusal::Limits => "the plan violates the target's limits",
+        Refusal::Contradiction => "the quorum signed two different documents with the same number",
+    }
+}

@@ -1,0 +1,249 @@
+//! Follows the committed blocks, and records history entries and the reasons that have changed.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    mem::{Discriminant, discriminant},
+};
+
+use crate::{
+    chain::{self, LocalFacts},
+    evaluation::Evaluation,
+    explanation::Explanation,
+    history::{HistoryBuilder, HistoryEntry},
+};
+use quorate_cycle::{Cycle, CycleResult, FoldedBlock};
+use quorate_documents::{
+    finding::{Certainty, Symptom},
+    genesis::Genesis,
+    reading::IndicatorReading,
+};
+use quorate_knowledge::{
+    log::change::{FoldChange, MergedWindow},
+    windows::snapshot::Finality,
+};
+use quorate_plan::PolicyDecision;
+use quorate_types::TargetId;
+
+/// The number of cycles after which all reasons are recorded again, about an hour. It fills a database that
+/// missed the first complete record. The store skips reasons that it already has.
+const COMPLETE_RECORD_INTERVAL: u64 = 360;
+
+/// A function that renders the differences between two configurations.
+pub type DiffRenderer = fn(&Genesis, &Genesis) -> String;
+
+/// What the recorder keeps of one block.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BlockRecord {
+    /// The block's history entries, in order.
+    pub entries: Vec<HistoryEntry>,
+    /// The explanations of the policies whose reason has changed.
+    pub reasons: Vec<Explanation>,
+    /// Whether `reasons` has every policy in force, changed or not.
+    pub is_complete: bool,
+}
+
+/// The kind of a reading, and whether its series has ever had a value.
+type ReadingKind = (Discriminant<IndicatorReading>, bool);
+
+/// The reason that was last recorded for a policy.
+#[derive(Clone, Debug, Default)]
+struct RecordedReason {
+    key: String,
+    /// The inputs of that reason, if the policy was idle. See [`DecisionRecorder::idle_inputs`].
+    idle_inputs: Option<ReadingKind>,
+}
+
+/// An observer of one replica's control cycle.
+#[derive(Debug)]
+pub struct DecisionRecorder {
+    render_diff: DiffRenderer,
+    /// The configuration in force before the next block.
+    genesis: Genesis,
+    by_target: BTreeMap<TargetId, Vec<usize>>,
+    evaluation: Option<Evaluation>,
+    /// The recorded reasons by policy index. Empty if the next record must be complete.
+    recorded: Vec<RecordedReason>,
+    /// The policies whose symptom has started and not ended.
+    firing: BTreeSet<String>,
+}
+
+impl DecisionRecorder {
+    /// Starts observing at the cycle's current state.
+    #[must_use]
+    pub fn new(cycle: &Cycle, render_diff: DiffRenderer) -> Self {
+        let genesis = cycle.state().genesis().clone();
+        let firing = cycle.policies_with_symptom().map(str::to_owned).collect();
+        Self {
+            render_diff,
+            by_target: index_by_target(&genesis),
+            genesis,
+            evaluation: None,
+            recorded: Vec::new(),
+            firing,
+        }
+    }
+
+    /// Makes the next record complete, because earlier records may not have been stored.
+    pub fn repeat_all_reasons(&mut self) {
+        self.recorded.clear();
+    }
+
+    /// Explains the policy at `index` of the policies in force.
+    ///
+    /// # Panics
+    /// Panics if there is no such policy.
+    #[must_use]
+    pub fn explain(&self, cycle: &Cycle, index: usize, local: LocalFacts<'_>) -> Explanation {
+        chain::explain(cycle, self.evaluation.as_ref(), index, local)
+    }
+
+    /// Records a block that `cycle` has just applied. `results` are the control cycles that it triggered.
+    pub fn record_block(
+        &mut self,
+        cycle: &Cycle,
+        folded: &FoldedBlock,
+        results: &[&CycleResult],
+    ) -> BlockRecord {
+        let mut history =
+            HistoryBuilder { state: cycle.state(), height: folded.block.height(), entries: Vec::new() };
+        // The state has only the block's last policies, so earlier windows cannot be matched with theirs.
+        let last_change = folded.changes.iter().rposition(|it| matches!(it, FoldChange::PoliciesChanged(_)));
+        let (mut request, mut touched, mut has_cycle, mut has_request) =
+            (None, BTreeSet::new(), false, false);
+        for (position, change) in folded.changes.iter().enumerate() {
+            history.add_change(change, self.evaluation.as_ref());
+            if let FoldChange::WindowClosed(window) = change
+                && let Some(result) = results.iter().find(|result| result.cycle == window.cycle)
+                && last_change < Some(position)
+            {
+                self.record_cycle(cycle, window, result, &mut history);
+                has_cycle = true;
+            } else if let FoldChange::OperatorRequestLogged { request: logged, .. } = change {
+                (request, has_request) = (Some(&logged.request().request), true);
+            } else if let FoldChange::PoliciesChanged(change) = change {
+                let (after, is_last) = (cycle.state().genesis(), last_change == Some(position));
+                let diff = is_last.then(|| (self.render_diff)(&self.genesis, after));
+                history.add_policy_change(change, request, &self.genesis, diff);
+                if is_last {
+                    (self.genesis, self.by_target) = (after.clone(), index_by_target(after));
+                    self.firing.retain(|policy| after.policy_index(policy).is_some());
+                }
+                (self.evaluation, self.recorded) = (None, Vec::new());
+            }
+            touched.extend(
+                changed_target(change).and_then(|target| self.by_target.get(target)).into_iter().flatten(),
+            );
+        }
+        let mut record = BlockRecord { entries: history.entries, ..BlockRecord::default() };
+        // An unconfirmed window changes the reason of every policy, and the stored window already shows it.
+        if self.evaluation.as_ref().is_some_and(|it| it.window.finality == Finality::Confirmed) {
+            let count = self.genesis.policies.len();
+            record.is_complete = self.recorded.len() != count;
+            self.recorded.resize(count, RecordedReason::default());
+            if record.is_complete || has_cycle || has_request {
+                touched.extend(0..count);
+            }
+            record.reasons =
+                touched.into_iter().filter_map(|index| self.reason_if_changed(cycle, index)).collect();
+        }
+        record
+    }
+
+    fn record_cycle(
+        &mut self,
+        cycle: &Cycle,
+        window: &MergedWindow,
+        result: &CycleResult,
+        history: &mut HistoryBuilder<'_>,
+    ) {
+        let evaluation = Evaluation::new(window, result, cycle, self.evaluation.take());
+        let state = cycle.state();
+        // A detector keeps its symptom through a window with an unknown reading.
+        let lasting: BTreeSet<&str> = cycle.policies_with_symptom().collect();
+        for (index, policy) in state.genesis().policies.iter().enumerate() {
+            let finding = evaluation.finding(index);
+            // A capacity model has a finding in every window. A doubtful finding neither starts nor ends a
+            // symptom.
+            let is_symptom =
+                |symptom: Symptom| symptom.certainty() == Certainty::Proven && symptom != Symptom::Capacity;
+            let has_changed = match finding {
+                Some(finding) => is_symptom(finding.symptom) && self.firing.insert(policy.name.clone()),
+                None => {
+                    window.finality == Finality::Confirmed
+                        && !lasting.contains(policy.name.as_str())
+                        && self.firing.remove(&policy.name)
+                }
+            };
+            if has_changed {
+                history.add_finding(policy, finding);
+            }
+            if let (PolicyDecision::Advised { target, from, to, .. }, _) = evaluation.decision(index) {
+                let known = state.genesis().target_index(target).and_then(|index| state.target(index));
+                let advice = known.and_then(|known| known.advice.get(&policy.name)?.standing.as_ref());
+                if advice.is_some_and(|advice| advice.seq == result.cycle) {
+                    history.add_shadow_plan(policy, (target, *from, *to), finding);
+                }
+            }
+        }
+        if result.cycle.number().is_multiple_of(COMPLETE_RECORD_INTERVAL) {
+            self.repeat_all_reasons();
+        }
+        self.evaluation = Some(evaluation);
+    }
+
+    fn reason_if_changed(&mut self, cycle: &Cycle, index: usize) -> Option<Explanation> {
+        let idle_inputs = self.idle_inputs(cycle, index);
+        if idle_inputs.is_some() && self.recorded[index].idle_inputs == idle_inputs {
+            return None;
+        }
+        let explanation = self.explain(cycle, index, LocalFacts::default());
+        let key = explanation.key();
+        let before = std::mem::replace(&mut self.recorded[index], RecordedReason { key, idle_inputs });
+        (before.key != self.recorded[index].key).then_some(explanation)
+    }
+
+    /// Returns the kind of a policy's reading, if nothing else determines its reason. That holds for most
+    /// policies of a large fleet, and spares building their explanations in every cycle.
+    fn idle_inputs(&self, cycle: &Cycle, index: usize) -> Option<ReadingKind> {
+        let (evaluation, state) = (self.evaluation.as_ref()?, cycle.state());
+        let mut readings = evaluation.readings(index);
+        let reading = readings.next()?;
+        let target =
+            self.genesis.policies[index].action.as_ref().and_then(|it| self.genesis.target_index(&it.target));
+        let is_idle = matches!(
+            evaluation.decision(index).0,
+            PolicyDecision::Quiet {
+                why: quorate_plan::QuietReason::NoSymptom | quorate_plan::QuietReason::NeverSeen
+            }
+        ) && evaluation.window.finality == Finality::Confirmed
+            && readings.next().is_none()
+            && reading.value().is_none_or(|value| value.low == value.high)
+            && evaluation.unready_reason(index).is_none()
+            && cycle.pending_symptom(index).is_none()
+            && target.is_none_or(|target| state.plan_without_receipt(target).is_none());
+        let never_seen = matches!(reading, IndicatorReading::NoSamples { since: None, .. });
+        is_idle.then_some((discriminant(&reading), never_seen))
+    }
+}
+
+fn index_by_target(genesis: &Genesis) -> BTreeMap<TargetId, Vec<usize>> {
+    let mut by_target: BTreeMap<TargetId, Vec<usize>> = BTreeMap::new();
+    for (index, action) in
+        genesis.policies.iter().enumerate().filter_map(|(index, it)| Some((index, it.action.as_ref()?)))
+    {
+        by_target.entry(action.target.clone()).or_default().push(index);
+    }
+    by_target
+}
+
+fn changed_target(change: &FoldChange) -> Option<&TargetId> {
+    if let FoldChange::PlanLogged(plan) = change {
+        Some(&plan.document().target)
+    } else if let FoldChange::ReceiptLogged { receipt, .. } = change {
+        Some(&receipt.target)
+    } else if let FoldChange::Target { target, .. } = change {
+        Some(target)
+    } else {
+        None
+    }
+}
