@@ -78,7 +78,14 @@ fn additional_migrations_are_backward_compatible() {
     for (path, text) in additions {
         let code: Vec<&str> = text.lines().filter(|line| !line.trim_start().starts_with("--")).collect();
         for statement in code.join("\n").split(';') {
-            assert!(adds(statement), "{path}: {statement}");
+            // Earlier releases never use a table that this file creates, so it may be constrained and filled.
+            let words: Vec<&str> = statement.split_whitespace().collect();
+            let is_on_new_table = matches!(
+                words[..],
+                ["CREATE", "UNIQUE", "INDEX", _, "ON", table, ..] | ["INSERT", "INTO", table, ..]
+                    if text.contains(&format!("CREATE TABLE {table} ("))
+            );
+            assert!(adds(statement) || is_on_new_table, "{path}: {statement}");
         }
     }
 }

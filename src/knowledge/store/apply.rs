@@ -12,9 +12,11 @@ use crate::{
     connect::StoreWriter,
     decisions::{self, RefusalRows},
     error::{ApplyError, StatementError},
+    history,
     values::{ChangePosition, RowDecoder, to_bigint_checked},
     windows::{self, FindingRows},
 };
+use quorate_explain::BlockRecord;
 use quorate_knowledge::log::change::FoldChange;
 use quorate_types::{Digest, Height, Millis, ReplicaIndex, UnixMillis, View};
 
@@ -74,16 +76,30 @@ impl StoreWriter {
     /// # Errors
     /// Returns an [`ApplyError`], in which case nothing is stored. Use [`ApplyError::failure_kind`] to decide
     /// whether to retry the same blocks on a new connection.
-    #[tracing::instrument(
-        target = LOG_TARGET,
-        name = "store blocks", skip_all, fields(blocks = blocks.len())
-    )]
     pub async fn apply_all(
         &mut self,
         blocks: &[&AppliedBlock],
         signed: View,
     ) -> Result<ApplyOutcome, ApplyError> {
-        tokio::time::timeout(APPLY_TIMEOUT, self.apply_without_timeout(blocks, signed))
+        self.apply_with_records(blocks, &[], signed).await
+    }
+
+    /// Stores blocks like [`Self::apply_all`], together with their history. `records` has one element for each
+    /// block, or is empty if no history was recorded.
+    ///
+    /// # Errors
+    /// The same as [`Self::apply_all`].
+    #[tracing::instrument(
+        target = LOG_TARGET,
+        name = "store blocks", skip_all, fields(blocks = blocks.len())
+    )]
+    pub async fn apply_with_records(
+        &mut self,
+        blocks: &[&AppliedBlock],
+        records: &[&BlockRecord],
+        signed: View,
+    ) -> Result<ApplyOutcome, ApplyError> {
+        tokio::time::timeout(APPLY_TIMEOUT, self.apply_without_timeout(blocks, records, signed))
             .await
             .unwrap_or(Err(ApplyError::TimedOut(APPLY_TIMEOUT)))
     }
@@ -91,6 +107,7 @@ impl StoreWriter {
     async fn apply_without_timeout(
         &mut self,
         blocks: &[&AppliedBlock],
+        records: &[&BlockRecord],
         signed: View,
     ) -> Result<ApplyOutcome, ApplyError> {
         let applied = self.applied_height_with_signed_view(signed);
@@ -114,6 +131,7 @@ impl StoreWriter {
             return Ok(ApplyOutcome::AlreadyApplied);
         }
         insert_headers(&mut transaction, &next).await?;
+        let (heights, mut times) = ((next[0].header.height, newest.height), Vec::with_capacity(next.len()));
         for block in next {
             newest.agreed_time = insert_changes(
                 &mut transaction,
@@ -125,6 +143,15 @@ impl StoreWriter {
             .await?;
             for bundle in &block.bundles {
                 decisions::insert_bundle(&mut transaction, block.header.height, bundle).await?;
+            }
+            times.push(newest.agreed_time);
+        }
+        if records.len() == blocks.len() {
+            history::start_or_extend_period(&mut transaction, heights, (times[0], newest.agreed_time))
+                .await?;
+            // The blocks that were already stored come first.
+            for (record, time) in records[records.len() - times.len()..].iter().zip(times) {
+                history::insert_record(&mut transaction, record, time).await?;
             }
         }
         let applied = applied.with_newest_block(newest);

@@ -49,9 +49,9 @@ pub(crate) async fn insert_plan(
     let digest = digest.as_bytes().as_slice();
     sqlx::query!(
         "INSERT INTO plans (digest, target, seq, epoch, prev, policy, evidence, desired, rollback,
-                            issued_at, not_before, expires_at, body, logged_at, height)
+                            issued_at, not_before, expires_at, body, logged_at, height, ordinal)
          VALUES ($1, $2, $3, $4, $5, $6, $7, ($8::text)::jsonb, ($9::text)::jsonb, from_unix_ms($10),
-                 from_unix_ms($11), from_unix_ms($12), $13, from_unix_ms($14), $15)",
+                 from_unix_ms($11), from_unix_ms($12), $13, from_unix_ms($14), $15, $16)",
         digest,
         plan.target.as_str(),
         to_bigint_checked("plans", "seq", plan.seq.number())?,
@@ -67,6 +67,7 @@ pub(crate) async fn insert_plan(
         envelope.unverified_body(),
         to_timestamp_ms(position.agreed_time),
         position.height,
+        position.ordinal,
     )
     .execute(&mut *connection)
     .await

@@ -1,7 +1,9 @@
-//! Reads plans and evidence bundles that a replica no longer holds in memory.
+//! Reads what a replica no longer holds in memory: plans, evidence bundles, history and the audit trail.
 //!
 //! It uses a separate connection, so requests never delay the writer. Invariant: at most one query runs at a
 //! time, and no caller waits longer than [`READ_TIMEOUT`].
+
+mod queries;
 
 use sqlx::{ConnectOptions as _, PgConnection};
 use std::{fmt, time::Duration};
@@ -10,12 +12,14 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
+use self::queries::ArchiveQuery;
+pub use self::queries::AuditDocuments;
 use crate::{
     connect::{SESSION_SETTINGS, connect_options},
-    error::{ConnectError, StatementError},
-    values::to_bigint_saturating,
+    error::ConnectError,
 };
-use quorate_types::{CycleNumber, Digest, TargetId};
+use quorate_explain::{Explanation, HistoryEntry, HistoryFilter};
+use quorate_types::{CycleNumber, Digest, Height, TargetId, UnixMillis};
 
 /// The timeout for one database read. It is shorter than the 3 s that clients wait for a replica, so that
 /// they still receive the documents held in memory when the database is slow.
@@ -31,17 +35,23 @@ pub struct ArchiveReader {
     session: Mutex<ReaderSession>,
 }
 
+/// The times for which a database has history and reasons.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RecordedPeriods {
+    /// The start and end of each run of recorded blocks, oldest first. A run from the first block starts at zero.
+    pub periods: Vec<(UnixMillis, UnixMillis)>,
+    /// The start of the oldest stored window. Findings and reasons from before it have expired.
+    pub oldest_window: Option<UnixMillis>,
+    /// The time of the last cycle with a quorum of reports, at or before the requested time.
+    pub last_cycle: Option<UnixMillis>,
+    /// Whether blocks are missing, because the database continued from a checkpoint.
+    pub has_gaps: bool,
+}
+
 #[derive(Default)]
 struct ReaderSession {
     connection: Option<PgConnection>,
     timed_out_at: Option<Instant>,
-}
-
-/// A query for stored plans or evidence bundles. Each kind of query returns a single column of bytes.
-#[derive(Clone, Copy)]
-enum ArchiveQuery<'a> {
-    Plans { target: &'a TargetId, before: CycleNumber, limit: usize },
-    Bundle(Digest),
 }
 
 impl ArchiveReader {
@@ -72,6 +82,72 @@ impl ArchiveReader {
     /// [`ConnectError`] if the database fails or is too slow.
     pub async fn fetch_bundle(&self, digest: Digest) -> Result<Option<Vec<u8>>, ConnectError> {
         Ok(self.read(ArchiveQuery::Bundle(digest)).await?.pop())
+    }
+
+    /// Reads the newest `limit` history entries that match, newest first.
+    ///
+    /// # Errors
+    /// [`ConnectError`] if the database fails or is too slow.
+    pub async fn fetch_history(
+        &self,
+        filter: &HistoryFilter,
+        limit: usize,
+    ) -> Result<Vec<HistoryEntry>, ConnectError> {
+        let rows = self.read(ArchiveQuery::History { filter, limit }).await?;
+        Ok(rows.iter().filter_map(|row| serde_json::from_slice(row).ok()).collect())
+    }
+
+    /// Reads the reasons that held at `at` for the policy, template or target `name`. It returns up to `limit`
+    /// of them, for the policies whose names follow `after`.
+    ///
+    /// # Errors
+    /// [`ConnectError`] if the database fails or is too slow.
+    pub async fn fetch_reasons(
+        &self,
+        name: &str,
+        at: UnixMillis,
+        after: &str,
+        limit: usize,
+    ) -> Result<Vec<Explanation>, ConnectError> {
+        let rows = self.read(ArchiveQuery::Reasons { name, at, after, limit }).await?;
+        Ok(rows.iter().filter_map(|row| serde_json::from_slice(row).ok()).collect())
+    }
+
+    /// Reads which times are recorded, and the last control cycle up to `at`.
+    ///
+    /// # Errors
+    /// [`ConnectError`] if the database fails or is too slow.
+    pub async fn fetch_recorded_periods(&self, at: UnixMillis) -> Result<RecordedPeriods, ConnectError> {
+        let row = self.read(ArchiveQuery::Periods { at }).await?.pop().unwrap_or_default();
+        let (periods, oldest_window, last_cycle, has_gaps) = serde_json::from_slice(&row).unwrap_or_default();
+        Ok(RecordedPeriods { periods, oldest_window, last_cycle, has_gaps })
+    }
+
+    /// Reads the envelope of the operator request with this digest, if it is stored.
+    ///
+    /// # Errors
+    /// [`ConnectError`] if the database fails or is too slow.
+    pub async fn fetch_request(&self, digest: Digest) -> Result<Option<Vec<u8>>, ConnectError> {
+        Ok(self.read(ArchiveQuery::Request(digest)).await?.pop())
+    }
+
+    /// Reads up to `limit` signed documents in log order, each with the height of its block. It starts at block
+    /// `from`, and skips the first `skip` documents.
+    ///
+    /// # Errors
+    /// [`ConnectError`] if the database fails or is too slow.
+    pub async fn fetch_documents(
+        &self,
+        kind: AuditDocuments,
+        (from, skip): (Height, u32),
+        limit: usize,
+    ) -> Result<Vec<(Height, Vec<u8>)>, ConnectError> {
+        let rows = self.read(ArchiveQuery::Documents { kind, from, skip, limit }).await?;
+        let split = |row: &Vec<u8>| {
+            let (height, envelope) = row.split_first_chunk()?;
+            Some((Height::new(u64::from_be_bytes(*height)), envelope.to_vec()))
+        };
+        Ok(rows.iter().filter_map(split).collect())
     }
 
     async fn read(&self, query: ArchiveQuery<'_>) -> Result<Vec<Vec<u8>>, ConnectError> {
@@ -116,32 +192,6 @@ impl ArchiveReader {
 impl fmt::Debug for ArchiveReader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ArchiveReader").finish_non_exhaustive()
-    }
-}
-
-impl ArchiveQuery<'_> {
-    async fn fetch(self, connection: &mut PgConnection) -> Result<Vec<Vec<u8>>, StatementError> {
-        match self {
-            Self::Plans { target, before, limit } => sqlx::query_scalar!(
-                "SELECT c.envelope FROM plans p JOIN certificates c ON c.plan = p.digest
-                 WHERE p.target = $1
-                     AND p.seq <= coalesce((SELECT min(seq) FROM plans WHERE target = $1 AND seq >= $2), $2)
-                 ORDER BY p.seq DESC LIMIT $3",
-                target.as_str(),
-                to_bigint_saturating(before.number()),
-                i64::try_from(limit).unwrap_or(i64::MAX),
-            )
-            .fetch_all(connection)
-            .await
-            .map_err(StatementError::error_mapper_for_table("plans")),
-            Self::Bundle(digest) => sqlx::query_scalar!(
-                "SELECT bundle FROM evidence_bundles WHERE digest = $1",
-                digest.as_bytes().as_slice(),
-            )
-            .fetch_all(connection)
-            .await
-            .map_err(StatementError::error_mapper_for_table("evidence_bundles")),
-        }
     }
 }
 

@@ -17,6 +17,7 @@ use crate::{
     budget::StorageBudget,
     connect::StoreWriter,
     error::{ApplyError, StatementError},
+    history,
     values::to_timestamp_ms,
 };
 use quorate_types::{Millis, UnixMillis};
@@ -95,6 +96,8 @@ impl StoreWriter {
             swept = SweepOutcome { dropped: swept.dropped + dropped, has_more: dropped > 0 };
         }
         let rows = with_apply_timeout(self.remove_old_rows(oldest.plus(DAY))).await?;
+        let expired = history::remove_expired(&mut self.connection, oldest.plus(DAY), ROWS_PER_SWEEP);
+        let rows = rows.max(with_apply_timeout(expired).await?);
         let series = with_apply_timeout(self.remove_unused_series()).await?;
         swept.has_more |= rows.max(series) == ROWS_PER_SWEEP || heads == HEADS_PER_SWEEP.unsigned_abs();
         Ok(swept)

@@ -1,0 +1,144 @@
+//! Stores history entries and the reasons of policies, in the transaction of their block.
+//!
+//! Invariant: a policy has at most one current reason, and no reason extends over blocks that were not recorded.
+
+use sqlx::PgConnection;
+
+use crate::{
+    error::StatementError,
+    values::{to_bigint_saturating, to_timestamp_ms},
+};
+use quorate_explain::{BlockRecord, Explanation, HistoryEntry};
+use quorate_types::{Height, UnixMillis};
+
+/// Marks the blocks from `first` to `last` as recorded. Call it before [`insert_record`] for those blocks.
+pub(crate) async fn start_or_extend_period(
+    connection: &mut PgConnection,
+    (first, last): (Height, Height),
+    (since, until): (UnixMillis, UnixMillis),
+) -> Result<(), StatementError> {
+    sqlx::query!(
+        "WITH extended AS (
+             UPDATE recorded_periods SET last_height = $2, until = from_unix_ms($4)
+             WHERE last_height = $1::bigint - 1 RETURNING 1
+         ), ended AS (
+             UPDATE policy_reasons SET until = greatest(since, (SELECT max(until) FROM recorded_periods))
+             WHERE until IS NULL AND NOT EXISTS (TABLE extended)
+         )
+         INSERT INTO recorded_periods SELECT $1, $2, from_unix_ms($3), from_unix_ms($4)
+         WHERE NOT EXISTS (TABLE extended)",
+        to_bigint_saturating(first.number()),
+        to_bigint_saturating(last.number()),
+        to_timestamp_ms(since),
+        to_timestamp_ms(until),
+    )
+    .execute(connection)
+    .await
+    .map_err(StatementError::error_mapper_for_table("recorded_periods"))?;
+    Ok(())
+}
+
+/// Stores the record of a block that ended at agreed time `now`.
+pub(crate) async fn insert_record(
+    connection: &mut PgConnection,
+    record: &BlockRecord,
+    now: UnixMillis,
+) -> Result<(), StatementError> {
+    if !record.entries.is_empty() {
+        insert_entries(connection, &record.entries).await?;
+    }
+    if record.reasons.is_empty() && !record.is_complete {
+        return Ok(());
+    }
+    let reasons = || record.reasons.iter();
+    let policies: Vec<String> = reasons().map(|it| it.policy.clone()).collect();
+    let keys: Vec<String> = reasons().map(Explanation::key).collect();
+    // `EXCEPT` sorts or hashes both sides, whatever the planner estimates for the arrays.
+    sqlx::query!(
+        "UPDATE policy_reasons SET until = from_unix_ms($1) WHERE until IS NULL AND policy = ANY (ARRAY(
+             SELECT policy FROM (
+                 SELECT policy, key FROM policy_reasons WHERE until IS NULL AND ($4 OR policy = ANY ($2))
+                 EXCEPT SELECT * FROM UNNEST($2::text[], $3::text[])) AS outdated))",
+        to_timestamp_ms(now),
+        &policies,
+        &keys,
+        record.is_complete,
+    )
+    .execute(&mut *connection)
+    .await
+    .map_err(StatementError::error_mapper_for_table("policy_reasons"))?;
+    sqlx::query!(
+        "INSERT INTO policy_reasons (policy, target, since, key, explanation)
+         SELECT policy, target, from_unix_ms($1), key, explanation::json
+         FROM UNNEST($2::text[], $3::text[], $4::text[], $5::text[]) AS r (policy, key, target, explanation)
+         ON CONFLICT (policy) WHERE until IS NULL DO NOTHING",
+        to_timestamp_ms(now),
+        &policies,
+        &keys,
+        &reasons().map(|it| it.target.as_ref().map(ToString::to_string)).collect::<Vec<_>>()
+            as &[Option<String>],
+        &reasons()
+            .map(|it| serde_json::to_string(it).expect("integers and strings are valid JSON"))
+            .collect::<Vec<_>>(),
+    )
+    .execute(connection)
+    .await
+    .map_err(StatementError::error_mapper_for_table("policy_reasons"))?;
+    Ok(())
+}
+
+async fn insert_entries(
+    connection: &mut PgConnection,
+    entries: &[HistoryEntry],
+) -> Result<(), StatementError> {
+    let column = |of: fn(&HistoryEntry) -> String| entries.iter().map(of).collect::<Vec<_>>();
+    // Names contain no line feeds, so those can separate the elements of a nested array.
+    sqlx::query!(
+        "INSERT INTO history
+         SELECT $1, n - 1, from_unix_ms($2), kind, plan, string_to_array(targets, E'\\n'),
+                string_to_array(policies, E'\\n'), entry::json
+         FROM UNNEST($3::text[], $4::bigint[], $5::text[], $6::text[], $7::text[]) WITH ORDINALITY
+             AS e (kind, plan, targets, policies, entry, n)",
+        to_bigint_saturating(entries[0].height.number()),
+        to_timestamp_ms(entries[0].time_ms),
+        &column(|it| <&str>::from(it.kind).to_owned()),
+        &entries.iter().map(|it| it.plan.map(|seq| to_bigint_saturating(seq.number()))).collect::<Vec<_>>()
+            as &[Option<i64>],
+        &column(|it| it.targets.join("\n")),
+        &column(|it| Vec::from_iter(it.policy_names()).join("\n")),
+        &column(|it| serde_json::to_string(it).expect("integers and strings are valid JSON")),
+    )
+    .execute(connection)
+    .await
+    .map_err(StatementError::error_mapper_for_table("history"))?;
+    Ok(())
+}
+
+/// Deletes up to `most` findings and `most` reasons that ended before the oldest stored window, if that window
+/// starts before `oldest_day_ends`. Returns the larger of the two counts.
+pub(crate) async fn remove_expired(
+    connection: &mut PgConnection,
+    oldest_day_ends: UnixMillis,
+    most: i64,
+) -> Result<i64, StatementError> {
+    sqlx::query_scalar!(
+        r#"WITH oldest AS (
+               SELECT height, start_at FROM merged_windows WHERE start_at < from_unix_ms($1) ORDER BY start_at LIMIT 1
+           ), old_entries AS (
+               DELETE FROM history WHERE (height, ordinal) IN (
+                   SELECT height, ordinal FROM history
+                   WHERE kind IN ('finding', 'shadow_plan', 'target') AND height < (SELECT height FROM oldest) LIMIT $2)
+               RETURNING 1
+           ), old_reasons AS (
+               DELETE FROM policy_reasons WHERE ctid = ANY (ARRAY(
+                   SELECT ctid FROM policy_reasons WHERE until < (SELECT start_at FROM oldest) LIMIT $2))
+               RETURNING 1
+           )
+           SELECT greatest((SELECT count(*) FROM old_entries), (SELECT count(*) FROM old_reasons)) AS "rows!""#,
+        to_timestamp_ms(oldest_day_ends),
+        most,
+    )
+    .fetch_one(connection)
+    .await
+    .map_err(StatementError::error_mapper_for_table("history or policy_reasons"))
+}

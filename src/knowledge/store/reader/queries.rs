@@ -1,0 +1,152 @@
+//! The queries of the archive reader. Each returns a single column of bytes.
+
+use sqlx::PgConnection;
+
+use crate::{
+    error::StatementError,
+    values::{sanitize_text, to_bigint_saturating, to_timestamp_ms},
+};
+use quorate_explain::HistoryFilter;
+use quorate_types::{CycleNumber, Digest, Height, TargetId, UnixMillis};
+
+/// A kind of signed document in the audit trail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AuditDocuments {
+    /// Logged plans with their certificates.
+    Plans,
+    /// Operator requests that took effect.
+    Requests,
+    /// Agents' receipts.
+    Receipts,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum ArchiveQuery<'a> {
+    Plans { target: &'a TargetId, before: CycleNumber, limit: usize },
+    Bundle(Digest),
+    Request(Digest),
+    History { filter: &'a HistoryFilter, limit: usize },
+    Reasons { name: &'a str, at: UnixMillis, after: &'a str, limit: usize },
+    Periods { at: UnixMillis },
+    Documents { kind: AuditDocuments, from: Height, skip: u32, limit: usize },
+}
+
+impl ArchiveQuery<'_> {
+    #[expect(clippy::too_many_lines, reason = "one arm for each query")]
+    pub(super) async fn fetch(self, connection: &mut PgConnection) -> Result<Vec<Vec<u8>>, StatementError> {
+        match self {
+            Self::Plans { target, before, limit } => sqlx::query_scalar!(
+                "SELECT c.envelope FROM plans p JOIN certificates c ON c.plan = p.digest
+                 WHERE p.target = $1
+                     AND p.seq <= coalesce((SELECT min(seq) FROM plans WHERE target = $1 AND seq >= $2), $2)
+                 ORDER BY p.seq DESC LIMIT $3",
+                target.as_str(),
+                to_bigint_saturating(before.number()),
+                to_limit(limit),
+            )
+            .fetch_all(connection)
+            .await
+            .map_err(StatementError::error_mapper_for_table("plans")),
+            Self::Bundle(digest) => sqlx::query_scalar!(
+                "SELECT bundle FROM evidence_bundles WHERE digest = $1",
+                digest.as_bytes().as_slice(),
+            )
+            .fetch_all(connection)
+            .await
+            .map_err(StatementError::error_mapper_for_table("evidence_bundles")),
+            Self::Request(digest) => sqlx::query_scalar!(
+                "SELECT envelope FROM operator_requests WHERE digest = $1 LIMIT 1",
+                digest.as_bytes().as_slice(),
+            )
+            .fetch_all(connection)
+            .await
+            .map_err(StatementError::error_mapper_for_table("operator_requests")),
+            // The statement is not cached, so that Postgres picks the index that suits the filter.
+            Self::History { filter, limit } => sqlx::query_scalar!(
+                r#"SELECT convert_to(entry::text, 'UTF8') AS "entry!" FROM history
+                   WHERE (height, ordinal) < ($1, $2) AND agreed_time BETWEEN from_unix_ms($3) AND from_unix_ms($4)
+                       AND ($5::text IS NULL OR targets && ARRAY[$5, '*'])
+                       AND ($6::text IS NULL OR policies && ARRAY[$6]) AND (NOT $7 OR plan IS NOT NULL)
+                   ORDER BY height DESC, ordinal DESC LIMIT $8"#,
+                filter.before.map_or(i64::MAX, |(height, _)| to_bigint_saturating(height.number())),
+                filter.before.and_then(|(_, ordinal)| i32::try_from(ordinal).ok()).unwrap_or(i32::MAX),
+                to_timestamp_ms(filter.since.unwrap_or_default()),
+                to_timestamp_ms(filter.until.unwrap_or(UnixMillis::new(u64::MAX))),
+                filter.target.as_deref().map(sanitize_text),
+                filter.policy.as_deref().map(sanitize_text),
+                filter.only_plans,
+                to_limit(limit),
+            )
+            .persistent(false)
+            .fetch_all(connection)
+            .await
+            .map_err(StatementError::error_mapper_for_table("history")),
+            // The names of a template's instances start with `template@`, and `A` follows `@`.
+            Self::Reasons { name, at, after, limit } => sqlx::query_scalar!(
+                r#"SELECT convert_to(explanation::text, 'UTF8') AS "explanation!" FROM policy_reasons
+                   WHERE (policy = $1 OR target = $1 OR policy ~>=~ ($1 || '@') AND policy ~<~ ($1 || 'A'))
+                       AND since <= from_unix_ms($2) AND (until IS NULL OR from_unix_ms($2) < until) AND policy ~>~ $3
+                   ORDER BY policy USING ~<~ LIMIT $4"#,
+                sanitize_text(name),
+                to_timestamp_ms(at),
+                sanitize_text(after),
+                to_limit(limit),
+            )
+            .persistent(false)
+            .fetch_all(connection)
+            .await
+            .map_err(StatementError::error_mapper_for_table("policy_reasons")),
+            Self::Periods { at } => sqlx::query_scalar!(
+                r#"SELECT convert_to(json_build_array(
+                       (SELECT coalesce(json_agg(json_build_array(
+                                   CASE WHEN first_height = 1 THEN 0 ELSE to_unix_ms(since) END, to_unix_ms(until))
+                               ORDER BY first_height), '[]') FROM recorded_periods),
+                       (SELECT to_unix_ms(min(start_at)) FROM merged_windows),
+                       (SELECT to_unix_ms(closed_at) FROM merged_windows
+                        WHERE start_at <= from_unix_ms($1) AND closed_at <= from_unix_ms($1) AND finality = 'confirmed'
+                        ORDER BY start_at DESC LIMIT 1),
+                       EXISTS (TABLE log_gaps))::text, 'UTF8') AS "periods!""#,
+                to_timestamp_ms(at),
+            )
+            .fetch_all(connection)
+            .await
+            .map_err(StatementError::error_mapper_for_table("recorded_periods")),
+            Self::Documents { kind, from, skip, limit } => {
+                fetch_documents(connection, kind, (to_bigint_saturating(from.number()), skip.into()), to_limit(limit)).await
+            }
+        }
+    }
+}
+
+/// Returns envelopes, each preceded by its height as eight big-endian bytes.
+async fn fetch_documents(
+    connection: &mut PgConnection,
+    kind: AuditDocuments,
+    (from, skip): (i64, i64),
+    limit: i64,
+) -> Result<Vec<Vec<u8>>, StatementError> {
+    match kind {
+        // Earlier releases stored no ordinal. They inserted a block's certificates in log order and never
+        // updated them, so the command number within the transaction gives that order. A dump loses the
+        // number, but keeps the order of the rows.
+        AuditDocuments::Plans => sqlx::query_scalar!(
+            r#"SELECT int8send(p.height) || c.envelope AS "row!" FROM plans p JOIN certificates c ON c.plan = p.digest
+               WHERE p.height >= $1 ORDER BY p.height, p.ordinal, c.cmin::text::bigint, c.ctid OFFSET $2 LIMIT $3"#,
+            from, skip, limit
+        ).fetch_all(connection).await.map_err(StatementError::error_mapper_for_table("plans")),
+        AuditDocuments::Requests => sqlx::query_scalar!(
+            r#"SELECT int8send(height) || envelope AS "row!" FROM operator_requests
+               WHERE height >= $1 ORDER BY height, ordinal OFFSET $2 LIMIT $3"#,
+            from, skip, limit
+        ).fetch_all(connection).await.map_err(StatementError::error_mapper_for_table("operator_requests")),
+        AuditDocuments::Receipts => sqlx::query_scalar!(
+            r#"SELECT int8send(height) || envelope AS "row!" FROM receipts
+               WHERE height >= $1 ORDER BY height, ordinal OFFSET $2 LIMIT $3"#,
+            from, skip, limit
+        ).fetch_all(connection).await.map_err(StatementError::error_mapper_for_table("receipts")),
+    }
+}
+
+fn to_limit(limit: usize) -> i64 {
+    i64::try_from(limit).unwrap_or(i64::MAX)
+}
