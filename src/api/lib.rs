@@ -5,6 +5,7 @@
 
 pub mod client;
 pub mod listener;
+pub mod on_call;
 mod outcome;
 mod outdated_agents;
 pub mod pages;

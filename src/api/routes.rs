@@ -29,6 +29,11 @@ routes! {
     STATUS_SUMMARY = "/v1/status/summary", READER_SCOPES;
     STATUS_TARGETS = "/v1/status/targets", READER_SCOPES;
     ADVICE = "/v1/advice", READER_SCOPES;
+    AUDIT = "/v1/audit/{kind}", READER_SCOPES;
+    HISTORY = "/v1/history", READER_SCOPES;
+    REVIEW = "/v1/review", READER_SCOPES;
+    REVIEW_CHANGE = "/v1/review/changes/{digest}", READER_SCOPES;
+    WHY = "/v1/why", READER_SCOPES;
     BUNDLE = "/v1/bundles/{digest}", READER_SCOPES;
     EVIDENCE_LIST = "/v1/evidence", READER_SCOPES;
     EVIDENCE = "/v1/evidence/{digest}", READER_SCOPES;

@@ -239,6 +239,16 @@ impl OperatorClient {
         self.replicas.len()
     }
 
+    /// Returns a separate client for each replica.
+    pub fn replica_clients(&self) -> impl Iterator<Item = ReplicaClient> {
+        self.replicas.iter().map(|url| ReplicaClient::new(self.client.clone(), url))
+    }
+
+    /// Moves the deadline to `patience` from now, for example after waiting for a person.
+    pub fn restart_deadline(&mut self, patience: Duration) {
+        self.deadline = Instant::now() + patience;
+    }
+
     /// Returns the time until this client gives up.
     #[must_use]
     pub fn time_left(&self) -> Duration {

@@ -14,6 +14,7 @@ use super::{
 };
 use crate::{
     ServedPolicies,
+    on_call::{ReviewItem, ReviewPage, review_items},
     pages::{PoliciesPage, RemovedPage, TargetPage},
     status::StatusSnapshot,
 };
@@ -76,6 +77,34 @@ impl OperatorClient {
             )
             .await?
             .0)
+    }
+
+    /// Fetches the motions, policy changes and plans that wait for operators.
+    ///
+    /// # Errors
+    /// Returns [`OperatorClientError::NoAgreement`] if too few replicas agree.
+    pub async fn fetch_review_items(
+        &self,
+        root: &VerifiedRoot,
+    ) -> Result<Vec<ReviewItem>, OperatorClientError> {
+        let answers = self.poll_replicas_with(PageReader::fetch_review_items);
+        Ok(self.await_agreement(answers, root, |_, _| {}, Vec::clone).await?.0)
+    }
+
+    /// Requests `path` from the replicas, and returns the first response that `verify` accepts. Returns `None`
+    /// once every replica has failed or sent something else.
+    pub async fn fetch_verified<T>(&self, path: &str, verify: impl Fn(&[u8]) -> Option<T>) -> Option<T> {
+        let bounds = ResponseLimits { body_bytes: quorate_plan::MAX_BUNDLE_BYTES, ..PAGE_LIMITS };
+        // One at a time, because a response can be tens of megabytes.
+        for url in self.replicas.iter() {
+            let response = self.client.get(&format!("{url}{path}"), bounds).await.ok();
+            if let Some(verified) =
+                response.filter(|it| it.status.is_success()).and_then(|it| verify(&it.body))
+            {
+                return Some(verified);
+            }
+        }
+        None
     }
 
     /// Polls every replica for a part of its status.
@@ -152,6 +181,23 @@ impl PageReader {
             StatusPart::Whole => return self.fetch_json("/v1/status", UNPAGED_RESPONSE_LIMITS).await,
         }
         Ok(status)
+    }
+
+    async fn fetch_review_items(mut self) -> Result<Vec<ReviewItem>, SubmitResponse> {
+        let (mut items, mut query) = (Vec::new(), Some(String::new()));
+        while let Some(cursor) = query {
+            let page: ReviewPage = match self.fetch_json(&format!("/v1/review{cursor}"), PAGE_LIMITS).await {
+                Err(SubmitResponse::Refused(_)) => {
+                    return Ok(review_items(&self.fetch_status(StatusPart::Targets).await?)
+                        .into_values()
+                        .collect());
+                }
+                page => page?,
+            };
+            items.extend(page.items);
+            query = page.next.map(|after| format!("?after={after}"));
+        }
+        Ok(items)
     }
 
     async fn fetch_removed_targets(mut self) -> Result<Vec<Target>, SubmitResponse> {

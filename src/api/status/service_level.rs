@@ -141,6 +141,7 @@ fn describe_problem(problem: HealthProblem<'_>) -> String {
         HealthProblem::BlindPolicies(policies) => {
             format!("a usable reading for {}", format_truncated_names(policies))
         }
+        HealthProblem::FailingCollector("webhook") => "its chat webhook".to_owned(),
         HealthProblem::FailingCollector(name) => format!("the collector of {name}"),
     }
 }

@@ -1,0 +1,126 @@
+//! The responses of `GET /v1/why`, `/v1/history`, `/v1/review` and `/v1/audit`.
+//!
+//! Explanations and history entries are one replica's claims. Clients compare those of several replicas.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+use crate::status::{AwaitedApprovals, PolicySignatureStatus, StatusSnapshot};
+use quorate_explain::{Explanation, HistoryEntry};
+use quorate_knowledge::conduct::OpenMotion;
+use quorate_types::{CycleNumber, Digest, Envelope, TargetId};
+
+/// The maximum number of explanations, history entries, review items or documents in one page.
+pub const MAX_ITEMS_PER_PAGE: usize = 500;
+
+/// One page of explanations, sorted by policy name.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct WhyPage {
+    /// One explanation for each policy that the name selects.
+    pub explanations: Vec<Explanation>,
+    /// The value of `after` for the next page. Absent on the last page.
+    pub next: Option<String>,
+}
+
+/// One page of the history, newest first.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct HistoryPage {
+    /// The entries that match the filter.
+    pub entries: Vec<HistoryEntry>,
+    /// The value of `before` for the next page. Absent on the last page.
+    pub next: Option<String>,
+    /// What this replica lacks of the requested period.
+    pub missing: Vec<String>,
+}
+
+/// One page of the things that wait for operators.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ReviewPage {
+    /// The items: motions, then policy changes, then plans.
+    pub items: Vec<ReviewItem>,
+    /// The value of `after` for the next page. Absent on the last page.
+    pub next: Option<String>,
+}
+
+/// Something that waits for the signatures of operators.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub enum ReviewItem {
+    /// A motion about replicas.
+    Motion {
+        /// The motion and its votes.
+        open: OpenMotion,
+    },
+    /// A change of policies, targets, sources or timing.
+    PolicyChange {
+        /// The digest that identifies the change.
+        digest: Digest,
+        /// The signatures so far.
+        signatures: Vec<PolicySignatureStatus>,
+    },
+    /// A plan that needs approval.
+    Plan {
+        /// The plan's target.
+        target: TargetId,
+        /// The plan's sequence number.
+        seq: CycleNumber,
+        /// SHA-256 of the plan's body.
+        plan: Digest,
+        /// The approvals that the plan has and needs.
+        awaits: AwaitedApprovals,
+    },
+}
+
+/// Returns everything that waits for operators, by the key that orders and pages it.
+#[must_use]
+pub fn review_items(status: &StatusSnapshot) -> BTreeMap<String, ReviewItem> {
+    let mut items = BTreeMap::new();
+    for open in status.conduct.iter().flat_map(|conduct| &conduct.motions) {
+        items.insert(
+            format!("1-{}", Digest::of_value(&open.motion)),
+            ReviewItem::Motion { open: open.clone() },
+        );
+    }
+    let valid = || status.policies.waiting.iter().filter(|it| it.until_ms >= status.agreed_time_ms);
+    for digest in valid().map(|signature| signature.policies) {
+        let signatures = valid().filter(|it| it.policies == digest).cloned().collect();
+        items.insert(format!("2-{digest}"), ReviewItem::PolicyChange { digest, signatures });
+    }
+    for (row, awaits) in status.targets.iter().filter_map(|row| Some((row, row.awaits.clone()?))) {
+        let plan = ReviewItem::Plan { target: row.target.clone(), seq: row.seq, plan: row.plan, awaits };
+        items.insert(format!("3-{}", row.target), plan);
+    }
+    items
+}
+
+/// One page of signed documents, in log order.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct AuditPage {
+    /// The envelopes as JSON text, not yet verified.
+    pub documents: Vec<String>,
+    /// The value of `after` for the next page. Absent on the last page.
+    pub next: Option<String>,
+    /// Whether this database lacks blocks, because it continued from a checkpoint.
+    pub has_gaps: bool,
+}
+
+/// A signed request for a pending policy change.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct PendingChange {
+    /// The envelope of the request as JSON text, not yet verified.
+    pub request: String,
+}
+
+impl PendingChange {
+    /// Wraps a request's envelope.
+    #[must_use]
+    pub fn from_envelope(envelope: &Envelope) -> Self {
+        Self { request: String::from_utf8_lossy(&envelope.to_json()).into_owned() }
+    }
+}
