@@ -19,6 +19,7 @@ mod policy_text;
 mod replica;
 mod scale;
 mod values;
+mod webhook;
 
 pub use check::{ValidatedFile, check_file};
 pub use example::{POLICY_EXAMPLE, REPLICA_EXAMPLE};
@@ -30,3 +31,4 @@ pub use policy_file::{
 pub use policy_text::{attribute_text, policy_text};
 pub use replica::{DatabaseUrl, ReplicaConfig, ReplicaFlags};
 pub use scale::{ReplaySpeed, SpeedError, scale_genesis};
+pub use webhook::WebhookUrl;

@@ -66,6 +66,8 @@ pub struct ReplicaConfig {
     pub otlp_traces: Option<String>,
     /// The log format.
     pub log: LogFormat,
+    /// The chat webhook that is notified of plans, if any.
+    pub webhook: Option<crate::WebhookUrl>,
 }
 
 /// A database URL. It may contain a password, so its `Debug` output is redacted.
@@ -169,6 +171,7 @@ struct ReplicaFileText {
     database_max_gb: Option<NonZeroU32>,
     database_lag_max_blocks: Option<NonZeroU64>,
     otlp_traces: Option<String>,
+    webhook_url_file: Option<PathBuf>,
     log: Option<LogFormat>,
 }
 
@@ -181,7 +184,7 @@ struct TlsText {
 
 impl ReplicaConfig {
     /// The top-level keys of a replica file. A replica file has at least one of them.
-    pub(crate) const REPLICA_FILE_KEYS: [&str; 17] = [
+    pub(crate) const REPLICA_FILE_KEYS: [&str; 18] = [
         "data_dir",
         "key_file",
         "root_file",
@@ -198,6 +201,7 @@ impl ReplicaConfig {
         "database_max_gb",
         "database_lag_max_blocks",
         "otlp_traces",
+        "webhook_url_file",
         "log",
     ];
 
@@ -255,6 +259,7 @@ impl ReplicaConfig {
             ("database_max_gb", self.database_max_gb != other.database_max_gb),
             ("database_lag_max_blocks", self.database_lag_max_blocks != other.database_lag_max_blocks),
             ("otlp_traces", self.otlp_traces != other.otlp_traces),
+            ("webhook_url_file", self.webhook != other.webhook),
             ("log", self.log != other.log),
         ];
         differs.into_iter().filter_map(|(key, differs)| differs.then_some(key)).collect()
@@ -330,6 +335,10 @@ impl ReplicaConfig {
                 .or(file.database_lag_max_blocks)
                 .unwrap_or(LAG_MAX_BLOCKS),
             otlp_traces: flags.otlp_traces.or(file.otlp_traces),
+            webhook: in_directory(file.webhook_url_file)
+                .as_deref()
+                .map(crate::WebhookUrl::read)
+                .transpose()?,
             log: flags.log.or(file.log).unwrap_or_default(),
         })
     }

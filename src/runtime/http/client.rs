@@ -108,6 +108,13 @@ pub enum HttpError {
 }
 
 impl HttpError {
+    /// Returns whether no connection was established, so that the server cannot have received the request.
+    #[must_use]
+    pub fn is_connect_error(&self) -> bool {
+        let Self::Unreachable { source, .. } = self else { return matches!(self, Self::Untrusted { .. }) };
+        source.downcast_ref().is_some_and(hyper_util::client::legacy::Error::is_connect)
+    }
+
     /// Replaces the address in this error with `shown`. Use this if the real address may contain a secret.
     #[must_use]
     pub fn with_address(self, shown: &str) -> Self {
@@ -575,6 +582,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let closed = format!("http://{}/", listener.local_addr().expect("it is bound"));
         drop(listener);
-        assert!(matches!(client.get(&closed, TEST_LIMITS).await, Err(HttpError::Unreachable { .. })));
+        let refused = client.get(&closed, TEST_LIMITS).await.expect_err("nothing listens");
+        assert!(matches!(refused, HttpError::Unreachable { .. }) && refused.is_connect_error());
     }
 }
