@@ -23,13 +23,14 @@ mod context;
 mod endorsements;
 mod events;
 mod feed;
+mod on_call;
 mod oversight;
 mod store;
 #[cfg(test)]
 mod tests;
 mod windows;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 use tokio::sync::watch;
 
 pub(crate) use self::context::ControlContext;
@@ -37,6 +38,7 @@ use self::{
     endorsements::{ConsensusRequestSender, OutgoingBatch},
     events::ReplicaEventEmitter,
     feed::FeedPublisher,
+    on_call::OnCallRecorder,
     oversight::DrillAndHealthTracker,
     store::StoreHandle,
     windows::WindowCloser,
@@ -57,6 +59,7 @@ use quorate_cycle::{
     Cycle, CycleAlarm, CycleOutput, CycleResult, FoldedBlock, ReportSchedule, SigningRecord,
 };
 use quorate_execute::feed::{Feed, RestoredDocuments};
+use quorate_explain::BlockRecord;
 use quorate_knowledge::{fold::RestoreError, log::change::FoldChange};
 use quorate_monitor::WindowResult;
 use quorate_runtime::clock;
@@ -113,6 +116,7 @@ pub(crate) struct ControlTask {
     status: watch::Sender<StatusSnapshot>,
     events: ReplicaEventEmitter,
     store: StoreHandle,
+    on_call: OnCallRecorder,
     oversight: DrillAndHealthTracker,
     /// The consensus status, sampled periodically together with the peer links.
     consensus: watch::Receiver<ConsensusStatus>,
@@ -153,6 +157,9 @@ impl ControlTask {
                 },
                 Some(submission) = inputs.submissions.next() => control.endorsements.submit_for_ordering(submission).await,
                 (window, closed) = control.windows.next_closed_window() => control.report_window(window, closed),
+                Some(question) = inputs.questions.recv() => {
+                    control.on_call.answer(question, &control.cycle, &control.status.borrow(), &control.windows.catalog());
+                }
                 _ = beats.tick() => control.run_periodic_work().await,
                 () = wait_for_stop(&mut inputs.stop) => return ControlExit::Stopped,
             }
@@ -195,6 +202,7 @@ impl ControlTask {
             self.commit(&committed).await;
         }
         self.set_replaying(false);
+        self.on_call.finish_replay();
         if let Some(reported) = &reported {
             self.cycle.resubmit_report_in_new_epoch(reported, now);
         }
@@ -307,10 +315,15 @@ impl ControlTask {
         let mut leaving = OutgoingBatch::default();
         let (mut heads, mut advice) = (Vec::new(), Vec::new());
         let mut changed = self.events.has_buffered_events();
-        while let Some(output) = self.cycle.poll_output() {
+        let mut outputs: VecDeque<CycleOutput> = std::iter::from_fn(|| self.cycle.poll_output()).collect();
+        while let Some(output) = outputs.pop_front() {
             changed = true;
             match output {
-                CycleOutput::Folded(folded) => self.on_block_folded(folded),
+                CycleOutput::Folded(folded) => {
+                    let results = Vec::from_iter(outputs.iter().filter_map(CycleOutput::as_result));
+                    let record = self.on_call.record_block(&self.cycle, &folded, &results, self.replaying);
+                    self.on_block_folded(folded, record);
+                }
                 CycleOutput::Decided(decided) => self.on_decision(&decided),
                 CycleOutput::Seal(seal) => leaving.add_signing_record(&seal),
                 CycleOutput::Endorse(endorsement) => leaving.endorse(endorsement),
@@ -353,7 +366,7 @@ impl ControlTask {
     }
 
     /// Passes the state changes that a committed block caused to each component of the control task.
-    fn on_block_folded(&mut self, folded: FoldedBlock) {
+    fn on_block_folded(&mut self, folded: FoldedBlock, record: BlockRecord) {
         let (now, state) = (clock::wall_clock(), self.cycle.state());
         let FoldedBlock { block, changes, .. } = &folded;
         self.published.publish_changes(changes, state);
@@ -383,7 +396,7 @@ impl ControlTask {
         self.publish_status();
         self.published.publish_outcomes(changes, block);
         if self.gate.may_store() {
-            self.store.push_block(folded);
+            self.store.push_block(folded, record);
         } else {
             // The store folds these blocks itself, starting from a certified state.
             self.store.reset_to_height(folded.block.height());
@@ -444,6 +457,7 @@ impl ControlTask {
 
     /// Updates the API data and the status from a restored state.
     fn on_state_restored(&mut self) {
+        self.on_call.restore_from(&self.cycle);
         let state = self.cycle.state();
         self.windows.apply_policies(state);
         self.gate.update_clock_tolerance(state.genesis());

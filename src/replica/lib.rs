@@ -21,6 +21,7 @@ pub mod metrics;
 mod pace;
 mod preflight;
 mod publisher;
+mod recent_history;
 mod running;
 pub mod status;
 mod status_builder;
@@ -28,6 +29,7 @@ mod storing;
 mod tracing_cycle;
 mod trend;
 mod vitals;
+mod webhook;
 
 use tokio::sync::{mpsc, watch};
 

@@ -20,7 +20,7 @@ use tokio::{
 
 use crate::{
     Membership, ReplicaError, ReplicaEvent, StoreStartError,
-    api::{self, AgentApi, ClosedEpoch},
+    api::{self, AgentApi, ClosedEpoch, OnCallSources},
     control::{ControlContext, ControlExit, ControlRecoveryData, ControlTask},
     drill::reject_during_drill,
     epochs::{EnteredEpoch, restore_cycle},
@@ -29,8 +29,10 @@ use crate::{
     lineage_file::LineageFile,
     metrics::{self, Metrics},
     publisher::StatePublisher,
+    recent_history::RecentHistory,
     status,
     storing::{PreviousEpoch, StoreChannels, StoreConfig, StoreTask, StoreTaskInputs, connect_at_startup},
+    webhook::WebhookQueue,
 };
 use quorate_api::{listener::ApiListener, status::StatusSnapshot};
 use quorate_config::ReplicaConfig;
@@ -77,6 +79,8 @@ pub(crate) struct CrossEpochState {
     metrics: Arc<Metrics>,
     pub(crate) status: watch::Sender<StatusSnapshot>,
     event_sender: mpsc::Sender<ReplicaEvent>,
+    recent: RecentHistory,
+    webhook: Option<WebhookQueue>,
 }
 
 impl CrossEpochState {
@@ -104,6 +108,11 @@ impl CrossEpochState {
             metrics,
             status,
             event_sender,
+            recent: RecentHistory::default(),
+            webhook: config
+                .webhook
+                .as_ref()
+                .map(|url| WebhookQueue::start(url, member.root.committee().cluster())),
         }
     }
 
@@ -215,7 +224,9 @@ impl ReplicaTasks {
         };
         let dependencies = store.as_ref().map(|store: &StoreChannels| store.breaker.clone()).into_iter();
         let outside = ExternalState::new(
-            dependencies.chain(lasting.tracer.circuit_breaker()),
+            dependencies
+                .chain(lasting.tracer.circuit_breaker())
+                .chain(lasting.webhook.as_ref().map(WebhookQueue::circuit_breaker)),
             &agent_api,
             &listener,
             &member.root,
@@ -227,6 +238,9 @@ impl ReplicaTasks {
             &lasting.metrics,
             sources,
         );
+        let (on_call, questions) =
+            OnCallSources::new(lasting.recent.clone(), lasting.status.subscribe(), config);
+        router = router.layer(Extension(on_call));
         if let Some(url) = &config.database {
             router = router.layer(Extension(Arc::new(ArchiveReader::new(url.reveal()))));
         }
@@ -241,6 +255,9 @@ impl ReplicaTasks {
             links: links.sender(),
             monitor: lasting.monitor.clone(),
             submissions,
+            questions,
+            recent: lasting.recent.clone(),
+            webhook: lasting.webhook.clone(),
             store,
             store_lag_max: config.database_lag_max_blocks.get(),
             feed: feed_sender,

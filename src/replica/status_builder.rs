@@ -378,7 +378,11 @@ impl ReplicaStatusBuilder {
     pub(crate) fn update_blocked_policies(&mut self, report: &PlanningReport, cycle: &Cycle) {
         let blocked = blocked_policies::list_blocked_policies(report, cycle, &self.visibility, &self.catalog);
         self.analysis_changed = true;
-        self.snapshot.hindered = blocked.into_iter().map(BlockedPolicyStatus::from).collect();
+        let stopped = blocked_policies::policies_with_stopped_series(
+            cycle.state().genesis(),
+            self.visibility.readings(),
+        );
+        self.snapshot.hindered = blocked.into_iter().chain(stopped).map(BlockedPolicyStatus::from).collect();
     }
 
     pub(crate) const fn record_head(&mut self, head: &Head) {

@@ -6,10 +6,13 @@
 
 mod advice;
 mod agent_activity;
+mod audit;
 mod bundles;
 mod conduct;
 mod heads;
+mod history;
 mod offences;
+mod on_call;
 mod openapi;
 mod operator_requests;
 mod outdated_agents;
@@ -20,11 +23,13 @@ mod receipts;
 mod rejections;
 mod removed_targets;
 mod request_log;
+mod review;
 mod roots;
 mod rosters;
 mod series;
 mod state_reports;
 mod submissions;
+mod why;
 
 use std::{sync::Arc, time::Duration};
 
@@ -43,6 +48,7 @@ use quorate_knowledge::fold::{ConductState, EpochContext, EvidenceLog, OperatorS
 use quorate_types::{Committee, SecretKey};
 
 pub use agent_activity::AgentActivity;
+pub(crate) use on_call::{OnCallSources, WhyQuestion};
 pub use openapi::OPENAPI_JSON;
 pub use pending::PendingDocuments;
 pub use policies::ActivePolicies;
@@ -126,6 +132,10 @@ pub fn router(api: AgentApi) -> Router {
         .merge(series::router())
         .merge(offences::router())
         .merge(conduct::router())
+        .merge(why::router())
+        .merge(history::router())
+        .merge(review::router())
+        .merge(audit::router())
         .with_state(api)
         .merge(openapi::router())
 }
@@ -162,6 +172,8 @@ pub(crate) enum ApiError {
     Busy,
     /// The signer has reached its quota of pending documents. The same request may succeed later.
     TooMany(String),
+    /// A dependency of the replica, such as its database, is unavailable.
+    Unavailable(String),
     /// The replica is shutting down.
     Stopping,
 }
@@ -187,6 +199,7 @@ impl IntoResponse for ApiError {
             Self::Conflict(error) => answer(StatusCode::CONFLICT, error),
             Self::Busy => unavailable("too many commands are waiting to be ordered by consensus; try again"),
             Self::TooMany(error) => later(StatusCode::TOO_MANY_REQUESTS, error),
+            Self::Unavailable(error) => unavailable(&error),
             Self::Stopping => unavailable("this replica is shutting down; try another replica"),
         }
     }

@@ -8,12 +8,20 @@ use tokio::sync::{mpsc, watch};
 
 use super::{
     ControlTask, endorsements::ConsensusRequestSender, events::ReplicaEventEmitter, feed::FeedPublisher,
-    oversight::DrillAndHealthTracker, store::StoreHandle, windows::WindowCloser,
+    on_call::OnCallRecorder, oversight::DrillAndHealthTracker, store::StoreHandle, windows::WindowCloser,
 };
 use crate::{
-    api::SubmissionReceiver, event::ReplicaEvent, external::ExternalState, gate::SafetyGate,
-    metrics::Metrics, publisher::StatePublisher, status_builder::ReplicaStatusBuilder,
-    storing::StoreChannels, tracing_cycle::CycleTimes,
+    api::{SubmissionReceiver, WhyQuestion},
+    event::ReplicaEvent,
+    external::ExternalState,
+    gate::SafetyGate,
+    metrics::Metrics,
+    publisher::StatePublisher,
+    recent_history::RecentHistory,
+    status_builder::ReplicaStatusBuilder,
+    storing::StoreChannels,
+    tracing_cycle::CycleTimes,
+    webhook::WebhookQueue,
 };
 use quorate_api::status::StatusSnapshot;
 use quorate_consensus_io::{
@@ -37,6 +45,9 @@ pub(crate) struct ControlContext {
     pub(crate) links: LinkSender,
     pub(crate) monitor: MonitorHandle,
     pub(crate) submissions: SubmissionReceiver,
+    pub(crate) questions: mpsc::Receiver<WhyQuestion>,
+    pub(crate) recent: RecentHistory,
+    pub(crate) webhook: Option<WebhookQueue>,
     pub(crate) store: Option<StoreChannels>,
     /// The number of blocks by which the database may lag before the replica stops signing plans.
     pub(crate) store_lag_max: u64,
@@ -57,6 +68,7 @@ pub(crate) struct ControlContext {
 pub(super) struct ControlInputs {
     pub(super) consensus: mpsc::Receiver<ConsensusEvent>,
     pub(super) submissions: SubmissionReceiver,
+    pub(super) questions: mpsc::Receiver<WhyQuestion>,
     pub(super) stop: watch::Receiver<bool>,
 }
 
@@ -84,6 +96,7 @@ impl ControlContext {
             status,
             events: ReplicaEventEmitter::new(me, committee, parameters.window, event_sender),
             store: StoreHandle(store),
+            on_call: OnCallRecorder::new(&cycle, self.recent, self.webhook),
             oversight: DrillAndHealthTracker::new(
                 me,
                 self.injected_fault,
@@ -98,6 +111,6 @@ impl ControlContext {
             installed: Height::ZERO,
             cycle,
         };
-        (control, ControlInputs { consensus: events, submissions, stop })
+        (control, ControlInputs { consensus: events, submissions, questions: self.questions, stop })
     }
 }

@@ -5,6 +5,7 @@
 use crate::storing::{StoreChannels, StoreProgress};
 use quorate_cycle::FoldedBlock;
 use quorate_documents::{certified::Certified, head::Head};
+use quorate_explain::BlockRecord;
 use quorate_types::Height;
 
 pub(super) struct StoreHandle(pub(super) Option<StoreChannels>);
@@ -18,9 +19,9 @@ impl StoreHandle {
         }
     }
 
-    pub(super) fn push_block(&self, folded: FoldedBlock) {
+    pub(super) fn push_block(&self, folded: FoldedBlock, record: BlockRecord) {
         if let Some(store) = &self.0 {
-            store.queue.push(folded);
+            store.queue.push(folded, record);
         }
     }
 

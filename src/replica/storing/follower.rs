@@ -10,9 +10,11 @@ use std::{collections::VecDeque, sync::Arc};
 use tokio::sync::{mpsc, oneshot};
 
 use super::queue::{BlockSequence, PendingBlock};
+use crate::recent_history::new_recorder;
 use quorate_consensus::{ArchiveError, Block, CheckpointRecord};
 use quorate_consensus_io::task::ConsensusRequest;
-use quorate_cycle::{Cycle, CycleConfig, CycleOutput, FoldedBlock, WithheldEndorsements};
+use quorate_cycle::{Cycle, CycleConfig, CycleOutput, WithheldEndorsements};
+use quorate_explain::DecisionRecorder;
 use quorate_knowledge::fold::RestoreError;
 use quorate_store::StoreCheckpoint;
 use quorate_types::Height;
@@ -77,6 +79,7 @@ impl JournalHandle {
 
 pub(super) struct JournalReplayer {
     cycle: Cycle,
+    recorder: DecisionRecorder,
     journal: JournalHandle,
     /// Blocks read from the journal but not yet folded.
     read: VecDeque<Arc<Block>>,
@@ -115,7 +118,10 @@ impl JournalReplayer {
         }
         let read = journal.read_blocks_above(height).await?;
         let folded = BlockSequence::with_base_height(height.max(stored));
-        Ok((Self { cycle, journal: journal.clone(), read, height, folded }, missing))
+        Ok((
+            Self { recorder: new_recorder(&cycle), cycle, journal: journal.clone(), read, height, folded },
+            missing,
+        ))
     }
 
     /// Folds blocks up to the height `through`, and returns the next batch like
@@ -136,35 +142,31 @@ impl JournalReplayer {
                 Err(error) => return Err(error),
             };
             // Blocks that are already stored are folded only to rebuild the state.
-            if folded.block.height() > stored {
-                self.folded.push(folded.into());
+            if folded.height() > stored {
+                self.folded.push(folded);
+            } else if folded.height() == stored {
+                self.recorder.repeat_all_reasons();
             }
         }
         Ok(self.folded.batch_after(stored, most))
     }
 
     /// Folds the next committed block. Returns `None` if there is none.
-    async fn replay_next_block(&mut self) -> Result<Option<FoldedBlock>, FollowError> {
+    async fn replay_next_block(&mut self) -> Result<Option<PendingBlock>, FollowError> {
         if self.read.is_empty() {
             self.read = self.journal.read_blocks_above(self.height).await?;
         }
         let Some(block) = self.read.pop_front() else { return Ok(None) };
         self.height = block.height();
         self.cycle.commit(&block);
-        let mut folded = None;
-        while let Some(output) = self.cycle.poll_output() {
-            match output {
-                CycleOutput::Folded(of_block) => folded = Some(of_block),
-                CycleOutput::Decided(_)
-                | CycleOutput::Seal(_)
-                | CycleOutput::Endorse(_)
-                | CycleOutput::Submit(_)
-                | CycleOutput::PlanCertified(_)
-                | CycleOutput::AdviceCertified { .. }
-                | CycleOutput::HeadCertified(_)
-                | CycleOutput::Alarm(_) => {}
-            }
-        }
-        Ok(folded)
+        let mut outputs = std::iter::from_fn(|| self.cycle.poll_output()).collect::<Vec<_>>().into_iter();
+        // A block's changes come before its other outputs.
+        let folded =
+            outputs.find_map(|output| if let CycleOutput::Folded(it) = output { Some(it) } else { None });
+        let results = Vec::from_iter(outputs.as_slice().iter().filter_map(CycleOutput::as_result));
+        Ok(folded.map(|folded| {
+            let record = self.recorder.record_block(&self.cycle, &folded, &results);
+            PendingBlock::new(folded, record)
+        }))
     }
 }

@@ -9,9 +9,11 @@ use std::{
 };
 use tokio::sync::watch;
 
+use crate::recent_history::estimate_bytes;
 use quorate_consensus::Command;
 use quorate_cycle::FoldedBlock;
 use quorate_documents::head::HeadEntry;
+use quorate_explain::BlockRecord;
 use quorate_knowledge::log::change::{FoldChange, MergedWindow};
 use quorate_store::{AppliedBlock, BlockHeader};
 use quorate_types::Height;
@@ -32,16 +34,20 @@ pub(super) const MAX_TRANSACTION_BYTES: usize = 8 * 1024 * 1024;
 /// The estimated memory use of one series' maps. Each B-tree node allocates space for eleven entries.
 const ESTIMATED_BYTES_PER_SERIES: usize = 2 * 1024;
 
+/// The estimated memory use of one policy's explanation.
+const ESTIMATED_BYTES_PER_REASON: usize = 1024;
+
 /// A folded block that is waiting to be stored.
 #[derive(Debug)]
 pub(super) struct PendingBlock {
     pub(super) block: AppliedBlock,
+    pub(super) record: BlockRecord,
     rows: usize,
     bytes: usize,
 }
 
-impl From<FoldedBlock> for PendingBlock {
-    fn from(folded: FoldedBlock) -> Self {
+impl PendingBlock {
+    pub(super) fn new(folded: FoldedBlock, record: BlockRecord) -> Self {
         let FoldedBlock { block, changes, bundles } = folded;
         let windows = || changes.iter().filter_map(as_closed_window);
         // The data in all other changes comes from the block's commands, so their size serves as the
@@ -49,6 +55,8 @@ impl From<FoldedBlock> for PendingBlock {
         let command_bytes: usize = block.payload().commands().iter().map(Command::size_bytes).sum();
         let bytes = size_of::<Self>()
             + command_bytes
+            + record.entries.iter().map(estimate_bytes).sum::<usize>()
+            + record.reasons.len() * ESTIMATED_BYTES_PER_REASON
             + changes.len() * size_of::<FoldChange>()
             + windows().map(estimate_window_bytes).sum::<usize>()
             + changes.iter().map(estimate_head_bytes).sum::<usize>()
@@ -62,11 +70,9 @@ impl From<FoldedBlock> for PendingBlock {
             proposer: block.proposer(),
             commands: block.payload().commands().len() as u64,
         };
-        Self { block: AppliedBlock { header, changes, bundles }, rows, bytes }
+        Self { block: AppliedBlock { header, changes, bundles }, record, rows, bytes }
     }
-}
 
-impl PendingBlock {
     pub(super) const fn height(&self) -> Height {
         self.block.header.height
     }
@@ -179,8 +185,8 @@ impl BlockQueueSender {
     }
 
     /// Appends the next folded block and its changes (STORE-1).
-    pub(crate) fn push(&self, folded: FoldedBlock) {
-        let block = PendingBlock::from(folded);
+    pub(crate) fn push(&self, folded: FoldedBlock, record: BlockRecord) {
+        let block = PendingBlock::new(folded, record);
         self.0.send_modify(|run| {
             run.push(block);
             run.shrink_to(MAX_QUEUE_BYTES);

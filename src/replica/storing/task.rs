@@ -321,8 +321,8 @@ impl StoreTask {
         blocks: &[Arc<PendingBlock>],
     ) -> Result<(), ConnectionFailure> {
         let signed = self.record_signed_position(writer);
-        let blocks: Vec<_> = blocks.iter().map(|unstored| &unstored.block).collect();
-        let applied = writer.apply_all(&blocks, signed).await;
+        let (blocks, records): (Vec<_>, Vec<_>) = blocks.iter().map(|it| (&it.block, &it.record)).unzip();
+        let applied = writer.apply_with_records(&blocks, &records, signed).await;
         applied.map_err(|error| ConnectionFailure::from_error(error.failure_kind(), &error))?;
         self.source.record_stored(writer.applied_height().height);
         (self.has_stored, self.emptied) = (true, None);

@@ -149,7 +149,7 @@ async fn journal_reads_stop_where_the_queue_starts() {
 
     // The loop has folded five blocks that are not in the queue.
     queue.reset_to_height(Height::new(5));
-    fold_blocks(&chain).into_iter().skip(5).for_each(|folded| queue.push(folded));
+    fold_blocks(&chain).into_iter().skip(5).for_each(|folded| queue.push(folded, Default::default()));
     let stored = store_all_blocks(&mut source, Height::ZERO).await;
     assert_eq!(heights(&stored), Vec::from_iter(1..=9));
     for (stored, folded) in stored.iter().zip(fold_blocks(&chain)) {
@@ -201,7 +201,7 @@ async fn missing_blocks_of_the_previous_epoch_are_read_from_its_journal() {
         let (requests, _asked) = spawn_mock_journal(chain.clone(), Some(unsigned_checkpoint(&chain[..6])));
         let (queue, queued) = BlockQueueSender::new();
         queue.reset_to_height(Height::new(8));
-        fold_blocks(&chain).into_iter().skip(8).for_each(|folded| queue.push(folded));
+        fold_blocks(&chain).into_iter().skip(8).for_each(|folded| queue.push(folded, Default::default()));
         let mut source = BlockSource::new(queued, requests.downgrade(), config(), former);
         let (mut stored, mut all) = (Height::new(1), Vec::new());
         let mut gap = None;
@@ -232,7 +232,7 @@ async fn the_batch_size_resets_to_one_after_a_failure_and_then_doubles() {
     let (requests, _reported) = spawn_mock_journal(Vec::new(), None);
     let (queue, queued) = BlockQueueSender::new();
     let mut source = BlockSource::new(queued, requests.downgrade(), config(), None);
-    fold_blocks(&chain).into_iter().for_each(|folded| queue.push(folded));
+    fold_blocks(&chain).into_iter().for_each(|folded| queue.push(folded, Default::default()));
     assert_eq!(next_batch(&mut source, Height::ZERO).await.len(), 9);
     source.record_failure();
     let mut stored = Height::ZERO;
@@ -262,7 +262,8 @@ fn a_transaction_holds_one_block_of_any_size_or_as_many_as_fit() {
         (2 * MAX_TRANSACTION_BYTES, 1),
     ] {
         let mut run = BlockSequence::with_base_height(Height::ZERO);
-        fold_with_padding(&chain, bytes).for_each(|folded| run.push(folded.into()));
+        fold_with_padding(&chain, bytes)
+            .for_each(|folded| run.push(super::queue::PendingBlock::new(folded, Default::default())));
         let taken = run.batch_after(Height::ZERO, usize::MAX).expect("the sequence starts at height 1");
         assert_eq!(taken.len(), expected, "of {bytes} bytes each");
         assert_eq!(taken[0].height(), Height::new(1));
@@ -274,7 +275,7 @@ fn a_full_queue_drops_its_oldest_blocks_but_always_keeps_the_newest() {
     let chain = build_chain(4);
     for (bytes, kept) in [(1, 4), (MAX_QUEUE_BYTES / 3, 2), (MAX_QUEUE_BYTES, 1)] {
         let (queue, mut queued) = BlockQueueSender::new();
-        fold_with_padding(&chain, bytes).for_each(|folded| queue.push(folded));
+        fold_with_padding(&chain, bytes).for_each(|folded| queue.push(folded, Default::default()));
         let below = Height::new(4 - kept);
         assert_eq!(queued.base_height(), below, "of {bytes} bytes each");
         assert!(queued.batch_after(below, 1).is_some());

@@ -32,6 +32,10 @@ fn generate_document() -> Value {
     let mut document = OpenApiBuilder::new();
     let all = [
         api::advice::describe,
+        api::audit::describe,
+        api::history::describe,
+        api::review::describe,
+        api::why::describe,
         api::bundles::describe,
         api::conduct::describe,
         api::offences::describe,

@@ -1,0 +1,131 @@
+//! `GET /v1/history`: the timeline of the control loop, from the database or else from memory.
+//!
+//! Invariant: the response names every part of the requested period that the replica lacks.
+
+use axum::{
+    Json, Router,
+    extract::{Query, State, rejection::QueryRejection},
+    routing::get,
+};
+use serde::Deserialize;
+use std::sync::Arc;
+
+use super::{AgentApi, ApiError, OnCallSources, on_call::parse_cursor, why::check_name};
+use quorate_api::{
+    on_call::{HistoryPage, MAX_ITEMS_PER_PAGE},
+    routes,
+};
+use quorate_explain::{HistoryEntry, HistoryFilter, text::format_date};
+use quorate_store::{ArchiveReader, ConnectError};
+use quorate_types::{Millis, UnixMillis};
+
+/// How far the database may lag behind agreed time before the response mentions it.
+const TOLERATED_LAG: Millis = Millis::from_secs(60);
+
+pub(super) fn router() -> Router<AgentApi> {
+    Router::new().route(routes::HISTORY, get(get_history))
+}
+
+#[cfg(test)]
+pub(super) fn describe(document: &mut super::OpenApiBuilder) {
+    document
+        .get("/v1/history", "The timeline of findings, plans, requests and changes")
+        .query_parameters::<HistoryQuery>()
+        .json_response::<HistoryPage>(200, "One page, newest first")
+        .error_responses(&[
+            (400, "A parameter is unknown or malformed"),
+            (404, "Neither the history nor the configuration has this target or policy"),
+        ]);
+}
+
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+struct HistoryQuery {
+    /// The earliest agreed time, in Unix milliseconds.
+    since: Option<UnixMillis>,
+    /// The latest agreed time, in Unix milliseconds.
+    until: Option<UnixMillis>,
+    /// Return only entries about this target.
+    target: Option<String>,
+    /// Return only entries about this policy. A policy with `for_each` selects all its instances.
+    policy: Option<String>,
+    /// Return only entries about plans.
+    plans: Option<bool>,
+    /// The value of `next` from the previous page.
+    before: Option<String>,
+    /// The maximum number of entries, at most 500.
+    limit: Option<usize>,
+}
+
+async fn get_history(
+    State(api): State<AgentApi>,
+    sources: OnCallSources,
+    query: Result<Query<HistoryQuery>, QueryRejection>,
+) -> Result<Json<HistoryPage>, ApiError> {
+    let Query(HistoryQuery { since, until, target, policy, plans, before, limit }) = query?;
+    let before = before.as_deref().map(parse_cursor).transpose()?;
+    let filter = HistoryFilter { since, until, target, policy, only_plans: plans.unwrap_or(false), before };
+    let limit = limit.unwrap_or(MAX_ITEMS_PER_PAGE).clamp(1, MAX_ITEMS_PER_PAGE);
+    let now = sources.status.borrow().agreed_time_ms;
+    let stored = match &sources.archive {
+        Some(archive) => {
+            read_stored(archive, &filter, limit, now).await.map_err(|_| "it cannot read its database")
+        }
+        None => Err("it has no database"),
+    };
+    let (entries, missing) = stored.unwrap_or_else(|cause| {
+        let (entries, complete_since) = sources.recent.newest(&filter, limit);
+        let is_missing = since.unwrap_or_default() < complete_since;
+        (
+            entries,
+            Vec::from_iter(
+                is_missing
+                    .then(|| format!("entries before {}, because {cause}", format_date(complete_since))),
+            ),
+        )
+    });
+    // The history can also have names that were removed since. An entry for all targets proves nothing.
+    let in_force = Arc::clone(&api.in_force.borrow());
+    for name in filter.target.iter().chain(&filter.policy).filter(|_| before.is_none()) {
+        if !entries
+            .iter()
+            .any(|entry| entry.targets.contains(name) || entry.policy_names().any(|it| it == name))
+        {
+            check_name(&in_force.genesis, name)?;
+        }
+    }
+    let next = entries.get(limit - 1).map(|last| format!("{}.{}", last.height.number(), last.ordinal));
+    Ok(Json(HistoryPage { entries, next, missing }))
+}
+
+async fn read_stored(
+    archive: &ArchiveReader,
+    filter: &HistoryFilter,
+    limit: usize,
+    now: UnixMillis,
+) -> Result<(Vec<HistoryEntry>, Vec<String>), ConnectError> {
+    let entries = archive.fetch_history(filter, limit).await?;
+    let recorded = archive.fetch_recorded_periods(now).await?;
+    let (since, until) = (filter.since.unwrap_or_default(), filter.until.unwrap_or(now));
+    let (mut missing, mut end) = (Vec::new(), None);
+    for (start, next_end) in recorded.periods {
+        if since < start && end.is_none_or(|end| end < until) {
+            missing.push(match end {
+                Some(end) => format!("entries from {} to {}", format_date(end), format_date(start)),
+                None => format!("some or all entries before {}", format_date(start)),
+            });
+        }
+        end = Some(next_end);
+    }
+    if let Some(end) = end.filter(|end| until.min(now).since(*end) > TOLERATED_LAG) {
+        missing.push(format!("entries after {}, because its database is behind", format_date(end)));
+    }
+    if let Some(oldest) = recorded
+        .oldest_window
+        .filter(|oldest| filter.since.is_some() && since < *oldest && missing.is_empty())
+    {
+        missing.push(format!("findings before {}, the start of its oldest window", format_date(oldest)));
+    }
+    Ok((entries, missing))
+}

@@ -1,0 +1,78 @@
+//! What the routes `why`, `history`, `review` and `audit` share.
+
+use axum::{Extension, extract::FromRequestParts, http::request::Parts};
+use std::sync::Arc;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::ApiError;
+use crate::recent_history::RecentHistory;
+use quorate_api::status::StatusSnapshot;
+use quorate_config::ReplicaConfig;
+use quorate_explain::Explanation;
+use quorate_runtime::causes::error_chain;
+use quorate_store::{ArchiveReader, ConnectError};
+use quorate_types::Height;
+
+/// The number of questions that may wait for the control task. Further requests get status 503.
+const QUESTION_QUEUE_CAPACITY: usize = 8;
+
+/// A request to the control task to explain some policies.
+#[derive(Debug)]
+pub(crate) struct WhyQuestion {
+    pub(crate) policies: Vec<String>,
+    pub(crate) answer: oneshot::Sender<Vec<Explanation>>,
+}
+
+/// The data behind these routes.
+#[derive(Clone, Debug)]
+pub(crate) struct OnCallSources {
+    pub(super) questions: mpsc::Sender<WhyQuestion>,
+    pub(super) recent: RecentHistory,
+    pub(super) status: watch::Receiver<StatusSnapshot>,
+    /// A separate connection, so that a slow query here cannot keep plans from agents.
+    pub(super) archive: Option<Arc<ArchiveReader>>,
+}
+
+impl OnCallSources {
+    pub(crate) fn new(
+        recent: RecentHistory,
+        status: watch::Receiver<StatusSnapshot>,
+        config: &ReplicaConfig,
+    ) -> (Self, mpsc::Receiver<WhyQuestion>) {
+        let (questions, receiver) = mpsc::channel(QUESTION_QUEUE_CAPACITY);
+        let archive = config.database.as_ref().map(|url| Arc::new(ArchiveReader::new(url.reveal())));
+        (Self { questions, recent, status, archive }, receiver)
+    }
+
+    /// Returns the database, or an error that says that `purpose` needs one.
+    pub(super) fn require_archive(&self, purpose: &str) -> Result<&ArchiveReader, ApiError> {
+        let missing = || ApiError::NotFound(format!("this replica has no database, which {purpose} needs"));
+        self.archive.as_deref().ok_or_else(missing)
+    }
+}
+
+impl<S: Sync> FromRequestParts<S> for OnCallSources {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
+        let Extension(sources) =
+            Extension::from_request_parts(parts, &()).await.map_err(|_| ApiError::Stopping)?;
+        Ok(sources)
+    }
+}
+
+impl From<ConnectError> for ApiError {
+    fn from(error: ConnectError) -> Self {
+        Self::Unavailable(format!("cannot read this replica's database: {}", error_chain(&error)))
+    }
+}
+
+/// Parses a cursor of the form `HEIGHT.NUMBER`.
+pub(super) fn parse_cursor(cursor: &str) -> Result<(Height, u32), ApiError> {
+    let parsed = cursor
+        .split_once('.')
+        .and_then(|(height, number)| Some((Height::new(height.parse().ok()?), number.parse().ok()?)));
+    parsed.ok_or_else(|| {
+        ApiError::BadRequest(format!("{cursor:?} is not a cursor; use `next` from the previous page"))
+    })
+}

@@ -1,0 +1,94 @@
+//! The newest history entries and pending policy changes, kept in memory for a replica without a database.
+//!
+//! It outlives epochs, and is refilled from the journal after a restart. Invariant: its size is bounded.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use quorate_api::on_call::PendingChange;
+use quorate_config::PolicyDiff;
+use quorate_cycle::{Cycle, FoldedBlock};
+use quorate_documents::genesis::Genesis;
+use quorate_explain::{DecisionRecorder, HistoryEntry, HistoryFilter};
+use quorate_knowledge::{fold::ReplicatedState, log::change::FoldChange};
+use quorate_types::{Digest, Height, UnixMillis};
+
+/// The memory for history entries. It holds about 20,000 typical ones.
+const MAX_BYTES: usize = 12 * 1024 * 1024;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RecentHistory(Arc<Mutex<Contents>>);
+
+#[derive(Debug, Default)]
+struct Contents {
+    entries: VecDeque<HistoryEntry>,
+    bytes: usize,
+    height: Height,
+    /// The time since which no entry is missing.
+    complete_since: UnixMillis,
+    /// The requests of pending policy changes, by the digest of the change. Each operator has at most one.
+    changes: BTreeMap<Digest, Arc<PendingChange>>,
+}
+
+impl RecentHistory {
+    fn lock(&self) -> MutexGuard<'_, Contents> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds a block with its entries. `state` is the state after that block.
+    pub(crate) fn add_block(&self, folded: &FoldedBlock, entries: &[HistoryEntry], state: &ReplicatedState) {
+        let (mut kept, height) = (self.lock(), folded.block.height());
+        if height <= kept.height {
+            return;
+        }
+        if height != kept.height.next() {
+            kept.complete_since = state.now().unwrap_or_default();
+        }
+        kept.height = height;
+        kept.bytes += entries.iter().map(estimate_bytes).sum::<usize>();
+        kept.entries.extend(entries.iter().cloned());
+        while kept.bytes > MAX_BYTES
+            && let Some(oldest) = kept.entries.pop_front()
+        {
+            kept.bytes -= estimate_bytes(&oldest);
+            kept.complete_since = kept.complete_since.max(oldest.time_ms);
+        }
+        let pending =
+            || state.operator_state().policies().pending_signatures().map(|(_, signature)| signature);
+        for change in &folded.changes {
+            let FoldChange::OperatorRequestLogged { request, .. } = change else { continue };
+            kept.changes.retain(|digest, _| pending().any(|it| it.policies == *digest));
+            if let Some(signature) = pending().find(|it| it.request == request.digest()) {
+                kept.changes
+                    .insert(signature.policies, Arc::new(PendingChange::from_envelope(request.envelope())));
+            }
+        }
+    }
+
+    /// Returns the newest `limit` entries that match, newest first, and the time since which none is missing.
+    pub(crate) fn newest(&self, filter: &HistoryFilter, limit: usize) -> (Vec<HistoryEntry>, UnixMillis) {
+        let kept = self.lock();
+        let entries = kept.entries.iter().rev().filter(|entry| filter.matches(entry));
+        (entries.take(limit).cloned().collect(), kept.complete_since)
+    }
+
+    pub(crate) fn pending_change(&self, digest: Digest) -> Option<Arc<PendingChange>> {
+        self.lock().changes.get(&digest).cloned()
+    }
+}
+
+/// Creates a recorder for the cycle's current state.
+pub(crate) fn new_recorder(cycle: &Cycle) -> DecisionRecorder {
+    DecisionRecorder::new(cycle, |before: &Genesis, after: &Genesis| {
+        PolicyDiff::compute(before, after).to_string()
+    })
+}
+
+/// Estimates the memory that an entry uses.
+pub(crate) fn estimate_bytes(entry: &HistoryEntry) -> usize {
+    let names = entry.targets.iter().chain(&entry.policies).map(|name| name.len() + size_of::<String>());
+    let texts = [&entry.who, &entry.what].into_iter().chain(&entry.why).chain(&entry.diff).map(String::len);
+    size_of::<HistoryEntry>() + names.chain(texts).sum::<usize>()
+}

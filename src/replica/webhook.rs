@@ -1,0 +1,184 @@
+//! Posts a message to a chat webhook when a plan needs approval, is applied, fails or is rolled back.
+//!
+//! The body is `{"text": ...}`, which Slack, Mattermost and Rocket.Chat accept. Invariants: the control loop
+//! never waits for the webhook, and the webhook's URL, which is a secret, appears in no message.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+use tokio::{sync::mpsc, time::Instant};
+
+use quorate_config::WebhookUrl;
+use quorate_explain::{HistoryEntry, HistoryKind, text::format_time};
+use quorate_runtime::{
+    circuit_breaker::CircuitBreakerLimits,
+    clock::wall_clock,
+    dependencies::SharedCircuitBreaker,
+    http::client::{HttpClient, ResponseLimits},
+};
+use quorate_types::{Digest, Millis};
+
+/// The number of events that may wait: one for each target of a large fleet. Further events are only counted.
+const QUEUE_CAPACITY: usize = 8_192;
+
+/// The number of events that one message lists. The others that are waiting are only counted.
+const EVENTS_PER_MESSAGE: usize = 20;
+
+/// The pause between two messages. Slack accepts one message per second.
+const MESSAGE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a message is retried. After that it would be more confusing than useful.
+const RETRY_PERIOD: Duration = Duration::from_secs(600);
+
+/// The age, beyond three windows, at which a block is old: the replica is catching up.
+const MAX_EVENT_AGE: Millis = Millis::from_secs(60);
+
+const BACKOFF: CircuitBreakerLimits = CircuitBreakerLimits {
+    at_once: 1,
+    first: Millis::from_secs(1),
+    longest: Millis::from_secs(30),
+    longest_asked: Millis::from_secs(60),
+};
+
+const RESPONSE_LIMITS: ResponseLimits =
+    ResponseLimits { timeout: Duration::from_secs(10), body_bytes: 64 * 1024 };
+
+/// The control loop's handle to the task that posts. The task ends when the last handle is dropped.
+#[derive(Clone, Debug)]
+pub(crate) struct WebhookQueue {
+    events: mpsc::Sender<String>,
+    /// The number of events that were dropped since the last message.
+    dropped: Arc<AtomicUsize>,
+    breaker: SharedCircuitBreaker,
+}
+
+impl WebhookQueue {
+    pub(crate) fn start(url: &WebhookUrl, cluster: Digest) -> Self {
+        let (events, receiver) = mpsc::channel(QUEUE_CAPACITY);
+        let (dropped, breaker) = (Arc::default(), SharedCircuitBreaker::new("webhook", BACKOFF));
+        let sender = WebhookSender { url: url.clone(), client: HttpClient::new(), breaker: breaker.clone() };
+        tokio::spawn(sender.run(cluster, receiver, Arc::clone(&dropped)));
+        Self { events, dropped, breaker }
+    }
+
+    pub(crate) fn circuit_breaker(&self) -> SharedCircuitBreaker {
+        self.breaker.clone()
+    }
+
+    /// Queues the entries of a block that people should see, unless the block is old.
+    pub(crate) fn notify(&self, entries: &[HistoryEntry], window: Millis) {
+        let oldest = wall_clock().minus(window.times(3).plus(MAX_EVENT_AGE));
+        for event in entries.iter().filter(|entry| entry.time_ms >= oldest).filter_map(describe_event) {
+            if self.events.try_send(event).is_err() {
+                self.dropped.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+    }
+}
+
+/// Returns the line for an entry, or `None` if the entry is not worth a message.
+fn describe_event(entry: &HistoryEntry) -> Option<String> {
+    let history = || format!("quorate history --target {}", entry.targets.join(" "));
+    let (title, command) = match (entry.kind, entry.outcome.as_deref()?) {
+        (HistoryKind::Plan, "awaiting_approval") => (
+            "Approval needed",
+            format!("quorate plan approve {:.12} --operator-key KEY", entry.digest?.to_string()),
+        ),
+        (HistoryKind::Plan, "rollback") => ("Rolling back", history()),
+        (HistoryKind::Receipt, "applied") => ("Applied", history()),
+        (HistoryKind::Receipt, "reverted") => ("Rolled back", history()),
+        (HistoryKind::Receipt, "refused" | "partial") | (HistoryKind::Target, "withdrawn") => {
+            ("Failed", history())
+        }
+        _ => return None,
+    };
+    let policy = entry.policies.first().map_or_else(String::new, |policy| format!(" Policy: {policy}."));
+    let why = entry.why.as_ref().map_or_else(String::new, |why| format!(" Why: {why}."));
+    let subject = if entry.kind == HistoryKind::Plan { String::new() } else { format!("{} ", entry.who) };
+    let text = escape_chat_text(&format!("{subject}{}.{policy}{why}", entry.what));
+    Some(format!("*{title}* at {}: {text} Run `{command}`", format_time(entry.time_ms)))
+}
+
+/// Keeps names from becoming links, mentions or code. A zero-width space after `@` prevents a mention.
+fn escape_chat_text(text: &str) -> String {
+    let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+    text.replace('`', "'").replace('@', "@\u{200b}").replace("](", "]\u{200b}(")
+}
+
+struct WebhookSender {
+    url: WebhookUrl,
+    client: HttpClient,
+    breaker: SharedCircuitBreaker,
+}
+
+impl WebhookSender {
+    async fn run(self, cluster: Digest, mut receiver: mpsc::Receiver<String>, dropped: Arc<AtomicUsize>) {
+        let mut events = Vec::new();
+        while receiver.recv_many(&mut events, QUEUE_CAPACITY).await > 0 {
+            let unlisted =
+                events.len().saturating_sub(EVENTS_PER_MESSAGE) + dropped.swap(0, Ordering::Relaxed);
+            // In a burst, the events that need a person come first.
+            events.sort_by_key(|event| event.starts_with("*Applied*"));
+            events.truncate(EVENTS_PER_MESSAGE);
+            let mut text = format!("quorate cluster {:.8}\n{}", cluster.to_string(), events.join("\n"));
+            if unlisted > 0 {
+                text += &format!("\nMore events: {unlisted}. Run `quorate history` and `quorate review`");
+            }
+            if !self.post(&text).await {
+                dropped.fetch_add(events.len() + unlisted, Ordering::Relaxed);
+            }
+            events.clear();
+            tokio::time::sleep(MESSAGE_INTERVAL).await;
+        }
+    }
+
+    /// Posts one message. Returns whether the webhook has confirmed it.
+    async fn post(&self, text: &str) -> bool {
+        let (body, deadline) =
+            (serde_json::json!({ "text": text }).to_string(), Instant::now() + RETRY_PERIOD);
+        while Instant::now() < deadline {
+            let attempt = self.breaker.wait_and_start().await;
+            match self
+                .client
+                .post(self.url.reveal(), "application/json", body.clone().into_bytes(), RESPONSE_LIMITS)
+                .await
+            {
+                Ok(response) if response.status.is_success() => {
+                    attempt.record_success();
+                    return true;
+                }
+                Ok(response) => {
+                    attempt.record_failure(
+                        format_args!("the webhook responded with {}", response.status),
+                        response.retry_after,
+                    );
+                    if !response.status.is_server_error() && response.status.as_u16() != 429 {
+                        return false;
+                    }
+                }
+                Err(error) => {
+                    // Once connected, the message may have been posted, so a retry could post it twice.
+                    let may_be_posted = !error.is_connect_error();
+                    attempt.record_failure(error.with_address("the webhook"), None);
+                    if may_be_posted {
+                        return false;
+                    }
+                }
+            }
+        }
+        false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn names_cannot_mention_people_or_add_links() {
+        let escaped = super::escape_chat_text("<!channel> @all [a](http://b) `c` &");
+        assert_eq!(escaped, "&lt;!channel&gt; @\u{200b}all [a]\u{200b}(http://b) 'c' &amp;");
+    }
+}
