@@ -2,7 +2,8 @@
 //! encoding: human-readable lines, or one JSON object per line.
 //!
 //! Invariant: writing never panics. A closed pipe returns [`OutputError::Closed`], which makes the command
-//! exit quietly. A message to a closed standard error is dropped.
+//! exit quietly. A message to a closed standard error is dropped. Human-readable output never contains control
+//! characters other than line feeds and tabs, because much of it comes from telemetry, engines and replicas.
 
 use std::{
     fmt::Display,
@@ -12,6 +13,7 @@ use std::{
 
 use serde::Serialize;
 
+use quorate_explain::text::escape_lines;
 use quorate_runtime::clock::wall_clock;
 use quorate_types::Utc;
 
@@ -156,7 +158,7 @@ pub(crate) fn terminal_width() -> Option<usize> {
 /// Writes a human-readable message to standard error, regardless of the format.
 pub fn print_error(text: impl Display) {
     // There is nowhere to report a failure to write to standard error.
-    let _ = writeln!(io::stderr().lock(), "{text}");
+    let _ = write_line(&mut io::stderr().lock(), &text);
 }
 
 /// Prints the argument parser's message: help and version text to standard output, usage errors to standard
@@ -167,7 +169,9 @@ pub(crate) fn print_parser_message(error: &clap::Error) {
 }
 
 fn write_line(writer: &mut impl Write, text: &impl Display) -> Result<(), OutputError> {
-    writeln!(writer, "{text}").and_then(|()| writer.flush()).map_err(classify_write_error)
+    writeln!(writer, "{}", escape_lines(&text.to_string()))
+        .and_then(|()| writer.flush())
+        .map_err(classify_write_error)
 }
 
 fn write_json_line(writer: &mut impl Write, value: &impl Serialize) -> Result<(), OutputError> {
