@@ -10,7 +10,10 @@ use crate::{ExitCode, Failure, output::CliOutput};
 
 /// The visible commands grouped by task, with the most common group first.
 const COMMAND_GROUPS: [(&str, &[&str]); 6] = [
-    ("Everyday commands", &["status", "plan", "policy", "stop", "resume", "targets"]),
+    (
+        "Everyday commands",
+        &["status", "why", "history", "plan", "policy", "stop", "resume", "targets"],
+    ),
     ("Try it out", &["dev", "backtest", "hazards", "analyze", "replay-otlp", "inspect-otlp"]),
     ("Run services", &["run", "relay", "agent"]),
     ("Set up and change a cluster", &["init", "key", "cluster", "root", "join", "token", "config"]),

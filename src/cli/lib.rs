@@ -17,7 +17,7 @@ pub mod tools;
 
 pub use common::client_flags::ClientFlags;
 pub use exit::{ExitCode, Failure};
-use inspect::{api, debug, evidence, plan, plans, status, verify};
+use inspect::{api, debug, evidence, history, plan, plans, status, verify, why};
 use operate::{drill, policy, replica, resume, stop, targets};
 use services::{agent, dev, relay, run};
 use setup::{config, init, join, key, root, token};
@@ -36,8 +36,8 @@ Examples:
       check the health of the cluster
   quorate config example > policy.toml
       write a policy file that explains every key
-  quorate plan explain 32
-      show why control cycle 32 made a plan
+  quorate why extract-backlog
+      show why a policy does not act
   quorate stop --all --operator-key operator.key
       emergency stop: no agent applies a new plan until `quorate resume`
 
@@ -68,6 +68,8 @@ enum CliCommand {
     Run(Box<run::RunArgs>),
     Agent(agent::AgentArgs),
     Status(status::StatusArgs),
+    Why(Box<why::WhyArgs>),
+    History(Box<history::HistoryArgs>),
     Stop(Box<stop::StopArgs>),
     Resume(Box<resume::ResumeArgs>),
     #[command(hide = true)]
@@ -129,6 +131,8 @@ fn dispatch(command: CliCommand, output: CliOutput) -> Result<ExitCode, Failure>
         CliCommand::Run(arguments) => run_async(run::run(*arguments, output)),
         CliCommand::Agent(arguments) => run_async(agent::run(arguments, output)),
         CliCommand::Status(arguments) => run_async(status::run(arguments, output)),
+        CliCommand::Why(arguments) => run_async(why::run(*arguments, output)),
+        CliCommand::History(arguments) => run_async(history::run(*arguments, output)),
         CliCommand::Stop(arguments) => run_async(stop::run(*arguments, output)),
         CliCommand::Resume(arguments) => run_async(resume::run(*arguments, output)),
         CliCommand::Plans(arguments) => run_async(plans::run(arguments, output)),

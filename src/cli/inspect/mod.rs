@@ -3,7 +3,9 @@
 pub mod api;
 pub mod debug;
 pub mod evidence;
+pub(super) mod history;
 pub mod plan;
 pub mod plans;
 pub mod status;
 pub mod verify;
+pub(super) mod why;

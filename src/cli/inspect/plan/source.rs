@@ -167,8 +167,9 @@ pub(super) async fn fetch_plan_and_bundle(source: &BundleSource) -> Result<Loade
         // All plans from one cycle share the same bundle.
         [one, rest @ ..] if rest.iter().all(|(plan, _)| plan.evidence == one.0.evidence) => one,
         [] => {
-            return Err(Failure::operation_error(anyhow::anyhow!("{url} serves no plan {name}"))
-                .with_hint("run `quorate plan list` to see the available plans"));
+            return Err(Failure::operation_error(anyhow::anyhow!("{url} serves no plan {name}")).with_hint(
+                "`quorate plan list` lists the plans, and `quorate why POLICY` shows why a policy made none",
+            ));
         }
         [..] => {
             return Err(Failure::operation_error(anyhow::anyhow!(

@@ -1,0 +1,178 @@
+//! Asks every replica the same question, for answers that are unsigned and therefore compared.
+//!
+//! It needs no quorum, because people ask most during an outage.
+
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use std::{collections::BTreeSet, fmt::Display, path::PathBuf, time::Duration};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, timeout_at},
+};
+
+use super::cluster::{DEV_REPLICA_URLS, read_root};
+use crate::{ClientFlags, Failure};
+use quorate_api::client::{ReplicaClient, ReplicaClientError};
+use quorate_explain::text::{escape_line, escape_lines};
+use quorate_runtime::causes::error_chain;
+
+/// The size limit of one page. The largest is a page of requests that change thousands of targets.
+const MAX_PAGE_BYTES: usize = 64 * 1024 * 1024;
+
+/// The time limit for all pages from one replica.
+const TIMEOUT: Duration = Duration::from_secs(300);
+
+/// How long to wait for the last f replicas, so that a slow or faulty one cannot hold up the answer.
+const STRAGGLER_WAIT: Duration = Duration::from_secs(3);
+
+/// The flags that select the replicas to ask.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ReplicaFlags {
+    /// A replica's address, such as https://HOST:PORT; repeat for each replica [default: the four replicas of
+    /// `quorate dev`]
+    #[arg(long = "replica", env = "QUORATE_REPLICAS", hide_env_values = true, value_delimiter = ',', value_name = "URL", hide_default_value = true, default_values = DEV_REPLICA_URLS)]
+    replicas: Vec<String>,
+    /// The pinned root, which determines how many replicas must agree [default: a third of those given]
+    #[arg(long, env = "QUORATE_ROOT", value_name = "FILE")]
+    root: Option<PathBuf>,
+    #[command(flatten)]
+    reach: ClientFlags,
+}
+
+/// Why a replica gave no answer.
+#[derive(Clone, Debug)]
+pub(crate) struct NoAnswer {
+    pub(crate) message: String,
+    /// Whether the replica responded that it has no such thing.
+    is_definite: bool,
+}
+
+/// The answers of the replicas that gave one.
+pub(crate) struct Answers<T> {
+    pub(crate) by_url: Vec<(String, T)>,
+    pub(crate) asked: usize,
+    /// The number of equal answers that include an honest one.
+    pub(crate) needed: usize,
+}
+
+impl ReplicaFlags {
+    /// Runs `ask` for every replica at once. A few empty answers do not outweigh the errors of the others.
+    ///
+    /// # Errors
+    /// Returns [`Failure`] with code 1 if no replica answers.
+    pub(crate) async fn ask_all<T, F>(
+        &self,
+        ask: impl Fn(ReplicaClient) -> F,
+        is_empty: impl Fn(&T) -> bool,
+    ) -> Result<Answers<T>, Failure>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, NoAnswer>> + Send + 'static,
+    {
+        let urls: BTreeSet<&str> = self.replicas.iter().map(|url| url.trim_end_matches('/')).collect();
+        let needed = match &self.root {
+            Some(path) => read_root(path)?.committee().size().weak_quorum(),
+            None => urls.len().div_ceil(3),
+        };
+        let (client, mut tasks) = (self.reach.client(&self.replicas)?, JoinSet::new());
+        for url in &urls {
+            let (answer, url) = (ask(ReplicaClient::new(client.clone(), url)), (*url).to_owned());
+            tasks.spawn(async move { (url, answer.await) });
+        }
+        let (mut results, mut deadline) = (Vec::new(), Instant::now() + TIMEOUT);
+        while let Ok(Some(Ok(result))) = timeout_at(deadline, tasks.join_next()).await {
+            results.push(result);
+            if results.len() + needed > urls.len() && results.iter().any(|(_, result)| result.is_ok()) {
+                deadline = deadline.min(Instant::now() + STRAGGLER_WAIT);
+            }
+        }
+        if results.is_empty() {
+            return Err(Failure::operation_error(anyhow::anyhow!("no replica has answered in time")));
+        }
+        results.sort_by(|one, other| one.0.cmp(&other.0));
+        let errors = results.iter().filter_map(|(_, result)| result.as_ref().err());
+        let is_denied = errors.clone().filter(|error| error.is_definite).count() >= needed;
+        let clearest = errors.min_by_key(|error| !error.is_definite).cloned();
+        let by_url: Vec<_> =
+            results.into_iter().filter_map(|(url, result)| Some((url, result.ok()?))).collect();
+        let is_outvoted =
+            is_denied && by_url.len() < needed && by_url.iter().all(|(_, answer)| is_empty(answer));
+        match clearest.filter(|_| by_url.is_empty() || is_outvoted) {
+            Some(NoAnswer { message, is_definite: true }) => {
+                Err(Failure::operation_error(anyhow::anyhow!(message)))
+            }
+            Some(NoAnswer { message, is_definite: false }) => Err(Failure::operation_error(anyhow::anyhow!(
+                message
+            ))
+            .with_hint("check the addresses in --replica or QUORATE_REPLICAS, and see `quorate status`")),
+            None => Ok(Answers { by_url, asked: urls.len(), needed }),
+        }
+    }
+}
+
+/// Fetches one page. Its texts are escaped, so that a replica cannot forge lines of output.
+pub(crate) async fn fetch_page<T: DeserializeOwned>(
+    replica: &ReplicaClient,
+    path: &str,
+    query: &[(&str, Option<String>)],
+) -> Result<T, NoAnswer> {
+    let pairs = query.iter().filter_map(|(key, value)| {
+        Some(format!("{key}={}", utf8_percent_encode(value.as_ref()?, NON_ALPHANUMERIC)))
+    });
+    let path = format!("{path}?{}", Vec::from_iter(pairs).join("&"));
+    let body = replica.get(&path, MAX_PAGE_BYTES).await.map_err(|error| describe_failure(replica, &error))?;
+    let parsed = serde_json::from_slice(&body).and_then(|mut value| {
+        escape_strings(&mut value);
+        serde_json::from_value(value)
+    });
+    parsed
+        .map_err(|error| NoAnswer::new(format_args!("{}: the response is malformed: {error}", replica.url())))
+}
+
+impl NoAnswer {
+    pub(crate) fn new(message: impl Display) -> Self {
+        Self { message: escape_line(&message.to_string()).into_owned(), is_definite: false }
+    }
+}
+
+fn describe_failure(replica: &ReplicaClient, error: &ReplicaClientError) -> NoAnswer {
+    let ReplicaClientError::Status { status, body, .. } = error else {
+        return NoAnswer::new(error_chain(error));
+    };
+    let reported: Value = serde_json::from_str(body).unwrap_or_default();
+    match (status.as_u16(), reported["error"].as_str()) {
+        (404, Some(message)) => NoAnswer { is_definite: true, ..NoAnswer::new(message) },
+        (_, Some(message)) => NoAnswer::new(format_args!("{}: {message}", replica.url())),
+        (404, None) => {
+            NoAnswer::new(format_args!("{} lacks this route; it may run an earlier release", replica.url()))
+        }
+        (_, None) => NoAnswer::new(error),
+    }
+}
+
+/// Escapes the control characters in all strings of a response. Only a diff may have several lines, and signed
+/// documents stay as they are.
+pub(crate) fn escape_strings(value: &mut Value) {
+    match value {
+        Value::String(text) => *text = escape_line(text).into_owned(),
+        Value::Array(items) => items.iter_mut().for_each(escape_strings),
+        Value::Object(fields) => {
+            for (key, field) in fields {
+                match (key.as_str(), &mut *field) {
+                    ("documents", _) => {}
+                    ("diff", Value::String(text)) => *text = escape_lines(text).into_owned(),
+                    _ => escape_strings(field),
+                }
+            }
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) => {}
+    }
+}
+
+/// Returns the most frequent of `values` by `key`, with its count. Among equal counts the last one wins.
+pub(crate) fn most_frequent<T, K: PartialEq>(values: &[T], key: impl Fn(&T) -> K) -> Option<(&T, usize)> {
+    let keys: Vec<K> = values.iter().map(key).collect();
+    let counts = keys.iter().map(|key| keys.iter().filter(|other| *other == key).count());
+    values.iter().zip(counts).max_by_key(|(_, count)| *count)
+}

@@ -1,0 +1,188 @@
+//! `quorate why`: shows why a policy does not act, or how far its plan has come.
+//!
+//! Invariant: a reason that too few replicas share is marked as unconfirmed.
+
+use serde::Serialize;
+use std::{collections::BTreeMap, fmt};
+
+use crate::{
+    ExitCode, Failure,
+    common::{
+        replicas::{NoAnswer, ReplicaFlags, fetch_page, most_frequent},
+        time::{TypedTime, parse_time},
+    },
+    output::CliOutput,
+};
+use quorate_api::{
+    client::ReplicaClient,
+    on_call::{MAX_ITEMS_PER_PAGE, WhyPage},
+};
+use quorate_documents::genesis::{MAX_INSTANCES, format_truncated_names};
+use quorate_explain::{
+    Explanation, Step,
+    text::{format_count, format_date, format_elapsed, format_time},
+};
+use quorate_runtime::clock::wall_clock;
+use quorate_types::UnixMillis;
+
+const HELP_EXAMPLES: &str = "\
+Examples:
+  quorate why extract-backlog
+  quorate why airflow/extract_pool --at '2h ago'
+  quorate why extract-backlog --at 03:00
+
+The output follows the chain from telemetry to effect, and stops at the first link that is not satisfied. Times are \
+shown in UTC. A time that you type without an offset is in this machine's zone. --at needs a replica with a database.
+
+Exit codes: 0 explained, 1 no replica responds, the name is unknown, or nothing was recorded at that time.";
+
+/// The number of policies above which the output groups them by reason.
+const MAX_SHOWN_IN_FULL: usize = 5;
+
+/// Show why a policy does not act, or how far its plan has come
+#[derive(Debug, clap::Args)]
+#[command(after_help = HELP_EXAMPLES)]
+pub(crate) struct WhyArgs {
+    /// A policy, or a target to explain all its policies
+    #[arg(value_name = "POLICY|TARGET")]
+    name: String,
+    /// Explain an earlier time, such as "2h ago", 03:00 or 2026-03-01T03:00:00Z
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    at: Option<TypedTime>,
+    #[command(flatten)]
+    replicas: ReplicaFlags,
+}
+
+pub(crate) async fn run(arguments: WhyArgs, output: CliOutput) -> Result<ExitCode, Failure> {
+    let (name, at) = (&arguments.name, arguments.at.as_ref().map(|time| time.at));
+    if let Some(time) = &arguments.at {
+        if time.at > wall_clock() {
+            return Err(Failure::usage_error(anyhow::anyhow!("{time} is in the future")));
+        }
+        output.human_line(format_args!("at {time}"))?;
+    }
+    let answers = arguments
+        .replicas
+        .ask_all(|replica| fetch_all(replica, name.clone(), at), BTreeMap::is_empty)
+        .await?;
+    let mut by_policy: BTreeMap<&str, Vec<&Explanation>> = BTreeMap::new();
+    for (_, explanations) in &answers.by_url {
+        for (policy, explanation) in explanations {
+            by_policy.entry(policy).or_default().push(explanation);
+        }
+    }
+    let mut lines = Vec::new();
+    for versions in by_policy.values() {
+        // Prefer a version whose numbers enough replicas share. Otherwise compare all but the numbers.
+        let exact = most_frequent(versions, |it| (it.key(), it.next.clone(), it.steps.clone()))
+            .filter(|(_, count)| *count >= answers.needed);
+        lines.extend(exact.or_else(|| most_frequent(versions, |it| (it.key(), it.next.clone()))).map(
+            |(explanation, confirmed_by)| WhyLine {
+                explanation,
+                at_ms: at,
+                confirmed: confirmed_by >= answers.needed,
+                confirmed_by,
+                asked: answers.asked,
+            },
+        ));
+    }
+    lines.sort_by_key(|line| line.explanation.state());
+    if lines.is_empty() {
+        output.human_line(format_args!("no policy acts on {name}"))?;
+    } else if lines.len() > MAX_SHOWN_IN_FULL {
+        output.human_line(ReasonGroups(&lines))?;
+        lines.iter().try_for_each(|line| output.record(line))?;
+    } else {
+        lines.iter().try_for_each(|line| output.event(line))?;
+    }
+    Ok(ExitCode::Done)
+}
+
+pub(crate) async fn fetch_all(
+    replica: ReplicaClient,
+    name: String,
+    at: Option<UnixMillis>,
+) -> Result<BTreeMap<String, Explanation>, NoAnswer> {
+    let (mut all, mut after) = (BTreeMap::new(), None);
+    // A faulty replica could serve pages forever.
+    for _ in 0..2 + MAX_INSTANCES / MAX_ITEMS_PER_PAGE {
+        let query =
+            [("name", Some(name.clone())), ("at", at.map(|at| at.as_millis().to_string())), ("after", after)];
+        let page: WhyPage = fetch_page(&replica, "/v1/why", &query).await?;
+        all.extend(page.explanations.into_iter().map(|it| (it.policy.clone(), it)));
+        after = page.next;
+        if after.is_none() {
+            break;
+        }
+    }
+    Ok(all)
+}
+
+#[derive(Serialize)]
+#[serde(tag = "event", rename = "why")]
+struct WhyLine<'a> {
+    #[serde(flatten)]
+    explanation: &'a Explanation,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    at_ms: Option<UnixMillis>,
+    confirmed: bool,
+    confirmed_by: usize,
+    asked: usize,
+}
+
+impl fmt::Display for WhyLine<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Explanation { policy, summary, until_ms, next, steps, reason, time_ms, .. } = self.explanation;
+        let has_acted = ["certificate", "approval", "agent", "applied", "not_applied", "evaluating"]
+            .contains(&reason.as_str());
+        write!(f, "{policy} {}: {summary}", if has_acted { "made a plan" } else { "did not act" })?;
+        if let Some(until) = *until_ms {
+            let (now, when) = self.at_ms.map_or((wall_clock(), "from now"), |at| (at, "later"));
+            write!(f, " until {} ({} {when})", format_time(until), format_elapsed(until.since(now)))?;
+        }
+        for Step { link, state, detail } in steps {
+            write!(
+                f,
+                "\n  {:<8} {:<12} {detail}",
+                <&str>::from(state),
+                <&str>::from(link).replace('_', " ")
+            )?;
+        }
+        if self.at_ms.is_some() {
+            write!(f, "\n  this reason began at {}; the numbers are from then", format_date(*time_ms))?;
+        } else if let Some(next) = next {
+            write!(f, "\n  next: {next}")?;
+        }
+        if !self.confirmed {
+            write!(
+                f,
+                "\n  unconfirmed: only {} of {} gave this reason",
+                self.confirmed_by,
+                format_count(self.asked, "replica")
+            )?;
+        }
+        Ok(())
+    }
+}
+
+/// Displays many policies as one line for each reason.
+struct ReasonGroups<'a>(&'a [WhyLine<'a>]);
+
+impl fmt::Display for ReasonGroups<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut groups: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+        for WhyLine { explanation, confirmed, .. } in self.0 {
+            groups
+                .entry((explanation.state(), &explanation.reason, confirmed))
+                .or_default()
+                .push(&explanation.policy);
+        }
+        writeln!(f, "{} policies, by reason:", self.0.len())?;
+        for ((state, reason, confirmed), policies) in groups {
+            let (state, reason, count) = (<&str>::from(state), reason.replace('_', " "), policies.len());
+            let doubt = if *confirmed { "" } else { " (unconfirmed)" };
+            writeln!(f, "  {state:<8} {count:>5}  {reason}{doubt}: {}", format_truncated_names(policies))?;
+        }
+        f.write_str("  next: `quorate why NAME` explains one of them, and `-o jsonl` all")
+    }
+}
