@@ -7,6 +7,7 @@ use std::{fmt, path::PathBuf};
 
 use serde::Serialize;
 
+use super::history::fetch_newest;
 use crate::{
     ClientFlags, ExitCode, Failure,
     common::{
@@ -27,6 +28,7 @@ use quorate_documents::{
     root::Roots,
 };
 use quorate_execute::feed::PLANS_KEPT_PER_TARGET;
+use quorate_explain::{HistoryEntry, HistoryKind};
 use quorate_types::{CycleNumber, Digest, Envelope, HeadNumber, TargetId, UnixMillis, Utc, from_strict_json};
 
 const HELP_EXAMPLES: &str = "\
@@ -101,8 +103,15 @@ pub async fn run(arguments: PlanListArgs, output: CliOutput) -> Result<ExitCode,
         if let Some(reason) = unavailable {
             output.event(&UnavailableLine { target, reason })?;
         }
+        // A plan has about four entries. A replica of an earlier release has none.
+        let query = vec![("target", Some(target.to_string())), ("plans", Some("true".to_owned()))];
+        let history = fetch_newest(replica.clone(), query, 8 * plans.len())
+            .await
+            .map(|page| page.entries)
+            .unwrap_or_default();
         for envelope in plans {
-            let line = LoggedPlanLine::from_envelope(envelope, roots.as_ref())?;
+            let mut line = LoggedPlanLine::from_envelope(envelope, roots.as_ref())?;
+            line.results = PlanResults::from_history(&history, line.digest);
             if line.plan.target != *target {
                 return Err(Failure::refusal_error(anyhow::anyhow!(
                     "{url} returned a plan for {} when asked for the plans of {target}",
@@ -218,10 +227,34 @@ struct LoggedPlanLine {
     signers: Vec<String>,
     verified: bool,
     envelope: Envelope,
+    #[serde(flatten)]
+    results: PlanResults,
     /// Whether the plan is from an earlier epoch. Replica names such as `r0` may then refer to other replicas
     /// today.
     #[serde(skip)]
     is_of_earlier_epoch: bool,
+}
+
+/// What the replica's history has about a plan. It is the replica's own claim, and is never verified.
+#[derive(Default, Serialize)]
+struct PlanResults {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    policy_name: Option<String>,
+    /// The outcome in the newest receipt.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    outcome: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    effect: Option<String>,
+}
+
+impl PlanResults {
+    /// Collects the results from entries that are sorted newest first.
+    fn from_history(history: &[HistoryEntry], plan: Digest) -> Self {
+        let entries = || history.iter().filter(|entry| entry.digest == Some(plan));
+        let outcome = |kind| entries().find(|entry| entry.kind == kind)?.outcome.clone();
+        let policy_name = entries().find_map(|entry| entry.policies.first().cloned());
+        Self { policy_name, outcome: outcome(HistoryKind::Receipt), effect: outcome(HistoryKind::Effect) }
+    }
 }
 
 impl LoggedPlanLine {
@@ -243,6 +276,7 @@ impl LoggedPlanLine {
                 signers: indices.into_iter().map(|index| index.to_string()).collect(),
                 verified: true,
                 envelope: certified.envelope().clone(),
+                results: PlanResults::default(),
                 is_of_earlier_epoch: committee.epoch() < roots.newest_root().committee().epoch(),
             });
         }
@@ -255,6 +289,7 @@ impl LoggedPlanLine {
             signers: envelope.signatures().iter().map(|(key, _)| key.to_string()).collect(),
             verified: false,
             envelope,
+            results: PlanResults::default(),
             is_of_earlier_epoch: false,
         })
     }
@@ -264,7 +299,11 @@ impl fmt::Display for LoggedPlanLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let plan = &self.plan;
         let from: DesiredState = plan.preconditions.state;
-        let why = describe_reason(plan.reason);
+        let PlanResults { policy_name, outcome, effect } = &self.results;
+        let mut why = describe_reason(plan.reason).to_owned();
+        for (label, value) in [("policy", policy_name), ("outcome", outcome), ("effect", effect)] {
+            why.extend(value.iter().map(|value| format!(", {label} {value}")));
+        }
         let issued: UnixMillis = plan.issued_at;
         write!(
             f,
