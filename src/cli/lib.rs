@@ -17,7 +17,7 @@ pub mod tools;
 
 pub use common::client_flags::ClientFlags;
 pub use exit::{ExitCode, Failure};
-use inspect::{api, debug, evidence, history, plan, plans, status, verify, why};
+use inspect::{api, audit, debug, evidence, history, plan, plans, status, verify, why};
 use operate::{drill, policy, replica, resume, stop, targets};
 use services::{agent, dev, relay, run};
 use setup::{config, init, join, key, root, token};
@@ -70,6 +70,7 @@ enum CliCommand {
     Status(status::StatusArgs),
     Why(Box<why::WhyArgs>),
     History(Box<history::HistoryArgs>),
+    Audit(Box<audit::AuditArgs>),
     Stop(Box<stop::StopArgs>),
     Resume(Box<resume::ResumeArgs>),
     #[command(hide = true)]
@@ -133,6 +134,7 @@ fn dispatch(command: CliCommand, output: CliOutput) -> Result<ExitCode, Failure>
         CliCommand::Status(arguments) => run_async(status::run(arguments, output)),
         CliCommand::Why(arguments) => run_async(why::run(*arguments, output)),
         CliCommand::History(arguments) => run_async(history::run(*arguments, output)),
+        CliCommand::Audit(arguments) => audit::run(*arguments, output),
         CliCommand::Stop(arguments) => run_async(stop::run(*arguments, output)),
         CliCommand::Resume(arguments) => run_async(resume::run(*arguments, output)),
         CliCommand::Plans(arguments) => run_async(plans::run(arguments, output)),

@@ -1,6 +1,7 @@
 //! Commands that show and verify what a cluster has done.
 
 pub mod api;
+pub(super) mod audit;
 pub mod debug;
 pub mod evidence;
 pub(super) mod history;

@@ -1,0 +1,183 @@
+//! `quorate audit export`. Invariant: the head is written last, so an interrupted export never verifies.
+
+use anyhow::Context as _;
+use serde::Serialize;
+use std::{
+    fmt,
+    fs::{self, File},
+    io::{BufWriter, Write as _},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use super::{
+    layout::{GAPS_FILE, HEAD_FILE, POLICIES_FILE, ROOTS_FILE},
+    verify::verify_export,
+};
+use crate::{
+    ExitCode, Failure,
+    common::{
+        operator::{ClusterConnection, ReplicaQueryArgs, operator_client_failure},
+        replicas::fetch_page,
+        roots::fetch_chain,
+    },
+    output::{CliOutput, print_error},
+};
+use quorate_api::{client::ReplicaClient, on_call::AuditPage};
+
+/// How often the export tries a replica again whose database is behind the head, once a second.
+const RETRIES: usize = 10;
+
+/// The number of documents between two progress messages.
+const PROGRESS_INTERVAL: u64 = 50_000;
+
+#[derive(Debug, clap::Args)]
+pub(super) struct ExportArgs {
+    /// The directory to write; it must be new or empty
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+    #[command(flatten)]
+    replicas: ReplicaQueryArgs,
+}
+
+pub(super) async fn run(
+    ExportArgs { directory, replicas }: ExportArgs,
+    output: CliOutput,
+) -> Result<ExitCode, Failure> {
+    if fs::read_dir(&directory).is_ok_and(|mut entries| entries.next().is_some()) {
+        let error = anyhow::anyhow!("{} is not empty", directory.display());
+        return Err(Failure::usage_error(error).with_hint("name a new directory"));
+    }
+    let cluster = ClusterConnection::open(replicas, output).await?;
+    let (replica, has_gaps) = choose_replica(&cluster).await?;
+    let heads = cluster.client.await_heads(&[], &cluster.root).await.map_err(operator_client_failure)?;
+    let head = heads.iter().max_by_key(|head| head.document().log_size);
+    let head =
+        head.ok_or_else(|| Failure::operation_error(anyhow::anyhow!("the cluster has no head yet")))?;
+    let policies = cluster.await_policies(|_| true).await?;
+    let roots = fetch_chain(&replica, cluster.root.clone()).await?;
+    let write = |name: &str, bytes: &[u8]| {
+        let path = directory.join(name);
+        let written = fs::create_dir_all(&directory).and_then(|()| fs::write(&path, bytes));
+        written.with_context(|| format!("cannot write {}", path.display())).map_err(Failure::operation_error)
+    };
+    let lines = roots.iter().flat_map(|root| root.envelope().to_json().into_iter().chain(*b"\n"));
+    write(ROOTS_FILE, &Vec::from_iter(lines))?;
+    write(POLICIES_FILE, policies.text.as_bytes())?;
+    if has_gaps {
+        write(
+            GAPS_FILE,
+            b"The database that supplied this export lacks blocks, because it continued from a checkpoint.\n",
+        )?;
+    }
+    // Receipts come first, so that the plans they refer to are logged before those are read.
+    let receipts = copy_documents(&replica, "receipts", &directory, u64::MAX).await?;
+    let requests = copy_documents(&replica, "requests", &directory, u64::MAX).await?;
+    let logged = head.document().log_size;
+    let mut plans = copy_documents(&replica, "plans", &directory, logged).await?;
+    for _ in 0..RETRIES {
+        if plans < logged && !has_gaps {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            plans = copy_documents(&replica, "plans", &directory, logged).await?;
+        }
+    }
+    if plans < logged && !has_gaps {
+        let error = anyhow::anyhow!("the database of {} has only {plans} of {logged} plans", replica.url());
+        return Err(
+            Failure::operation_error(error).with_hint("see `quorate status`, or export from other replicas")
+        );
+    }
+    write(HEAD_FILE, &head.envelope().to_json())?;
+    if let Err(error) = verify_export(&directory, &cluster.root, &head.envelope().to_json()) {
+        let error = error.context(format!("the export from {} does not verify", replica.url()));
+        return Err(Failure::refusal_error(error)
+            .with_hint("export to a new directory, and leave out that --replica if this happens again"));
+    }
+    let roots = roots.iter().count();
+    output.event(&ExportedEvent {
+        directory,
+        replica: replica.url(),
+        roots,
+        plans,
+        logged,
+        requests,
+        receipts,
+        has_gaps,
+    })?;
+    Ok(if plans < logged { ExitCode::Degraded } else { ExitCode::Done })
+}
+
+/// Returns a replica with a database, and whether that database lacks blocks. It prefers a complete one.
+async fn choose_replica(cluster: &ClusterConnection) -> Result<(ReplicaClient, bool), Failure> {
+    let (mut incomplete, mut errors) = (None, Vec::new());
+    for replica in cluster.client.replica_clients() {
+        match fetch_page::<AuditPage>(&replica, "/v1/audit/receipts", &[]).await {
+            Ok(page) if page.has_gaps => incomplete = Some((replica, true)),
+            Ok(_) => return Ok((replica, false)),
+            Err(error) => errors.push(error.message),
+        }
+    }
+    errors.dedup();
+    incomplete.ok_or_else(|| {
+        Failure::operation_error(anyhow::anyhow!("no replica can supply the export: {}", errors.join("; ")))
+    })
+}
+
+/// Writes up to `most` documents of one kind to their file, and returns their number.
+async fn copy_documents(
+    replica: &ReplicaClient,
+    kind: &str,
+    directory: &Path,
+    most: u64,
+) -> Result<u64, Failure> {
+    let path = directory.join(format!("{kind}.jsonl"));
+    let failed = |error| {
+        Failure::operation_error(
+            anyhow::Error::new(error).context(format!("cannot write {}", path.display())),
+        )
+    };
+    let (mut file, mut count, mut after) = (BufWriter::new(File::create(&path).map_err(failed)?), 0, None);
+    loop {
+        let page = fetch_page::<AuditPage>(replica, &format!("/v1/audit/{kind}"), &[("after", after)]).await;
+        let page = page.map_err(|error| Failure::operation_error(anyhow::anyhow!(error.message)))?;
+        for (document, _) in page.documents.iter().zip(count..most) {
+            // An agent may send an envelope with line breaks. Outside JSON strings they are only white space.
+            writeln!(file, "{}", document.replace(['\n', '\r'], " ")).map_err(failed)?;
+            count += 1;
+            if count % PROGRESS_INTERVAL == 0 {
+                print_error(format_args!("... {count} {kind}"));
+            }
+        }
+        after = page.next;
+        if after.is_none() || page.documents.is_empty() || count == most {
+            return file.flush().map_err(failed).map(|()| count);
+        }
+    }
+}
+
+#[derive(Serialize)]
+#[serde(tag = "event", rename = "exported")]
+struct ExportedEvent<'a> {
+    directory: PathBuf,
+    replica: &'a str,
+    roots: usize,
+    plans: u64,
+    /// The number of plans in the log, according to the head.
+    logged: u64,
+    requests: u64,
+    receipts: u64,
+    has_gaps: bool,
+}
+
+impl fmt::Display for ExportedEvent<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { directory, replica, roots, plans, logged, requests, receipts, has_gaps } = self;
+        let directory = directory.display();
+        writeln!(f, "exported from {replica} to {directory}")?;
+        writeln!(f, "  roots {roots}, plans {plans} of {logged}, requests {requests}, receipts {receipts}")?;
+        if *has_gaps {
+            writeln!(f, "  no replica has a complete database: this one continued from a checkpoint")?;
+        }
+        write!(f, "  next: `quorate audit verify {directory} --root FILE`")
+    }
+}
