@@ -18,7 +18,7 @@ pub mod tools;
 pub use common::client_flags::ClientFlags;
 pub use exit::{ExitCode, Failure};
 use inspect::{api, audit, debug, evidence, history, plan, plans, status, verify, why};
-use operate::{drill, policy, replica, resume, stop, targets};
+use operate::{drill, policy, replica, resume, review, stop, targets};
 use services::{agent, dev, relay, run};
 use setup::{config, init, join, key, root, token};
 use tools::{analyze, backtest, bench, hazards, inspect_otlp, replay_otlp};
@@ -70,6 +70,7 @@ enum CliCommand {
     Status(status::StatusArgs),
     Why(Box<why::WhyArgs>),
     History(Box<history::HistoryArgs>),
+    Review(Box<review::ReviewArgs>),
     Audit(Box<audit::AuditArgs>),
     Stop(Box<stop::StopArgs>),
     Resume(Box<resume::ResumeArgs>),
@@ -134,6 +135,7 @@ fn dispatch(command: CliCommand, output: CliOutput) -> Result<ExitCode, Failure>
         CliCommand::Status(arguments) => run_async(status::run(arguments, output)),
         CliCommand::Why(arguments) => run_async(why::run(*arguments, output)),
         CliCommand::History(arguments) => run_async(history::run(*arguments, output)),
+        CliCommand::Review(arguments) => run_async(review::run(*arguments, output)),
         CliCommand::Audit(arguments) => audit::run(*arguments, output),
         CliCommand::Stop(arguments) => run_async(stop::run(*arguments, output)),
         CliCommand::Resume(arguments) => run_async(resume::run(*arguments, output)),

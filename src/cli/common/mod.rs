@@ -4,6 +4,7 @@ pub(super) mod client_flags;
 pub(super) mod cluster;
 pub(super) mod motion;
 pub(super) mod operator;
+pub(super) mod pending_plan;
 pub(super) mod protocol;
 pub(super) mod replicas;
 pub(super) mod roots;

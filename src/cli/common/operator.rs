@@ -24,7 +24,6 @@ use quorate_config::key_file::read_secret_key;
 use quorate_documents::{
     certified::Certified,
     head::{Head, Mode},
-    plan::Plan,
     root::{Operator, Roots, VerifiedRoot},
 };
 use quorate_knowledge::{
@@ -105,6 +104,18 @@ pub(crate) struct ClusterConnection {
     /// The number of replicas that serve the root. `None` if the root was pinned with `--root`.
     served_by: Option<usize>,
     output: CliOutput,
+}
+
+impl ReplicaQueryArgs {
+    /// Returns how long to wait for one result.
+    pub(crate) const fn timeout(&self) -> Duration {
+        Duration::from_secs(self.timeout)
+    }
+
+    /// Adds the operator's key to these flags.
+    pub(crate) const fn with_key(self, operator_key: PathBuf) -> OperatorArguments {
+        OperatorArguments { operator_key, counter: None, replicas: self }
+    }
 }
 
 impl ClusterConnection {
@@ -263,21 +274,6 @@ impl OperatorSession {
         self.replicas
             .client
             .fetch_pending_plans(&self.replicas.root, progress_callback(self.output))
-            .await
-            .map_err(operator_client_failure)
-    }
-
-    /// Fetches and verifies a plan that is waiting for approval.
-    ///
-    /// # Errors
-    /// Returns [`Failure`] with code 1 if no replica serves the plan.
-    pub(crate) async fn fetch_pending_plan(
-        &self,
-        awaiting: &AwaitingPlan,
-    ) -> Result<Certified<Plan>, Failure> {
-        self.replicas
-            .client
-            .fetch_pending_plan(awaiting, &self.replicas.roots)
             .await
             .map_err(operator_client_failure)
     }

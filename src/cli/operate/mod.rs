@@ -4,5 +4,6 @@ pub(super) mod drill;
 pub mod policy;
 pub(super) mod replica;
 pub mod resume;
+pub(super) mod review;
 pub mod stop;
 pub mod targets;

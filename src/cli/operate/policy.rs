@@ -3,6 +3,7 @@
 //! A change takes effect only after operators of enough owners have signed the same policies. Invariant: the
 //! operator signs exactly the diff that was printed, against active policies confirmed by f+1 replicas.
 
+pub(super) mod pending;
 mod series;
 
 use serde::Serialize;
@@ -126,6 +127,17 @@ async fn apply(arguments: ApplyArguments, output: CliOutput) -> Result<ExitCode,
     if let Some(coverage) = wanted.coverage_report() {
         output.human_line(coverage)?;
     }
+    sign_change(&session, &file, served, wanted, output).await
+}
+
+/// Signs a change that was shown to the operator, and prints how many signatures it still needs.
+async fn sign_change(
+    session: &OperatorSession,
+    file: &PolicyFile,
+    served: ServedPolicies,
+    wanted: RequestedPolicyChange,
+    output: CliOutput,
+) -> Result<ExitCode, Failure> {
     session.commit(wanted.build_request()).await.map_err(|failure| {
         if wanted.lacks_removed && failure.code() == ExitCode::Refused {
             failure.with_hint(
@@ -145,7 +157,7 @@ async fn apply(arguments: ApplyArguments, output: CliOutput) -> Result<ExitCode,
     };
     let served = session.replicas.await_policies(is_reported).await?;
     let is_changed = served.text != before;
-    let wanted = if is_changed { RequestedPolicyChange::new(&file, &served)? } else { wanted };
+    let wanted = if is_changed { RequestedPolicyChange::new(file, &served)? } else { wanted };
     let progress = PolicyProgress::new(&wanted, &served, &session.replicas.root);
     if is_changed && !progress.in_force {
         let error = anyhow::anyhow!("a different policy change took effect in the meantime");
@@ -386,7 +398,7 @@ impl fmt::Display for PolicyProgress {
         let owners = if *owners_missing == 1 { "owner" } else { "owners" };
         write!(
             f,
-            "\noperators of {owners_missing} more {owners} must sign, each with `quorate policy apply FILE --operator-key KEY`: {}",
+            "\noperators of {owners_missing} more {owners} must sign, each with `quorate review --operator-key KEY`: {}",
             may_sign.join(", ")
         )?;
         if must_sign.is_empty() {

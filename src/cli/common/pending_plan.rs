@@ -1,0 +1,161 @@
+//! Describes a plan that waits for approval, with the policy and the reading that led to it.
+//!
+//! Invariant: the plan's certificate is verified, and its context comes from the bundle whose digest it names.
+
+use serde::Serialize;
+use std::{collections::BTreeSet, fmt};
+
+use super::{
+    operator::{ClusterConnection, operator_client_failure},
+    text::{ApprovalProgress, describe_reason},
+};
+use crate::Failure;
+use quorate_api::{client::AwaitingPlan, status::AwaitedApprovals};
+use quorate_documents::{
+    plan::Plan,
+    policy::{Policy, Risk},
+    root::Operator,
+};
+use quorate_explain::text::{
+    describe_change, describe_condition, describe_indicator, describe_reading, describe_symptom, escape_line,
+    format_date,
+};
+use quorate_plan::EvidenceBundle;
+use quorate_types::Digest;
+
+/// Fetches plans and their context. It keeps the last bundle, which all plans of one cycle share.
+#[derive(Default)]
+pub(crate) struct PlanDescriber {
+    bundle: Option<(Digest, Option<ContextsByPolicy>)>,
+}
+
+type ContextsByPolicy = Vec<(Digest, PlanContext)>;
+
+impl PlanDescriber {
+    /// Fetches and verifies a plan that waits for approval. `me` is the operator who is about to decide.
+    ///
+    /// # Errors
+    /// Returns [`Failure`] with code 1 if no replica serves the plan.
+    pub(crate) async fn describe(
+        &mut self,
+        cluster: &ClusterConnection,
+        awaiting: &AwaitingPlan,
+        me: Option<&Operator>,
+    ) -> Result<PendingPlanEvent, Failure> {
+        let certified = cluster
+            .client
+            .fetch_pending_plan(awaiting, &cluster.roots)
+            .await
+            .map_err(operator_client_failure)?;
+        let (plan, awaits) = (certified.document().clone(), awaiting.awaits.clone());
+        if self.bundle.as_ref().is_none_or(|(digest, _)| *digest != plan.evidence) {
+            let verify = |bytes: &[u8]| {
+                EvidenceBundle::from_bytes(bytes).ok().filter(|_| Digest::of(bytes) == plan.evidence)
+            };
+            let bundle =
+                cluster.client.fetch_verified(&format!("/v1/bundles/{}", plan.evidence), verify).await;
+            self.bundle = Some((plan.evidence, bundle.as_ref().map(contexts_by_policy)));
+        }
+        let mut contexts = self.bundle.iter().filter_map(|(_, contexts)| contexts.as_ref()).flatten();
+        let context = contexts.find(|(policy, _)| *policy == plan.policy).map(|(_, context)| context.clone());
+        let has_approved = |owner: &str| awaits.approved_by.iter().any(|given| given.owner == owner);
+        let owners = cluster.root.operators().iter().map(|(_, operator)| &operator.owner);
+        let others = owners
+            .filter(|owner| me.is_none_or(|me| me.owner != **owner) && !has_approved(owner))
+            .cloned()
+            .collect();
+        let committee = cluster.roots.root_for_epoch(plan.epoch).map(|root| root.committee());
+        let signers: BTreeSet<_> =
+            certified.signers().iter().filter_map(|key| committee?.index_of_key_id(*key)).collect();
+        let signers = signers.iter().map(ToString::to_string).collect();
+        Ok(PendingPlanEvent { digest: awaiting.plan, plan, awaits, others, signers, context })
+    }
+}
+
+/// What a policy read and found in the cycle that made a plan.
+#[derive(Clone, Debug, Serialize)]
+struct PlanContext {
+    policy: String,
+    indicator: String,
+    reading: String,
+    condition: String,
+    finding: String,
+}
+
+/// Returns the context of each policy that has a finding, with the policy's digest.
+fn contexts_by_policy(bundle: &EvidenceBundle) -> ContextsByPolicy {
+    let snapshot = bundle.snapshot();
+    let context = |finding: &quorate_documents::finding::Finding| {
+        let index = snapshot.genesis.policy_index(finding.policy.as_deref()?)?;
+        let policy: &Policy = &snapshot.genesis.policies[index];
+        let context = PlanContext {
+            policy: policy.name.clone(),
+            indicator: describe_indicator(&policy.indicator),
+            reading: describe_reading(snapshot.readings.get(index)?),
+            condition: escape_line(&describe_condition(&policy.condition)).into_owned(),
+            finding: describe_symptom(policy, finding),
+        };
+        Some((Digest::of_value(policy), context))
+    };
+    bundle.findings().iter().filter_map(context).collect()
+}
+
+/// The pending plan, printed before the operator's decision is signed.
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename = "awaiting")]
+pub(crate) struct PendingPlanEvent {
+    digest: Digest,
+    plan: Plan,
+    awaits: AwaitedApprovals,
+    /// The other owners whose operators can still approve the plan.
+    others: BTreeSet<String>,
+    /// The replicas that certified the plan.
+    signers: Vec<String>,
+    /// Absent if no replica has the plan's evidence bundle.
+    context: Option<PlanContext>,
+}
+
+impl fmt::Display for PendingPlanEvent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { digest, plan, awaits, others, signers, context } = self;
+        let risk = match plan.risk {
+            Risk::Low => "low",
+            Risk::Medium => "medium",
+            Risk::High => "high",
+        };
+        writeln!(
+            f,
+            "plan {} for {}, {risk} risk, certified by {}",
+            plan.seq,
+            plan.target,
+            signers.join(", ")
+        )?;
+        writeln!(f, "  digest     {digest}")?;
+        match context {
+            Some(PlanContext { policy, indicator, reading, condition, finding }) => {
+                writeln!(f, "  policy     {policy}\n  reading    {reading} ({indicator})")?;
+                writeln!(f, "  condition  {condition}\n  found      {finding}")?;
+            }
+            None => writeln!(
+                f,
+                "  policy     {:?}; no replica has the readings of this plan any more",
+                plan.policy
+            )?,
+        }
+        let change = describe_change(plan.preconditions.state, plan.desired, Some(&plan.limits));
+        writeln!(f, "  changes    {change}, because of {}", describe_reason(plan.reason))?;
+        writeln!(f, "  rollback   {}", plan.rollback)?;
+        writeln!(
+            f,
+            "  issued     {}, expires {}",
+            format_date(plan.issued_at),
+            format_date(plan.expires_at)
+        )?;
+        write!(f, "  approvals  {}", ApprovalProgress(awaits))?;
+        if awaits.missing_count() > 1 {
+            let others = Vec::from_iter(others.iter().map(String::as_str)).join(", ");
+            write!(f, "; operators of these owners can also approve: {others}")?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,224 @@
+//! `quorate review`: shows everything that waits for an operator, and asks before signing each item.
+//!
+//! Invariant: nothing is signed unless it was shown in full and the operator typed the word for it.
+
+use serde::Serialize;
+use std::{fmt, io, path::PathBuf, time::Duration};
+
+use super::policy::pending::PendingPolicyChange;
+use crate::{
+    ExitCode, Failure,
+    common::{
+        motion::MotionSignedEvent,
+        operator::{ClusterConnection, OperatorSession, ReplicaQueryArgs, operator_client_failure},
+        pending_plan::PlanDescriber,
+    },
+    output::{CliOutput, OutputFormat, print_error},
+};
+use quorate_api::{client::AwaitingPlan, on_call::ReviewItem};
+use quorate_documents::root::Operator;
+use quorate_explain::text::format_count;
+use quorate_knowledge::{conduct::OpenMotion, operator_request::OperatorAction};
+
+const HELP_EXAMPLES: &str = "\
+Examples:
+  quorate review --operator-key operator.key
+      show each item that waits for this operator, and ask whether to sign it
+  quorate review
+      list what waits for anyone, without signing
+
+With --list or -o jsonl the command asks nothing. Scripts approve with `quorate plan approve`.
+
+Exit codes: 0 done, 1 the replicas do not respond, or an item could not be shown or signed, 4 the key is not an operator's.";
+
+/// The number of items that a human-readable list shows.
+const MAX_LISTED: usize = 20;
+
+/// Show the plans, policy changes and motions that wait for you, and sign them
+#[derive(Debug, clap::Args)]
+#[command(after_help = HELP_EXAMPLES)]
+pub(crate) struct ReviewArgs {
+    /// The operator's secret key file; without it, everything is listed and nothing is signed
+    #[arg(long, value_name = "FILE")]
+    operator_key: Option<PathBuf>,
+    /// Only list the items
+    #[arg(long)]
+    list: bool,
+    #[command(flatten)]
+    replicas: ReplicaQueryArgs,
+}
+
+enum Reviewer {
+    Anyone(Box<ClusterConnection>),
+    Operator(Box<OperatorSession>),
+}
+
+struct ReviewRun {
+    reviewer: Reviewer,
+    me: Option<Operator>,
+    /// Whether to ask. It ends when the operator quits or standard input ends.
+    is_asking: bool,
+    timeout: Duration,
+    plans: PlanDescriber,
+    output: CliOutput,
+}
+
+pub(crate) async fn run(
+    ReviewArgs { operator_key, list, replicas }: ReviewArgs,
+    output: CliOutput,
+) -> Result<ExitCode, Failure> {
+    let (timeout, is_human) = (replicas.timeout(), output.format() == OutputFormat::Human);
+    let (me, reviewer) = match operator_key {
+        Some(key) => {
+            let session = OperatorSession::open(replicas.with_key(key), output).await?;
+            (session.operator().cloned(), Reviewer::Operator(Box::new(session)))
+        }
+        None => (None, Reviewer::Anyone(Box::new(ClusterConnection::open(replicas, output).await?))),
+    };
+    let is_interactive = me.is_some() && is_human && !list;
+    let mut review = ReviewRun {
+        reviewer,
+        me,
+        is_asking: is_interactive,
+        timeout,
+        plans: PlanDescriber::default(),
+        output,
+    };
+    let cluster = review.cluster();
+    let mut items =
+        cluster.client.fetch_review_items(&cluster.root).await.map_err(operator_client_failure)?;
+    items.retain(|item| review.me.as_ref().is_none_or(|me| !has_signed(item, &me.owner)));
+    let whom = review.me.as_ref().map_or("operators", |me| &me.name);
+    output.human_line(format_args!("waiting for {whom}: {}", format_count(items.len(), "item")))?;
+    let (mut code, total) = (ExitCode::Done, items.len());
+    for (index, item) in items.into_iter().enumerate() {
+        if is_human && !review.is_asking && (is_interactive || index == MAX_LISTED) {
+            output.human_line(format_args!(
+                "\nnot shown: {}; `-o jsonl` lists all",
+                format_count(total - index, "item")
+            ))?;
+            break;
+        }
+        output.human_line("")?;
+        // An item can expire while the operator reads. That must not end the review of the others.
+        match review.review(item).await {
+            Err(Failure::OutputClosed) => return Err(Failure::OutputClosed),
+            Err(failure) => {
+                print_error(format_args!("quorate: {failure}"));
+                code = ExitCode::Failed;
+            }
+            Ok(()) => {}
+        }
+    }
+    Ok(code)
+}
+
+/// Returns whether an operator of `owner` has signed the item.
+fn has_signed(item: &ReviewItem, owner: &str) -> bool {
+    match item {
+        ReviewItem::Motion { open } => open.signed_for.contains(owner),
+        ReviewItem::PolicyChange { signatures, .. } => signatures.iter().any(|it| it.owner == owner),
+        ReviewItem::Plan { awaits, .. } => awaits.approved_by.iter().any(|it| it.owner == owner),
+    }
+}
+
+impl ReviewRun {
+    fn cluster(&self) -> &ClusterConnection {
+        self.reviewer.cluster()
+    }
+
+    fn restart_deadline(&mut self) {
+        match &mut self.reviewer {
+            Reviewer::Anyone(cluster) => cluster.client.restart_deadline(self.timeout),
+            Reviewer::Operator(session) => session.replicas.client.restart_deadline(self.timeout),
+        }
+    }
+
+    async fn review(&mut self, item: ReviewItem) -> Result<(), Failure> {
+        self.restart_deadline();
+        let output = self.output;
+        match item {
+            ReviewItem::Plan { target, seq, plan, awaits } => {
+                let awaiting = AwaitingPlan { target: target.clone(), seq, plan, awaits };
+                output.event(
+                    &self.plans.describe(self.reviewer.cluster(), &awaiting, self.me.as_ref()).await?,
+                )?;
+                if let Some((word, session)) = self.ask(&["approve", "reject"]).await? {
+                    let action = if word == "approve" {
+                        OperatorAction::Approve { target, plan }
+                    } else {
+                        OperatorAction::Reject { target, plan }
+                    };
+                    session.submit_and_report(action).await?;
+                }
+            }
+            ReviewItem::PolicyChange { digest, signatures } => {
+                let change = PendingPolicyChange::fetch(self.cluster(), digest).await?;
+                let by = Vec::from_iter(signatures.iter().map(|it| it.operator.as_str())).join(", ");
+                output.human_line(format_args!("policy change {digest:?}, signed by {by}"))?;
+                output.event(&change.progress(&self.cluster().root))?;
+                if self.me.as_ref().is_some_and(|me| !change.needs_owner(&me.owner)) {
+                    output.human_line("this change needs no signature from your owner")?;
+                } else if let Some((_, session)) = self.ask(&["sign"]).await? {
+                    change.sign(session, output).await?;
+                }
+            }
+            ReviewItem::Motion { open } => {
+                output.event(&OpenMotionEvent { open: &open })?;
+                if let Some((_, session)) = self.ask(&["sign"]).await? {
+                    let (request, still_open) = session.sign_motion(open.motion.clone()).await?;
+                    output.event(&MotionSignedEvent::new(open.motion, request, still_open))?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks the operator for one of `words`. Returns it with the session that signs, or `None` to sign nothing.
+    async fn ask(
+        &mut self,
+        words: &[&'static str],
+    ) -> Result<Option<(&'static str, &OperatorSession)>, Failure> {
+        let mut chosen = None;
+        while self.is_asking && chosen.is_none() {
+            self.output.document(format!("type {}, skip or quit [skip]: ", words.join(", ")))?;
+            let line = tokio::task::spawn_blocking(|| io::stdin().lines().next())
+                .await
+                .map_err(Failure::operation_error)?;
+            match line.and_then(Result::ok).map(|line| line.trim().to_lowercase()).as_deref() {
+                None | Some("quit" | "q") => self.is_asking = false,
+                Some("" | "skip") => break,
+                Some(typed) => chosen = words.iter().copied().find(|word| *word == typed),
+            }
+        }
+        self.restart_deadline();
+        Ok(match &self.reviewer {
+            Reviewer::Operator(session) => chosen.map(|word| (word, &**session)),
+            Reviewer::Anyone(_) => None,
+        })
+    }
+}
+
+impl Reviewer {
+    fn cluster(&self) -> &ClusterConnection {
+        match self {
+            Self::Anyone(cluster) => cluster,
+            Self::Operator(session) => &session.replicas,
+        }
+    }
+}
+
+#[derive(Serialize)]
+#[serde(tag = "event", rename = "open_motion")]
+struct OpenMotionEvent<'a> {
+    #[serde(flatten)]
+    open: &'a OpenMotion,
+}
+
+impl fmt::Display for OpenMotionEvent<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let OpenMotion { motion, signed_for, missing } = self.open;
+        let owners = Vec::from_iter(signed_for.iter().map(String::as_str)).join(", ");
+        write!(f, "motion: {motion}\n  signed for {owners}; needs {}", format_count(*missing, "more owner"))
+    }
+}
