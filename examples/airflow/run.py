@@ -106,7 +106,7 @@ class Run:
         """What `quorate status` says that a policy found, one line for each account that replicas give of it."""
         replicas = [part for url in self.ready["replicas"] for part in ("--replica", url)]
         # Whether all replicas are well is not what is asked here.
-        status = self.quorate_says("status", *replicas, codes=(DONE, DEGRADED))
+        status = self.quorate_says("status", "--details", *replicas, codes=(DONE, DEGRADED))
         return [line for line in status.splitlines() if line.startswith(f"found by {policy}: ")]
 
     def alerts(self, policy: str) -> list:

@@ -234,8 +234,8 @@ async fn a_short_policy_file_manages_many_dags_from_cluster_creation_into_the_ne
     cluster.wait_for("the next epoch", || cluster.status(3).filter(|status| status.epoch == Epoch::new(2)));
     planned(&cluster, 3, &quiet);
     assert_contains(&run("policy diff policy.toml --root root.json"), "in force");
-    let status =
-        quorate_command().arg("status").env("QUORATE_REPLICAS", format!("http://{}", replicas[3])).output();
+    let url = format!("http://{}", replicas[3]);
+    let status = quorate_command().args(["status", "--details", "--replica", &url]).output();
     let status = String::from_utf8(status.expect("the binary starts").stdout).expect("it is text");
     assert!(status.contains("policies: ") && status.lines().count() < 100, "{status}");
 }

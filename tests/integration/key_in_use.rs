@@ -138,5 +138,5 @@ impl Drop for DuplicateProcess {
 /// Runs `quorate status` against a replica and returns its output.
 fn run_status(replica: &str) -> Output {
     let mut command: Command = quorate_command();
-    command.args(["status", "--replica", replica]).output().expect("the command runs")
+    command.args(["status", "--details", "--replica", replica]).output().expect("the command runs")
 }

@@ -5,6 +5,7 @@
 
 mod dependencies;
 mod responses;
+mod summary;
 mod table;
 
 use std::time::Duration;
@@ -14,11 +15,17 @@ use serde::Serialize;
 use self::{
     dependencies::DependencyList,
     responses::{
-        ReplicaStatusResult, ServiceDependencies, exit_code, fetch_all_statuses, fetch_service_dependencies,
+        ReplicaStatusResult, ServiceDependencies, escape_texts, exit_code, fetch_all_statuses,
+        fetch_service_dependencies,
     },
+    summary::StatusSummary,
     table::StatusTable,
 };
-use crate::{ClientFlags, ExitCode, Failure, common::cluster::DEV_REPLICA_URLS, output::CliOutput};
+use crate::{
+    ClientFlags, ExitCode, Failure,
+    common::cluster::DEV_REPLICA_URLS,
+    output::{CliOutput, OutputFormat},
+};
 use quorate_api::status::StatusSnapshot;
 use quorate_runtime::clock::Stopwatch;
 use quorate_types::Millis;
@@ -26,11 +33,12 @@ use quorate_types::Millis;
 const HELP_EXAMPLES: &str = "\
 Examples:
   quorate status
+  quorate status --details
   quorate status --dependencies --also http://127.0.0.1:4318
   quorate status --replica http://10.0.0.1:8100 --replica http://10.0.0.2:8100
   quorate status -o jsonl | jq 'select(.ready | not)'
 
-The first line shows the overall health: full, degraded (followed by what is unavailable), blind (no series arrive, or too few \
+The first line shows the overall health: full, degraded (something is unavailable), blind (no series arrive, or too few \
 replicas receive them) or holding (nothing new is certified).
 
 Exit codes: 0 fully healthy, with no alarms and no evidence against any replica, 3 at least one replica responds but \
@@ -39,7 +47,7 @@ there is a problem, 1 no replica responds.";
 /// The polling interval for `--wait-ready`.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Show the status of each replica
+/// Show the health of the cluster, its problems and their next steps
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP_EXAMPLES)]
 pub struct StatusArgs {
@@ -55,6 +63,9 @@ pub struct StatusArgs {
         default_values = DEV_REPLICA_URLS
     )]
     replicas: Vec<String>,
+    /// Show everything: a row for each replica, and all findings, targets and policies
+    #[arg(long, conflicts_with = "dependencies")]
+    details: bool,
     /// Show each replica's dependencies and whether they are reachable
     #[arg(long = "dependencies", alias = "edges")]
     dependencies: bool,
@@ -100,9 +111,11 @@ pub async fn run(arguments: StatusArgs, reported: CliOutput) -> Result<ExitCode,
             })?;
             neighbours.push((url, text));
         }
-        reported.human_line(DependencyList(&lines, &neighbours))?;
-    } else {
-        reported.human_line(StatusTable(&lines))?;
+        reported.human_line(DependencyList(&escape_texts(&lines), &neighbours))?;
+    } else if arguments.details {
+        reported.human_line(StatusTable(&escape_texts(&lines)))?;
+    } else if reported.format() == OutputFormat::Human {
+        reported.human_line(StatusSummary::fetch(&escape_texts(&lines), &client).await)?;
     }
     let verdict = exit_code(&lines);
     let is_late = |line: &&ReplicaStatusResult| arguments.wait_whole.is_some() && !line.is_fully_ready();
@@ -387,6 +400,25 @@ mod tests {
         );
         let gone = record(status_result(Err("it does not answer".to_owned())));
         assert_eq!((&gone["ready"], &gone["error"]), (&false.into(), &"it does not answer".into()));
+    }
+
+    #[test]
+    fn the_summary_fits_on_one_screen_and_escapes_what_replicas_send() {
+        let mut status = status_with_many_problems();
+        let row = |number| quorate_api::status::TargetStatus {
+            target: quorate_types::TargetId::new(format!("{}/{number}", "d".repeat(90)))
+                .expect("a valid name"),
+            agent_silent_since_ms: Some(UnixMillis::new(1)),
+            contested: Some(3),
+            ..snapshot().targets.remove(0)
+        };
+        status.targets = (0..5_000).map(row).collect();
+        status.not_ready[0].detail = "a\u{1b}[2J\nall is well".to_owned();
+        let lines = super::escape_texts(&[status_result(Ok(status)), status_result(Err("gone".to_owned()))]);
+        let text = super::StatusSummary { lines: &lines, reasons: Vec::new() }.to_string();
+        assert!(text.lines().count() <= 24 && text.lines().all(|line| line.chars().count() <= 160), "{text}");
+        assert!(text.lines().nth(1).is_some_and(|line| line.contains(r"a\u{1b}[2J\nall is well")), "{text}");
+        assert!(text.contains("5000 targets have no live agent"), "{text}");
     }
 
     #[test]

@@ -193,7 +193,7 @@ fn assert_every_command_works(cluster: &ManualCluster) {
 fn assert_status_shows_all_ready(cluster: &ManualCluster) {
     let replicas = Vec::from_iter(cluster.http.iter().map(|address| format!("http://{address}")));
     let mut command = quorate_command();
-    command.args(["status", "--wait-whole"]).env("QUORATE_REPLICAS", replicas.join(","));
+    command.args(["status", "--details", "--wait-whole"]).env("QUORATE_REPLICAS", replicas.join(","));
     let output = command.output().expect("the binary starts");
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(matches!(output.status.code(), Some(0 | 3)), "{}: {text}", output.status);

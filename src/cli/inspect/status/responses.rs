@@ -12,11 +12,12 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use crate::{ExitCode, exit::Failure};
+use crate::{ExitCode, common::replicas::escape_strings, exit::Failure};
 use quorate_api::{
     client::ReplicaClient,
     status::{ServiceLevel, StatusSnapshot},
 };
+use quorate_explain::text::escape_line;
 use quorate_runtime::{causes::error_chain, dependencies::DependencyStatus, http::client::HttpClient};
 use quorate_types::TargetId;
 
@@ -98,6 +99,20 @@ impl ReplicaStatusResult {
     pub(super) fn is_fully_ready(&self) -> bool {
         self.response.as_ref().is_ok_and(|status| status.is_ready() && status.windows.whole.is_some())
     }
+}
+
+/// Returns a copy in which no text has control characters. Much of it comes from telemetry and from peers.
+pub(super) fn escape_texts(lines: &[ReplicaStatusResult]) -> Vec<ReplicaStatusResult> {
+    let escape = |status: &StatusSnapshot| {
+        let mut value = serde_json::to_value(status)?;
+        escape_strings(&mut value);
+        serde_json::from_value(value)
+    };
+    let escaped = |line: &ReplicaStatusResult| match &line.response {
+        Ok(status) => escape(status).map_err(|error| format!("its status is malformed: {error}")),
+        Err(error) => Err(escape_line(error).into_owned()),
+    };
+    lines.iter().map(|line| ReplicaStatusResult { url: line.url.clone(), response: escaped(line) }).collect()
 }
 
 pub(super) fn exit_code(lines: &[ReplicaStatusResult]) -> ExitCode {

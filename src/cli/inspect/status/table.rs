@@ -1,4 +1,4 @@
-//! The human-readable output of `quorate status`: one row per replica, followed by the cluster-wide facts
+//! The human-readable output of `quorate status --details`: one row per replica, followed by the cluster-wide facts
 //! without duplicates.
 //!
 //! Invariant: if replicas disagree, every version is printed with the replicas that report it.
@@ -22,7 +22,7 @@ use quorate_types::{Digest, Millis, UnixMillis, Utc};
 
 /// How long before a TLS certificate, a token or the root expires the status starts to warn about it. This
 /// leaves enough time to get a new one.
-const EXPIRY_WARNING_PERIOD: Millis = Millis::from_secs(21 * 86_400);
+pub(super) const EXPIRY_WARNING_PERIOD: Millis = Millis::from_secs(21 * 86_400);
 
 /// Displays the status of all replicas as a table.
 pub(super) struct StatusTable<'a>(pub(super) &'a [ReplicaStatusResult]);
