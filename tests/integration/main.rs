@@ -22,6 +22,7 @@ mod harness;
 mod http;
 mod key_in_use;
 mod kill_loop;
+mod on_call;
 mod operators;
 mod otlp_clients;
 mod private_postgres;
