@@ -61,7 +61,8 @@ pub(super) async fn run(
         let written = fs::create_dir_all(&directory).and_then(|()| fs::write(&path, bytes));
         written.with_context(|| format!("cannot write {}", path.display())).map_err(Failure::operation_error)
     };
-    let lines = roots.iter().flat_map(|root| root.envelope().to_json().into_iter().chain(*b"\n"));
+    let oldest_first = roots.earlier_roots().iter().chain([roots.newest_root()]);
+    let lines = oldest_first.flat_map(|root| root.envelope().to_json().into_iter().chain(*b"\n"));
     write(ROOTS_FILE, &Vec::from_iter(lines))?;
     write(POLICIES_FILE, policies.text.as_bytes())?;
     if has_gaps {
@@ -91,7 +92,7 @@ pub(super) async fn run(
     if let Err(error) = verify_export(&directory, &cluster.root, &head.envelope().to_json()) {
         let error = error.context(format!("the export from {} does not verify", replica.url()));
         return Err(Failure::refusal_error(error)
-            .with_hint("export to a new directory, and leave out that --replica if this happens again"));
+            .with_hint("export to a new directory; if this happens again, export from the other replicas"));
     }
     let roots = roots.iter().count();
     output.event(&ExportedEvent {
