@@ -55,7 +55,9 @@ FROM (
     FROM (
         SELECT height, logged_at AS agreed_time, 'plan' AS kind, seq AS plan, digest, ARRAY[target] AS targets,
                '{}'::text[] AS policies, 'a policy' AS who,
-               format('plan %s for %s: %s -> %s (%s)', seq, target, rollback, desired,
+               format('plan %s for %s: %s -> %s (%s)', seq, target,
+                      coalesce(rollback ->> 'slots', rollback ->> 'value', rollback ->> 'choice', rollback ->> 'kind'),
+                      coalesce(desired ->> 'slots', desired ->> 'value', desired ->> 'choice', desired ->> 'kind'),
                       concat_ws(', ', state, effect)) AS what
         FROM plans
         UNION ALL

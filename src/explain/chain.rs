@@ -14,6 +14,7 @@ use crate::{
 };
 use quorate_cycle::Cycle;
 use quorate_documents::policy::{Policy, PolicyAction, PolicyMode};
+use quorate_knowledge::fold::TargetControls;
 use quorate_monitor::Catalog;
 use quorate_plan::{HoldReason, PolicyDecision, check_witness_independence};
 use quorate_types::{TargetId, UnixMillis};
@@ -60,7 +61,7 @@ pub(crate) fn explain(
     let policy = &cycle.state().genesis().policies[index];
     let (mut steps, obstacle) = match (local.stalled_without, evaluation) {
         (Some(without), _) => {
-            let detail = format!("this replica is without {without}");
+            let detail = format!("the replicas lack {without}");
             let stalled = Obstacle::new(
                 (Link::Cycle, StepState::Blocked),
                 "stalled",
@@ -94,8 +95,15 @@ pub(crate) fn explain(
         until_ms: until,
         next,
         plan,
+        stopped: is_target_stopped(cycle, policy),
         steps,
     }
+}
+
+pub(crate) fn is_target_stopped(cycle: &Cycle, policy: &Policy) -> bool {
+    let state = cycle.state();
+    let index = policy.action.as_ref().and_then(|action| state.genesis().target_index(&action.target));
+    index.and_then(|index| state.operator_state().target(index)).is_some_and(TargetControls::is_stopped)
 }
 
 fn awaits_cycle(detail: &str) -> Box<Obstacle> {
@@ -150,7 +158,11 @@ impl ChainWalk<'_> {
             PolicyDecision::Held { why: HoldReason::Awaiting { .. } }
                 if self.newest_plan().is_none_or(|plan| !plan.is_in_flight()) =>
             {
-                Ok(())
+                // The plan was applied or rejected after the last cycle.
+                let own = self.newest_plan().filter(|plan| plan.record.policy == self.policy.name);
+                own.map_or(Ok(()), |plan| {
+                    self.check_new_plan(plan.document.seq, (plan.record.from, plan.record.to))
+                })
             }
             PolicyDecision::Held { why } => {
                 let (obstacle, window) = (self.explain_hold(why, action), &self.evaluation.window);
@@ -200,15 +212,13 @@ impl ChainWalk<'_> {
             .genesis()
             .target_index(&action.target)
             .and_then(|index| state.operator_state().target(index));
-        let stops = controls.into_iter().flat_map(quorate_knowledge::fold::TargetControls::stops).map(
-            |(key, stop)| {
-                let by = state
-                    .operators()
-                    .find_by_key(key)
-                    .map_or("a former operator or a lost quorum", |it| &it.name);
-                stop.since.map_or_else(|| by.to_owned(), |since| format!("{by} since {}", format_date(since)))
-            },
-        );
+        let stops = controls.into_iter().flat_map(TargetControls::stops).map(|(key, stop)| {
+            let by = state
+                .operators()
+                .find_by_key(key)
+                .map_or("a former operator or a lost quorum", |it| &it.name);
+            stop.since.map_or_else(|| by.to_owned(), |since| format!("{by} since {}", format_date(since)))
+        });
         let stops: Vec<String> = stops.collect();
         if stops.is_empty() {
             return Ok(());

@@ -27,6 +27,8 @@ pub struct Explanation {
     pub next: Option<String>,
     /// The sequence number of the plan that the reason is about, if any.
     pub plan: Option<CycleNumber>,
+    /// Whether an operator has stopped the target, even if the chain ends before that link.
+    pub stopped: bool,
     /// The links that were checked, in order. Only the last one is not satisfied.
     pub steps: Vec<Step>,
 }
@@ -38,8 +40,12 @@ impl Explanation {
         let (plan, until) = (self.plan.map_or(0, CycleNumber::number), self.until_ms.unwrap_or_default());
         // These details name operators and count approvals. All others are readings, or repeat the summary.
         let operators = self.steps.last().filter(|step| matches!(step.link, Link::Stop | Link::Approval));
-        let texts =
-            Digest::of_value(&(self.policy_digest, &self.summary, operators.map(|step| &step.detail)));
+        let texts = Digest::of_value(&(
+            self.policy_digest,
+            self.stopped,
+            &self.summary,
+            operators.map(|step| &step.detail),
+        ));
         format!("{}/{plan}/{}/{:.16}", self.reason, until.as_millis(), texts.to_string())
     }
 

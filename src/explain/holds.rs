@@ -89,9 +89,9 @@ pub(crate) fn obstacle(why: &Hold, policy: &Policy, action: &PolicyAction) -> Bo
         Hold::FellBack { until } => {
             new(Link::Cooldown, Waiting, "fell_back", "it has already fallen back").until(Some(*until))
         }
-        Hold::BackedOff { until, .. } => {
-            new(Link::Cooldown, Waiting, "backoff", "backoff after plans that did not help")
-                .until(Some(*until))
+        Hold::BackedOff { until, times } => {
+            let detail = format!("the cooldown doubles with each plan that does not help ({times} in a row)");
+            Obstacle::new((Link::Cooldown, Waiting), "backoff", "backoff", detail).until(Some(*until))
         }
         Hold::KeepsFailing { .. } => {
             new(Link::Effect, Blocked, "keeps_failing", "it is suspended after plans that did not help").next(

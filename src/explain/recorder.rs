@@ -42,15 +42,15 @@ pub struct BlockRecord {
     pub is_complete: bool,
 }
 
-/// The kind of a reading, and whether its series has ever had a value.
-type ReadingKind = (Discriminant<IndicatorReading>, bool);
+/// The kind of a policy's reading, whether its series never had a value, and whether its target is stopped.
+type IdleInputs = (Discriminant<IndicatorReading>, bool, bool);
 
 /// The reason that was last recorded for a policy.
 #[derive(Clone, Debug, Default)]
 struct RecordedReason {
     key: String,
     /// The inputs of that reason, if the policy was idle. See [`DecisionRecorder::idle_inputs`].
-    idle_inputs: Option<ReadingKind>,
+    idle_inputs: Option<IdleInputs>,
 }
 
 /// An observer of one replica's control cycle.
@@ -126,7 +126,9 @@ impl DecisionRecorder {
                 history.add_policy_change(change, request, &self.genesis, diff);
                 if is_last {
                     (self.genesis, self.by_target) = (after.clone(), index_by_target(after));
-                    self.firing.retain(|policy| after.policy_index(policy).is_some());
+                    // A changed policy starts over. That is not the end of its symptom.
+                    let lasting: BTreeSet<&str> = cycle.policies_with_symptom().collect();
+                    self.firing.retain(|policy| lasting.contains(policy.as_str()));
                 }
                 (self.evaluation, self.recorded) = (None, Vec::new());
             }
@@ -204,7 +206,7 @@ impl DecisionRecorder {
 
     /// Returns the kind of a policy's reading, if nothing else determines its reason. That holds for most
     /// policies of a large fleet, and spares building their explanations in every cycle.
-    fn idle_inputs(&self, cycle: &Cycle, index: usize) -> Option<ReadingKind> {
+    fn idle_inputs(&self, cycle: &Cycle, index: usize) -> Option<IdleInputs> {
         let (evaluation, state) = (self.evaluation.as_ref()?, cycle.state());
         let mut readings = evaluation.readings(index);
         let reading = readings.next()?;
@@ -222,7 +224,11 @@ impl DecisionRecorder {
             && cycle.pending_symptom(index).is_none()
             && target.is_none_or(|target| state.plan_without_receipt(target).is_none());
         let never_seen = matches!(reading, IndicatorReading::NoSamples { since: None, .. });
-        is_idle.then_some((discriminant(&reading), never_seen))
+        is_idle.then_some((
+            discriminant(&reading),
+            never_seen,
+            chain::is_target_stopped(cycle, &self.genesis.policies[index]),
+        ))
     }
 }
 

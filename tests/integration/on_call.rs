@@ -165,7 +165,7 @@ fn an_incident_can_be_explained_reviewed_and_audited() {
     assert_output(
         &run(&cluster, &["why", POLICY, "--at", "2d ago"]),
         1,
-        &["nothing was recorded", "this replica has 2"],
+        &["nothing was recorded", "the records cover 2"],
     );
     assert!(text(&run(&cluster, &["status"])).contains("1 target is stopped"));
 

@@ -31,6 +31,9 @@ use quorate_execute::feed::PLANS_KEPT_PER_TARGET;
 use quorate_explain::{HistoryEntry, HistoryKind};
 use quorate_types::{CycleNumber, Digest, Envelope, HeadNumber, TargetId, UnixMillis, Utc, from_strict_json};
 
+/// The number of targets above which the human-readable output leaves out those without a plan.
+const MAX_IDLE_TARGETS: usize = 40;
+
 const HELP_EXAMPLES: &str = "\
 Examples:
   quorate plan list
@@ -90,10 +93,21 @@ pub async fn run(arguments: PlanListArgs, output: CliOutput) -> Result<ExitCode,
         None => None,
     };
     let heads = parse_heads(url, heads, roots.as_ref())?;
+    let is_left_out = |status: &TargetStatus| {
+        targets.len() > MAX_IDLE_TARGETS && status.seq == CycleNumber::ZERO && status.stopped_by.is_empty()
+    };
+    if let left_out @ 1.. = targets.iter().filter(|status| is_left_out(status)).count() {
+        output.human_line(format_args!("targets without a plan: {left_out}; `-o jsonl` lists them"))?;
+    }
     let mut shown = 0;
     for status in &targets {
         let target = &status.target;
-        output.event(&TargetSummaryLine::new(status, &heads, roots.is_some()))?;
+        let summary = TargetSummaryLine::new(status, &heads, roots.is_some());
+        if is_left_out(status) {
+            output.record(&summary)?;
+        } else {
+            output.event(&summary)?;
+        }
         // Skip targets without a plan. They are the majority in a large fleet, and each request costs a round
         // trip.
         if status.seq == CycleNumber::ZERO && targets.len() > 1 {

@@ -138,7 +138,7 @@ impl fmt::Display for WhyLine<'_> {
         write!(f, "{policy} {}: {summary}", if has_acted { "made a plan" } else { "did not act" })?;
         if let Some(until) = *until_ms {
             let (now, when) = self.at_ms.map_or((wall_clock(), "from now"), |at| (at, "later"));
-            write!(f, " until {} ({} {when})", format_time(until), format_elapsed(until.since(now)))?;
+            write!(f, ", until {} ({} {when})", format_time(until), format_elapsed(until.since(now)))?;
         }
         for Step { link, state, detail } in steps {
             write!(
@@ -147,6 +147,9 @@ impl fmt::Display for WhyLine<'_> {
                 <&str>::from(state),
                 <&str>::from(link).replace('_', " ")
             )?;
+        }
+        if self.explanation.stopped && reason != "stopped" {
+            write!(f, "\n  note: an operator has also stopped its target")?;
         }
         if self.at_ms.is_some() {
             write!(f, "\n  this reason began at {}; the numbers are from then", format_date(*time_ms))?;

@@ -5,7 +5,7 @@ use crate::{
     explanation::{Link, Obstacle, StepState},
     text::{
         describe_condition, describe_reading, describe_selector, describe_symptom, format_date,
-        format_duration, format_elapsed, format_time,
+        format_duration, format_time,
     },
 };
 use quorate_documents::{
@@ -65,10 +65,7 @@ impl ChainWalk<'_> {
             (_, Some(finding)) => {
                 let mut detail = describe_symptom(self.policy, finding);
                 if !matches!(finding.symptom, Symptom::Capacity | Symptom::Absence | Symptom::Blind) {
-                    detail += &format!(
-                        " for {}",
-                        format_elapsed(self.evaluation.window.closed_at.since(finding.since))
-                    );
+                    detail += &format!(" since {}", format_time(finding.since));
                 }
                 self.pass(Link::Condition, detail);
                 Ok(())
@@ -107,7 +104,7 @@ impl ChainWalk<'_> {
             match reading {
                 IndicatorReading::Fresh(_) | IndicatorReading::Held { .. } => {}
                 IndicatorReading::Unknown => {
-                    let detail = format!("samples of {series} may be lost, or reach too few replicas");
+                    let detail = format!("too few replicas have complete data for {series}");
                     return Err(Obstacle::new(
                         (Link::Telemetry, StepState::Blocked),
                         "unknown",

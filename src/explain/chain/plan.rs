@@ -3,7 +3,7 @@
 use super::{ChainWalk, Check};
 use crate::{
     explanation::{Link, Obstacle, StepState},
-    text::{describe_change, format_date, format_time},
+    text::{describe_change, format_count, format_date, format_time},
 };
 use quorate_documents::{
     head::Mode,
@@ -18,7 +18,7 @@ pub(super) struct NewestPlan<'a> {
     pub(super) document: &'a Plan,
     digest: Digest,
     signers: usize,
-    record: &'a RecentPlan,
+    pub(super) record: &'a RecentPlan,
     mode: Mode,
     /// The approvals so far and their deadline, while the plan waits for them.
     awaited: Option<(&'a PlanApprovals, UnixMillis)>,
@@ -113,7 +113,7 @@ impl<'a> ChainWalk<'a> {
         let (seq, signers) = (plan.document.seq, plan.signers);
         self.pass(
             Link::Certificate,
-            format!("plan {seq} ({}), signed by {signers} of the replicas", plan.change()),
+            format!("plan {seq} ({}), {}", plan.change(), format_count(signers, "signature")),
         );
     }
 

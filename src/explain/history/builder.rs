@@ -116,9 +116,7 @@ impl HistoryBuilder<'_> {
             let (verdict, why) = match effect {
                 PlanEffect::Better => ("helped", "the symptom ended"),
                 PlanEffect::Worse => ("did not help", "the symptom is as bad as before, or worse"),
-                PlanEffect::Inconclusive => {
-                    ("was inconclusive", "it was not applied, was superseded, or its effect is unclear")
-                }
+                PlanEffect::Inconclusive => ("was inconclusive", "the metrics do not show a clear effect"),
             };
             let what = format!("plan {seq} for {target} {verdict}");
             let entry = self.add_for_plan(HistoryKind::Effect, "the replicas", &what, (target, *seq, *plan));

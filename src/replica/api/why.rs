@@ -126,7 +126,7 @@ async fn explain_past(
 /// Checks that the control loop was running and being recorded at `at`. The error says what is available.
 fn check_recorded(recorded: &RecordedPeriods, at: UnixMillis, window: Millis) -> Result<(), String> {
     let (oldest, slack) =
-        (recorded.oldest_window.unwrap_or_default(), window.times(3).plus(Millis::from_secs(30)));
+        (recorded.oldest_window.unwrap_or_default(), window.times(3).plus(Millis::from_secs(5)));
     let periods = || {
         recorded
             .periods
@@ -146,8 +146,8 @@ fn check_recorded(recorded: &RecordedPeriods, at: UnixMillis, window: Millis) ->
             .map(|(since, until)| format!("{} to {}", format_date(since), format_date(until)));
         let available = Vec::from_iter(available).join(", and ");
         return Err(format!(
-            "{nothing}; this replica has {}",
-            if available.is_empty() { "no records yet" } else { &available }
+            "{nothing}; the records cover {}",
+            if available.is_empty() { "no time yet" } else { &available }
         ));
     }
     match recorded.last_cycle {
@@ -175,12 +175,12 @@ mod tests {
             };
             check_recorded(&recorded, minute(at), Millis::from_secs(10))
         };
-        for at in [10, 20, 45, 61] {
+        for at in [10, 20, 45, 60] {
             assert_eq!(check(at, at), Ok(()), "{at}");
         }
-        for at in [9, 21, 62] {
+        for at in [9, 21, 61] {
             assert!(
-                check(at, at).unwrap_err().contains("this replica has 1970-01-01 00:30:00 UTC to"),
+                check(at, at).unwrap_err().contains("the records cover 1970-01-01 00:30:00 UTC to"),
                 "{at}"
             );
         }

@@ -136,7 +136,7 @@ impl<'a> StatusSummary<'a> {
         };
         problems.extend(self.grouped(SEE_DETAILS, |status| {
             let lacking = status.without.iter().skip(status.not_ready.len()).filter(|what| !is_covered(what));
-            lacking.map(|what| format!("without {what}")).collect()
+            lacking.map(|what| format!("lacks {what}")).collect()
         }));
         problems.extend(self.grouped("`quorate replica list`", conduct_problems));
         problems.extend(target_problems(median));
@@ -331,7 +331,7 @@ impl fmt::Display for StatusSummary<'_> {
             "replicas  {ready} of {asked} ready; the quorum is {quorum} of {replicas}; epoch {epoch}, cycle {cycle}"
         ))?;
         let active = targets.iter().filter(|it| it.mode == Mode::Act).count();
-        write(format!("targets   {}, of which {active} active", targets.len()))?;
+        write(format!("targets   {}, of which {active} neither stopped nor waiting", targets.len()))?;
         write(format!(
             "policies  {}, of which {} firing",
             median.policies.count,
