@@ -112,7 +112,9 @@ fn the_tutorial_works_and_shows_real_output() {
             }
             Some(command) => ("command.log".to_owned(), Some(command)),
         };
-        let is_polled = repeated.as_ref().is_none_or(|command| command.starts_with("quorate status"));
+        let is_polled = repeated.as_ref().is_none_or(|command| {
+            command.starts_with("quorate status") || command.starts_with("quorate why")
+        });
         let output = poll_until_some(|| {
             let status =
                 repeated.as_ref().map(|command| shell.start(command, &log).wait().expect("bash exits"));
