@@ -465,3 +465,23 @@ fn agents_databases_and_windows_continue_in_the_next_epoch() {
     let unconfirmed: Vec<&Value> = windows.iter().filter(|reported| reported["confirmed"] == false).collect();
     assert!(unconfirmed.is_empty(), "{unconfirmed:#?}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_audit_export_of_two_epochs_verifies_against_either_root() {
+    let mut cluster = ManualCluster::create(&[Some(fresh_database().await), None, None, None]);
+    fs::copy(cluster.layout.root_path(), cluster.directory.path().join("root.json"))
+        .expect("the directory is writable");
+    (0..REPLICAS).for_each(|index| cluster.start(index));
+    let engine = MockTelemetryEngine::start(cluster.http.clone());
+    engine.set_backlog(BACKLOG_ABOVE_THRESHOLD);
+    cluster.wait_for("a plan", || cluster.newest_plan(0));
+    engine.set_backlog(0);
+    move_to_epoch(&cluster, 2, "pbft");
+
+    let run = |command: &str| run_with_replicas(&cluster.http, cluster.directory.path(), &[], command);
+    run("audit export audit --root root.json");
+    for root in ["root.json", "root-2.json"] {
+        let report = run(&format!("audit verify audit --root {root}"));
+        assert!(report.contains("epochs 1 to 2") && report.contains("certified, and exactly"), "{report}");
+    }
+}
