@@ -9,6 +9,7 @@ mod agent;
 mod cluster;
 mod contained;
 mod engine;
+mod explained;
 mod exporter;
 mod fault;
 mod fault_effects;

@@ -24,6 +24,7 @@ use quorate_documents::{
     state_report::{StateReport, TargetReadResult},
 };
 use quorate_execute::feed::Feed;
+use quorate_explain::DecisionRecorder;
 use quorate_knowledge::log::change::FoldChange;
 use quorate_monitor::{LossCause, Monitor, MonitorParameters, Origins, RequestOrigin, heartbeat::Heartbeat};
 use quorate_types::{ConductCounter, ConductCounts, ReplicaIndex, SourceId, TargetId, UnixMillis};
@@ -38,6 +39,8 @@ pub(super) const MEMORY_QUOTA: usize = 400;
 /// The in-memory state of a running replica.
 #[derive(Debug)]
 pub(super) struct ReplicaProcess {
+    /// The source of `quorate why`.
+    pub(super) recorder: DecisionRecorder,
     pub(super) cycle: Cycle,
     pub(super) monitor: Monitor,
     pub(super) feed: Feed,
@@ -142,6 +145,7 @@ impl LoopReplica {
             ),
             named: BTreeSet::new(),
             observed: ConductCounts::default(),
+            recorder: new_recorder(&cycle),
             cycle,
         };
         process.update_monitor_selection();
@@ -268,7 +272,14 @@ impl LoopReplica {
     /// replica's index.
     pub(super) fn poll(&mut self, outputs: &mut Vec<(usize, CycleOutput)>) {
         let Some(process) = &mut self.process else { return };
-        while let Some(output) = process.cycle.poll_output() {
+        let polled = Vec::from_iter(std::iter::from_fn(|| process.cycle.poll_output()));
+        let results = Vec::from_iter(polled.iter().filter_map(CycleOutput::as_result));
+        for output in &polled {
+            if let CycleOutput::Folded(folded) = output {
+                process.recorder.record_block(&process.cycle, folded, &results);
+            }
+        }
+        for output in polled {
             if let CycleOutput::HeadCertified(head) = output {
                 process.feed.publish_head(*head);
                 continue;
@@ -305,10 +316,14 @@ impl LoopReplica {
             process.monitor = self.new_monitor(cycle.state().genesis());
         }
         (process.feed, process.status) = (self.new_feed(&cycle), StatusBuilder::new(self.now.0));
-        process.cycle = cycle;
+        (process.recorder, process.cycle) = (new_recorder(&cycle), cycle);
         process.update_monitor_selection();
         self.process = Some(process);
     }
+}
+
+fn new_recorder(cycle: &Cycle) -> DecisionRecorder {
+    DecisionRecorder::new(cycle, |_, _| String::new())
 }
 
 impl ReplicaProcess {

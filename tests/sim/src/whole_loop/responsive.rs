@@ -7,6 +7,7 @@
 use super::{
     contained::MAX_UNDONE_PLANS,
     engine::{DAG_COUNT, EngineSnapshot, MIN_SLOTS, Measurement, WORKER_COUNT},
+    explained::RecentCauses,
     exporter::{EngineMetric, LATENCY_BUCKETS_MS, source},
     fault::{LoopFault, LoopFaultKind},
     fault_effects::is_undisturbed,
@@ -43,6 +44,7 @@ pub(super) struct PlanDeadline {
     /// The last time at which a missing plan was excused: either the status reported a problem that prevents
     /// a plan, or there was such a problem that no replica could detect.
     explained: Seconds,
+    causes: RecentCauses,
 }
 
 /// The ground truth about one policy at one point in time.
@@ -120,6 +122,10 @@ impl PlanDeadline {
             self.explained = now;
         }
         let (patience, waited) = (situation.allowed_delay(), now.saturating_sub(self.due));
+        self.causes.update(situation, situation.has_undetectable_loss(), situation.awaits_resume());
+        if waited > patience {
+            self.causes.check_reasons(situation, statuses, patience)?;
+        }
         if waited.min(now - self.obstructed) > patience {
             return Err(format!(
                 "{} got no plan for {waited} s, although no fault prevented one",

@@ -70,6 +70,8 @@ pub(super) struct LoopStatus {
     pub(super) closed: Seconds,
     pub(super) is_full: bool,
     pub(super) obstacles: Vec<ReportedProblem>,
+    /// What `quorate why` shows for each policy.
+    pub(super) explanations: Vec<quorate_explain::Explanation>,
 }
 
 /// The state from which a replica builds its status.
@@ -191,6 +193,11 @@ pub(super) fn read_status(
         closed: state.newest_closed_window().map_or(0, end_of_window),
         is_full: level == HealthLevel::Full,
         obstacles,
+        explanations: (0..genesis.policies.len())
+            .map(|index| {
+                process.recorder.explain(&process.cycle, index, quorate_explain::LocalFacts::default())
+            })
+            .collect(),
     }
 }
 

@@ -347,6 +347,7 @@ impl LoopWorld<'_, '_> {
                 closed: 0,
                 is_full: false,
                 obstacles: vec![ReportedProblem::Replica],
+                explanations: Vec::new(),
             });
         }
         for (index, (watch, target)) in scenario.watches.iter().zip(&self.targets).enumerate() {
