@@ -222,4 +222,12 @@ fn audit_detects_tampering(cluster: &DevTestCluster) {
     fs::write(&path, "").expect("the setup works");
     fs::write(path.with_file_name("INCOMPLETE"), "").expect("the setup works");
     assert_output(&verify(), 3, &["NOT proven to be complete"]);
+
+    let url =
+        fs::read_to_string(cluster.replica_file(0).with_file_name("database.url")).expect("the setup works");
+    let mut alter = std::process::Command::new("psql");
+    let altered = alter.args([url.trim(), "-c", "UPDATE certificates SET envelope = '{}'"]).output();
+    assert_output(&altered.expect("psql is installed"), 0, &["UPDATE 1"]);
+    let export = run_typing(cluster, &["audit", "export", "audit-2"], "");
+    assert_output(&export, 0, &["does not verify", "trying the next replica", "plans 1 of 1"]);
 }

@@ -49,16 +49,38 @@ pub(super) async fn run(
         return Err(Failure::usage_error(error).with_hint("name a new directory"));
     }
     let cluster = ClusterConnection::open(replicas, output).await?;
-    let (replica, has_gaps) = choose_replica(&cluster).await?;
+    let mut replicas = list_replicas(&cluster).await?.into_iter().peekable();
+    loop {
+        let (replica, has_gaps) =
+            replicas.next().expect("the list is not empty, and the last replica returns");
+        match export_from(&cluster, (&replica, has_gaps), &directory, output).await {
+            Err(Failure::Told { error, .. }) if replicas.peek().is_some() => {
+                output.warn(format_args!("{error:#}; trying the next replica"))?;
+                for name in [HEAD_FILE, GAPS_FILE] {
+                    // The file may not exist. If it cannot be removed, writing the others fails too.
+                    let _ = fs::remove_file(directory.join(name));
+                }
+            }
+            result => return result,
+        }
+    }
+}
+
+async fn export_from(
+    cluster: &ClusterConnection,
+    (replica, has_gaps): (&ReplicaClient, bool),
+    directory: &Path,
+    output: CliOutput,
+) -> Result<ExitCode, Failure> {
     let heads = cluster.client.await_heads(&[], &cluster.root).await.map_err(operator_client_failure)?;
     let head = heads.iter().max_by_key(|head| head.document().log_size);
     let head =
         head.ok_or_else(|| Failure::operation_error(anyhow::anyhow!("the cluster has no head yet")))?;
     let policies = cluster.await_policies(|_| true).await?;
-    let roots = fetch_chain(&replica, cluster.root.clone()).await?;
+    let roots = fetch_chain(replica, cluster.root.clone()).await?;
     let write = |name: &str, bytes: &[u8]| {
         let path = directory.join(name);
-        let written = fs::create_dir_all(&directory).and_then(|()| fs::write(&path, bytes));
+        let written = fs::create_dir_all(directory).and_then(|()| fs::write(&path, bytes));
         written.with_context(|| format!("cannot write {}", path.display())).map_err(Failure::operation_error)
     };
     let oldest_first = roots.earlier_roots().iter().chain([roots.newest_root()]);
@@ -72,31 +94,29 @@ pub(super) async fn run(
         )?;
     }
     // Receipts come first, so that the plans they refer to are logged before those are read.
-    let receipts = copy_documents(&replica, "receipts", &directory, u64::MAX).await?;
-    let requests = copy_documents(&replica, "requests", &directory, u64::MAX).await?;
+    let receipts = copy_documents(replica, "receipts", directory, u64::MAX).await?;
+    let requests = copy_documents(replica, "requests", directory, u64::MAX).await?;
     let logged = head.document().log_size;
-    let mut plans = copy_documents(&replica, "plans", &directory, logged).await?;
+    let mut plans = copy_documents(replica, "plans", directory, logged).await?;
     for _ in 0..RETRIES {
         if plans < logged && !has_gaps {
             tokio::time::sleep(Duration::from_secs(1)).await;
-            plans = copy_documents(&replica, "plans", &directory, logged).await?;
+            plans = copy_documents(replica, "plans", directory, logged).await?;
         }
     }
     if plans < logged && !has_gaps {
         let error = anyhow::anyhow!("the database of {} has only {plans} of {logged} plans", replica.url());
-        return Err(
-            Failure::operation_error(error).with_hint("see `quorate status`, or export from other replicas")
-        );
+        return Err(Failure::operation_error(error).with_hint("see `quorate status`"));
     }
     write(HEAD_FILE, &head.envelope().to_json())?;
-    if let Err(error) = verify_export(&directory, &cluster.root, &head.envelope().to_json()) {
+    if let Err(error) = verify_export(directory, &cluster.root, &head.envelope().to_json()) {
         let error = error.context(format!("the export from {} does not verify", replica.url()));
         return Err(Failure::refusal_error(error)
-            .with_hint("export to a new directory; if this happens again, export from the other replicas"));
+            .with_hint("no replica has an intact database; see docs/recovery.md"));
     }
     let roots = roots.iter().count();
     output.event(&ExportedEvent {
-        directory,
+        directory: directory.to_owned(),
         replica: replica.url(),
         roots,
         plans,
@@ -108,20 +128,24 @@ pub(super) async fn run(
     Ok(if plans < logged { ExitCode::Degraded } else { ExitCode::Done })
 }
 
-/// Returns a replica with a database, and whether that database lacks blocks. It prefers a complete one.
-async fn choose_replica(cluster: &ClusterConnection) -> Result<(ReplicaClient, bool), Failure> {
-    let (mut incomplete, mut errors) = (None, Vec::new());
+/// Returns the replicas with a database, and whether that database lacks blocks. Complete ones come first.
+async fn list_replicas(cluster: &ClusterConnection) -> Result<Vec<(ReplicaClient, bool)>, Failure> {
+    let (mut found, mut errors) = (Vec::new(), Vec::new());
     for replica in cluster.client.replica_clients() {
         match fetch_page::<AuditPage>(&replica, "/v1/audit/receipts", &[]).await {
-            Ok(page) if page.has_gaps => incomplete = Some((replica, true)),
-            Ok(_) => return Ok((replica, false)),
+            Ok(page) => found.push((replica, page.has_gaps)),
             Err(error) => errors.push(error.message),
         }
     }
-    errors.dedup();
-    incomplete.ok_or_else(|| {
-        Failure::operation_error(anyhow::anyhow!("no replica can supply the export: {}", errors.join("; ")))
-    })
+    if found.is_empty() {
+        errors.dedup();
+        return Err(Failure::operation_error(anyhow::anyhow!(
+            "no replica can supply the export: {}",
+            errors.join("; ")
+        )));
+    }
+    found.sort_by_key(|(_, has_gaps)| *has_gaps);
+    Ok(found)
 }
 
 /// Writes up to `most` documents of one kind to their file, and returns their number.
