@@ -1,4 +1,4 @@
-//! The responses of `GET /v1/why`, `/v1/history`, `/v1/review` and `/v1/audit`.
+//! The responses of `GET /v1/why`, `/v1/history`, `/v1/review`, `/v1/audit` and `/v1/windows`.
 //!
 //! Explanations and history entries are one replica's claims. Clients compare those of several replicas.
 
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use crate::status::{AwaitedApprovals, PolicySignatureStatus, StatusSnapshot};
 use quorate_explain::{Explanation, HistoryEntry};
 use quorate_knowledge::conduct::OpenMotion;
-use quorate_types::{CycleNumber, Digest, Envelope, TargetId};
+use quorate_types::{CycleNumber, Digest, Envelope, SourceId, TargetId, UnixMillis};
 
 /// The maximum number of explanations, history entries, review items or documents in one page.
 pub const MAX_ITEMS_PER_PAGE: usize = 500;
@@ -33,6 +33,54 @@ pub struct HistoryPage {
     pub next: Option<String>,
     /// What this replica lacks of the requested period.
     pub missing: Vec<String>,
+}
+
+/// One page of stored windows, oldest first.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct WindowsPage {
+    /// The windows of the requested period that closed with a quorum of reports.
+    pub windows: Vec<StoredWindow>,
+    /// The series of the requested metrics, by an ID that is valid only at this replica.
+    pub series: BTreeMap<String, StoredSeries>,
+    /// The value of `since` for the next page. Absent on the last page.
+    pub next: Option<UnixMillis>,
+    /// The start of the oldest stored window.
+    pub oldest_ms: Option<UnixMillis>,
+    /// The start of the newest stored window.
+    pub newest_ms: Option<UnixMillis>,
+}
+
+/// The merged statistics of one window.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct StoredWindow {
+    /// The start of the window, in Unix milliseconds.
+    pub start_ms: UnixMillis,
+    /// The window's start divided by its length.
+    pub index: u64,
+    /// The sources of which at least a third of the reports may lack samples.
+    pub missed: Vec<String>,
+    /// For each value: the series ID, the statistic, the median, and the lower and upper end if they differ
+    /// from the median. Numbers are decimal strings.
+    pub values: Vec<StoredValue>,
+}
+
+/// A series ID, a statistic, a median, a lower end and an upper end.
+pub type StoredValue = (u64, String, String, Option<String>, Option<String>);
+
+/// The identity of a stored series.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct StoredSeries {
+    /// The source that sent the series.
+    pub source: SourceId,
+    /// The metric's name.
+    pub name: String,
+    /// The attributes of the data points.
+    pub attributes: BTreeMap<String, serde_json::Value>,
+    /// The attributes of the resource.
+    pub resource: BTreeMap<String, serde_json::Value>,
 }
 
 /// One page of the things that wait for operators.

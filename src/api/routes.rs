@@ -34,6 +34,7 @@ routes! {
     REVIEW = "/v1/review", READER_SCOPES;
     REVIEW_CHANGE = "/v1/review/changes/{digest}", READER_SCOPES;
     WHY = "/v1/why", READER_SCOPES;
+    WINDOWS = "/v1/windows", READER_SCOPES;
     BUNDLE = "/v1/bundles/{digest}", READER_SCOPES;
     EVIDENCE_LIST = "/v1/evidence", READER_SCOPES;
     EVIDENCE = "/v1/evidence/{digest}", READER_SCOPES;

@@ -6,7 +6,7 @@
 mod queries;
 
 use sqlx::{ConnectOptions as _, PgConnection};
-use std::{fmt, time::Duration};
+use std::{fmt, ops::Range, time::Duration};
 use tokio::{
     sync::Mutex,
     time::{Instant, timeout_at},
@@ -148,6 +148,21 @@ impl ArchiveReader {
             Some((Height::new(u64::from_be_bytes(*height)), envelope.to_vec()))
         };
         Ok(rows.iter().filter_map(split).collect())
+    }
+
+    /// Reads a page of the windows that start in `period`, with these statistics of these metrics. The result
+    /// is the JSON body of `GET /v1/windows`.
+    ///
+    /// # Errors
+    /// [`ConnectError`] if the database fails or is too slow.
+    pub async fn fetch_windows(
+        &self,
+        period: Range<UnixMillis>,
+        metrics: &[String],
+        statistics: &[String],
+    ) -> Result<Vec<u8>, ConnectError> {
+        let query = ArchiveQuery::Windows { period: &period, metrics, statistics };
+        Ok(self.read(query).await?.pop().unwrap_or_default())
     }
 
     async fn read(&self, query: ArchiveQuery<'_>) -> Result<Vec<Vec<u8>>, ConnectError> {

@@ -30,6 +30,7 @@ mod series;
 mod state_reports;
 mod submissions;
 mod why;
+mod windows;
 
 use std::{sync::Arc, time::Duration};
 
@@ -134,6 +135,7 @@ pub fn router(api: AgentApi) -> Router {
         .merge(conduct::router())
         .merge(why::router())
         .merge(history::router())
+        .merge(windows::router())
         .merge(review::router())
         .merge(audit::router())
         .with_state(api)

@@ -1,4 +1,4 @@
-//! What the routes `why`, `history`, `review` and `audit` share.
+//! What the routes `why`, `history`, `review`, `audit` and `windows` share.
 
 use axum::{Extension, extract::FromRequestParts, http::request::Parts};
 use std::sync::Arc;

@@ -1,6 +1,7 @@
 //! The queries of the archive reader. Each returns a single column of bytes.
 
 use sqlx::PgConnection;
+use std::ops::Range;
 
 use crate::{
     error::StatementError,
@@ -29,6 +30,7 @@ pub(super) enum ArchiveQuery<'a> {
     Reasons { name: &'a str, at: UnixMillis, after: &'a str, limit: usize },
     Periods { at: UnixMillis },
     Documents { kind: AuditDocuments, from: Height, skip: u32, limit: usize },
+    Windows { period: &'a Range<UnixMillis>, metrics: &'a [String], statistics: &'a [String] },
 }
 
 impl ArchiveQuery<'_> {
@@ -111,6 +113,7 @@ impl ArchiveQuery<'_> {
             .fetch_all(connection)
             .await
             .map_err(StatementError::error_mapper_for_table("recorded_periods")),
+                        Self::Windows { period, metrics, statistics } => fetch_windows(connection, period, metrics, statistics).await,
             Self::Documents { kind, from, skip, limit } => {
                 fetch_documents(connection, kind, (to_bigint_saturating(from.number()), skip.into()), to_limit(limit)).await
             }
@@ -145,6 +148,60 @@ async fn fetch_documents(
             from, skip, limit
         ).fetch_all(connection).await.map_err(StatementError::error_mapper_for_table("receipts")),
     }
+}
+
+/// The number of values that a page of windows aims for, and its maximum number of windows. Such a page is read
+/// well within the timeout.
+const VALUES_PER_PAGE: i64 = 20_000;
+const MAX_WINDOWS_PER_PAGE: i64 = 2_000;
+
+async fn fetch_windows(
+    connection: &mut PgConnection,
+    period: &Range<UnixMillis>,
+    metrics: &[String],
+    statistics: &[String],
+) -> Result<Vec<Vec<u8>>, StatementError> {
+    // Values are looked up per window, because a range scan would also read all other metrics.
+    sqlx::query_scalar!(
+        r#"WITH s AS MATERIALIZED (
+               SELECT id, source, name, attributes, resource FROM series WHERE name = ANY ($3)
+           ), w AS MATERIALIZED (
+               SELECT start_at, window_index, missed_sources, cardinality(partial_reporters) AS partial,
+                      cardinality(reporters) + cardinality(partial_reporters) AS reports
+               FROM merged_windows
+               WHERE start_at >= from_unix_ms($1) AND start_at < from_unix_ms($2) AND finality = 'confirmed'
+               ORDER BY start_at
+               LIMIT least($6::bigint, 1 + $5::bigint / (1 + (SELECT count(*) FROM s) * cardinality($4::text[])))
+           )
+           SELECT convert_to(json_build_object(
+               'windows', (SELECT coalesce(json_agg(json_build_object(
+                   'start_ms', to_unix_ms(start_at), 'index', window_index,
+                   'missed', CASE WHEN 3 * partial >= reports THEN ARRAY['whether any source is silent'] ELSE ARRAY(
+                       SELECT name FROM jsonb_each(missed_sources) AS m, jsonb_array_elements_text(m.value) AS name
+                       GROUP BY name HAVING 3 * (count(*) + partial) >= reports) END,
+                   'values', (
+                       SELECT coalesce(json_agg(json_build_array(series, statistic, median::text,
+                                  nullif(low, median)::text, nullif(high, median)::text)), '[]')
+                       FROM all_values v
+                       WHERE v.start_at = w.start_at AND v.series = ANY (ARRAY(SELECT id FROM s)) AND statistic = ANY ($4))
+                   ) ORDER BY start_at), '[]') FROM w),
+               'series', (SELECT coalesce(json_object_agg(id, json_build_object(
+                   'source', source, 'name', name, 'attributes', attributes, 'resource', resource)), '{}') FROM s),
+               'next', (SELECT to_unix_ms(min(start_at)) FROM merged_windows
+                        WHERE start_at > (SELECT max(start_at) FROM w) AND start_at < from_unix_ms($2)),
+               'oldest_ms', (SELECT to_unix_ms(min(start_at)) FROM merged_windows),
+               'newest_ms', (SELECT to_unix_ms(max(start_at)) FROM merged_windows))::text, 'UTF8') AS "page!""#,
+        to_timestamp_ms(period.start),
+        to_timestamp_ms(period.end),
+        &metrics.iter().map(|name| sanitize_text(name)).collect::<Vec<_>>(),
+        statistics,
+        VALUES_PER_PAGE,
+        MAX_WINDOWS_PER_PAGE,
+    )
+    .persistent(false)
+    .fetch_all(connection)
+    .await
+    .map_err(StatementError::error_mapper_for_table("window_values"))
 }
 
 fn to_limit(limit: usize) -> i64 {

@@ -34,6 +34,7 @@ fn generate_document() -> Value {
         api::advice::describe,
         api::audit::describe,
         api::history::describe,
+        api::windows::describe,
         api::review::describe,
         api::why::describe,
         api::bundles::describe,
