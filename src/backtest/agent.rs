@@ -135,6 +135,12 @@ impl BacktestAgent {
         self.drain_receipts()
     }
 
+    /// Applies a logged plan without polling for a head, and returns the receipts to submit (BACKTEST-R2).
+    pub(crate) fn apply_at_once(&mut self, plan: &Certified<Plan>, now: UnixMillis) -> Vec<EncodedCommand> {
+        self.apply(plan.clone(), self.state, ApplyGoal::Desired, now);
+        self.drain_receipts()
+    }
+
     fn fetch_plan<'a>(&self, mut feeds: impl Iterator<Item = &'a Feed>, seq: CycleNumber) -> Option<Vec<u8>> {
         let before = CycleNumber::new(seq.number().saturating_sub(1));
         feeds.find_map(|feed| {

@@ -9,7 +9,7 @@ use std::{
     sync::Arc,
 };
 
-use crate::keys::BacktestKeys;
+use crate::{keys::BacktestKeys, recorded::stored::StoredSummary};
 use quorate_consensus::{Block, Command, Payload, QuorumCertificate, certify::Endorsement};
 use quorate_cycle::{Cycle, CycleConfig, CycleOutput, CycleResult, ReportSchedule};
 use quorate_documents::{
@@ -19,8 +19,8 @@ use quorate_documents::{
 };
 use quorate_execute::feed::Feed;
 use quorate_knowledge::log::{change::FoldChange, command::EncodedCommand};
-use quorate_monitor::{Batch, Monitor, MonitorParameters};
-use quorate_types::{Digest, HeadNumber, Millis, ReplicaIndex, Shard, UnixMillis, View};
+use quorate_monitor::{Batch, IngestOutcome, Monitor, MonitorParameters};
+use quorate_types::{Digest, HeadNumber, Millis, ReplicaIndex, Shard, UnixMillis, View, WindowIndex};
 
 /// The time that one replica's signature on a plan or head takes to reach another replica, typical for a link
 /// within one region.
@@ -76,6 +76,8 @@ pub(crate) struct BacktestCommittee {
     tick_interval: Millis,
     notifications: Vec<CommitteeNotification>,
     head_certifiers: BTreeMap<(HeadNumber, Shard), BTreeSet<ReplicaIndex>>,
+    /// The stored statistics of the open windows, if a cluster's history is replayed.
+    pub(crate) stored: Option<BTreeMap<WindowIndex, StoredSummary>>,
     #[cfg(test)]
     pub(crate) ordered: Vec<Command>,
 }
@@ -119,6 +121,7 @@ impl BacktestCommittee {
             tick_interval: ReportSchedule::check_interval(parameters),
             notifications: Vec::new(),
             head_certifiers: BTreeMap::new(),
+            stored: None,
             #[cfg(test)]
             ordered: Vec::new(),
         };
@@ -127,10 +130,17 @@ impl BacktestCommittee {
     }
 
     /// Ingests the batch at every replica (BACKTEST-L1).
-    pub(crate) fn ingest(&mut self, batch: &Batch, now: UnixMillis) {
+    pub(crate) fn ingest(&mut self, batch: &Batch, now: UnixMillis) -> IngestOutcome {
+        let mut outcome = IngestOutcome::default();
         for replica in &mut self.replicas {
-            replica.monitor.ingest(batch, now);
+            outcome = replica.monitor.ingest(batch, now);
         }
+        outcome
+    }
+
+    /// Returns the policies that have a symptom at the first replica.
+    pub(crate) fn policies_with_symptom(&self) -> impl Iterator<Item = &str> {
+        self.replicas[0].cycle.policies_with_symptom()
     }
 
     /// Submits a command to be committed in the next block.
@@ -191,7 +201,14 @@ impl BacktestCommittee {
     fn run_replica_timers(&mut self, index: usize, now: UnixMillis) {
         let replica = &mut self.replicas[index];
         while let Some(window) = replica.reporting.take_due_window(now) {
-            let closed = replica.monitor.close(window).expect("windows are closed once, in order");
+            let mut closed = replica.monitor.close(window).expect("windows are closed once, in order");
+            match self.stored.as_mut().map(|stored| stored.remove(&window)) {
+                Some(Some(stored)) => {
+                    stored.apply(replica.monitor.rules(), &mut closed.summary, &mut closed.unseen);
+                }
+                Some(None) => closed.unseen.anything = true, // BACKTEST-R3
+                None => {}
+            }
             replica.cycle.report_window(window, closed.summary, &closed.unseen, now);
         }
         replica.cycle.run_periodic_work(now);

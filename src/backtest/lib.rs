@@ -6,6 +6,8 @@
 //! the loop. Results do not depend on the machine: the same policies, plant and settings produce the same
 //! bytes, which a digest summarises.
 //!
+//! [`recorded`] runs the same loop on recorded metrics instead of a plant.
+//!
 //! # The loop
 //!
 //! - **BACKTEST-L1** Time advances in steps. At the end of each step, the plant receives an
@@ -35,6 +37,7 @@ pub mod arrivals;
 pub mod baseline;
 pub mod protocol;
 pub mod queue;
+pub mod recorded;
 
 pub use keys::{OWNER_NAME, agent_key};
 pub use run::{

@@ -179,7 +179,7 @@ pub fn run(
 
 /// Returns the genesis with the backtest's agent keys and owner, because the real secret keys are not
 /// available.
-fn with_backtest_keys(genesis: &Genesis) -> Genesis {
+pub(crate) fn with_backtest_keys(genesis: &Genesis) -> Genesis {
     let mut own = genesis.clone();
     for target in &mut own.targets {
         target.agent = agent_key(&target.id).public();

@@ -1,0 +1,271 @@
+//! Replays recorded metrics through the production loop, to show what policies would have done.
+//!
+//! - **BACKTEST-R1** Recorded metrics do not react to plans. So effects are not evaluated and nothing is rolled
+//!   back.
+//! - **BACKTEST-R2** Every policy runs as if it were in `act` mode with all approvals given. Each target starts
+//!   in its declared initial state, and reaches the state of a plan as soon as that plan is logged.
+//! - **BACKTEST-R3** A window that the cluster's history lacks is unknown. It is never read as silence.
+
+mod compare;
+mod coverage;
+pub mod prometheus;
+pub mod stored;
+
+use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet};
+
+pub use self::{
+    compare::{Side, compare},
+    coverage::{Coverage, SelectorCoverage},
+};
+use crate::{
+    SettingsError,
+    agent::BacktestAgent,
+    committee::{BacktestCommittee, CommitteeNotification},
+    keys::BacktestKeys,
+    run::with_backtest_keys,
+};
+use quorate_cycle::CycleResult;
+use quorate_documents::{
+    finding::{Certainty, Symptom},
+    genesis::Genesis,
+    plan::{DesiredState, Risk},
+    policy::{Approvals, IfWorse, PolicyMode, SuccessCriterion, split_instance_name},
+};
+use quorate_explain::text::{describe_change, describe_symptom};
+use quorate_knowledge::log::change::FoldChange;
+use quorate_monitor::Batch;
+use quorate_plan::{PolicyDecision, PolicyReport};
+use quorate_types::{Millis, TargetId, UnixMillis};
+
+/// The samples of one period, which lies within one window.
+#[derive(Debug)]
+pub struct RecordedStep {
+    /// The end of the period. All samples are older.
+    pub end: UnixMillis,
+    /// The samples.
+    pub batch: Batch,
+    /// The stored statistics of the window that ends with this period. They replace those of the samples.
+    pub stored: Option<stored::StoredSummary>,
+}
+
+/// Something that a policy would have done.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct ReplayEvent {
+    /// The end of the window that caused the event.
+    pub at_ms: UnixMillis,
+    /// The policy, or the instance of a policy with `for_each`.
+    pub policy: String,
+    /// What happened.
+    #[serde(flatten)]
+    pub kind: ReplayEventKind,
+    /// A description for people.
+    pub text: String,
+    /// For a plan, the longer of the policy's and the target's cooldown. Otherwise zero.
+    #[serde(skip)]
+    cooldown: Millis,
+}
+
+/// The kind of a [`ReplayEvent`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub enum ReplayEventKind {
+    /// The policy's symptom started.
+    Fired,
+    /// The policy's symptom ended.
+    Cleared,
+    /// The policy made a plan.
+    Plan {
+        /// The target of the plan.
+        target: TargetId,
+        /// The target's state before the plan.
+        from: DesiredState,
+        /// The target's state after the plan.
+        to: DesiredState,
+    },
+}
+
+/// The totals of one policy. Those of a policy with `for_each` cover all its instances.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct PolicyTotals {
+    /// The number of times that the symptom started.
+    pub fired: u64,
+    /// The total duration of the symptoms.
+    pub firing_ms: u64,
+    /// The number of plans.
+    pub plans: u64,
+    /// The reason why the policy last held back a plan.
+    pub last_held: Option<String>,
+}
+
+/// Everything that one set of policies would have done.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReplayOutcome {
+    /// The events, oldest first.
+    pub events: Vec<ReplayEvent>,
+    /// The totals of each policy, by the name in the policy file.
+    pub totals: BTreeMap<String, PolicyTotals>,
+    /// A description of the first sample that the monitor refused, if any.
+    pub refused: Option<String>,
+}
+
+/// One replica's control loop, fed with recorded metrics.
+#[derive(Debug)]
+pub struct Replay {
+    genesis: Genesis,
+    committee: BacktestCommittee,
+    agents: Vec<BacktestAgent>,
+    /// The end of the newest step.
+    end: UnixMillis,
+    /// The policies that have a symptom.
+    firing: BTreeSet<String>,
+    outcome: ReplayOutcome,
+}
+
+impl Replay {
+    /// Creates a loop that starts at `start`. If `is_stored`, every window needs stored statistics
+    /// (BACKTEST-R3).
+    ///
+    /// # Errors
+    /// Returns [`SettingsError`] if the genesis is invalid.
+    pub fn new(genesis: &Genesis, start: UnixMillis, is_stored: bool) -> Result<Self, SettingsError> {
+        let genesis = without_operators_or_feedback(genesis)?;
+        let keys = BacktestKeys::new(1)?;
+        let root = keys.build_root(&genesis)?;
+        let mut committee = BacktestCommittee::new(&genesis, &keys, &root, start)?;
+        committee.stored = is_stored.then(BTreeMap::new);
+        let totals = genesis.declarations().map(|(policy, _)| (policy.name.clone(), PolicyTotals::default()));
+        let outcome = ReplayOutcome { totals: totals.collect(), ..ReplayOutcome::default() };
+        let agents = BacktestAgent::create_agents(&genesis, &root);
+        Ok(Self { genesis, committee, agents, end: start, firing: BTreeSet::new(), outcome })
+    }
+
+    /// Runs the loop to the end of `step`. Steps must be passed in order.
+    pub fn feed(&mut self, step: &RecordedStep) {
+        self.end = step.end;
+        let now = step.end.minus(Millis::new(1));
+        self.run_until(now);
+        let ingested = self.committee.ingest(&step.batch, now);
+        if self.outcome.refused.is_none() {
+            self.outcome.refused = ingested.describe_refused_points();
+        }
+        if let (Some(windows), Some(stored)) = (&mut self.committee.stored, &step.stored) {
+            windows.insert(stored.window, stored.clone());
+        }
+    }
+
+    /// Evaluates the last windows and returns the result.
+    #[must_use]
+    pub fn finish(mut self) -> ReplayOutcome {
+        self.run_until(self.end.plus(self.genesis.parameters.deadline));
+        self.outcome
+    }
+
+    fn run_until(&mut self, until: UnixMillis) {
+        while self.committee.next_event_at() <= until {
+            let now = self.committee.next_event_at();
+            for notification in self.committee.advance() {
+                match notification {
+                    CommitteeNotification::Decided(result) => self.record_cycle(&result),
+                    CommitteeNotification::Changed(change) => self.apply_if_plan(*change, now),
+                    CommitteeNotification::Head(_) => {}
+                }
+            }
+        }
+    }
+
+    fn apply_if_plan(&mut self, change: FoldChange, now: UnixMillis) {
+        let FoldChange::PlanLogged(plan) = change else { return };
+        let Some(index) = self.genesis.target_index(&plan.document().target) else { return };
+        for receipt in self.agents[index].apply_at_once(&plan, now) {
+            self.committee.submit(receipt, now);
+        }
+    }
+
+    fn record_cycle(&mut self, result: &CycleResult) {
+        let window = self.genesis.parameters.window;
+        let at_ms = result.window.end_time(window);
+        if at_ms > self.end {
+            return;
+        }
+        let ReplayOutcome { events, totals, .. } = &mut self.outcome;
+        let mut push = |policy: &str, kind, text| {
+            let action = self.genesis.policy(policy).and_then(|policy| policy.action.as_ref());
+            let cooldown = action.filter(|_| matches!(kind, ReplayEventKind::Plan { .. })).map_or(
+                Millis::ZERO,
+                |action| {
+                    self.genesis
+                        .target(&action.target)
+                        .map_or(action.cooldown, |it| it.cooldown.max(action.cooldown))
+                },
+            );
+            events.push(ReplayEvent { at_ms, policy: policy.to_owned(), kind, text, cooldown });
+        };
+        let mut lasting: BTreeSet<&str> = self.committee.policies_with_symptom().collect();
+        for finding in &result.findings {
+            let Some(name) = finding.policy.as_deref() else { continue };
+            lasting.insert(name);
+            // A capacity model has a finding in every window.
+            if finding.symptom.certainty() == Certainty::Proven
+                && finding.symptom != Symptom::Capacity
+                && self.firing.insert(name.to_owned())
+                && let Some(policy) = self.genesis.policy(name)
+            {
+                push(name, ReplayEventKind::Fired, describe_symptom(policy, finding));
+                totals_of(totals, name).fired += 1;
+            }
+        }
+        for name in self.firing.extract_if(.., |name| !lasting.contains(name.as_str())) {
+            push(&name, ReplayEventKind::Cleared, "the symptom ended".to_owned());
+        }
+        self.firing.iter().for_each(|name| totals_of(totals, name).firing_ms += window.as_millis());
+        for PolicyReport { policy, decision } in &result.report.policies {
+            match decision {
+                PolicyDecision::Fired { target, from, to, .. }
+                | PolicyDecision::TookBack { target, from, to } => {
+                    let limits = self.genesis.target(target).map(|target| target.kind.limits());
+                    let text = format!("{target}: {}", describe_change(*from, *to, limits.as_ref()));
+                    push(
+                        policy,
+                        ReplayEventKind::Plan { target: target.clone(), from: *from, to: *to },
+                        text,
+                    );
+                    totals_of(totals, policy).plans += 1;
+                }
+                PolicyDecision::Held { why } => {
+                    let totals = totals_of(totals, policy);
+                    totals.last_held = (totals.plans == 0).then(|| why.to_string());
+                }
+                PolicyDecision::Quiet { .. } | PolicyDecision::Found | PolicyDecision::Advised { .. } => {}
+            }
+        }
+    }
+}
+
+/// Returns the name under which a policy or an instance is declared in the policy file.
+#[must_use]
+pub fn declared_name(policy: &str) -> &str {
+    split_instance_name(policy).map_or(policy, |(template, _)| template)
+}
+
+fn totals_of<'a>(totals: &'a mut BTreeMap<String, PolicyTotals>, policy: &str) -> &'a mut PolicyTotals {
+    totals.get_mut(declared_name(policy)).expect("every declared policy has totals")
+}
+
+/// Applies BACKTEST-R1 and BACKTEST-R2 to a genesis.
+fn without_operators_or_feedback(genesis: &Genesis) -> Result<Genesis, SettingsError> {
+    let mut genesis = with_backtest_keys(genesis);
+    for target in &mut genesis.targets {
+        target.mode = PolicyMode::Act;
+        // The recorded state of a target would contradict every replayed plan.
+        target.seen.clear();
+    }
+    let mut policies = genesis.declared_policies();
+    for action in policies.iter_mut().filter_map(|policy| policy.action.as_mut()) {
+        action.risk = Risk::Low;
+        let controls = &mut action.controls;
+        (controls.mode, controls.approvals) = (PolicyMode::Act, Approvals::NONE);
+        (controls.judged, controls.if_worse) = (SuccessCriterion::ByNothing, IfWorse::default());
+    }
+    Ok(genesis.with_policies(&policies)?)
+}

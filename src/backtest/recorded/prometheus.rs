@@ -1,0 +1,176 @@
+//! Translates between policies and a Prometheus server: which range selectors to query, and which samples the
+//! results stand for. It sends no requests.
+//!
+//! Series are read as remote write would deliver them: `job` is the source, and other labels are attributes.
+
+mod mapping;
+
+use serde::Deserialize;
+use std::{collections::BTreeMap, sync::Arc};
+
+use self::mapping::MetricType;
+pub use self::mapping::{MappingError, MetricQuery, NameMapping, plan_queries, to_classic_name};
+use super::{Coverage, RecordedStep};
+use quorate_documents::observation::{SeriesKey, buckets::Buckets};
+use quorate_knowledge::windows::selection::SeriesSelection;
+use quorate_monitor::{Amount, Batch, MetricKind, MetricSample, SampleValue, Temporality, UnixNanos};
+use quorate_types::{Millis, Quantity, UnixMillis};
+
+/// One series in the response to a range selector.
+#[derive(Debug, Deserialize)]
+pub struct RangeSeries {
+    metric: BTreeMap<String, String>,
+    #[serde(default)]
+    values: Vec<RawSample>,
+    /// The samples of a native histogram, which are not read.
+    #[serde(default)]
+    histograms: Vec<serde::de::IgnoredAny>,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(try_from = "(f64, &str)")]
+struct RawSample {
+    at: UnixMillis,
+    value: f64,
+}
+
+impl TryFrom<(f64, &str)> for RawSample {
+    type Error = std::num::ParseFloatError;
+
+    fn try_from((seconds, value): (f64, &str)) -> Result<Self, Self::Error> {
+        Ok(Self { at: UnixMillis::new(round_to_count(seconds * 1000.0)), value: value.parse()? })
+    }
+}
+
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the conversion saturates")]
+const fn round_to_count(value: f64) -> u64 {
+    value.round() as u64
+}
+
+/// The cumulative count at each bucket bound, and the sum, of one scrape of a classic histogram.
+#[derive(Default)]
+struct HistogramScrape {
+    buckets: Vec<(f64, f64)>,
+    sum: Option<f64>,
+}
+
+/// The samples of all queries in one period.
+#[derive(Debug)]
+pub struct SamplePage<'a> {
+    selection: &'a SeriesSelection,
+    from: UnixMillis,
+    step: Millis,
+    batches: Vec<Batch>,
+    /// The number of samples that the server returned.
+    pub fetched: usize,
+    /// The number of samples that were left out because they are not finite, or are native histograms.
+    pub skipped: usize,
+}
+
+impl<'a> SamplePage<'a> {
+    /// Creates an empty page of `steps` periods of length `step`, for the series in `selection`.
+    #[must_use]
+    pub fn new(selection: &'a SeriesSelection, from: UnixMillis, step: Millis, steps: usize) -> Self {
+        Self { selection, from, step, batches: vec![Batch::default(); steps], fetched: 0, skipped: 0 }
+    }
+
+    /// Adds the results of all range selectors of `query`.
+    pub fn add(&mut self, query: &MetricQuery, results: &[RangeSeries], coverage: &mut Coverage) {
+        let mut histograms: BTreeMap<SeriesKey, BTreeMap<UnixMillis, HistogramScrape>> = BTreeMap::new();
+        for series in results {
+            self.fetched += series.values.len() + series.histograms.len();
+            let key = query.series_key(&series.metric).filter(|key| self.selection.is_read_by_selector(key));
+            let Some(key) = key else { continue };
+            self.skipped += series.histograms.len();
+            let level = |sample: &RawSample| Quantity::from_f64(sample.value).ok();
+            let samples = series.values.iter();
+            match query.metric_type {
+                MetricType::Gauge => {
+                    let samples = samples.map(|it| (it.at, level(it).map(SampleValue::Level)));
+                    self.add_series(&key, MetricKind::Gauge, samples, coverage);
+                }
+                MetricType::Counter => {
+                    let total = |value| {
+                        SampleValue::Growth(Temporality::Restarting, Amount::new(value, Quantity::ZERO))
+                    };
+                    let samples = samples.map(|it| (it.at, level(it).map(total)));
+                    self.add_series(&key, MetricKind::RisingSum, samples, coverage);
+                }
+                MetricType::Histogram => {
+                    let scrapes = histograms.entry(key).or_default();
+                    let bound = series.metric.get("le").map(|bound| bound.parse().unwrap_or(f64::NAN));
+                    for sample in samples {
+                        let scrape = scrapes.entry(sample.at).or_default();
+                        match bound {
+                            Some(bound) => scrape.buckets.push((bound, sample.value)),
+                            None => scrape.sum = Some(sample.value),
+                        }
+                    }
+                }
+            }
+        }
+        for (key, scrapes) in histograms {
+            let samples = scrapes.into_iter().map(|(at, scrape)| (at, scrape.into_value()));
+            self.add_series(&key, MetricKind::Histogram, samples, coverage);
+        }
+    }
+
+    fn add_series(
+        &mut self,
+        key: &SeriesKey,
+        kind: MetricKind,
+        samples: impl Iterator<Item = (UnixMillis, Option<SampleValue>)>,
+        coverage: &mut Coverage,
+    ) {
+        let mut period = None;
+        // Servers differ in whether a range includes its start, so pages overlap and are trimmed here.
+        for (at, measure) in samples.filter(|(at, _)| *at >= self.from) {
+            let index = usize::try_from(at.since(self.from).as_millis() / self.step.as_millis());
+            let Some(batch) = index.ok().and_then(|index| self.batches.get_mut(index)) else { continue };
+            let Some(measure) = measure else {
+                self.skipped += 1;
+                continue;
+            };
+            batch.push(
+                key,
+                MetricSample { kind, start: UnixNanos::ZERO, time: UnixNanos::from_millis(at), measure },
+            );
+            period = Some((period.map_or(at, |(first, _)| first), at));
+        }
+        if let Some((first, last)) = period {
+            coverage.record(key, first, last);
+        }
+    }
+
+    /// Returns the page as steps of a replay.
+    pub fn into_steps(self) -> impl Iterator<Item = RecordedStep> {
+        let Self { from, step, batches, .. } = self;
+        batches.into_iter().zip(1..).map(move |(batch, nth)| RecordedStep {
+            end: from.plus(step.times(nth)),
+            batch,
+            stored: None,
+        })
+    }
+}
+
+impl HistogramScrape {
+    /// Returns the histogram, or `None` if the scrape is incomplete or inconsistent.
+    fn into_value(mut self) -> Option<SampleValue> {
+        self.buckets.sort_by(|one, other| one.0.total_cmp(&other.0));
+        let (&(_, total), finite) =
+            self.buckets.split_last().filter(|((bound, _), _)| bound.is_infinite())?;
+        let bounds: Vec<f64> = finite.iter().map(|(bound, _)| *bound).collect();
+        let mut below = 0;
+        let counts = self.buckets.iter().map(|(_, count)| {
+            let count = round_to_count(*count);
+            count.checked_sub(std::mem::replace(&mut below, count))
+        });
+        let buckets = Buckets::from_explicit_bounds(&bounds, &counts.collect::<Option<Vec<u64>>>()?).ok()?;
+        let amount = Amount {
+            value: Quantity::from_f64(total).ok()?,
+            sum: Quantity::from_f64(self.sum?).ok()?,
+            buckets: (!buckets.is_empty()).then(|| Arc::new(buckets)),
+        };
+        Some(SampleValue::Growth(Temporality::Restarting, amount))
+    }
+}

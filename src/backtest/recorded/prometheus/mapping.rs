@@ -1,0 +1,257 @@
+//! Maps the metrics and attributes that policies read to Prometheus names and labels.
+//!
+//! Invariant: no two queries return the same series of a policy.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_documents::{
+    genesis::Genesis,
+    observation::{AttributeValue, Attributes, SeriesKey},
+    policy::{Condition, Selector, Statistic},
+};
+use quorate_types::SourceId;
+
+/// The labels that distinguish the servers of a high-availability pair. Remote write drops them too.
+const REPLICA_LABELS: [&str; 2] = ["prometheus_replica", "__replica__"];
+
+/// The user's mapping from the names in policies to those in Prometheus.
+#[derive(Clone, Debug, Default)]
+pub struct NameMapping {
+    /// Pairs of `METRIC` or `SOURCE:METRIC`, and a Prometheus selector such as `up{job="a"}`.
+    pub metrics: Vec<(String, String)>,
+    /// Pairs of an attribute and a Prometheus label.
+    pub labels: Vec<(String, String)>,
+}
+
+/// An error in a [`NameMapping`].
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MappingError {
+    /// No policy reads the mapped metric.
+    #[error("no policy reads a metric named {0}")]
+    UnknownMetric(String),
+    /// No policy selects by the mapped attribute.
+    #[error("no policy selects series by an attribute named {0}")]
+    UnknownAttribute(String),
+    /// The mapped metric is read from several sources.
+    #[error("the policies read {0} from several sources; map each one as SOURCE:{0}")]
+    AmbiguousMetric(String),
+    /// A metric is mapped more than once.
+    #[error("{0} is mapped twice")]
+    Duplicate(String),
+    /// The Prometheus side is not a plain selector.
+    #[error(
+        "{0:?} is not a metric name with optional label matchers, such as queue_depth{{env=\"prod\"}}; raw \
+         samples are read, so functions and operators are not supported"
+    )]
+    NotASelector(String),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum MetricType {
+    Gauge,
+    Counter,
+    Histogram,
+}
+
+/// The request for one metric that policies read.
+#[derive(Clone, Debug)]
+pub struct MetricQuery {
+    /// The metric's name in the policies.
+    pub metric: String,
+    /// The Prometheus selectors, without a range. A classic histogram needs two.
+    pub selectors: Vec<String>,
+    pub(super) metric_type: MetricType,
+    /// The source of all results. If it is `None`, the `job` label is the source.
+    source: Option<SourceId>,
+    /// The sources of this metric that other queries provide.
+    mapped_sources: Vec<SourceId>,
+    /// The attribute names that policies use, by Prometheus label.
+    attributes: BTreeMap<String, String>,
+}
+
+/// How the policies read one metric from one source.
+#[derive(Default)]
+struct MetricUsage<'a> {
+    selectors: Vec<&'a Selector>,
+    statistics: BTreeSet<Statistic>,
+}
+
+type SourcesOfMetric<'a> = BTreeMap<Option<&'a SourceId>, MetricUsage<'a>>;
+
+/// Returns the queries that fetch all series that the policies of `geneses` read.
+///
+/// # Errors
+/// Returns [`MappingError`] if the mapping is invalid, or names something that no policy reads.
+pub fn plan_queries(geneses: &[&Genesis], mapping: &NameMapping) -> Result<Vec<MetricQuery>, MappingError> {
+    let mut usage: BTreeMap<&str, SourcesOfMetric<'_>> = BTreeMap::new();
+    let reads: Vec<_> = geneses.iter().flat_map(|genesis| list_reads(genesis)).collect();
+    for (selector, statistic) in &reads {
+        let known = usage.entry(&selector.name).or_default().entry(selector.source.as_ref()).or_default();
+        known.selectors.push(selector);
+        known.statistics.insert(*statistic);
+    }
+    let is_selected = |name: &str| reads.iter().any(|(selector, _)| selector.attributes.contains_key(name));
+    if let Some((attribute, _)) = mapping.labels.iter().find(|(attribute, _)| !is_selected(attribute)) {
+        return Err(MappingError::UnknownAttribute(attribute.clone()));
+    }
+    let mut mapped = BTreeMap::new();
+    for (name, selector) in &mapping.metrics {
+        if mapped.insert(find_metric(&usage, name)?, split_selector(selector)?).is_some() {
+            return Err(MappingError::Duplicate(name.clone()));
+        }
+    }
+    let mut queries = Vec::new();
+    for (metric, sources) in usage {
+        let (mut rest, mut mapped_sources) = (MetricUsage::default(), Vec::new());
+        for (source, usage) in sources {
+            if let Some((name, matchers)) = mapped.get(&(metric, source)) {
+                let query =
+                    MetricQuery::new(&usage, name, Vec::from_iter(matchers.map(str::to_owned)), mapping);
+                queries.push(MetricQuery { source: source.cloned(), ..query });
+                mapped_sources.extend(source.cloned());
+            } else {
+                rest.selectors.extend(usage.selectors);
+                rest.statistics.extend(usage.statistics);
+            }
+        }
+        if let Some(first) = rest.selectors.first() {
+            let source =
+                first.source.as_ref().filter(|_| rest.selectors.iter().all(|it| it.source == first.source));
+            let job = source.map(|source| format!("job={}", quote(source.as_str())));
+            queries.push(MetricQuery {
+                mapped_sources,
+                ..MetricQuery::new(&rest, metric, Vec::from_iter(job), mapping)
+            });
+        }
+    }
+    Ok(queries)
+}
+
+fn list_reads(genesis: &Genesis) -> impl Iterator<Item = (&Selector, Statistic)> {
+    let balances = genesis.policies.iter().filter_map(|policy| {
+        let Condition::Conservation { outflow, stock, .. } = &policy.condition else { return None };
+        Some([(outflow, Statistic::Increase), (stock, Statistic::Last)])
+    });
+    genesis.indicators().map(|indicator| (&indicator.selector, indicator.statistic)).chain(balances.flatten())
+}
+
+/// Resolves `METRIC` or `SOURCE:METRIC`. Both names may contain colons, so it tries every known pair.
+fn find_metric<'a>(
+    usage: &BTreeMap<&'a str, SourcesOfMetric<'a>>,
+    name: &str,
+) -> Result<(&'a str, Option<&'a SourceId>), MappingError> {
+    let pairs = usage.iter().flat_map(|(metric, sources)| sources.keys().map(|source| (*metric, *source)));
+    let mut found = pairs.filter(|(metric, source)| {
+        *metric == name || source.is_some_and(|source| format!("{source}:{metric}") == name)
+    });
+    match (found.next(), found.next()) {
+        (Some(pair), None) => Ok(pair),
+        (Some(_), Some(_)) => Err(MappingError::AmbiguousMetric(name.to_owned())),
+        (None, _) => Err(MappingError::UnknownMetric(name.to_owned())),
+    }
+}
+
+/// Splits `name{matchers}` into its two parts.
+fn split_selector(text: &str) -> Result<(&str, Option<&str>), MappingError> {
+    let invalid = || MappingError::NotASelector(text.to_owned());
+    let (name, matchers) = match text.split_once('{') {
+        Some((name, rest)) => (name.trim(), rest.trim_end().strip_suffix('}').ok_or_else(invalid)?),
+        None => (text.trim(), ""),
+    };
+    if name.is_empty() || name.contains(|it: char| it.is_whitespace() || "()[]{}\"".contains(it)) {
+        return Err(invalid());
+    }
+    Ok((name, Some(matchers.trim().trim_end_matches(',')).filter(|matchers| !matchers.is_empty())))
+}
+
+impl MetricQuery {
+    fn new(usage: &MetricUsage<'_>, name: &str, mut matchers: Vec<String>, mapping: &NameMapping) -> Self {
+        let first = usage.selectors[0];
+        let names: BTreeSet<&String> = usage.selectors.iter().flat_map(|it| it.attributes.keys()).collect();
+        let mut attributes = BTreeMap::new();
+        for attribute in names {
+            let mapped =
+                mapping.labels.iter().find(|(name, _)| name == attribute).map(|(_, label)| label.clone());
+            let label = mapped.clone().unwrap_or_else(|| to_classic_name(attribute));
+            // The server filters by a label only if all policies agree on its value, and its name is certain.
+            if let Some(value) = first.attributes.get(attribute)
+                && usage.selectors.iter().all(|it| it.attributes.get(attribute) == Some(value))
+                && to_classic_name(mapped.as_ref().unwrap_or(attribute))
+                    == *mapped.as_ref().unwrap_or(attribute)
+            {
+                matchers.push(format!("{label}={}", quote(&value.to_string())));
+            }
+            attributes.insert(label, attribute.clone());
+        }
+        let metric_type = usage.metric_type(name, &first.name);
+        let names = match metric_type {
+            MetricType::Gauge | MetricType::Counter => vec![name.to_owned()],
+            MetricType::Histogram => {
+                let family = name.strip_suffix("_bucket").unwrap_or(name);
+                vec![format!("{family}_bucket"), format!("{family}_sum")]
+            }
+        };
+        let matchers: String = matchers.iter().flat_map(|matcher| [",", matcher]).collect();
+        let selectors = names.iter().map(|name| format!("{{__name__={}{matchers}}}", quote(name))).collect();
+        Self {
+            metric: first.name.clone(),
+            selectors,
+            metric_type,
+            source: None,
+            mapped_sources: Vec::new(),
+            attributes,
+        }
+    }
+
+    /// Returns the series that a result with these labels stands for.
+    pub(super) fn series_key(&self, labels: &BTreeMap<String, String>) -> Option<SeriesKey> {
+        let job = || SourceId::new(labels.get("job").map_or("unknown_service", String::as_str)).ok();
+        let source =
+            self.source.clone().or_else(|| job().filter(|job| !self.mapped_sources.contains(job)))?;
+        let is_attribute = |label: &str| match label {
+            "__name__" => false,
+            "job" => self.source.is_some(),
+            "le" => self.metric_type != MetricType::Histogram,
+            _ => !REPLICA_LABELS.contains(&label),
+        };
+        let attributes = labels.iter().filter(|(label, _)| is_attribute(label)).map(|(label, value)| {
+            (self.attributes.get(label).unwrap_or(label).clone(), AttributeValue::Text(value.clone()))
+        });
+        Some(SeriesKey {
+            source,
+            name: self.metric.clone(),
+            attributes: attributes.collect(),
+            resource: Attributes::new(),
+        })
+    }
+}
+
+impl MetricUsage<'_> {
+    /// Infers the type from how the policies read the metric, and else from its Prometheus name.
+    fn metric_type(&self, name: &str, name_in_policies: &str) -> MetricType {
+        let has_suffix = ["_total", "_count", "_sum", "_bucket"].iter().any(|suffix| name.ends_with(suffix));
+        let reads_increase = self.statistics.contains(&Statistic::Increase);
+        if self.statistics.iter().any(|statistic| statistic.quantile().is_some())
+            || (name.ends_with("_bucket")
+                && self.statistics.contains(&Statistic::Mean)
+                && name != name_in_policies)
+        {
+            MetricType::Histogram
+        } else if reads_increase && (self.statistics.len() == 1 || has_suffix) {
+            MetricType::Counter
+        } else {
+            MetricType::Gauge
+        }
+    }
+}
+
+/// Replaces the characters that Prometheus 2 does not allow in names with underscores, as exporters do.
+#[must_use]
+pub fn to_classic_name(name: &str) -> String {
+    name.replace(|it: char| !it.is_ascii_alphanumeric(), "_")
+}
+
+/// Quotes text as a `PromQL` string, whose escapes include those of JSON.
+fn quote(text: &str) -> String {
+    serde_json::Value::from(text).to_string()
+}

@@ -1,0 +1,183 @@
+//! Rebuilds window summaries from the statistics that a cluster has stored.
+//!
+//! The monitor receives one sample per series and window, so that it tracks export intervals as in production.
+//! The stored statistics then replace its summary. Invariant: a value that the statistics do not determine is
+//! reported by [`find_unanswerable`], and never estimated.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Coverage, RecordedStep};
+use quorate_documents::{
+    finding::Interval,
+    genesis::Genesis,
+    observation::{SeriesKey, SeriesSummary, WindowSummary, buckets::Buckets},
+    policy::{Condition, Policy, SeriesAggregation, Statistic},
+    rules::Rules,
+};
+use quorate_explain::text::describe_selector;
+use quorate_knowledge::windows::selection::SeriesLookup;
+use quorate_monitor::{
+    Amount, Batch, MetricKind, MetricSample, SampleValue, Temporality, UnixNanos, UnseenSources,
+};
+use quorate_types::{Millis, Quantity, SourceId, WindowIndex};
+
+/// The stored statistics of one series in one window.
+pub type SeriesStatistics = BTreeMap<Statistic, Interval>;
+
+/// One window as a cluster stored it.
+#[derive(Clone, Debug)]
+pub struct StoredStatistics {
+    /// The window.
+    pub window: WindowIndex,
+    /// The statistics of each series that had samples.
+    pub series: BTreeMap<SeriesKey, SeriesStatistics>,
+    /// The sources whose samples may have been lost, in the words of `MissedSources::names`.
+    pub missed: Vec<String>,
+}
+
+/// The summary that replaces the monitor's own for one window.
+#[derive(Clone, Debug)]
+pub struct StoredSummary {
+    pub(crate) window: WindowIndex,
+    series: BTreeMap<SeriesKey, SeriesSummary>,
+    missed: Vec<String>,
+}
+
+impl StoredStatistics {
+    /// Converts the window, whose length is `length`, to a step of a replay.
+    #[must_use]
+    pub fn into_step(self, length: Millis, coverage: &mut Coverage) -> RecordedStep {
+        let (start, end) = (self.window.start(length), self.window.end_time(length));
+        let time = UnixNanos::from_millis(end.minus(Millis::new(1)));
+        let (mut batch, mut series) = (Batch::default(), BTreeMap::new());
+        for (key, statistics) in self.series {
+            let Some(summary) = rebuild_summary(&statistics) else { continue };
+            let (kind, measure) = match (&summary, statistics.get(&Statistic::Increase)) {
+                (SeriesSummary::Level { last, .. }, _) => (MetricKind::Gauge, SampleValue::Level(*last)),
+                (_, increase) => {
+                    let amount = Amount::new(increase.map_or(Quantity::ZERO, |it| it.median), Quantity::ZERO);
+                    (MetricKind::RisingSum, SampleValue::Growth(Temporality::Delta, amount))
+                }
+            };
+            batch.push(&key, MetricSample { kind, start: UnixNanos::from_millis(start), time, measure });
+            coverage.record(&key, start, end);
+            series.insert(key, summary);
+        }
+        let stored = StoredSummary { window: self.window, series, missed: self.missed };
+        RecordedStep { end, batch, stored: Some(stored) }
+    }
+}
+
+impl StoredSummary {
+    /// Overwrites the monitor's summary and losses with the stored ones.
+    pub(crate) fn apply(mut self, rules: Rules, summary: &mut WindowSummary, unseen: &mut UnseenSources) {
+        for (key, own) in &mut summary.series {
+            let Some(stored) = self.series.remove(key) else { continue };
+            *own = stored;
+            if let (SeriesSummary::Distribution { buckets, .. }, false) =
+                (own, rules.quantiles_are_intervals())
+            {
+                *buckets = buckets.round_to_exponential();
+            }
+        }
+        for phrase in &self.missed {
+            let silent = phrase.strip_prefix("whether ").and_then(|rest| rest.strip_suffix(" is silent"));
+            match SourceId::new(silent.unwrap_or(phrase)) {
+                _ if phrase.ends_with("no policy names") => unseen.unheard_others = true,
+                _ if silent == Some("any source") || phrase.ends_with("are silent") => unseen.anything = true,
+                Ok(source) if silent.is_some() => drop(unseen.unheard.insert(source)),
+                Ok(source) => drop(unseen.sources.insert(source)),
+                Err(_) => unseen.anything = true,
+            }
+        }
+    }
+}
+
+/// Returns the statistics that must be fetched to evaluate these policies.
+#[must_use]
+pub fn needed_statistics(genesis: &Genesis) -> BTreeSet<Statistic> {
+    let mut needed: BTreeSet<Statistic> = genesis.indicators().map(|indicator| indicator.statistic).collect();
+    // A series that exports in other windows counts with its last value.
+    if [Statistic::Min, Statistic::Max, Statistic::Mean].iter().any(|it| needed.contains(it))
+        || genesis.policies.iter().any(|it| matches!(it.condition, Condition::Conservation { .. }))
+    {
+        needed.insert(Statistic::Last);
+    }
+    // The increase of a histogram is its number of values.
+    if needed.iter().any(|it| *it == Statistic::Mean || it.quantile().is_some()) {
+        needed.insert(Statistic::Increase);
+    }
+    needed
+}
+
+/// Returns the policies that this window's statistics cannot answer, each with the reason.
+#[must_use]
+pub fn find_unanswerable<'a>(genesis: &'a Genesis, window: &StoredStatistics) -> Vec<(&'a Policy, String)> {
+    let lookup = std::cell::LazyCell::new(|| SeriesLookup::new(genesis.rules, &window.series));
+    let check = |policy: &'a Policy| {
+        let mut indicators =
+            std::iter::once(&policy.indicator).chain(policy.condition.additional_indicators());
+        let why = indicators.find_map(|indicator| {
+            let (lacks, of_histograms) = match (indicator.combine, indicator.statistic) {
+                (SeriesAggregation::Sum, Statistic::Mean) => ("the sample counts of gauges", false),
+                (SeriesAggregation::Sum, statistic) if statistic.quantile().is_some() => ("histogram buckets", true),
+                _ => return None,
+            };
+            let matching = lookup.matching_values(&indicator.selector);
+            let mut affected = matching.filter(|statistics| {
+                statistics.contains_key(&indicator.statistic)
+                    && statistics.contains_key(&Statistic::Increase) == of_histograms
+            });
+            affected.nth(1).map(|_| {
+                let (statistic, selector) = (indicator.statistic.as_str(), describe_selector(&indicator.selector));
+                format!("the {statistic} over the several series of {selector} needs {lacks}, which are not stored")
+            })
+        });
+        Some((policy, why?))
+    };
+    genesis.policies.iter().filter_map(check).collect()
+}
+
+/// Returns a summary that has exactly these statistics. Those that are absent get arbitrary values, which no
+/// policy reads.
+fn rebuild_summary(statistics: &SeriesStatistics) -> Option<SeriesSummary> {
+    let median = |statistic| statistics.get(&statistic).map(|value| value.median);
+    let Some(increase) = median(Statistic::Increase) else {
+        let last = median(Statistic::Last)?;
+        let [min, max, sum] =
+            [Statistic::Min, Statistic::Max, Statistic::Mean].map(|it| median(it).unwrap_or(last));
+        return Some(SeriesSummary::Level { last, min, max, sum, samples: 1 });
+    };
+    let count = increase.to_i64().filter(|count| *count > 0 && statistics.len() > 1);
+    Some(match count {
+        None => SeriesSummary::Increase { increase, samples: 1 },
+        Some(count) => SeriesSummary::Distribution {
+            count: count.cast_unsigned(),
+            sum: median(Statistic::Mean).unwrap_or_default().times(count),
+            samples: 1,
+            buckets: rebuild_buckets(statistics, count.cast_unsigned()),
+        },
+    })
+}
+
+/// Returns a histogram of `count` values whose quantiles lie in the stored ranges.
+fn rebuild_buckets(statistics: &SeriesStatistics, count: u64) -> Buckets {
+    let mut quantiles = statistics.iter().filter_map(|(it, range)| Some((it.quantile()?, range))).peekable();
+    let (mut buckets, mut placed) = (Buckets::default(), 0);
+    while let Some((thousandths, range)) = quantiles.next() {
+        let rank = if quantiles.peek().is_some() {
+            count.saturating_mul(thousandths).div_ceil(1_000)
+        } else {
+            count
+        };
+        let high = range.high.to_f64();
+        // A bucket excludes its lower bound.
+        let low = range.low.minus(Quantity::from_nanos(1)).to_f64().min(high.next_down());
+        if let Ok(bucket) = Buckets::from_explicit_bounds(&[low, high], &[0, rank.saturating_sub(placed), 0])
+        {
+            buckets = buckets.merge(&bucket);
+        }
+        placed = rank;
+    }
+    buckets
+}
