@@ -44,17 +44,16 @@ pub(crate) struct ReplicaQueryArgs {
         value_delimiter = ',',
         value_name = "URL",
         hide_default_value = true,
-        default_values = DEV_REPLICA_URLS
-    )]
-    replicas: Vec<String>,
+        default_values = DEV_REPLICA_URLS    )]
+    pub(super) replicas: Vec<String>,
     /// The pinned root to verify heads against [default: the root that a majority of these replicas serve]
     #[arg(long, env = "QUORATE_ROOT", value_name = "FILE")]
-    root: Option<PathBuf>,
+    pub(super) root: Option<PathBuf>,
     /// How long to wait for the result, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..))]
-    timeout: u64,
+    pub(super) timeout: u64,
     #[command(flatten)]
-    reach: ClientFlags,
+    pub(super) reach: ClientFlags,
 }
 
 /// The flags that identify the operator and the replicas that receive the request.

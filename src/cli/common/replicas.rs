@@ -11,7 +11,10 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::cluster::{DEV_REPLICA_URLS, read_root};
+use super::{
+    cluster::{DEV_REPLICA_URLS, read_root},
+    operator::ReplicaQueryArgs,
+};
 use crate::{ClientFlags, Failure};
 use quorate_api::client::{ReplicaClient, ReplicaClientError};
 use quorate_explain::text::{escape_line, escape_lines};
@@ -57,6 +60,18 @@ pub(crate) struct Answers<T> {
 }
 
 impl ReplicaFlags {
+    /// Returns a client for each replica.
+    pub(crate) fn clients(&self) -> Result<Vec<ReplicaClient>, Failure> {
+        let client = self.reach.client(&self.replicas)?;
+        Ok(self.replicas.iter().map(|url| ReplicaClient::new(client.clone(), url)).collect())
+    }
+
+    /// Returns the same flags for a query that needs f+1 equal answers within `timeout` seconds.
+    pub(crate) fn to_query(&self, timeout: u64) -> ReplicaQueryArgs {
+        let Self { replicas, root, reach } = self;
+        ReplicaQueryArgs { replicas: replicas.clone(), root: root.clone(), timeout, reach: reach.clone() }
+    }
+
     /// Runs `ask` for every replica at once. A few empty answers do not outweigh the errors of the others.
     ///
     /// # Errors
@@ -117,17 +132,33 @@ pub(crate) async fn fetch_page<T: DeserializeOwned>(
     path: &str,
     query: &[(&str, Option<String>)],
 ) -> Result<T, NoAnswer> {
-    let pairs = query.iter().filter_map(|(key, value)| {
-        Some(format!("{key}={}", utf8_percent_encode(value.as_ref()?, NON_ALPHANUMERIC)))
-    });
-    let path = format!("{path}?{}", Vec::from_iter(pairs).join("&"));
-    let body = replica.get(&path, MAX_PAGE_BYTES).await.map_err(|error| describe_failure(replica, &error))?;
+    let body = fetch_raw_page(replica, path, query).await?;
     let parsed = serde_json::from_slice(&body).and_then(|mut value| {
         escape_strings(&mut value);
         serde_json::from_value(value)
     });
     parsed
         .map_err(|error| NoAnswer::new(format_args!("{}: the response is malformed: {error}", replica.url())))
+}
+
+/// Fetches the body of one page as it is.
+pub(crate) async fn fetch_raw_page(
+    replica: &ReplicaClient,
+    path: &str,
+    query: &[(&str, Option<String>)],
+) -> Result<Vec<u8>, NoAnswer> {
+    replica
+        .get(&with_query(path, query), MAX_PAGE_BYTES)
+        .await
+        .map_err(|error| describe_failure(replica, &error))
+}
+
+/// Appends the query parameters that have a value to a path or URL.
+pub(crate) fn with_query(path: &str, query: &[(&str, Option<String>)]) -> String {
+    let pairs = query.iter().filter_map(|(key, value)| {
+        Some(format!("{key}={}", utf8_percent_encode(value.as_ref()?, NON_ALPHANUMERIC)))
+    });
+    format!("{path}?{}", Vec::from_iter(pairs).join("&"))
 }
 
 impl NoAnswer {

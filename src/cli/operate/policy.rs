@@ -4,7 +4,7 @@
 //! operator signs exactly the diff that was printed, against active policies confirmed by f+1 replicas.
 
 pub(super) mod pending;
-mod series;
+pub(crate) mod series;
 
 use serde::Serialize;
 use std::{collections::BTreeSet, fmt, path::PathBuf};

@@ -1,14 +1,21 @@
 //! `quorate backtest`: runs the production control loop on virtual time against a plant (a simulated system).
-//! For the built-in queue, it can also compare other scaling strategies.
+//! For the built-in queue, it can also compare other scaling strategies. [`recorded`] replays real metrics
+//! instead.
 //!
 //! The loop is in [`quorate_backtest`]. This module handles flags, files and output. Invariant: the plant's
 //! final state is always reported, however the run ends.
+
+mod history;
+mod prometheus;
+mod recorded;
+mod replays;
+mod report;
 
 use serde::Serialize;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::Arc,
 };
 
@@ -18,14 +25,14 @@ use crate::{
     output::{CliOutput, print_error, terminal_width},
 };
 use quorate_backtest::{
-    BacktestEndReason, BacktestEvent, BacktestResult, BacktestSettings, OWNER_NAME, agent_key,
+    BacktestEndReason, BacktestEvent, BacktestResult, BacktestSettings,
     arrivals::{self, JobDurationModel, WorkloadJob},
     baseline::{BaselineResult, BaselineScenario, TargetTrackingAutoscaler},
     protocol::{CostAndViolations, OrderedTargetState, PlantAnswer},
     queue::{QueuePlant, QueueSettings},
     run as run_loop,
 };
-use quorate_config::{GenesisDefaults, PolicyFile};
+use quorate_config::PolicyFile;
 use quorate_dev::plant::ProcessPlant;
 use quorate_documents::{
     genesis::Genesis,
@@ -39,6 +46,13 @@ use quorate_types::{Digest, Millis, TargetId};
 
 const EXAMPLES: &str = "\
 Examples:
+  quorate backtest --policy POLICY.toml --prometheus http://localhost:9090 --since '7d ago'
+      show what the policies would have done last week; needs no cluster
+  quorate backtest --policy POLICY.toml --prometheus http://localhost:9090 \\
+      --map 'pool.depth=depth{env=\"prod\"}' --map-label pool_name=pool
+      the same, where Prometheus has other names than the policies
+  quorate backtest --policy POLICY.toml --history --since '2d ago'
+      replay the cluster's stored windows, and compare with the policies in force
   quorate backtest --policy POLICY.toml --plant 'python3 examples/plants/drain.py'
       run against your own simulated system, or plant (docs/backtest.md describes the protocol)
   quorate backtest --policy examples/policies/scaling.toml --plant queue \\
@@ -46,7 +60,8 @@ Examples:
       --job-time ContextTokens=0.5 --job-time GeneratedTokens=30 --compare
       run against the built-in queue, and compare the policy with other scaling strategies
 
-Exit codes: 0 the plant finished or the time limit was reached, 1 the plant failed.";
+Exit codes: 0 done, 1 the plant failed or the recorded metrics cannot be read, 4 the stored history cannot answer a \
+policy, 78 a policy file is invalid.";
 
 /// The `--plant` value that selects the built-in queue.
 const QUEUE_PLANT_NAME: &str = "queue";
@@ -59,35 +74,41 @@ const EXPORT_INTERVALS_S: [u64; 3] = [10, 30, 60];
 /// too long. This size is allowed to exceed the target's `max`.
 const MAX_STATIC_WORKERS: u32 = 10_000;
 
-/// Test a policy against a simulated system on virtual time
+/// Test a policy on recorded metrics, or against a simulated system
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = EXAMPLES, group = clap::ArgGroup::new("input").required(true).args(["plant", "prometheus", "history"]))]
 pub struct BacktestArgs {
     /// The policy file
     #[arg(long, value_name = "FILE")]
     policy: PathBuf,
     /// The simulated system (plant): a command that implements the plant protocol, or the built-in `queue`
-    #[arg(long, value_name = "COMMAND")]
-    plant: String,
+    #[arg(long, value_name = "COMMAND", conflicts_with_all = ["since", "until", "compare_with", "limit", "map", "map_label", "prometheus_headers", "prometheus_ca"])]
+    plant: Option<String>,
     /// Number of replicas to simulate
-    #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=13))]
-    replicas: u16,
+    #[arg(long = "replicas", value_name = "COUNT", conflicts_with_all = RECORDED, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=13))]
+    replica_count: u16,
     /// Virtual time per simulation step; must divide the window length evenly
-    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", conflicts_with_all = RECORDED, default_value = "1s", value_parser = parse_duration)]
     step: Millis,
     /// Maximum duration of the run, in virtual time
-    #[arg(long = "max-time", alias = "at-most", value_name = "DURATION", default_value = "24h", value_parser = parse_duration)]
+    #[arg(long = "max-time", alias = "at-most", value_name = "DURATION", conflicts_with_all = RECORDED, default_value = "24h", value_parser = parse_duration)]
     at_most: Millis,
     /// Timeout for each response from the simulated system
     #[arg(long = "timeout", alias = "time-out", value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
     time_out: Millis,
     #[command(flatten)]
     queue: QueueFlags,
+    #[command(flatten)]
+    recorded: recorded::RecordedFlags,
 }
+
+/// The flags that select recorded metrics instead of a plant.
+const RECORDED: [&str; 2] = ["prometheus", "history"];
 
 /// Flags that configure the built-in queue.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "With --plant queue")]
+#[group(conflicts_with_all = RECORDED)]
 struct QueueFlags {
     /// CSV file of job arrivals, optionally gzipped, with a time column and either `count` or the columns
     /// named in --job-time
@@ -148,13 +169,18 @@ fn parse_job_time(text: &str) -> Result<JobTime, String> {
 /// # Errors
 /// Returns a [`Failure`] if a file is invalid, the settings are inconsistent, or the plant fails.
 pub fn run(arguments: &BacktestArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    let genesis = read_genesis(&arguments.policy, output)?;
+    let Some(plant) = &arguments.plant else {
+        return run_async(recorded::run(&arguments.policy, &arguments.recorded, output));
+    };
+    let file = PolicyFile::read(&arguments.policy).map_err(Failure::config_error)?;
+    file.policy_notes().into_iter().try_for_each(|note| output.human_line(note))?;
+    let genesis = recorded::complete_genesis(&file, Rules::NEWEST)?;
     let settings = BacktestSettings {
-        replicas: usize::from(arguments.replicas),
+        replicas: usize::from(arguments.replica_count),
         step: arguments.step,
         at_most: arguments.at_most,
     };
-    if arguments.plant == QUEUE_PLANT_NAME {
+    if plant == QUEUE_PLANT_NAME {
         return run_queue(arguments, &genesis, settings, output);
     }
     if arguments.queue.arrivals.is_some() || arguments.queue.compare {
@@ -162,7 +188,7 @@ pub fn run(arguments: &BacktestArgs, output: CliOutput) -> Result<ExitCode, Fail
             "--arrivals and --compare work only with the built-in simulated system: pass --plant queue";
         return Err(Failure::usage_error(anyhow::anyhow!(what)));
     }
-    let mut plant = ProcessPlant::start(&arguments.plant, arguments.time_out).map_err(|error| {
+    let mut plant = ProcessPlant::start(plant, arguments.time_out).map_err(|error| {
         Failure::operation_error(
             anyhow::Error::new(error).context("cannot start a shell to run the --plant command"),
         )
@@ -237,19 +263,6 @@ fn report_outcome(followed: &BacktestOutcome, output: CliOutput) -> Result<ExitC
         BacktestEndReason::Done | BacktestEndReason::TimeOver => Ok(ExitCode::Done),
         BacktestEndReason::Failed(failure) => Err(Failure::operation_error(failure.clone())),
     }
-}
-
-fn read_genesis(path: &Path, output: CliOutput) -> Result<Genesis, Failure> {
-    let file = PolicyFile::read(path).map_err(Failure::config_error)?;
-    for note in file.policy_notes() {
-        output.human_line(note)?;
-    }
-    let completion = GenesisDefaults {
-        agents: file.targets().map(|target| (target.clone(), agent_key(target).public())).collect(),
-        owner: Some(OWNER_NAME.to_owned()),
-        rules: Rules::NEWEST,
-    };
-    file.genesis(&completion).map_err(Failure::config_error)
 }
 
 fn run_queue(

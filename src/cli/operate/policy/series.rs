@@ -127,7 +127,7 @@ async fn fetch_series_and_policies(
 }
 
 /// Parses the genesis from the policy text that a replica serves.
-pub(super) fn served_genesis(served: &ServedPolicies) -> Result<Genesis, Failure> {
+pub(crate) fn served_genesis(served: &ServedPolicies) -> Result<Genesis, Failure> {
     let text = PolicyFile::parse("the policies in force", &served.text).map_err(Failure::operation_error)?;
     text.genesis(&GenesisDefaults::default()).map_err(Failure::operation_error)
 }

@@ -1,0 +1,269 @@
+//! Reads a cluster's stored windows for a backtest, page by page.
+//!
+//! Each page comes from one replica. Invariant: a policy of the file that the statistics cannot answer ends
+//! the backtest.
+
+use serde_json::Value;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
+
+use super::replays::Replays;
+use crate::{
+    Failure,
+    common::replicas::{ReplicaFlags, fetch_raw_page},
+};
+use quorate_api::{
+    client::ReplicaClient,
+    on_call::{StoredSeries, StoredWindow, WindowsPage},
+};
+use quorate_backtest::recorded::{
+    declared_name,
+    stored::{StoredStatistics, find_unanswerable, needed_statistics},
+};
+use quorate_documents::{
+    finding::Interval,
+    genesis::{Genesis, format_truncated_names},
+    observation::{AttributeValue, Attributes, SeriesKey},
+    policy::{Policy, Selector, Statistic},
+};
+use quorate_explain::text::{describe_selector, format_count, format_date, format_duration};
+use quorate_knowledge::windows::selection::SeriesSelection;
+use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
+
+/// The maximum total size of the metric names in one request, which keeps its URL below 8 KB.
+const MAX_NAME_BYTES_PER_REQUEST: usize = 2_000;
+
+const OTHER_INPUT: &str = "raw samples can answer it: use --prometheus";
+
+struct HistoryReader {
+    /// The replicas that have not failed yet. The last one is asked.
+    replicas: Vec<ReplicaClient>,
+    statistics: String,
+    selection: SeriesSelection,
+    window: Millis,
+    /// The starts of the oldest and the newest stored window.
+    stored: Option<(UnixMillis, UnixMillis)>,
+}
+
+/// Replays the requested period, and returns a description of the input. If `is_open_ended`, the period ends
+/// with the newest stored window, whatever this machine's clock shows.
+pub(super) async fn replay(
+    flags: &ReplicaFlags,
+    in_force: Option<&Genesis>,
+    is_open_ended: bool,
+    replays: &mut Replays,
+) -> Result<String, Failure> {
+    let (geneses, window) = (replays.geneses(), replays.file.parameters.window);
+    if geneses.iter().any(|genesis| genesis.parameters.window != window) {
+        let error = anyhow::anyhow!(
+            "the stored statistics cannot answer policies with another `window` than the cluster's"
+        );
+        return Err(Failure::refusal_error(error).with_hint(OTHER_INPUT));
+    }
+    let selectors = geneses.iter().flat_map(|genesis| &genesis.policies).flat_map(Policy::selectors);
+    let statistics: BTreeSet<Statistic> =
+        geneses.iter().flat_map(|genesis| needed_statistics(genesis)).collect();
+    let mut reader = HistoryReader {
+        replicas: flags.clients()?.into_iter().rev().collect(),
+        statistics: Vec::from_iter(statistics.into_iter().map(Statistic::as_str)).join(","),
+        selection: SeriesSelection::new(selectors),
+        window,
+        stored: None,
+    };
+    let groups = group_metric_names(reader.selection.selectors());
+    if is_open_ended {
+        let empty = reader.fetch("", &(UnixMillis::ZERO..UnixMillis::ZERO)).await?;
+        replays.requested.end = empty.newest_ms.unwrap_or_default().plus(window);
+    }
+    let until = WindowIndex::from_time(replays.requested.end, window).start(window);
+    let (mut next, mut count) = (Some(replays.requested.start), 0);
+    while let Some(since) = next {
+        let mut windows = BTreeMap::new();
+        next = reader.read_page(&groups[0], since..until, &mut windows).await?;
+        let end = next.unwrap_or(until);
+        for metrics in &groups[1..] {
+            let mut rest = Some(since);
+            while let Some(since) = rest {
+                rest = reader.read_page(metrics, since..end, &mut windows).await?;
+            }
+        }
+        // The newest window may be stored between two requests, and would then lack some metrics.
+        for (stored, _) in windows.into_values().filter(|(_, requests)| *requests == groups.len()) {
+            check_answerable(replays, &stored)?;
+            let step = stored.into_step(window, &mut replays.coverage);
+            replays.feed(&step, window)?;
+            count += 1;
+        }
+    }
+    let Some(replayed) = replays.replayed.clone() else {
+        let available = reader.stored.map_or("it has none yet".to_owned(), |(oldest, newest)| {
+            format!("it has windows from {} to {}", format_date(oldest), format_date(newest.plus(window)))
+        });
+        return Err(Failure::operation_error(anyhow::anyhow!(
+            "the cluster stored nothing in this period; {available}"
+        )));
+    };
+    let missing = (replayed.end.since(replayed.start).as_millis() / window.as_millis()).saturating_sub(count);
+    if missing > 0 {
+        let windows = format_count(usize::try_from(missing).unwrap_or(usize::MAX), "window");
+        replays
+            .warn(format!("the history lacks {windows} of this period; policies read unknown values there"));
+    }
+    if let Some(in_force) = in_force {
+        warn_about_unselected_series(replays, in_force);
+    }
+    Ok(format!("the history of {}", reader.replicas.last().map_or("", ReplicaClient::url)))
+}
+
+fn group_metric_names(selectors: &[Selector]) -> Vec<String> {
+    let mut groups: Vec<String> = Vec::new();
+    for name in selectors.iter().map(|selector| selector.name.as_str()).collect::<BTreeSet<_>>() {
+        match groups.last_mut() {
+            Some(group) if group.len() + name.len() < MAX_NAME_BYTES_PER_REQUEST => {
+                group.extend(["\n", name]);
+            }
+            Some(_) | None => groups.push(name.to_owned()),
+        }
+    }
+    groups
+}
+
+fn check_answerable(replays: &mut Replays, window: &StoredStatistics) -> Result<(), Failure> {
+    if let Some((policy, why)) = find_unanswerable(&replays.file, window).first() {
+        let error = anyhow::anyhow!("the stored history cannot answer policy {}: {why}", policy.name);
+        let hint =
+            format!("select a single series, or set `combine` to \"max\" or \"min\"; or {OTHER_INPUT}");
+        return Err(Failure::refusal_error(error).with_hint(hint));
+    }
+    for (policy, why) in replays.baseline.iter().flat_map(|baseline| find_unanswerable(baseline, window)) {
+        let name = declared_name(&policy.name);
+        if replays.not_compared.insert(name.to_owned()) {
+            replays.warnings.push(format!("policy {name} is left out of the comparison: {why}"));
+        }
+    }
+    Ok(())
+}
+
+/// Warns about selectors that can match series that the cluster does not store.
+fn warn_about_unselected_series(replays: &mut Replays, in_force: &Genesis) {
+    if !in_force.rules.reports_carry_a_selection() {
+        return;
+    }
+    let stored = SeriesSelection::from_genesis(in_force);
+    // A selector is covered if every series with its source and attributes is stored, whatever else it has.
+    let is_covered = |selector: &Selector| match &selector.source {
+        Some(source) => stored.includes_series(&SeriesKey {
+            source: source.clone(),
+            name: selector.name.clone(),
+            attributes: selector.attributes.clone(),
+            resource: Attributes::new(),
+        }),
+        None => stored.selectors().binary_search(selector).is_ok(),
+    };
+    let coverage = replays.coverage.by_selector(&replays.file);
+    let uncovered: Vec<String> = coverage
+        .iter()
+        .filter(|it| !is_covered(it.selector))
+        .map(|it| describe_selector(it.selector))
+        .collect();
+    if !uncovered.is_empty() {
+        replays.warnings.push(format!(
+            "the cluster stores only the series that its policies read, so the history may lack some or all of \
+             {}; add the policy in shadow mode to store them from now on",
+            format_truncated_names(uncovered)
+        ));
+    }
+}
+
+impl HistoryReader {
+    /// Adds one page to `windows`, which also counts the pages that had each window. Returns the start of the
+    /// next page.
+    async fn read_page(
+        &mut self,
+        metrics: &str,
+        period: Range<UnixMillis>,
+        windows: &mut BTreeMap<UnixMillis, (StoredStatistics, usize)>,
+    ) -> Result<Option<UnixMillis>, Failure> {
+        let page = self.fetch(metrics, &period).await?;
+        self.stored = page.oldest_ms.zip(page.newest_ms);
+        let keys = page
+            .series
+            .into_iter()
+            .filter_map(|(id, series)| Some((id.parse().ok()?, to_series_key(series))));
+        let keys: BTreeMap<u64, SeriesKey> =
+            keys.filter(|(_, key)| self.selection.is_read_by_selector(key)).collect();
+        let period = period.start..page.next.map_or(period.end, |next| next.min(period.end));
+        for StoredWindow { start_ms, index, missed, values } in page.windows {
+            let window = WindowIndex::new(index);
+            if window.start(self.window) != start_ms || !period.contains(&start_ms) {
+                let error = anyhow::anyhow!(
+                    "the window stored for {} does not have the policies' length of {}",
+                    format_date(start_ms),
+                    format_duration(self.window)
+                );
+                let hint =
+                    "if an epoch changed `window`, set --since to a time after it: see `quorate history`";
+                return Err(Failure::refusal_error(error).with_hint(hint));
+            }
+            let empty = || (StoredStatistics { window, series: BTreeMap::new(), missed }, 0);
+            let (stored, pages) = windows.entry(start_ms).or_insert_with(empty);
+            *pages += 1;
+            for (id, statistic, median, low, high) in values {
+                let Some(key) = keys.get(&id) else { continue };
+                let malformed =
+                    || Failure::operation_error(anyhow::anyhow!("a replica sent a malformed value"));
+                let statistic =
+                    Statistic::ALL.into_iter().find(|it| it.as_str() == statistic).ok_or_else(malformed)?;
+                let median: Quantity = median.parse().map_err(|_| malformed())?;
+                let end =
+                    |end: Option<String>| end.map_or(Ok(median), |end| end.parse().map_err(|_| malformed()));
+                let value = Interval { low: end(low)?, median, high: end(high)? };
+                stored.series.entry(key.clone()).or_default().insert(statistic, value);
+            }
+        }
+        Ok(page.next.filter(|next| period.start < *next && *next == period.end))
+    }
+
+    /// Fetches a page from the first replica that can serve it.
+    async fn fetch(&mut self, metrics: &str, period: &Range<UnixMillis>) -> Result<WindowsPage, Failure> {
+        let query = [
+            ("metrics", Some(metrics.to_owned())),
+            ("statistics", Some(self.statistics.clone())),
+            ("since", Some(period.start.as_millis().to_string())),
+            ("until", Some(period.end.as_millis().to_string())),
+        ];
+        let mut errors = Vec::new();
+        while let Some(replica) = self.replicas.last() {
+            match fetch_raw_page(replica, "/v1/windows", &query)
+                .await
+                .map(|body| serde_json::from_slice(&body))
+            {
+                Ok(Ok(page)) => return Ok(page),
+                Ok(Err(error)) => {
+                    errors.push(format!("{}: the response is malformed: {error}", replica.url()));
+                }
+                Err(error) => errors.push(error.message),
+            }
+            self.replicas.pop();
+        }
+        errors.dedup();
+        let error = anyhow::anyhow!("no replica serves its stored windows: {}", errors.join("; "));
+        Err(Failure::operation_error(error).with_hint("--history needs a replica with a database"))
+    }
+}
+
+fn to_series_key(StoredSeries { source, name, attributes, resource }: StoredSeries) -> SeriesKey {
+    let convert = |(name, value): (String, Value)| {
+        let value = match (value.as_i64(), value) {
+            (Some(number), _) => AttributeValue::Integer(number),
+            (None, Value::String(text)) => AttributeValue::Text(text),
+            (None, Value::Bool(truth)) => AttributeValue::Bool(truth),
+            (None, other) => AttributeValue::Other(other.to_string()),
+        };
+        (name, value)
+    };
+    let [attributes, resource] = [attributes, resource].map(|map| map.into_iter().map(convert).collect());
+    SeriesKey { source, name, attributes, resource }
+}

@@ -1,0 +1,232 @@
+//! Prints the result of a backtest on recorded metrics: the timeline, the totals, and what was not recorded.
+
+use serde::Serialize;
+use std::{collections::BTreeSet, fmt};
+
+use super::replays::Replays;
+use crate::output::{CliOutput, OutputError, OutputFormat};
+use quorate_backtest::recorded::{
+    PolicyTotals, ReplayEvent, ReplayEventKind, ReplayOutcome, SelectorCoverage, Side, compare, declared_name,
+};
+use quorate_documents::genesis::format_truncated_names;
+use quorate_explain::text::{format_count, format_date, format_elapsed};
+use quorate_types::{Millis, UnixMillis};
+
+const NO_REACTION: &str = "Recorded metrics do not react to these plans. Every plan was assumed to be approved and \
+applied, starting from each target's `initial` state.";
+
+#[derive(Clone, Copy)]
+pub(super) struct ReportSettings<'a> {
+    /// Where the metrics came from.
+    pub(super) input: &'a str,
+    /// What the file is compared with, if anything.
+    pub(super) baseline: &'a str,
+    /// The maximum number of timeline lines for people.
+    pub(super) limit: usize,
+}
+
+/// Prints the report. `outcomes` has that of the policy file, and then that of the baseline, if any.
+pub(super) fn print(
+    replays: &Replays,
+    outcomes: Vec<ReplayOutcome>,
+    settings: ReportSettings<'_>,
+    output: CliOutput,
+) -> Result<(), OutputError> {
+    let mut outcomes = outcomes.into_iter();
+    let (file, mut baseline) = (outcomes.next().unwrap_or_default(), outcomes.next().unwrap_or_default());
+    baseline.totals.retain(|name, _| !replays.not_compared.contains(name));
+    baseline.events.retain(|event| !replays.not_compared.contains(declared_name(&event.policy)));
+    let compared_with = replays.baseline.as_ref().map(|_| settings.baseline);
+    let timeline = compare(file.events, baseline.events);
+    if let Some(baseline) = compared_with.filter(|_| !timeline.is_empty()) {
+        output.human_line(format_args!(
+            "+ only with this file, - only with {baseline}, ~ with both at different times"
+        ))?;
+    }
+    print_timeline(&timeline, compared_with.is_some(), settings.limit, output)?;
+    for policy in file.totals.keys().chain(baseline.totals.keys()).collect::<BTreeSet<_>>() {
+        let (file, baseline) = (file.totals.get(policy), baseline.totals.get(policy));
+        output.event(&TotalsLine { policy, file, baseline, is_compared: compared_with.is_some() })?;
+    }
+    print_coverage(replays, output)?;
+    let refused = file.refused.map(|why| format!("a replica would refuse some samples: {why}"));
+    replays.warnings.iter().chain(&refused).try_for_each(|warning| output.warn(warning))?;
+    let plans = |side| {
+        timeline
+            .iter()
+            .filter(|(it, event)| *it == side && matches!(event.kind, ReplayEventKind::Plan { .. }))
+            .count()
+    };
+    let replayed = replays.replayed.as_ref().unwrap_or(&replays.requested);
+    output.event(&EndLine {
+        input: settings.input,
+        since_ms: replayed.start,
+        until_ms: replayed.end,
+        series: replays.coverage.series_count(),
+        plans: plans(Side::File) + plans(Side::Both) + plans(Side::Shifted),
+        comparison: compared_with.map(|with| Comparison {
+            with,
+            same_plans: plans(Side::Both),
+            shifted_plans: plans(Side::Shifted),
+            new_plans: plans(Side::File),
+            dropped_plans: plans(Side::Baseline),
+        }),
+        warnings: &replays.warnings,
+        note: NO_REACTION,
+    })
+}
+
+fn print_timeline(
+    timeline: &[(Side, ReplayEvent)],
+    is_compared: bool,
+    limit: usize,
+    output: CliOutput,
+) -> Result<(), OutputError> {
+    let limit = if output.format() == OutputFormat::Human { limit } else { usize::MAX };
+    // If lines must be left out, the differences matter most.
+    let differs = |side: &Side| matches!(side, Side::File | Side::Baseline);
+    let hides_shared = timeline.len() > limit && timeline.iter().any(|(side, _)| differs(side));
+    let shown: Vec<_> =
+        timeline.iter().filter(|(side, _)| !hides_shared || differs(side)).take(limit).collect();
+    for (side, event) in &shown {
+        output.event(&TimelineLine { side: is_compared.then_some(*side), event })?;
+    }
+    match timeline.len() - shown.len() {
+        0 => Ok(()),
+        hidden => output.human_line(format_args!(
+            "... and {}; raise --limit to see all",
+            format_count(hidden, "other event")
+        )),
+    }?;
+    if timeline.is_empty() { Ok(()) } else { output.human_line("") }
+}
+
+fn print_coverage(replays: &Replays, output: CliOutput) -> Result<(), OutputError> {
+    #[derive(Serialize)]
+    #[serde(tag = "event", rename = "series")]
+    struct CoverageRecord<'a> {
+        #[serde(flatten)]
+        coverage: &'a SelectorCoverage<'a>,
+    }
+    let all = replays.coverage.by_selector(&replays.file);
+    all.iter().try_for_each(|coverage| output.record(&CoverageRecord { coverage }))?;
+    let missing: Vec<_> = all.iter().filter(|it| it.series == 0).map(|it| &it.text).collect();
+    if !missing.is_empty() {
+        output.warn(format_args!("not recorded: {}", format_truncated_names(missing)))?;
+    }
+    let Some(replayed) = &replays.replayed else { return Ok(()) };
+    // Series export at different times, so only a larger part of the period is worth a warning.
+    let slack = Millis::new(replayed.end.since(replayed.start).as_millis() / 10)
+        .max(replays.file.parameters.longest_hold);
+    let partial = all.iter().filter_map(|it| {
+        let (first, last) = it.first_ms.zip(it.last_ms)?;
+        (first.since(replayed.start) > slack || replayed.end.since(last) > slack)
+            .then(|| format!("{} ({} to {})", it.text, format_date(first), format_date(last)))
+    });
+    match format_truncated_names(partial) {
+        names if names.is_empty() => Ok(()),
+        names => output.warn(format_args!("recorded for only a part of the period: {names}")),
+    }
+}
+
+#[derive(Serialize)]
+#[serde(tag = "event", rename = "timeline")]
+struct TimelineLine<'a> {
+    /// Absent if nothing is compared.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    side: Option<Side>,
+    #[serde(flatten)]
+    event: &'a ReplayEvent,
+}
+
+impl fmt::Display for TimelineLine<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mark = match self.side {
+            None => "",
+            Some(Side::Both) => "  ",
+            Some(Side::Shifted) => "~ ",
+            Some(Side::File) => "+ ",
+            Some(Side::Baseline) => "- ",
+        };
+        let ReplayEvent { at_ms, policy, kind, text, .. } = self.event;
+        write!(f, "{mark}{}  ", format_date(*at_ms))?;
+        match kind {
+            ReplayEventKind::Fired => write!(f, "fired    {policy}: {text}"),
+            ReplayEventKind::Cleared => write!(f, "cleared  {policy}"),
+            ReplayEventKind::Plan { .. } => write!(f, "plan     {text} (by {policy})"),
+        }
+    }
+}
+
+#[derive(Serialize)]
+#[serde(tag = "event", rename = "policy")]
+struct TotalsLine<'a> {
+    policy: &'a str,
+    file: Option<&'a PolicyTotals>,
+    baseline: Option<&'a PolicyTotals>,
+    #[serde(skip)]
+    is_compared: bool,
+}
+
+impl fmt::Display for TotalsLine<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let describe = |totals: &PolicyTotals| {
+            let count = |count, noun| format_count(usize::try_from(count).unwrap_or(usize::MAX), noun);
+            let (plans, lasted) =
+                (count(totals.plans, "plan"), format_elapsed(Millis::new(totals.firing_ms)));
+            match (totals.fired, totals.plans) {
+                (0, 0) => "never fired".to_owned(),
+                (0, _) => plans,
+                (fired, _) => format!("fired {} for {lasted} in total, {plans}", count(fired, "time")),
+            }
+        };
+        write!(f, "{}: {}", self.policy, self.file.map_or("not in this file".to_owned(), describe))?;
+        match self.baseline.map(describe) {
+            _ if !self.is_compared => {}
+            None => f.write_str(" (new)")?,
+            before if before == self.file.map(describe) => f.write_str(" (as before)")?,
+            Some(before) => write!(f, " (before: {before})")?,
+        }
+        let held = self.file.filter(|totals| totals.plans == 0).and_then(|totals| totals.last_held.as_ref());
+        held.map_or(Ok(()), |why| write!(f, "; last held back: {why}"))
+    }
+}
+
+#[derive(Serialize)]
+#[serde(tag = "event", rename = "replayed")]
+struct EndLine<'a> {
+    input: &'a str,
+    since_ms: UnixMillis,
+    until_ms: UnixMillis,
+    series: usize,
+    plans: usize,
+    comparison: Option<Comparison<'a>>,
+    warnings: &'a [String],
+    note: &'static str,
+}
+
+#[derive(Serialize)]
+struct Comparison<'a> {
+    with: &'a str,
+    same_plans: usize,
+    shifted_plans: usize,
+    new_plans: usize,
+    dropped_plans: usize,
+}
+
+impl fmt::Display for EndLine<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { input, since_ms, until_ms, series, plans, comparison, note, .. } = self;
+        let (since, until, plans) =
+            (format_date(*since_ms), format_date(*until_ms), format_count(*plans, "plan"));
+        write!(f, "\n{plans} from {since} to {until}, with {series} series from {input}")?;
+        if let Some(Comparison { with, same_plans, shifted_plans, new_plans, dropped_plans }) = comparison {
+            write!(
+                f,
+                "\ncompared with {with}: {same_plans} the same, {shifted_plans} at another time, {new_plans} new, \
+                 {dropped_plans} no longer made"
+            )?;
+        }
+        write!(f, "\n{note}")
+    }
+}
