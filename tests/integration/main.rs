@@ -8,6 +8,7 @@
 mod actuators;
 mod agents;
 mod backtest;
+mod backtest_recorded;
 mod checkpoints;
 mod cli;
 mod conduct;
