@@ -85,7 +85,8 @@ impl AgentTrace {
         let stage = target
             .into_iter()
             .fold(stage, |stage, target| stage.with_attribute("quorate.target", target.to_string()));
-        self.tracer.record(self.cluster, seq, parts.into_iter().fold(stage, CycleStage::with_child));
+        let stage = parts.into_iter().fold(stage, CycleStage::with_child);
+        self.tracer.record_under_root(self.cluster, seq, vec![stage]);
     }
 }
 

@@ -329,7 +329,7 @@ impl ControlTask {
                 CycleOutput::Endorse(endorsement) => leaving.endorse(endorsement),
                 CycleOutput::Submit(command) => leaving.submit(command),
                 CycleOutput::PlanCertified(plan) => {
-                    self.times.record_certification(plan.document().seq, clock::wall_clock());
+                    self.times.record_certification(&plan, clock::wall_clock());
                     self.events.emit_plan_certified(&plan);
                 }
                 CycleOutput::HeadCertified(head) => heads.push(head),

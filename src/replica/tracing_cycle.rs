@@ -1,17 +1,18 @@
 //! Records the timing of each control cycle's stages for tracing.
 //!
-//! Each stage is recorded after it finishes, as a root span of the cycle's trace with child spans for its
-//! parts, so no span waits for another process. Invariant: the number of tracked cycles is bounded.
+//! Each stage is recorded after it finishes, under the replica's root span of the cycle's trace, so no span
+//! waits for another process. Invariant: the number of tracked cycles is bounded.
 
 use std::collections::BTreeMap;
 
 use quorate_cycle::CycleResult;
+use quorate_documents::{certified::Certified, plan::Plan};
 use quorate_knowledge::{
     log::change::{FoldChange, MergedWindow},
     windows::snapshot::Finality,
 };
 use quorate_runtime::telemetry::{CycleStage, CycleTracer, system_time};
-use quorate_types::{CycleNumber, Digest, Millis, UnixMillis, WindowIndex};
+use quorate_types::{CycleNumber, Digest, Millis, TargetId, UnixMillis, WindowIndex};
 
 /// The number of windows and cycles to track. Plans are logged within a few cycles.
 const MAX_TRACKED_CYCLES: usize = 64;
@@ -23,12 +24,15 @@ struct ReportTimes {
     sent: UnixMillis,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct StageTimes {
     close: UnixMillis,
     folded: UnixMillis,
     decided: Option<UnixMillis>,
-    certified: Option<UnixMillis>,
+    /// The `observe` stage, held until the decision so that the root span covers both.
+    observe: Option<CycleStage>,
+    /// The certification time of each plan that is not logged yet. A cycle has at most one plan per target.
+    certified: BTreeMap<TargetId, UnixMillis>,
 }
 
 pub(crate) struct CycleTimes {
@@ -58,23 +62,28 @@ impl CycleTimes {
             if let FoldChange::WindowClosed(closed) = change {
                 self.record_window_closed(closed, now);
             } else if let FoldChange::PlanLogged(plan) = change {
-                self.record_plan_logged(plan.document().seq, now);
+                self.record_plan_logged(plan, now);
             }
         }
     }
 
     fn record_window_closed(&mut self, closed: &MergedWindow, now: UnixMillis) {
+        // If one command closes several windows, only the newest one gets a decision.
+        if let Some((cycle, earlier)) = self.closed.iter_mut().next_back() {
+            self.tracer.record_under_root(self.cluster, *cycle, Vec::from_iter(earlier.observe.take()));
+        }
         let close = closed.window.end_time(self.window);
-        let times = StageTimes { close, folded: now, decided: None, certified: None };
+        let observe = self.tracer.is_enabled().then(|| self.observe_stage(closed, now));
+        let times = StageTimes { close, folded: now, decided: None, observe, certified: BTreeMap::new() };
         self.closed.insert(closed.cycle, times);
         if self.closed.len() > MAX_TRACKED_CYCLES {
             self.closed.pop_first();
         }
-        if !self.tracer.is_enabled() {
-            return;
-        }
+    }
+
+    fn observe_stage(&self, closed: &MergedWindow, now: UnixMillis) -> CycleStage {
         let observed = self.reported.get(&closed.window).copied();
-        let began = observed.map_or(close, |observed| observed.from);
+        let began = observed.map_or(closed.window.end_time(self.window), |observed| observed.from);
         let confirmed = closed.finality == Finality::Confirmed;
         let mut stage = CycleStage::new("observe", system_time(began), system_time(now))
             .with_attribute("quorate.cycle", saturating_i64(closed.cycle.number()))
@@ -88,7 +97,7 @@ impl CycleTimes {
                 .with_child(CycleStage::new("report", system_time(close), system_time(sent)))
                 .with_child(CycleStage::new("agree", system_time(sent), system_time(now)));
         }
-        self.tracer.record(self.cluster, closed.cycle, stage);
+        stage
     }
 
     pub(crate) fn record_decision(&mut self, decided: &CycleResult, now: UnixMillis) {
@@ -101,18 +110,16 @@ impl CycleTimes {
             .with_attribute("quorate.cycle", saturating_i64(decided.cycle.number()))
             .with_attribute("quorate.findings", saturating_i64(decided.findings.len() as u64))
             .with_attribute("quorate.plans", saturating_i64(decided.plans.len() as u64));
-        self.tracer.record(self.cluster, decided.cycle, stage);
+        let stages = times.observe.take().into_iter().chain([stage]).collect();
+        self.tracer.record_under_root(self.cluster, decided.cycle, stages);
     }
 
-    pub(crate) fn record_certification(&mut self, cycle: CycleNumber, now: UnixMillis) {
-        let Some(times) = self.closed.get_mut(&cycle) else { return };
-        let derived = times.decided.unwrap_or(times.folded);
-        times.certified = Some(now);
-        if self.tracer.is_enabled() {
-            let stage = CycleStage::new("certify", system_time(derived), system_time(now))
-                .with_attribute("quorate.cycle", saturating_i64(cycle.number()));
-            self.tracer.record(self.cluster, cycle, stage);
-        }
+    pub(crate) fn record_certification(&mut self, plan: &Certified<Plan>, now: UnixMillis) {
+        let Plan { seq, target, .. } = plan.document();
+        let Some(times) = self.closed.get_mut(seq).filter(|_| self.tracer.is_enabled()) else { return };
+        times.certified.insert(target.clone(), now);
+        let stage = plan_stage("certify", plan, times.decided.unwrap_or(times.folded), now);
+        self.tracer.record_under_root(self.cluster, *seq, vec![stage]);
     }
 
     /// Returns the time since this cycle's window closed, or zero if the cycle is no longer tracked.
@@ -120,15 +127,19 @@ impl CycleTimes {
         self.closed.get(&cycle).map_or(Millis::ZERO, |times| now.since(times.close))
     }
 
-    fn record_plan_logged(&self, cycle: CycleNumber, now: UnixMillis) {
-        let Some(times) = self.closed.get(&cycle) else { return };
-        if self.tracer.is_enabled() {
-            let began = times.certified.or(times.decided).unwrap_or(times.folded);
-            let stage = CycleStage::new("log", system_time(began), system_time(now))
-                .with_attribute("quorate.cycle", saturating_i64(cycle.number()));
-            self.tracer.record(self.cluster, cycle, stage);
-        }
+    fn record_plan_logged(&mut self, plan: &Certified<Plan>, now: UnixMillis) {
+        let Plan { seq, target, .. } = plan.document();
+        let Some(times) = self.closed.get_mut(seq).filter(|_| self.tracer.is_enabled()) else { return };
+        let began = times.certified.remove(target).or(times.decided).unwrap_or(times.folded);
+        self.tracer.record_under_root(self.cluster, *seq, vec![plan_stage("log", plan, began, now)]);
     }
+}
+
+fn plan_stage(name: &'static str, plan: &Certified<Plan>, start: UnixMillis, end: UnixMillis) -> CycleStage {
+    CycleStage::new(name, system_time(start), system_time(end))
+        .with_attribute("quorate.cycle", saturating_i64(plan.document().seq.number()))
+        .with_attribute("quorate.target", plan.document().target.to_string())
+        .with_attribute("quorate.plan", plan.digest().to_string())
 }
 
 fn saturating_i64(number: u64) -> i64 {

@@ -9,6 +9,7 @@ mod settings;
 
 use std::{
     net::IpAddr,
+    path::Path,
     sync::{Arc, OnceLock},
     time::{Duration, UNIX_EPOCH},
 };
@@ -346,6 +347,18 @@ impl HttpClientInner {
             .enable_http1()
             .wrap_connector(connector)
     }
+}
+
+/// Returns an HTTPS connector for a library that has its own HTTP client. It trusts the CA certificates in
+/// `ca`, or the system's if that is `None`.
+pub(crate) fn https_connector(
+    ca: Option<&Path>,
+) -> Result<HttpsConnector<HttpConnector>, ClientSettingsError> {
+    let inner =
+        HttpClientInner { authorities: ca.map(load_ca_file).transpose()?, ..HttpClientInner::default() };
+    let mut connector = HttpConnector::new();
+    connector.enforce_http(false);
+    Ok(inner.wrap_in_tls(connector))
 }
 
 /// Records a request's outcome in its circuit breaker. A 5xx or 429 response counts as a failure. Returns

@@ -3,11 +3,13 @@
 //!
 //! The trace ID is derived from the cluster and the cycle number. Every plan carries that number as its
 //! sequence number, so an agent can compute the trace ID of the plan that it applies. A process records a
-//! [`CycleStage`] with all its child stages once it has finished. Invariant: the top stage has no parent, and
-//! every other span is recorded together with its parent, so no span is orphaned.
+//! [`CycleStage`] with all its child stages once it has finished. Each process has one root span per cycle.
+//! Invariant: a span is queued after its parent, so a process that crashes leaves no span without its parent.
 
 use std::{
     borrow::Cow,
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
     time::{Duration, SystemTime},
 };
 
@@ -20,6 +22,13 @@ use opentelemetry_sdk::trace::{IdGenerator as _, RandomIdGenerator, SpanData, Sp
 use super::export::TraceExporter;
 use crate::dependencies::SharedCircuitBreaker;
 use quorate_types::{CycleNumber, Digest, Hasher, UnixMillis};
+
+/// The number of cycles whose root span ID is kept. An agent may apply a plan long after its cycle, for
+/// example after an approval. Work in an older cycle starts another root span.
+const MAX_ROOT_SPANS: usize = 1024;
+
+/// The ID of this process's root span in each recent cycle, by cycle and cluster.
+type RootSpans = Arc<Mutex<BTreeMap<(CycleNumber, Digest), SpanId>>>;
 
 /// Returns the trace ID of one cycle of a cluster.
 #[must_use]
@@ -82,24 +91,24 @@ impl CycleStage {
 /// A cloneable handle that records control cycles as traces. It discards them if tracing is off.
 #[derive(Clone, Debug)]
 pub struct CycleTracer {
-    exporter: Option<TraceExporter>,
+    exporter: Option<(TraceExporter, RootSpans)>,
 }
 
 impl CycleTracer {
-    pub(super) const fn new(exporter: Option<TraceExporter>) -> Self {
-        Self { exporter }
+    pub(super) fn new(exporter: Option<TraceExporter>) -> Self {
+        Self { exporter: exporter.map(|exporter| (exporter, RootSpans::default())) }
     }
 
     /// Returns a tracer that records nothing.
     #[must_use]
     pub const fn new_disabled() -> Self {
-        Self::new(None)
+        Self { exporter: None }
     }
 
     /// Returns the collector's circuit breaker, or `None` if tracing is off.
     #[must_use]
     pub fn circuit_breaker(&self) -> Option<SharedCircuitBreaker> {
-        self.exporter.as_ref().map(|exporter| exporter.circuit_breaker().clone())
+        self.exporter.as_ref().map(|(exporter, _)| exporter.circuit_breaker().clone())
     }
 
     /// Returns whether tracing is on. If it is off, callers can skip building stages.
@@ -108,20 +117,41 @@ impl CycleTracer {
         self.exporter.is_some()
     }
 
-    /// Records this process's work in a cycle. It may be called again for the same cycle to record later
-    /// work.
+    /// Records a stage as a separate root span of the cycle's trace.
     pub fn record(&self, cluster: Digest, cycle: CycleNumber, stage: CycleStage) {
-        if let Some(exporter) = &self.exporter {
+        if let Some((exporter, _)) = &self.exporter {
             queue_spans(exporter, trace_id(cluster, cycle), SpanId::INVALID, stage);
+        }
+    }
+
+    /// Records stages as children of the cycle's root span, which this tracer shares with its clones.
+    ///
+    /// The first call for a cycle also records the root span, named `cycle`, which covers the stages of that
+    /// call. The stages of later calls end after their parent, as OpenTelemetry allows. The root cannot wait
+    /// for them, because a plan may never be certified and the process may crash in the meantime.
+    pub fn record_under_root(&self, cluster: Digest, cycle: CycleNumber, stages: Vec<CycleStage>) {
+        let Some((exporter, roots)) = &self.exporter else { return };
+        let (start, end) = (stages.iter().map(|it| it.start).min(), stages.iter().map(|it| it.end).max());
+        let Some((start, end)) = start.zip(end) else { return };
+        let trace = trace_id(cluster, cycle);
+        let mut roots = roots.lock().unwrap_or_else(PoisonError::into_inner);
+        if roots.len() >= MAX_ROOT_SPANS && !roots.contains_key(&(cycle, cluster)) {
+            roots.pop_first();
+        }
+        let root = *roots.entry((cycle, cluster)).or_insert_with(|| {
+            let number = i64::try_from(cycle.number()).unwrap_or(i64::MAX);
+            let root = CycleStage::new("cycle", start, end).with_attribute("quorate.cycle", number);
+            queue_spans(exporter, trace, SpanId::INVALID, root)
+        });
+        for stage in stages {
+            queue_spans(exporter, trace, root, stage);
         }
     }
 }
 
-fn queue_spans(exporter: &TraceExporter, trace: TraceId, parent: SpanId, stage: CycleStage) {
+/// Queues a stage and then its children, so that a full queue drops children first. Returns the stage's ID.
+fn queue_spans(exporter: &TraceExporter, trace: TraceId, parent: SpanId, stage: CycleStage) -> SpanId {
     let id = RandomIdGenerator::default().new_span_id();
-    for part in stage.parts {
-        queue_spans(exporter, trace, id, part);
-    }
     exporter.enqueue_span(SpanData {
         span_context: SpanContext::new(trace, id, TraceFlags::SAMPLED, false, TraceState::NONE),
         parent_span_id: parent,
@@ -137,6 +167,10 @@ fn queue_spans(exporter: &TraceExporter, trace: TraceId, parent: SpanId, stage: 
         status: stage.failure.map_or(Status::Unset, Status::error),
         instrumentation_scope: InstrumentationScope::builder("quorate").build(),
     });
+    for part in stage.parts {
+        queue_spans(exporter, trace, id, part);
+    }
+    id
 }
 
 /// Aliases for names from earlier releases.

@@ -1,13 +1,12 @@
 //! Exports finished spans to a collector in batches, over OTLP/HTTP with protobuf.
 //!
-//! Only plain HTTP is supported, so a remote collector must be reached through a local one. Invariant:
-//! recording a span never blocks. If the queue is full, the span is dropped.
+//! Invariant: recording a span never blocks. If the queue is full, the span is dropped.
 
-use std::{sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use axum::http::Uri;
-use opentelemetry::KeyValue;
-use opentelemetry_otlp::{Protocol, WithExportConfig as _};
+use opentelemetry_http::hyper::HyperClient;
+use opentelemetry_otlp::{Protocol, WithExportConfig as _, WithHttpConfig as _};
 use opentelemetry_sdk::{
     Resource,
     error::OTelSdkResult,
@@ -18,7 +17,12 @@ use opentelemetry_sdk::{
     },
 };
 
-use crate::{circuit_breaker::CircuitBreakerLimits, dependencies::SharedCircuitBreaker};
+use super::resource;
+use crate::{
+    circuit_breaker::CircuitBreakerLimits,
+    dependencies::SharedCircuitBreaker,
+    http::client::{ClientSettingsError, https_connector},
+};
 use quorate_types::Millis;
 
 const LOG_TARGET: &str = "quorate::process::telemetry::export";
@@ -50,14 +54,29 @@ const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum time to flush spans at shutdown, so that a slow collector cannot keep the process running.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The standard variables that name the CA file of an HTTPS collector. The first one that is set applies.
+const CA_FILE_VARIABLES: [&str; 2] =
+    ["OTEL_EXPORTER_OTLP_TRACES_CERTIFICATE", "OTEL_EXPORTER_OTLP_CERTIFICATE"];
+
 /// An error from starting the trace exporter.
 #[derive(Debug, thiserror::Error)]
 pub enum TracesError {
     /// The collector's address cannot be used.
-    #[error("the trace collector {address:?} is not of the form http://host:port[/path]")]
+    #[error(
+        "the trace collector {address:?} is not of the form http://host:port[/path] or https://host:port[/path]"
+    )]
     Address {
         /// The address as configured.
         address: String,
+    },
+    /// The CA file for an HTTPS collector is unreadable or invalid.
+    #[error("cannot use the trace collector's CA file, which {variable} names")]
+    Certificate {
+        /// The environment variable that names the file.
+        variable: &'static str,
+        /// The problem with the file.
+        #[source]
+        source: ClientSettingsError,
     },
     /// The exporter rejected its configuration.
     #[error("the trace exporter cannot be set up")]
@@ -73,9 +92,17 @@ pub(super) struct TraceExporter {
 
 /// Starts the task that exports spans.
 pub(super) fn start(collector: &str, instance: &str) -> Result<TraceExporter, TracesError> {
-    let exporter = opentelemetry_otlp::SpanExporter::builder()
-        .with_http()
-        .with_endpoint(collector_endpoint(collector)?)
+    let endpoint = collector_endpoint(collector)?;
+    let mut builder = opentelemetry_otlp::SpanExporter::builder().with_http();
+    if endpoint.parse::<Uri>().is_ok_and(|uri| uri.scheme_str() == Some("https")) {
+        let is_set = |variable| Some((variable, std::env::var_os(variable).filter(|path| !path.is_empty())?));
+        let (variable, ca) = CA_FILE_VARIABLES.into_iter().find_map(is_set).unzip();
+        let connector = https_connector(ca.map(PathBuf::from).as_deref())
+            .map_err(|source| TracesError::Certificate { variable: variable.unwrap_or_default(), source })?;
+        builder = builder.with_http_client(HyperClient::new(connector, REQUEST_TIMEOUT, None));
+    }
+    let exporter = builder
+        .with_endpoint(endpoint)
         .with_protocol(Protocol::HttpBinary)
         .with_timeout(REQUEST_TIMEOUT)
         .build()
@@ -92,12 +119,7 @@ pub(super) fn start(collector: &str, instance: &str) -> Result<TraceExporter, Tr
     // Use the Tokio runtime. The default processor runs on a separate thread, where the HTTP client has no
     // reactor.
     let mut processor = BatchSpanProcessor::builder(outage, runtime::Tokio).with_batch_config(limits).build();
-    let resource = Resource::builder_empty().with_attributes([
-        KeyValue::new("service.name", "quorate"),
-        KeyValue::new("service.version", env!("CARGO_PKG_VERSION")),
-        KeyValue::new("service.instance.id", instance.to_owned()),
-    ]);
-    processor.set_resource(&resource.build());
+    processor.set_resource(&resource::from_environment(instance));
     Ok(TraceExporter { processor: Arc::new(processor), breaker })
 }
 
@@ -105,7 +127,7 @@ pub(super) fn start(collector: &str, instance: &str) -> Result<TraceExporter, Tr
 pub(super) fn collector_endpoint(address: &str) -> Result<String, TracesError> {
     let refused = || TracesError::Address { address: address.to_owned() };
     let uri: Uri = address.parse().map_err(|_| refused())?;
-    if uri.scheme_str() != Some("http") || uri.host().is_none_or(str::is_empty) {
+    if !matches!(uri.scheme_str(), Some("http" | "https")) || uri.host().is_none_or(str::is_empty) {
         return Err(refused());
     }
     match uri.path() {
@@ -186,12 +208,13 @@ mod tests {
     use super::collector_endpoint;
 
     #[test]
-    fn a_collector_address_must_be_http_and_may_include_a_path() {
+    fn a_collector_address_must_be_http_or_https_and_may_include_a_path() {
         for (address, expected) in [
             ("http://127.0.0.1:4318", Some("http://127.0.0.1:4318/v1/traces")),
             ("http://localhost:4318/", Some("http://localhost:4318/v1/traces")),
             ("http://collector:80/otlp/v1/traces", Some("http://collector:80/otlp/v1/traces")),
-            ("https://collector:443", None),
+            ("https://collector:443", Some("https://collector:443/v1/traces")),
+            ("grpc://collector:4317", None),
             ("127.0.0.1:4318", None),
             ("collector", None),
             ("", None),

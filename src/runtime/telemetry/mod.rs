@@ -7,6 +7,7 @@
 mod cycle_trace;
 mod export;
 mod logs;
+mod resource;
 mod setup;
 mod work_spans;
 

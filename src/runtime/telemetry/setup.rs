@@ -4,7 +4,7 @@ use super::{
     cycle_trace::CycleTracer,
     export::{self, TraceExporter, TracesError},
     logs::{self, LogFormat, LogsError},
-    work_spans,
+    resource, work_spans,
 };
 
 /// The logging and tracing configuration of a process.
@@ -14,8 +14,8 @@ pub struct TelemetryConfig {
     pub log_format: LogFormat,
     /// The log filter, a list of `target=level`. Empty means `info`.
     pub log_filter: String,
-    /// The address of the OTLP/HTTP trace collector, as `http://host:port`. The path defaults to
-    /// `/v1/traces`. `None` disables tracing.
+    /// The address of the OTLP/HTTP trace collector, as `http://host:port` or `https://host:port`. The path
+    /// defaults to `/v1/traces`. `None` disables tracing.
     pub otlp_traces: Option<String>,
     /// The name of the replica or agent, exported as `service.instance.id`.
     pub service_instance: String,
@@ -42,13 +42,16 @@ pub struct TelemetryHandle {
 /// Starts logging, and tracing if a collector is configured. Call this once, inside the tokio runtime.
 ///
 /// # Errors
-/// Returns [`TelemetryError`] if the log filter or the collector's address is invalid.
+/// Returns [`TelemetryError`] if the log filter, or the collector's address or CA file, is invalid.
 pub fn init(config: &TelemetryConfig) -> Result<TelemetryHandle, TelemetryError> {
     let exporter = match &config.otlp_traces {
         Some(collector) => Some(export::start(collector, &config.service_instance)?),
         None => None,
     };
     logs::start(config.log_format, &config.log_filter, exporter.as_ref().map(work_spans::span_export_layer))?;
+    if exporter.is_some() {
+        resource::warn_about_malformed_attributes();
+    }
     Ok(TelemetryHandle { exporter })
 }
 

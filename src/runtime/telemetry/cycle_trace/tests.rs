@@ -101,6 +101,28 @@ async fn all_processes_share_one_trace_per_cycle_with_no_orphan_spans() {
 }
 
 #[tokio::test]
+async fn a_cycle_with_hundreds_of_plans_has_one_root_even_if_later_cycles_intervene() {
+    let (address, mut requests) = start_collector().await;
+    let exporter = export::start(&address, "r0").expect("the address is valid");
+    let (tracer, cycle) = (CycleTracer::new(Some(exporter.clone())), CycleNumber::new(1));
+    tracer.record_under_root(Digest::ZERO, cycle, vec![stage("observe", 10, 20), stage("decide", 20, 30)]);
+    tracer.record_under_root(Digest::ZERO, CycleNumber::new(2), vec![stage("observe", 20, 40)]);
+    for clone in vec![tracer; 500] {
+        clone.record_under_root(Digest::ZERO, cycle, vec![stage("certify", 30, 50)]);
+        clone.record_under_root(Digest::ZERO, cycle, vec![stage("log", 50, 60)]);
+    }
+    exporter.shutdown().await;
+
+    let trace = trace_id(Digest::ZERO, cycle).to_bytes();
+    let spans = received_spans(&mut requests).into_iter().map(|(_, span)| span);
+    let (roots, children): (Vec<_>, Vec<_>) =
+        spans.filter(|span| span.trace_id == trace).partition(|span| span.parent_span_id.is_empty());
+    let [root] = roots.as_slice() else { panic!("{} roots", roots.len()) };
+    assert_eq!((root.start_time_unix_nano, root.end_time_unix_nano), (10_000_000, 30_000_000));
+    assert_eq!(children.iter().filter(|span| span.parent_span_id == root.span_id).count(), 1002);
+}
+
+#[tokio::test]
 async fn a_span_keeps_its_times_attributes_and_failure() {
     let (address, mut requests) = start_collector().await;
     let exporter = export::start(&address, "r0").expect("the address is valid");
