@@ -35,6 +35,8 @@ pub struct EngineLimiter {
     paused_until: Arc<Mutex<Option<Instant>>>,
     /// The minimum interval between two periodic reads of target state.
     read_interval: Duration,
+    /// Whether `read_interval` was set for this engine, and is not the general default.
+    has_own_rate: bool,
     /// The earliest start time of the next periodic read of a target's state. Readers queue on this lock.
     next_read: Arc<tokio::sync::Mutex<Option<Instant>>>,
 }
@@ -64,6 +66,7 @@ impl EngineLimiter {
             low_priority_permits: Arc::new(Semaphore::new((at_once / 2).max(1))),
             paused_until: Arc::default(),
             read_interval: Duration::from_secs(1) / u32::from(READS_PER_SECOND.get()),
+            has_own_rate: false,
             next_read: Arc::default(),
         }
     }
@@ -72,7 +75,7 @@ impl EngineLimiter {
     /// requests that apply a plan.
     #[must_use]
     pub fn with_reads_per_second(self, reads: NonZeroU16) -> Self {
-        Self { read_interval: Duration::from_secs(1) / u32::from(reads.get()), ..self }
+        Self { read_interval: Duration::from_secs(1) / u32::from(reads.get()), has_own_rate: true, ..self }
     }
 
     /// Waits until the rate limit allows the next periodic read of a target's state, then acquires a permit.
@@ -84,6 +87,16 @@ impl EngineLimiter {
         let turn = self.acquire_permit(Priority::Low).await;
         *next_read = Some(Instant::now() + self.read_interval);
         turn
+    }
+
+    /// Acquires a permit for a read by `quorate agent check`. The default rate does not apply, because it
+    /// limits a load that never ends, and a check reads each target only once.
+    pub(crate) async fn acquire_for_check(&self) -> EnginePermit {
+        if self.has_own_rate {
+            self.acquire_for_periodic_read().await
+        } else {
+            self.acquire_permit(Priority::Low).await
+        }
     }
 
     pub(crate) fn for_single_target() -> Self {

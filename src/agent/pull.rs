@@ -32,6 +32,7 @@ use quorate_api::{Heads, Plans};
 use quorate_documents::rules::Rules;
 use quorate_execute::feed::{AGENT_HEADER, HEADS_HEADER, RULES_HEADER, TARGET_HEADER};
 use quorate_runtime::{
+    causes::error_chain,
     circuit_breaker::CircuitBreakerLimits,
     dependencies::{InFlightAttempt, SharedCircuitBreaker},
     http::client::{HttpClient, HttpResponse, ResponseLimits, record_attempt_outcome},
@@ -355,6 +356,33 @@ impl AgentReplicaClient {
         None
     }
 
+    /// Requests all heads from each replica once, regardless of backoff, and returns the responses by address.
+    ///
+    /// The request names no agent and declares the newest rules, so no replica takes it for a running agent.
+    pub(crate) async fn probe_heads(&self) -> BTreeMap<Arc<str>, Result<Vec<Envelope>, ResponseFault>> {
+        let rules = (HeaderName::from_static(RULES_HEADER), HeaderValue::from(Rules::NEWEST.number()));
+        let mut asked = JoinSet::new();
+        for peer in &self.peers {
+            let (client, address) = (self.client.clone(), Arc::clone(&peer.address));
+            let headers = HeaderMap::from_iter([rules.clone()]);
+            asked.spawn(async move {
+                let url = format!("{address}/v1/heads");
+                let response = client.send(Method::GET, &url, headers, Bytes::new(), PROBE_LIMITS).await;
+                let response = response.map_err(|error| {
+                    ResponseFault::new(
+                        ResponseFault::from_http_error(&error).kind,
+                        error_chain(&error.with_address("the replica")),
+                    )
+                });
+                (
+                    address,
+                    response.and_then(|response| parse_response(&response)).map(|Heads { heads }| heads),
+                )
+            });
+        }
+        asked.join_all().await.into_iter().collect()
+    }
+
     /// Long-polls the replicas for heads. Returns as soon as f + 1 replicas have responded, or all replicas
     /// that are not in backoff have responded. `admit` validates the heads of each response against the
     /// request that the response answers.
@@ -542,6 +570,9 @@ impl AgentReplicaClient {
 
 /// The time allowed for a response, in addition to the requested long-poll wait.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The limits for a response with all heads. 256 shards hold three times the largest supported fleet.
+const PROBE_LIMITS: ResponseLimits =
+    ResponseLimits { timeout: Duration::from_secs(5), body_bytes: 256 * MAX_ENVELOPE_BYTES };
 /// How long a replica may hold a long-poll request for a plan, in seconds. It is short because a replica that
 /// certified the head that references the plan already has that plan, or soon will.
 const PLAN_WAIT_SECONDS: u64 = 1;

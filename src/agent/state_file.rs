@@ -108,12 +108,7 @@ impl StateFile {
         pinned: &VerifiedRoot,
         target: &TargetId,
     ) -> Result<(Self, AgentState), StateFileError> {
-        if directory.join(HEADS_DIR_NAME).is_dir() && directory.join(TARGETS_DIR_NAME).is_dir() {
-            return Err(StateFileError::OtherAgent {
-                path: directory.to_owned(),
-                belongs_to: "with many targets",
-            });
-        }
+        refuse_fleet_directory(directory)?;
         let directory = AgentStateDir::lock(directory, pinned)?;
         let state = read_state(&directory.paths.single_target_state_path(), &directory.roots, target)?;
         Ok((Self(directory), state))
@@ -146,12 +141,7 @@ impl AgentStateDir {
     /// # Errors
     /// Returns [`StateFileError`] if the directory is locked by another agent or cannot be used.
     pub fn open(directory: &Path, pinned: &VerifiedRoot) -> Result<Self, StateFileError> {
-        if directory.join(STATE_FILE_NAME).is_file() {
-            return Err(StateFileError::OtherAgent {
-                path: directory.to_owned(),
-                belongs_to: "with a single target",
-            });
-        }
+        refuse_single_target_directory(directory)?;
         let locked = Self::lock(directory, pinned)?;
         let made = [TARGETS_DIR_NAME, HEADS_DIR_NAME]
             .iter()
@@ -238,6 +228,55 @@ impl AgentStateDir {
         let removed =
             fs::remove_file(self.paths.0.join(STOPPED_FILE_NAME)).and_then(|()| self.paths.sync_directory());
         removed.map_err(|source| self.paths.dir_error(source))
+    }
+}
+
+fn refuse_fleet_directory(directory: &Path) -> Result<(), StateFileError> {
+    if directory.join(HEADS_DIR_NAME).is_dir() && directory.join(TARGETS_DIR_NAME).is_dir() {
+        return Err(StateFileError::OtherAgent {
+            path: directory.to_owned(),
+            belongs_to: "with many targets",
+        });
+    }
+    Ok(())
+}
+
+fn refuse_single_target_directory(directory: &Path) -> Result<(), StateFileError> {
+    if directory.join(STATE_FILE_NAME).is_file() {
+        return Err(StateFileError::OtherAgent {
+            path: directory.to_owned(),
+            belongs_to: "with a single target",
+        });
+    }
+    Ok(())
+}
+
+/// The parts of a state directory that decide which documents and owners an agent trusts.
+#[derive(Debug)]
+pub(crate) struct SavedTrust {
+    pub(crate) roots: Roots,
+    pub(crate) owners: Option<BTreeSet<String>>,
+    /// Whether the agent has saved a proof that the quorum signed conflicting documents.
+    pub(crate) is_halted: bool,
+}
+
+impl SavedTrust {
+    /// Reads a directory that may not exist. `target` is `None` for a fleet agent. No lock is needed, because
+    /// a running agent replaces each file atomically.
+    pub(crate) fn read(
+        directory: &Path,
+        pinned: &VerifiedRoot,
+        target: Option<&TargetId>,
+    ) -> Result<Self, StateFileError> {
+        let (paths, roots) = (StatePaths(directory.to_owned()), load_roots(directory, pinned)?);
+        let is_halted = if let Some(target) = target {
+            refuse_fleet_directory(directory)?;
+            read_state(&paths.single_target_state_path(), &roots, target)?.equivocation().is_some()
+        } else {
+            refuse_single_target_directory(directory)?;
+            read_json::<Equivocation>(&directory.join(STOPPED_FILE_NAME))?.is_some()
+        };
+        Ok(Self { roots, owners: paths.read_owners()?, is_halted })
     }
 }
 

@@ -14,6 +14,8 @@ mod grant;
 mod observe;
 mod receipts;
 
+pub(crate) use observe::build_probe_plan;
+
 pub(crate) use self::grant::TargetAuthorization;
 use self::{apply::ChangeTiming, events::LastEmittedEvents, grant::WorkerPermission, receipts::Backoff};
 use crate::{

@@ -18,6 +18,9 @@ use axum::{
     http::{HeaderMap, StatusCode},
     routing::{get, post},
 };
+use quorate_agent::AgentStateDir;
+use quorate_config::key_file::generate_secret_key;
+use quorate_documents::root::VerifiedRoot;
 use quorate_runtime::{clock::wall_clock, durable::replace_private_file};
 use quorate_types::{Digest, Epoch, SecretKey};
 use serde_json::{Value, json};
@@ -134,6 +137,126 @@ async fn discovery_reads_all_pages_and_writes_nothing_after_a_suspicious_respons
                 .starts_with(EXAMPLE_POLICY_TOML)
         );
     }
+}
+
+/// An exec actuator that records its verb in the file `calls`. A target whose name contains the text in the
+/// file `broken` fails with an escape sequence.
+const RECORDING_ACTUATOR: &str = r#"
+echo "$2" >>calls
+if [ -f broken ] && read -r part <broken; then
+    case "$1" in *"$part"*) printf '\033[2Jdenied\nok forged' >&2; exit 1;; esac
+fi
+echo '{"kind":"running"}'
+"#;
+
+/// Runs `quorate agent check`, asserts its exit code, and returns its standard output.
+#[track_caller]
+fn run_agent_check(home: &Path, arguments: &str, code: i32) -> String {
+    let done =
+        quorate_command().current_dir(home).args(["agent", "check"]).args(arguments.split(' ')).output();
+    let done = done.expect("the binary starts");
+    let output = String::from_utf8(done.stdout).expect("it is text");
+    assert_eq!(done.status.code(), Some(code), "{output}{}", String::from_utf8_lossy(&done.stderr));
+    output
+}
+
+/// Starts a cluster with `count` DAGs, and writes the files of an agent whose key is bound to all of them.
+async fn start_cluster_for_agent_check(home: &Path, count: usize) -> ManualCluster {
+    let write = |name: &str, text: &str| fs::write(home.join(name), text).expect("the test has write access");
+    write("policy.toml", EXAMPLE_POLICY_TOML);
+    let key = generate_secret_key(&home.join("agent.key")).expect("the test has write access");
+    generate_secret_key(&home.join("other.key")).expect("the test has write access");
+    let agent = Digest::from_bytes(key.public().to_bytes());
+    let arguments = format!("{} --agent {agent} --write", start_mock_airflow(0..count).await);
+    let text = run_discover_command(home, &arguments, 0, "instances");
+    let cycle = format!("[cycle]\nwindow = '{}s'\nactivation_limit = '1m'\n", count.div_ceil(1000));
+    let mut cluster = ManualCluster::create_with_policies(&(cycle + &text), "1", &[None, None, None, None]);
+    (0..4).for_each(|index| cluster.start(index));
+    fs::copy(cluster.layout.root_path(), home.join("root.json")).expect("the test has write access");
+    let replicas: Vec<String> = cluster.http.iter().map(|address| format!("http://{address}")).collect();
+    write("actuator", RECORDING_ACTUATOR);
+    write(
+        "agent.toml",
+        &format!(
+            "root_file = 'root.json'\nkey_file = 'agent.key'\nstate_dir = 'state'\nreplicas = {replicas:?}\n\
+             [[engine]]\nname = 'scripts'\n[[engine.target]]\nid = 'airflow/dag/{{dag_id}}'\n\
+             command = ['sh', 'actuator', '{{target.dag_id}}']\n"
+        ),
+    );
+    cluster.wait_for("each replica to serve all heads", || {
+        let has_all_heads = |address: &_| {
+            let body: Value = serde_json::from_slice(&http::get(*address, "/v1/heads")?).ok()?;
+            (body["heads"].as_array()?.len() == count.div_ceil(256)).then_some(())
+        };
+        cluster.http.iter().try_for_each(has_all_heads)
+    });
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn agent_check_reports_each_problem_briefly_and_changes_nothing() {
+    let count: usize = std::env::var("QUORATE_FLEET").map_or(300, |count| count.parse().expect("a number"));
+    let directory = temp_directory();
+    let home = directory.path();
+    let mut cluster = start_cluster_for_agent_check(home, count).await;
+    let calls = || fs::read_to_string(home.join("calls")).expect("the actuator has run");
+
+    let passed = run_agent_check(home, "--config agent.toml", 0);
+    for words in
+        ["4 replicas: reachable", &format!("{count} targets: key "), &format!("{count} targets: readable")]
+    {
+        assert_contains(&passed, words);
+    }
+    assert_eq!((passed.lines().count(), calls()), (4, "read\n".repeat(count)), "{passed}");
+
+    let unbound = run_agent_check(home, "--config agent.toml --key other.key", 1);
+    assert_contains(&unbound, &format!("and {} more", count - 3));
+    assert_contains(&unbound, "`quorate agent enroll");
+    assert_eq!(calls().lines().count(), count, "a target is not read without authorization");
+
+    let replicas = format!("--replica http://{},http://{}", cluster.http[0], cluster.http[1]);
+    let single = format!(
+        "{replicas} --root root.json --key agent.key --state-dir state --actuator worker-pool --slots 1"
+    );
+    run_agent_check(home, &format!("{single} --target airflow/dag/{}", dag_name(7)), 0);
+    assert_contains(
+        &run_agent_check(home, &format!("{single} --target typo"), 1),
+        "no head lists this target",
+    );
+    assert!(!home.join("state").exists(), "the check must not create the state directory");
+
+    // The check follows the chain of roots, and works while an agent holds the lock on the state directory.
+    start_next_epoch(&cluster, |command| run_with_replicas(&cluster.http, home, &[], command));
+    let root = VerifiedRoot::verify_pinned(&fs::read(home.join("root.json")).expect("it was copied"));
+    let _locked =
+        AgentStateDir::open(&home.join("state"), &root.expect("it is valid")).expect("it is unused");
+    cluster.wait_for("a check in the next epoch", || {
+        (0..4)
+            .try_for_each(|index| cluster.status(index).filter(|it| it.epoch == Epoch::new(2)).map(drop))?;
+        let done =
+            quorate_command().current_dir(home).args(["agent", "check", "--config", "agent.toml"]).output();
+        done.expect("the binary starts").status.success().then_some(())
+    });
+    assert!(!home.join("state/roots.json").exists(), "the check must not save the new root");
+
+    cluster.kill(3);
+    fs::write(home.join("broken"), "_0001\n").expect("the test has write access");
+    let failed = run_agent_check(home, "--config agent.toml", 1);
+    for words in
+        [&format!("failed   replica  http://{}", cluster.http[3]), "denied", "and 7 more", "11 checks failed"]
+    {
+        assert_contains(&failed, words);
+    }
+    assert!(
+        !failed.contains('\u{1b}') && !failed.contains("\nok forged") && failed.lines().count() < 15,
+        "{failed}"
+    );
+    let records = run_agent_check(home, "--config agent.toml -o jsonl", 1);
+    let records: Vec<Value> =
+        records.lines().map(|line| serde_json::from_str(line).expect("it is JSON")).collect();
+    let problems =
+        records.iter().filter(|record| record["outcome"] == "failed" && record["next"].is_string());
+    assert_eq!((problems.count(), records.len()), (11, 4 + 2 * count));
 }
 
 /// Has three owners sign an unchanged root, and submits it.

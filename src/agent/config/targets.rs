@@ -69,6 +69,17 @@ impl ConfiguredTargets {
         Ok(Self { tables, state_dir: state_directory.to_owned(), owners: file.owners.clone() })
     }
 
+    /// Turns off the metrics export of worker pools, so that creating an actuator sends nothing.
+    #[must_use]
+    pub fn without_pool_metrics(mut self) -> Self {
+        for table in &mut self.tables {
+            if let ActuatorPrototype::WorkerPool { metrics, .. } = &mut table.prototype {
+                *metrics = None;
+            }
+        }
+        self
+    }
+
     /// Returns one actuator per Airflow and kind of target, for checking logins and versions.
     pub fn airflow_actuators(&self) -> impl Iterator<Item = &AirflowActuator> {
         let mut seen = Vec::new();

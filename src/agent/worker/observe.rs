@@ -18,15 +18,15 @@ use crate::{
 };
 use quorate_documents::{
     plan::{
-        DecimalValue, DesiredState, Limits, OnStale, Plan, PlanReason, PlanVerification, Preconditions, Risk,
-        VerifyElse, VerifyOp,
+        DecimalValue, OnStale, Plan, PlanReason, PlanVerification, Preconditions, Risk, VerifyElse, VerifyOp,
     },
     receipt::ReceiptOutcome,
+    roster::RosterEntry,
     state_report::{TargetObservation, TargetReadResult},
 };
 use quorate_execute::agent::{IdleReason, find_head_entry};
 use quorate_runtime::clock::wall_clock;
-use quorate_types::{CycleNumber, Digest, Millis, Quantity, UnixMillis};
+use quorate_types::{Committee, CycleNumber, Digest, Millis, Quantity, TargetId, UnixMillis};
 
 impl<A: Actuator> TargetWorker<A> {
     /// Passes an observed target state to the task that sends state reports, if the replicas accept such
@@ -144,38 +144,39 @@ impl<A: Actuator> TargetWorker<A> {
         let target = &self.trust.target;
         let view = self.rounds.borrow();
         let entry = view.shard_of(target)?.roster.entry(target)?;
-        Some(self.build_probe_plan(entry.limits.clone(), entry.initial))
+        Some(build_probe_plan(self.trust.roots.newest_root().committee(), target, entry))
     }
+}
 
-    fn build_probe_plan(&self, limits: Limits, state: DesiredState) -> Plan {
-        let (committee, never) = (self.trust.roots.newest_root().committee(), UnixMillis::ZERO);
-        let value = DecimalValue::from_quantity_exact(Quantity::ZERO, "").expect("zero has few digits");
-        Plan {
-            v: 1,
-            cluster: committee.cluster(),
-            epoch: committee.epoch(),
-            target: self.trust.target.clone(),
-            seq: CycleNumber::ZERO,
-            prev: Digest::ZERO,
-            issued_at: never,
-            not_before: never,
-            expires_at: never,
-            desired: state,
-            preconditions: Preconditions { state },
-            limits,
-            verify: PlanVerification {
-                series: String::new(),
-                op: VerifyOp::Present,
-                value,
-                by: never,
-                otherwise: VerifyElse::Finding,
-            },
-            rollback: state,
-            on_stale: OnStale::Hold,
-            evidence: Digest::ZERO,
-            policy: Digest::ZERO,
-            risk: Risk::Low,
-            reason: PlanReason::Threshold,
-        }
+/// Builds the placeholder plan that an actuator receives for a read outside a plan.
+pub(crate) fn build_probe_plan(committee: &Committee, target: &TargetId, entry: &RosterEntry) -> Plan {
+    let (limits, state, never) = (entry.limits.clone(), entry.initial, UnixMillis::ZERO);
+    let value = DecimalValue::from_quantity_exact(Quantity::ZERO, "").expect("zero has few digits");
+    Plan {
+        v: 1,
+        cluster: committee.cluster(),
+        epoch: committee.epoch(),
+        target: target.clone(),
+        seq: CycleNumber::ZERO,
+        prev: Digest::ZERO,
+        issued_at: never,
+        not_before: never,
+        expires_at: never,
+        desired: state,
+        preconditions: Preconditions { state },
+        limits,
+        verify: PlanVerification {
+            series: String::new(),
+            op: VerifyOp::Present,
+            value,
+            by: never,
+            otherwise: VerifyElse::Finding,
+        },
+        rollback: state,
+        on_stale: OnStale::Hold,
+        evidence: Digest::ZERO,
+        policy: Digest::ZERO,
+        risk: Risk::Low,
+        reason: PlanReason::Threshold,
     }
 }

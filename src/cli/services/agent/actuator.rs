@@ -145,6 +145,31 @@ impl ActuatorArguments {
     /// Builds the actuator. An unreachable engine is retried later, but an engine that rejects the agent
     /// causes an immediate error.
     pub(super) async fn start(self, target: &TargetId, state_dir: &Path) -> Result<AnyActuator, Failure> {
+        if self.kind == Some(ActuatorKind::WorkerPool) {
+            fs::create_dir_all(state_dir).map_err(|error| {
+                Failure::operation_error(
+                    anyhow::Error::new(error).context(format!("cannot use {}", state_dir.display())),
+                )
+            })?;
+        }
+        let actuator = self.build(target, state_dir)?;
+        if let AnyActuator::Airflow(airflow) = &actuator {
+            handle_startup_check(airflow.check().await)?;
+        }
+        Ok(actuator)
+    }
+
+    /// Builds an actuator that writes no file and sends nothing until it is called.
+    pub(super) fn build_for_check(
+        mut self,
+        target: &TargetId,
+        state_dir: &Path,
+    ) -> Result<AnyActuator, Failure> {
+        self.pool.otlp = None;
+        self.build(target, state_dir)
+    }
+
+    fn build(self, target: &TargetId, state_dir: &Path) -> Result<AnyActuator, Failure> {
         let ca = self.engine.engine_ca.clone();
         let settings = ClientSettings { ca, token_file: None, is_for_engines: true };
         let client = || HttpClient::from_settings(&settings).map_err(Failure::config_error);
@@ -170,12 +195,9 @@ impl ActuatorArguments {
                 }
                 Ok(AnyActuator::Http(HttpActuator::new(file, client()?)))
             }
-            ActuatorKind::Airflow => {
-                let airflow =
-                    AirflowActuator::new(self.airflow.settings()?, client()?).map_err(settings_failure)?;
-                handle_startup_check(airflow.check().await)?;
-                Ok(AnyActuator::Airflow(airflow))
-            }
+            ActuatorKind::Airflow => AirflowActuator::new(self.airflow.settings()?, client()?)
+                .map(AnyActuator::Airflow)
+                .map_err(settings_failure),
             ActuatorKind::WorkerPool => self.pool.start(target, state_dir).map(AnyActuator::WorkerPool),
         }
     }
@@ -222,11 +244,6 @@ impl AirflowArguments {
 impl PoolArguments {
     fn start(self, target: &TargetId, state_dir: &Path) -> Result<WorkerPool, Failure> {
         let Self { slots, job_every, job_takes, otlp, metrics_every } = self;
-        fs::create_dir_all(state_dir).map_err(|error| {
-            Failure::operation_error(
-                anyhow::Error::new(error).context(format!("cannot use {}", state_dir.display())),
-            )
-        })?;
         WorkerPool::start(WorkerPoolSettings {
             target: target.clone(),
             state_file: state_dir.join("worker-pool.json"),

@@ -2,6 +2,7 @@
 //! only dispatches.
 
 mod actuator;
+mod check;
 mod clear;
 mod enroll;
 mod keygen;
@@ -10,7 +11,7 @@ mod show;
 
 use crate::{ExitCode, Failure, output::CliOutput};
 
-/// Run an agent, or enroll its key for targets
+/// Run or check an agent, or enroll its key for targets
 #[derive(Debug, clap::Args)]
 pub struct AgentArgs {
     #[command(subcommand)]
@@ -20,6 +21,9 @@ pub struct AgentArgs {
 #[derive(Debug, clap::Subcommand)]
 enum AgentSubcommand {
     Run(Box<run::AgentRunArgs>),
+    /// Check that an agent can reach the replicas, is bound to its targets and can read them
+    #[command(after_help = check::EXAMPLES)]
+    Check(Box<run::AgentRunArgs>),
     #[command(hide = true)]
     Keygen(keygen::AgentKeygenArgs),
     Enroll(Box<enroll::AgentEnrollArgs>),
@@ -33,6 +37,7 @@ enum AgentSubcommand {
 pub async fn run(arguments: AgentArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match arguments.action {
         AgentSubcommand::Run(arguments) => Box::pin(run::run(*arguments, output)).await,
+        AgentSubcommand::Check(arguments) => Box::pin(check::run(*arguments, output)).await,
         AgentSubcommand::Keygen(arguments) => keygen::run(&arguments, output),
         AgentSubcommand::Enroll(arguments) => enroll::run(*arguments, output).await,
         AgentSubcommand::Clear(arguments) => clear::run(&arguments, output),

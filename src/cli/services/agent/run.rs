@@ -87,7 +87,7 @@ const DEFAULT_TOLERANCE: Millis = Millis::from_secs(30);
 pub(super) struct AgentRunArgs {
     /// Configuration file that lists the targets and their actuators; flags override its settings
     #[arg(long, value_name = "FILE", conflicts_with_all = ONE_TARGET_FLAGS)]
-    config: Option<PathBuf>,
+    pub(super) config: Option<PathBuf>,
     /// The trusted root file, as provided by the owners
     #[arg(long, env = "QUORATE_ROOT", value_name = "FILE", required_unless_present = "config")]
     root: Option<PathBuf>,
@@ -103,10 +103,10 @@ pub(super) struct AgentRunArgs {
     replicas: Vec<String>,
     /// The target's name, as in the policy file
     #[arg(long, value_name = "NAME", value_parser = parse_target, required_unless_present = "config")]
-    target: Option<TargetId>,
+    pub(super) target: Option<TargetId>,
     /// The target's shard [default: detected automatically]
     #[arg(long, value_name = "NUMBER")]
-    shard: Option<u16>,
+    pub(super) shard: Option<u16>,
     /// The agent's secret key, which signs its receipts
     #[arg(long, value_name = "FILE", required_unless_present = "config")]
     key: Option<PathBuf>,
@@ -133,7 +133,7 @@ pub(super) struct AgentRunArgs {
     #[command(flatten)]
     listener: ListenerFlags,
     #[command(flatten)]
-    actuator: ActuatorArguments,
+    pub(super) actuator: ActuatorArguments,
     #[command(flatten)]
     reach: ClientFlags,
 }
@@ -208,7 +208,7 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
 
 impl AgentRunArgs {
     /// Resolves the agent's settings. Flags take precedence over the configuration file.
-    fn resolve_settings(&self, file: &AgentFile) -> Result<FleetSettings, Failure> {
+    pub(super) fn resolve_settings(&self, file: &AgentFile) -> Result<FleetSettings, Failure> {
         let path = |flag: &Option<PathBuf>, key: &Option<PathBuf>, names: &str| {
             let missing =
                 || Failure::config_error(anyhow::anyhow!("give {names} in the agent's config file"));

@@ -1,0 +1,244 @@
+//! Checks an agent's setup without running the agent: its state directory, the replicas, the binding of its
+//! key, and a read of each target.
+//!
+//! Invariant: a check changes nothing. It writes and locks no file, sends only GET requests to the replicas,
+//! and never calls [`Actuator::set`](crate::actuator::Actuator::set).
+
+mod cluster;
+mod reads;
+
+use std::{collections::BTreeSet, fmt::Display};
+
+use serde::Serialize;
+
+use self::{cluster::ListedTargets, reads::TargetRead};
+use crate::{
+    fleet::{FleetSettings, TargetProvider},
+    state_file::SavedTrust,
+    worker::build_probe_plan,
+};
+use quorate_documents::{root::Roots, roster::RosterEntry};
+use quorate_runtime::causes::error_chain;
+use quorate_types::{KeyId, Shard, TargetId};
+
+/// The maximum length of a result's detail, which can quote an engine or a replica.
+const MAX_DETAIL_CHARS: usize = 500;
+
+/// The part of the setup that a result is about, in the order of the checks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CheckKind {
+    /// The state directory does not prevent the agent from starting.
+    State,
+    /// A replica responds with heads that pass verification.
+    Replica,
+    /// The heads are recent, and the replicas confirm the agent keys of their targets.
+    Heads,
+    /// The agent's settings select targets that exist.
+    Targets,
+    /// The agent's key is bound to a target.
+    Binding,
+    /// An engine accepts the agent's login and has a supported version.
+    Engine,
+    /// The actuator can read a target.
+    Read,
+}
+
+/// The verdict of one check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CheckOutcome {
+    /// The check passed.
+    Ok,
+    /// The check does not apply.
+    Skipped,
+    /// The agent can work, but its settings may contain a mistake.
+    Warning,
+    /// The check found a problem.
+    Failed,
+}
+
+/// The result of one check of one replica, target or directory.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct CheckResult {
+    /// What was checked.
+    pub check: CheckKind,
+    /// The replica's URL, the target's name or whatever else was checked.
+    pub subject: String,
+    /// The verdict.
+    pub outcome: CheckOutcome,
+    /// What the check found. It can contain text from an engine or a replica, so escape it for display.
+    pub detail: String,
+    /// The next step. Present for every warning and failure.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
+}
+
+impl CheckResult {
+    fn passed(check: CheckKind, subject: impl Display, detail: impl Display) -> Self {
+        let mut detail = detail.to_string();
+        if let Some((end, _)) = detail.char_indices().nth(MAX_DETAIL_CHARS) {
+            detail.replace_range(end.., "…");
+        }
+        Self { check, subject: subject.to_string(), outcome: CheckOutcome::Ok, detail, next: None }
+    }
+
+    /// Creates the result of a check that found a problem.
+    pub fn failed(check: CheckKind, subject: impl Display, detail: impl Display, next: impl Display) -> Self {
+        let next = Some(next.to_string());
+        Self { outcome: CheckOutcome::Failed, next, ..Self::passed(check, subject, detail) }
+    }
+
+    fn with_outcome(self, outcome: CheckOutcome) -> Self {
+        Self { outcome, ..self }
+    }
+}
+
+/// How the agent selects its targets.
+#[derive(Clone, Debug)]
+pub enum CheckScope {
+    /// The patterns in a configuration file select the targets.
+    Fleet,
+    /// Flags name one target, and optionally its shard.
+    Target(TargetId, Option<Shard>),
+}
+
+/// Runs all checks that the results of earlier checks allow.
+pub async fn check_agent(
+    settings: &FleetSettings,
+    scope: &CheckScope,
+    mut targets: impl TargetProvider,
+) -> Vec<CheckResult> {
+    let mut results = Vec::new();
+    let (mut roots, saved_owners) = check_state_directory(settings, scope, &mut results);
+    let Some(listed) = cluster::fetch_targets(settings, &mut roots, &mut results).await else {
+        return results;
+    };
+    let binding =
+        Binding { key: settings.key.public().id(), owners: targets.owners().or(saved_owners), scope };
+    let mut reads = Vec::new();
+    for (target, (shard, entry)) in &listed {
+        let Some(actuator) = targets.actuator_with_labels(target, &entry.labels) else {
+            results.extend(binding.check_unselected(target, entry));
+            continue;
+        };
+        let result = binding.check(target, *shard, entry);
+        let is_served = result.outcome == CheckOutcome::Ok;
+        results.push(result);
+        // Labels become arguments of commands and requests, so only an authorized target may be read.
+        match actuator {
+            _ if !is_served => {}
+            Ok((actuator, engine)) => {
+                let probe = build_probe_plan(roots.newest_root().committee(), target, entry);
+                reads.push(TargetRead { actuator, engine, probe });
+            }
+            Err(error) => {
+                let next = "correct the target's actuator settings, or its labels in the policy file";
+                results.push(CheckResult::failed(CheckKind::Read, target, error, next));
+            }
+        }
+    }
+    check_selection(&listed, &targets, scope, &mut results);
+    results.extend(reads::read_targets(reads).await);
+    results
+}
+
+/// Returns the roots and the owners that the agent would trust at its next start.
+fn check_state_directory(
+    settings: &FleetSettings,
+    scope: &CheckScope,
+    results: &mut Vec<CheckResult>,
+) -> (Roots, Option<BTreeSet<String>>) {
+    let directory = &settings.state_folder;
+    let failed =
+        |detail: &str, next| CheckResult::failed(CheckKind::State, directory.display(), detail, next);
+    let target = if let CheckScope::Target(target, _) = scope { Some(target) } else { None };
+    match SavedTrust::read(directory, &settings.root, target) {
+        Ok(SavedTrust { roots, owners, is_halted }) => {
+            let detail = "the agent has halted because a quorum signed conflicting documents";
+            results.extend(is_halted.then(|| failed(detail, "see `quorate agent clear --help`")));
+            (roots, owners)
+        }
+        Err(error) => {
+            let next = "check --state-dir or `state_dir`, and run the check as the agent's user";
+            results.push(failed(&error_chain(&error), next));
+            (Roots::new(settings.root.clone()), None)
+        }
+    }
+}
+
+/// Reports patterns that match nothing, and an agent that has no target at all.
+fn check_selection(
+    listed: &ListedTargets,
+    targets: &impl TargetProvider,
+    scope: &CheckScope,
+    results: &mut Vec<CheckResult>,
+) {
+    let next = "compare the name with the targets that `quorate status --details` lists";
+    let is_own =
+        |result: &CheckResult| result.check == CheckKind::Binding && result.outcome != CheckOutcome::Skipped;
+    if !results.iter().any(is_own) {
+        results.push(match scope {
+            CheckScope::Target(target, _) => {
+                CheckResult::failed(CheckKind::Targets, target, "no head lists this target", next)
+            }
+            CheckScope::Fleet => CheckResult::failed(
+                CheckKind::Targets,
+                "configuration",
+                format_args!("it selects none of the cluster's targets, of which there are {}", listed.len()),
+                "compare each `id` and `owner` with the targets that `quorate status --details` lists",
+            ),
+        });
+    }
+    results.extend(targets.unmatched().into_iter().map(|pattern| {
+        CheckResult::failed(CheckKind::Targets, pattern, "this pattern matches no target", next)
+            .with_outcome(CheckOutcome::Warning)
+    }));
+}
+
+/// The identity that decides which targets the agent may serve.
+struct Binding<'a> {
+    key: KeyId,
+    /// `None` before the first start of an agent without `owner`, which accepts any owner.
+    owners: Option<BTreeSet<String>>,
+    scope: &'a CheckScope,
+}
+
+impl Binding<'_> {
+    fn check(&self, target: &TargetId, shard: Shard, entry: &RosterEntry) -> CheckResult {
+        let failed = |detail: &str, next: &str| CheckResult::failed(CheckKind::Binding, target, detail, next);
+        let (key, owner, is_bound) = (self.key, &entry.owner, entry.agents.contains(&self.key));
+        if self.owners.as_ref().is_some_and(|owners| !owners.contains(owner)) {
+            let detail = format!("belongs to {owner}, whose targets this agent does not serve");
+            // A pattern may cover the targets of several owners, each of which runs its own agent.
+            return if !is_bound && matches!(self.scope, CheckScope::Fleet) {
+                CheckResult::passed(CheckKind::Binding, target, detail).with_outcome(CheckOutcome::Skipped)
+            } else {
+                failed(
+                    &detail,
+                    "correct `owner` in the configuration file, or if it is not set, delete `owners` in the state directory",
+                )
+            };
+        }
+        if matches!(self.scope, CheckScope::Target(_, Some(given)) if *given != shard) {
+            failed(&format!("the target is in shard {shard}"), "omit --shard")
+        } else if is_bound {
+            CheckResult::passed(CheckKind::Binding, target, format_args!("key {key} is bound"))
+        } else {
+            let next = format!(
+                "an operator of {owner} runs `quorate agent enroll --target NAME --agent-key FILE.pub`, where NAME can be a pattern"
+            );
+            failed(&format!("key {key} is not bound"), &next)
+        }
+    }
+
+    /// Warns about a target whose plans may be waiting for this agent. Single-target agents can share a key,
+    /// so they get no warning.
+    fn check_unselected(&self, target: &TargetId, entry: &RosterEntry) -> Option<CheckResult> {
+        (matches!(self.scope, CheckScope::Fleet) && entry.agents.contains(&self.key)).then(|| {
+            let detail = "the agent's key is bound, but the configuration does not select this target";
+            let next = "add an [[engine.target]] for it, unless another agent with this key serves it";
+            CheckResult::failed(CheckKind::Targets, target, detail, next).with_outcome(CheckOutcome::Warning)
+        })
+    }
+}

@@ -1,0 +1,153 @@
+//! Reads each target once, concurrently and within the limits of its engine.
+
+use std::collections::BTreeMap;
+
+use axum::http::StatusCode;
+use tokio::{sync::watch, task::JoinSet};
+
+use super::{CheckKind, CheckOutcome, CheckResult};
+use crate::{
+    actuator::{Actuator, ActuatorError},
+    engine::EngineLimiter,
+};
+use quorate_documents::plan::Plan;
+use quorate_runtime::causes::error_chain;
+use quorate_types::Millis;
+
+/// The number of consecutive failures of an engine as a whole after which its other targets are not read.
+/// Otherwise an engine that is down would cost one timeout for each of thousands of targets.
+const MAX_ENGINE_FAILURES: u32 = 16;
+
+/// The maximum age of an engine's list of targets. It is long enough that a check reads each list only once.
+const MAX_LIST_AGE: Millis = Millis::from_secs(3600);
+
+/// A target to read. `probe` is the placeholder plan that identifies the target and its kind.
+pub(super) struct TargetRead<A> {
+    pub(super) actuator: A,
+    pub(super) engine: EngineLimiter,
+    pub(super) probe: Plan,
+}
+
+pub(super) async fn read_targets<A: Actuator + 'static>(reads: Vec<TargetRead<A>>) -> Vec<CheckResult> {
+    let (mut tasks, mut failures) = (JoinSet::new(), BTreeMap::<String, watch::Sender<u32>>::new());
+    for read in reads {
+        let failures = failures.entry(read.engine.name().to_owned()).or_default().clone();
+        // The actuator is returned because Airflow reads lists only while enough actuators share them.
+        tasks.spawn(async move { (read.check(&failures).await, read.actuator) });
+    }
+    let mut results: Vec<CheckResult> =
+        tasks.join_all().await.into_iter().map(|(result, _)| result).collect();
+    results.sort_by(|one, other| one.subject.cmp(&other.subject));
+    results
+}
+
+impl<A: Actuator> TargetRead<A> {
+    /// Reads the target. `failures` counts the consecutive failures of its engine.
+    async fn check(&self, failures: &watch::Sender<u32>) -> CheckResult {
+        let Self { actuator, engine, probe } = self;
+        let passed = |detail: &str| CheckResult::passed(CheckKind::Read, &probe.target, detail);
+        if !probe.desired.is_persistent() {
+            return passed("no state to read: plans retry tasks or send notifications")
+                .with_outcome(CheckOutcome::Skipped);
+        }
+        let read = match actuator.observe(probe, engine, MAX_LIST_AGE).await {
+            Some(Ok(listed)) if listed.state.is_some() => Ok(()),
+            Some(Err(error)) => Err(error),
+            Some(Ok(_)) | None => {
+                let mut count = failures.subscribe();
+                let has_given_up =
+                    async { drop(count.wait_for(|count| *count >= MAX_ENGINE_FAILURES).await) };
+                let _permit = tokio::select! {
+                    biased;
+                    () = has_given_up => {
+                        let detail = format!("not read, because engine {} failed {MAX_ENGINE_FAILURES} times in a row", engine.name());
+                        let next = "fix the engine's other failures, then run the check again";
+                        return CheckResult::failed(CheckKind::Read, &probe.target, detail, next);
+                    }
+                    permit = engine.acquire_for_check() => permit,
+                };
+                let read = actuator.read(probe).await;
+                let error = read.as_ref().err().filter(|error| is_engine_failure(error));
+                error.inspect(|error| engine.apply_retry_after(error));
+                // Wake the waiting targets only at the limit, because there can be thousands of them.
+                failures.send_if_modified(|count| {
+                    *count = if error.is_some() { *count + 1 } else { 0 };
+                    *count >= MAX_ENGINE_FAILURES
+                });
+                read.map(drop)
+            }
+        };
+        match read {
+            Ok(()) => passed(&format!("readable through {}", engine.name())),
+            Err(error) => {
+                let text = error_chain(&error);
+                // These errors end with the actuator's own advice, which for a server error is only to wait.
+                let has_advice =
+                    matches!(error, ActuatorError::EngineRefused { status, .. } if !status.is_server_error());
+                let (detail, next) =
+                    text.rsplit_once("; next: ").filter(|_| has_advice).unwrap_or((&text, next_step(&error)));
+                CheckResult::failed(CheckKind::Read, &probe.target, detail, next)
+            }
+        }
+    }
+}
+
+/// Returns whether an error is likely to affect all targets of the engine, and is costly to repeat.
+const fn is_engine_failure(error: &ActuatorError) -> bool {
+    matches!(
+        error,
+        ActuatorError::NoAnswer { .. }
+            | ActuatorError::Timeout { .. }
+            | ActuatorError::EngineRefused {
+                status: StatusCode::UNAUTHORIZED | StatusCode::TOO_MANY_REQUESTS,
+                ..
+            }
+    )
+}
+
+const fn next_step(error: &ActuatorError) -> &'static str {
+    match error {
+        ActuatorError::Command { .. } => "check the command's path, and that the agent's user may run it",
+        ActuatorError::Timeout { .. } | ActuatorError::Failed { .. } | ActuatorError::NoState { .. } => {
+            "run the command with `read` as its last argument; it must print the target's state and exit with code 0"
+        }
+        ActuatorError::NoAnswer { .. } => {
+            "check that the engine is running, and check its URL, CA file and proxy"
+        }
+        ActuatorError::Secret(_) | ActuatorError::Header { .. } => {
+            "check the file or variable that holds the engine's secret"
+        }
+        ActuatorError::EngineRefused { .. } => "check the engine's health and its log",
+        ActuatorError::WrongAnswer { .. }
+        | ActuatorError::OtherKind { .. }
+        | ActuatorError::TooMany { .. }
+        | ActuatorError::Halfway { .. }
+        | ActuatorError::Pool(_) => {
+            "compare the actuator's settings with the target in the engine and in the policy file"
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{num::NonZeroU16, time::Duration};
+
+    use super::{CheckOutcome, EngineLimiter, MAX_ENGINE_FAILURES, TargetRead, read_targets};
+    use crate::actuator::ExecActuator;
+    use quorate_documents::fixtures;
+
+    #[tokio::test]
+    async fn an_engine_that_never_responds_costs_a_fixed_number_of_timeouts() {
+        let engine = EngineLimiter::new("hung", NonZeroU16::MIN);
+        let arguments = ["-c", "exec sleep 600"].map(str::to_owned);
+        let read = |_| TargetRead {
+            actuator: ExecActuator::new("sh".to_owned(), arguments.to_vec(), Duration::from_millis(1)),
+            engine: engine.clone(),
+            probe: fixtures::plan(),
+        };
+        let results = read_targets((0..200).map(read).collect()).await;
+        assert_eq!(results.iter().filter(|result| result.outcome == CheckOutcome::Failed).count(), 200);
+        let timeouts = results.iter().filter(|result| result.detail.contains("timed out")).count();
+        assert_eq!(timeouts, MAX_ENGINE_FAILURES as usize);
+    }
+}

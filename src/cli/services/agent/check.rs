@@ -1,0 +1,125 @@
+//! `quorate agent check`: checks an agent's setup with the flags and configuration file of `agent run`.
+//!
+//! Invariant: the length of the human-readable output does not grow with the number of targets.
+
+use std::{collections::BTreeMap, num::NonZeroU16};
+
+use super::run::AgentRunArgs;
+use crate::{ExitCode, Failure, output::CliOutput};
+use quorate_agent::{
+    EngineLimiter, TargetProvider,
+    actuator::{AirflowActuator, AnyActuator},
+    check::{CheckKind, CheckOutcome, CheckResult, CheckScope, check_agent},
+    config::{AgentFile, ConfiguredTargets},
+};
+use quorate_explain::text::{escape_line, format_count};
+use quorate_runtime::causes::error_chain;
+use quorate_types::{Shard, TargetId};
+
+pub(super) const EXAMPLES: &str = "\
+Examples:
+  quorate agent check --config agent.toml
+  quorate agent check --target extract_pool --key agent.key --state-dir state \\
+      --actuator exec --command /usr/local/bin/set-pool
+
+The check takes the same flags and configuration file as `quorate agent run`. It changes nothing, so it is safe to run \
+next to a running agent. With -o jsonl, it prints one line for each check of each replica and target.
+
+Exit codes: 0 no check failed, 1 a check failed, 2 usage error, 4 the root or the key was refused, 78 the agent's \
+configuration file, an engine's file or an engine's secret is unusable.";
+
+/// The number of problems shown among those that have the same next step.
+const MAX_EXAMPLES: usize = 3;
+
+/// Runs the checks and prints their results.
+///
+/// # Errors
+/// Returns a [`Failure`] if the settings are unusable, as `agent run` does.
+pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<ExitCode, Failure> {
+    let file = arguments.config.as_deref().map(AgentFile::read).transpose();
+    let file = file.map_err(Failure::config_error)?.unwrap_or_default();
+    let settings = arguments.resolve_settings(&file)?;
+    let mut results = Vec::new();
+    if let Some(target) = arguments.target {
+        let actuator = arguments.actuator.build_for_check(&target, &settings.state_folder)?;
+        if let AnyActuator::Airflow(airflow) = &actuator {
+            results.extend(check_airflow(airflow).await);
+        }
+        let scope = CheckScope::Target(target.clone(), arguments.shard.map(Shard::new));
+        results
+            .extend(check_agent(&settings, &scope, SingleTarget { target, actuator: Some(actuator) }).await);
+    } else {
+        let targets =
+            ConfiguredTargets::open(&file, &settings.state_folder).map_err(Failure::config_error)?;
+        let targets = targets.without_pool_metrics();
+        for airflow in targets.airflow_actuators() {
+            results.extend(check_airflow(airflow).await);
+        }
+        // An Airflow is checked once for each kind of target.
+        results.dedup();
+        results.extend(check_agent(&settings, &CheckScope::Fleet, targets).await);
+    }
+    results.sort_by_key(|result| result.check);
+    results.iter().try_for_each(|result| output.record(result))?;
+    summarize(&results).iter().try_for_each(|line| output.human_line(line))?;
+    let failed = results.iter().filter(|result| result.outcome == CheckOutcome::Failed).count();
+    if failed == 0 {
+        output.human_line("All checks passed.")?;
+        Ok(ExitCode::Done)
+    } else {
+        output.human_line(format_args!("{} failed.", format_count(failed, "check")))?;
+        Ok(ExitCode::Failed)
+    }
+}
+
+async fn check_airflow(airflow: &AirflowActuator) -> Option<CheckResult> {
+    let error = airflow.check_version_support().await.err()?;
+    let next = "check Airflow's URL and version, and the agent's login";
+    Some(CheckResult::failed(CheckKind::Engine, "Airflow", error_chain(&error), next))
+}
+
+/// Returns one line for results that passed in the same way, and a few for problems with the same next step.
+fn summarize(results: &[CheckResult]) -> Vec<String> {
+    let mut groups: BTreeMap<_, Vec<&CheckResult>> = BTreeMap::new();
+    for result in results {
+        let key = (result.check, result.outcome, result.next.as_ref().unwrap_or(&result.detail));
+        groups.entry(key).or_default().push(result);
+    }
+    let mut lines = Vec::new();
+    for ((check, outcome, text), group) in groups {
+        let [kind, verdict] = [format!("{check:?}"), format!("{outcome:?}")].map(|name| name.to_lowercase());
+        let line = |subject: &str, detail: &str| format!("{verdict:<8} {kind:<8} {subject}: {detail}");
+        let noun = if check == CheckKind::Replica { "replica" } else { "target" };
+        if outcome < CheckOutcome::Warning && group.len() > 1 {
+            lines.push(line(&format_count(group.len(), noun), text));
+            continue;
+        }
+        lines.extend(group.iter().take(MAX_EXAMPLES).map(|result| line(&result.subject, &result.detail)));
+        if group.len() > MAX_EXAMPLES {
+            lines.push(format!("{:18}and {} more; -o jsonl lists them", "", group.len() - MAX_EXAMPLES));
+        }
+        if outcome >= CheckOutcome::Warning {
+            lines.push(format!("{:18}next: {text}", ""));
+        }
+    }
+    lines.iter().map(|line| escape_line(line.trim_end()).into_owned()).collect()
+}
+
+/// The one target that flags name.
+struct SingleTarget {
+    target: TargetId,
+    actuator: Option<AnyActuator>,
+}
+
+impl TargetProvider for SingleTarget {
+    type Actuator = AnyActuator;
+
+    fn actuator(&mut self, target: &TargetId) -> Option<Result<(AnyActuator, EngineLimiter), String>> {
+        let actuator = self.actuator.take_if(|_| *target == self.target)?;
+        Some(Ok((actuator, EngineLimiter::new("its actuator", NonZeroU16::MIN))))
+    }
+
+    fn unmatched(&self) -> Vec<String> {
+        Vec::new()
+    }
+}
