@@ -90,6 +90,12 @@ alerts:
     promtool check rules dashboards/alerts.yml
     promtool test rules dashboards/alerts.test.yml
 
+# Check the Alertmanager example and its routes (needs amtool)
+alertmanager:
+    amtool check-config dashboards/alertmanager.yml
+    amtool config routes test --config.file dashboards/alertmanager.yml --verify.receivers pager alertname=QuorateQuorumLost severity=page
+    amtool config routes test --config.file dashboards/alertmanager.yml --verify.receivers tickets alertname=QuorateExpires severity=ticket
+
 # Run ruff and mypy on Python files, except those in scripts/python/exempt.txt
 python:
     scripts/setup python

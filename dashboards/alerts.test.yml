@@ -64,7 +64,7 @@ tests:
           - exp_labels: {severity: page}
             exp_annotations:
               summary: "Quorum lost: too few replicas are working, so no plan, stop or resume can take effect"
-              runbook_url: docs/runbooks.md#quoratequorumlost
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratequorumlost
       - {alertname: QuorateQuorumAtRisk, eval_time: 25m, exp_alerts: []}
       - {alertname: QuorateHeadsStale, eval_time: 25m, exp_alerts: []}
 
@@ -88,7 +88,7 @@ tests:
           - exp_labels: {severity: page}
             exp_annotations:
               summary: "Only 3 replicas are working, the minimum for a quorum: one more failure will stop the cluster"
-              runbook_url: docs/runbooks.md#quoratequorumatrisk
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratequorumatrisk
 
   - name: Seven replicas tolerate two failures, so losing one does not put the quorum at risk
     interval: 1m
@@ -133,7 +133,7 @@ tests:
           - exp_labels: {severity: page}
             exp_annotations:
               summary: "No new head has been certified for 3 minutes although replicas are working: agents cannot apply new plans"
-              runbook_url: docs/runbooks.md#quorateheadsstale
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quorateheadsstale
 
   - name: Two replicas raise an alarm and three report evidence; rejected evidence does not fire the alert
     interval: 1m
@@ -153,11 +153,11 @@ tests:
           - exp_labels: {severity: page, replica: r3, kind: other_plan}
             exp_annotations:
               summary: "Alarm about r3: other_plan, reported by 2 of the replicas"
-              runbook_url: docs/runbooks.md#quoratereplicafaulty
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratereplicafaulty
           - exp_labels: {severity: page, kind: double_vote}
             exp_annotations:
               summary: "Evidence against a replica: double_vote, reported by 3 of the replicas"
-              runbook_url: docs/runbooks.md#quoratereplicafaulty
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratereplicafaulty
 
   - name: Three replicas agree on conduct, and r2 contradicts them on every metric
     interval: 1m
@@ -196,7 +196,7 @@ tests:
           - exp_labels: {severity: ticket, replica: r2}
             exp_annotations:
               summary: "Replica r2 shows a pattern of faulty behaviour: run `quorate replica show r2` for details"
-              runbook_url: docs/runbooks.md#quoratereplicanoted
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratereplicanoted
       - {alertname: QuorateRemovalProposed, eval_time: 10m, exp_alerts: []}
       - alertname: QuorateRemovalProposed
         eval_time: 35m
@@ -204,7 +204,7 @@ tests:
           - exp_labels: {severity: ticket, replica: r2}
             exp_annotations:
               summary: "Replica r2 has misbehaved repeatedly: the owners should remove it or replace its key"
-              runbook_url: docs/runbooks.md#quorateremovalproposed
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quorateremovalproposed
       - {alertname: QuorateThreatCritical, eval_time: 10m, exp_alerts: []}
       - alertname: QuorateThreatCritical
         eval_time: 35m
@@ -212,7 +212,7 @@ tests:
           - exp_labels: {severity: page}
             exp_annotations:
               summary: "More replicas are suspected of being faulty than the cluster can tolerate"
-              runbook_url: docs/runbooks.md#quoratethreatcritical
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratethreatcritical
       - {alertname: QuorateBadLink, eval_time: 10m, exp_alerts: []}
       - alertname: QuorateBadLink
         eval_time: 35m
@@ -220,7 +220,7 @@ tests:
           - exp_labels: {severity: ticket, one: r0, other: r1}
             exp_annotations:
               summary: "Replicas r0 and r1 cannot exchange messages"
-              runbook_url: docs/runbooks.md#quoratebadlink
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratebadlink
       - {alertname: QuorateHealthDeclines, eval_time: 10m, exp_alerts: []}
       - alertname: QuorateHealthDeclines
         eval_time: 35m
@@ -228,7 +228,7 @@ tests:
           - exp_labels: {severity: ticket, kind: vote_delay, replica: r2, instance: r1}
             exp_annotations:
               summary: "Replica r1 reports worsening vote_delay for r2"
-              runbook_url: docs/runbooks.md#quoratehealthdeclines
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratehealthdeclines
 
   - name: A repeated alarm keeps the alert firing for exactly one more hour
     interval: 1m
@@ -242,7 +242,7 @@ tests:
           - exp_labels: {severity: page, replica: r3, kind: bad_signature}
             exp_annotations:
               summary: "Alarm about r3: bad_signature, reported by 1 of the replicas"
-              runbook_url: docs/runbooks.md#quoratereplicafaulty
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratereplicafaulty
       - {alertname: QuorateReplicaFaulty, eval_time: 140m, exp_alerts: []}
 
   - name: One of four replicas never receives telemetry, and from minute 10 no replica does
@@ -260,7 +260,7 @@ tests:
           - exp_labels: {severity: page}
             exp_annotations:
               summary: "No telemetry accepted for 5 minutes: policies have no data to evaluate"
-              runbook_url: docs/runbooks.md#quoratetelemetrystopped
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratetelemetrystopped
 
   - name: One relay is down and another has a full disk; a restarting relay and a healthy relay do not fire the alert
     interval: 1m
@@ -280,11 +280,11 @@ tests:
           - exp_labels: {severity: ticket, source: airflow}
             exp_annotations:
               summary: "A relay for source airflow is down or lagging, according to 2 of the replicas"
-              runbook_url: docs/runbooks.md#quoraterelayaway
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoraterelayaway
           - exp_labels: {severity: ticket, job: relay, instance: a}
             exp_annotations:
               summary: "Relay a is rejecting telemetry because it cannot write to its queue"
-              runbook_url: docs/runbooks.md#quoraterelayaway
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoraterelayaway
 
   - name: A source stays unknown while the cause changes; a brief loss or a relay problem does not fire this alert
     interval: 1m
@@ -301,7 +301,7 @@ tests:
           - exp_labels: {severity: ticket, source: airflow}
             exp_annotations:
               summary: "Samples from source airflow keep getting lost at 1 of the replicas, so they cannot determine whether the source has gone silent"
-              runbook_url: docs/runbooks.md#quoratesourceunknown
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratesourceunknown
 
   - name: Three of four replicas report a missing receipt, approval and agent for `pool`; one replica falsely reports the same for `dag`
     interval: 1m
@@ -338,7 +338,7 @@ tests:
           - exp_labels: {severity: page, target: pool}
             exp_annotations:
               summary: "No agent has reported the outcome of the latest plan for pool"
-              runbook_url: docs/runbooks.md#quorateplannotapplied
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quorateplannotapplied
       - {alertname: QuorateApprovalsWaiting, eval_time: 1m, exp_alerts: []}
       - alertname: QuorateApprovalsWaiting
         eval_time: 3m
@@ -346,7 +346,7 @@ tests:
           - exp_labels: {severity: page, target: pool}
             exp_annotations:
               summary: "The latest plan for pool is waiting for operator approval"
-              runbook_url: docs/runbooks.md#quorateapprovalswaiting
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quorateapprovalswaiting
       - {alertname: QuorateAgentSilent, eval_time: 4m, exp_alerts: []}
       - alertname: QuorateAgentSilent
         eval_time: 6m
@@ -354,7 +354,7 @@ tests:
           - exp_labels: {severity: ticket, target: pool}
             exp_annotations:
               summary: "Target pool has no live agent that can read it"
-              runbook_url: docs/runbooks.md#quorateagentsilent
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quorateagentsilent
 
   - name: One replica is down and one is not ready; a database problem alone or a 5-minute outage does not fire the alert
     interval: 1m
@@ -381,11 +381,11 @@ tests:
           - exp_labels: {severity: ticket, job: quorate, instance: r0}
             exp_annotations:
               summary: "Replica r0 has been down or not ready for 10 minutes"
-              runbook_url: docs/runbooks.md#quoratereplicadown
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratereplicadown
           - exp_labels: {severity: ticket, job: quorate, instance: r1}
             exp_annotations:
               summary: "Replica r1 has been down or not ready for 10 minutes"
-              runbook_url: docs/runbooks.md#quoratereplicadown
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratereplicadown
 
   - name: A halted template fires the alert; a policy that has never received its series does not
     interval: 1m
@@ -399,7 +399,30 @@ tests:
           - exp_labels: {severity: page, policy: keeps-failing}
             exp_annotations:
               summary: "Template keeps-failing has halted for all its targets"
-              runbook_url: docs/runbooks.md#quoratepolicyhalted
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratepolicyhalted
+
+  - name: A finding without an action fires the alert if most replicas report it, and the runbook link uses the configured base
+    interval: 1m
+    external_labels: {runbook_base: "https://wiki.example/quorate"}
+    input_series:
+      - {series: 'quorate_findings_without_action{policy="silent",instance="r0"}', values: '0 0 1 1 0'}
+      - {series: 'quorate_findings_without_action{policy="silent",instance="r1"}', values: '0 0 1 1 0'}
+      - {series: 'quorate_findings_without_action{policy="silent",instance="r2"}', values: '0 0 1 1 0'}
+      - {series: 'quorate_findings_without_action{policy="silent",instance="r3"}', values: '0 0 0 0 0'}
+      - {series: 'quorate_findings_without_action{policy="quiet",instance="r0"}', values: '0+0x4'}
+      - {series: 'quorate_findings_without_action{policy="quiet",instance="r1"}', values: '0+0x4'}
+      - {series: 'quorate_findings_without_action{policy="quiet",instance="r2"}', values: '0+0x4'}
+      - {series: 'quorate_findings_without_action{policy="quiet",instance="r3"}', values: '900+0x4'}
+    alert_rule_test:
+      - {alertname: QuorateFindingWithoutAction, eval_time: 1m, exp_alerts: []}
+      - alertname: QuorateFindingWithoutAction
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: ticket, policy: silent}
+            exp_annotations:
+              summary: "Policy silent has detected its symptom and has no action: run `quorate why silent` for details"
+              runbook_url: https://wiki.example/quorate/runbooks.md#quoratefindingwithoutaction
+      - {alertname: QuorateFindingWithoutAction, eval_time: 4m, exp_alerts: []}
 
   - name: A suspended policy, three harmful plans and three refused plans fire the alert; two failures or a missing series do not
     interval: 1m
@@ -419,15 +442,15 @@ tests:
           - exp_labels: {severity: ticket, policy: backlog}
             exp_annotations:
               summary: "Plans from policy backlog repeatedly made the symptom worse"
-              runbook_url: docs/runbooks.md#quorateplansfailing
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quorateplansfailing
           - exp_labels: {severity: ticket, policy: ingest}
             exp_annotations:
               summary: "Plans from policy ingest repeatedly made the symptom worse"
-              runbook_url: docs/runbooks.md#quorateplansfailing
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quorateplansfailing
           - exp_labels: {severity: ticket, kind: refused}
             exp_annotations:
               summary: "3 agent receipts in the last hour have the outcome refused"
-              runbook_url: docs/runbooks.md#quorateplansfailing
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quorateplansfailing
 
   - name: One database is 40 minutes behind and one is 6,000 blocks behind; a third is being migrated by an upgrade and does not fire the alert
     interval: 1m
@@ -446,11 +469,11 @@ tests:
           - exp_labels: {severity: ticket, instance: r0}
             exp_annotations:
               summary: "The database of r0 is more than 30 minutes or 5,000 blocks behind"
-              runbook_url: docs/runbooks.md#quoratepostgresbehind
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratepostgresbehind
           - exp_labels: {severity: ticket, instance: r1}
             exp_annotations:
               summary: "The database of r1 is more than 30 minutes or 5,000 blocks behind"
-              runbook_url: docs/runbooks.md#quoratepostgresbehind
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratepostgresbehind
 
   - name: One disk is nearly full and one will be within a day; a faster-filling but half-empty disk and one steady at 10% free do not fire the alert
     interval: 1m
@@ -472,18 +495,18 @@ tests:
           - exp_labels: {severity: ticket, instance: r0}
             exp_annotations:
               summary: "The journal disk of r0 has only 3GiB free"
-              runbook_url: docs/runbooks.md#quoratediskfilling
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratediskfilling
       - alertname: QuorateDiskFilling
         eval_time: 240m
         exp_alerts:
           - exp_labels: {severity: ticket, instance: r0}
             exp_annotations:
               summary: "The journal disk of r0 has only 3GiB free"
-              runbook_url: docs/runbooks.md#quoratediskfilling
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratediskfilling
           - exp_labels: {severity: ticket, instance: r1}
             exp_annotations:
               summary: "The journal disk of r1 has only 20GiB free"
-              runbook_url: docs/runbooks.md#quoratediskfilling
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratediskfilling
 
   - name: A journal sync takes 200 ms on one replica and 50 ms on another
     interval: 1m
@@ -500,7 +523,7 @@ tests:
           - exp_labels: {severity: ticket, instance: r0}
             exp_annotations:
               summary: "Journal syncs on r0 take 200ms on average"
-              runbook_url: docs/runbooks.md#quoratejournalslow
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratejournalslow
 
   - name: A certificate expires in 20 days, one token in 2 days, another in 22 days, and the root in 10 years
     interval: 1m
@@ -516,15 +539,15 @@ tests:
           - exp_labels: {severity: ticket, instance: r0, what: certificate}
             exp_annotations:
               summary: "The certificate on r0 expires within 21 days"
-              runbook_url: docs/runbooks.md#quorateexpires
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quorateexpires
           - exp_labels: {severity: ticket, instance: r0, what: token airflow}
             exp_annotations:
               summary: "The token airflow on r0 expires within 21 days"
-              runbook_url: docs/runbooks.md#quorateexpires
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quorateexpires
           - exp_labels: {severity: page, instance: r0, what: token airflow}
             exp_annotations:
               summary: "The token airflow on r0 expires within 3 days or has expired"
-              runbook_url: docs/runbooks.md#quorateexpires
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quorateexpires
 
   - name: One dependency fails often for 1 hour and one less often for 6 hours; rare failures and a Postgres restart do not fire the alert
     interval: 1m
@@ -544,8 +567,8 @@ tests:
           - exp_labels: {severity: ticket, instance: r0, edge: traces}
             exp_annotations:
               summary: "On r0, 20% of attempts to reach the traces dependency are failing"
-              runbook_url: docs/runbooks.md#quorateedgefailing
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quorateedgefailing
           - exp_labels: {severity: ticket, instance: r1, edge: traces}
             exp_annotations:
               summary: "On r1, 8% of attempts to reach the traces dependency are failing"
-              runbook_url: docs/runbooks.md#quorateedgefailing
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quorateedgefailing

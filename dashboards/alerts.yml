@@ -3,6 +3,9 @@
 # Scrape all replicas of one cluster, and nothing else, under the job `quorate`: the rules derive the quorum from the number of scrape targets.
 # Use a different job for relays. Scrape and evaluation intervals can be up to 1 minute. The durations assume the default window of 10 s.
 #
+# Runbook links start with the external label `runbook_base`: the URL of your copy of the docs directory, without a trailing slash. The default is
+# the copy that the package installs. alertmanager.yml is an example of how to route these alerts.
+#
 # - A replica counts as working if it was not `holding` in at least one scrape of the range: min_over_time(...) == 0. A rolling restart
 #   therefore never looks like several replicas being down at once.
 # - When all replicas should report the same value, the rules use the median. One faulty or lagging replica can then neither trigger nor
@@ -21,7 +24,7 @@ groups:
           severity: page
         annotations:
           summary: "Quorum lost: too few replicas are working, so no plan, stop or resume can take effect"
-          runbook_url: docs/runbooks.md#quoratequorumlost
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratequorumlost'
 
       # The range and `for` add up to 10 minutes, which is longer than a machine takes to reboot.
       - alert: QuorateQuorumAtRisk
@@ -34,7 +37,7 @@ groups:
           severity: page
         annotations:
           summary: "Only {{ $value }} replicas are working, the minimum for a quorum: one more failure will stop the cluster"
-          runbook_url: docs/runbooks.md#quoratequorumatrisk
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratequorumatrisk'
 
       # A new head is due every 10 s, and agents treat a head as stale after 30 s. If all replicas are `holding`, QuorateQuorumLost fires instead.
       - alert: QuorateHeadsStale
@@ -44,7 +47,7 @@ groups:
           severity: page
         annotations:
           summary: "No new head has been certified for 3 minutes although replicas are working: agents cannot apply new plans"
-          runbook_url: docs/runbooks.md#quorateheadsstale
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quorateheadsstale'
 
       # An alarm keeps this alert firing for 1 hour after it was last raised. The evidence metric has no label for the offending replica.
       - alert: QuorateReplicaFaulty
@@ -57,7 +60,7 @@ groups:
           summary: >-
             {{ with $labels.replica }}Alarm about {{ . }}{{ else }}Evidence against a replica{{ end -}}
             : {{ $labels.kind }}, reported by {{ $value }} of the replicas
-          runbook_url: docs/runbooks.md#quoratereplicafaulty
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratereplicafaulty'
 
       # 15 minutes is longer than a restart plus the time that the resulting pattern takes to decay.
       - alert: QuorateReplicaNoted
@@ -67,7 +70,7 @@ groups:
           severity: ticket
         annotations:
           summary: "Replica {{ $labels.replica }} shows a pattern of faulty behaviour: run `quorate replica show {{ $labels.replica }}` for details"
-          runbook_url: docs/runbooks.md#quoratereplicanoted
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratereplicanoted'
 
       - alert: QuorateRemovalProposed
         expr: quantile by (replica) (0.5, quorate_response{response="removal_proposed"}) == 1
@@ -76,7 +79,7 @@ groups:
           severity: ticket
         annotations:
           summary: "Replica {{ $labels.replica }} has misbehaved repeatedly: the owners should remove it or replace its key"
-          runbook_url: docs/runbooks.md#quorateremovalproposed
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quorateremovalproposed'
 
       - alert: QuorateThreatCritical
         expr: quantile(0.5, quorate_threat_level) == 3
@@ -85,7 +88,7 @@ groups:
           severity: page
         annotations:
           summary: "More replicas are suspected of being faulty than the cluster can tolerate"
-          runbook_url: docs/runbooks.md#quoratethreatcritical
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratethreatcritical'
 
       - alert: QuorateBadLink
         expr: count by (one, other) (quorate_bad_link) > scalar(count(up{job="quorate"})) / 2
@@ -94,7 +97,7 @@ groups:
           severity: ticket
         annotations:
           summary: "Replicas {{ $labels.one }} and {{ $labels.other }} cannot exchange messages"
-          runbook_url: docs/runbooks.md#quoratebadlink
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratebadlink'
 
       - alert: QuorateHealthDeclines
         expr: quorate_vital_warning == 1
@@ -103,7 +106,7 @@ groups:
           severity: ticket
         annotations:
           summary: "Replica {{ $labels.instance }} reports worsening {{ $labels.kind }}{{ with $labels.replica }} for {{ . }}{{ end }}"
-          runbook_url: docs/runbooks.md#quoratehealthdeclines
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratehealthdeclines'
 
       # Engines export telemetry at least once a minute.
       - alert: QuorateTelemetryStopped
@@ -113,7 +116,7 @@ groups:
           severity: page
         annotations:
           summary: "No telemetry accepted for 5 minutes: policies have no data to evaluate"
-          runbook_url: docs/runbooks.md#quoratetelemetrystopped
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratetelemetrystopped'
 
       # A relay drops data that has been queued for 10 minutes. This alert fires after 6, which leaves 4 to react.
       # If a relay rejects data, the engines drop it sooner than that.
@@ -128,7 +131,7 @@ groups:
           summary: >-
             {{ with $labels.source }}A relay for source {{ . }} is down or lagging, according to {{ $value }} of the replicas
             {{- else }}Relay {{ $labels.instance }} is rejecting telemetry because it cannot write to its queue{{ end }}
-          runbook_url: docs/runbooks.md#quoraterelayaway
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoraterelayaway'
 
       # QuorateRelayAway covers relay problems. The cause can change from one window to the next, so it is not a label here.
       - alert: QuorateSourceUnknown
@@ -138,7 +141,7 @@ groups:
           severity: ticket
         annotations:
           summary: "Samples from source {{ $labels.source }} keep getting lost at {{ $value }} of the replicas, so they cannot determine whether the source has gone silent"
-          runbook_url: docs/runbooks.md#quoratesourceunknown
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratesourceunknown'
 
       # The metric becomes 1 one minute after the plan is issued. A plan expires after 15 minutes unless its policy overrides that.
       - alert: QuoratePlanNotApplied
@@ -148,7 +151,7 @@ groups:
           severity: page
         annotations:
           summary: "No agent has reported the outcome of the latest plan for {{ $labels.target }}"
-          runbook_url: docs/runbooks.md#quorateplannotapplied
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quorateplannotapplied'
 
       # Operators have 15 minutes to approve a plan unless its policy overrides that.
       - alert: QuorateApprovalsWaiting
@@ -158,7 +161,7 @@ groups:
           severity: page
         annotations:
           summary: "The latest plan for {{ $labels.target }} is waiting for operator approval"
-          runbook_url: docs/runbooks.md#quorateapprovalswaiting
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quorateapprovalswaiting'
 
       # A replica is also not ready if its database is down or more than 1,000 blocks behind. The database alerts cover those cases.
       - alert: QuorateReplicaDown
@@ -171,7 +174,7 @@ groups:
           severity: ticket
         annotations:
           summary: "Replica {{ $labels.instance }} has been down or not ready for 10 minutes"
-          runbook_url: docs/runbooks.md#quoratereplicadown
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratereplicadown'
 
       - alert: QuorateAgentSilent
         expr: quantile by (target) (0.5, quorate_agent_silent) > 0
@@ -180,7 +183,7 @@ groups:
           severity: ticket
         annotations:
           summary: "Target {{ $labels.target }} has no live agent that can read it"
-          runbook_url: docs/runbooks.md#quorateagentsilent
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quorateagentsilent'
 
       - alert: QuoratePolicyHalted
         expr: count by (policy) (quorate_policy_hindered{by="halted"})
@@ -189,7 +192,17 @@ groups:
           severity: page
         annotations:
           summary: "Template {{ $labels.policy }} has halted for all its targets"
-          runbook_url: docs/runbooks.md#quoratepolicyhalted
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratepolicyhalted'
+
+      # A policy without an action makes no plan, so this alert is the only way in which its finding reaches a person. The policy's own `for`
+      # has already filtered out brief symptoms. A template is one alert, however many of its targets have the symptom.
+      - alert: QuorateFindingWithoutAction
+        expr: floor(quantile by (policy) (0.5, quorate_findings_without_action)) > 0
+        labels:
+          severity: ticket
+        annotations:
+          summary: "Policy {{ $labels.policy }} has detected its symptom and has no action: run `quorate why {{ $labels.policy }}` for details"
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratefindingwithoutaction'
 
       # A policy backs off for longer after each failure, up to 1 hour, so three failures fit into 6 hours. After four consecutive failures,
       # the policy is suspended.
@@ -207,7 +220,7 @@ groups:
           summary: >-
             {{ with $labels.policy }}Plans from policy {{ . }} repeatedly made the symptom worse
             {{- else }}{{ printf "%.0f" $value }} agent receipts in the last hour have the outcome {{ $labels.kind }}{{ end }}
-          runbook_url: docs/runbooks.md#quorateplansfailing
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quorateplansfailing'
 
       # Schema migrations during an upgrade can take 30 minutes. A replica stops signing plans when its database is 10,000 blocks behind, so this
       # alert fires at half of that.
@@ -218,7 +231,7 @@ groups:
           severity: ticket
         annotations:
           summary: "The database of {{ $labels.instance }} is more than 30 minutes or 5,000 blocks behind"
-          runbook_url: docs/runbooks.md#quoratepostgresbehind
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratepostgresbehind'
 
       # While Postgres is behind, the journal can grow to 4 GiB. The forecast needs hours of history, because a new journal grows at first and
       # then levels off. The forecast is ignored while more than 25% of the disk is free.
@@ -233,7 +246,7 @@ groups:
           severity: ticket
         annotations:
           summary: "The journal disk of {{ $labels.instance }} has only {{ humanize1024 $value }}B free"
-          runbook_url: docs/runbooks.md#quoratediskfilling
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratediskfilling'
 
       # Committing a command takes four sequential syncs, and the leader timeout is 1 s.
       - alert: QuorateJournalSlow
@@ -243,7 +256,7 @@ groups:
           severity: ticket
         annotations:
           summary: "Journal syncs on {{ $labels.instance }} take {{ humanizeDuration $value }} on average"
-          runbook_url: docs/runbooks.md#quoratejournalslow
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratejournalslow'
 
       - alert: QuorateExpires
         expr: quorate_expires_seconds - time() < 21 * 24 * 3600
@@ -251,7 +264,7 @@ groups:
           severity: ticket
         annotations:
           summary: "The {{ $labels.what }} on {{ $labels.instance }} expires within 21 days"
-          runbook_url: docs/runbooks.md#quorateexpires
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quorateexpires'
 
       - alert: QuorateExpires
         expr: quorate_expires_seconds - time() < 3 * 24 * 3600
@@ -259,7 +272,7 @@ groups:
           severity: page
         annotations:
           summary: "The {{ $labels.what }} on {{ $labels.instance }} expires within 3 days or has expired"
-          runbook_url: docs/runbooks.md#quorateexpires
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quorateexpires'
 
       # The error budget is 1% of attempts over 30 days. These burn rates use 2% of it in 1 hour, or 5% in 6 hours. An unreachable dependency is
       # retried every 5 to 15 s, so 30 failures take 2 to 8 minutes. Requiring more than 30 keeps a restart from firing the alert: a healthy
@@ -278,4 +291,4 @@ groups:
           severity: ticket
         annotations:
           summary: "On {{ $labels.instance }}, {{ humanizePercentage $value }} of attempts to reach the {{ $labels.edge }} dependency are failing"
-          runbook_url: docs/runbooks.md#quorateedgefailing
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quorateedgefailing'

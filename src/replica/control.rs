@@ -406,6 +406,8 @@ impl ControlTask {
     /// Passes the cycle's findings and plans to each component.
     fn on_decision(&mut self, decided: &CycleResult) {
         self.times.record_decision(decided, clock::wall_clock());
+        let found = decided.findings.iter().filter_map(|finding| finding.policy.as_deref());
+        self.metrics.record_findings(&self.cycle.state().genesis().policies, found);
         self.status_builder.update_blocked_policies(&decided.report, &self.cycle);
         if let Some(bundle) = &decided.bundle {
             self.feed.add_bundle(bundle);

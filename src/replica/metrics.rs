@@ -8,8 +8,9 @@
 mod conduct;
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, Mutex, PoisonError},
 };
 
 use axum::{
@@ -43,7 +44,12 @@ use quorate_api::{
     },
 };
 use quorate_consensus_io::task::ConsensusStatus;
-use quorate_documents::{finding::Symptom, genesis::Genesis, head::Mode, policy::TargetKind};
+use quorate_documents::{
+    finding::Symptom,
+    genesis::Genesis,
+    head::Mode,
+    policy::{Policy, TargetKind},
+};
 use quorate_ingest::{endpoint::EndpointCounters, task::MonitorCounters};
 use quorate_knowledge::log::change::{FoldChange, PlanEffect};
 use quorate_runtime::dependencies::encode_dependency_metrics;
@@ -61,6 +67,11 @@ struct KindLabel {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct TargetLabel {
     target: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct PolicyLabel {
+    policy: String,
 }
 
 /// The label values for receipt outcomes.
@@ -82,6 +93,9 @@ pub struct Metrics {
     windows_closed: Family<KindLabel, Counter>,
     window_gaps: Counter,
     findings: Family<KindLabel, Counter>,
+    findings_without_action: Family<PolicyLabel, Gauge>,
+    /// The label values of `findings_without_action`, which a family cannot list.
+    policies_without_action: Mutex<Vec<String>>,
     plans_logged: Counter,
     plans_refused: Family<KindLabel, Counter>,
     heads_derived: Counter,
@@ -110,6 +124,8 @@ impl Metrics {
             windows_closed: Family::default(),
             window_gaps: Counter::default(),
             findings: zeroed_counters(Symptom::ALL.map(Symptom::as_str)),
+            findings_without_action: Family::default(),
+            policies_without_action: Mutex::default(),
             plans_logged: Counter::default(),
             plans_refused: Family::default(),
             heads_derived: Counter::default(),
@@ -136,6 +152,27 @@ impl Metrics {
         let is_removed = |id: &&TargetId| genesis.target(id).is_none_or(|it| it.kind == TargetKind::Removed);
         for target in changed.iter().filter(is_removed) {
             self.receipts_lost.remove(&TargetLabel { target: target.as_str().to_owned() });
+        }
+    }
+
+    /// Counts the findings of a cycle for each policy without an action.
+    ///
+    /// The instances of a template share one series, so the number of series does not grow with the targets. A
+    /// policy without a finding has the value 0, so that an alert can take the median over the replicas.
+    pub(crate) fn record_findings<'a>(&self, policies: &[Policy], found: impl Iterator<Item = &'a str>) {
+        let found: BTreeSet<&str> = found.collect();
+        let mut counts = BTreeMap::<&str, i64>::new();
+        for Policy { name, .. } in policies.iter().filter(|policy| policy.action.is_none()) {
+            let template = name.split_once('@').map_or(name.as_str(), |(template, _)| template);
+            *counts.entry(template).or_default() += i64::from(found.contains(name.as_str()));
+        }
+        let mut names = self.policies_without_action.lock().unwrap_or_else(PoisonError::into_inner);
+        for policy in names.drain(..).filter(|policy| !counts.contains_key(policy.as_str())) {
+            self.findings_without_action.remove(&PolicyLabel { policy });
+        }
+        for (policy, count) in counts {
+            self.findings_without_action.get_or_create(&PolicyLabel { policy: policy.to_owned() }).set(count);
+            names.push(policy.to_owned());
         }
     }
 
@@ -257,6 +294,12 @@ impl Metrics {
     }
 
     fn register(&self, registry: &mut Registry) {
+        registry.register(
+            "findings_without_action",
+            "For each policy without an action, 1 if it has a finding in the newest cycle; for a template, the \
+             number of its instances that have one",
+            self.findings_without_action.clone(),
+        );
         for (name, help, family) in self.counters_by_kind() {
             registry.register(name, help, family.clone());
         }

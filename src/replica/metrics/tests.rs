@@ -17,6 +17,7 @@ use quorate_api::{
     testing::snapshot,
 };
 use quorate_consensus_io::task::ConsensusStatus;
+use quorate_documents::fixtures::policy_without_action;
 use quorate_ingest::task::MonitorCounters;
 use quorate_knowledge::{
     conduct::{
@@ -71,6 +72,9 @@ async fn scrape() -> String {
         drop(family.get_or_create(&KindLabel { kind: "any" }));
     }
     drop(metrics.receipts_lost.get_or_create(&TargetLabel { target: "pool".to_owned() }));
+    let policies = ["gone", "late@a", "late@b", "late@c", "quiet"].map(policy_without_action);
+    metrics.record_findings(&policies, ["gone", "quiet"].into_iter());
+    metrics.record_findings(&policies[1..], ["late@a", "late@c"].into_iter());
     let (sender, status) = watch::channel(snapshot());
     let rejected = [((ReplicaIndex::new(2), "malformed"), 9)].into();
     let consensus = ConsensusStatus { syncs: 7, rejected, ..ConsensusStatus::default() };
@@ -146,6 +150,8 @@ async fn counters_count_changes_and_gauges_show_the_current_status() {
         "quorate_http_cut_total{kind=\"body_stalled\"} 0",
         "quorate_http_denied_total{reason=\"wrong_scope\"} 0",
         "quorate_symptom{policy=\"scheduler-silent\",symptom=\"absence\"} 1",
+        "quorate_findings_without_action{policy=\"late\"} 2",
+        "quorate_findings_without_action{policy=\"quiet\"} 0",
         "quorate_policy_hindered{policy=\"silence\",by=\"never_seen\"} 1",
         "quorate_policy_plans_judged{target=\"pool\",policy=\"backlog\",effect=\"inconclusive\"} 2",
         "quorate_target_acts{target=\"pool\"} 1",
@@ -156,6 +162,7 @@ async fn counters_count_changes_and_gauges_show_the_current_status() {
     ] {
         assert!(text.lines().any(|found| found == line), "{line} is missing in\n{text}");
     }
+    assert!(!text.contains("policy=\"gone\""), "a removed policy has no series");
     assert!(text.ends_with("# EOF\n"));
 }
 

@@ -1,0 +1,39 @@
+# An example Alertmanager configuration for the alerts in alerts.yml. Merge the route and the receivers into your own configuration.
+# Check it with: amtool check-config dashboards/alertmanager.yml
+
+route:
+  receiver: tickets
+  routes:
+    - matchers: ['alertname =~ "Quorate.*"']
+      # `instance` and `target` are left out, so an alert that fires for several replicas or targets is one notification that lists them all.
+      # If this Alertmanager serves several clusters, add the external label that identifies the cluster.
+      group_by: [alertname]
+      # Replicas are scraped at different moments, so the same alert can start one evaluation later for some of them.
+      group_wait: 1m
+      group_interval: 5m
+      routes:
+        - matchers: ['severity = "page"']
+          receiver: pager
+          repeat_interval: 4h
+        - receiver: tickets
+          repeat_interval: 24h
+
+receivers:
+  - name: pager
+    pagerduty_configs:
+      - routing_key_file: /etc/alertmanager/pagerduty.key
+        description: "{{ .GroupLabels.alertname }}: {{ (index .Alerts 0).Annotations.summary }}"
+        links:
+          - href: "{{ .CommonAnnotations.runbook_url }}"
+            text: Runbook
+
+  - name: tickets
+    slack_configs:
+      - api_url_file: /etc/alertmanager/slack.url
+        send_resolved: true
+        title: "{{ .GroupLabels.alertname }}: {{ .Alerts.Firing | len }} firing"
+        title_link: "{{ .CommonAnnotations.runbook_url }}"
+        # A group can hold an alert for each of thousands of targets, so only the first ten are listed.
+        text: |-
+          {{ range $index, $alert := .Alerts.Firing }}{{ if lt $index 10 }}{{ $alert.Annotations.summary }}
+          {{ end }}{{ end }}
