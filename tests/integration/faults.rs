@@ -4,6 +4,7 @@
 //! The Byzantine replica is a separate binary. Invariant: tests wait for conditions, never for a fixed time.
 
 use std::{
+    collections::BTreeSet,
     fs,
     net::TcpListener,
     process::{Command, Output},
@@ -15,9 +16,9 @@ use crate::harness::{
         AGENT_PROCESS_NAME, ClusterOptions, DevTestCluster, REPLICAS, acquire_cluster_permit, free_ports,
         quorate_command, temp_directory,
     },
-    journal,
+    http, journal,
     processes::{self, Signal},
-    traces::MockTraceCollector,
+    traces::{MockTraceCollector, ReceivedSpan},
 };
 use quorate_api::status::AlarmKind;
 use quorate_runtime::telemetry::trace_id;
@@ -214,8 +215,42 @@ fn a_forging_replica_affects_neither_observations_nor_plans_and_is_identified() 
 
 #[test]
 fn a_control_cycle_produces_one_trace_that_spans_a_quorum_of_replicas_and_the_agent() {
-    let collector = MockTraceCollector::start();
-    let options = ClusterOptions { otlp_traces: Some(collector.url()), ..ClusterOptions::default() };
+    let spans = trace_one_plan(&MockTraceCollector::start(), Vec::new());
+    let mut roots: Vec<_> =
+        spans.iter().filter(|span| span.parent.is_empty()).map(|span| &span.instance).collect();
+    roots.sort();
+    let instances = BTreeSet::from_iter(spans.iter().map(|span| &span.instance));
+    assert_eq!(roots, Vec::from_iter(instances), "each process has exactly one root span");
+    assert!(spans.iter().all(|span| span.resource["service.name"] == "quorate"), "{spans:?}");
+}
+
+#[test]
+fn traces_reach_an_https_collector_with_the_resource_that_the_environment_describes() {
+    let directory = temp_directory();
+    let collector = MockTraceCollector::start_with_tls(directory.path());
+    let attributes = "service.name=loses,service.instance.id=loses,team=data%2C%20ops";
+    let environment = [
+        ("OTEL_EXPORTER_OTLP_CERTIFICATE", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/tls/ca.pem")),
+        ("OTEL_SERVICE_NAME", "control-plane"),
+        ("OTEL_RESOURCE_ATTRIBUTES", attributes),
+    ];
+    for span in trace_one_plan(&collector, environment.map(|(name, value)| (name, value.to_owned())).into()) {
+        assert_eq!(
+            (&*span.resource["service.name"], &*span.resource["team"]),
+            ("control-plane", "data, ops")
+        );
+        assert_ne!(span.instance, "loses");
+    }
+}
+
+/// Runs a cluster until a plan is applied, checks that the trace of the plan's cycle is complete, and returns
+/// that trace.
+fn trace_one_plan(
+    collector: &MockTraceCollector,
+    environment: Vec<(&'static str, String)>,
+) -> Vec<ReceivedSpan> {
+    let options =
+        ClusterOptions { otlp_traces: Some(collector.url()), environment, ..ClusterOptions::default() };
     let mut cluster = DevTestCluster::start(&options);
     let engine = cluster.start_engine();
     wait_for_telemetry(&cluster);
@@ -233,11 +268,48 @@ fn a_control_cycle_produces_one_trace_that_spans_a_quorum_of_replicas_and_the_ag
         let replicas = ["r0", "r1", "r2", "r3"].into_iter().filter(|name| is_whole(name)).count();
         (replicas >= status.quorum && instances.len() > replicas).then_some(())
     });
+    let plans =
+        cluster.wait_for("the plan", || cluster.fetch_plan_digests(0).filter(|plans| !plans.is_empty()));
     // Processes flush their remaining spans on exit. After that, every parent span must have been received.
     drop(engine);
     processes::send_signal(cluster.dev_pid(), Signal::INT);
     assert_eq!(cluster.wait_for_exit().code(), Some(0));
     assert_eq!((collector.orphan_spans(), collector.malformed_body_count()), (vec![], 0));
+    let spans = collector.spans(&trace);
+    for name in ["certify", "log"] {
+        let named = spans.iter().filter(|span| span.name == name);
+        let named =
+            named.map(|span| ["quorate.target", "quorate.plan"].map(|key| span.attributes[key].clone()));
+        let expected = [status.targets[0].target.to_string(), plans[0].1.to_string()];
+        assert_eq!(BTreeSet::from_iter(named), [expected].into(), "{name}");
+    }
+    spans
+}
+
+#[test]
+fn the_finding_of_a_policy_without_an_action_shows_in_the_metric_that_its_alert_reads() {
+    // The mock engine posts only a backlog, so the example's policy without an action must watch that.
+    let policy = vec![
+        ("airflow.scheduler_heartbeat", "airflow.pool.scheduled_slots"),
+        ("statistic = \"increase\"", "statistic = \"last\"\ncombine = \"sum\""),
+        ("inactive = 1.5", "above = 10, until = 5, for = \"0s\""),
+    ];
+    let cluster = DevTestCluster::start(&ClusterOptions { policy, ..ClusterOptions::default() });
+    let wait_for_findings = |count: u8| {
+        let expected = format!("quorate_findings_without_action{{policy=\"scheduler-silent\"}} {count}");
+        cluster.wait_for(&expected, || {
+            let page = String::from_utf8(http::get(cluster.http_address(0), "/metrics")?).ok()?;
+            let series = page.lines().filter(|line| line.starts_with("quorate_findings_without_action"));
+            series.eq([&expected]).then_some(())
+        });
+    };
+    let engine = cluster.start_engine();
+    wait_for_telemetry(&cluster);
+    wait_for_findings(0);
+    engine.set_backlog(BACKLOG_BELOW_THRESHOLD);
+    wait_for_findings(1);
+    engine.set_backlog(0);
+    wait_for_findings(0);
 }
 
 #[test]

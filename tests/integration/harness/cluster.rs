@@ -62,6 +62,8 @@ pub(crate) struct ClusterOptions {
     pub(crate) speed: Option<&'static str>,
     /// Whether the test starts the target's agent itself.
     pub(crate) no_agents: bool,
+    /// Additional environment variables for all processes, until the first restart.
+    pub(crate) environment: Vec<(&'static str, String)>,
     /// Additional flags for `quorate dev`.
     pub(crate) more: Vec<String>,
 }
@@ -162,7 +164,8 @@ impl DevTestCluster {
             arguments.push("--no-agents".to_owned());
         }
         arguments.extend(options.more.iter().cloned());
-        Self::start_in(turn, directory, replicas, &arguments)
+        let (dev, ready) = start_dev(directory.path(), &arguments, &options.environment);
+        Self { directory: Some(directory), replicas, dev, ready, replacements: Vec::new(), _permit: turn }
     }
 
     /// Starts the cluster in a directory, creating it if needed, and waits until all its processes are
@@ -173,7 +176,7 @@ impl DevTestCluster {
         replicas: usize,
         arguments: &[String],
     ) -> Self {
-        let (dev, ready) = start_dev(directory.path(), arguments);
+        let (dev, ready) = start_dev(directory.path(), arguments, &[]);
         Self { directory: Some(directory), replicas, dev, ready, replacements: Vec::new(), _permit: turn }
     }
 
@@ -195,7 +198,7 @@ impl DevTestCluster {
 
     /// Restarts the cluster's `quorate dev` with additional flags.
     pub(crate) fn resume_with(&mut self, arguments: &[String]) {
-        let (dev, ready) = start_dev(self.directory(), arguments);
+        let (dev, ready) = start_dev(self.directory(), arguments, &[]);
         (self.dev, self.ready) = (dev, ready);
     }
 
@@ -438,11 +441,11 @@ fn write_example_policy(directory: &Path, changes: &[(&str, &str)]) -> String {
 
 /// Starts `quorate dev` and waits until it writes `ready.json`, which shows that all of the cluster's
 /// processes are running.
-fn start_dev(directory: &Path, arguments: &[String]) -> (Child, Value) {
+fn start_dev(directory: &Path, arguments: &[String], environment: &[(&str, String)]) -> (Child, Value) {
     let ready_file = directory.join(READY_FILE);
     // Remove any ready file left by an earlier start, which would be mistaken for the new one.
     let _ = fs::remove_file(&ready_file);
-    let mut dev = spawn_dev(directory, arguments);
+    let mut dev = spawn_dev_with_environment(directory, arguments, environment);
     let ready = poll_until_some(|| match dev.try_wait().expect("the child process can be awaited") {
         Some(status) => Some(Err(status)),
         None => fs::read(&ready_file).ok().map(Ok),
@@ -465,6 +468,14 @@ pub(crate) const READY_FILE: &str = "ready.json";
 
 /// Starts `quorate dev` without waiting for anything.
 pub(crate) fn spawn_dev(directory: &Path, arguments: &[String]) -> Child {
+    spawn_dev_with_environment(directory, arguments, &[])
+}
+
+fn spawn_dev_with_environment(
+    directory: &Path,
+    arguments: &[String],
+    environment: &[(&str, String)],
+) -> Child {
     let log = |name: &str| File::create(directory.join(name)).expect("the directory is writable");
     quorate_command()
         .args(["dev", "--data-dir"])
@@ -472,6 +483,7 @@ pub(crate) fn spawn_dev(directory: &Path, arguments: &[String]) -> Child {
         .arg("--ready-file")
         .arg(directory.join(READY_FILE))
         .args(arguments)
+        .envs(environment.iter().cloned())
         .env(EXIT_WITH_PARENT_ENV, "1")
         .stdin(Stdio::piped())
         .stdout(log("dev.out"))

@@ -5,15 +5,22 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{Ipv4Addr, SocketAddr},
+    net::Ipv4Addr,
+    path::Path,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use axum::{Router, body::Bytes, extract::State, http::StatusCode, routing::post};
 use opentelemetry_proto::tonic::{
-    collector::trace::v1::ExportTraceServiceRequest, common::v1::any_value::Value, resource::v1::Resource,
+    collector::trace::v1::ExportTraceServiceRequest,
+    common::v1::{KeyValue, any_value::Value},
 };
 use prost::Message as _;
+use quorate_runtime::{
+    durable::replace_private_file,
+    http::server::{Server, Tls, TlsFiles},
+};
+use tokio::sync::watch;
 
 /// A span received by the collector.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,6 +31,10 @@ pub(crate) struct ReceivedSpan {
     /// The ID of the parent span. Empty for a root span.
     pub(crate) parent: Vec<u8>,
     pub(crate) name: String,
+    /// The span's attributes that have string values.
+    pub(crate) attributes: BTreeMap<String, String>,
+    /// The attributes of the process that sent the span.
+    pub(crate) resource: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Default)]
@@ -36,13 +47,28 @@ struct CollectedSpans {
 #[derive(Debug)]
 pub(crate) struct MockTraceCollector {
     collected: Arc<Mutex<CollectedSpans>>,
-    address: SocketAddr,
+    url: String,
+    _stop: watch::Sender<bool>,
     _runtime: tokio::runtime::Runtime,
 }
 
 impl MockTraceCollector {
     /// Listens on a free port.
     pub(crate) fn start() -> Self {
+        Self::listen(None)
+    }
+
+    /// Listens with TLS, using a certificate that `tests/data/tls/ca.pem` issued. The key is copied into
+    /// `directory`, because the server requires that only its owner can read it.
+    pub(crate) fn start_with_tls(directory: &Path) -> Self {
+        let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/tls");
+        let files = TlsFiles { certificate: data.join("local.pem"), key: directory.join("collector.key") };
+        let key = std::fs::read(data.join("local.key")).expect("the key is committed");
+        replace_private_file(&files.key, &key).expect("the directory is writable");
+        Self::listen(Some(files))
+    }
+
+    fn listen(tls: Option<TlsFiles>) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.expect("a runtime can be made");
         let collected = Arc::new(Mutex::new(CollectedSpans::default()));
@@ -51,13 +77,22 @@ impl MockTraceCollector {
         let listener = runtime.block_on(tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)));
         let listener = listener.expect("a free port");
         let address = listener.local_addr().expect("it is bound");
-        runtime.spawn(axum::serve(listener, router).into_future());
-        Self { collected, address, _runtime: runtime }
+        let url = format!("{}://{address}", if tls.is_some() { "https" } else { "http" });
+        let tls =
+            tls.map(|files| runtime.block_on(async { Tls::start(files) }).expect("the files are valid"));
+        let (stop, stopped) = watch::channel(false);
+        runtime.spawn(Server { tls, ..Server::default() }.serve(listener, router, stopped));
+        Self { collected, url, _stop: stop, _runtime: runtime }
     }
 
     /// Returns the URL to which processes post traces.
     pub(crate) fn url(&self) -> String {
-        format!("http://{}", self.address)
+        self.url.clone()
+    }
+
+    /// Returns the spans of a trace.
+    pub(crate) fn spans(&self, trace: &[u8]) -> Vec<ReceivedSpan> {
+        lock(&self.collected).spans.iter().filter(|span| span.trace == trace).cloned().collect()
     }
 
     /// Returns the span names in a trace, grouped by service instance.
@@ -95,25 +130,26 @@ async fn receive_spans(State(taken): State<Arc<Mutex<CollectedSpans>>>, body: By
         return StatusCode::BAD_REQUEST;
     };
     for of_resource in request.resource_spans {
-        let instance = service_instance_id(of_resource.resource.as_ref());
+        let resource = string_attributes(of_resource.resource.unwrap_or_default().attributes);
         for span in of_resource.scope_spans.into_iter().flat_map(|of_scope| of_scope.spans) {
             taken.spans.push(ReceivedSpan {
-                instance: instance.clone(),
+                instance: resource.get("service.instance.id").cloned().unwrap_or_default(),
                 trace: span.trace_id,
                 span: span.span_id,
                 parent: span.parent_span_id,
                 name: span.name,
+                attributes: string_attributes(span.attributes),
+                resource: resource.clone(),
             });
         }
     }
     StatusCode::OK
 }
 
-fn service_instance_id(resource: Option<&Resource>) -> String {
-    let attributes = resource.map_or(&[][..], |resource| &resource.attributes);
-    let named = attributes.iter().find(|attribute| attribute.key == "service.instance.id");
-    match named.and_then(|attribute| attribute.value.as_ref()?.value.as_ref()) {
-        Some(Value::StringValue(name)) => name.clone(),
-        _ => String::new(),
-    }
+fn string_attributes(attributes: Vec<KeyValue>) -> BTreeMap<String, String> {
+    let as_text = |attribute: KeyValue| {
+        let Value::StringValue(text) = attribute.value?.value? else { return None };
+        Some((attribute.key, text))
+    };
+    attributes.into_iter().filter_map(as_text).collect()
 }
