@@ -59,8 +59,11 @@ pub struct StoredWindow {
     pub start_ms: UnixMillis,
     /// The window's start divided by its length.
     pub index: u64,
-    /// The sources of which at least a third of the reports may lack samples.
+    /// The sources of which at least a third of the reports may lack samples. An entry is a source's name,
+    /// `whether SOURCE is silent`, `whether any source is silent`, or a phrase that ends in `no policy names`.
     pub missed: Vec<String>,
+    /// Whether a policy read an unknown value. A series without values may then have had samples.
+    pub has_unknown: bool,
     /// For each value: the series ID, the statistic, the median, and the lower and upper end if they differ
     /// from the median. Numbers are decimal strings.
     pub values: Vec<StoredValue>,

@@ -90,11 +90,11 @@ pub enum ReplayEventKind {
 pub struct PolicyTotals {
     /// The number of times that the symptom started.
     pub fired: u64,
-    /// The total duration of the symptoms.
+    /// The total duration of the symptoms, without the windows that were not recorded.
     pub firing_ms: u64,
     /// The number of plans.
     pub plans: u64,
-    /// The reason why the policy last held back a plan.
+    /// The reason why the policy last held back a plan while it had a symptom.
     pub last_held: Option<String>,
 }
 
@@ -117,6 +117,8 @@ pub struct Replay {
     agents: Vec<BacktestAgent>,
     /// The end of the newest step.
     end: UnixMillis,
+    /// The ends of the steps whose windows are not evaluated yet.
+    fed: BTreeSet<UnixMillis>,
     /// The policies that have a symptom.
     firing: BTreeSet<String>,
     outcome: ReplayOutcome,
@@ -137,12 +139,21 @@ impl Replay {
         let totals = genesis.declarations().map(|(policy, _)| (policy.name.clone(), PolicyTotals::default()));
         let outcome = ReplayOutcome { totals: totals.collect(), ..ReplayOutcome::default() };
         let agents = BacktestAgent::create_agents(&genesis, &root);
-        Ok(Self { genesis, committee, agents, end: start, firing: BTreeSet::new(), outcome })
+        Ok(Self {
+            genesis,
+            committee,
+            agents,
+            end: start,
+            fed: BTreeSet::new(),
+            firing: BTreeSet::new(),
+            outcome,
+        })
     }
 
     /// Runs the loop to the end of `step`. Steps must be passed in order.
     pub fn feed(&mut self, step: &RecordedStep) {
         self.end = step.end;
+        self.fed.insert(step.end);
         let now = step.end.minus(Millis::new(1));
         self.run_until(now);
         let ingested = self.committee.ingest(&step.batch, now);
@@ -188,17 +199,13 @@ impl Replay {
         if at_ms > self.end {
             return;
         }
+        self.fed = self.fed.split_off(&at_ms);
+        let is_recorded = self.fed.contains(&at_ms);
         let ReplayOutcome { events, totals, .. } = &mut self.outcome;
         let mut push = |policy: &str, kind, text| {
-            let action = self.genesis.policy(policy).and_then(|policy| policy.action.as_ref());
-            let cooldown = action.filter(|_| matches!(kind, ReplayEventKind::Plan { .. })).map_or(
-                Millis::ZERO,
-                |action| {
-                    self.genesis
-                        .target(&action.target)
-                        .map_or(action.cooldown, |it| it.cooldown.max(action.cooldown))
-                },
-            );
+            let is_plan = matches!(kind, ReplayEventKind::Plan { .. });
+            let cooldown =
+                longest_cooldown(&self.genesis, policy).filter(|_| is_plan).unwrap_or(Millis::ZERO);
             events.push(ReplayEvent { at_ms, policy: policy.to_owned(), kind, text, cooldown });
         };
         let mut lasting: BTreeSet<&str> = self.committee.policies_with_symptom().collect();
@@ -218,7 +225,9 @@ impl Replay {
         for name in self.firing.extract_if(.., |name| !lasting.contains(name.as_str())) {
             push(&name, ReplayEventKind::Cleared, "the symptom ended".to_owned());
         }
-        self.firing.iter().for_each(|name| totals_of(totals, name).firing_ms += window.as_millis());
+        if is_recorded {
+            self.firing.iter().for_each(|name| totals_of(totals, name).firing_ms += window.as_millis());
+        }
         for PolicyReport { policy, decision } in &result.report.policies {
             match decision {
                 PolicyDecision::Fired { target, from, to, .. }
@@ -232,11 +241,14 @@ impl Replay {
                     );
                     totals_of(totals, policy).plans += 1;
                 }
-                PolicyDecision::Held { why } => {
+                PolicyDecision::Held { why } if is_recorded && self.firing.contains(policy) => {
                     let totals = totals_of(totals, policy);
                     totals.last_held = (totals.plans == 0).then(|| why.to_string());
                 }
-                PolicyDecision::Quiet { .. } | PolicyDecision::Found | PolicyDecision::Advised { .. } => {}
+                PolicyDecision::Held { .. }
+                | PolicyDecision::Quiet { .. }
+                | PolicyDecision::Found
+                | PolicyDecision::Advised { .. } => {}
             }
         }
     }
@@ -246,6 +258,12 @@ impl Replay {
 #[must_use]
 pub fn declared_name(policy: &str) -> &str {
     split_instance_name(policy).map_or(policy, |(template, _)| template)
+}
+
+/// Returns the longer of a policy's and its target's cooldown.
+fn longest_cooldown(genesis: &Genesis, policy: &str) -> Option<Millis> {
+    let action = genesis.policy(policy)?.action.as_ref()?;
+    Some(genesis.target(&action.target)?.cooldown.max(action.cooldown))
 }
 
 fn totals_of<'a>(totals: &'a mut BTreeMap<String, PolicyTotals>, policy: &str) -> &'a mut PolicyTotals {

@@ -213,6 +213,7 @@ fn policies_are_replayed_on_a_real_prometheus_within_its_limits() {
         "not recorded: queue.age of engine",
         "try --map 'queue.age=queue_age_seconds'",
         "do not react to these plans",
+        "`longest_hold` (90 s): beat of engine (up to 5 min)",
     ] {
         assert!(human.contains(part), "{part}:\n{human}");
     }
@@ -224,6 +225,9 @@ fn policies_are_replayed_on_a_real_prometheus_within_its_limits() {
             && human.contains("3 -> 6 slots, 40 s earlier"),
         "{human}"
     );
+    fs::write(directory.path().join("old.toml"), POLICIES.replace("increase", "last"))
+        .expect("the setup works");
+    assert_refused(&run(&mapping), 2, "read failed_total as different types");
     assert_refused(&run(&["--map", "pool.dept=depth"]), 2, "did you mean pool.depth?");
     assert_refused(&run(&["--map", "pool.depth=sum(depth)"]), 2, "functions and operators are not supported");
     assert_refused(&run(&["--map", "pool.depth=depth{pool}"]), 1, "check the selectors in --map");
@@ -294,6 +298,7 @@ fn stored(window: u64, workers: &[Worker<'_>]) -> StoredStatistics {
         window: WindowIndex::new(START / 10 + window),
         series: series.collect(),
         missed: Vec::new(),
+        has_unknown: false,
     }
 }
 
@@ -301,7 +306,8 @@ fn fires(genesis: &Genesis, windows: impl Iterator<Item = StoredStatistics>) -> 
     let length = genesis.parameters.window;
     let mut replay =
         Replay::new(genesis, WindowIndex::new(START / 10).start(length), true).expect("a valid genesis");
-    windows.for_each(|window| replay.feed(&window.into_step(length, &mut Coverage::default())));
+    let mut coverage = Coverage::default();
+    windows.for_each(|window| replay.feed(&window.into_step(length, &mut coverage)));
     replay.finish().events.iter().any(|event| event.kind == ReplayEventKind::Fired)
 }
 
@@ -320,6 +326,10 @@ fn a_gap_in_the_stored_history_is_not_silence() {
         assert!(!fires(&genesis, with_silence(&[missed])), "{missed}");
     }
     assert!(!fires(&genesis, (0..20).chain(40..50).map(beating)));
+    assert!(!fires(
+        &genesis,
+        with_silence(&[]).map(|window| StoredStatistics { has_unknown: true, ..window })
+    ));
 }
 
 #[test]

@@ -6,11 +6,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_documents::{genesis::Genesis, observation::SeriesKey, policy::Selector};
 use quorate_explain::text::describe_selector;
 use quorate_knowledge::windows::selection::SeriesLookup;
-use quorate_types::UnixMillis;
+use quorate_types::{Millis, SourceId, UnixMillis};
 
-/// The times of the first and the last sample of each series.
+/// When each series was recorded.
 #[derive(Debug, Default)]
-pub struct Coverage(BTreeMap<SeriesKey, (UnixMillis, UnixMillis)>);
+pub struct Coverage(BTreeMap<SeriesKey, RecordedPeriod>);
+
+#[derive(Clone, Copy, Debug)]
+struct RecordedPeriod {
+    first: UnixMillis,
+    last: UnixMillis,
+    longest_gap: Millis,
+}
 
 /// What was recorded for one selector of a policy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -27,15 +34,26 @@ pub struct SelectorCoverage<'a> {
     pub first_ms: Option<UnixMillis>,
     /// The time of the last matching sample.
     pub last_ms: Option<UnixMillis>,
+    /// The longest time between two samples of one matching series.
+    pub longest_gap_ms: Millis,
 }
 
 impl Coverage {
-    /// Notes that a series has samples from `first` to `last`. Calls must be in time order.
-    pub(super) fn record(&mut self, key: &SeriesKey, first: UnixMillis, last: UnixMillis) {
-        match self.0.get_mut(key) {
-            Some(known) => known.1 = last,
-            None => drop(self.0.insert(key.clone(), (first, last))),
+    /// Notes that a series has samples in each of these periods. Periods must be in time order.
+    pub(super) fn record(&mut self, key: &SeriesKey, periods: &[(UnixMillis, UnixMillis)]) {
+        let Some(&(first, _)) = periods.first() else { return };
+        if !self.0.contains_key(key) {
+            self.0.insert(key.clone(), RecordedPeriod { first, last: first, longest_gap: Millis::ZERO });
         }
+        let Some(known) = self.0.get_mut(key) else { return };
+        for (from, to) in periods {
+            (known.longest_gap, known.last) = (known.longest_gap.max(from.since(known.last)), *to);
+        }
+    }
+
+    /// Returns the sources that have a recorded series whose last sample is before `time`.
+    pub(super) fn sources_behind(&self, time: UnixMillis) -> BTreeSet<&SourceId> {
+        self.0.iter().filter(|(_, known)| known.last < time).map(|(key, _)| &key.source).collect()
     }
 
     /// Returns the number of recorded series.
@@ -55,8 +73,9 @@ impl Coverage {
                 selector,
                 text: describe_selector(selector),
                 series: periods.clone().count(),
-                first_ms: periods.clone().map(|(first, _)| *first).min(),
-                last_ms: periods.map(|(_, last)| *last).max(),
+                first_ms: periods.clone().map(|it| it.first).min(),
+                longest_gap_ms: periods.clone().map(|it| it.longest_gap).max().unwrap_or(Millis::ZERO),
+                last_ms: periods.map(|it| it.last).max(),
             }
         };
         selectors.into_iter().map(describe).collect()

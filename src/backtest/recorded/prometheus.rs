@@ -122,7 +122,7 @@ impl<'a> SamplePage<'a> {
         samples: impl Iterator<Item = (UnixMillis, Option<SampleValue>)>,
         coverage: &mut Coverage,
     ) {
-        let mut period = None;
+        let mut periods = Vec::new();
         // Servers differ in whether a range includes its start, so pages overlap and are trimmed here.
         for (at, measure) in samples.filter(|(at, _)| *at >= self.from) {
             let index = usize::try_from(at.since(self.from).as_millis() / self.step.as_millis());
@@ -135,11 +135,9 @@ impl<'a> SamplePage<'a> {
                 key,
                 MetricSample { kind, start: UnixNanos::ZERO, time: UnixNanos::from_millis(at), measure },
             );
-            period = Some((period.map_or(at, |(first, _)| first), at));
+            periods.push((at, at));
         }
-        if let Some((first, last)) = period {
-            coverage.record(key, first, last);
-        }
+        coverage.record(key, &periods);
     }
 
     /// Returns the page as steps of a replay.

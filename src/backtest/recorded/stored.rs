@@ -31,8 +31,11 @@ pub struct StoredStatistics {
     pub window: WindowIndex,
     /// The statistics of each series that had samples.
     pub series: BTreeMap<SeriesKey, SeriesStatistics>,
-    /// The sources whose samples may have been lost, in the words of `MissedSources::names`.
+    /// The sources whose samples may have been lost, as formatted by `MissedSources::names`.
     pub missed: Vec<String>,
+    /// Whether a policy read an unknown value. The database does not record of which series, so no series
+    /// counts as silent in this window (BACKTEST-R3).
+    pub has_unknown: bool,
 }
 
 /// The summary that replaces the monitor's own for one window.
@@ -60,10 +63,14 @@ impl StoredStatistics {
                 }
             };
             batch.push(&key, MetricSample { kind, start: UnixNanos::from_millis(start), time, measure });
-            coverage.record(&key, start, end);
+            coverage.record(&key, &[(start, end)]);
             series.insert(key, summary);
         }
-        let stored = StoredSummary { window: self.window, series, missed: self.missed };
+        let mut missed = self.missed;
+        if self.has_unknown {
+            missed.extend(coverage.sources_behind(end).into_iter().map(ToString::to_string));
+        }
+        let stored = StoredSummary { window: self.window, series, missed };
         RecordedStep { end, batch, stored: Some(stored) }
     }
 }

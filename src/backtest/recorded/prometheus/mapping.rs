@@ -35,6 +35,11 @@ pub enum MappingError {
     /// The mapped metric is read from several sources.
     #[error("the policies read {0} from several sources; map each one as SOURCE:{0}")]
     AmbiguousMetric(String),
+    /// Two policy files read one metric as different types, so one set of samples cannot serve both.
+    #[error(
+        "the compared policies read {0} as different types (gauge, counter or histogram); test them separately"
+    )]
+    ConflictingTypes(String),
     /// A metric is mapped more than once.
     #[error("{0} is mapped twice")]
     Duplicate(String),
@@ -73,7 +78,8 @@ pub struct MetricQuery {
 #[derive(Default)]
 struct MetricUsage<'a> {
     selectors: Vec<&'a Selector>,
-    statistics: BTreeSet<Statistic>,
+    /// The statistics that each genesis reads, by its index.
+    statistics: BTreeSet<(usize, Statistic)>,
 }
 
 type SourcesOfMetric<'a> = BTreeMap<Option<&'a SourceId>, MetricUsage<'a>>;
@@ -84,7 +90,13 @@ type SourcesOfMetric<'a> = BTreeMap<Option<&'a SourceId>, MetricUsage<'a>>;
 /// Returns [`MappingError`] if the mapping is invalid, or names something that no policy reads.
 pub fn plan_queries(geneses: &[&Genesis], mapping: &NameMapping) -> Result<Vec<MetricQuery>, MappingError> {
     let mut usage: BTreeMap<&str, SourcesOfMetric<'_>> = BTreeMap::new();
-    let reads: Vec<_> = geneses.iter().flat_map(|genesis| list_reads(genesis)).collect();
+    let reads: Vec<_> = geneses
+        .iter()
+        .enumerate()
+        .flat_map(|(index, genesis)| {
+            list_reads(genesis).map(move |(selector, statistic)| (selector, (index, statistic)))
+        })
+        .collect();
     for (selector, statistic) in &reads {
         let known = usage.entry(&selector.name).or_default().entry(selector.source.as_ref()).or_default();
         known.selectors.push(selector);
@@ -106,7 +118,7 @@ pub fn plan_queries(geneses: &[&Genesis], mapping: &NameMapping) -> Result<Vec<M
         for (source, usage) in sources {
             if let Some((name, matchers)) = mapped.get(&(metric, source)) {
                 let query =
-                    MetricQuery::new(&usage, name, Vec::from_iter(matchers.map(str::to_owned)), mapping);
+                    MetricQuery::new(&usage, name, Vec::from_iter(matchers.map(str::to_owned)), mapping)?;
                 queries.push(MetricQuery { source: source.cloned(), ..query });
                 mapped_sources.extend(source.cloned());
             } else {
@@ -120,7 +132,7 @@ pub fn plan_queries(geneses: &[&Genesis], mapping: &NameMapping) -> Result<Vec<M
             let job = source.map(|source| format!("job={}", quote(source.as_str())));
             queries.push(MetricQuery {
                 mapped_sources,
-                ..MetricQuery::new(&rest, metric, Vec::from_iter(job), mapping)
+                ..MetricQuery::new(&rest, metric, Vec::from_iter(job), mapping)?
             });
         }
     }
@@ -165,7 +177,12 @@ fn split_selector(text: &str) -> Result<(&str, Option<&str>), MappingError> {
 }
 
 impl MetricQuery {
-    fn new(usage: &MetricUsage<'_>, name: &str, mut matchers: Vec<String>, mapping: &NameMapping) -> Self {
+    fn new(
+        usage: &MetricUsage<'_>,
+        name: &str,
+        mut matchers: Vec<String>,
+        mapping: &NameMapping,
+    ) -> Result<Self, MappingError> {
         let first = usage.selectors[0];
         let names: BTreeSet<&String> = usage.selectors.iter().flat_map(|it| it.attributes.keys()).collect();
         let mut attributes = BTreeMap::new();
@@ -183,7 +200,7 @@ impl MetricQuery {
             }
             attributes.insert(label, attribute.clone());
         }
-        let metric_type = usage.metric_type(name, &first.name);
+        let metric_type = usage.metric_type(name, &first.name)?;
         let names = match metric_type {
             MetricType::Gauge | MetricType::Counter => vec![name.to_owned()],
             MetricType::Histogram => {
@@ -193,14 +210,14 @@ impl MetricQuery {
         };
         let matchers: String = matchers.iter().flat_map(|matcher| [",", matcher]).collect();
         let selectors = names.iter().map(|name| format!("{{__name__={}{matchers}}}", quote(name))).collect();
-        Self {
+        Ok(Self {
             metric: first.name.clone(),
             selectors,
             metric_type,
             source: None,
             mapped_sources: Vec::new(),
             attributes,
-        }
+        })
     }
 
     /// Returns the series that a result with these labels stands for.
@@ -227,21 +244,28 @@ impl MetricQuery {
 }
 
 impl MetricUsage<'_> {
-    /// Infers the type from how the policies read the metric, and else from its Prometheus name.
-    fn metric_type(&self, name: &str, name_in_policies: &str) -> MetricType {
-        let has_suffix = ["_total", "_count", "_sum", "_bucket"].iter().any(|suffix| name.ends_with(suffix));
-        let reads_increase = self.statistics.contains(&Statistic::Increase);
-        if self.statistics.iter().any(|statistic| statistic.quantile().is_some())
-            || (name.ends_with("_bucket")
-                && self.statistics.contains(&Statistic::Mean)
-                && name != name_in_policies)
-        {
-            MetricType::Histogram
-        } else if reads_increase && (self.statistics.len() == 1 || has_suffix) {
-            MetricType::Counter
-        } else {
-            MetricType::Gauge
-        }
+    /// Returns the type that each genesis implies, if they all imply the same.
+    fn metric_type(&self, name: &str, name_in_policies: &str) -> Result<MetricType, MappingError> {
+        let mut types = self.statistics.iter().map(|(genesis, _)| {
+            let read = self.statistics.iter().filter(|(index, _)| index == genesis).map(|(_, it)| *it);
+            infer_type(&Vec::from_iter(read), name, name_in_policies)
+        });
+        let first = types.next().filter(|first| types.all(|other| other == *first));
+        first.ok_or_else(|| MappingError::ConflictingTypes(name_in_policies.to_owned()))
+    }
+}
+
+/// Infers a metric's type from how the policies read it, and else from its Prometheus name.
+fn infer_type(statistics: &[Statistic], name: &str, name_in_policies: &str) -> MetricType {
+    let has_suffix = ["_total", "_count", "_sum", "_bucket"].iter().any(|suffix| name.ends_with(suffix));
+    if statistics.iter().any(|statistic| statistic.quantile().is_some())
+        || (name.ends_with("_bucket") && statistics.contains(&Statistic::Mean) && name != name_in_policies)
+    {
+        MetricType::Histogram
+    } else if statistics.contains(&Statistic::Increase) && (statistics.len() == 1 || has_suffix) {
+        MetricType::Counter
+    } else {
+        MetricType::Gauge
     }
 }
 

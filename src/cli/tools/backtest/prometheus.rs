@@ -129,7 +129,8 @@ pub(super) async fn replay(
                 continue;
             }
             Err(QueryError::TooLarge(message)) => {
-                let error = anyhow::anyhow!("{} refuses even a single window: {message}", server.url);
+                let error =
+                    anyhow::anyhow!("{} rejects the query even for one window: {message}", server.url);
                 return Err(Failure::operation_error(error).with_hint("select fewer series with --map"));
             }
             Err(QueryError::Failed(failure)) => return Err(failure),
@@ -154,13 +155,15 @@ pub(super) async fn replay(
     }
     if skipped > 0 {
         let samples = format_count(skipped, "sample");
-        replays.warn(format!("left out {samples}: not finite, incomplete histograms, or native histograms"));
+        replays.warnings.push(format!(
+            "left out {samples}: not finite, native histograms, or histograms without all buckets or `_sum`"
+        ));
     }
     let hints = server.suggest_mappings(&queries, replays).await;
     if replays.replayed.is_none() {
         let (since, until) = (format_date(replays.requested.start), format_date(replays.requested.end));
         let error = anyhow::anyhow!("{} has no samples for any policy from {since} to {until}", server.url);
-        return Err(Failure::operation_error(error).with_hint(hints.join("\n")));
+        return Err(Failure::operation_error(error).with_hint(hints.join("\n        ")));
     }
     replays.warnings.extend(hints);
     Ok(server.url)
@@ -177,17 +180,20 @@ fn mapping_failure(error: &MappingError, selection: &SeriesSelection) -> Failure
         MappingError::UnknownAttribute(name) => {
             suggestion_suffix(name, selectors.flat_map(|it| it.attributes.keys()).map(String::as_str))
         }
-        MappingError::AmbiguousMetric(_) | MappingError::Duplicate(_) | MappingError::NotASelector(_) => {
-            String::new()
-        }
+        MappingError::AmbiguousMetric(_)
+        | MappingError::ConflictingTypes(_)
+        | MappingError::Duplicate(_)
+        | MappingError::NotASelector(_) => String::new(),
     };
     Failure::usage_error(anyhow::anyhow!("cannot use the mapping: {error}{suggestion}"))
 }
 
 impl Server {
     fn new(url: &str, flags: &PrometheusFlags) -> Result<Self, Failure> {
-        if url.split('/').nth(2).is_some_and(|host| host.contains('@')) {
-            let error = anyhow::anyhow!("the --prometheus URL must not contain a user name or password");
+        if url.contains(['@', '?', '#']) {
+            let error = anyhow::anyhow!(
+                "the --prometheus URL must not contain a user name, a password, a query or a fragment"
+            );
             return Err(Failure::usage_error(error)
                 .with_hint("put `Authorization: Basic ...` into --prometheus-headers"));
         }
@@ -290,7 +296,7 @@ impl Server {
                 }
             };
             if retries == MAX_RETRIES {
-                return Err(failed(message, "try again when the server is less busy"));
+                return Err(failed(message, "check that the server is running and not overloaded"));
             }
             let wait = wait.unwrap_or(Duration::from_secs(1 << retries)).min(MAX_RETRY_WAIT);
             print_error(format_args!("... {message}; retrying in {} s", wait.as_secs()));
@@ -329,8 +335,8 @@ impl Server {
                 .or_else(|| closest_name(&classic, names.iter().map(String::as_str)))
             {
                 Some(name) if asked.contains(&format!("\"{name}\"")) => format!(
-                    "nothing matches {asked}, but the server has {metric} with other labels or at other times; see \
-                     --map and --map-label",
+                    "nothing matches {asked}, but the server has {metric} with other labels or at other times; check \
+                     --since, --until, --map and --map-label",
                     metric = escape_line(name)
                 ),
                 Some(name) => format!("nothing matches {asked}; try --map '{metric}={}'", escape_line(name)),

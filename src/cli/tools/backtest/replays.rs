@@ -9,6 +9,9 @@ use quorate_documents::genesis::Genesis;
 use quorate_explain::text::format_date;
 use quorate_types::{Millis, UnixMillis};
 
+/// The longest period. A year of 10 s windows takes many minutes, so a longer one is most likely a typing error.
+pub(super) const MAX_PERIOD: Millis = Millis::from_secs(366 * 86_400);
+
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The replays of the policy file and of its baseline, which start with the first recorded data.
@@ -77,7 +80,7 @@ impl Replays {
         }
     }
 
-    /// Adds a warning to the report, unless it is there already.
+    /// Adds a warning from a server to the report, unless it is there already.
     pub(super) fn warn(&mut self, warning: String) {
         // A server can put the time into each warning.
         const MAX_WARNINGS: usize = 20;

@@ -40,7 +40,7 @@ pub(super) fn print(
     let timeline = compare(file.events, baseline.events);
     if let Some(baseline) = compared_with.filter(|_| !timeline.is_empty()) {
         output.human_line(format_args!(
-            "+ only with this file, - only with {baseline}, ~ with both at different times"
+            "+ only with this file, - only with {baseline}, ~ in both, at different times"
         ))?;
     }
     print_timeline(&timeline, compared_with.is_some(), settings.limit, output)?;
@@ -48,9 +48,10 @@ pub(super) fn print(
         let (file, baseline) = (file.totals.get(policy), baseline.totals.get(policy));
         output.event(&TotalsLine { policy, file, baseline, is_compared: compared_with.is_some() })?;
     }
-    print_coverage(replays, output)?;
-    let refused = file.refused.map(|why| format!("a replica would refuse some samples: {why}"));
-    replays.warnings.iter().chain(&refused).try_for_each(|warning| output.warn(warning))?;
+    let mut warnings = report_coverage(replays, output)?;
+    warnings.extend(replays.warnings.iter().cloned());
+    warnings.extend(file.refused.map(|why| format!("a replica would refuse some samples: {why}")));
+    warnings.iter().try_for_each(|warning| output.warn(warning))?;
     let plans = |side| {
         timeline
             .iter()
@@ -71,7 +72,7 @@ pub(super) fn print(
             new_plans: plans(Side::File),
             dropped_plans: plans(Side::Baseline),
         }),
-        warnings: &replays.warnings,
+        warnings: &warnings,
         note: NO_REACTION,
     })
 }
@@ -101,7 +102,8 @@ fn print_timeline(
     if timeline.is_empty() { Ok(()) } else { output.human_line("") }
 }
 
-fn print_coverage(replays: &Replays, output: CliOutput) -> Result<(), OutputError> {
+/// Writes a record for each selector of the policy file, and returns warnings about missing data.
+fn report_coverage(replays: &Replays, output: CliOutput) -> Result<Vec<String>, OutputError> {
     #[derive(Serialize)]
     #[serde(tag = "event", rename = "series")]
     struct CoverageRecord<'a> {
@@ -110,23 +112,34 @@ fn print_coverage(replays: &Replays, output: CliOutput) -> Result<(), OutputErro
     }
     let all = replays.coverage.by_selector(&replays.file);
     all.iter().try_for_each(|coverage| output.record(&CoverageRecord { coverage }))?;
-    let missing: Vec<_> = all.iter().filter(|it| it.series == 0).map(|it| &it.text).collect();
-    if !missing.is_empty() {
-        output.warn(format_args!("not recorded: {}", format_truncated_names(missing)))?;
-    }
-    let Some(replayed) = &replays.replayed else { return Ok(()) };
+    let baseline = replays.baseline.iter().flat_map(|baseline| replays.coverage.by_selector(baseline));
+    let missing: BTreeSet<_> =
+        all.iter().cloned().chain(baseline).filter(|it| it.series == 0).map(|it| it.text).collect();
+    let replayed = replays.replayed.as_ref().unwrap_or(&replays.requested);
+    let hold = replays.file.parameters.longest_hold;
     // Series export at different times, so only a larger part of the period is worth a warning.
-    let slack = Millis::new(replayed.end.since(replayed.start).as_millis() / 10)
-        .max(replays.file.parameters.longest_hold);
+    let slack = Millis::new(replayed.end.since(replayed.start).as_millis() / 10).max(hold);
     let partial = all.iter().filter_map(|it| {
         let (first, last) = it.first_ms.zip(it.last_ms)?;
         (first.since(replayed.start) > slack || replayed.end.since(last) > slack)
             .then(|| format!("{} ({} to {})", it.text, format_date(first), format_date(last)))
     });
-    match format_truncated_names(partial) {
-        names if names.is_empty() => Ok(()),
-        names => output.warn(format_args!("recorded for only a part of the period: {names}")),
-    }
+    let sparse = all.iter().filter(|it| it.longest_gap_ms > hold);
+    let sparse = sparse.map(|it| format!("{} (up to {})", it.text, format_elapsed(it.longest_gap_ms)));
+    let gaps = format!(
+        "policies read no value where samples are further apart than `longest_hold` ({})",
+        format_elapsed(hold)
+    );
+    let lists = [
+        ("not recorded", format_truncated_names(missing)),
+        ("recorded for only a part of the period", format_truncated_names(partial)),
+        (&gaps, format_truncated_names(sparse)),
+    ];
+    Ok(lists
+        .iter()
+        .filter(|(_, names)| !names.is_empty())
+        .map(|(what, names)| format!("{what}: {names}"))
+        .collect())
 }
 
 #[derive(Serialize)]

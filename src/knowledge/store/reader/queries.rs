@@ -166,7 +166,9 @@ async fn fetch_windows(
         r#"WITH s AS MATERIALIZED (
                SELECT id, source, name, attributes, resource FROM series WHERE name = ANY ($3)
            ), w AS MATERIALIZED (
-               SELECT start_at, window_index, missed_sources, cardinality(partial_reporters) AS partial,
+               SELECT start_at, window_index, missed_sources,
+                      cardinality(partial_reporters) + (SELECT count(*) FROM jsonb_each(missed_sources) AS m
+                          WHERE m.value::text ~ '"whether (any source is|[0-9]+ sources are) silent"') AS partial,
                       cardinality(reporters) + cardinality(partial_reporters) AS reports
                FROM merged_windows
                WHERE start_at >= from_unix_ms($1) AND start_at < from_unix_ms($2) AND finality = 'confirmed'
@@ -177,8 +179,12 @@ async fn fetch_windows(
                'windows', (SELECT coalesce(json_agg(json_build_object(
                    'start_ms', to_unix_ms(start_at), 'index', window_index,
                    'missed', CASE WHEN 3 * partial >= reports THEN ARRAY['whether any source is silent'] ELSE ARRAY(
-                       SELECT name FROM jsonb_each(missed_sources) AS m, jsonb_array_elements_text(m.value) AS name
-                       GROUP BY name HAVING 3 * (count(*) + partial) >= reports) END,
+                       SELECT unnest(array_agg(DISTINCT name))
+                       FROM jsonb_each(missed_sources) AS m, jsonb_array_elements_text(m.value) AS name
+                       WHERE name !~ '^whether (any source is|[0-9]+ sources are) silent$'
+                       GROUP BY regexp_replace(name, '^whether (.*) is silent$', '\1')
+                       HAVING 3 * (count(DISTINCT m.key) + partial) >= reports) END,
+                   'has_unknown', EXISTS (SELECT FROM all_readings r WHERE r.start_at = w.start_at AND kind = 'unknown'),
                    'values', (
                        SELECT coalesce(json_agg(json_build_array(series, statistic, median::text,
                                   nullif(low, median)::text, nullif(high, median)::text)), '[]')
