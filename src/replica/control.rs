@@ -58,6 +58,7 @@ use quorate_consensus_io::{
 use quorate_cycle::{
     Cycle, CycleAlarm, CycleOutput, CycleResult, FoldedBlock, ReportSchedule, SigningRecord,
 };
+use quorate_documents::finding::Certainty;
 use quorate_execute::feed::{Feed, RestoredDocuments};
 use quorate_explain::BlockRecord;
 use quorate_knowledge::{fold::RestoreError, log::change::FoldChange};
@@ -406,7 +407,10 @@ impl ControlTask {
     /// Passes the cycle's findings and plans to each component.
     fn on_decision(&mut self, decided: &CycleResult) {
         self.times.record_decision(decided, clock::wall_clock());
-        let found = decided.findings.iter().filter_map(|finding| finding.policy.as_deref());
+        let proven =
+            decided.findings.iter().filter(|finding| finding.symptom.certainty() == Certainty::Proven);
+        let found =
+            proven.filter_map(|finding| finding.policy.as_deref()).chain(self.cycle.policies_with_symptom());
         self.metrics.record_findings(&self.cycle.state().genesis().policies, found);
         self.status_builder.update_blocked_policies(&decided.report, &self.cycle);
         if let Some(bundle) = &decided.bundle {
