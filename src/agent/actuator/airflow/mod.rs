@@ -240,6 +240,16 @@ impl AirflowActuator {
     /// # Errors
     /// See [`Self::check`].
     pub async fn check_version_support(&self) -> Result<(), ActuatorError> {
+        self.find_version_warning()
+            .await
+            .map(|warning| warning.iter().for_each(|it| tracing::warn!(target: LOG_TARGET, "{it}")))
+    }
+
+    /// Checks the version like [`Self::check_version_support`], and returns the warning about an untested one.
+    ///
+    /// # Errors
+    /// Returns [`ActuatorError`] if the login fails, or the version does not support this kind of target.
+    pub async fn find_version_warning(&self) -> Result<Option<String>, ActuatorError> {
         if let AirflowTarget::Dag(id) = &self.target {
             tracing::warn!(
                 target: LOG_TARGET,
@@ -252,7 +262,7 @@ impl AirflowActuator {
         let AirflowVersionResponse { version } =
             self.api.call(doing, Method::GET, "/api/v2/version", None).await?;
         if SUPPORTED_VERSION_PREFIXES.iter().any(|tried| version.starts_with(tried)) {
-            return Ok(());
+            return Ok(None);
         }
         let tried = "only 3.0 to 3.4 are known to work";
         if matches!(self.target, AirflowTarget::FailedTasks(_)) {
@@ -262,8 +272,7 @@ impl AirflowActuator {
             );
             return Err(ActuatorError::WrongAnswer { doing: "retry Airflow tasks".to_owned(), problem });
         }
-        tracing::warn!(target: LOG_TARGET, "Airflow is version {version}, but {tried}");
-        Ok(())
+        Ok(Some(format!("Airflow is version {version}, but {tried}")))
     }
 
     async fn get_pool(&self, name: &str) -> Result<(AirflowPoolResponse, u32), ActuatorError> {

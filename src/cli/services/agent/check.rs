@@ -73,9 +73,12 @@ pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<Ex
 }
 
 async fn check_airflow(airflow: &AirflowActuator) -> Option<CheckResult> {
-    let error = airflow.check_version_support().await.err()?;
+    let (detail, outcome) = match airflow.find_version_warning().await {
+        Ok(warning) => (warning?, CheckOutcome::Warning),
+        Err(error) => (error_chain(&error), CheckOutcome::Failed),
+    };
     let next = "check Airflow's URL and version, and the agent's login";
-    Some(CheckResult::failed(CheckKind::Engine, "Airflow", error_chain(&error), next))
+    Some(CheckResult { outcome, ..CheckResult::failed(CheckKind::Engine, "Airflow", detail, next) })
 }
 
 /// Returns one line for results that passed in the same way, and a few for problems with the same next step.
