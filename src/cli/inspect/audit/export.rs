@@ -17,7 +17,7 @@ use super::{
 use crate::{
     ExitCode, Failure,
     common::{
-        operator::{ClusterConnection, ReplicaQueryArgs, operator_client_failure},
+        operator::{ClusterConnection, ReplicaQueryArgs},
         replicas::fetch_page,
         roots::fetch_chain,
     },
@@ -54,7 +54,10 @@ pub(super) async fn run(
         let (replica, has_gaps) =
             replicas.next().expect("the list is not empty, and the last replica returns");
         match export_from(&cluster, (&replica, has_gaps), &directory, output).await {
-            Err(Failure::Told { error, .. }) if replicas.peek().is_some() => {
+            // Another replica does not help if a local file cannot be written.
+            Err(Failure::Told { error, .. })
+                if replicas.peek().is_some() && !error.is::<std::io::Error>() =>
+            {
                 output.warn(format_args!("{error:#}; trying the next replica"))?;
                 for name in [HEAD_FILE, GAPS_FILE] {
                     // The file may not exist. If it cannot be removed, writing the others fails too.
@@ -72,7 +75,10 @@ async fn export_from(
     directory: &Path,
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
-    let heads = cluster.client.await_heads(&[], &cluster.root).await.map_err(operator_client_failure)?;
+    let heads = cluster.client.await_heads(&[], &cluster.root).await.map_err(|_| {
+        Failure::operation_error(anyhow::anyhow!("too few replicas served a certified head in time"))
+            .with_hint("see `quorate status`")
+    })?;
     let head = heads.iter().max_by_key(|head| head.document().log_size);
     let head =
         head.ok_or_else(|| Failure::operation_error(anyhow::anyhow!("the cluster has no head yet")))?;
@@ -112,7 +118,7 @@ async fn export_from(
     if let Err(error) = verify_export(directory, &cluster.root, &head.envelope().to_json()) {
         let error = error.context(format!("the export from {} does not verify", replica.url()));
         return Err(Failure::refusal_error(error)
-            .with_hint("no replica has an intact database; see docs/recovery.md"));
+            .with_hint("try another replica with --replica; to repair a database, see docs/recovery.md"));
     }
     let roots = roots.iter().count();
     output.event(&ExportedEvent {
@@ -163,7 +169,8 @@ async fn copy_documents(
     };
     let (mut file, mut count, mut after) = (BufWriter::new(File::create(&path).map_err(failed)?), 0, None);
     loop {
-        let page = fetch_page::<AuditPage>(replica, &format!("/v1/audit/{kind}"), &[("after", after)]).await;
+        let page =
+            fetch_page::<AuditPage>(replica, &format!("/v1/audit/{kind}"), &[("after", after.clone())]).await;
         let page = page.map_err(|error| Failure::operation_error(anyhow::anyhow!(error.message)))?;
         for (document, _) in page.documents.iter().zip(count..most) {
             // An agent may send an envelope with line breaks. Outside JSON strings they are only white space.
@@ -172,6 +179,12 @@ async fn copy_documents(
             if count % PROGRESS_INTERVAL == 0 {
                 print_error(format_args!("... {count} {kind}"));
             }
+        }
+        if page.next.is_some() && page.next == after {
+            return Err(Failure::operation_error(anyhow::anyhow!(
+                "{} repeats a page of {kind}",
+                replica.url()
+            )));
         }
         after = page.next;
         if after.is_none() || page.documents.is_empty() || count == most {
