@@ -28,8 +28,8 @@ use super::{
     frame::{FrameReader, HEADER_BYTES, LinkFrame, encode_frame},
     inbox::InboxClosedError,
     shared::{PeerLinkState, SharedLinkState, lock},
-    tls,
 };
+use quorate_tls as tls;
 use quorate_types::ReplicaIndex;
 
 /// The maximum number of unauthenticated connections. When another one arrives, the oldest connection from

@@ -19,8 +19,8 @@ use super::{
     frame::{FrameReader, HEADER_BYTES, LinkFrame, ProcessId, data_header, encode_frame},
     shared::{PeerLinkState, SharedLinkState, lock},
     status::PingHistory,
-    tls,
 };
+use quorate_tls as tls;
 use quorate_types::{ReplicaIndex, UnixMillis};
 
 /// The initial reconnect backoff. It is short because a restarting peer is soon back up.

@@ -19,8 +19,8 @@ use super::{
     outbox::SendPriority,
     shared::{PastEpochs, PeerLinkState, SharedLinkState, lock},
     status::LinksStatus,
-    tls,
 };
+use quorate_tls as tls;
 use quorate_types::{Committee, ReplicaIndex, SecretKey, UnixMillis};
 
 /// The configuration of a replica's links.

@@ -52,7 +52,6 @@ mod shared;
 mod status;
 #[cfg(test)]
 mod tests;
-mod tls;
 
 pub use error::FrameError;
 pub use frame::{Greeting, Hello, LinkFrame, MAX_EPOCH_END_PROOF_BYTES, MAX_FRAME_BYTES, ProcessId};

@@ -15,8 +15,8 @@ use super::{
     error::LinkError,
     frame::{FrameReader, Greeting, Hello, LinkFrame, ProcessId, encode_frame},
     shared::SharedLinkState,
-    tls,
 };
+use quorate_tls as tls;
 use quorate_types::{Digest, Epoch, PublicKey, SecretKey};
 
 /// An error from querying a peer about an epoch.

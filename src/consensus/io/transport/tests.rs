@@ -13,8 +13,8 @@ use super::{
     InboundFrame, LinkInbox, LinkSender, LinkTimings, LinksConfig, LinksError, MAX_FRAME_BYTES,
     MAX_INCOMING_FRAMES, MAX_OUTGOING_FRAMES, PeerLinks, SendError, SendPriority, fetch_epoch_end_proof,
     frame::{FrameReader, Greeting, Hello, LinkFrame, ProcessId, encode_frame},
-    tls,
 };
+use quorate_tls as tls;
 use quorate_types::{Committee, Digest, Epoch, PublicKey, ReplicaIndex, SecretKey, UnixMillis};
 
 /// Returns a fixed time, so the test clock never advances.

@@ -1,9 +1,9 @@
-//! TLS 1.3 with the replicas' own Ed25519 keys as raw public keys (RFC 7250), pinned to the committee
-//! (TRANSPORT-2).
+//! TLS 1.3 with Ed25519 keys as raw public keys (RFC 7250), for the links between replicas (TRANSPORT-2) and
+//! for clients of their API.
 //!
 //! There are no certificates, certificate authorities or session resumption. Signatures are created and
-//! verified by [`quorate_types`], which uses strict verification. Invariant: a handshake succeeds only with a
-//! key that the committee lists.
+//! verified by [`quorate_types`], which uses strict verification. Invariant: a handshake succeeds only if
+//! both sides prove that they hold the key that they present.
 
 use std::sync::Arc;
 use tokio_rustls::{
@@ -32,13 +32,25 @@ use quorate_types::{PublicKey, SecretKey, Signature};
 const SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
 
 /// Builds a TLS acceptor that admits only the keys in `peers`.
-pub(super) fn build_acceptor(
-    secret: &SecretKey,
-    peers: Vec<PublicKey>,
-) -> Result<TlsAcceptor, rustls::Error> {
+///
+/// # Errors
+/// Fails only if the crypto provider lacks TLS 1.3.
+pub fn build_acceptor(secret: &SecretKey, peers: Vec<PublicKey>) -> Result<TlsAcceptor, rustls::Error> {
+    acceptor(secret, PinnedKeys(Some(peers)))
+}
+
+/// Builds a TLS acceptor that admits any key. The caller must authorize the result of [`peer_key`].
+///
+/// # Errors
+/// Fails only if the crypto provider lacks TLS 1.3.
+pub fn build_acceptor_for_any_key(secret: &SecretKey) -> Result<TlsAcceptor, rustls::Error> {
+    acceptor(secret, PinnedKeys(None))
+}
+
+fn acceptor(secret: &SecretKey, peers: PinnedKeys) -> Result<TlsAcceptor, rustls::Error> {
     let mut config = ServerConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&TLS13])?
-        .with_client_cert_verifier(Arc::new(PinnedKeys(peers)))
+        .with_client_cert_verifier(Arc::new(peers))
         .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(build_certified_key(secret))));
     config.send_tls13_tickets = 0;
     config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -46,26 +58,42 @@ pub(super) fn build_acceptor(
 }
 
 /// Builds a TLS connector that accepts only the key `peer`.
-pub(super) fn build_connector(secret: &SecretKey, peer: PublicKey) -> Result<TlsConnector, rustls::Error> {
+///
+/// # Errors
+/// Fails only if the crypto provider lacks TLS 1.3.
+pub fn build_connector(secret: &SecretKey, peer: PublicKey) -> Result<TlsConnector, rustls::Error> {
+    client_config(secret, peer).map(|config| TlsConnector::from(Arc::new(config)))
+}
+
+/// Builds the configuration of a client that accepts only the key `peer`.
+///
+/// # Errors
+/// Fails only if the crypto provider lacks TLS 1.3.
+pub fn client_config(secret: &SecretKey, peer: PublicKey) -> Result<ClientConfig, rustls::Error> {
     let mut config = ClientConfig::builder_with_provider(crypto_provider())
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(PinnedKeys(vec![peer])))
+        .with_custom_certificate_verifier(Arc::new(PinnedKeys(Some(vec![peer]))))
         .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(build_certified_key(
             secret,
         ))));
     config.resumption = Resumption::disabled();
     config.enable_sni = false;
-    Ok(TlsConnector::from(Arc::new(config)))
+    Ok(config)
 }
 
 /// Returns a placeholder server name. rustls requires one, but peers are identified only by their keys.
-pub(super) fn server_name() -> ServerName<'static> {
+///
+/// # Panics
+/// Never panics, because the name is valid.
+#[must_use]
+pub fn server_name() -> ServerName<'static> {
     ServerName::try_from("replica").expect("it is a valid name")
 }
 
 /// Returns the peer's public key from a completed handshake.
-pub(super) fn peer_key(certificates: Option<&[CertificateDer<'_>]>) -> Option<PublicKey> {
+#[must_use]
+pub fn peer_key(certificates: Option<&[CertificateDer<'_>]>) -> Option<PublicKey> {
     parse_public_key(certificates?.first()?).ok()
 }
 
@@ -90,7 +118,7 @@ fn parse_public_key(shown: &CertificateDer<'_>) -> Result<PublicKey, rustls::Err
         .ok_or_else(|| CertificateError::BadEncoding.into())
 }
 
-/// A replica's secret key, adapted to the signing traits of rustls.
+/// A secret key, adapted to the signing traits of rustls.
 #[derive(Clone, Debug)]
 struct TlsSigningKey(SecretKey);
 
@@ -120,14 +148,14 @@ impl Signer for TlsSigningKey {
     }
 }
 
-/// A certificate verifier that accepts only the listed keys.
+/// A certificate verifier that accepts only the listed keys, or any key if there is no list.
 #[derive(Debug)]
-struct PinnedKeys(Vec<PublicKey>);
+struct PinnedKeys(Option<Vec<PublicKey>>);
 
 impl PinnedKeys {
     fn check_key(&self, shown: &CertificateDer<'_>) -> Result<(), rustls::Error> {
         let key = parse_public_key(shown)?;
-        if self.0.contains(&key) {
+        if self.0.as_ref().is_none_or(|keys| keys.contains(&key)) {
             Ok(())
         } else {
             Err(rustls::Error::General(format!(
