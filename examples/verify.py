@@ -12,16 +12,17 @@ NAME, STATE = "[A-Za-z0-9._/:-]{1,128}", ({"kind": {"slots"}, "slots": U32}, {"k
 LIMITS = ({"kind": {"slots"}, "min": U32, "max": U32, "max_step": U32}, {"kind": {"switch", "notice"}}, {"kind": {"tasks"}, "most": U32, "within": U64},
           {"kind": {"number"}, "unit": TEXT, "min": U32, "max": U32, "max_step": U32}, {"kind": {"choice"}, "values": [SHORT]})
 ENVELOPE = {"payload": TEXT, "payloadType": TEXT, "signatures": [{"keyid": HEX, "sig": TEXT}]}
+SCOPE = {"targets?": [TEXT], "requests?": [{"stop", "resume", "approve", "reject", "agents", "policies", "conduct"}]}
 FIRST_ROOT = {"v": {1}, "cluster": {"0" * 64}, "epoch": {1}, "prev": {"0" * 64},
-              "replicas": [{"keyid": HEX, "ed25519": HEX, "owner": TEXT}], "owners": [{"name": TEXT, "ed25519": HEX}],
-              "operators": [{"name": "[A-Za-z0-9._/:@-]{1,64}", "ed25519": HEX, "owner": TEXT}], "owner_threshold": U32, "genesis": HEX, "not_after": U64}
+              "replicas": [{"keyid": HEX, "ed25519": HEX, "owner": TEXT, "address?": TEXT, "api?": TEXT}], "owners": [{"name": TEXT, "ed25519": HEX}],
+              "operators": [{"name": "[A-Za-z0-9._/:@-]{1,64}", "ed25519": HEX, "owner": TEXT, "scope?": SCOPE}], "owner_threshold": U32, "genesis": HEX, "not_after": U64}
 LATER_ROOT = FIRST_ROOT | {"v": {2}, "cluster": HEX, "epoch": range(2, 2**64), "prev": HEX, "rules": U32, "standby?": {"on"},
-                           "replicas": [{"keyid": HEX, "ed25519": HEX, "owner": TEXT, "address": TEXT}],
+                           "replicas": [{"keyid": HEX, "ed25519": HEX, "owner": TEXT, "address": TEXT, "api?": TEXT}],
                            "protocol?": {"chained-hotstuff", "pbft"},
                            "parameters?": {"window?": U64, "series_limit?": U32, "checkpoint_interval?": U64},
                            "recovery?": {"height": U64, "state": HEX, "chunks": U32, "bytes": U64}}
 ORDER = ("v cluster epoch replicas owners operators owner_threshold genesis not_after prev rules protocol parameters recovery standby "
-         "keyid name ed25519 owner address window series_limit checkpoint_interval height state chunks bytes").split()  # of the fields in a later root
+         "keyid name ed25519 owner address api scope targets requests window series_limit checkpoint_interval height state chunks bytes").split()  # of the fields in a later root
 HEAD = {"v": {1}, "shard": U16, "number": U64, "time": U64, "log_size": U64, "log_root": HEX,
         "targets": [{"target": NAME, "seq": U64, "plan": HEX, "mode": {"act", "waiting", "hold", "revoked"}}]}
 HEAD_OF_RULES_3 = HEAD | {"roster": HEX, "stale_after": U64}
@@ -78,6 +79,7 @@ def canonical(root):
 def read_root(path):
     body, signatures, message = opened(path, "root")
     root = parse(body, (FIRST_ROOT, LATER_ROOT), "root")
+    need(root["v"] > 1 or all(("address" in one) == ("api" in one) for one in root["replicas"]), "root: a first root has addresses only with API addresses")
     need(root.get("parameters") != {}, "root: its parameters are empty")
     owners, replicas, operators = ([bytes.fromhex(one["ed25519"]) for one in root[role]] for role in ("owners", "replicas", "operators"))
     names, n = {one["name"] for one in root["owners"]}, len(replicas)

@@ -178,6 +178,7 @@ fn genesis(policies: Vec<Policy>) -> Genesis {
         sources: Vec::new(),
         policies,
         instances: Default::default(),
+        relays: Vec::new(),
     }
 }
 

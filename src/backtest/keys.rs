@@ -45,6 +45,7 @@ impl BacktestKeys {
                     ed25519: raw(key),
                     owner: OWNER_NAME.to_owned(),
                     address: None,
+                    api: None,
                 })
                 .collect(),
             owners: vec![RootOwner { name: OWNER_NAME.to_owned(), ed25519: raw(&self.owner) }],

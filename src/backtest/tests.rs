@@ -87,6 +87,7 @@ fn genesis() -> Genesis {
             over: None,
         }],
         instances: Default::default(),
+        relays: Vec::new(),
     }
 }
 

@@ -93,6 +93,7 @@ pub fn root() -> Root {
                 ed25519: raw(key),
                 owner: owner(index),
                 address: None,
+                api: None,
             })
             .collect(),
         owners: owner_keys()
@@ -107,6 +108,7 @@ pub fn root() -> Root {
                 name: name.to_owned(),
                 ed25519: raw(key),
                 owner: owner(index),
+                scope: crate::root::OperatorScope::UNLIMITED,
             })
             .collect(),
         owner_threshold: 3,

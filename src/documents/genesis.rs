@@ -14,6 +14,7 @@ use quorate_types::{Digest, MAX_DOCUMENT_BYTES, Millis, SourceId, TargetId};
 mod blast_radius;
 mod instances;
 mod policies;
+mod relays;
 
 pub use blast_radius::ChangingTargets;
 pub use instances::{MAX_INSTANCES, Template, TemplateInstanceIndex, format_truncated_names};
@@ -21,6 +22,7 @@ pub use policies::{
     MAX_WITNESSES, check_capacity, check_detection, check_event_count_period, check_fallback, check_witness,
     referenced_policy,
 };
+pub use relays::RegisteredRelay;
 
 /// The maximum number of targets in a genesis: the number of targets per shard, times the number of shards
 /// that a 16-bit shard number can address.
@@ -90,6 +92,8 @@ pub struct Genesis {
     pub targets: Vec<Target>,
     /// The sources that are bound to an owner, sorted by name and without duplicates.
     pub sources: Vec<BoundSource>,
+    /// The relays that have keys, sorted by name (since rules version 3).
+    pub relays: Vec<RegisteredRelay>,
     /// The policies in evaluation order. Each policy with `for_each` is replaced by one policy per target
     /// that it covers.
     pub policies: Vec<Policy>,
@@ -101,7 +105,8 @@ pub struct Genesis {
 impl BorshSerialize for Genesis {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
         let Self { rules, parameters, targets, sources, .. } = self;
-        (rules, parameters, targets, sources, self.declared_policies()).serialize(writer)
+        (rules, parameters, targets, sources, self.declared_policies()).serialize(writer)?;
+        if rules.authenticates_by_key() { BorshSerialize::serialize(&self.relays, writer) } else { Ok(()) }
     }
 }
 
@@ -109,8 +114,11 @@ impl BorshDeserialize for Genesis {
     fn deserialize_reader<R: io::Read>(reader: &mut R) -> io::Result<Self> {
         let (rules, mut reader) = Rules::read(reader)?;
         let (parameters, targets, sources) = BorshDeserialize::deserialize_reader(&mut reader)?;
-        Self::new(rules, parameters, targets, sources)
-            .with_policies(&Vec::deserialize_reader(&mut reader)?)
+        let policies = Vec::deserialize_reader(&mut reader)?;
+        let relays =
+            if rules.authenticates_by_key() { Vec::deserialize_reader(&mut reader)? } else { Vec::new() };
+        Self { relays, ..Self::new(rules, parameters, targets, sources) }
+            .with_policies(&policies)
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
     }
 }
@@ -129,6 +137,7 @@ impl Genesis {
             parameters,
             targets,
             sources,
+            relays: Vec::new(),
             policies: Vec::new(),
             instances: TemplateInstanceIndex::default(),
         }
@@ -181,6 +190,7 @@ impl Genesis {
         self.parameters.check()?;
         check_targets(&self.targets, self.rules)?;
         check_sources(&self.sources)?;
+        self.check_relays()?;
         self.check_policies()
     }
 }
@@ -239,6 +249,14 @@ pub enum GenesisError {
     /// The list of sources and their owners is invalid.
     #[error("sources: {0}")]
     Sources(&'static str),
+    /// A relay is invalid.
+    #[error("relay {name:?}: {why}")]
+    Relay {
+        /// The relay's name.
+        name: String,
+        /// What is wrong with it.
+        why: String,
+    },
     /// A policy names a witness (another policy that must also have a finding) that does not exist.
     #[error(
         "policy {policy:?}: its witness {witness:?} is not a known policy; `witness` must name another \

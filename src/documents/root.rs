@@ -7,22 +7,25 @@
 mod chain;
 mod parameters;
 mod recovery;
+mod scope;
 
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     genesis::{Genesis, MAX_OPERATORS},
-    policy::{Approvals, OwnersApproval, Policy, TargetKind},
+    policy::{Approvals, OwnersApproval, Policy, Target, TargetKind},
 };
 use quorate_types::{
     Committee, CommitteeError, Digest, Envelope, EnvelopeError, Epoch, EpochOrigin, KeyError, KeyId,
-    Protocol, PublicKey, ReplicaIndex, SecretKey, TargetId, UnixMillis, encode_pae, from_strict_json, on_off,
+    Protocol, PublicKey, ReplicaIndex, SecretKey, Signature, TargetId, UnixMillis, encode_pae,
+    from_strict_json, on_off,
 };
 
 pub use chain::{PredecessorRoot, Roots, is_address};
 pub use parameters::EpochParameters;
 pub use recovery::RecoveryPoint;
+pub use scope::{OperatorScope, RequestKind};
 
 /// The DSSE type of a root.
 pub const ROOT_TYPE: &str = "application/vnd.quorate.root.v1+json";
@@ -41,10 +44,14 @@ pub struct RootReplica {
     pub ed25519: Digest,
     /// The name of the owner that runs the replica.
     pub owner: String,
-    /// The `host:port` at which peers reach the replica. It is absent in the first root, where the replicas'
-    /// configuration files provide it.
+    /// The `host:port` at which peers reach the replica. A first root has it only together with `api`.
+    /// Otherwise the replicas' configuration files provide it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
+    /// The `host:port` at which clients reach the replica and authenticate with their keys (since rules
+    /// version 3). Either all replicas have one, or none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub api: Option<String>,
 }
 
 /// An owner that a root lists, with the public half of its offline signing key.
@@ -67,6 +74,9 @@ pub struct RootOperator {
     pub ed25519: Digest,
     /// The name of the owner that the operator acts for.
     pub owner: String,
+    /// What the operator may request (limited only since rules version 3).
+    #[serde(default, skip_serializing_if = "OperatorScope::is_unlimited")]
+    pub scope: OperatorScope,
 }
 
 /// The body of a root, which lists the replicas, owners and operators of an epoch.
@@ -133,16 +143,29 @@ impl Root {
     /// Returns [`RootError`] if the key is not an owner's, or if `earlier` is for a different root or has an
     /// invalid signature.
     pub fn sign(&self, earlier: Option<&Envelope>, key: &SecretKey) -> Result<Envelope, RootError> {
-        self.sign_if_owner(&self.validate_first_root()?, earlier, key)
+        self.sign_with(None, earlier, key.public(), |message| Ok(key.sign(message)))?
     }
 
-    fn sign_if_owner(
+    /// Signs like [`Self::sign`] or, if `before` is given, like [`Self::sign_as_successor`]. `sign` returns the
+    /// signature of the key `public`, and is called only if that key may sign.
+    ///
+    /// # Errors
+    /// The outer error is that of those functions, and the inner one that of `sign`.
+    pub fn sign_with<E>(
         &self,
-        owners: &[PublicKey],
+        before: Option<PredecessorRoot<'_>>,
         earlier: Option<&Envelope>,
-        key: &SecretKey,
-    ) -> Result<Envelope, RootError> {
-        let (body, public) = (self.to_bytes(), key.public());
+        public: PublicKey,
+        sign: impl FnOnce(&[u8]) -> Result<Signature, E>,
+    ) -> Result<Result<Envelope, E>, RootError> {
+        let owners = &match before {
+            None => self.validate_first_root()?,
+            Some(before) => {
+                self.check_as_successor(before)?;
+                self.owner_keys()?.into_iter().chain(before.operators.owners.values().copied()).collect()
+            }
+        };
+        let body = self.to_bytes();
         if !owners.contains(&public) {
             return Err(RootError::NotAnOwner);
         }
@@ -155,8 +178,23 @@ impl Root {
             signatures
                 .extend(earlier.signatures().iter().filter(|(signer, _)| *signer != public.id()).copied());
         }
-        signatures.push((public.id(), key.sign(&encode_pae(ROOT_TYPE, &body))));
-        Ok(Envelope::new(ROOT_TYPE, body, signatures))
+        Ok(sign(&encode_pae(ROOT_TYPE, &body)).map(|signature| {
+            signatures.push((public.id(), signature));
+            Envelope::new(ROOT_TYPE, body, signatures)
+        }))
+    }
+
+    /// Returns the root's rules version, if it states one or its contents imply one.
+    #[must_use]
+    pub fn known_rules(&self) -> Option<u32> {
+        self.rules.or_else(|| self.needs_rules_3().then(|| crate::rules::Rules::Three.number()))
+    }
+
+    /// Returns whether the root has API addresses or operator scopes, which need rules 3.
+    #[must_use]
+    pub fn needs_rules_3(&self) -> bool {
+        self.replicas.iter().any(|it| it.api.is_some())
+            || self.operators.iter().any(|it| !it.scope.is_unlimited())
     }
 
     /// Returns the names of the owners with a valid signature in this envelope, in the root's order.
@@ -180,7 +218,11 @@ impl Root {
     pub fn check(&self, genesis: &Genesis) -> Result<(), UnsignedRootError> {
         let (keys, operators) = self.validate_members(&self.validate_first_root()?)?;
         Committee::new(Digest::ZERO, self.epoch, keys).map_err(RootError::from)?;
-        Ok(self.check_genesis(&operators, genesis)?)
+        self.check_genesis(&operators, genesis)?;
+        let mut targets = genesis.present_targets().filter(|_| genesis.rules.authenticates_by_key());
+        let uncontrolled =
+            targets.find(|(_, target)| !operators.can_stop_and_resume(target, &BTreeSet::new()));
+        uncontrolled.map_or(Ok(()), |(_, target)| Err(GenesisMismatch::uncontrolled(target).into()))
     }
 
     /// Checks that this is a well-formed first root, and returns its owners' keys.
@@ -197,10 +239,11 @@ impl Root {
             && self.parameters.is_empty()
             && self.recovery.is_none()
             && !self.standby;
-        if self.replicas.iter().any(|replica| replica.address.is_some()) || !is_first {
+        if self.replicas.iter().any(|replica| replica.address.is_some() != replica.api.is_some()) || !is_first
+        {
             return refused(
-                "the first root must not set addresses, rules, protocol, parameters, recovery or \
-                 standby",
+                "the first root must not set rules, protocol, parameters, recovery or standby, and has peer \
+                 addresses only together with API addresses",
             );
         }
         self.owner_keys()
@@ -226,12 +269,17 @@ impl Root {
         let operator_keys = decode_keys(named)?;
         check_roles(self, owners, &keys, &operator_keys)?;
         check_operators(self)?;
+        check_api_addresses(self)?;
         let operators = self.operators.iter().zip(operator_keys).map(|(operator, key)| Operator {
             name: operator.name.clone(),
             key,
             owner: operator.owner.clone(),
         });
-        let operators = Operators::new(operators, owners, self.owner_threshold as usize);
+        let mut operators = Operators::new(operators, owners, self.owner_threshold as usize);
+        let id = |raw: Digest| Digest::of(raw.as_bytes());
+        operators.owner_names = self.owners.iter().map(|it| (id(it.ed25519), it.name.clone())).collect();
+        let limited = self.operators.iter().filter(|it| !it.scope.is_unlimited());
+        operators.scopes = limited.map(|it| (id(it.ed25519), it.scope.clone())).collect();
         Ok((keys, operators.with_replica_owners(self.replicas.iter().map(|replica| replica.owner.clone()))))
     }
 
@@ -239,6 +287,9 @@ impl Root {
         let (got, expected) = (genesis.digest(), self.genesis);
         if got != expected {
             return Err(GenesisMismatch::Digest { got, expected });
+        }
+        if self.needs_rules_3() && self.rules.is_none() && !genesis.rules.authenticates_by_key() {
+            return Err(GenesisMismatch::OldRules);
         }
         self.check_targets(genesis)?;
         operators.check_approvals(genesis, &genesis.policies)
@@ -263,6 +314,9 @@ impl Root {
                 owner: owner.clone(),
                 known: owners.join(", "),
             });
+        }
+        if let Some(relay) = genesis.relays.iter().find(|relay| taken.contains(&relay.ed25519)) {
+            return Err(GenesisMismatch::RelayKeyTaken { relay: relay.name.clone() });
         }
         for target in held {
             if taken.contains(&Digest::from_bytes(target.agent.to_bytes())) {
@@ -292,6 +346,9 @@ pub struct Operators {
     owners_needed: usize,
     /// The name of each replica's owner, by replica index.
     replica_owners: Vec<String>,
+    owner_names: BTreeMap<KeyId, String>,
+    /// The scopes of the operators that are limited.
+    scopes: BTreeMap<KeyId, OperatorScope>,
 }
 
 impl Operators {
@@ -309,6 +366,8 @@ impl Operators {
             owners: owners.iter().map(|key| (key.id(), *key)).collect(),
             owners_needed,
             replica_owners: Vec::new(),
+            owner_names: BTreeMap::new(),
+            scopes: BTreeMap::new(),
         }
     }
 
@@ -337,10 +396,17 @@ impl Operators {
     /// # Errors
     /// Returns [`GenesisMismatch::TooFewOperators`] for the first policy whose plans could never be approved.
     pub fn check_approvals(&self, genesis: &Genesis, policies: &[Policy]) -> Result<(), GenesisMismatch> {
-        let acting: BTreeSet<&str> =
-            self.operators.values().map(|operator| operator.owner.as_str()).collect();
         for policy in policies {
-            let Some(action) = &policy.action else { continue };
+            let Some(action) = policy.action.as_ref().filter(|it| it.controls.approvals != Approvals::NONE)
+            else {
+                continue;
+            };
+            let may_approve = |(key, _): &(KeyId, &Operator)| {
+                self.scope_of(*key).allows(RequestKind::Approve) && self.scope_of(*key).covers(&action.target)
+            };
+            let acting: BTreeSet<&str> =
+                self.iter().filter(may_approve).map(|(_, it)| it.owner.as_str()).collect();
+
             let Approvals { needed, of_owner, within: _ } = action.controls.approvals;
             let required = match of_owner {
                 OwnersApproval::Optional => None,
@@ -360,6 +426,29 @@ impl Operators {
             });
         }
         Ok(())
+    }
+
+    /// Returns what the operator with this key may request.
+    #[must_use]
+    pub fn scope_of(&self, key: KeyId) -> &OperatorScope {
+        static UNLIMITED: OperatorScope = OperatorScope::UNLIMITED;
+        self.scopes.get(&key).unwrap_or(&UNLIMITED)
+    }
+
+    /// Returns whether the target's owner has an operator who is not suspended and may both stop and resume it.
+    #[must_use]
+    pub fn can_stop_and_resume(&self, target: &Target, suspended: &BTreeSet<KeyId>) -> bool {
+        let mut own = self.iter().filter(|(key, it)| it.owner == target.owner && !suspended.contains(key));
+        own.any(|(key, _)| {
+            let scope = self.scope_of(key);
+            scope.allows(RequestKind::Stop) && scope.allows(RequestKind::Resume) && scope.covers(&target.id)
+        })
+    }
+
+    /// Returns the name and the key of the owner with this key ID.
+    #[must_use]
+    pub fn find_owner(&self, key: KeyId) -> Option<(&str, &PublicKey)> {
+        self.owner_names.get(&key).map(String::as_str).zip(self.owners.get(&key))
     }
 
     /// Returns the operator with this key ID.
@@ -518,7 +607,11 @@ impl VerifiedRoot {
     /// # Errors
     /// Returns a [`GenesisMismatch`] for the first failed check.
     pub fn check_genesis(&self, genesis: &Genesis) -> Result<(), GenesisMismatch> {
-        self.root.check_genesis(&self.operators, genesis)
+        self.root.check_genesis(&self.operators, genesis)?;
+        let signers: BTreeSet<&str> = self.root.signing_owners(&self.envelope).collect();
+        let mut owners = genesis.owners_of_relayed_sources().into_iter().filter(|_| self.root.v == 1);
+        let missing = owners.find(|owner| !signers.contains(owner));
+        missing.map_or(Ok(()), |owner| Err(GenesisMismatch::RelayNotAgreed { owner: owner.to_owned() }))
     }
 
     /// Checks the current configuration like [`Self::check_genesis`], but does not compare its digest,
@@ -556,7 +649,7 @@ pub enum GenesisMismatch {
     /// There are too few operators to approve a policy's plans.
     #[error(
         "policy {policy:?} needs approvals from operators of {needed} owners{owner}, but only these \
-         owners have operators in the root: {known}"
+         owners have operators in the root who may approve: {known}"
     )]
     TooFewOperators {
         /// The name of the policy.
@@ -577,6 +670,67 @@ pub enum GenesisMismatch {
         /// The target whose agent key is reused.
         target: TargetId,
     },
+    /// A relay's key also belongs to a replica, an owner or an operator.
+    #[error(
+        "relay {relay}: its key also belongs to a replica, an owner or an operator; give it a separate key"
+    )]
+    RelayKeyTaken {
+        /// The relay's name.
+        relay: String,
+    },
+    /// A relay carries a source whose owner has not signed the first root.
+    #[error("a relay carries a source of {owner}, so {owner} must also sign the root")]
+    RelayNotAgreed {
+        /// The source's owner.
+        owner: String,
+    },
+    /// The root uses features that the genesis's rules lack.
+    #[error("API addresses and operator scopes need rules 3")]
+    OldRules,
+    /// Nobody could both stop and resume a target.
+    #[error(
+        "target {target}: its owner {owner} would have no operator who can stop and resume it; add one, or \
+         widen a scope"
+    )]
+    Uncontrolled {
+        /// The target.
+        target: TargetId,
+        /// The target's owner.
+        owner: String,
+    },
+}
+
+impl GenesisMismatch {
+    /// Returns the error for a target that no operator of its owner can stop and resume.
+    #[must_use]
+    pub fn uncontrolled(target: &Target) -> Self {
+        Self::Uncontrolled { target: target.id.clone(), owner: target.owner.clone() }
+    }
+}
+
+/// Checks that either no replica has an API address, or each has a valid one of its own.
+fn check_api_addresses(root: &Root) -> Result<(), RootError> {
+    if root.replicas.iter().all(|replica| replica.api.is_none()) {
+        return Ok(());
+    }
+    let mut taken: BTreeSet<String> =
+        root.replicas.iter().filter_map(|it| it.address.as_deref()).map(str::to_ascii_lowercase).collect();
+    for (index, RootReplica { address, api, owner, .. }) in root.replicas.iter().enumerate() {
+        let why = match api
+            .as_deref()
+            .filter(|api| is_address(api) && address.as_deref().is_some_and(is_address))
+        {
+            None => {
+                "needs a peer address and an API address of the form HOST:PORT, because other replicas have both"
+            }
+            Some(api) if !taken.insert(api.to_ascii_lowercase()) => {
+                "has an API address that is already in use"
+            }
+            Some(_) => continue,
+        };
+        return Err(RootError::Body(format!("replica r{index} of {owner} {why}")));
+    }
+    Ok(())
 }
 
 /// Checks that no key is used for more than one role (replica, owner or operator), that owner names are
@@ -625,6 +779,9 @@ fn check_operators(root: &Root) -> Result<(), RootError> {
                 "operator {name:?}: the name must be 1 to {MAX_OPERATOR_NAME_BYTES} characters of a-z \
                  A-Z 0-9 . _ - / : @"
             ));
+        }
+        if let Err(why) = operator.scope.check() {
+            return refused(format!("operator {name}: {why}"));
         }
         if !names.insert(name) {
             return refused(format!("two operators are named {name}"));
@@ -771,6 +928,7 @@ mod tests {
                         name: format!("operator-{seed}"),
                         ed25519: Digest::from_bytes(key.to_bytes()),
                         owner: root.owners[0].name.clone(),
+                        scope: crate::root::OperatorScope::UNLIMITED,
                     });
                 }
             }),

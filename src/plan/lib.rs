@@ -126,4 +126,4 @@ pub use report::{
     ChangeLimit, HoldReason, PlanningReport, PolicyDecision, PolicyReport, Precedence, QuietReason,
     ShadowReason,
 };
-pub use witness::{WitnessError, check_witness_independence};
+pub use witness::{WitnessError, check_witness_independence, referenced_policies};

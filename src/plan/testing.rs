@@ -105,6 +105,7 @@ pub(crate) fn genesis(targets: Vec<Target>, policies: Vec<Policy>) -> Genesis {
         sources: Vec::new(),
         policies,
         instances: Default::default(),
+        relays: Vec::new(),
     }
 }
 

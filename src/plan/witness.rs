@@ -99,7 +99,8 @@ fn source_owners<'a>(policy: &Policy, genesis: &'a Genesis) -> Result<BTreeSet<&
 
 /// Returns a policy and all policies whose findings its expression refers to, transitively and without
 /// duplicates.
-fn referenced_policies<'a>(policy: &'a Policy, genesis: &'a Genesis) -> Vec<&'a Policy> {
+#[must_use]
+pub fn referenced_policies<'a>(policy: &'a Policy, genesis: &'a Genesis) -> Vec<&'a Policy> {
     let mut received = vec![policy];
     let mut read = 0;
     while let Some(next) = received.get(read).copied() {

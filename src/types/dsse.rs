@@ -161,6 +161,12 @@ impl Envelope {
         &self.body
     }
 
+    /// Returns the payload type that the envelope claims.
+    #[must_use]
+    pub fn document_type(&self) -> &str {
+        &self.document_type
+    }
+
     /// Returns the unverified signatures, sorted by key ID.
     #[must_use]
     pub fn signatures(&self) -> &[(KeyId, Signature)] {

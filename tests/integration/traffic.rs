@@ -239,6 +239,7 @@ fn genesis() -> Genesis {
             over: None,
         }],
         instances: Default::default(),
+        relays: Vec::new(),
     }
 }
 

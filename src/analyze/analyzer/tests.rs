@@ -47,6 +47,7 @@ fn genesis(conditions: &[Condition]) -> Genesis {
             .map(|(index, condition)| policy(&format!("p{index}"), condition.clone()))
             .collect(),
         instances: Default::default(),
+        relays: Vec::new(),
     }
 }
 

@@ -327,6 +327,7 @@ fn learned_state_survives_a_change_of_settings_but_not_of_series() {
             over: None,
         }],
         instances: Default::default(),
+        relays: Vec::new(),
     };
     let longer = Model { keep: Millis::from_secs(60), ..capacity_model() };
     let other = Model { work: indicator("other work", Statistic::Increase), ..longer.clone() };

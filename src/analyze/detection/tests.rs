@@ -46,6 +46,7 @@ fn genesis(policies: Vec<Policy>) -> Genesis {
         sources: Vec::new(),
         policies,
         instances: Default::default(),
+        relays: Vec::new(),
     };
     genesis.check().expect("the policies are valid");
     genesis

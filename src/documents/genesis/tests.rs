@@ -56,6 +56,7 @@ fn valid_genesis() -> Genesis {
         targets: vec![target("dag", switch), target("pool", pool)],
         policies: vec![policy],
         instances: Default::default(),
+        relays: Vec::new(),
     }
 }
 

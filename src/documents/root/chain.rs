@@ -6,7 +6,8 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use super::{Operators, ROOT_TYPE, RecoveryPoint, Root, RootError, VerifiedRoot};
+use super::{GenesisMismatch, Operators, ROOT_TYPE, RecoveryPoint, Root, RootError, VerifiedRoot};
+use crate::rules::Rules;
 use quorate_types::{
     Committee, Digest, Envelope, Epoch, KeyId, PublicKey, SecretKey, encode_pae, from_strict_json,
 };
@@ -54,10 +55,7 @@ impl Root {
         earlier: Option<&Envelope>,
         key: &SecretKey,
     ) -> Result<Envelope, RootError> {
-        self.check_as_successor(before)?;
-        let owners: Vec<PublicKey> =
-            self.owner_keys()?.into_iter().chain(before.operators.owner_keys().copied()).collect();
-        self.sign_if_owner(&owners, earlier, key)
+        self.sign_with(Some(before), earlier, key.public(), |message| Ok(key.sign(message)))?
     }
 
     /// Validates this root as the successor of `before`, without checking signatures.
@@ -84,6 +82,9 @@ impl Root {
         }
         if self.rules.is_none() {
             return Err(RootError::Body("every root after the first must set `rules`".to_owned()));
+        }
+        if self.needs_rules_3() && self.rules < Some(Rules::Three.number()) {
+            return Err(RootError::Body(GenesisMismatch::OldRules.to_string()));
         }
         if let Some(replica) = self.replicas.iter().find(|it| !it.address.as_deref().is_some_and(is_address))
         {

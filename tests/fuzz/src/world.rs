@@ -120,11 +120,13 @@ fn root(replicas: &[SecretKey], owners: &[SecretKey], operators: &[SecretKey], g
         ed25519: raw(key),
         owner: owner(index),
         address: None,
+        api: None,
     };
     let operator = |(key, (name, index)): (&SecretKey, (&str, usize))| RootOperator {
         name: name.to_owned(),
         ed25519: raw(key),
         owner: owner(index),
+        scope: quorate_documents::root::OperatorScope::UNLIMITED,
     };
     Root {
         v: 1,

@@ -43,7 +43,12 @@ fn documents_with_modified_root(change: impl FnOnce(&mut Root)) -> VerifierInput
 fn add_operator(root: &mut Root, name: &str, seed: u8) {
     let key = SecretKey::from_seed(&[seed; 32]).public();
     let ed25519 = Digest::from_bytes(key.to_bytes());
-    root.operators.push(RootOperator { name: name.to_owned(), ed25519, owner: "owner-0".to_owned() });
+    root.operators.push(RootOperator {
+        name: name.to_owned(),
+        ed25519,
+        owner: "owner-0".to_owned(),
+        scope: quorate_documents::root::OperatorScope::UNLIMITED,
+    });
 }
 
 /// Returns the valid documents with `from` replaced by `to` in the plan's envelope.

@@ -60,6 +60,7 @@ pub(crate) fn root() -> Root {
         ed25519: raw(key),
         owner: owner(index),
         address: None,
+        api: None,
     };
     Root {
         v: 1,
@@ -75,6 +76,7 @@ pub(crate) fn root() -> Root {
             name: "ana".to_owned(),
             ed25519: raw(&operator_key()),
             owner: owner(0),
+            scope: quorate_documents::root::OperatorScope::UNLIMITED,
         }],
         owner_threshold: 3,
         genesis: Digest::of(b"genesis"),

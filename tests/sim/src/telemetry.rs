@@ -159,6 +159,7 @@ pub fn genesis(window: Millis) -> Genesis {
         targets: (0..TARGET_NAMES.len()).map(|index| pool_target(index, window)).collect(),
         policies: (0..TARGET_NAMES.len()).map(|index| policy(index, window)).collect(),
         instances: Default::default(),
+        relays: Vec::new(),
     }
 }
 

@@ -104,6 +104,7 @@ fn replica(member: u8) -> RootReplica {
         ed25519: public_key_bytes(&key),
         owner: OWNER.to_owned(),
         address: Some(format!("10.0.0.{member}:7100")),
+        api: None,
     }
 }
 

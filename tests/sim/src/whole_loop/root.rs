@@ -53,12 +53,14 @@ pub(super) fn first_root(genesis: &Genesis, replicas: usize) -> VerifiedRoot {
         ed25519: raw(key),
         owner: OWNER.to_owned(),
         address: None,
+        api: None,
     };
     let owner = |name: &str, key| RootOwner { name: name.to_owned(), ed25519: raw(key) };
     let operator = |owner: &str, key| RootOperator {
         name: format!("{owner}-operator"),
         ed25519: raw(key),
         owner: owner.to_owned(),
+        scope: quorate_documents::root::OperatorScope::UNLIMITED,
     };
     let root = Root {
         v: 1,

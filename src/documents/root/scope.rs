@@ -1,0 +1,120 @@
+//! The limits that a root puts on an operator (since rules version 3).
+
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeSet, fmt};
+use strum::{IntoStaticStr, VariantArray};
+
+use crate::policy::matches_glob;
+use quorate_types::TargetId;
+
+/// The maximum number of target patterns per operator. Each is matched against every target of a request.
+const MAX_PATTERNS: usize = 16;
+
+const MAX_PATTERN_BYTES: usize = 128;
+
+/// A kind of operator request that a scope can allow.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, IntoStaticStr, VariantArray,
+)]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+pub enum RequestKind {
+    /// Stop targets.
+    Stop,
+    /// Resume targets.
+    Resume,
+    /// Approve plans.
+    Approve,
+    /// Reject plans.
+    Reject,
+    /// Bind and unbind agent keys.
+    Agents,
+    /// Sign a change of the policy file, or withdraw the signature. This affects the whole cluster.
+    Policies,
+    /// Vote on motions about replicas, including drills. This affects the whole cluster.
+    Conduct,
+}
+
+impl RequestKind {
+    /// Every kind.
+    pub const ALL: &[Self] = Self::VARIANTS;
+
+    /// Returns the name used in roots, drafts and flags.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        self.into()
+    }
+}
+
+/// What an operator may request. The default allows everything.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct OperatorScope {
+    /// The patterns of the allowed targets, in which `*` matches any text. `None` allows all targets.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub targets: Option<BTreeSet<String>>,
+    /// The allowed kinds of request. `None` allows all kinds, except those that affect the whole cluster if
+    /// `targets` is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requests: Option<BTreeSet<RequestKind>>,
+}
+
+impl OperatorScope {
+    /// The scope that allows everything.
+    pub const UNLIMITED: Self = Self { targets: None, requests: None };
+
+    /// Returns whether the scope allows everything.
+    #[must_use]
+    pub const fn is_unlimited(&self) -> bool {
+        self.targets.is_none() && self.requests.is_none()
+    }
+
+    /// Returns whether the scope allows this kind of request.
+    #[must_use]
+    pub fn allows(&self, kind: RequestKind) -> bool {
+        match &self.requests {
+            Some(kinds) => kinds.contains(&kind),
+            None => self.targets.is_none() || !matches!(kind, RequestKind::Policies | RequestKind::Conduct),
+        }
+    }
+
+    /// Returns whether the scope includes this target.
+    #[must_use]
+    pub fn covers(&self, target: &TargetId) -> bool {
+        self.targets.as_ref().is_none_or(|patterns| patterns.iter().any(|it| matches_glob(it, target)))
+    }
+
+    /// Validates the target patterns.
+    ///
+    /// # Errors
+    /// Returns a message if there are no patterns or too many, or one could never match a target.
+    pub fn check(&self) -> Result<(), String> {
+        let Some(patterns) = &self.targets else { return Ok(()) };
+        if !(1..=MAX_PATTERNS).contains(&patterns.len()) {
+            return Err(format!(
+                "its scope must have 1 to {MAX_PATTERNS} target patterns, or omit `targets`"
+            ));
+        }
+        let is_valid =
+            |it: &&String| it.len() <= MAX_PATTERN_BYTES && TargetId::new(it.replace('*', "x")).is_ok();
+        let invalid = patterns.iter().find(|it| !is_valid(it));
+        invalid.map_or(Ok(()), |it| {
+            Err(format!("{it:?} is not a target name or a pattern such as \"airflow/*\""))
+        })
+    }
+}
+
+impl fmt::Display for OperatorScope {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kinds: Vec<&str> =
+            RequestKind::ALL.iter().filter(|it| self.allows(**it)).map(|it| it.as_str()).collect();
+        match kinds.len() {
+            0 => return f.write_str("read only"),
+            count if count == RequestKind::ALL.len() => f.write_str("all requests")?,
+            _ => f.write_str(&kinds.join(", "))?,
+        }
+        let patterns =
+            self.targets.iter().map(|patterns| Vec::from_iter(patterns.iter().map(String::as_str)));
+        patterns.into_iter().try_for_each(|patterns| write!(f, " on {}", patterns.join(", ")))
+    }
+}
