@@ -12,6 +12,7 @@ pub mod times_change;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
     fmt,
 };
 
@@ -29,12 +30,16 @@ use quorate_documents::{
     rules::Rules,
 };
 use quorate_types::{
-    Digest, Envelope, EnvelopeError, Epoch, KeyId, SecretKey, TargetId, UnixMillis, encode_pae,
+    Digest, Envelope, EnvelopeError, Epoch, KeyId, SecretKey, Signature, TargetId, UnixMillis, encode_pae,
     from_strict_json,
 };
 
 /// The DSSE payload type of an operator request.
 pub const OPERATOR_REQUEST_TYPE: &str = "application/vnd.quorate.operator-request.v1+json";
+
+/// The payload type of a request whose signature covers the body's digest, in hexadecimal, instead of the body
+/// (FOLD-O25). It is for signers that limit the size of a message.
+pub const REQUEST_BY_DIGEST_TYPE: &str = "application/vnd.quorate.operator-request-by-digest.v1+json";
 
 /// The maximum envelope size, in bytes, of a request that changes targets (since rules 2). This allows about
 /// 9,000 targets with 30-character names and still fits into one command.
@@ -147,6 +152,12 @@ pub enum OperatorAction {
         /// The action to vote for.
         motion: Motion,
     },
+    /// Permanently suspend an operator's key. That key or its owner's key must sign. The request's `epoch`,
+    /// `counter` and `expires_at` are ignored. Requires rules 3.
+    Suspend {
+        /// The ID of the key to suspend.
+        keyid: KeyId,
+    },
 }
 
 impl OperatorAction {
@@ -164,6 +175,7 @@ impl OperatorAction {
             Self::Approve { .. } => "approve",
             Self::Reject { .. } => "reject",
             Self::Conduct { .. } => "conduct",
+            Self::Suspend { .. } => "suspend",
         }
     }
 }
@@ -225,9 +237,42 @@ impl OperatorRequest {
     /// Signs the request and returns the envelope.
     #[must_use]
     pub fn sign(&self, key: &SecretKey) -> Envelope {
+        let Ok(envelope) =
+            self.sign_with(key.public().id(), false, |message| Ok::<_, Infallible>(key.sign(message)));
+        envelope
+    }
+
+    /// Signs the request with `sign`, which uses the key `signer`. If `by_digest`, the message is short whatever
+    /// the size of the request, and only rules 3 accept it.
+    ///
+    /// # Errors
+    /// Returns the error of `sign`.
+    pub fn sign_with<E>(
+        &self,
+        signer: KeyId,
+        by_digest: bool,
+        sign: impl FnOnce(&[u8]) -> Result<Signature, E>,
+    ) -> Result<Envelope, E> {
         let body = self.to_bytes();
-        let signature = key.sign(&encode_pae(OPERATOR_REQUEST_TYPE, &body));
-        Envelope::new(OPERATOR_REQUEST_TYPE, body, vec![(key.public().id(), signature)])
+        let (kind, message) = if by_digest {
+            (REQUEST_BY_DIGEST_TYPE, encode_pae(REQUEST_BY_DIGEST_TYPE, &digest_text(&body)))
+        } else {
+            (OPERATOR_REQUEST_TYPE, encode_pae(OPERATOR_REQUEST_TYPE, &body))
+        };
+        Ok(Envelope::new(kind, body, vec![(signer, sign(&message)?)]))
+    }
+
+    /// Returns the request that suspends an operator's key. It is the same at any time and in any epoch.
+    #[must_use]
+    pub const fn suspension(cluster: Digest, keyid: KeyId) -> Self {
+        Self {
+            v: 1,
+            cluster,
+            epoch: Epoch::new(1),
+            counter: 0,
+            expires_at: UnixMillis::ZERO,
+            request: OperatorAction::Suspend { keyid },
+        }
     }
 }
 
@@ -282,7 +327,7 @@ impl VerifiedOperatorRequest {
         cluster: Digest,
         epoch: Epoch,
     ) -> Result<Self, OperatorRequestError> {
-        Self::verify_envelope(Envelope::from_json(envelope_bytes)?, operators, cluster, epoch)
+        Self::verify_envelope(Rules::NEWEST, Envelope::from_json(envelope_bytes)?, operators, cluster, epoch)
     }
 
     /// Verifies a request like [`Self::verify`], using the size limits of these rules. Since rules 2, a
@@ -298,14 +343,14 @@ impl VerifiedOperatorRequest {
         epoch: Epoch,
     ) -> Result<Self, OperatorRequestError> {
         let refusal = match Envelope::from_json(bytes) {
-            Ok(envelope) => return Self::verify_envelope(envelope, operators, cluster, epoch),
+            Ok(envelope) => return Self::verify_envelope(rules, envelope, operators, cluster, epoch),
             Err(refusal) => refusal,
         };
         if rules.reconfigures_within_an_epoch()
             && bytes.len() <= MAX_TARGET_CHANGE_BYTES
             && let Some(large) = Envelope::from_large_json(bytes)
         {
-            let verified = Self::verify_envelope(large, operators, cluster, epoch)?;
+            let verified = Self::verify_envelope(rules, large, operators, cluster, epoch)?;
             if matches!(verified.request.request, OperatorAction::ChangePolicies { targets: Some(_), .. }) {
                 return Ok(verified);
             }
@@ -314,25 +359,42 @@ impl VerifiedOperatorRequest {
     }
 
     fn verify_envelope(
+        rules: Rules,
         envelope: Envelope,
         operators: &Operators,
         cluster: Digest,
         epoch: Epoch,
     ) -> Result<Self, OperatorRequestError> {
-        let keys = operators.iter().map(|(_, operator)| &operator.key);
-        let signed = envelope.verify(OPERATOR_REQUEST_TYPE, keys, 1)?;
+        let body = envelope.unverified_body();
+        // FOLD-O22: an owner signs a suspension, and nothing else.
+        let owner = envelope.signatures().first().and_then(|(key, _)| operators.find_owner(*key));
+        let is_suspension =
+            |request: &OperatorRequest| matches!(request.request, OperatorAction::Suspend { .. });
+        let owner =
+            owner.filter(|_| rules.authenticates_by_key() && parse(body).is_ok_and(|it| is_suspension(&it)));
+        let keys = operators.iter().map(|(_, operator)| &operator.key).chain(owner.map(|(_, key)| key));
+        let signed = if rules.authenticates_by_key() && envelope.document_type() == REQUEST_BY_DIGEST_TYPE {
+            let signed =
+                Envelope::new(REQUEST_BY_DIGEST_TYPE, digest_text(body), envelope.signatures().to_vec());
+            signed.verify(REQUEST_BY_DIGEST_TYPE, keys, 1)? // FOLD-O25
+        } else {
+            envelope.verify(OPERATOR_REQUEST_TYPE, keys, 1)?
+        };
         let [signer] = signed.signers.as_slice() else {
             return Err(OperatorRequestError::Signatures(signed.signers.len()));
         };
-        let operator = operators.find_by_key(*signer).ok_or(EnvelopeError::UnknownKey(*signer))?;
-        let request = parse(&signed.body)?;
+        let operator = match owner {
+            Some((name, key)) => Operator { name: "the owner".to_owned(), key: *key, owner: name.to_owned() },
+            None => operators.find_by_key(*signer).ok_or(EnvelopeError::UnknownKey(*signer))?.clone(),
+        };
+        let request = parse(body)?;
         if request.cluster != cluster {
             return Err(OperatorRequestError::WrongCluster { got: request.cluster, expected: cluster });
         }
-        if request.epoch != epoch {
+        if request.epoch != epoch && !is_suspension(&request) {
             return Err(OperatorRequestError::WrongEpoch { got: request.epoch, expected: epoch });
         }
-        Ok(Self { request, digest: Digest::of(&signed.body), operator: operator.clone(), envelope })
+        Ok(Self { request, digest: Digest::of(body), operator, envelope })
     }
 
     /// Returns the signed request.
@@ -347,7 +409,7 @@ impl VerifiedOperatorRequest {
         self.digest
     }
 
-    /// Returns the operator who signed the request.
+    /// Returns the operator who signed the request. For a suspension, it may stand for an owner.
     #[must_use]
     pub const fn operator(&self) -> &Operator {
         &self.operator
@@ -358,6 +420,10 @@ impl VerifiedOperatorRequest {
     pub const fn envelope(&self) -> &Envelope {
         &self.envelope
     }
+}
+
+fn digest_text(body: &[u8]) -> Vec<u8> {
+    Digest::of(body).to_string().into_bytes()
 }
 
 fn parse(body: &[u8]) -> Result<OperatorRequest, OperatorRequestError> {
@@ -394,7 +460,8 @@ fn parse(body: &[u8]) -> Result<OperatorRequest, OperatorRequestError> {
         | OperatorAction::WithdrawPolicies {}
         | OperatorAction::Approve { .. }
         | OperatorAction::Reject { .. }
-        | OperatorAction::Conduct { .. } => Ok(request),
+        | OperatorAction::Conduct { .. }
+        | OperatorAction::Suspend { .. } => Ok(request),
     }
 }
 
@@ -428,11 +495,12 @@ impl fmt::Display for OperatorAction {
                     write!(f, "; change, add or remove the targets {names}")?;
                 }
                 if sources.is_some() {
-                    f.write_str("; change the owners of sources")?;
+                    f.write_str("; change the owners of sources, or the relays")?;
                 }
                 if times.is_some() { f.write_str("; change the timing parameters") } else { Ok(()) }
             }
             Self::Conduct { motion } => motion.fmt(f),
+            Self::Suspend { keyid } => write!(f, "suspend the operator key with keyid {keyid}"),
             Self::WithdrawPolicies {} => f.write_str("withdraw the signature from the pending policy change"),
             Self::Approve { target, plan } => write!(f, "approve plan {plan} for {target}"),
             Self::Reject { target, plan } => write!(f, "reject plan {plan} for {target}"),

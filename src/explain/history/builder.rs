@@ -198,7 +198,12 @@ impl HistoryBuilder<'_> {
     fn add_request(&mut self, request: &VerifiedOperatorRequest) {
         let (operator, action) = (request.operator(), &request.request().request);
         let who = format!("{} ({})", operator.name, operator.owner);
+        let scope = self.state.operators().scope_of(operator.key.id());
         let selected = |selection: &TargetSelection| match selection {
+            TargetSelection::All(_) if scope.targets.is_some() => {
+                let targets = self.state.genesis().present_targets().filter(|(_, it)| scope.covers(&it.id));
+                targets.map(|(_, target)| target.id.to_string()).collect()
+            }
             TargetSelection::All(_) => vec![HistoryEntry::ALL_TARGETS.to_owned()],
             TargetSelection::These(names) => names.iter().map(ToString::to_string).collect(),
         };
@@ -231,11 +236,18 @@ impl HistoryBuilder<'_> {
             OperatorAction::ChangeAgents { targets, .. } => {
                 (HistoryKind::Request, targets.iter().map(ToString::to_string).collect())
             }
+            OperatorAction::Suspend { keyid } => {
+                let name = self.state.operators().find_by_key(*keyid).map_or("", |it| &it.name);
+                self.add(HistoryKind::Request, &who, &format!("suspended the key of operator {name}"));
+                return;
+            }
             OperatorAction::WithdrawPolicies {} | OperatorAction::Conduct { .. } => {
                 (HistoryKind::Request, Vec::new())
             }
         };
-        self.add(kind, &who, &action.to_string()).targets = targets;
+        let limit = scope.targets.as_ref().map(|_| format!("within the operator's scope: {scope}"));
+        let entry = self.add(kind, &who, &action.to_string());
+        (entry.targets, entry.why) = (targets, limit);
     }
 
     fn add_target_update(&mut self, target: &TargetId, update: &TargetUpdate) {

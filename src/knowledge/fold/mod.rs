@@ -274,6 +274,17 @@
 //! - **FOLD-O19** Under rules 2, one request can bind a key to many targets, unbind a key from them, or both.
 //!   FOLD-O10 and FOLD-O11 apply to each target. Targets that are already in the requested state are skipped,
 //!   so the request can be repeated. If the request is refused for one target, no target changes.
+//! - **FOLD-O20** Under rules 3, a request is refused if the operator's scope does not include its kind, or a
+//!   target that it names. Its counter is not consumed.
+//! - **FOLD-O21** "All targets" in a stop or a resume means all targets in the operator's scope.
+//! - **FOLD-O22** Under rules 3, an operator's key is suspended by a request that is signed with that key or
+//!   with its owner's key. Such a request needs no scope, and its epoch, counter and expiry are ignored.
+//! - **FOLD-O23** A suspension is permanent, also in later epochs. The key's pending approvals, policy
+//!   signatures and votes are dropped, and its requests are refused. Its stops stay.
+//! - **FOLD-O24** Under rules 3, a root or a policy change is refused if a target would be left without an
+//!   operator of its owner who is not suspended and may stop and resume it. A target that already has none
+//!   does not count, so that a suspension never blocks a standby root or a recovery.
+//! - **FOLD-O25** Under rules 3, a request's signature may cover the digest of its body instead of the body.
 //!
 //! # Policies in effect
 //!
@@ -461,6 +472,7 @@ mod policies;
 mod readings;
 mod record;
 mod restore_error;
+mod rights;
 mod roster;
 mod selections;
 mod setbacks;

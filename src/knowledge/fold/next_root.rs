@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, fmt};
 
-use super::{EpochContext, OperatorState};
+use super::{EpochContext, OperatorState, rights::check_targets_stay_controlled};
 use crate::log::refusal::RootRefusal;
 use quorate_documents::{
     genesis::Genesis,
@@ -96,6 +96,11 @@ pub fn verify_next_root(
     }
     begun.check().map_err(|error| in_force(&error))?;
     next.check_current_genesis(genesis).map_err(|error| in_force(&error))?;
+    if rules.authenticates_by_key() {
+        let before = genesis.rules.authenticates_by_key().then_some((genesis, operators));
+        check_targets_stay_controlled(before, (genesis, next.operators()), operations.suspended_keys())
+            .map_err(RootRefusal::InForce)?;
+    }
     let replicas: BTreeSet<KeyId> = next.committee().iter().map(|(_, key)| key.id()).collect();
     let has_role =
         |key: &PublicKey| replicas.contains(&key.id()) || next.operators().is_operator_or_owner(key);

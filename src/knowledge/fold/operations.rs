@@ -1,5 +1,5 @@
 //! The state that operators control: stopped targets, bound agent keys, pending policy changes and plan
-//! approvals (rules FOLD-O1 to FOLD-O18, FOLD-G1 to FOLD-G7). It does not verify signatures, read the content
+//! approvals (rules FOLD-O1 to FOLD-O24, FOLD-G1 to FOLD-G7). It does not verify signatures, read the content
 //! of plans or derive heads.
 //!
 //! Invariant: a refused request changes nothing except its key's counter.
@@ -14,6 +14,7 @@ use super::{
     approvals::PlanApprovals,
     epoch_context::EpochContext,
     policies::{PolicySignature, PolicySignatures, RequestedChange, ValidatedChange, validate_change},
+    rights::check_rights,
     target_controls::TargetControls,
 };
 use crate::{
@@ -51,6 +52,9 @@ pub struct OperatorState {
     /// halted. The set is derived from the rest of the state.
     #[borsh(skip)]
     pub(super) resumable: BTreeSet<usize>,
+    /// The keys that were ever suspended (FOLD-O23). They are encoded separately, and only under rules 3.
+    #[borsh(skip)]
+    pub(super) suspended: BTreeSet<KeyId>,
 }
 
 /// The follow-up work that the caller must do after an operator's request is accepted.
@@ -77,6 +81,7 @@ pub(super) fn check_supported_by_rules(
     let action = &request.request().request;
     if matches!(action, OperatorAction::ChangeAgents { .. }) && !rules.changes_agents_in_bulk()
         || matches!(action, OperatorAction::Conduct { .. }) && !rules.tracks_conduct()
+        || matches!(action, OperatorAction::Suspend { .. }) && !rules.authenticates_by_key()
     {
         let why = format!("the body is malformed: unknown variant `{}`", action.kind());
         return Err(OperatorRefusal::NotVerified(why));
@@ -86,6 +91,11 @@ pub(super) fn check_supported_by_rules(
     };
     if let Some(why) = policies.unsupported_setting(rules) {
         return Err(OperatorRefusal::NotVerified(why.to_owned()));
+    }
+    if sources.as_ref().is_some_and(|change| !change.relays.is_empty()) && !rules.authenticates_by_key() {
+        return Err(OperatorRefusal::NotVerified(
+            "relays with keys need rules 3: see docs/upgrade.md".to_owned(),
+        ));
     }
     let fields = [(targets.is_some(), "targets"), (sources.is_some(), "sources"), (times.is_some(), "times")];
     let unknown = fields.into_iter().find_map(|(is_there, field)| is_there.then_some(field));
@@ -116,6 +126,7 @@ impl OperatorState {
             targets: initial_target_controls(genesis.targets.iter()).collect(),
             policies: PolicySignatures::default(),
             resumable: BTreeSet::new(),
+            suspended: BTreeSet::new(),
         }
     }
 
@@ -128,9 +139,9 @@ impl OperatorState {
             && self.policies.is_consistent_with(operators)
     }
 
-    /// Drops the pending approvals and policy signatures of the operators that do not carry over to the next
-    /// epoch (FOLD-N5).
-    pub(super) fn start_next_epoch(&mut self, stays: impl Fn(KeyId) -> bool) {
+    /// Drops the pending approvals and policy signatures of the operators that are suspended, or do not carry
+    /// over to the next epoch (FOLD-N5, FOLD-O23).
+    pub(super) fn retain_pending_signatures(&mut self, stays: impl Fn(KeyId) -> bool) {
         self.targets.iter_mut().for_each(|permit| Arc::make_mut(permit).retain_approvals(&stays));
         self.policies.retain_pending_signatures(&stays);
     }
@@ -148,6 +159,12 @@ impl OperatorState {
     #[must_use]
     pub const fn policies(&self) -> &PolicySignatures {
         &self.policies
+    }
+
+    /// Returns the operator keys that are suspended, including those that have since left the root.
+    #[must_use]
+    pub const fn suspended_keys(&self) -> &BTreeSet<KeyId> {
+        &self.suspended
     }
 
     /// Returns the stops, approvals and agent keys of the target at this index in the genesis.
@@ -184,10 +201,13 @@ impl OperatorState {
         parties: EpochContext<'_>,
     ) -> Result<(), OperatorRefusal> {
         check_supported_by_rules(request, parties.genesis.rules)?;
-        self.check_counter(request)?;
+        check_rights(request, &self.suspended, parties)?;
         let operator = request.operator();
+        if !matches!(request.request().request, OperatorAction::Suspend { .. }) {
+            self.check_counter(request)?;
+        }
         match &request.request().request {
-            OperatorAction::Stop { targets, .. } => target_indexes(targets, parties.genesis).map(drop),
+            OperatorAction::Stop { targets, .. } => target_indexes(targets, operator, parties).map(drop),
             OperatorAction::Resume { targets, seen } => {
                 self.stops_removed_by_resume(targets, seen, operator, parties).map(drop)
             }
@@ -205,10 +225,11 @@ impl OperatorState {
                 validate_change(
                     &RequestedChange { in_force: *in_force, policies, targets, sources, times },
                     parties,
+                    &self.suspended,
                 )
                 .map(drop)
             }
-            OperatorAction::Conduct { .. } => Ok(()),
+            OperatorAction::Conduct { .. } | OperatorAction::Suspend { .. } => Ok(()),
             OperatorAction::WithdrawPolicies {} => self.policies.check_can_withdraw(operator.key.id()),
             OperatorAction::Approve { target, plan } => {
                 self.check_approval(target, *plan, operator, parties, None).map(drop)
@@ -229,8 +250,13 @@ impl OperatorState {
         (now, cycle): (Option<UnixMillis>, CycleNumber),
         has_plan: impl Fn(usize) -> bool,
     ) -> Result<RequestEffects, OperatorRefusal> {
-        self.check_counter(request)?;
+        check_rights(request, &self.suspended, parties)?;
         let signed = request.request();
+        if matches!(signed.request, OperatorAction::Suspend { .. }) {
+            return self.apply_action(request, parties, check, (now, cycle), has_plan); // FOLD-O22
+        }
+        self.check_counter(request)?;
+
         if now.is_some_and(|now| now > signed.expires_at) {
             return Err(OperatorRefusal::Expired(signed.expires_at)); // FOLD-O2
         }
@@ -255,7 +281,7 @@ impl OperatorState {
         let (operator, signed) = (request.operator(), request.request());
         match &signed.request {
             OperatorAction::Stop { targets, mode } => {
-                let indices = target_indexes(targets, parties.genesis)?;
+                let indices = target_indexes(targets, operator, parties)?;
                 for index in &indices {
                     if let Some(permit) = self.target_mut(*index) {
                         permit.stop(operator.key.id(), *mode, signed.counter, now);
@@ -300,7 +326,7 @@ impl OperatorState {
             OperatorAction::ChangePolicies { in_force, policies, targets, sources, times } => {
                 let (targets, sources, times) = (targets.as_ref(), sources.as_deref(), times.as_deref());
                 let asked = RequestedChange { in_force: *in_force, policies, targets, sources, times };
-                let wanted = validate_change(&asked, parties)?; // FOLD-O13, FOLD-O17
+                let wanted = validate_change(&asked, parties, &self.suspended)?; // FOLD-O13, FOLD-O17
                 let (request, until) = (request.digest(), signed.expires_at);
                 let signature = PolicySignature { policies: wanted.digest, request, until };
                 let requests =
@@ -309,6 +335,11 @@ impl OperatorState {
                 Ok(RequestEffects { target_indexes: BTreeSet::new(), adopted })
             }
             OperatorAction::Conduct { motion } => check(motion).map(|()| RequestEffects::default()),
+            OperatorAction::Suspend { keyid } => {
+                self.suspended.insert(*keyid);
+                self.retain_pending_signatures(|key| key != *keyid); // FOLD-O23
+                Ok(RequestEffects::default())
+            }
             OperatorAction::WithdrawPolicies {} => {
                 self.policies.withdraw(operator.key.id())?; // FOLD-O16
                 Ok(RequestEffects::default())
@@ -435,7 +466,7 @@ impl OperatorState {
     ) -> Result<BTreeMap<usize, BTreeSet<KeyId>>, OperatorRefusal> {
         let genesis = parties.genesis;
         let (mut lifted, mut later) = (BTreeMap::new(), None);
-        for index in target_indexes(targets, genesis)? {
+        for index in target_indexes(targets, operator, parties)? {
             let Some((target, permit)) = genesis.targets.get(index).zip(self.targets.get(index)) else {
                 continue;
             };
@@ -574,12 +605,19 @@ fn parse_agent_key(ed25519: Digest, parties: EpochContext<'_>) -> Result<PublicK
     Ok(key)
 }
 
-/// Returns the indexes of the selected targets (FOLD-O3).
-fn target_indexes(targets: &TargetSelection, genesis: &Genesis) -> Result<BTreeSet<usize>, OperatorRefusal> {
+/// Returns the indexes of the selected targets (FOLD-O3, FOLD-O21).
+fn target_indexes(
+    targets: &TargetSelection,
+    operator: &Operator,
+    parties: EpochContext<'_>,
+) -> Result<BTreeSet<usize>, OperatorRefusal> {
+    let (genesis, scope) = (parties.genesis, parties.operators.scope_of(operator.key.id()));
     match targets {
-        TargetSelection::All(AllTargets::All) => {
-            Ok(genesis.present_targets().map(|(index, _)| index).collect())
-        }
+        TargetSelection::All(AllTargets::All) => Ok(genesis
+            .present_targets()
+            .filter(|(_, target)| scope.covers(&target.id))
+            .map(|(index, _)| index)
+            .collect()),
         TargetSelection::These(names) => names
             .iter()
             .map(|name| {

@@ -7,7 +7,7 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::epoch_context::EpochContext;
+use super::{epoch_context::EpochContext, rights::check_targets_stay_controlled};
 use crate::{
     log::refusal::OperatorRefusal,
     operator_request::{
@@ -20,9 +20,9 @@ use crate::{
 use quorate_documents::{
     genesis::{Genesis, Parameters},
     policy::{BoundSource, Policy, Target, TargetKind},
-    root::Operators,
+    root::{GenesisMismatch, Operators},
 };
-use quorate_types::{Digest, KeyId, UnixMillis};
+use quorate_types::{Digest, KeyId, PublicKey, UnixMillis};
 
 /// The operators' signatures for the current policies and for pending changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -166,9 +166,12 @@ pub fn requested_change_digest(
         return policies;
     }
     let targets = targets.map(|targets| targets.pair_with_current(&in_force.targets));
+    let relays = sources.map(|change| (&in_force.relays, &change.relays));
     let sources = sources.map(|change| (&in_force.sources, change.sources()));
     let times = times.map(|change| (in_force.parameters, change.after));
-    Digest::of_value(&(policies, targets, sources, times))
+    let digest = Digest::of_value(&(policies, targets, sources, times));
+    let relays = relays.filter(|(before, after)| !before.is_empty() || !after.is_empty());
+    relays.map_or(digest, |relays| Digest::of_value(&(digest, relays)))
 }
 
 /// A change as it appears in an operator's request, before validation.
@@ -184,6 +187,7 @@ pub(super) struct RequestedChange<'a> {
 pub(super) fn validate_change(
     change: &RequestedChange<'_>,
     parties: EpochContext<'_>,
+    suspended: &BTreeSet<KeyId>,
 ) -> Result<ValidatedChange, OperatorRefusal> {
     let RequestedChange { in_force, policies: list, targets, sources, times } = *change;
     let EpochContext { genesis, operators, .. } = parties;
@@ -198,7 +202,8 @@ pub(super) fn validate_change(
     }
     if let Some(change) = sources {
         changed.sources = validate_source_change(change, parties)?;
-        required_owners.of_wider.extend(change.required_owners(&genesis.sources));
+        changed.relays.clone_from(&change.relays);
+        required_owners.of_wider.extend(change.all_required_owners(genesis));
     }
     if let Some(change) = times {
         changed.parameters = validate_timing_change(change, genesis)?;
@@ -217,6 +222,10 @@ pub(super) fn validate_change(
     operators
         .check_approvals(&changed, &changed.policies)
         .map_err(|error| OperatorRefusal::BadPolicies(error.to_string()))?;
+    if genesis.rules.authenticates_by_key() {
+        check_targets_stay_controlled(Some((genesis, operators)), (&changed, operators), suspended)
+            .map_err(OperatorRefusal::BadTargets)?;
+    }
     if genesis.rules.checks_policy_steps() {
         check_policy_step_sizes(&changed).map_err(OperatorRefusal::BadPolicies)?;
     }
@@ -287,8 +296,8 @@ fn validate_source_change(
     change: &SourceChange,
     parties: EpochContext<'_>,
 ) -> Result<Vec<BoundSource>, OperatorRefusal> {
-    let EpochContext { genesis, operators, .. } = parties;
-    let before = Digest::of_value(&genesis.sources);
+    let EpochContext { genesis, operators, committee } = parties;
+    let before = SourceChange::digest_in_force(genesis);
     if change.before != before {
         return Err(OperatorRefusal::OtherSources { named: change.before, in_force: before });
     }
@@ -300,9 +309,20 @@ fn validate_source_change(
             "source {id}: no operator acts for its owner {owner:?}"
         )));
     }
-    let changed = Genesis::new(genesis.rules, genesis.parameters, Vec::new(), sources);
+    let is_taken =
+        |key: PublicKey| operators.is_operator_or_owner(&key) || committee.index_of(&key).is_some();
+    if let Some(relay) =
+        change.relays.iter().find(|it| PublicKey::from_bytes(it.ed25519.as_bytes()).is_ok_and(is_taken))
+    {
+        let error = GenesisMismatch::RelayKeyTaken { relay: relay.name.clone() };
+        return Err(OperatorRefusal::BadSources(error.to_string()));
+    }
+    let changed = Genesis {
+        relays: change.relays.clone(),
+        ..Genesis::new(genesis.rules, genesis.parameters, Vec::new(), sources)
+    };
     changed.check().map_err(|error| OperatorRefusal::BadSources(error.to_string()))?;
-    if changed.sources == genesis.sources {
+    if changed.sources == genesis.sources && changed.relays == genesis.relays {
         return Err(OperatorRefusal::NothingChanges);
     }
     Ok(changed.sources)

@@ -179,6 +179,7 @@ mod tests {
                 ..policy_without_action("rare")
             }],
             instances: Default::default(),
+            relays: Vec::new(),
         };
         let mut spans = SlidingCounts::default();
         let count = |(window, merged)| {

@@ -420,10 +420,10 @@ impl ReplicatedState {
         let (cluster, epoch, rules) = (self.committee.cluster(), self.committee.epoch(), self.genesis.rules);
         let verified =
             VerifiedOperatorRequest::verify_with_rules(rules, envelope, &self.operators, cluster, epoch);
-        let request = match verified {
+        let verified = verified.map_err(|error| OperatorRefusal::NotVerified(error.to_string()));
+        let request = match verified.and_then(|it| check_supported_by_rules(&it, rules).map(|()| it)) {
             Ok(request) => request,
-            Err(error) => {
-                let why = OperatorRefusal::NotVerified(error.to_string());
+            Err(why) => {
                 changes.push(FoldChange::OperatorRequestRefused { request: None, why }); // FOLD-O1
                 return;
             }
@@ -431,10 +431,7 @@ impl ReplicatedState {
         let parties =
             EpochContext { genesis: &self.genesis, operators: &self.operators, committee: &self.committee };
         let has_plan = |index| self.targets.newest_seq(index).is_some_and(|seq| seq > CycleNumber::ZERO);
-        if let Err(why) = check_supported_by_rules(&request, rules) {
-            changes.push(FoldChange::OperatorRequestRefused { request: None, why }); // FOLD-O1
-            return;
-        }
+
         let check = |motion: &Motion| self.conduct.check_operator_vote(motion, request.operator(), parties);
         let now = self.agreed.now();
         match self.operations.apply_request(&request, parties, check, (now, self.cycle), has_plan) {
@@ -444,6 +441,7 @@ impl ReplicatedState {
                     OperatorAction::Conduct { motion } => {
                         facts = self.conduct.record_operator_vote(motion, &request, parties, now);
                     }
+                    OperatorAction::Suspend { keyid } => self.conduct.drop_operator_vote(*keyid), // FOLD-O23
                     OperatorAction::Resume { .. } => self.resume_targets(&target_indexes),
                     OperatorAction::Approve { .. } => {
                         target_indexes.iter().for_each(|index| self.start_plan_evaluation(*index)); // FOLD-G6

@@ -50,6 +50,7 @@ mod policies;
 mod properties;
 mod readings;
 mod restore;
+mod rights;
 mod selections;
 mod slots;
 mod targets;
@@ -246,6 +247,7 @@ fn genesis() -> Genesis {
         targets: vec![target("dag", switch, "owner-1"), target("pool", pool, "owner-0")],
         policies,
         instances: Default::default(),
+        relays: Vec::new(),
     }
 }
 

@@ -275,6 +275,30 @@ pub enum OperatorRefusal {
     /// The operator has no pending signature to withdraw.
     #[error("this operator has not signed any pending policy change")]
     NothingSigned,
+    /// The operator's scope does not allow the request.
+    #[error("the scope of operator {operator} does not include {what}; it allows: {scope}")]
+    OutOfScope {
+        /// The operator's name.
+        operator: String,
+        /// The kind of request or the target that is not allowed.
+        what: String,
+        /// A description of the operator's scope.
+        scope: String,
+    },
+    /// The operator's key is suspended.
+    #[error("the key of operator {0} is suspended; the owners can add a new key with the next root")]
+    Suspended(String),
+    /// The key to suspend is not in the root.
+    #[error("key {0} is not an operator's key in this epoch")]
+    NotAnOperator(KeyId),
+    /// The signer may not suspend this key.
+    #[error("only the key of {operator} itself, or the owner key of {owner}, can suspend it")]
+    MayNotSuspend {
+        /// The name of the operator to suspend.
+        operator: String,
+        /// That operator's owner.
+        owner: String,
+    },
 }
 
 impl OperatorRefusal {

@@ -1,11 +1,14 @@
-//! A change to the owners of sources, sent as part of a policy change. It lists the complete new assignment.
+//! A change to the owners and relays of sources, sent as part of a policy change. It lists all of them.
 //!
-//! Invariant: every owner that loses or gains a source must sign.
+//! Invariant: every owner that loses or gains a source, or a relay for a source, must sign.
 
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_documents::policy::BoundSource;
+use quorate_documents::{
+    genesis::{Genesis, RegisteredRelay},
+    policy::BoundSource,
+};
 use quorate_types::{Digest, SourceId};
 
 /// A new assignment of sources to owners.
@@ -17,6 +20,10 @@ pub struct SourceChange {
     pub before: Digest,
     /// The owner of each source that has one.
     pub owners: BTreeMap<SourceId, String>,
+    /// The relays that have keys, sorted by name. Requires rules 3.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(feature = "schema", schemars(with = "Vec<serde_json::Value>"))]
+    pub relays: Vec<RegisteredRelay>,
 }
 
 impl SourceChange {
@@ -24,7 +31,43 @@ impl SourceChange {
     #[must_use]
     pub fn from_difference(in_force: &[BoundSource], wanted: &[BoundSource]) -> Option<Self> {
         let owners = || wanted.iter().map(|source| (source.id.clone(), source.owner.clone())).collect();
-        (in_force != wanted).then(|| Self { before: Digest::of_value(in_force), owners: owners() })
+        (in_force != wanted).then(|| Self {
+            before: Digest::of_value(in_force),
+            owners: owners(),
+            relays: Vec::new(),
+        })
+    }
+
+    /// Returns the change of sources and relays from `in_force` to `wanted`, or `None` if they are equal.
+    #[must_use]
+    pub fn from_geneses(in_force: &Genesis, wanted: &Genesis) -> Option<Self> {
+        (in_force.sources != wanted.sources || in_force.relays != wanted.relays).then(|| Self {
+            before: Self::digest_in_force(in_force),
+            owners: wanted.sources.iter().map(|source| (source.id.clone(), source.owner.clone())).collect(),
+            relays: wanted.relays.clone(),
+        })
+    }
+
+    /// Returns the value of `before` for a change of this genesis.
+    #[must_use]
+    pub fn digest_in_force(in_force: &Genesis) -> Digest {
+        let Genesis { sources, relays, .. } = in_force;
+        if relays.is_empty() { Digest::of_value(sources) } else { Digest::of_value(&(sources, relays)) }
+    }
+
+    /// Returns the owners that must sign, because they lose or gain a source or a relay for one.
+    #[must_use]
+    pub fn all_required_owners(&self, in_force: &Genesis) -> BTreeSet<String> {
+        fn routes(relays: &[RegisteredRelay]) -> BTreeSet<(&SourceId, &str, Digest)> {
+            relays
+                .iter()
+                .flat_map(|it| it.sources.iter().map(|source| (source, it.name.as_str(), it.ed25519)))
+                .collect()
+        }
+        let (before, after) = (routes(&in_force.relays), routes(&self.relays));
+        let rerouted =
+            before.symmetric_difference(&after).filter_map(|(source, ..)| self.owners.get(*source).cloned());
+        self.required_owners(&in_force.sources).into_iter().chain(rerouted).collect()
     }
 
     /// Returns the requested sources with their owners.

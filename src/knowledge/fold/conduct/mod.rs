@@ -590,6 +590,11 @@ impl ConductState {
         self.standby.clear();
     }
 
+    /// Drops the pending vote of an operator, if any.
+    pub(super) fn drop_operator_vote(&mut self, key: quorate_types::KeyId) {
+        self.motions.drop_signature(key);
+    }
+
     /// Carries the conduct state over to the next epoch (COND-G5).
     pub(super) fn start_next_epoch(&mut self, before: EpochContext<'_>, after: EpochContext<'_>) {
         let retires = |(index, key): &(ReplicaIndex, &PublicKey)| {

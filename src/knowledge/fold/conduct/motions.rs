@@ -39,6 +39,10 @@ impl PendingOperatorVotes {
         self.0.retain(|_, (signed, _)| signed != motion);
     }
 
+    pub(super) fn drop_signature(&mut self, key: KeyId) {
+        self.0.remove(&key);
+    }
+
     pub(super) fn drop_expired_signatures(&mut self, now: UnixMillis) {
         self.0.retain(|_, (_, until)| now <= *until);
     }

@@ -12,6 +12,7 @@ use super::{
 };
 use crate::fold::restore_error::RestoreError;
 use quorate_documents::{genesis::Genesis, rules::Rules};
+use quorate_types::KeyId;
 use quorate_types::{Committee, CycleNumber, Digest, Epoch, PublicKey};
 
 /// Returns the rules version under which a state was encoded.
@@ -55,6 +56,9 @@ impl BorshSerialize for ReplicatedState {
             (parameters, targets, sources, &self.sliding_counts).serialize(writer)?;
         }
         self.genesis.declared_policies().serialize(writer)?;
+        if self.genesis.rules.authenticates_by_key() {
+            (&self.genesis.relays, &self.operations.suspended).serialize(writer)?;
+        }
         if self.genesis.rules.reports_carry_a_selection() {
             self.selections.serialize(writer)?;
         }
@@ -79,13 +83,7 @@ impl ReplicatedState {
         if header != EncodedStateHeader::new(*initial_genesis_digest, genesis.rules, committee) {
             return Err(RestoreError::Foreign);
         }
-        let Genesis { parameters, targets, sources, .. } = genesis;
-        let created = || (*parameters, targets.clone(), sources.clone(), SlidingCounts::default());
-        let (parameters, targets, sources, sliding_counts) =
-            if genesis.rules.reconfigures_within_an_epoch() { decode_value(bytes)? } else { created() };
-        let policies: Vec<_> = decode_value(bytes)?;
-        let genesis = Genesis::new(genesis.rules, parameters, targets, sources).with_policies(&policies)?;
-        genesis.check()?;
+        let (genesis, sliding_counts, suspended) = decode_configuration(genesis, bytes)?;
         let mut selections = SeriesSelectionHistory::new(&genesis);
         if genesis.rules.reports_carry_a_selection() {
             selections.restore(bytes).map_err(|error| RestoreError::Malformed(error.to_string()))?;
@@ -93,6 +91,7 @@ impl ReplicatedState {
         let (agreed, windows): (AgreedTime, OpenWindows) = decode_value(bytes)?;
         let (histories, cycle): (Vec<IndicatorHistory>, CycleNumber) = decode_value(bytes)?;
         let mut operations: OperatorState = decode_value(bytes)?;
+        operations.suspended = suspended;
         let mut targets =
             TargetTable::restore(bytes, &genesis, || former_committees.iter().chain([committee]).rev())?;
         let evidence: EvidenceLog = decode_value(bytes)?;
@@ -144,6 +143,25 @@ impl ReplicatedState {
             Err(RestoreError::Unsound(NON_CANONICAL_MESSAGE))
         }
     }
+}
+
+/// Decodes the configuration in force, and the event counts and suspended keys that are encoded between its
+/// parts. `genesis` provides the parts that cannot change under its rules.
+fn decode_configuration(
+    genesis: &Genesis,
+    bytes: &mut &[u8],
+) -> Result<(Genesis, SlidingCounts, BTreeSet<KeyId>), RestoreError> {
+    let Genesis { parameters, targets, sources, .. } = genesis;
+    let created = || (*parameters, targets.clone(), sources.clone(), SlidingCounts::default());
+    let (parameters, targets, sources, sliding_counts) =
+        if genesis.rules.reconfigures_within_an_epoch() { decode_value(bytes)? } else { created() };
+    let policies: Vec<_> = decode_value(bytes)?;
+    let (relays, suspended) =
+        if genesis.rules.authenticates_by_key() { decode_value(bytes)? } else { Default::default() };
+    let genesis = Genesis { relays, ..Genesis::new(genesis.rules, parameters, targets, sources) }
+        .with_policies(&policies)?;
+    genesis.check()?;
+    Ok((genesis, sliding_counts, suspended))
 }
 
 const NON_CANONICAL_MESSAGE: &str = "its encoding is not canonical";

@@ -118,7 +118,7 @@ impl ReplicatedState {
         let owner = |operators: &Operators, key| Some(operators.find_by_key(key)?.owner.clone());
         let before = std::mem::replace(&mut self.operators, operators);
         let stays = |key| owner(&self.operators, key).is_some_and(|now| owner(&before, key) == Some(now));
-        self.operations.start_next_epoch(stays); // FOLD-N5
+        self.operations.retain_pending_signatures(stays); // FOLD-N5
         self.former_committees.push(std::mem::replace(&mut self.committee, committee)); // FOLD-N3
         self.next_root = None;
         self.targets.invalidate_changing_targets();

@@ -18,7 +18,7 @@ use quorate_documents::policy::{Approvals, OwnersApproval};
 const APPROVAL_SECS: u64 = 300;
 
 /// Logs a first plan for owner-0's pool, under a policy that requires `needed` approvals.
-fn plan_needing_approvals(needed: u32, of_owner: OwnersApproval) -> (FoldHarness, Plan) {
+pub(super) fn plan_needing_approvals(needed: u32, of_owner: OwnersApproval) -> (FoldHarness, Plan) {
     let mut genesis = genesis();
     let action = genesis.policies[0].action.as_mut().expect("the policy has an action");
     action.verify_within = Millis::from_secs(60);
@@ -36,7 +36,7 @@ fn plan_needing_approvals(needed: u32, of_owner: OwnersApproval) -> (FoldHarness
     (replicas, plan)
 }
 
-fn approve(plan: &Plan) -> OperatorAction {
+pub(super) fn approve(plan: &Plan) -> OperatorAction {
     OperatorAction::Approve { target: plan.target.clone(), plan: plan_digest(plan) }
 }
 

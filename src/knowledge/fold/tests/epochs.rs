@@ -134,6 +134,7 @@ fn root_replica_entry(seed: u8) -> RootReplica {
         ed25519,
         owner: "owner-0".to_owned(),
         address: Some("127.0.0.1:1".to_owned()),
+        api: None,
     }
 }
 

@@ -42,7 +42,7 @@ fn acknowledged_stops(stops: &[(usize, u64)]) -> BTreeMap<KeyId, u64> {
     stops.iter().map(|(operator, counter)| (operator_keys()[*operator].public().id(), *counter)).collect()
 }
 
-fn resume_all() -> OperatorAction {
+pub(super) fn resume_all() -> OperatorAction {
     let OperatorAction::Resume { seen, .. } = resume(&[]) else {
         unreachable!("`resume` returns a resume request")
     };

@@ -1,0 +1,95 @@
+//! Decides what an operator's key may request: its scope and its suspension (rules FOLD-O20 to FOLD-O24).
+
+use std::collections::BTreeSet;
+
+use super::epoch_context::EpochContext;
+use crate::{
+    log::refusal::OperatorRefusal,
+    operator_request::{OperatorAction, TargetSelection, VerifiedOperatorRequest},
+};
+use quorate_documents::{
+    genesis::Genesis,
+    root::{Operators, RequestKind},
+};
+use quorate_types::{KeyId, TargetId};
+
+/// Checks that the signer may make this request (FOLD-O20, FOLD-O22, FOLD-O23).
+pub(super) fn check_rights(
+    request: &VerifiedOperatorRequest,
+    suspended: &BTreeSet<KeyId>,
+    EpochContext { genesis, operators, .. }: EpochContext<'_>,
+) -> Result<(), OperatorRefusal> {
+    let (signer, action) = (request.operator(), &request.request().request);
+    let (kind, targets): (_, Vec<&TargetId>) = match action {
+        OperatorAction::Suspend { keyid } => {
+            let operator = operators.find_by_key(*keyid).ok_or(OperatorRefusal::NotAnOperator(*keyid))?;
+            let is_owner = operators.is_owner(signer.key.id()) && signer.owner == operator.owner;
+            return if !is_owner && signer.key != operator.key {
+                let (operator, owner) = (operator.name.clone(), operator.owner.clone());
+                Err(OperatorRefusal::MayNotSuspend { operator, owner })
+            } else if suspended.contains(keyid) {
+                Err(OperatorRefusal::Duplicate { took_effect: true })
+            } else {
+                Ok(())
+            };
+        }
+        _ if suspended.contains(&signer.key.id()) => {
+            return Err(OperatorRefusal::Suspended(signer.name.clone()));
+        }
+        OperatorAction::Stop { targets, .. } => (RequestKind::Stop, named_targets(targets)),
+        OperatorAction::Resume { targets, .. } => (RequestKind::Resume, named_targets(targets)),
+        OperatorAction::Approve { target, .. } => (RequestKind::Approve, vec![target]),
+        OperatorAction::Reject { target, .. } => (RequestKind::Reject, vec![target]),
+        OperatorAction::BindAgent { target, .. } | OperatorAction::UnbindAgent { target, .. } => {
+            (RequestKind::Agents, vec![target])
+        }
+        OperatorAction::ChangeAgents { targets, .. } => (RequestKind::Agents, targets.iter().collect()),
+        OperatorAction::ChangePolicies { .. } | OperatorAction::WithdrawPolicies {} => {
+            (RequestKind::Policies, Vec::new())
+        }
+        OperatorAction::Conduct { .. } => (RequestKind::Conduct, Vec::new()),
+    };
+    let scope = operators.scope_of(signer.key.id());
+    let is_for_all = matches!(action, OperatorAction::Stop { targets: TargetSelection::All(_), .. });
+    let what = if !scope.allows(kind) {
+        format!("requests of the kind `{}`", kind.as_str())
+    } else if let Some(target) = targets.into_iter().find(|target| !scope.covers(target)) {
+        format!("target {target}")
+    } else if is_for_all
+        && scope.targets.is_some()
+        && !genesis.present_targets().any(|(_, it)| scope.covers(&it.id))
+    {
+        "any existing target".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(OperatorRefusal::OutOfScope { operator: signer.name.clone(), what, scope: scope.to_string() })
+}
+
+fn named_targets(selection: &TargetSelection) -> Vec<&TargetId> {
+    match selection {
+        TargetSelection::All(_) => Vec::new(),
+        TargetSelection::These(names) => names.iter().collect(),
+    }
+}
+
+/// Checks that a change from `before` to `after` leaves each target with an operator of its owner who can stop
+/// and resume it (FOLD-O24). A target that a suspension has already left without one does not block the change.
+pub(super) fn check_targets_stay_controlled(
+    before: Option<(&Genesis, &Operators)>,
+    (genesis, operators): (&Genesis, &Operators),
+    suspended: &BTreeSet<KeyId>,
+) -> Result<(), String> {
+    let mut uncontrolled =
+        genesis.present_targets().filter(|(_, it)| !operators.can_stop_and_resume(it, suspended));
+    let newly = uncontrolled.find(|(_, target)| {
+        before.is_none_or(|(genesis, operators)| {
+            genesis
+                .target(&target.id)
+                .is_none_or(|it| it.owner != target.owner || operators.can_stop_and_resume(it, suspended))
+        })
+    });
+    newly.map_or(Ok(()), |(_, target)| {
+        Err(quorate_documents::root::GenesisMismatch::uncontrolled(target).to_string())
+    })
+}
