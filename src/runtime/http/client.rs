@@ -5,6 +5,7 @@
 //! Invariants: a response never exceeds its timeout or memory limit, regardless of how the server behaves. A
 //! token never leaves this machine unencrypted.
 
+mod identity;
 mod settings;
 
 use std::{
@@ -32,10 +33,11 @@ use hyper_util::{
 };
 use rustls::RootCertStore;
 
+use self::identity::KeyIdentity;
 pub use self::settings::{ClientSettings, ClientSettingsError};
 use self::settings::{Credentials, load_ca_file, load_system_ca_store, tls_client_config};
 use crate::{causes::error_chain, clock::wall_clock, dependencies::InFlightAttempt};
-use quorate_types::UnixMillis;
+use quorate_types::{PublicKey, SecretKey, UnixMillis};
 
 /// The default `User-Agent` header. A forwarded request keeps its original one, if it has one.
 const USER_AGENT: HeaderValue = HeaderValue::from_static(concat!("quorate/", env!("CARGO_PKG_VERSION")));
@@ -143,6 +145,8 @@ struct HttpClientInner {
     /// The trusted CA certificates. If `None`, the system's are loaded on first use.
     authorities: Option<RootCertStore>,
     credentials: Credentials,
+    identity: Option<KeyIdentity>,
+
     /// The rules that select a proxy for each address, or `None` if this client does not use proxies.
     proxies: Option<Matcher>,
     client: OnceLock<Client<HttpsConnector<HttpConnector>, Body>>,
@@ -170,6 +174,30 @@ impl HttpClient {
             ..HttpClientInner::default()
         };
         Ok(Self { shared: Arc::new(shared) })
+    }
+
+    /// Creates a client with these settings that also authenticates with `key`, to the servers given to
+    /// [`Self::pin`]. Only those servers receive the `authorization` header, and they receive no token.
+    ///
+    /// # Errors
+    /// Returns [`ClientSettingsError`] if a file is unreadable or invalid.
+    pub fn with_key(
+        settings: &ClientSettings,
+        key: SecretKey,
+        authorization: Option<HeaderValue>,
+    ) -> Result<Self, ClientSettingsError> {
+        let mut client = Self::from_settings(settings)?;
+        if let Some(shared) = Arc::get_mut(&mut client.shared) {
+            shared.identity = Some(KeyIdentity::new(key, authorization));
+        }
+        Ok(client)
+    }
+
+    /// From now on, accepts only the key `server` at this address. Does nothing if the client has no key.
+    pub fn pin(&self, address: &str, server: PublicKey) {
+        if let (Some(identity), Ok(address)) = (&self.shared.identity, address.parse()) {
+            identity.pin(&address, server);
+        }
     }
 
     /// Checks that requests to this address are allowed, without sending one. Use it to validate the
@@ -258,7 +286,10 @@ impl HttpClient {
         let (Some("http" | "https"), Some(host)) = (uri.scheme_str(), uri.host()) else {
             return Err(not_an_address());
         };
-        let token = self.shared.credentials.authorization_header(&uri);
+        let token = match self.shared.identity.as_ref().filter(|it| it.client_for(&uri).is_some()) {
+            Some(identity) => identity.authorization.as_ref(),
+            None => self.shared.credentials.authorization_header(&uri),
+        };
         if token.is_some() && uri.scheme_str() == Some("http") && !is_loopback_host(host) {
             return Err(HttpError::TokenInClear(address.to_owned()));
         }
@@ -272,7 +303,10 @@ impl HttpClient {
         most: usize,
     ) -> Result<HttpResponse, HttpError> {
         let address = || address.to_owned();
-        let response = if request.uri().scheme_str() != Some("https") {
+        let pinned = self.shared.identity.as_ref().and_then(|it| it.client_for(request.uri()));
+        let response = if let Some(client) = pinned {
+            client.request(request).await
+        } else if request.uri().scheme_str() != Some("https") {
             self.shared.http_client().request(request).await
         } else if let Some(proxy) = self.shared.proxy_for(request.uri()) {
             self.shared.proxy_client(&proxy).request(request).await

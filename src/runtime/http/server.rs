@@ -152,6 +152,10 @@ impl Server {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientName(pub Arc<str>);
 
+/// A request's extension with the key that its client has proven to hold. Only [`Tls::from_key`] asks for one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClientKey(pub quorate_types::PublicKey);
+
 /// The state that each connection's task needs.
 #[derive(Clone, Debug)]
 struct ConnectionContext {
@@ -171,6 +175,12 @@ impl ConnectionContext {
         let exchange = RequestService {
             router: self.router.clone(),
             client: ClientName(address.ip().to_canonical().to_string().into()),
+            key: match &transport {
+                Transport::Encrypted(stream) => {
+                    quorate_tls::peer_key(stream.get_ref().1.peer_certificates()).map(ClientKey)
+                }
+                Transport::Plain(_) => None,
+            },
             deadlines: Arc::clone(&watch),
             bounds: Arc::clone(&self.bounds),
             counters: Arc::clone(&self.counters),

@@ -151,7 +151,7 @@ fn bearer_header(token: &str) -> Option<HeaderValue> {
 }
 
 /// Returns the address's scheme, host and port in canonical form.
-fn canonical_origin(address: &Uri) -> Option<String> {
+pub(super) fn canonical_origin(address: &Uri) -> Option<String> {
     let scheme = address.scheme_str()?;
     let usual = match scheme {
         "https" => 443,

@@ -37,6 +37,7 @@ pub const LINEAGE_PATHS: [&str; 2] = ["/api/v1/lineage", "/api/v1/lineage/batch"
 pub(super) struct RequestService {
     pub(super) router: Router,
     pub(super) client: super::ClientName,
+    pub(super) key: Option<super::ClientKey>,
     pub(super) deadlines: Arc<ConnectionDeadlines>,
     pub(super) bounds: Arc<ServerLimits>,
     pub(super) counters: Arc<HttpCounters>,
@@ -58,6 +59,9 @@ impl hyper::service::Service<Request<Incoming>> for RequestService {
 impl RequestService {
     async fn respond(mut self, mut request: Request<Incoming>) -> Response {
         request.extensions_mut().insert(self.client.clone());
+        if let Some(key) = self.key {
+            request.extensions_mut().insert(key);
+        }
         let pace = Arc::new(BodyProgress::new(request.body().is_end_stream()));
         let is_lineage = LINEAGE_PATHS.contains(&request.uri().path());
         let mut response = match self.exceeded_size_limit(&request) {

@@ -25,7 +25,7 @@ use tokio_rustls::TlsAcceptor;
 use webpki::{EndEntityCert, KeyUsage};
 
 use crate::{clock::wall_clock, http::reload, secret_file::SecretFileError};
-use quorate_types::{UnixMillis, Utc};
+use quorate_types::{SecretKey, UnixMillis, Utc};
 
 const LOG_TARGET: &str = "quorate::http::server::tls";
 
@@ -121,6 +121,17 @@ impl Tls {
             Ok(loaded)
         };
         reload::watch_files("certificate", paths, load).map(|newest| Self { newest })
+    }
+
+    /// Returns TLS in which the server presents this key instead of a certificate, and each client must present
+    /// a key too.
+    ///
+    /// # Panics
+    /// Never panics, because the crypto provider supports TLS 1.3.
+    #[must_use]
+    pub fn from_key(key: &SecretKey) -> Self {
+        let acceptor = quorate_tls::build_acceptor_for_any_key(key).expect("the provider supports TLS 1.3");
+        Self { newest: watch::channel(LoadedCertificate { acceptor, expires: None }).1 }
     }
 
     pub(super) fn acceptor(&self) -> TlsAcceptor {
