@@ -1,9 +1,10 @@
 //! Key files. A key file has one line of 64 lower-case hexadecimal characters: the 32-byte seed of a secret
-//! key, or a raw public key.
+//! key, or a raw public key. A public key may also be in the form that OpenSSH or a KMS writes.
 //!
 //! Invariant: secret keys are read with the permission checks of
 //! [`secret_file`](quorate_runtime::secret_file), and a key is never overwritten.
 
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use std::{
     fs::File,
     io::{self, Read as _},
@@ -43,6 +44,14 @@ pub enum KeyFileError {
         /// The reason why the key was rejected.
         error: KeyError,
     },
+    /// The file contains a public key of another kind.
+    #[error("{}: {why}", path.display())]
+    Unsupported {
+        /// The path of the key file.
+        path: PathBuf,
+        /// What is wrong with the key.
+        why: String,
+    },
     /// The operating system's random number generator failed.
     #[error("cannot get random numbers from the operating system: {0}")]
     Random(String),
@@ -53,11 +62,19 @@ pub enum KeyFileError {
 /// # Errors
 /// Returns [`KeyFileError`] if the random number generator fails, or if the file exists or cannot be written.
 pub fn generate_secret_key(path: &Path) -> Result<SecretKey, KeyFileError> {
-    let mut seed = [0; 32];
-    getrandom::fill(&mut seed).map_err(|error| KeyFileError::Random(error.to_string()))?;
-    let key = SecretKey::from_seed(&seed);
+    let key = random_secret_key()?;
     write_secret_key(path, &key)?;
     Ok(key)
+}
+
+/// Generates a random secret key.
+///
+/// # Errors
+/// Returns [`KeyFileError::Random`] if the random number generator fails.
+pub fn random_secret_key() -> Result<SecretKey, KeyFileError> {
+    let mut seed = [0; 32];
+    getrandom::fill(&mut seed).map_err(|error| KeyFileError::Random(error.to_string()))?;
+    Ok(SecretKey::from_seed(&seed))
 }
 
 /// Reads a secret key.
@@ -73,9 +90,67 @@ pub fn read_secret_key(path: &Path) -> Result<SecretKey, KeyFileError> {
 /// # Errors
 /// Returns [`KeyFileError`] if the file is missing or malformed, or the key is not an acceptable public key.
 pub fn read_public_key(path: &Path) -> Result<PublicKey, KeyFileError> {
-    let file = File::open(path).map_err(|source| KeyFileError::Io { path: path.to_owned(), source })?;
-    PublicKey::from_bytes(read_key_bytes(file, path)?.as_bytes())
+    // The limit allows for a long comment after an OpenSSH key.
+    let text = File::open(path).and_then(|file| text_file::read_from(file.take(4_096)));
+    let text = text.map_err(|source| KeyFileError::Io { path: path.to_owned(), source })?;
+    let raw = parse_raw_public_key(&text).map_err(|why| {
+        if text.trim().contains([' ', '-']) {
+            KeyFileError::Unsupported { path: path.to_owned(), why }
+        } else {
+            KeyFileError::Malformed(path.to_owned())
+        }
+    })?;
+    PublicKey::from_bytes(raw.as_bytes())
         .map_err(|error| KeyFileError::NotAdmissible { path: path.to_owned(), error })
+}
+
+pub(crate) const SSH_ED25519: &str = "ssh-ed25519";
+
+/// Encodes bytes as a string of the SSH wire format.
+pub(crate) fn ssh_string(bytes: &[u8]) -> Vec<u8> {
+    [&u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes(), bytes].concat()
+}
+
+/// Encodes an Ed25519 public key or signature as SSH does (RFC 8709).
+pub(crate) fn ssh_blob(bytes: &[u8]) -> Vec<u8> {
+    [ssh_string(SSH_ED25519.as_bytes()), ssh_string(bytes)].concat()
+}
+
+/// Parses a public key like [`parse_raw_public_key`], and checks that it is acceptable.
+///
+/// # Errors
+/// Returns a message that says what is expected.
+pub fn parse_public_key(text: &str) -> Result<PublicKey, String> {
+    PublicKey::from_bytes(parse_raw_public_key(text)?.as_bytes()).map_err(|error| error.to_string())
+}
+
+/// Parses the 32 bytes of an Ed25519 public key: from hexadecimal, an OpenSSH line, base64 as Vault prints it,
+/// or a SubjectPublicKeyInfo in base64 or PEM as cloud services do.
+///
+/// # Errors
+/// Returns a message that says what is expected.
+pub fn parse_raw_public_key(text: &str) -> Result<Digest, String> {
+    const SPKI_PREFIX: &[u8] = b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00";
+    let mut words = text.split_whitespace();
+    let kind = words.next().unwrap_or_default();
+    let encoded = match kind {
+        SSH_ED25519 => words.next().unwrap_or_default().to_owned(),
+        _ if ["ssh-", "sk-", "ecdsa-"].iter().any(|start| kind.starts_with(start)) => {
+            return Err(format!(
+                "only {SSH_ED25519} keys are supported, not {kind}; create one with `ssh-keygen -t ed25519`"
+            ));
+        }
+        _ => text.lines().map(str::trim).filter(|line| !line.ends_with(" PUBLIC KEY-----")).collect(),
+    };
+    let decoded = STANDARD.decode(&encoded).unwrap_or_default();
+    let is_whole = |key: &&[u8; 32]| {
+        decoded == **key || decoded == ssh_blob(*key) || decoded == [SPKI_PREFIX, *key].concat()
+    };
+    let key = encoded
+        .parse()
+        .ok()
+        .or_else(|| decoded.last_chunk().filter(is_whole).map(|key| Digest::from_bytes(*key)));
+    key.ok_or_else(|| format!("expected an Ed25519 public key: 64 lower-case hexadecimal characters, or \"{SSH_ED25519} AAAA...\""))
 }
 
 fn read_key_bytes(file: File, path: &Path) -> Result<Digest, KeyFileError> {

@@ -1,0 +1,143 @@
+//! Signs with an owner's or operator's key, wherever that key is kept.
+//!
+//! The file that names the key selects the method: a secret key signs directly, an OpenSSH public key signs
+//! through `ssh-agent`, and a signer file runs a command. Invariant: every signature is verified before it is
+//! returned.
+
+mod command;
+mod ssh_agent;
+
+use serde::Deserialize;
+use std::{
+    fs::{self, File},
+    io::Read as _,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
+
+use crate::key_file::{KeyFileError, parse_public_key, read_public_key, read_secret_key};
+use quorate_runtime::{config_file::ConfigText, text_file};
+use quorate_types::{PublicKey, SecretKey, Signature};
+
+/// The size of the longest message that every known signer accepts. It is the limit of AWS KMS.
+pub const PORTABLE_MESSAGE_BYTES: usize = 4_096;
+
+const MAX_FILE_BYTES: u64 = 16 * 1024;
+
+/// A key that can sign.
+#[derive(Clone, Debug)]
+pub struct Signer {
+    file: PathBuf,
+    public: PublicKey,
+    method: Method,
+}
+
+#[derive(Clone, Debug)]
+enum Method {
+    Secret(Box<SecretKey>),
+    SshAgent,
+    Command(String),
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SignerFile {
+    public_key: String,
+    command: String,
+}
+
+/// The reason why a key cannot sign.
+#[derive(Debug, thiserror::Error)]
+pub enum SignerError {
+    /// The key file cannot be used.
+    #[error(transparent)]
+    KeyFile(#[from] KeyFileError),
+    /// The signer file is invalid, or `ssh-agent` or the command returned no valid signature.
+    #[error("{}: {why}", file.display())]
+    Failed {
+        /// The file that names the key.
+        file: PathBuf,
+        /// The cause, and what to do.
+        why: String,
+    },
+}
+
+impl From<SecretKey> for Signer {
+    fn from(key: SecretKey) -> Self {
+        Self { file: PathBuf::new(), public: key.public(), method: Method::Secret(Box::new(key)) }
+    }
+}
+
+impl Signer {
+    /// Reads a secret key, an OpenSSH public key or a signer file. It signs nothing yet.
+    ///
+    /// # Errors
+    /// Returns [`SignerError`] if the file is none of these.
+    pub fn open(file: &Path) -> Result<Self, SignerError> {
+        let failed = |why: String| SignerError::Failed { file: file.to_owned(), why };
+        // A pipe can be read only once, and is always taken for a secret key.
+        let metadata = fs::metadata(file).ok().filter(fs::Metadata::is_file);
+        let read = |_| text_file::read_from(File::open(file).ok()?.take(MAX_FILE_BYTES)).ok();
+        let text = metadata.as_ref().and_then(read).unwrap_or_default();
+        let (public, method) = if text.contains("PRIVATE KEY-----") {
+            return Err(failed(
+                "this is a private key in PEM form; add it with `ssh-add`, and name its .pub file instead"
+                    .to_owned(),
+            ));
+        } else if ["ssh-", "sk-", "ecdsa-"].iter().any(|kind| text.trim_start().starts_with(kind)) {
+            (read_public_key(file)?, Method::SshAgent)
+        } else if text.contains('=') {
+            if metadata.is_some_and(|it| it.mode() & 0o002 != 0) {
+                return Err(failed(
+                    "any user can change this signer's command; run `chmod o-w` on the file".to_owned(),
+                ));
+            }
+            let source = ConfigText { file: "signer file", text: &text };
+            let SignerFile { public_key, command } =
+                source.parse().map_err(|error| failed(error.to_string()))?;
+            (parse_public_key(&public_key).map_err(failed)?, Method::Command(command))
+        } else {
+            return Ok(read_secret_key(file)?.into());
+        };
+        Ok(Self { file: file.to_owned(), public, method })
+    }
+
+    /// Returns the public key.
+    #[must_use]
+    pub const fn public(&self) -> PublicKey {
+        self.public
+    }
+
+    /// Returns the secret key, if it is in a file.
+    #[must_use]
+    pub fn secret_key(&self) -> Option<&SecretKey> {
+        if let Method::Secret(key) = &self.method { Some(key) } else { None }
+    }
+
+    /// Signs a message. This may block while a person confirms it.
+    ///
+    /// # Errors
+    /// Returns [`SignerError`] if the signer fails, or returns a signature that does not verify.
+    pub fn sign(&self, message: &[u8]) -> Result<Signature, SignerError> {
+        let signed = match &self.method {
+            Method::Secret(key) => return Ok(key.sign(message)),
+            Method::SshAgent => ssh_agent::sign(&self.public, message),
+            Method::Command(command) => command::sign(command, self.file.parent(), message),
+        };
+        let verified = signed.and_then(|signature| match self.public.verify(message, &signature) {
+            Ok(()) => Ok(signature),
+            Err(_) => Err("the signer returned a signature that does not verify with the public key; it must use that key, \
+                and sign the message itself with plain Ed25519"
+                .to_owned()),
+        });
+        verified.map_err(|mut why| {
+            if message.len() > PORTABLE_MESSAGE_BYTES {
+                why += &format!(
+                    " (the message has {} bytes, which may exceed the signer's limit)",
+                    message.len()
+                );
+            }
+            SignerError::Failed { file: self.file.clone(), why }
+        })
+    }
+}

@@ -1,0 +1,50 @@
+//! Runs a command that reads a message on standard input and prints its signature.
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use std::{
+    io::{Read as _, Write as _},
+    path::Path,
+    process::{Command, Stdio},
+};
+
+use quorate_types::Signature;
+
+/// The amount of output that is read. A signature has at most 128 characters.
+const MAX_OUTPUT_BYTES: u64 = 4_096;
+
+/// Runs `command` with `sh -c` in `directory`. It has no timeout, because it may wait for a login.
+pub(super) fn sign(command: &str, directory: Option<&Path>, message: &[u8]) -> Result<Signature, String> {
+    let failed = |error| format!("cannot run the signer's command: {error}");
+    let mut shell = Command::new("sh");
+    shell.args(["-c", command]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    if let Some(directory) = directory.filter(|it| !it.as_os_str().is_empty()) {
+        shell.current_dir(directory);
+    }
+    let mut child = shell.spawn().map_err(failed)?;
+    let (Some(mut input), Some(printed)) = (child.stdin.take(), child.stdout.take()) else {
+        unreachable!("both streams are piped")
+    };
+    let mut output = Vec::new();
+    let read = std::thread::scope(|scope| {
+        // A command that exits early closes the pipe, and its exit status says more than that error.
+        scope.spawn(move || drop(input.write_all(message)));
+        printed.take(MAX_OUTPUT_BYTES).read_to_end(&mut output)
+    });
+    let status = child.wait().and_then(|status| read.map(|_| status)).map_err(failed)?;
+    if !status.success() {
+        return Err(format!("the signer's command failed with {status}"));
+    }
+    decode_signature(&output).ok_or_else(|| {
+        "the signer's command must print only the signature: 64 raw bytes, hexadecimal or base64".to_owned()
+    })
+}
+
+fn decode_signature(output: &[u8]) -> Option<Signature> {
+    let decode = || {
+        // Vault puts `vault:v1:` in front.
+        let text = std::str::from_utf8(output).ok()?.rsplit(':').next()?;
+        let text: String = text.split_whitespace().collect();
+        base16ct::mixed::decode_vec(&text).ok().or_else(|| STANDARD.decode(&text).ok())?.try_into().ok()
+    };
+    output.try_into().ok().or_else(decode).map(Signature::from_bytes)
+}
