@@ -360,6 +360,7 @@ fn build_first_root(
                 ed25519: raw(key),
                 owner: owner_name(index),
                 address: None,
+                api: None,
             })
             .collect(),
         owners: owners
@@ -374,6 +375,7 @@ fn build_first_root(
                 name: format!("operator-{index}"),
                 ed25519: raw(key),
                 owner: owner_name(index),
+                scope: quorate_documents::root::OperatorScope::UNLIMITED,
             })
             .collect(),
         owner_threshold: u32::try_from(size.quorum()).unwrap_or(u32::MAX),

@@ -30,7 +30,8 @@ pub fn check_file(path: &Path) -> Result<ValidatedFile, ConfigError> {
 fn check_text(file: &str, text: &str) -> Result<ValidatedFile, ConfigError> {
     // If the text is not valid TOML, the parser that is called below reports the error.
     let table: toml::Table = toml::from_str(text).unwrap_or_default();
-    let is_policy = ["cycle", "target", "source", "policy"].iter().any(|key| table.contains_key(*key));
+    let is_policy =
+        ["cycle", "target", "source", "relay", "policy"].iter().any(|key| table.contains_key(*key));
     let looks_like_a_replica = ReplicaConfig::REPLICA_FILE_KEYS.iter().any(|key| table.contains_key(*key));
     if looks_like_a_replica && !is_policy {
         ReplicaConfig::check_text(file, text).map(|()| ValidatedFile::Replica)

@@ -30,8 +30,9 @@ use crate::{
 };
 use quorate_consensus::ClosingStatement;
 use quorate_documents::{
-    genesis::Genesis,
-    root::{Root, RootOwner, VerifiedRoot, is_address},
+    genesis::{Genesis, RegisteredRelay},
+    policy::BoundSource,
+    root::{OperatorScope, Root, RootOwner, VerifiedRoot, is_address},
     rules::Rules,
 };
 use quorate_runtime::{
@@ -39,7 +40,7 @@ use quorate_runtime::{
     durable::replace_file,
     text_file,
 };
-use quorate_types::{Digest, Millis, Protocol, SecretKey, UnixMillis};
+use quorate_types::{Digest, Millis, Protocol, PublicKey, SecretKey, Signature, UnixMillis};
 
 /// The maximum length of a name. It equals the limit for operator names.
 const MAX_NAME_BYTES: usize = 64;
@@ -99,6 +100,28 @@ struct DraftKey {
     /// The signature that proves possession. Keys that are already in the current root need none.
     #[serde(default)]
     proof: String,
+    /// A replica's API address.
+    api: Option<String>,
+    /// An operator's scope. The proof does not cover it, because the owners decide it.
+    #[serde(default)]
+    scope: OperatorScope,
+}
+
+/// A key to add to a draft.
+#[derive(Clone, Debug)]
+pub struct DraftMember<'a> {
+    /// The party that the key belongs to.
+    pub party: &'a str,
+    /// The key's role.
+    pub role: KeyRole,
+    /// A replica's peer address or an operator's name. It is empty for an owner.
+    pub name: &'a str,
+    /// The public key.
+    pub key: PublicKey,
+    /// A replica's API address.
+    pub api: Option<&'a str>,
+    /// An operator's scope.
+    pub scope: OperatorScope,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -155,19 +178,29 @@ impl Draft {
     /// addresses in the root's order.
     #[must_use]
     pub fn from_root(in_force: &Root, addresses: &[String], until: UnixMillis) -> Self {
-        let key = |name: &str, key| DraftKey { name: name.to_owned(), key, proof: String::new() };
+        let key = |name: &str, key| DraftKey {
+            name: name.to_owned(),
+            key,
+            proof: String::new(),
+            api: None,
+            scope: OperatorScope::UNLIMITED,
+        };
         let party = |owner: &RootOwner| {
             let replicas = in_force.replicas.iter().zip(addresses).filter(|(it, _)| it.owner == owner.name);
             let operators = in_force.operators.iter().filter(|it| it.owner == owner.name);
             DraftParty {
                 name: owner.name.clone(),
                 owner: Some(key("", owner.ed25519)),
-                replicas: replicas.map(|(it, address)| key(address, it.ed25519)).collect(),
-                operators: operators.map(|it| key(&it.name, it.ed25519)).collect(),
+                replicas: replicas
+                    .map(|(it, address)| DraftKey { api: it.api.clone(), ..key(address, it.ed25519) })
+                    .collect(),
+                operators: operators
+                    .map(|it| DraftKey { scope: it.scope.clone(), ..key(&it.name, it.ed25519) })
+                    .collect(),
             }
         };
         let parties = in_force.owners.iter().map(party).collect();
-        let rules = Some(Self::default_rules_version(in_force.rules));
+        let rules = Some(Self::default_rules_version(in_force.known_rules()));
         let protocol = Some(in_force.protocol);
         // Omit the default threshold, so that it adapts when the number of owners changes.
         let owners_needed =
@@ -269,16 +302,31 @@ impl Draft {
         name: &str,
         key: &SecretKey,
     ) -> Result<(), DraftError> {
+        let member =
+            DraftMember { party, role, name, key: key.public(), api: None, scope: OperatorScope::UNLIMITED };
+        self.add_member(member, |message| Ok(key.sign(message)))
+    }
+
+    /// Adds a key like [`Self::add_key`]. `sign` makes the proof of possession.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Self::add_key`], or that of `sign`.
+    pub fn add_member<E: From<DraftError>>(
+        &mut self,
+        DraftMember { party, role, name, key, api, scope }: DraftMember<'_>,
+        sign: impl FnOnce(&[u8]) -> Result<Signature, E>,
+    ) -> Result<(), E> {
         check_name(party)?;
+        api.map_or(Ok(()), check_address)?;
+        scope.check().map_err(|why| missing_part_error(format!("operator {name}: {why}")))?;
         match role {
             KeyRole::Owner => {}
             KeyRole::Replica => check_address(name)?,
             KeyRole::Operator => check_name(name)?,
         }
-        let raw = Digest::from_bytes(key.public().to_bytes());
-        let proof =
-            base16ct::lower::encode_string(key.sign(&proof_payload(party, role, name, raw)).as_bytes());
-        let entry = DraftKey { name: name.to_owned(), key: raw, proof };
+        let (key, api) = (Digest::from_bytes(key.to_bytes()), api.map(str::to_owned));
+        let mut entry = DraftKey { name: name.to_owned(), key, proof: String::new(), api, scope };
+        entry.proof = base16ct::lower::encode_string(sign(&proof_payload(party, role, &entry))?.as_bytes());
         let index = self.parties.iter().position(|known| known.name == party).unwrap_or_else(|| {
             let (owner, replicas, operators) = (None, Vec::new(), Vec::new());
             self.parties.push(DraftParty { name: party.to_owned(), owner, replicas, operators });
@@ -316,7 +364,40 @@ impl Draft {
         file: &PolicyFile,
         completion: &GenesisDefaults,
     ) -> Result<(), DraftError> {
-        let policies = policy_text(&file.genesis(completion)?);
+        let mut genesis = file.genesis(completion)?;
+        // Other parties may have added their relays to an earlier policy file.
+        for relay in self.parse_genesis().into_iter().flat_map(|earlier| earlier.relays) {
+            let is_owned = relay.sources.iter().all(|source| genesis.source_owner(source).is_some());
+            if is_owned
+                && genesis.relays.iter().all(|it| it.name != relay.name && it.ed25519 != relay.ed25519)
+            {
+                genesis.relays.push(relay);
+            }
+        }
+        self.set_genesis(&genesis)
+    }
+
+    /// Registers the relay of `party` in the initial policies, in place of one with the same name. A source that
+    /// has no owner yet becomes the party's.
+    ///
+    /// # Errors
+    /// Returns [`DraftError`] if there is no policy file yet, or the relay is invalid.
+    pub fn add_relay(&mut self, party: &str, relay: RegisteredRelay) -> Result<(), DraftError> {
+        check_name(party)?;
+        let mut genesis = self.parse_genesis()?;
+        for source in &relay.sources {
+            if genesis.source_owner(source).is_none() {
+                genesis.sources.push(BoundSource { id: source.clone(), owner: party.to_owned() });
+            }
+        }
+        genesis.relays.retain(|known| known.name != relay.name);
+        genesis.relays.push(relay);
+        self.set_genesis(&genesis)?;
+        self.parse_genesis().map(drop)
+    }
+
+    fn set_genesis(&mut self, genesis: &Genesis) -> Result<(), DraftError> {
+        let policies = policy_text(genesis);
         if policies.contains("'''") {
             return Err(DraftError::Quotes);
         }

@@ -18,6 +18,7 @@ mod policy_file;
 mod policy_text;
 mod replica;
 mod scale;
+pub mod signer;
 mod values;
 mod webhook;
 

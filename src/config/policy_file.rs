@@ -178,6 +178,12 @@ impl PolicyFile {
         })
     }
 
+    /// Returns a warning for each policy whose source and whose witness's source pass through one relay.
+    #[must_use]
+    pub fn relay_warnings(&self) -> Vec<String> {
+        trust::shared_relay_warnings(&self.outline)
+    }
+
     /// Checks that the policies at these indexes have the witnesses (other policies that must confirm the
     /// symptom) that their risk level requires. All instances of a template have the same result, so only the
     /// first is checked.
@@ -284,14 +290,20 @@ impl PolicyFileText {
         // No limit depends on keys or owners, so one placeholder is enough for all targets.
         let any_key = SecretKey::from_seed(&[0; 32]).public();
         let completed = targets.iter().map(|target| target.to_target("owner".to_owned(), any_key)).collect();
-        let outline = Genesis::new(rules.unwrap_or(Rules::NEWEST), parameters, completed, sources)
+        let relays = trust::sorted_relays(&self.relay);
+        let outline = Genesis { relays, ..Genesis::new(rules.unwrap_or(Rules::NEWEST), parameters, completed, sources) }
+
             .with_policies(&policies)
             .and_then(|genesis| genesis.check().map(|()| Box::new(genesis)))
             .map_err(|error| {
                 if let GenesisError::Instances { name, .. } = &error {
                     return source.error(names[name].clone(), error.to_string());
                 }
-                ConfigError::for_whole_file(source.file, error.to_string())
+                                let is_blamed = |it: &&text::RelayText| matches!(&error, GenesisError::Relay { name, .. } if name == it.name.get_ref());
+                match self.relay.iter().rfind(is_blamed) {
+                    Some(relay) => source.error(relay.name.span(), error.to_string()),
+                    None => ConfigError::for_whole_file(source.file, error.to_string()),
+                }
             })?;
         Ok(PolicyFile { rules, outline, has_cycle_table, rules_1_parameters, targets })
     }

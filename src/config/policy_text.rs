@@ -62,6 +62,12 @@ fn render_with_targets(genesis: &Genesis, put_tables: impl Fn(&mut PolicyTextWri
         lines.write_key("name", id);
         lines.write_key("owner", owner);
     }
+    for relay in &genesis.relays {
+        lines.write_line("\n[[relay]]");
+        lines.write_key("name", &relay.name);
+        lines.write_key("key", relay.ed25519);
+        lines.write_key("sources", &relay.sources);
+    }
     for (policy, indices) in genesis.declarations() {
         let action = genesis.policies[indices].first().unwrap_or(policy).action.as_ref();
         let target = action.and_then(|action| genesis.target(&action.target));

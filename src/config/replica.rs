@@ -49,6 +49,8 @@ pub struct ReplicaConfig {
     pub peers: Vec<String>,
     /// The listen address of the API and the telemetry ingest endpoint.
     pub http: SocketAddr,
+    /// The listen address for clients with keys, if it cannot be derived from the API address in the root.
+    pub api_listen: Option<SocketAddr>,
     /// The TLS and authentication settings of the HTTP listener.
     pub entrance: ListenerConfig,
     /// The URL of the replica's database. Without a database, nothing is stored for queries.
@@ -125,7 +127,11 @@ pub struct ReplicaFlags {
     /// Address to listen on for API requests and telemetry
     #[arg(long, env = "QUORATE_HTTP", value_name = "ADDRESS")]
     pub http: Option<SocketAddr>,
+    /// Address to listen on for clients with keys [default: this replica's API address in the root]
+    #[arg(long, env = "QUORATE_API_LISTEN", value_name = "ADDRESS")]
+    pub api_listen: Option<SocketAddr>,
     /// TLS and authentication settings of the HTTP listener
+
     #[command(flatten)]
     pub entrance: ListenerFlags,
     /// URL of this replica's Postgres database; use --database-url-file if it contains a password
@@ -163,6 +169,7 @@ struct ReplicaFileText {
     listen: Option<SocketAddr>,
     peers: Option<Spanned<Vec<String>>>,
     http: Option<Spanned<SocketAddr>>,
+    api_listen: Option<SocketAddr>,
     tls: Option<TlsText>,
     tokens: Option<PathBuf>,
     database_url: Option<Spanned<String>>,
@@ -184,7 +191,7 @@ struct TlsText {
 
 impl ReplicaConfig {
     /// The top-level keys of a replica file. A replica file has at least one of them.
-    pub(crate) const REPLICA_FILE_KEYS: [&str; 18] = [
+    pub(crate) const REPLICA_FILE_KEYS: [&str; 19] = [
         "data_dir",
         "key_file",
         "root_file",
@@ -193,6 +200,7 @@ impl ReplicaConfig {
         "listen",
         "peers",
         "http",
+        "api_listen",
         "tls",
         "tokens",
         "database_url",
@@ -252,6 +260,7 @@ impl ReplicaConfig {
             ("listen", self.listen != other.listen),
             ("peers", self.peers != other.peers),
             ("http", self.http != other.http),
+            ("api_listen", self.api_listen != other.api_listen),
             ("tls", self.entrance.tls != other.entrance.tls),
             ("tokens", self.entrance.tokens != other.entrance.tokens),
             ("database_url", self.database != other.database),
@@ -322,6 +331,7 @@ impl ReplicaConfig {
             listen: flags.listen.or(file.listen).ok_or_else(|| missing("listen"))?,
             peers,
             http: http_address(flags.http, file.http, &listener, source)?.ok_or_else(|| missing("http"))?,
+            api_listen: flags.api_listen.or(file.api_listen),
             entrance: listener,
             database,
             database_url_file,

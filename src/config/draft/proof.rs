@@ -9,8 +9,13 @@ const PROOF_TYPE: &str = "application/vnd.quorate.draft.v1+text";
 
 /// Returns the bytes that a key signs to prove possession of its secret key in a draft entry. Names contain
 /// no newlines, so different entries always have different bytes.
-pub(super) fn proof_payload(party: &str, role: KeyRole, name: &str, key: Digest) -> Vec<u8> {
-    encode_pae(PROOF_TYPE, format!("{party}\n{role}\n{name}\n{key}").as_bytes())
+pub(super) fn proof_payload(
+    party: &str,
+    role: KeyRole,
+    DraftKey { name, key, api, .. }: &DraftKey,
+) -> Vec<u8> {
+    let api = api.as_ref().map_or_else(String::new, |api| format!("\n{api}"));
+    encode_pae(PROOF_TYPE, format!("{party}\n{role}\n{name}\n{key}{api}").as_bytes())
 }
 
 /// Returns whether the current root lists this key for the same party and role.
@@ -31,14 +36,14 @@ pub(super) fn verify_entry(
     entry: &DraftKey,
     in_force: Option<&Root>,
 ) -> Result<PublicKey, DraftError> {
-    let DraftKey { name, key: raw, proof } = entry;
+    let DraftKey { name, key: raw, proof, .. } = entry;
     let stands = in_force.is_some_and(|root| is_in_root(root, party, role, *raw));
     let (party, name) = (party.to_owned(), name.clone());
     let key = match PublicKey::from_bytes(raw.as_bytes()) {
         Ok(key) => key,
         Err(error) => return Err(DraftError::Key { party, role, name, error }),
     };
-    let signed = proof_payload(&party, role, &name, *raw);
+    let signed = proof_payload(&party, role, entry);
     let is_proven = parse_signature(proof).is_some_and(|proof| key.verify(&signed, &proof).is_ok());
     if is_proven || stands { Ok(key) } else { Err(DraftError::Unproven { party, role, name }) }
 }

@@ -40,7 +40,10 @@ impl Draft {
             ));
         }
         let DraftMembers { owners, mut replicas, operators } = self.verify_members(None)?;
-        replicas.iter_mut().for_each(|replica| replica.address = None);
+        replicas
+            .iter_mut()
+            .filter(|replica| replica.api.is_none())
+            .for_each(|replica| replica.address = None);
         let root = Root {
             v: 1,
             cluster: Digest::ZERO,
@@ -70,7 +73,7 @@ impl Draft {
     pub fn build_next_root(&self, before: &VerifiedRoot) -> Result<Root, DraftError> {
         let (in_force, committee) = (before.root(), before.committee());
         let DraftMembers { owners, replicas, operators } = self.verify_members(Some(in_force))?;
-        let rules = self.rules.unwrap_or_else(|| Self::default_rules_version(in_force.rules));
+        let rules = self.rules.unwrap_or_else(|| Self::default_rules_version(in_force.known_rules()));
         Rules::from_number(rules).ok_or(DraftError::Rules(rules))?;
         let replicas = assign_indexes(&in_force.replicas, replicas);
         let root = Root {
@@ -138,18 +141,32 @@ impl Draft {
                     ed25519: replica.key,
                     owner: party.clone(),
                     address: Some(replica.name.clone()),
+                    api: replica.api.clone(),
                 });
             }
             for operator in acting {
                 proven(party, KeyRole::Operator, operator)?;
                 let (name, ed25519) = (operator.name.clone(), operator.key);
-                operators.push(RootOperator { name, ed25519, owner: party.clone() });
+                operators.push(RootOperator {
+                    name,
+                    ed25519,
+                    owner: party.clone(),
+                    scope: operator.scope.clone(),
+                });
             }
         }
         if replicas.is_empty() {
             return Err(missing_part_error("no party has added a replica"));
         }
         CommitteeSize::new(replicas.len())?;
+        if let Some(replica) =
+            replicas.iter().find(|it| it.api.is_none()).filter(|_| replicas.iter().any(|it| it.api.is_some()))
+        {
+            return Err(missing_part_error(format!(
+                "a replica of party {} has no API address, but others have one; add it again with --api HOST:PORT",
+                replica.owner
+            )));
+        }
         if let Some(address) = find_duplicate_address(self.addresses()) {
             return Err(DraftError::SharedAddress(address.to_owned()));
         }

@@ -52,12 +52,17 @@ impl fmt::Display for Draft {
         }
         for DraftParty { name, owner, replicas, operators } in parties {
             writeln!(f, "\n[[party]]\nname = \"{name}\"")?;
-            if let Some(DraftKey { name: _, key, proof }) = owner {
+            if let Some(DraftKey { key, proof, .. }) = owner {
                 writeln!(f, "owner = {{ key = \"{key}\"{} }}", proof_text(proof))?;
             }
             for (list, keys) in [("replicas", replicas), ("operators", operators)] {
-                let line = |DraftKey { name, key, proof }: &DraftKey| {
-                    format!("  {{ name = \"{name}\", key = \"{key}\"{} }},\n", proof_text(proof))
+                let line = |DraftKey { name, key, proof, api, scope }: &DraftKey| {
+                    let api = api.as_ref().map_or_else(String::new, |api| {
+                        format!(", api = {}", toml::Value::from(api.as_str()))
+                    });
+                    let scope = toml::Value::try_from(scope).ok().filter(|_| !scope.is_unlimited());
+                    let scope = scope.map_or_else(String::new, |scope| format!(", scope = {scope}"));
+                    format!("  {{ name = \"{name}\"{api}{scope}, key = \"{key}\"{} }},\n", proof_text(proof))
                 };
                 if !keys.is_empty() {
                     writeln!(f, "{list} = [\n{}]", keys.iter().map(line).collect::<String>())?;

@@ -125,7 +125,7 @@ impl TargetTableText {
         let kind = self.check_target_kind(source)?;
         let agent = match self.agent {
             Some(key) => Some(
-                PublicKey::from_bytes(key.get_ref().as_bytes())
+                PublicKey::from_bytes(key.get_ref().0.as_bytes())
                     .map_err(|error| source.error(key.span(), format!("agent: {error}")))?,
             ),
             None => None,

@@ -23,6 +23,8 @@ pub(super) struct PolicyFileText {
     #[serde(default)]
     pub(super) source: Vec<BoundSourceText>,
     #[serde(default)]
+    pub(super) relay: Vec<RelayText>,
+    #[serde(default)]
     pub(super) policy: Vec<Spanned<PolicyText>>,
     #[serde(default)]
     pub(super) conservation: Vec<Spanned<ConservationText>>,
@@ -62,7 +64,7 @@ pub(super) struct TargetTableText {
     pub(super) cooldown: Spanned<DurationText>,
     pub(super) plans_per_hour: Spanned<u32>,
     pub(super) owner: Option<Spanned<String>>,
-    pub(super) agent: Option<Spanned<Digest>>,
+    pub(super) agent: Option<Spanned<KeyText>>,
     pub(super) seen: Option<Spanned<Vec<SeriesText>>>,
 }
 
@@ -107,6 +109,27 @@ pub(super) struct SwitchText {
 pub(super) struct TasksText {
     pub(super) most: u32,
     pub(super) within: DurationText,
+}
+
+/// A public key in any supported form.
+#[derive(Clone, Copy, Deserialize)]
+#[serde(try_from = "String")]
+pub(super) struct KeyText(pub(super) Digest);
+
+impl TryFrom<String> for KeyText {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        crate::key_file::parse_raw_public_key(&text).map(Self)
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RelayText {
+    pub(super) name: Spanned<String>,
+    pub(super) key: KeyText,
+    pub(super) sources: std::collections::BTreeSet<SourceId>,
 }
 
 #[derive(Deserialize)]

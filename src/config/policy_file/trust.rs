@@ -8,10 +8,10 @@ use std::ops::Range;
 
 use super::{
     target::check_owner,
-    text::{ApprovalsText, BoundSourceText, ThenText},
+    text::{ApprovalsText, BoundSourceText, RelayText, ThenText},
 };
 use quorate_documents::{
-    genesis::{MAX_OPERATORS, MAX_WITNESSES, check_witness},
+    genesis::{Genesis, MAX_OPERATORS, MAX_WITNESSES, RegisteredRelay, check_witness},
     policy::{Approvals, BoundSource, OwnersApproval, Policy},
 };
 use quorate_runtime::config_file::{ConfigError, ConfigText, DurationText, suggestion_suffix};
@@ -36,6 +36,45 @@ pub(super) fn check_sources(
     }
     sources.sort_by(|one, other| one.id.cmp(&other.id));
     Ok(sources)
+}
+
+/// Converts the `[[relay]]` tables. The genesis validates them.
+pub(super) fn sorted_relays(written: &[RelayText]) -> Vec<RegisteredRelay> {
+    let convert = |RelayText { name, key, sources }: &RelayText| RegisteredRelay {
+        name: name.get_ref().clone(),
+        ed25519: key.0,
+        sources: sources.clone(),
+    };
+    let mut relays: Vec<_> = written.iter().map(convert).collect();
+    relays.sort_by(|one, other| one.name.cmp(&other.name));
+    relays
+}
+
+/// Warns about each policy for which one relay could forge both the symptom and that of a witness.
+pub(super) fn shared_relay_warnings(genesis: &Genesis) -> Vec<String> {
+    let warn = |(declared, instances): (&Policy, Range<usize>)| {
+        let policy = genesis.policies[instances].first()?;
+        let mut witnesses =
+            policy.action.iter().flat_map(|it| &it.witnesses).filter_map(|name| genesis.policy(name));
+        witnesses.find_map(|witness| {
+            let carries_both = |relay: &&RegisteredRelay| carries(relay, policy, genesis) && carries(relay, witness, genesis);
+            let relay = genesis.relays.iter().find(carries_both)?;
+            Some(format!(
+                "relay {} carries sources of both policy {} and its witness {}, so that relay alone could trigger a \
+                 plan; send the witness's source through another party's relay",
+                relay.name, declared.name, witness.name
+            ))
+        })
+    };
+    genesis.declarations().filter_map(warn).collect()
+}
+
+/// Returns whether the relay carries a source that the policy reads, directly or through other findings.
+fn carries(relay: &RegisteredRelay, policy: &Policy, genesis: &Genesis) -> bool {
+    let read = quorate_plan::referenced_policies(policy, genesis);
+    read.iter()
+        .flat_map(|it| it.selectors())
+        .any(|it| it.source.as_ref().is_none_or(|source| relay.sources.contains(source)))
 }
 
 /// Checks that each name in a policy's `witness` key is an existing policy that is allowed to confirm the
