@@ -4,6 +4,7 @@
 //! The names and doc comments of the wire types are the source of the schemas in `docs/openapi.json`.
 
 pub mod client;
+pub mod keys;
 pub mod listener;
 pub mod on_call;
 mod outcome;

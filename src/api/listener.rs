@@ -1,7 +1,7 @@
 //! The HTTP listener in front of a server's routes: TLS, token checks and the HTTP server's limits.
 //!
 //! It is independent of the routes. Invariant: an address that other machines can reach is never served
-//! without both a certificate and tokens.
+//! without both a certificate and tokens, or keys on both sides.
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 
@@ -14,9 +14,12 @@ use prometheus_client::{
 use serde::{Deserialize, Serialize};
 use tokio::{net::TcpListener, sync::watch};
 
-use crate::tokens::{Denial, GuardCounters, TokenFileError, TokenGuard};
+use crate::{
+    keys::{self, KeyDenial, KeyHolder},
+    tokens::{Denial, GuardCounters, TokenFileError, TokenGuard},
+};
 use quorate_runtime::http::server::{HttpCounters, HttpMetrics, Server, Tls, TlsError, TlsFiles};
-use quorate_types::UnixMillis;
+use quorate_types::{Digest, PublicKey, SecretKey, UnixMillis};
 
 /// The TLS and token settings of a listener.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -108,7 +111,7 @@ pub enum ListenerSetupError {
 }
 
 /// An HTTP listener whose certificate and tokens are loaded.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct ApiListener {
     server: Server,
     guard: Option<TokenGuard>,
@@ -131,6 +134,13 @@ impl ApiListener {
         Ok(Self { server, guard, metrics })
     }
 
+    /// Returns a second listener that presents `key`, and shares this listener's metrics.
+    #[must_use]
+    pub fn for_keys(&self, key: &SecretKey) -> KeyListener {
+        let server = Server { tls: Some(Tls::from_key(key)), ..self.server.clone() };
+        KeyListener { server, denials: Arc::clone(&self.metrics.guard) }
+    }
+
     /// Returns `https` or `http`.
     #[must_use]
     pub const fn scheme(&self) -> &'static str {
@@ -150,6 +160,27 @@ impl ApiListener {
             None => routes,
         };
         self.server.serve(listener, routes, stop).await;
+    }
+}
+
+/// An HTTP listener on which both sides authenticate with their keys.
+#[derive(Debug)]
+pub struct KeyListener {
+    server: Server,
+    denials: Arc<GuardCounters>,
+}
+
+impl KeyListener {
+    /// Serves HTTP like [`ApiListener::serve`]. `look_up` returns the current role of a key in `cluster`.
+    pub async fn serve(
+        self,
+        listener: TcpListener,
+        routes: Router,
+        cluster: Digest,
+        look_up: impl Fn(&PublicKey) -> Result<KeyHolder, KeyDenial> + Clone + Send + Sync + 'static,
+        stop: watch::Receiver<bool>,
+    ) {
+        self.server.serve(listener, keys::protect_routes(routes, cluster, self.denials, look_up), stop).await;
     }
 }
 

@@ -96,6 +96,7 @@ impl StatusSnapshot {
             sources: self.sources.clone(),
             not_ready: self.not_ready.clone(),
             alarms: self.alarms.clone(),
+            suspended: self.suspended.clone(),
             recovery_alarm: self.recovery_alarm.clone(),
             without: self.without.clone(),
             edges: self.edges.clone(),

@@ -90,6 +90,9 @@ pub struct StatusSnapshot {
     /// The newest request counter of each operator key that has signed a request.
     #[serde(default)]
     pub counters: BTreeMap<KeyId, u64>,
+    /// The names of this epoch's operators whose keys are suspended.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub suspended: Vec<String>,
     /// The policies that currently cannot act.
     #[serde(default)]
     pub hindered: Vec<BlockedPolicyStatus>,
@@ -237,6 +240,10 @@ pub struct PeerStatus {
     pub address: String,
     /// Whether the link is up.
     pub connected: bool,
+    /// Present if only one of the two connections is up: `true` for the one that this replica opens, and
+    /// `false` for the one that the peer opens.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub only_outbound: Option<bool>,
     /// Whether this replica has received no votes from the peer for five seconds. This is a local observation
     /// and does not affect the peer's standing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -245,7 +252,13 @@ pub struct PeerStatus {
 
 impl PeerStatus {
     fn new_disconnected(index: ReplicaIndex) -> Self {
-        Self { replica: index.to_string(), address: String::new(), connected: false, not_voting: false }
+        Self {
+            replica: index.to_string(),
+            address: String::new(),
+            connected: false,
+            only_outbound: None,
+            not_voting: false,
+        }
     }
 }
 
@@ -541,6 +554,7 @@ impl StatusSnapshot {
             evidence: Vec::new(),
             policies: PoliciesStatus::default(),
             counters: BTreeMap::new(),
+            suspended: Vec::new(),
             hindered: Vec::new(),
             sources: Vec::new(),
             not_ready: vec![NotReady {

@@ -36,10 +36,12 @@ pub fn snapshot() -> StatusSnapshot {
         address: String::new(),
         connected,
         not_voting: false,
+        only_outbound: None,
     };
     StatusSnapshot {
         version: "0.1.0".to_owned(),
         replica: "r0".to_owned(),
+        suspended: Vec::new(),
         cluster: Digest::ZERO,
         epoch: Epoch::new(1),
         replicas: 4,

@@ -18,6 +18,7 @@ mod delivery;
 mod pagination;
 mod roots;
 mod single;
+mod suspension;
 
 pub use roots::ClusterTopology;
 pub use single::{PlanHistory, ReplicaClient, ReplicaClientError};
@@ -593,7 +594,11 @@ impl<A> ReplicaResponses<A> {
             Err(SubmitResponse::Refused(why) | SubmitResponse::Unanswered(why)) => Some(why.clone()),
             Err(SubmitResponse::Taken) | Ok(_) => None,
         });
-        deduplicate_messages(failures.collect())
+        let silent = self.replicas.iter().enumerate().filter(|(index, _)| !self.latest.contains_key(index));
+        let silent = silent
+            .filter(|_| Instant::now() >= self.deadline)
+            .map(|(_, url)| format!("{url} did not respond in time"));
+        deduplicate_messages(failures.chain(silent).collect())
     }
 }
 
@@ -690,7 +695,7 @@ async fn post(
 }
 
 /// Returns the error message in a response's body, or else its HTTP status.
-fn error_message(answer: &HttpResponse) -> String {
+pub(crate) fn error_message(answer: &HttpResponse) -> String {
     #[derive(Deserialize)]
     struct ErrorResponseBody {
         error: String,

@@ -123,6 +123,10 @@ pub(super) struct PageReader {
 }
 
 impl PageReader {
+    pub(super) fn url(&self) -> &str {
+        &self.url
+    }
+
     pub(super) const fn new(client: HttpClient, breaker: SharedCircuitBreaker, url: String) -> Self {
         Self { client, breaker, url, read_bytes: 0 }
     }

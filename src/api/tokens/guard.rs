@@ -111,6 +111,10 @@ impl Denial {
 pub struct GuardCounters([AtomicU64; Denial::ALL.len()]);
 
 impl GuardCounters {
+    pub(crate) fn record_denial(&self, denial: Denial) {
+        self.0[denial as usize].fetch_add(1, Relaxed);
+    }
+
     /// Returns the number of requests that were denied for this reason.
     #[must_use]
     pub fn denied_count(&self, denial: Denial) -> u64 {
@@ -171,7 +175,7 @@ async fn authorize_request(State(guard): State<TokenGuard>, mut request: Request
             next.run(request).await
         }
         Err(denial) => {
-            guard.counters.0[denial as usize].fetch_add(1, Relaxed);
+            guard.counters.record_denial(denial);
             denial_response(access, denial, request.headers())
         }
     }

@@ -1,0 +1,156 @@
+//! The authorization middleware of the listener on which clients authenticate with their keys.
+//!
+//! A role has the routes of the token scope of the same name. Invariant: a key without a role reaches no route,
+//! not even a health check.
+
+use axum::{
+    Json, Router,
+    extract::Request,
+    http::{StatusCode, header},
+    middleware::{Next, from_fn},
+    response::{IntoResponse as _, Response},
+};
+use serde_json::json;
+use std::{collections::BTreeSet, sync::Arc};
+
+use super::session::SessionGrant;
+use crate::tokens::{Denial, GuardCounters, TokenScope, required_scopes};
+use quorate_ingest::endpoint::AllowedSources;
+use quorate_runtime::{
+    clock::wall_clock,
+    http::server::{ClientKey, ClientName},
+};
+use quorate_types::{Digest, KeyId, PublicKey, SourceId};
+
+/// The role of a key that the cluster knows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum KeyHolder {
+    /// An operator, or an owner.
+    Operator,
+    /// An agent that is bound to at least one target.
+    Agent,
+    /// A registered relay.
+    Relay {
+        /// The relay's name.
+        name: String,
+        /// The sources that it may carry.
+        sources: BTreeSet<SourceId>,
+    },
+}
+
+/// The reason why a key has no role.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum KeyDenial {
+    /// The cluster does not know the key, or no longer does.
+    Unknown,
+    /// The replica does not know the key, but its state may be out of date.
+    NotYetKnown,
+    /// The key belongs to this operator, and is suspended.
+    Suspended(String),
+}
+
+/// Wraps the routes in the key check. `look_up` returns the current role of a key.
+pub fn protect_routes(
+    routes: Router,
+    cluster: Digest,
+    counters: Arc<GuardCounters>,
+    look_up: impl Fn(&PublicKey) -> Result<KeyHolder, KeyDenial> + Clone + Send + Sync + 'static,
+) -> Router {
+    routes.layer(from_fn(move |mut request: Request, next: Next| {
+        let verdict = authorize(&mut request, cluster, &look_up).map_err(|refusal| {
+            counters.record_denial(refusal.denial);
+            refusal.into_response()
+        });
+        async move {
+            match verdict {
+                Ok(()) => next.run(request).await,
+                Err(response) => response,
+            }
+        }
+    }))
+}
+
+struct Refusal {
+    status: StatusCode,
+    denial: Denial,
+    why: String,
+    /// The client's key, if it is suspended. A client that suspends its own key waits for this.
+    suspended: Option<KeyId>,
+}
+
+impl Refusal {
+    fn new(denial: Denial, why: impl Into<String>) -> Self {
+        let status =
+            if denial == Denial::WrongScope { StatusCode::FORBIDDEN } else { StatusCode::UNAUTHORIZED };
+        Self { status, denial, why: why.into(), suspended: None }
+    }
+
+    fn into_response(self) -> Response {
+        let mut body = json!({"error": self.why});
+        if let Some(keyid) = self.suspended {
+            body["suspended"] = json!(keyid);
+        }
+        (self.status, Json(body)).into_response()
+    }
+}
+
+fn authorize(
+    request: &mut Request,
+    cluster: Digest,
+    look_up: impl Fn(&PublicKey) -> Result<KeyHolder, KeyDenial>,
+) -> Result<(), Refusal> {
+    let Some(&ClientKey(peer)) = request.extensions().get() else {
+        return Err(Refusal::new(Denial::Missing, "the connection has no client key"));
+    };
+    let grant = request.headers().get(header::AUTHORIZATION);
+    let key = grant.map_or(Ok(peer), |grant| SessionGrant::verify(grant, cluster, peer, wall_clock()));
+    let key = key.map_err(|why| Refusal::new(Denial::Expired, why))?;
+    let holder = look_up(&key).map_err(|denial| describe_denial(denial, key.id()))?;
+    let path = request.uri().path();
+    let (role, scope) = match holder {
+        KeyHolder::Operator => ("an operator", TokenScope::Operator),
+        KeyHolder::Agent => ("an agent", TokenScope::Agent),
+        KeyHolder::Relay { .. } => ("a relay", TokenScope::Ingest),
+    };
+    let scopes = required_scopes(path);
+    // Every client follows the roots.
+    if !scopes.is_empty() && !scopes.contains(&scope) && !path.starts_with("/v1/roots/") {
+        return Err(Refusal::new(
+            Denial::WrongScope,
+            format!("the key belongs to {role}, and may not use this route"),
+        ));
+    }
+    if let KeyHolder::Relay { name, sources } = holder {
+        request.extensions_mut().insert(AllowedSources(Arc::new(sources)));
+        request.extensions_mut().insert(ClientName(format!("relay {name}").into()));
+    }
+    Ok(())
+}
+
+fn describe_denial(denial: KeyDenial, keyid: KeyId) -> Refusal {
+    match denial {
+        KeyDenial::Unknown => Refusal::new(
+            Denial::Unknown,
+            format!(
+                "the cluster does not know the key with keyid {keyid}: an operator must be in the root, an agent \
+                 bound with `quorate agent enroll`, and a relay in the policy file"
+            ),
+        ),
+        KeyDenial::NotYetKnown => Refusal {
+            status: StatusCode::SERVICE_UNAVAILABLE,
+            ..Refusal::new(
+                Denial::Unknown,
+                "this replica is still catching up, and does not know the key so far",
+            )
+        },
+        KeyDenial::Suspended(operator) => Refusal {
+            suspended: Some(keyid),
+            ..Refusal::new(
+                Denial::Unknown,
+                format!(
+                    "the key of operator {operator} is suspended; the owners can add a new key with the next root"
+                ),
+            )
+        },
+    }
+}
