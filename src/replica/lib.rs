@@ -14,6 +14,7 @@ mod external;
 mod first_start;
 mod gate;
 pub mod health;
+mod keyed_api;
 mod leaving;
 mod lineage_file;
 mod membership;

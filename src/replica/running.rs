@@ -26,6 +26,7 @@ use crate::{
     epochs::{EnteredEpoch, restore_cycle},
     external::ExternalState,
     health,
+    keyed_api::KeyedApi,
     lineage_file::LineageFile,
     metrics::{self, Metrics},
     publisher::StatePublisher,
@@ -156,6 +157,7 @@ pub(crate) struct ReplicaTasks {
     consensus: Option<JoinHandle<Result<(), JournalError>>>,
     control: Option<JoinHandle<ControlExit>>,
     server: Option<JoinHandle<()>>,
+    keyed: Option<JoinHandle<()>>,
     store: Option<JoinHandle<StoreTaskResult>>,
 }
 
@@ -232,6 +234,7 @@ impl ReplicaTasks {
             &member.root,
         );
         let recovery_alarm = Arc::clone(&outside.recovery_alarm);
+        let keyed = KeyedApi::new(config, member, &listener, &agent_api, lasting.status.subscribe());
         let mut router = routes(
             reject_during_drill(lasting.ingest_endpoint.clone(), troubled),
             agent_api,
@@ -244,6 +247,7 @@ impl ReplicaTasks {
         if let Some(url) = &config.database {
             router = router.layer(Extension(Arc::new(ArchiveReader::new(url.reveal()))));
         }
+        let keyed = keyed.map(|keyed| tokio::spawn(keyed.serve(router.clone(), stopping.clone())));
         let server = tokio::spawn(listener.serve(http_listener, router, stopping.clone()));
 
         let surroundings = ControlContext {
@@ -284,6 +288,7 @@ impl ReplicaTasks {
             consensus: Some(consensus),
             control: Some(control),
             server: Some(server),
+            keyed,
             store: store_task,
         })
     }
@@ -305,6 +310,7 @@ impl ReplicaTasks {
                 Some(Err(error)) => return ExitReason::Failed(ReplicaError::Store(error)),
                 Some(Ok(())) | None => "store",
             },
+                        _ = join_once(&mut self.keyed) => return ExitReason::Failed(ReplicaError::TaskEnded("HTTP server")),
             _ = join_once(&mut self.server) => return ExitReason::Failed(ReplicaError::TaskEnded("HTTP server")),
         };
         // Consensus and the store exit after the control task does, and either exit may be observed here
@@ -337,6 +343,7 @@ impl ReplicaTasks {
     pub(crate) async fn stop(self) {
         self.stop.send_replace(true);
         join_task(self.server).await;
+        join_task(self.keyed).await;
         join_task(self.control).await;
         join_task(self.consensus).await;
         self.links.shutdown().await;

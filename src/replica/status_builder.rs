@@ -138,6 +138,9 @@ impl ReplicaStatusBuilder {
         snapshot.agreed_time_ms = state.now().unwrap_or_default();
         self.progress.record_time(snapshot.agreed_time_ms);
         snapshot.cycle = state.cycle();
+        let suspended = state.operator_state().suspended_keys().iter();
+        snapshot.suspended =
+            suspended.filter_map(|key| Some(state.operators().find_by_key(*key)?.name.clone())).collect();
         snapshot.peers = links
             .peers
             .iter()
@@ -145,6 +148,8 @@ impl ReplicaStatusBuilder {
                 replica: link.peer.to_string(),
                 address: link.address.clone(),
                 connected: link.sending_since.is_some() && link.receiving_since.is_some(),
+                only_outbound: Some(link.sending_since.is_some())
+                    .filter(|sends| *sends != link.receiving_since.is_some()),
                 not_voting: consensus.not_voting.contains(&link.peer),
             })
             .collect();

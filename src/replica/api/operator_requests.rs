@@ -26,9 +26,11 @@ use super::{
 use quorate_api::{RequestOutcome, routes};
 use quorate_knowledge::{
     log::{command::ControlCommand, refusal::OperatorRefusal},
-    operator_request::{MAX_TARGET_CHANGE_BYTES, OperatorRequestError, VerifiedOperatorRequest},
+    operator_request::{
+        MAX_TARGET_CHANGE_BYTES, OperatorAction, OperatorRequestError, VerifiedOperatorRequest,
+    },
 };
-use quorate_types::{Digest, EnvelopeError};
+use quorate_types::{Digest, EnvelopeError, KeyId};
 
 const LOG_TARGET: &str = "quorate::replica::api::operator_requests";
 
@@ -84,6 +86,9 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
 struct QueuedRequestResponse {
     digest: Digest,
     status: &'static str,
+    /// For a suspension that is in effect, the suspended key. Repeat the request until this appears.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    suspended: Option<KeyId>,
 }
 
 #[tracing::instrument(target = LOG_TARGET, name = "operator request", skip_all)]
@@ -106,12 +111,21 @@ async fn post_operator_request(
                 verification_error(&error)
             })?;
     let digest = request.digest();
+    let queued = || {
+        (StatusCode::ACCEPTED, Json(QueuedRequestResponse { digest, status: "queued", suspended: None }))
+            .into_response()
+    };
+    if let OperatorAction::Suspend { keyid } = request.request().request {
+        let is_suspended = submit_suspension(&api, &request, keyid).await?;
+        let done = QueuedRequestResponse { digest, status: "committed", suspended: Some(keyid) };
+        return Ok(if is_suspended { (StatusCode::ACCEPTED, Json(done)).into_response() } else { queued() });
+    }
+
     // The request was already ordered, through another replica or an earlier submission.
     if let Some(known) = api.requests.borrow().outcome(digest) {
         return Ok(Json(known.clone()).into_response());
     }
-    let queued =
-        || (StatusCode::ACCEPTED, Json(QueuedRequestResponse { digest, status: "queued" })).into_response();
+
     let in_force = Arc::clone(&api.in_force.borrow());
     let judged = api.operations.borrow().check_request(&request, api.members.epoch_context(&in_force));
     match judged {
@@ -131,6 +145,32 @@ async fn post_operator_request(
         .submit(SubmissionKind::OperatorRequest, signer, ControlCommand::OperatorRequest { envelope })
         .await?;
     Ok(queued())
+}
+
+/// Queues a suspension unless it is in effect, and returns whether it is.
+///
+/// Anyone can sign the same body, so the outcome recorded for its digest says nothing about this request.
+async fn submit_suspension(
+    api: &AgentApi,
+    request: &VerifiedOperatorRequest,
+    keyid: KeyId,
+) -> Result<bool, ApiError> {
+    let in_force = Arc::clone(&api.in_force.borrow());
+    let judged = api.operations.borrow().check_request(request, api.members.epoch_context(&in_force));
+    match judged {
+        Ok(()) => {}
+        Err(OperatorRefusal::Duplicate { .. }) => return Ok(true),
+        Err(why) => {
+            api.refused.increment(SubmissionKind::OperatorRequest, RejectionStage::Api, why.as_str());
+            return Err(rejection_error(&why));
+        }
+    }
+    // A quota of its own, which a thief of the key can fill only with suspensions of that key.
+    let (quota, envelope) = (Digest::of(keyid.as_bytes()), request.envelope().to_json());
+    api.submitter
+        .submit(SubmissionKind::OperatorRequest, quota, ControlCommand::OperatorRequest { envelope })
+        .await?;
+    Ok(false)
 }
 
 #[derive(Deserialize)]
@@ -200,10 +240,14 @@ fn verification_error(error: &OperatorRequestError) -> ApiError {
 
 fn rejection_error(why: &OperatorRefusal) -> ApiError {
     match why {
-        OperatorRefusal::UnknownTarget(_) => ApiError::NotFound(why.to_string()),
-        OperatorRefusal::NotPermitted { .. } | OperatorRefusal::NotVerified(_) => {
-            ApiError::Refused(why.to_string())
+        OperatorRefusal::UnknownTarget(_) | OperatorRefusal::NotAnOperator(_) => {
+            ApiError::NotFound(why.to_string())
         }
+        OperatorRefusal::NotPermitted { .. }
+        | OperatorRefusal::OutOfScope { .. }
+        | OperatorRefusal::Suspended(_)
+        | OperatorRefusal::MayNotSuspend { .. }
+        | OperatorRefusal::NotVerified(_) => ApiError::Refused(why.to_string()),
         OperatorRefusal::BadKey(_)
         | OperatorRefusal::BadPolicies(_)
         | OperatorRefusal::BadTargets(_)

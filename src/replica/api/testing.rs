@@ -67,6 +67,7 @@ pub(crate) fn genesis() -> Genesis {
         sources: Vec::new(),
         policies,
         instances: Default::default(),
+        relays: Vec::new(),
     }
 }
 

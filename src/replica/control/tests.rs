@@ -77,6 +77,7 @@ fn genesis() -> Genesis {
         sources: Vec::new(),
         policies: Vec::new(),
         instances: Default::default(),
+        relays: Vec::new(),
     }
 }
 

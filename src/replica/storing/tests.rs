@@ -37,6 +37,7 @@ fn config() -> CycleConfig {
         sources: Vec::new(),
         policies: Vec::new(),
         instances: Default::default(),
+        relays: Vec::new(),
     };
     let (operators, me) = (verified_root().operators().clone(), ReplicaIndex::new(0));
     CycleConfig { former: Vec::new(), genesis, committee: Arc::new(committee), operators, me, key }
