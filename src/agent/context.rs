@@ -158,7 +158,7 @@ pub(crate) struct AgentContext {
 impl AgentContext {
     pub(crate) fn new(settings: AgentContextSettings, directory: &AgentStateDir) -> Self {
         let roots = directory.roots().clone();
-        settings.replicas.set_committee_size(roots.newest_root().committee().size());
+        settings.replicas.follow_root(roots.newest_root());
         Self {
             scope: settings.scope,
             key: settings.key,

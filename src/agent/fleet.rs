@@ -112,11 +112,7 @@ impl FleetAgent {
         let directory = AgentStateDir::open(&state_directory, &root)?;
         let settings = AgentContextSettings {
             scope: AgentScope::Many,
-            status: AgentStatusHandle::new(
-                None,
-                replicas.required_responses(),
-                replicas.breakers().collect(),
-            ),
+            status: AgentStatusHandle::new(None, replicas.required_responses(), replicas.watch_endpoints()),
             event_sink: AgentEventSink::ByTarget(events),
             contradiction: directory.read_equivocation_proof()?,
             replicas: replicas.with_separate_breakers(),

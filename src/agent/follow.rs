@@ -173,6 +173,16 @@ impl HeadFollower {
         if signs.has_newer_epoch && !is_enough && self.switch_to_next_root().await? {
             return Ok(true);
         }
+        if common.replicas.is_key_refused(&round) {
+            // AGENT-13: another agent may serve the targets by now, so this one must not roll anything back.
+            let now = common.stopwatch.elapsed();
+            common.view.send_modify(|view| {
+                for known in view.shards.values_mut() {
+                    (known.head, known.freshness) =
+                        (None, HeadFreshnessTracker::start(Some(&known.mark), now));
+                }
+            });
+        }
         self.emit_round_events(&round).await?;
         if let Some(proof) = signs.contradiction {
             return common.halt_on_contradiction(*proof).map(|()| false);
@@ -253,7 +263,9 @@ impl HeadFollower {
         let Some(envelope) = self.context.replicas.fetch_root(next, verified).await else { return Ok(false) };
         self.state_dir.append_root(&envelope)?;
         let roots = self.state_dir.roots();
-        self.context.replicas.set_committee_size(roots.newest_root().committee().size());
+        self.context.replicas.follow_root(roots.newest_root());
+        // Responses from replicas that have left must not count.
+        self.pending_requests = PendingHeadRequests::default();
         self.context.view.send_modify(|view| view.roots = roots.clone());
         self.context.emit(None, AgentEvent::NextEpoch { epoch: next }).await?;
         Ok(true)

@@ -25,6 +25,7 @@ use prometheus_client::{
 use serde::Serialize;
 
 use crate::event::AgentEvent;
+use crate::pull::Endpoints;
 use quorate_api::{
     listener::{ListenerMetrics, encode_expiries},
     routes,
@@ -34,6 +35,7 @@ use quorate_runtime::{
     dependencies::{DependencyStatus, SharedCircuitBreaker, encode_dependency_metrics},
 };
 use quorate_types::{CycleNumber, TargetId};
+use tokio::sync::watch;
 
 /// A shared handle to the status of a running agent.
 #[derive(Clone, Debug)]
@@ -44,7 +46,7 @@ struct SharedAgentStatus {
     /// The target of a single-target agent.
     target: Option<TargetId>,
     needed: usize,
-    replicas: Vec<SharedCircuitBreaker>,
+    replicas: watch::Receiver<Arc<Endpoints>>,
     targets: Mutex<BTreeMap<TargetId, (AgentTargetStatus, Option<SharedCircuitBreaker>)>>,
 }
 
@@ -83,7 +85,11 @@ pub struct AgentStatus {
 }
 
 impl AgentStatusHandle {
-    pub(crate) fn new(target: Option<TargetId>, needed: usize, replicas: Vec<SharedCircuitBreaker>) -> Self {
+    pub(crate) fn new(
+        target: Option<TargetId>,
+        needed: usize,
+        replicas: watch::Receiver<Arc<Endpoints>>,
+    ) -> Self {
         Self(Arc::new(SharedAgentStatus { target, needed, replicas, targets: Mutex::default() }))
     }
 
@@ -126,6 +132,7 @@ impl AgentStatusHandle {
             }
             targets.insert(name, line);
         }
+        let replicas: Vec<SharedCircuitBreaker> = replicas.borrow().breakers().cloned().collect();
         let answering = replicas.iter().filter(|replica| !replica.is_down()).count();
         let mut reasons = Vec::new();
         if answering < *needed {
@@ -265,12 +272,12 @@ mod tests {
                 .expect("the circuit breaker allows an attempt")
                 .record_failure("it is down", None);
         };
-        fails(&insight.0.replicas[0]);
+        fails(insight.0.replicas.borrow().breakers().next().expect("there are three"));
         assert_eq!(
             get_response(&insight, "/readyz").await,
             (200, r#"{"ready":true,"reasons":[]}"#.to_owned())
         );
-        fails(&insight.0.replicas[1]);
+        fails(insight.0.replicas.borrow().breakers().nth(1).expect("there are three"));
         fails(insight.lock_targets()[&target()].1.as_ref().expect("it was added"));
         let (status, body) = get_response(&insight, "/readyz").await;
         assert_eq!(status, 503);

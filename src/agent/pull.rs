@@ -25,11 +25,14 @@ use axum::{
     http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode},
 };
 use serde::Serialize;
-use tokio::{sync::Semaphore, task::JoinSet};
+use tokio::{
+    sync::{Semaphore, watch},
+    task::JoinSet,
+};
 
 use crate::fault::{ResponseFault, ResponseFaultKind};
-use quorate_api::{Heads, Plans};
-use quorate_documents::rules::Rules;
+use quorate_api::{Heads, Plans, keys::pin_replicas};
+use quorate_documents::{root::VerifiedRoot, rules::Rules};
 use quorate_execute::feed::{AGENT_HEADER, HEADS_HEADER, RULES_HEADER, TARGET_HEADER};
 use quorate_runtime::{
     causes::error_chain,
@@ -64,35 +67,55 @@ fn breaker_limits(replicas: usize) -> CircuitBreakerLimits {
 #[derive(Debug)]
 pub struct AgentReplicaClient {
     client: HttpClient,
-    peers: Vec<ReplicaEndpoint>,
-    plans: DocumentRequestQueue,
-    receipts: DocumentRequestQueue,
-    /// A second set of endpoints for the replicas, with their own circuit breakers. It is used to fetch
-    /// target owners and agent keys and to send state reports, so that failures of those requests do not
-    /// delay heads, plans or receipts.
-    background_peers: Vec<ReplicaEndpoint>,
+    /// The current replicas. They change only if they come from the root.
+    endpoints: watch::Sender<Arc<Endpoints>>,
+    is_from_root: bool,
+    /// Whether plans and receipts have their own circuit breakers, and their requests run to completion after
+    /// enough replicas have responded. Cancelling a request closes its connection.
+    has_separate_breakers: bool,
+    plan_permits: Semaphore,
+    receipt_permits: Semaphore,
     needed: AtomicUsize,
 }
 
-/// The queue of requests for one kind of document, shared by all targets.
-#[derive(Debug)]
-struct DocumentRequestQueue {
-    peers: Vec<ReplicaEndpoint>,
-    permits: Semaphore,
-    /// Whether outstanding requests run to completion after enough replicas have responded. Cancelling a
-    /// request closes its connection.
-    completes_requests: bool,
+/// The replicas, once for each kind of request.
+#[derive(Debug, Default)]
+pub(crate) struct Endpoints {
+    heads: Vec<ReplicaEndpoint>,
+    plans: Vec<ReplicaEndpoint>,
+    receipts: Vec<ReplicaEndpoint>,
+    /// For rosters and state reports. They have their own circuit breakers, so that their failures do not
+    /// delay heads, plans or receipts.
+    background: Vec<ReplicaEndpoint>,
 }
 
-impl DocumentRequestQueue {
-    fn new(peers: Vec<ReplicaEndpoint>, completes_requests: bool) -> Self {
-        Self { peers, permits: Semaphore::new(MAX_CONCURRENT_DOCUMENTS as usize), completes_requests }
+impl Endpoints {
+    fn new(addresses: &[Arc<str>], has_separate_breakers: bool) -> Self {
+        let limits = breaker_limits(addresses.len());
+        let create = |at_once| {
+            let endpoint = |address: &Arc<str>| ReplicaEndpoint {
+                breaker: SharedCircuitBreaker::new(&**address, CircuitBreakerLimits { at_once, ..limits }),
+                address: Arc::clone(address),
+            };
+            Vec::from_iter(addresses.iter().map(endpoint))
+        };
+        let heads = create(limits.at_once);
+        // Allow twice as many requests as permits, because slower replicas are still responding to earlier ones.
+        let [plans, receipts] = [(); 2].map(|()| {
+            if has_separate_breakers { create(2 * MAX_CONCURRENT_DOCUMENTS) } else { heads.clone() }
+        });
+        Self { heads, plans, receipts, background: create(4 * MAX_CONCURRENT_DOCUMENTS) }
     }
 
-    fn finish_round(&self, mut asked: JoinSet<ReplicaRequestResult>) {
-        if self.completes_requests {
-            asked.detach_all();
-        }
+    #[cfg(any(test, feature = "testing"))]
+    pub(crate) fn watch_for_test(breakers: [SharedCircuitBreaker; 3]) -> watch::Receiver<Arc<Self>> {
+        let heads = breakers.map(|breaker| ReplicaEndpoint { address: "".into(), breaker }).into();
+        watch::channel(Arc::new(Self { heads, ..Self::default() })).1
+    }
+
+    /// Returns the circuit breaker of each replica.
+    pub(crate) fn breakers(&self) -> impl Iterator<Item = &SharedCircuitBreaker> {
+        self.heads.iter().map(|peer| &peer.breaker)
     }
 }
 
@@ -129,6 +152,8 @@ pub(crate) struct RequestRoundResult<T> {
     pub(crate) accepted: Vec<T>,
     /// The number of distinct replicas that sent a valid response.
     pub(crate) answered: usize,
+    /// The number of replicas that responded to a request for heads with status 401.
+    unauthorized: usize,
     /// The faulty responses, each with the replica's address.
     pub(crate) faults: Vec<(Arc<str>, ResponseFault)>,
 }
@@ -271,55 +296,66 @@ impl AgentReplicaClient {
         if checked.len() < needed {
             return Err(ReplicasError::TooFew { got: checked.len(), needed });
         }
-        let limits = breaker_limits(checked.len());
-        let peer = |address: Arc<str>| ReplicaEndpoint {
-            breaker: SharedCircuitBreaker::new(&*address, limits),
-            address,
-        };
-        let peers: Vec<ReplicaEndpoint> = checked.into_iter().map(peer).collect();
-        let [plans, receipts] = [(); 2].map(|()| DocumentRequestQueue::new(peers.clone(), false));
-        let side_limits = CircuitBreakerLimits { at_once: 4 * MAX_CONCURRENT_DOCUMENTS, ..limits };
-        let background_peers = peers
-            .iter()
-            .map(|peer| ReplicaEndpoint {
-                breaker: SharedCircuitBreaker::new(&*peer.address, side_limits),
-                ..peer.clone()
-            })
-            .collect();
-        Ok(Self { client, peers, plans, receipts, background_peers, needed: needed.into() })
+        Ok(Self::with_addresses(client, &checked, needed))
+    }
+
+    /// Creates a client for the API addresses in `root`, and later in its successors. `client` must have the
+    /// agent's key. Returns `None` if the root has no API addresses.
+    #[must_use]
+    pub fn from_root(client: HttpClient, root: &VerifiedRoot) -> Option<Self> {
+        let replicas = Self { is_from_root: true, ..Self::with_addresses(client, &[], 0) };
+        replicas.follow_root(root);
+        (!replicas.is_empty()).then_some(replicas)
+    }
+
+    fn with_addresses(client: HttpClient, addresses: &[Arc<str>], needed: usize) -> Self {
+        let [plan_permits, receipt_permits] =
+            [(); 2].map(|()| Semaphore::new(MAX_CONCURRENT_DOCUMENTS as usize));
+        let endpoints = watch::Sender::new(Arc::new(Endpoints::new(addresses, false)));
+        Self {
+            client,
+            endpoints,
+            is_from_root: false,
+            has_separate_breakers: false,
+            plan_permits,
+            receipt_permits,
+            needed: needed.into(),
+        }
     }
 
     /// Gives plans and receipts separate circuit breakers, so that a replica that is overloaded with receipts
     /// is still polled for heads and plans.
     pub(crate) fn with_separate_breakers(self) -> Self {
-        // Allow twice as many requests as permits, because slower replicas are still responding to earlier
-        // requests.
-        let limits =
-            CircuitBreakerLimits { at_once: 2 * MAX_CONCURRENT_DOCUMENTS, ..breaker_limits(self.len()) };
-        let own = |peer: &ReplicaEndpoint| ReplicaEndpoint {
-            breaker: SharedCircuitBreaker::new(&*peer.address, limits),
-            ..peer.clone()
-        };
-        let [plans, receipts] =
-            [(); 2].map(|()| DocumentRequestQueue::new(self.peers.iter().map(own).collect(), true));
-        Self { plans, receipts, ..self }
+        let addresses = Vec::from_iter(self.endpoints().heads.iter().map(|peer| Arc::clone(&peer.address)));
+        self.endpoints.send_replace(Arc::new(Endpoints::new(&addresses, true)));
+        Self { has_separate_breakers: true, ..self }
+    }
+
+    fn endpoints(&self) -> Arc<Endpoints> {
+        Arc::clone(&self.endpoints.borrow())
+    }
+
+    fn finish_round(&self, mut asked: JoinSet<ReplicaRequestResult>) {
+        if self.has_separate_breakers {
+            asked.detach_all();
+        }
     }
 
     /// Returns the number of replicas.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.peers.len()
+        self.endpoints().heads.len()
     }
 
     /// Returns whether there are no replicas, which no committee allows.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.peers.is_empty()
+        self.len() == 0
     }
 
-    /// Returns the circuit breaker of each replica.
-    pub(crate) fn breakers(&self) -> impl Iterator<Item = SharedCircuitBreaker> {
-        self.peers.iter().map(|peer| peer.breaker.clone())
+    /// Returns a handle to the current replicas, for the agent's status.
+    pub(crate) fn watch_endpoints(&self) -> watch::Receiver<Arc<Endpoints>> {
+        self.endpoints.subscribe()
     }
 
     /// Returns the number of replicas that must respond, f + 1.
@@ -328,10 +364,20 @@ impl AgentReplicaClient {
         self.needed.load(Relaxed)
     }
 
-    /// Updates the number of required responses for a new committee. The number is capped at the number of
+    /// Switches to the committee of this root. The number of required responses is capped at the number of
     /// addresses.
-    pub(crate) fn set_committee_size(&self, committee: CommitteeSize) {
-        self.needed.store(committee.weak_quorum().min(self.peers.len()), Relaxed);
+    pub(crate) fn follow_root(&self, root: &VerifiedRoot) {
+        let urls = if self.is_from_root { pin_replicas(&self.client, root) } else { Vec::new() };
+        if !urls.is_empty() {
+            let addresses = Vec::from_iter(urls.into_iter().map(Arc::from));
+            self.endpoints.send_replace(Arc::new(Endpoints::new(&addresses, self.has_separate_breakers)));
+        }
+        self.needed.store(root.committee().size().weak_quorum().min(self.len()), Relaxed);
+    }
+
+    /// Returns whether f + 1 replicas refused the agent's key in this round. It is then bound to no target.
+    pub(crate) fn is_key_refused<T>(&self, round: &RequestRoundResult<T>) -> bool {
+        self.is_from_root && round.unauthorized >= self.required_responses()
     }
 
     /// Fetches the root of an epoch, and returns it once enough replicas have served the same one. `verify`
@@ -342,7 +388,8 @@ impl AgentReplicaClient {
         verify: impl Fn(&[u8]) -> Option<Digest>,
     ) -> Option<Vec<u8>> {
         let bounds = ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_ENVELOPE_BYTES };
-        let mut asked = self.get_from_all_replicas(&self.peers, &format!("/v1/roots/{epoch}"), bounds);
+        let mut asked =
+            self.get_from_all_replicas(&self.endpoints().heads, &format!("/v1/roots/{epoch}"), bounds);
         let mut served: BTreeMap<Digest, usize> = BTreeMap::new();
         while let Some((_, answer)) = next_response(&mut asked).await {
             let Some(answer) = answer.ok().filter(|answer| answer.status == StatusCode::OK) else { continue };
@@ -362,7 +409,7 @@ impl AgentReplicaClient {
     pub(crate) async fn probe_heads(&self) -> BTreeMap<Arc<str>, Result<Vec<Envelope>, ResponseFault>> {
         let rules = (HeaderName::from_static(RULES_HEADER), HeaderValue::from(Rules::NEWEST.number()));
         let mut asked = JoinSet::new();
-        for peer in &self.peers {
+        for peer in &self.endpoints().heads {
             let (client, address) = (self.client.clone(), Arc::clone(&peer.address));
             let headers = HeaderMap::from_iter([rules.clone()]);
             asked.spawn(async move {
@@ -400,7 +447,7 @@ impl AgentReplicaClient {
                 ..PendingHeadRequests::default()
             };
         }
-        for peer in &self.peers {
+        for peer in &self.endpoints().heads {
             self.send_head_request(questions, peer, question);
         }
         let mut round = RequestRoundResult::default();
@@ -408,12 +455,14 @@ impl AgentReplicaClient {
             && let Some(HeadPollResponse { peer, has_recovered, request, response }) = questions.next().await
         {
             if has_recovered {
-                for other in self.peers.iter().filter(|other| other.address != peer.address) {
+                for other in self.endpoints().heads.iter().filter(|other| other.address != peer.address) {
                     other.breaker.end_backoff();
                     self.send_head_request(questions, other, question);
                 }
             }
             let replica = Arc::clone(&peer.address);
+            round.unauthorized +=
+                usize::from(response.as_ref().is_ok_and(|it| it.status == StatusCode::UNAUTHORIZED));
             let heads = response.and_then(|response| parse_response::<Heads>(&response));
             match heads.map(|Heads { heads }| admit(&heads, &request)) {
                 Ok(HeadValidation::Admitted(head)) => {
@@ -475,9 +524,9 @@ impl AgentReplicaClient {
         let after = seq.previous().unwrap_or_default();
         let path = format!("/v1/plans?target={target}&after={after}&wait={PLAN_WAIT_SECONDS}");
         let timeout = Duration::from_secs(PLAN_WAIT_SECONDS) + RESPONSE_TIMEOUT;
-        let _turn = self.plans.permits.acquire().await;
+        let _turn = self.plan_permits.acquire().await;
         let mut asked = self.get_from_all_replicas(
-            &self.plans.peers,
+            &self.endpoints().plans,
             &path,
             ResponseLimits { timeout, body_bytes: MAX_PLANS_RESPONSE_BYTES },
         );
@@ -507,16 +556,16 @@ impl AgentReplicaClient {
                 }
             }
         }
-        self.plans.finish_round(asked);
+        self.finish_round(asked);
         round
     }
 
     /// Sends a receipt to all replicas, and returns once enough have accepted it.
     pub(crate) async fn send_receipt(&self, receipt: &Envelope) -> RequestRoundResult<()> {
-        let _turn = self.receipts.permits.acquire().await;
+        let _turn = self.receipt_permits.acquire().await;
         let mut asked = JoinSet::new();
         let body = Bytes::from(receipt.to_json());
-        for (address, attempt) in start_attempts(&self.receipts.peers) {
+        for (address, attempt) in start_attempts(&self.endpoints().receipts) {
             let (client, body) = (self.client.clone(), body.clone());
             asked.spawn(async move {
                 let bounds =
@@ -545,7 +594,7 @@ impl AgentReplicaClient {
                 Err(fault) => round.faults.push((address, fault)),
             }
         }
-        self.receipts.finish_round(asked);
+        self.finish_round(asked);
         round
     }
 
@@ -582,7 +631,7 @@ type ReplicaRequestResult = (Arc<str>, Result<HttpResponse, ResponseFault>);
 
 impl<T> Default for RequestRoundResult<T> {
     fn default() -> Self {
-        Self { accepted: Vec::new(), answered: 0, faults: Vec::new() }
+        Self { accepted: Vec::new(), answered: 0, unauthorized: 0, faults: Vec::new() }
     }
 }
 

@@ -75,7 +75,7 @@ impl<A: Actuator + 'static> Agent<A> {
             status: AgentStatusHandle::new(
                 Some(target.clone()),
                 replicas.required_responses(),
-                replicas.breakers().collect(),
+                replicas.watch_endpoints(),
             ),
             event_sink: AgentEventSink::Plain(events),
             contradiction: state.equivocation().cloned(),

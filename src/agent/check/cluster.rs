@@ -99,7 +99,7 @@ async fn fetch_heads(
 /// Follows the chain of roots by one epoch, in memory only. Returns whether there was a next root.
 async fn append_next_root(replicas: &AgentReplicaClient, roots: &mut Roots) -> bool {
     let newest = roots.newest_root();
-    replicas.set_committee_size(newest.committee().size());
+    replicas.follow_root(newest);
     let verify = |envelope: &[u8]| {
         Some(VerifiedRoot::verify_successor(newest.as_predecessor(), envelope).ok()?.committee().root())
     };

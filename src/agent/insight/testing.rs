@@ -20,7 +20,11 @@ pub(super) const BREAKER_LIMITS: CircuitBreakerLimits = CircuitBreakerLimits {
 /// Returns the status handle of an agent that needs two of three replicas.
 pub fn sample_status_handle() -> AgentStatusHandle {
     let breaker = |name: &str| SharedCircuitBreaker::new(name, BREAKER_LIMITS);
-    let insight = AgentStatusHandle::new(Some(target()), 2, ["r0", "r1", "r2"].map(breaker).into());
+    let insight = AgentStatusHandle::new(
+        Some(target()),
+        2,
+        crate::pull::Endpoints::watch_for_test(["r0", "r1", "r2"].map(breaker)),
+    );
     insight.add_target(target(), breaker("engine"));
     insight
 }

@@ -32,7 +32,7 @@ impl AgentReplicaClient {
     pub(crate) async fn fetch_roster(&self, shard: Shard, digest: Option<Digest>) -> FetchedRoster {
         let bounds = ResponseLimits { timeout: 5 * RESPONSE_TIMEOUT, body_bytes: MAX_ROSTER_BYTES };
         let mut asked =
-            self.get_from_all_replicas(&self.background_peers, &format!("/v1/rosters/{shard}"), bounds);
+            self.get_from_all_replicas(&self.endpoints().background, &format!("/v1/rosters/{shard}"), bounds);
         let (mut served, mut unsupported) = (BTreeMap::<Digest, usize>::new(), 0);
         while let Some((_, answer)) = next_response(&mut asked).await {
             let Ok(answer) = answer else { continue };
@@ -64,7 +64,7 @@ impl AgentReplicaClient {
     /// one false entry from a faulty replica would block a report built from the union of the sets.
     pub(crate) async fn send_state_report(&self, report: &Envelope) -> Option<Vec<BTreeSet<TargetId>>> {
         let (mut asked, body) = (JoinSet::<ReplicaRequestResult>::new(), Bytes::from(report.to_json()));
-        for (address, attempt) in start_attempts(&self.background_peers) {
+        for (address, attempt) in start_attempts(&self.endpoints().background) {
             let (client, body) = (self.client.clone(), body.clone());
             asked.spawn(async move {
                 let bounds = ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_ENVELOPE_BYTES };

@@ -42,6 +42,8 @@
 //!   or, before rules 3, if f + 1 replicas serve it.
 //! - **AGENT-12** *Removal.* A target that its shard's head no longer names is left unchanged. If it is added
 //!   again without a plan, the previously accepted plan is no longer in force.
+//! - **AGENT-13** *Refused key.* While f + 1 replicas refuse the key with which the agent connects, it changes
+//!   nothing, and its heads do not become stale.
 //!
 //! If all rules pass, the agent persists its intent, sets the target, reads it back, persists the receipt and
 //! sends the receipt, in that order.

@@ -14,7 +14,10 @@ use crate::{
     output::CliOutput,
 };
 use quorate_agent::config::TargetPattern;
-use quorate_config::{GenesisDefaults, PolicyFile, key_file::read_public_key};
+use quorate_config::{
+    GenesisDefaults, PolicyFile,
+    key_file::{parse_raw_public_key, read_public_key},
+};
 use quorate_documents::rules::Rules;
 use quorate_knowledge::operator_request::OperatorAction;
 use quorate_types::{Digest, KeyId, TargetId};
@@ -169,6 +172,10 @@ impl AgentKeyChange {
 }
 
 fn load_public_key(text: &str) -> Result<Digest, Failure> {
+    // A file name can look like base64, but not like these forms.
+    if text.contains(' ') && text.contains("ssh-") && !Path::new(text).exists() {
+        return parse_raw_public_key(text).map_err(|why| Failure::usage_error(anyhow::anyhow!(why)));
+    }
     if let Ok(key) = text.parse() {
         return Ok(key);
     }

@@ -91,14 +91,14 @@ pub(super) struct AgentRunArgs {
     /// The trusted root file, as provided by the owners
     #[arg(long, env = "QUORATE_ROOT", value_name = "FILE", required_unless_present = "config")]
     root: Option<PathBuf>,
-    /// A replica's URL, such as https://HOST:PORT; repeat for each replica
+    /// A replica's URL, such as https://HOST:PORT; repeat for each replica [default: the API addresses in the
+    /// root, where the agent authenticates with its key]
     #[arg(
         long = "replica",
         env = "QUORATE_REPLICAS",
         hide_env_values = true,
         value_delimiter = ',',
-        value_name = "URL",
-        required_unless_present = "config"
+        value_name = "URL"
     )]
     replicas: Vec<String>,
     /// The target's name, as in the policy file
@@ -216,17 +216,21 @@ impl AgentRunArgs {
         };
         let root = read_root(&path(&self.root, &file.root_file, "--root, or `root_file`")?)?;
         let addresses = if self.replicas.is_empty() { &file.replicas } else { &self.replicas };
-        let client = self
-            .reach
-            .clone()
-            .with_defaults(file.ca_file.clone(), file.token_file.clone())
-            .client(addresses)?;
+        let reach = self.reach.clone().with_defaults(file.ca_file.clone(), file.token_file.clone());
+        let key = read_secret_key(&path(&self.key, &file.key_file, "--key, or `key_file`")?)
+            .map_err(Failure::refusal_error)?;
+        let replicas = if addresses.is_empty() {
+            AgentReplicaClient::from_root(reach.client_with_key(key.clone(), None)?, &root).ok_or_else(|| {
+                Failure::usage_error(anyhow::anyhow!("the root has no API addresses, so the agent needs --replica <URL>, or `replicas` in its config file"))
+            })?
+        } else {
+            AgentReplicaClient::new(reach.client(addresses)?, addresses, root.committee().size())
+                .map_err(Failure::usage_error)?
+        };
         let span = |flag: Option<u64>, key| flag.map(Millis::from_secs).or(key).unwrap_or(DEFAULT_TOLERANCE);
         Ok(FleetSettings {
-            replicas: AgentReplicaClient::new(client, addresses, root.committee().size())
-                .map_err(Failure::usage_error)?,
-            key: read_secret_key(&path(&self.key, &file.key_file, "--key, or `key_file`")?)
-                .map_err(Failure::refusal_error)?,
+            replicas,
+            key,
             root,
             stale_after: span(self.stale_after, file.stale_after),
             clock_tolerance: span(self.clock_tolerance, file.clock_tolerance),
