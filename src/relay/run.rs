@@ -240,11 +240,20 @@ impl Relay {
 
     /// Forwards queued request bodies to the reachable replicas for a bounded time, then stops the relay. The
     /// remaining bodies stay queued for the next start, and the returned status shows how many there are.
-    pub async fn stop(mut self) -> RelayStatus {
+    pub async fn stop(self) -> RelayStatus {
+        self.stop_within(DRAIN_TIMEOUT).await
+    }
+
+    /// Stops the relay without forwarding anything more, for a caller that starts it again right away.
+    pub async fn stop_at_once(self) {
+        self.stop_within(Duration::ZERO).await;
+    }
+
+    async fn stop_within(mut self, drain: Duration) -> RelayStatus {
         self.shutdown.send_replace(true);
         let all = async { while self.senders.join_next().await.is_some() {} };
         // Shutdown continues whether the senders finished or the timeout expired.
-        let _ = tokio::time::timeout(DRAIN_TIMEOUT, all).await;
+        let _ = tokio::time::timeout(drain, all).await;
         self.senders.shutdown().await;
         self.ticks.abort();
         // The tick task holds a handle to the writer until it has exited.

@@ -3,17 +3,19 @@
 //!
 //! It makes no decisions. Invariant: it exits with code 0 only after a shutdown request.
 
+mod destinations;
 mod forget;
 mod kafka;
 
 use serde::Serialize;
 use std::{
-    collections::BTreeSet,
     fmt,
     net::{Ipv4Addr, SocketAddr},
     path::PathBuf,
 };
-use tokio::sync::watch;
+use tokio::{net::TcpListener, sync::watch};
+
+use self::destinations::Destinations;
 
 use crate::{ClientFlags, ExitCode, Failure, output::CliOutput, tools::replay_otlp::parse_ingest_url};
 use quorate_api::listener::{ApiListener, ListenerFlags};
@@ -32,6 +34,8 @@ const LOG_TARGET: &str = "quorate::cli::relay";
 
 const EXAMPLES: &str = "\
 Examples:
+  quorate relay --root root.json --key relay.key
+      forward to every replica of the cluster, whatever its membership becomes
   quorate relay --to http://127.0.0.1:8101 --to http://127.0.0.1:8102 --to http://127.0.0.1:8103
       OTEL_EXPORTER_OTLP_ENDPOINT=http://127.0.0.1:4318 then reaches all three replicas
   quorate relay --queue /var/lib/quorate/relay \\
@@ -55,8 +59,14 @@ If you remove a replica from --to, its queued requests are dropped at the next s
 pub struct RelayArgs {
     /// A replica's ingest endpoint; repeat for each replica. /v1/metrics is added if the URL has no path.
     /// NAME defaults to the host and port.
-    #[arg(long = "to", value_name = "[NAME=]URL", required = true, value_parser = parse_replica)]
+    #[arg(long = "to", value_name = "[NAME=]URL", required_unless_present = "root", value_parser = parse_replica)]
     replicas: Vec<RelayDestination>,
+    /// Instead of --to: forward to the replicas in this root, and follow later roots.
+    #[arg(long, value_name = "FILE", requires = "key", conflicts_with = "replicas")]
+    root: Option<PathBuf>,
+    /// The relay's secret key. The policy file must list its public key in a `[[relay]]` table.
+    #[arg(long, value_name = "FILE", requires = "root", conflicts_with = "replicas")]
+    key: Option<PathBuf>,
     /// Address to listen on.
     #[arg(long, value_name = "ADDRESS", default_value_t = SocketAddr::from((Ipv4Addr::LOCALHOST, 4318)))]
     listen: SocketAddr,
@@ -121,48 +131,58 @@ fn parse_replica(text: &str) -> Result<RelayDestination, String> {
 /// # Errors
 /// Returns a [`Failure`] if the address is in use or the queue is unusable.
 pub async fn run(arguments: RelayArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    let mut names = BTreeSet::new();
-    if let Some(twice) = arguments.replicas.iter().find(|replica| !names.insert(&replica.name)) {
-        let error = anyhow::anyhow!("--to names the replica {} twice", twice.name);
-        return Err(Failure::usage_error(error)
-            .with_hint("name each replica once, or give each address a different name with a NAME= prefix"));
-    }
-    let addresses: Vec<String> = arguments.replicas.iter().map(|replica| replica.address.clone()).collect();
-    let client = arguments.reach.client(&addresses)?;
+    let mut destinations = match arguments.root.as_deref().zip(arguments.key.as_deref()) {
+        Some((root, key)) => Destinations::from_root(root, key, &arguments.queue)?,
+        None => Destinations::fixed(arguments.replicas.clone(), &arguments.reach)?,
+    };
     if let Some(relay) = &arguments.forget {
-        return forget::run(relay, &arguments.replicas, &client, output).await;
+        return forget::run(relay, &destinations.replicas, &destinations.client, output).await;
     }
     let telemetry =
         TelemetryConfig { log_filter: arguments.log_filter.clone(), ..TelemetryConfig::default() };
     let telemetry = telemetry::init(&telemetry).map_err(Failure::config_error)?;
     let api = ApiListener::open(&arguments.listener.config(), arguments.listen);
     let api = api.map_err(Failure::config_error)?;
-    let listener = server::listen(arguments.listen).await.map_err(Failure::operation_error)?;
-    let address = listener.local_addr().map_err(Failure::operation_error)?;
-    let config = RelayConfig {
-        replicas: arguments.replicas,
-        folder: arguments.queue.clone(),
-        queue_bytes: arguments.queue_bytes,
-        max_age: Millis::from_secs(arguments.max_age),
+    // The socket stays open while the relay switches to new replicas, so that clients wait and are not refused.
+    let socket = server::listen(arguments.listen).await.map_err(Failure::operation_error)?;
+    let socket = socket.into_std().map_err(Failure::operation_error)?;
+    let mut shutdown = std::pin::pin!(wait_for_shutdown_request());
+    let status = loop {
+        let config = RelayConfig {
+            replicas: destinations.replicas.clone(),
+            folder: arguments.queue.clone(),
+            queue_bytes: arguments.queue_bytes,
+            max_age: Millis::from_secs(arguments.max_age),
+        };
+        let mut relay = Relay::start(config, &destinations.client).map_err(relay_failure)?;
+        arguments.kafka.clone().attach(&mut relay)?;
+        log_recovery(relay.recovery());
+        let (stop, stopped) = watch::channel(false);
+        let listener =
+            socket.try_clone().and_then(TcpListener::from_std).map_err(Failure::operation_error)?;
+        let server = tokio::spawn(api.clone().serve(listener, relay.routes(api.metrics()), stopped));
+        output.event(&RelayListeningEvent {
+            address: socket.local_addr().map_err(Failure::operation_error)?,
+            scheme: api.scheme(),
+            replicas: destinations.replicas.len(),
+            queue: arguments.queue.clone(),
+            waiting: relay.recovery().waiting,
+        })?;
+        notify_ready();
+        let is_shutdown = tokio::select! {
+            () = &mut shutdown => true,
+            () = destinations.wait_for_change() => false,
+        };
+        stop.send_replace(true);
+        if is_shutdown {
+            drop(socket);
+            server.await.map_err(Failure::operation_error)?;
+            break relay.stop().await;
+        }
+        server.await.map_err(Failure::operation_error)?;
+        relay.stop_at_once().await;
     };
-    let mut relay = Relay::start(config, &client).map_err(relay_failure)?;
-    arguments.kafka.attach(&mut relay)?;
-    log_recovery(relay.recovery());
-    let (stop, stopped) = watch::channel(false);
-    let (scheme, routes) = (api.scheme(), relay.routes(api.metrics()));
-    let server = tokio::spawn(api.serve(listener, routes, stopped));
-    output.event(&RelayListeningEvent {
-        address,
-        scheme,
-        replicas: relay.status().replicas.len(),
-        queue: arguments.queue,
-        waiting: relay.recovery().waiting,
-    })?;
-    notify_ready();
-    wait_for_shutdown_request().await;
-    stop.send_replace(true);
-    server.await.map_err(Failure::operation_error)?;
-    for replica in relay.stop().await.replicas {
+    for replica in status.replicas {
         output.event(&RelayStoppedEvent { replica })?;
     }
     telemetry.shutdown().await;
@@ -187,7 +207,7 @@ fn log_recovery(recovery: &QueueRecovery) {
     for (replica, bodies) in &recovery.forgotten {
         tracing::warn!(
             target: LOG_TARGET,
-            replica, bodies, "the replica is no longer listed in --to; dropped its queued requests"
+            replica, bodies, "the replica is no longer listed in --to or the root; dropped its queued requests"
         );
     }
 }

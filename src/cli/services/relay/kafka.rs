@@ -9,7 +9,7 @@ use crate::Failure;
 use quorate_relay::Relay;
 
 /// Flags for a Kafka topic
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Reading Kafka (in builds with the feature `kafka`)")]
 pub(super) struct KafkaFlags {
     /// Also consume all partitions of this topic; each record is treated as one request body

@@ -1,0 +1,92 @@
+//! The replicas that a relay forwards to: those given with `--to`, or those of the newest root.
+
+use std::{collections::BTreeSet, path::Path, time::Duration};
+
+use crate::{
+    ClientFlags, Failure,
+    common::{cluster::read_root, connection::has_api_addresses},
+};
+use quorate_api::keys::RootFollower;
+use quorate_config::key_file::read_secret_key;
+use quorate_relay::RelayDestination;
+use quorate_runtime::http::client::HttpClient;
+
+const LOG_TARGET: &str = "quorate::cli::relay";
+
+/// How often the relay asks for a new root. A new replica receives no telemetry until then.
+const ROOT_POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The file in the queue directory that keeps the roots after the pinned one.
+const ROOTS_FILE: &str = "roots.jsonl";
+
+pub(super) struct Destinations {
+    pub(super) client: HttpClient,
+    pub(super) replicas: Vec<RelayDestination>,
+    follower: Option<RootFollower>,
+}
+
+impl Destinations {
+    pub(super) fn fixed(replicas: Vec<RelayDestination>, reach: &ClientFlags) -> Result<Self, Failure> {
+        let mut names = BTreeSet::new();
+        if let Some(twice) = replicas.iter().find(|replica| !names.insert(&replica.name)) {
+            let error = anyhow::anyhow!("--to names the replica {} twice", twice.name);
+            return Err(Failure::usage_error(error).with_hint(
+                "name each replica once, or give each address a different name with a NAME= prefix",
+            ));
+        }
+        let addresses: Vec<String> = replicas.iter().map(|replica| replica.address.clone()).collect();
+        Ok(Self { client: reach.client(&addresses)?, replicas, follower: None })
+    }
+
+    pub(super) fn from_root(root: &Path, key: &Path, queue: &Path) -> Result<Self, Failure> {
+        let pinned = read_root(root)?;
+        if !has_api_addresses(&pinned) {
+            let error = anyhow::anyhow!("{}: this root has no API addresses", root.display());
+            return Err(Failure::usage_error(error)
+                .with_hint("use a root that has them, or list the replicas with --to"));
+        }
+        let key = read_secret_key(key).map_err(Failure::refusal_error)?;
+        let client = ClientFlags::default().client_with_key(key, None)?;
+        let follower = RootFollower::open(client.clone(), pinned, Some(queue.join(ROOTS_FILE)));
+        Ok(Self { client, replicas: list_replicas(&follower), follower: Some(follower) })
+    }
+
+    /// Waits until a new root has changed the list of replicas. It never returns for a fixed list.
+    pub(super) async fn wait_for_change(&mut self) {
+        let Some(follower) = &mut self.follower else { return std::future::pending().await };
+        let mut is_refused = false;
+        loop {
+            let followed = follower.follow().await;
+            if let (Err(why), false) = (&followed, std::mem::replace(&mut is_refused, followed.is_err())) {
+                tracing::error!(target: LOG_TARGET, ?why, "the replicas refuse this relay's key; its requests stay queued");
+            }
+            if followed == Ok(true) {
+                if let Err(error) = follower.save() {
+                    tracing::warn!(target: LOG_TARGET, %error, "cannot save the new root; it is fetched again after a restart");
+                }
+                let replicas = list_replicas(follower);
+                if !replicas.is_empty() && replicas != self.replicas {
+                    tracing::info!(target: LOG_TARGET, epoch = %follower.roots().newest_root().committee().epoch(), "the replicas have changed");
+                    self.replicas = replicas;
+                    return;
+                }
+            }
+            tokio::time::sleep(ROOT_POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Names each replica by its key, so that its position in the queue survives renumbering and passes to no other.
+fn list_replicas(follower: &RootFollower) -> Vec<RelayDestination> {
+    let root = follower.roots().iter().find(|root| has_api_addresses(root));
+    let replicas = root.into_iter().flat_map(|root| &root.root().replicas).zip(follower.urls());
+    let destination = |(replica, url): (&quorate_documents::root::RootReplica, &String)| RelayDestination {
+        name: format!(
+            "{:.32}-{:.8}",
+            replica.owner.replace(|it: char| !it.is_ascii_alphanumeric(), "-"),
+            replica.keyid.to_string()
+        ),
+        address: format!("{url}/v1/metrics"),
+    };
+    replicas.map(destination).collect()
+}
