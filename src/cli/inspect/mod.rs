@@ -3,6 +3,7 @@
 pub mod api;
 pub(super) mod audit;
 pub mod debug;
+pub(super) mod doctor;
 pub mod evidence;
 pub(super) mod history;
 pub mod plan;

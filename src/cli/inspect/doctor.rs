@@ -1,0 +1,50 @@
+//! `quorate doctor`: checks a party's setup end to end, and says how to fix each problem. It changes nothing.
+
+mod cluster;
+mod files;
+mod report;
+
+use std::path::PathBuf;
+
+use self::report::Report;
+use crate::{ExitCode, Failure, common::connection::ClusterFlags, output::CliOutput};
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate doctor
+      check the files in this directory, and the cluster of the default profile
+  quorate doctor --dir /etc/quorate --root root.json --operator-key operator.key
+
+It checks secret files and their permissions, replica.toml, the operator's key, clocks, databases, the links between \
+replicas in both directions, telemetry at every replica, agents, versions, and what is about to expire. To check an \
+agent's access to its engine, run `quorate agent check` on its machine.
+
+Exit codes: 0 no problems, 3 only warnings, 1 a check failed.";
+
+/// Check this party's setup and the cluster, and show how to fix each problem
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct DoctorArgs {
+    /// The directory with this party's keys
+    #[arg(long, value_name = "DIR", default_value = ".")]
+    dir: PathBuf,
+    /// The replica's configuration file [default: replica.toml in --dir, if it exists]
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    #[command(flatten)]
+    cluster: ClusterFlags,
+}
+
+pub(crate) async fn run(
+    DoctorArgs { dir, config, mut cluster }: DoctorArgs,
+    output: CliOutput,
+) -> Result<ExitCode, Failure> {
+    let mut report = Report::default();
+    files::check_secret_files(&dir, &mut report);
+    let config = config.or_else(|| Some(dir.join("replica.toml")).filter(|file| file.exists()));
+    if let Some(config) = config.and_then(|file| files::check_replica_file(&file, &mut report)) {
+        cluster.access.root.get_or_insert(config.root_file);
+    }
+    cluster::check(&cluster, &mut report).await;
+    report.print(output)
+}

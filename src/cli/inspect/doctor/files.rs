@@ -1,0 +1,75 @@
+//! The checks of `quorate doctor` that need no network.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use super::report::Report;
+use crate::common::cluster::read_root;
+use quorate_api::listener::ApiListener;
+use quorate_config::{ReplicaConfig, ReplicaFlags, key_file::read_secret_key};
+use quorate_explain::text::format_count;
+use quorate_runtime::{causes::error_chain, secret_file::open_secret};
+
+const SECRET_EXTENSIONS: [&str; 4] = ["key", "token", "password", "url"];
+
+fn list_secret_files(directory: &Path) -> std::io::Result<Vec<PathBuf>> {
+    let is_secret = |path: &PathBuf| {
+        path.is_file()
+            && path.extension().is_some_and(|it| SECRET_EXTENSIONS.iter().any(|known| it == *known))
+    };
+    let mut files: Vec<PathBuf> =
+        fs::read_dir(directory)?.flatten().map(|entry| entry.path()).filter(is_secret).collect();
+    files.sort();
+    Ok(files)
+}
+
+pub(super) fn check_secret_files(directory: &Path, report: &mut Report) {
+    let files = list_secret_files(directory).unwrap_or_else(|error| {
+        report.fail("files", format_args!("cannot read {}: {error}", directory.display()), "check --dir");
+        Vec::new()
+    });
+    for file in &files {
+        if let Err(error) = open_secret(file) {
+            report.fail(
+                "files",
+                error_chain(&error),
+                "run this as the file's owner; if others could read the secret, replace it",
+            );
+        }
+    }
+    let count = format_count(files.len(), "secret file");
+    report.otherwise_pass(
+        "files",
+        format_args!("{count} in {}, none readable by other users", directory.display()),
+    );
+}
+
+/// Checks everything that a replica reads at startup, and returns its configuration if that can be read.
+pub(super) fn check_replica_file(file: &Path, report: &mut Report) -> Option<ReplicaConfig> {
+    let next = "correct it; `quorate config example --replica` explains every key";
+    let flags = ReplicaFlags { config: Some(file.to_owned()), ..ReplicaFlags::default() };
+    let config = ReplicaConfig::resolve(flags).map_err(|error| report.fail("config", error, next)).ok()?;
+    quorate_replica::preflight(&config)
+        .iter()
+        .for_each(|error| report.fail("config", error_chain(error), next));
+    if let Err(error) = ApiListener::open(&config.entrance, config.http) {
+        report.fail("config", error_chain(&error), next);
+    }
+    config.warnings().iter().for_each(|warning| report.warn("config", warning, next));
+    report.otherwise_pass("config", format_args!("{} and the files that it names are valid", file.display()));
+    let (root, beside) =
+        (read_root(&config.root_file).ok(), config.key_file.parent().filter(|it| !it.as_os_str().is_empty()));
+    for key in list_secret_files(beside.unwrap_or(Path::new("."))).unwrap_or_default() {
+        if root
+            .as_ref()
+            .zip(read_secret_key(&key).ok())
+            .is_some_and(|(root, key)| root.operators().is_owner(key.public().id()))
+        {
+            let detail = format_args!("the owner key {} is on the replica's machine", key.display());
+            report.warn("owner key", detail, "move it offline, or into a signer (docs/security.md)");
+        }
+    }
+    Some(config)
+}
