@@ -16,8 +16,11 @@ const COMMAND_GROUPS: [(&str, &[&str]); 6] = [
     ),
     ("Try it out", &["dev", "backtest", "hazards", "analyze", "replay-otlp", "inspect-otlp"]),
     ("Run services", &["run", "relay", "agent"]),
-    ("Set up and change a cluster", &["init", "key", "cluster", "root", "join", "token", "config"]),
-    ("Verify and troubleshoot", &["verify", "audit", "replica", "evidence", "drill", "debug"]),
+    (
+        "Set up and change a cluster",
+        &["init", "key", "cluster", "root", "join", "profile", "operator", "token", "config"],
+    ),
+    ("Verify and troubleshoot", &["doctor", "verify", "audit", "replica", "evidence", "drill", "debug"]),
     ("Other commands", &["completions", "man", "api", "bench"]),
 ];
 

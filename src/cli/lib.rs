@@ -17,10 +17,10 @@ pub mod tools;
 
 pub use common::client_flags::ClientFlags;
 pub use exit::{ExitCode, Failure};
-use inspect::{api, audit, debug, evidence, history, plan, plans, status, verify, why};
-use operate::{drill, policy, replica, resume, review, stop, targets};
+use inspect::{api, audit, debug, doctor, evidence, history, plan, plans, status, verify, why};
+use operate::{drill, operator, policy, replica, resume, review, stop, targets};
 use services::{agent, dev, relay, run};
-use setup::{config, init, join, key, root, token};
+use setup::{config, init, join, key, profile, root, token};
 use tools::{analyze, backtest, bench, hazards, inspect_otlp, replay_otlp};
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
@@ -53,6 +53,10 @@ struct CommandLine {
     /// Output format: text for people, or JSON Lines for scripts.
     #[arg(short, long, global = true, value_enum, value_name = "FORMAT", default_value = "human")]
     output: OutputFormat,
+    /// The profile that provides the root and your key: a name, or a .toml file [default: default].
+    #[arg(long, global = true, env = "QUORATE_PROFILE", value_name = "NAME")]
+    profile: Option<std::ffi::OsString>,
+
     #[command(subcommand)]
     command: CliCommand,
 }
@@ -65,6 +69,9 @@ enum CliCommand {
     Cluster(cluster::ClusterArgs),
     Root(root::RootArgs),
     Join(join::JoinArgs),
+    Profile(profile::ProfileArgs),
+    Doctor(Box<doctor::DoctorArgs>),
+    Operator(Box<operator::OperatorCommandArgs>),
     Run(Box<run::RunArgs>),
     Agent(agent::AgentArgs),
     Status(status::StatusArgs),
@@ -103,7 +110,11 @@ enum CliCommand {
 pub fn main() -> ExitCode {
     // Watch the parent process first, so that this process exits with its parent even during startup.
     drop(quorate_runtime::lifecycle::watch_parent_exit());
-    let matches = help::group_commands_in_help(CommandLine::command()).try_get_matches();
+    let command = match common::profile::apply_profile(CommandLine::command()) {
+        Ok(command) => command,
+        Err(failure) => return report_failure(&failure),
+    };
+    let matches = help::group_commands_in_help(command).try_get_matches();
     let line = match matches.and_then(|matches| CommandLine::from_arg_matches(&matches)) {
         Ok(line) => line,
         Err(error) => {
@@ -111,15 +122,14 @@ pub fn main() -> ExitCode {
             return if error.use_stderr() { ExitCode::Usage } else { ExitCode::Done };
         }
     };
-    match dispatch(line.command, CliOutput::new(line.output)) {
-        Ok(code) => code,
-        Err(failure) => {
-            if let Failure::Told { .. } = &failure {
-                output::print_error(format_args!("quorate: {failure}"));
-            }
-            failure.code()
-        }
+    dispatch(line.command, CliOutput::new(line.output)).unwrap_or_else(|failure| report_failure(&failure))
+}
+
+fn report_failure(failure: &Failure) -> ExitCode {
+    if let Failure::Told { .. } = failure {
+        output::print_error(format_args!("quorate: {failure}"));
     }
+    failure.code()
 }
 
 fn dispatch(command: CliCommand, output: CliOutput) -> Result<ExitCode, Failure> {
@@ -130,6 +140,9 @@ fn dispatch(command: CliCommand, output: CliOutput) -> Result<ExitCode, Failure>
         CliCommand::Cluster(arguments) => cluster::run(arguments, output),
         CliCommand::Root(arguments) => root::run(arguments, output),
         CliCommand::Join(arguments) => join::run(&arguments, output),
+        CliCommand::Profile(arguments) => profile::run(arguments, output),
+        CliCommand::Doctor(arguments) => run_async(doctor::run(*arguments, output)),
+        CliCommand::Operator(arguments) => run_async(operator::run(*arguments, output)),
         CliCommand::Run(arguments) => run_async(run::run(*arguments, output)),
         CliCommand::Agent(arguments) => run_async(agent::run(arguments, output)),
         CliCommand::Status(arguments) => run_async(status::run(arguments, output)),

@@ -6,8 +6,9 @@
 use std::path::PathBuf;
 
 use crate::Failure;
-use quorate_api::client::ReplicaClient;
+use axum::http::HeaderValue;
 use quorate_runtime::http::client::{ClientSettings, HttpClient, HttpError};
+use quorate_types::SecretKey;
 
 /// Flags of every command that sends requests
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -15,10 +16,10 @@ use quorate_runtime::http::client::{ClientSettings, HttpClient, HttpError};
 pub struct ClientFlags {
     /// CA certificates (PEM) for verifying servers [default: the system's trust store]
     #[arg(long, env = "QUORATE_CA", value_name = "FILE")]
-    ca: Option<PathBuf>,
+    pub(crate) ca: Option<PathBuf>,
     /// A file with the access token, or with one `https://HOST:PORT TOKEN` line per server
     #[arg(long, env = "QUORATE_TOKEN_FILE", value_name = "FILE")]
-    token_file: Option<PathBuf>,
+    pub(crate) token_file: Option<PathBuf>,
 }
 
 impl ClientFlags {
@@ -33,21 +34,33 @@ impl ClientFlags {
     /// # Errors
     /// Returns [`Failure`] with code 78 if a file cannot be used, and 2 if an address is not allowed.
     pub(crate) fn client(&self, addresses: &[String]) -> Result<HttpClient, Failure> {
-        let settings = ClientSettings {
-            ca: self.ca.clone(),
-            token_file: self.token_file.clone(),
-            ..ClientSettings::default()
-        };
-        let client = HttpClient::from_settings(&settings).map_err(Failure::config_error)?;
+        let client = HttpClient::from_settings(&self.settings()).map_err(Failure::config_error)?;
         for address in addresses {
             client.check_address(address).map_err(|error: HttpError| Failure::usage_error(error))?;
         }
         Ok(client)
     }
 
-    /// Creates a client for one replica. Fails as [`Self::client`] does.
-    pub(crate) fn replica_client(&self, url: &str) -> Result<ReplicaClient, Failure> {
-        Ok(ReplicaClient::new(self.client(&[url.to_owned()])?, url))
+    /// Creates an HTTP client with these settings that also authenticates with a key.
+    pub(crate) fn client_with_key(
+        &self,
+        key: SecretKey,
+        authorization: Option<HeaderValue>,
+    ) -> Result<HttpClient, Failure> {
+        HttpClient::with_key(&self.settings(), key, authorization).map_err(Failure::config_error)
+    }
+
+    /// Returns whether a CA or a token is given.
+    pub(crate) const fn is_set(&self) -> bool {
+        self.ca.is_some() || self.token_file.is_some()
+    }
+
+    fn settings(&self) -> ClientSettings {
+        ClientSettings {
+            ca: self.ca.clone(),
+            token_file: self.token_file.clone(),
+            ..ClientSettings::default()
+        }
     }
 }
 

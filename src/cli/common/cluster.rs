@@ -7,6 +7,7 @@ use std::{
     path::Path,
 };
 
+use super::profile::{Profile, is_profile_file};
 use crate::Failure;
 use quorate_documents::root::VerifiedRoot;
 use quorate_runtime::text_file;
@@ -27,13 +28,17 @@ pub(crate) fn parse_target(name: &str) -> Result<TargetId, String> {
     TargetId::new(name).map_err(|error| error.to_string())
 }
 
-/// Reads and verifies the pinned root in a file.
+/// Reads and verifies the pinned root in a file, or in a profile.
 ///
 /// # Errors
 /// Returns [`Failure`] with code 1 if the file cannot be read, and 4 if it does not contain a valid root.
 pub(crate) fn read_root(path: &Path) -> Result<VerifiedRoot, Failure> {
     let refused = |error| Failure::refusal_error(anyhow::anyhow!("{}: {error}", path.display()));
-    VerifiedRoot::verify_pinned(&read_envelope(path)?).map_err(refused)
+    let bytes = read_envelope(path)?;
+    // A root in JSON stays valid under any file name.
+    let is_profile = is_profile_file(path) && !bytes.trim_ascii_start().starts_with(b"{");
+    let bytes = if is_profile { Profile::read(path)?.root.into_bytes() } else { bytes };
+    VerifiedRoot::verify_pinned(&bytes).map_err(refused)
 }
 
 /// Reads the file of a signed document.

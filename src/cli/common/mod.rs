@@ -2,13 +2,16 @@
 
 pub(super) mod client_flags;
 pub(super) mod cluster;
+pub(super) mod connection;
 pub(super) mod motion;
 pub(super) mod operator;
 pub(super) mod pending_plan;
+pub(super) mod profile;
 pub(super) mod protocol;
 pub(super) mod replicas;
 pub(super) mod roots;
 pub(super) mod runtime;
+mod session;
 pub(crate) mod signing;
 pub(super) mod table_file;
 pub(super) mod text;

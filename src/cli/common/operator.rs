@@ -7,20 +7,21 @@
 mod signing;
 
 use serde::Serialize;
-use std::{collections::BTreeMap, fmt, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, fmt, time::Duration};
 
+use super::connection::{ClusterFlags, Connection};
 use super::{
-    cluster::{DEV_REPLICA_URLS, parse_target, read_root},
+    cluster::{parse_target, read_root},
     motion::find_pending_motion,
     text::mode_name,
 };
-use crate::{ClientFlags, ExitCode, Failure, output::CliOutput};
+use crate::{ExitCode, Failure, output::CliOutput};
 use quorate_api::{
     RequestEffect, ServedPolicies,
     client::{ActiveStops, AwaitingPlan, OperatorClient, OperatorClientError, ServedRoot, SubmitResponse},
     status::{StatusSnapshot, StopStatus},
 };
-use quorate_config::key_file::read_secret_key;
+use quorate_config::signer::Signer;
 use quorate_documents::{
     certified::Certified,
     head::{Head, Mode},
@@ -30,38 +31,21 @@ use quorate_knowledge::{
     conduct::{ConductOverview, Motion, OpenMotion},
     operator_request::{OperatorAction, TargetSelection},
 };
-use quorate_types::{Digest, HeadNumber, Height, KeyId, SecretKey, Shard, TargetId, UnixMillis, Utc};
+use quorate_types::{Digest, HeadNumber, Height, KeyId, Shard, TargetId, UnixMillis, Utc};
 
 /// The flags that select the replicas to query, the pinned root and the timeout.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ReplicaQueryArgs {
-    /// A replica's address, such as https://HOST:PORT; repeat for each replica [default: the four replicas of
-    /// `quorate dev`]
-    #[arg(
-        long = "replica",
-        env = "QUORATE_REPLICAS",
-        hide_env_values = true,
-        value_delimiter = ',',
-        value_name = "URL",
-        hide_default_value = true,
-        default_values = DEV_REPLICA_URLS    )]
-    pub(super) replicas: Vec<String>,
-    /// The pinned root to verify heads against [default: the root that a majority of these replicas serve]
-    #[arg(long, env = "QUORATE_ROOT", value_name = "FILE")]
-    pub(super) root: Option<PathBuf>,
     /// How long to wait for the result, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..))]
-    pub(super) timeout: u64,
+    pub(crate) timeout: u64,
     #[command(flatten)]
-    pub(super) reach: ClientFlags,
+    pub(crate) cluster: ClusterFlags,
 }
 
 /// The flags that identify the operator and the replicas that receive the request.
 #[derive(Debug, clap::Args)]
 pub(crate) struct OperatorArguments {
-    /// The operator's secret key file, used to sign the request
-    #[arg(long, value_name = "FILE")]
-    operator_key: PathBuf,
     /// The request counter, which prevents replays; it must be higher than this key's previous counter, by no
     /// more than 2^44 [default: the higher of the Unix time in milliseconds and the previous counter plus 1]
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
@@ -102,6 +86,8 @@ pub(crate) struct ClusterConnection {
     pub(crate) roots: Roots,
     /// The number of replicas that serve the root. `None` if the root was pinned with `--root`.
     served_by: Option<usize>,
+    /// The operator's key, if one was given.
+    pub(crate) signer: Option<Signer>,
     output: CliOutput,
 }
 
@@ -111,9 +97,9 @@ impl ReplicaQueryArgs {
         Duration::from_secs(self.timeout)
     }
 
-    /// Adds the operator's key to these flags.
-    pub(crate) const fn with_key(self, operator_key: PathBuf) -> OperatorArguments {
-        OperatorArguments { operator_key, counter: None, replicas: self }
+    /// Returns these flags for a command that signs.
+    pub(crate) const fn for_signing(self) -> OperatorArguments {
+        OperatorArguments { counter: None, replicas: self }
     }
 }
 
@@ -123,21 +109,28 @@ impl ClusterConnection {
     /// # Errors
     /// Returns [`Failure`] with code 1 if no root is available.
     pub(crate) async fn open(arguments: ReplicaQueryArgs, output: CliOutput) -> Result<Self, Failure> {
-        let ReplicaQueryArgs { replicas, root, timeout, reach } = arguments;
-        let client = OperatorClient::new(reach.client(&replicas)?, &replicas, Duration::from_secs(timeout));
-        let (root, served_by) = match root {
+        let Connection { client: http, urls, roots, signer } = arguments.cluster.connect().await?;
+        let timeout = arguments.timeout();
+        let mut client = OperatorClient::new(http.clone(), &urls, timeout);
+        if let Some(roots) = roots.filter(|_| arguments.cluster.replicas.is_empty()) {
+            let root = VerifiedRoot::clone(roots.newest_root());
+            return Ok(Self { client, root, roots, served_by: None, signer, output });
+        }
+        let (root, served_by) = match arguments.cluster.access.root {
             Some(path) => (read_root(&path)?, None),
             None => {
                 let ServedRoot { root, served_by } = client
                     .fetch_first_root(progress_callback(output))
                     .await
                     .map_err(operator_client_failure)?;
+                // Waiting for a majority can take the whole timeout, although f + 1 replicas answer queries.
+                client = OperatorClient::new(http, &urls, timeout);
                 (root, Some(served_by))
             }
         };
         let roots = client.fetch_root_chain(root).await;
         let root = VerifiedRoot::clone(roots.newest_root());
-        Ok(Self { client, root, roots, served_by, output })
+        Ok(Self { client, root, roots, served_by, signer, output })
     }
 
     /// Waits until enough replicas serve a conduct overview that satisfies `is_awaited`. Returns it with each
@@ -183,7 +176,8 @@ impl ClusterConnection {
 /// An operator's connection to the replicas, with a signing key that is listed in the root.
 pub(crate) struct OperatorSession {
     pub(crate) replicas: ClusterConnection,
-    key: SecretKey,
+    key: Signer,
+
     counter: Option<u64>,
     output: CliOutput,
 }
@@ -195,9 +189,16 @@ impl OperatorSession {
     /// Returns [`Failure`] with code 4 if the key does not belong to an operator, and 1 if no root is
     /// available.
     pub(crate) async fn open(arguments: OperatorArguments, output: CliOutput) -> Result<Self, Failure> {
-        let OperatorArguments { operator_key, counter, replicas } = arguments;
-        let key = read_secret_key(&operator_key).map_err(Failure::refusal_error)?;
-        let replicas = ClusterConnection::open(replicas, output).await?;
+        let OperatorArguments { counter, replicas } = arguments;
+        let no_key = || {
+            Failure::usage_error(anyhow::anyhow!(
+                "this command signs a request, so it needs --operator-key <FILE>"
+            ))
+            .with_hint("pass the flag, or save the key with `quorate profile new`")
+        };
+        let operator_key = replicas.cluster.access.operator_key.clone().ok_or_else(no_key)?;
+        let mut replicas = ClusterConnection::open(replicas, output).await?;
+        let key = replicas.signer.take().ok_or_else(no_key)?;
         if replicas.root.operators().find_by_key(key.public().id()).is_none() {
             let error = anyhow::anyhow!(
                 "{}: this key does not belong to any operator listed in the root",
@@ -303,8 +304,16 @@ impl OperatorSession {
             | OperatorAction::ChangeAgents { .. }
             | OperatorAction::ChangePolicies { .. }
             | OperatorAction::Conduct { .. }
+            | OperatorAction::Suspend { .. }
             | OperatorAction::WithdrawPolicies {} => Vec::new(),
         };
+        let scope = root.operators().scope_of(self.key_id());
+        let targets: Vec<_> = targets.into_iter().filter(|line| scope.covers(&line.target)).collect();
+        if scope.targets.is_some()
+            && matches!(signed.request, OperatorAction::Stop { targets: TargetSelection::All(_), .. })
+        {
+            output.warn(format_args!("only the targets in your scope were stopped: {scope}"))?;
+        }
         let is_stop = matches!(signed.request, OperatorAction::Stop { .. });
         let undone = is_stop && targets.iter().any(|line| line.mode == Mode::Act);
         output.event(&RequestCommittedEvent {

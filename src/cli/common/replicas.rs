@@ -5,17 +5,17 @@
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use std::{collections::BTreeSet, fmt::Display, path::PathBuf, time::Duration};
+use std::{collections::BTreeSet, fmt::Display, time::Duration};
 use tokio::{
     task::JoinSet,
     time::{Instant, timeout_at},
 };
 
 use super::{
-    cluster::{DEV_REPLICA_URLS, read_root},
-    operator::ReplicaQueryArgs,
+    cluster::read_root,
+    connection::{ClusterFlags, Connection},
 };
-use crate::{ClientFlags, Failure};
+use crate::Failure;
 use quorate_api::client::{ReplicaClient, ReplicaClientError};
 use quorate_explain::text::{escape_line, escape_lines};
 use quorate_runtime::causes::error_chain;
@@ -28,20 +28,6 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// How long to wait for the last f replicas, so that a slow or faulty one cannot hold up the answer.
 const STRAGGLER_WAIT: Duration = Duration::from_secs(3);
-
-/// The flags that select the replicas to ask.
-#[derive(Debug, clap::Args)]
-pub(crate) struct ReplicaFlags {
-    /// A replica's address, such as https://HOST:PORT; repeat for each replica [default: the four replicas of
-    /// `quorate dev`]
-    #[arg(long = "replica", env = "QUORATE_REPLICAS", hide_env_values = true, value_delimiter = ',', value_name = "URL", hide_default_value = true, default_values = DEV_REPLICA_URLS)]
-    replicas: Vec<String>,
-    /// The pinned root, which determines how many replicas must agree [default: a third of those given]
-    #[arg(long, env = "QUORATE_ROOT", value_name = "FILE")]
-    root: Option<PathBuf>,
-    #[command(flatten)]
-    reach: ClientFlags,
-}
 
 /// Why a replica gave no answer.
 #[derive(Clone, Debug)]
@@ -59,19 +45,7 @@ pub(crate) struct Answers<T> {
     pub(crate) needed: usize,
 }
 
-impl ReplicaFlags {
-    /// Returns a client for each replica.
-    pub(crate) fn clients(&self) -> Result<Vec<ReplicaClient>, Failure> {
-        let client = self.reach.client(&self.replicas)?;
-        Ok(self.replicas.iter().map(|url| ReplicaClient::new(client.clone(), url)).collect())
-    }
-
-    /// Returns the same flags for a query that needs f+1 equal answers within `timeout` seconds.
-    pub(crate) fn to_query(&self, timeout: u64) -> ReplicaQueryArgs {
-        let Self { replicas, root, reach } = self;
-        ReplicaQueryArgs { replicas: replicas.clone(), root: root.clone(), timeout, reach: reach.clone() }
-    }
-
+impl ClusterFlags {
     /// Runs `ask` for every replica at once. A few empty answers do not outweigh the errors of the others.
     ///
     /// # Errors
@@ -85,12 +59,14 @@ impl ReplicaFlags {
         T: Send + 'static,
         F: Future<Output = Result<T, NoAnswer>> + Send + 'static,
     {
-        let urls: BTreeSet<&str> = self.replicas.iter().map(|url| url.trim_end_matches('/')).collect();
-        let needed = match &self.root {
-            Some(path) => read_root(path)?.committee().size().weak_quorum(),
-            None => urls.len().div_ceil(3),
+        let Connection { client, urls, roots, .. } = self.connect().await?;
+        let urls: BTreeSet<&str> = urls.iter().map(|url| url.trim_end_matches('/')).collect();
+        let needed = match (roots, &self.access.root) {
+            (Some(roots), _) => roots.newest_root().committee().size().weak_quorum(),
+            (None, Some(path)) => read_root(path)?.committee().size().weak_quorum(),
+            (None, None) => urls.len().div_ceil(3),
         };
-        let (client, mut tasks) = (self.reach.client(&self.replicas)?, JoinSet::new());
+        let mut tasks = JoinSet::new();
         for url in &urls {
             let (answer, url) = (ask(ReplicaClient::new(client.clone(), url)), (*url).to_owned());
             tasks.spawn(async move { (url, answer.await) });

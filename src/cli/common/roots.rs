@@ -16,6 +16,15 @@ use quorate_knowledge::fold::check_succession;
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{Committee, Epoch, Utc};
 
+/// Returns a line for each API address and each limited operator in the root.
+pub(crate) fn describe_access(root: &Root) -> Vec<String> {
+    let addresses = root.replicas.iter().filter_map(|it| {
+        Some(format!("API of the replica at {}: {}", it.address.as_ref()?, it.api.as_ref()?))
+    });
+    let limited = root.operators.iter().filter(|it| !it.scope.is_unlimited());
+    addresses.chain(limited.map(|it| format!("scope of operator {}: {}", it.name, it.scope))).collect()
+}
+
 /// The root files for offline verification.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RootFiles {

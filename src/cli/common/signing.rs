@@ -3,10 +3,10 @@
 
 use std::{fmt, fs, io, path::Path};
 
-use super::roots::expiry_warning;
+use super::{connection::open_signer, roots::expiry_warning};
 use crate::Failure;
 use quorate_config::draft::Draft;
-use quorate_documents::root::Root;
+use quorate_documents::root::{PredecessorRoot, Root};
 use quorate_runtime::{durable::replace_file, text_file};
 use quorate_types::{Digest, Envelope};
 
@@ -30,7 +30,7 @@ pub(crate) fn add_signature_to_file(
     file: &Path,
     root: &Root,
     fingerprint: &str,
-    sign: impl FnOnce(Option<&Envelope>) -> Result<Envelope, Failure>,
+    (before, owner_key): (Option<PredecessorRoot<'_>>, &Path),
 ) -> Result<Envelope, Failure> {
     let own = Digest::of(&root.to_bytes()).to_string();
     if !own.starts_with(fingerprint) {
@@ -57,7 +57,10 @@ pub(crate) fn add_signature_to_file(
             ));
         }
     };
-    let envelope = sign(earlier.as_ref())?;
+    let key = open_signer(owner_key)?;
+    let signed = root.sign_with(before, earlier.as_ref(), key.public(), |message| key.sign(message));
+    let envelope =
+        signed.map_err(|error| invalid_file_failure(file, error))?.map_err(Failure::refusal_error)?;
     replace_file(file, &envelope.to_json()).map_err(|error| {
         Failure::operation_error(anyhow::Error::new(error).context(file.display().to_string()))
     })?;

@@ -4,5 +4,6 @@ pub mod config;
 pub mod init;
 pub mod join;
 pub mod key;
+pub(super) mod profile;
 pub mod root;
 pub mod token;

@@ -10,12 +10,14 @@ use std::time::Duration;
 use super::{ClusterConnection, OperatorSession, operator_client_failure, progress_callback};
 use crate::{Failure, output::CliOutput};
 use quorate_api::client::{CommittedRequest, SubmitResponse};
+use quorate_config::{PolicyFile, signer::PORTABLE_MESSAGE_BYTES};
+use quorate_documents::rules::Rules;
 use quorate_knowledge::{
     conduct::Motion,
-    operator_request::{MAX_TARGET_CHANGE_BYTES, OperatorAction, OperatorRequest},
+    operator_request::{MAX_TARGET_CHANGE_BYTES, OPERATOR_REQUEST_TYPE, OperatorAction, OperatorRequest},
 };
 use quorate_runtime::clock::wall_clock;
-use quorate_types::{Digest, Envelope, Millis, UnixMillis};
+use quorate_types::{Digest, Envelope, Millis, UnixMillis, encode_pae};
 
 /// How long a signed request stays valid. It is long enough for clock skew and a slow cluster, and short
 /// enough that an attacker gains nothing by delaying the request.
@@ -99,6 +101,7 @@ impl OperatorSession {
             | OperatorAction::ChangeAgents { .. }
             | OperatorAction::Approve { .. }
             | OperatorAction::Reject { .. }
+            | OperatorAction::Suspend { .. }
             | OperatorAction::WithdrawPolicies {} => REQUEST_LIFETIME,
         };
         let signed = OperatorRequest {
@@ -112,7 +115,10 @@ impl OperatorSession {
             expires_at: now.plus(lifetime),
             request,
         };
-        let envelope = signed.sign(&self.key);
+        let by_digest = self.should_sign_by_digest(&signed).await?;
+        let envelope = signed
+            .sign_with(self.key_id(), by_digest, |message| self.key.sign(message))
+            .map_err(Failure::refusal_error)?;
         let bytes = envelope.to_json().len();
         if bytes > MAX_TARGET_CHANGE_BYTES {
             let error = anyhow::anyhow!(
@@ -122,6 +128,25 @@ impl OperatorSession {
                 .with_hint("change some of the targets first, and then the rest in a second request"));
         }
         Ok((signed, envelope))
+    }
+
+    /// Returns whether the request may be too long for an external signer, and the cluster accepts a signature
+    /// over its digest (FOLD-O25).
+    async fn should_sign_by_digest(&self, request: &OperatorRequest) -> Result<bool, Failure> {
+        let length = encode_pae(OPERATOR_REQUEST_TYPE, &request.to_bytes()).len();
+        if self.key.secret_key().is_some() || length <= PORTABLE_MESSAGE_BYTES {
+            return Ok(false);
+        }
+        let rules = match self.replicas.root.root().known_rules() {
+            Some(number) => Rules::from_number(number),
+            None => {
+                let served = self.replicas.await_policies(|_| true).await?;
+                PolicyFile::parse("the policies in force", &served.text)
+                    .ok()
+                    .map(|it| it.placeholder_genesis().rules)
+            }
+        };
+        Ok(rules.is_some_and(Rules::authenticates_by_key))
     }
 }
 
@@ -218,9 +243,15 @@ mod tests {
 
         let output = CliOutput::new(crate::output::OutputFormat::Jsonl);
         let client = OperatorClient::new(HttpClient::new(), &[url], Duration::from_secs(60));
-        let replicas =
-            ClusterConnection { client, root: verified_root(), roots: roots(), served_by: None, output };
-        let session = OperatorSession { replicas, key: operator_keys()[0].clone(), counter, output };
+        let replicas = ClusterConnection {
+            client,
+            root: verified_root(),
+            roots: roots(),
+            served_by: None,
+            signer: None,
+            output,
+        };
+        let session = OperatorSession { replicas, key: operator_keys()[0].clone().into(), counter, output };
         let result = session.commit(STOP_ACTION).await.map(drop).map_err(|failure| failure.code());
         (result, counters.lock().expect("no panic").clone())
     }

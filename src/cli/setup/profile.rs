@@ -1,0 +1,152 @@
+//! `quorate profile`: creates and lists the files that make everyday commands work without flags.
+
+use serde::Serialize;
+use std::{
+    fmt, fs,
+    path::{Path, PathBuf},
+};
+
+use crate::{
+    ExitCode, Failure,
+    common::{
+        cluster::read_root,
+        connection::{ClusterFlags, has_api_addresses, open_signer},
+        profile::{DEFAULT_PROFILE, Profile, is_profile_file, profile_directory, profile_path},
+    },
+    output::CliOutput,
+};
+use quorate_runtime::durable::replace_file;
+use quorate_types::Digest;
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate profile new --root root.json --operator-key operator.key
+      create the default profile; `quorate status` and `quorate stop --all` then need no flags
+  quorate profile new staging --root staging.json --operator-key ~/.ssh/id_ed25519.pub
+  quorate status --profile staging
+      use a second cluster, with a key in ssh-agent; QUORATE_PROFILE works too
+
+Profiles are stored in ~/.config/quorate. A profile contains the root and the path of the key, but no secret. The \
+default profile is ignored if --root, --replica or their environment variables are set.
+
+Exit codes: 0 done, 2 usage, 4 the root or the key is refused, 78 a profile is invalid.";
+
+/// Save a cluster's root and your key, so that commands need no flags
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct ProfileArgs {
+    #[command(subcommand)]
+    command: ProfileCommand,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum ProfileCommand {
+    /// Create a profile, or update one of the same cluster
+    New {
+        /// The profile's name, or a file that ends in .toml
+        #[arg(default_value = DEFAULT_PROFILE)]
+        name: PathBuf,
+        #[command(flatten)]
+        cluster: Box<ClusterFlags>,
+    },
+    /// List the profiles
+    List,
+}
+
+pub(crate) fn run(arguments: ProfileArgs, output: CliOutput) -> Result<ExitCode, Failure> {
+    match arguments.command {
+        ProfileCommand::New { name, cluster } => create(&profile_path(&name)?, *cluster, output)?,
+        ProfileCommand::List => {
+            let entries = fs::read_dir(profile_directory()?).into_iter().flatten().flatten();
+            let mut files: Vec<PathBuf> =
+                entries.map(|entry| entry.path()).filter(|it| is_profile_file(it)).collect();
+            files.sort();
+            if files.is_empty() {
+                output.human_line("no profiles; create one with `quorate profile new`")?;
+            }
+            for file in files {
+                describe(&file).map_or_else(|failure| output.warn(failure), |line| output.event(&line))?;
+            }
+        }
+    }
+    Ok(ExitCode::Done)
+}
+
+fn create(
+    path: &Path,
+    ClusterFlags { replicas, access }: ClusterFlags,
+    output: CliOutput,
+) -> Result<(), Failure> {
+    let usage = |what: &'static str| Failure::usage_error(anyhow::anyhow!(what));
+    let root = read_root(access.root.as_deref().ok_or_else(|| usage("a profile needs --root"))?)?;
+    if path.exists()
+        && !read_root(path).is_ok_and(|old| old.committee().cluster() == root.committee().cluster())
+    {
+        let error = anyhow::anyhow!("{} exists, and is not a profile of this cluster", path.display());
+        return Err(Failure::refusal_error(error).with_hint("choose another name, or delete that file"));
+    }
+    match (
+        access.operator_key.as_deref().map(open_signer).transpose()?,
+        replicas.is_empty() && has_api_addresses(&root),
+    ) {
+        (Some(key), _) if root.operators().find_by_key(key.public().id()).is_none() => {
+            output.warn(
+                "this root lists no operator with that key, so the key works only if a later root does",
+            )?;
+        }
+        (None, true) => {
+            return Err(usage(
+                "the replicas in this root admit only clients with a key; pass --operator-key",
+            ));
+        }
+        (Some(_), _) | (None, false) => {}
+    }
+    if replicas.is_empty() && !has_api_addresses(&root) {
+        output.warn("the root has no API addresses and --replica is not given, so the profile uses those of `quorate dev`")?;
+    }
+    let absolute =
+        |file: Option<PathBuf>| file.map(std::path::absolute).transpose().map_err(Failure::operation_error);
+    let profile = Profile {
+        operator_key: absolute(access.operator_key)?,
+        replicas,
+        ca: absolute(access.reach.ca)?,
+        token_file: absolute(access.reach.token_file)?,
+        root: String::from_utf8_lossy(&root.envelope().to_json()).into_owned(),
+    };
+    let text = format!(
+        "# See `quorate profile --help`.\n{}",
+        toml::to_string(&profile).map_err(Failure::operation_error)?
+    );
+    let written =
+        fs::create_dir_all(path.with_file_name("")).and_then(|()| replace_file(path, text.as_bytes()));
+    written.map_err(|error| {
+        Failure::operation_error(anyhow::anyhow!("cannot write {}: {error}", path.display()))
+    })?;
+    Ok(output.event(&describe(path)?)?)
+}
+
+fn describe(file: &Path) -> Result<ProfileLine, Failure> {
+    let (cluster, operator_key) = (read_root(file)?.committee().cluster(), Profile::read(file)?.operator_key);
+    let name = file.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+    Ok(ProfileLine { name, file: file.to_owned(), cluster, operator_key })
+}
+
+#[derive(Serialize)]
+#[serde(tag = "event", rename = "profile")]
+struct ProfileLine {
+    name: String,
+    file: PathBuf,
+    cluster: Digest,
+    operator_key: Option<PathBuf>,
+}
+
+impl fmt::Display for ProfileLine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: cluster {:.12}, ", self.name, self.cluster.to_string())?;
+        match &self.operator_key {
+            Some(key) => write!(f, "key {}", key.display()),
+            None => f.write_str("no key"),
+        }?;
+        write!(f, " ({})", self.file.display())
+    }
+}
