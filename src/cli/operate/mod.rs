@@ -1,6 +1,7 @@
 //! Commands with which operators change a running cluster.
 
 pub(super) mod drill;
+pub(super) mod operator;
 pub mod policy;
 pub(super) mod replica;
 pub mod resume;

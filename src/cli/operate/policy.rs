@@ -208,7 +208,10 @@ impl RequestedPolicyChange {
             return Ok(Self { lacks_removed: true, ..wanted });
         };
         let entries = in_force.targets.iter().cloned().chain(removed).collect();
-        let before = Genesis::new(in_force.rules, in_force.parameters, entries, in_force.sources.clone());
+        let before = Genesis {
+            relays: in_force.relays.clone(),
+            ..Genesis::new(in_force.rules, in_force.parameters, entries, in_force.sources.clone())
+        };
         let targets = TargetChange::from_difference(&before.targets, &genesis.targets);
         let list = targets.as_ref().map(|change| &change.targets);
         let digest = requested_change_digest(genesis, list, sources.as_ref(), times.as_ref(), &before);
@@ -254,7 +257,7 @@ impl RequestedPolicyChange {
         if let Some(why) = list.and_then(|list| list.apply_to(&in_force.targets).err()) {
             return Err(Failure::refusal_error(anyhow::anyhow!(why)));
         }
-        let sources = SourceChange::from_difference(&in_force.sources, &genesis.sources);
+        let sources = SourceChange::from_geneses(&in_force, &genesis);
         let times = TimingChange::from_difference(&in_force.parameters, &genesis.parameters);
         let digest = requested_change_digest(&genesis, list, sources.as_ref(), times.as_ref(), &in_force);
         Ok(Self { targets, sources, times, digest, in_force, genesis, diff, lacks_removed: false })
@@ -286,7 +289,7 @@ impl RequestedPolicyChange {
         let asked =
             self.targets.as_ref().map(|change| change.targets.required_owners(&self.in_force.targets));
         let RequiredOwners { mut of_wider, of_narrower } = asked.unwrap_or_default();
-        let sources = self.sources.as_ref().map(|change| change.required_owners(&self.in_force.sources));
+        let sources = self.sources.as_ref().map(|change| change.all_required_owners(&self.in_force));
         of_wider.extend(sources.into_iter().flatten());
         let only_less = of_wider.is_empty() && !of_narrower.is_empty();
         if only_less && self.diff.policies.is_empty() && self.diff.order.is_none() && self.times.is_none() {

@@ -3,7 +3,7 @@
 //! Invariant: nothing is signed unless it was shown in full and the operator typed the word for it.
 
 use serde::Serialize;
-use std::{fmt, io, path::PathBuf, time::Duration};
+use std::{fmt, io, time::Duration};
 
 use super::policy::pending::PendingPolicyChange;
 use crate::{
@@ -38,9 +38,6 @@ const MAX_LISTED: usize = 20;
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP_EXAMPLES)]
 pub(crate) struct ReviewArgs {
-    /// The operator's secret key file; without it, everything is listed and nothing is signed
-    #[arg(long, value_name = "FILE")]
-    operator_key: Option<PathBuf>,
     /// Only list the items
     #[arg(long)]
     list: bool,
@@ -64,13 +61,13 @@ struct ReviewRun {
 }
 
 pub(crate) async fn run(
-    ReviewArgs { operator_key, list, replicas }: ReviewArgs,
+    ReviewArgs { list, replicas }: ReviewArgs,
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
     let (timeout, is_human) = (replicas.timeout(), output.format() == OutputFormat::Human);
-    let (me, reviewer) = match operator_key {
-        Some(key) => {
-            let session = OperatorSession::open(replicas.with_key(key), output).await?;
+    let (me, reviewer) = match replicas.cluster.access.operator_key {
+        Some(_) => {
+            let session = OperatorSession::open(replicas.for_signing(), output).await?;
             (session.operator().cloned(), Reviewer::Operator(Box::new(session)))
         }
         None => (None, Reviewer::Anyone(Box::new(ClusterConnection::open(replicas, output).await?))),

@@ -86,7 +86,7 @@ struct DiscoverArgs {
     #[arg(long, value_name = "NAME")]
     owner: Option<String>,
     /// Public key of the new targets' agent, as printed by `quorate key new`; required for a running cluster
-    #[arg(long, value_name = "KEY")]
+    #[arg(long, value_name = "KEY", value_parser = quorate_config::key_file::parse_raw_public_key)]
     agent: Option<Digest>,
     #[command(flatten)]
     access: EngineConnectionArgs,

@@ -96,10 +96,13 @@ fn rebuild_file(response: &[u8], cluster: &ClusterConnection, in_force: &Genesis
         .as_ref()
         .map_or_else(|| Some(in_force.targets.clone()), |it| it.targets.apply_to(&in_force.targets).ok())?;
     targets.retain(|target| target.kind != TargetKind::Removed);
+    let relays = sources.as_ref().map_or(&in_force.relays, |change| &change.relays).clone();
     let sources = sources.as_ref().map_or_else(|| in_force.sources.clone(), |change| change.sources());
     let parameters = times.as_ref().map_or(in_force.parameters, |change| change.after);
     let policies = policies.resolve(&in_force.declared_policies())?;
-    let wanted = Genesis::new(in_force.rules, parameters, targets, sources).with_policies(&policies).ok()?;
+    let wanted = Genesis { relays, ..Genesis::new(in_force.rules, parameters, targets, sources) }
+        .with_policies(&policies)
+        .ok()?;
     wanted.check().ok()?;
     PolicyFile::parse("the pending change", &policy_text(&wanted)).ok()
 }

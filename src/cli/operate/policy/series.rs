@@ -11,7 +11,8 @@ use std::{
     path::PathBuf,
 };
 
-use crate::{ClientFlags, ExitCode, Failure, output::CliOutput};
+use crate::common::connection::AccessFlags;
+use crate::{ExitCode, Failure, output::CliOutput};
 use quorate_analyze::series::DetectionMethod;
 use quorate_api::{SeriesList, ServedHistogram, ServedPolicies, ServedSeries};
 use quorate_config::{
@@ -40,11 +41,15 @@ pub(super) struct PolicyCheckArgs {
     /// The policy file
     file: PathBuf,
     /// A replica's address; each policy instance is listed with the series that it matches there [default:
-    /// the first replica in QUORATE_REPLICAS that responds; if none responds, a warning is printed]
+    /// the first replica of the profile or QUORATE_REPLICAS that responds; if none responds, a warning is printed]
     #[arg(long, value_name = "URL")]
     replica: Option<String>,
+    /// The replicas to try in turn, from the environment or the profile.
+    #[arg(long = "try-replicas", env = "QUORATE_REPLICAS", value_delimiter = ',', hide = true)]
+    listed: Vec<String>,
+
     #[command(flatten)]
-    reach: ClientFlags,
+    access: AccessFlags,
 }
 
 /// Checks the policy file and prints the result.
@@ -89,7 +94,7 @@ pub(super) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result
         instances,
         templates: coverage.templates,
         notes: file.advisory_notes(),
-        warnings: [coverage.warnings, warnings].concat(),
+        warnings: [file.relay_warnings(), coverage.warnings, warnings].concat(),
     })?;
     Ok(ExitCode::Done)
 }
@@ -101,18 +106,19 @@ async fn fetch_series_and_policies(
     needs_policies: bool,
     warnings: &mut Vec<String>,
 ) -> Result<Option<(Option<Genesis>, SeriesList)>, Failure> {
-    let from = async |replica: &str| {
-        let client = arguments.reach.replica_client(replica)?;
+    let from = async |replica: Option<&str>| {
+        let client = arguments.access.connect_to_one(replica).await?;
         let in_force =
             if needs_policies { Some(served_genesis(&client.fetch_policies().await?)?) } else { None };
         Ok::<_, Failure>(Some((in_force, client.fetch_series().await?)))
     };
     if let Some(replica) = &arguments.replica {
-        return from(replica).await;
+        return from(Some(replica)).await;
     }
     let mut last_failure = None;
-    for replica in
-        std::env::var("QUORATE_REPLICAS").unwrap_or_default().split(',').filter(|it| !it.is_empty())
+    let listed = arguments.listed.iter().filter(|it| !it.is_empty()).map(|it| Some(it.as_str()));
+    for replica in listed
+        .chain((arguments.listed.is_empty() && arguments.access.has_key_and_addresses()).then_some(None))
     {
         match from(replica).await {
             Ok(fetched) => return Ok(fetched),
