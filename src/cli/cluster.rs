@@ -16,7 +16,7 @@ pub struct ClusterArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum ClusterCommand {
-    Draft(draft::DraftArgs),
+    Draft(Box<draft::DraftArgs>),
     #[command(flatten)]
     Next(Box<MembershipCommand>),
 }

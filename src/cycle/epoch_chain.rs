@@ -190,6 +190,7 @@ mod tests {
             sources: Vec::new(),
             policies: vec![policy],
             instances: Default::default(),
+            relays: Vec::new(),
         };
         let window = Some(Millis::from_secs(600));
         let parameters = EpochParameters { window, ..EpochParameters::default() };

@@ -102,6 +102,7 @@ fn genesis() -> Genesis {
             over: None,
         }],
         instances: Default::default(),
+        relays: Vec::new(),
     }
 }
 

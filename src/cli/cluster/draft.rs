@@ -4,28 +4,43 @@
 //! secret keys are never copied out of their files.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     path::{Path, PathBuf},
 };
 
+use clap::builder::PossibleValuesParser;
 use serde::Serialize;
 
-use crate::{ExitCode, Failure, common::roots::expiry_warning, output::CliOutput};
+use crate::{
+    ExitCode, Failure,
+    common::{connection::open_signer, roots::expiry_warning},
+    output::CliOutput,
+};
 use quorate_config::{
     GenesisDefaults, IncompleteTarget, PolicyFile,
     bootstrap::check_parameters,
-    draft::{Draft, DraftError, KeyRole},
+    draft::{Draft, DraftError, DraftMember, KeyRole},
     key_file::{read_public_key, read_secret_key},
+    signer::Signer,
 };
-use quorate_documents::{policy::matches_glob, root::VerifiedRoot, rules::Rules};
+use quorate_documents::{
+    genesis::RegisteredRelay,
+    policy::matches_glob,
+    root::{OperatorScope, RequestKind, VerifiedRoot},
+    rules::Rules,
+};
 use quorate_runtime::{clock::wall_clock, config_file::suggestion_suffix};
-use quorate_types::{Millis, PublicKey, TargetId};
+use quorate_types::{Digest, Millis, PublicKey, SourceId, TargetId};
 
 const HELP_EXAMPLES: &str = "\
 Examples:
-  quorate cluster draft draft.toml --party acme --replica 10.0.0.1:7100=replica.key
+  quorate cluster draft draft.toml --party acme --replica 10.0.0.1:7100=replica.key --api 10.0.0.1:7200
       add a replica; run this on the replica's machine
+  quorate cluster draft draft.toml --party acme --operator bot=bot.key --may stop --on 'airflow/*'
+      add an operator who may only stop some targets
+  quorate cluster draft draft.toml --party acme --relay airflow,temporal=relay.key.pub
+      let a relay carry these sources; the policy file must have been added
   quorate cluster draft draft.toml --party acme --owner owner.key --operator ada=ada.key
       add an owner and an operator; run this on the owner's machine
   quorate cluster draft draft.toml --policy policy.toml --agent airflow/pool=agent.key.pub
@@ -50,15 +65,28 @@ pub struct DraftArgs {
     /// The party that owns the keys; targets refer to this name in `owner`
     #[arg(long, value_name = "NAME")]
     party: Option<String>,
-    /// The secret key file that the party uses to sign roots
+    /// The key with which the party signs roots: a secret key file, an OpenSSH public key whose key is in
+    /// ssh-agent, or a signer file
     #[arg(long, value_name = "KEY", requires = "party")]
     owner: Option<PathBuf>,
     /// A replica's peer address and secret key file; repeat for each replica
     #[arg(long, value_name = "HOST:PORT=KEY", requires = "party", value_parser = parse_name_and_file)]
     replica: Vec<(String, PathBuf)>,
-    /// An operator's name and secret key file; repeat for each operator
+    /// The address at which clients reach that replica with their keys; repeat in the order of --replica
+    #[arg(long, value_name = "HOST:PORT", requires = "replica")]
+    api: Vec<String>,
+    /// An operator's name and key, in the same forms as for --owner; repeat for each operator
     #[arg(long, value_name = "NAME=KEY", requires = "party", value_parser = parse_name_and_file)]
     operator: Vec<(String, PathBuf)>,
+    /// Limit these operators to some kinds of request, or to reading with `none` [default: all]
+    #[arg(long, value_name = "KIND", requires = "operator", value_delimiter = ',', value_parser = PossibleValuesParser::new(RequestKind::ALL.iter().map(|it| it.as_str()).chain(["none"])))]
+    may: Vec<String>,
+    /// Limit these operators to the targets that match this pattern; repeat for each pattern [default: all]
+    #[arg(long, value_name = "PATTERN", requires = "operator")]
+    on: Vec<String>,
+    /// The sources that a relay may carry, separated by commas, and its public key; repeat for each relay
+    #[arg(long, value_name = "SOURCES=KEY.pub", requires = "party", value_parser = parse_name_and_file)]
+    relay: Vec<(String, PathBuf)>,
     /// The policy file with the timing parameters, targets and initial policies; see `quorate config example`
     #[arg(long, value_name = "FILE")]
     policy: Option<PathBuf>,
@@ -81,13 +109,7 @@ pub fn run(arguments: &DraftArgs, output: CliOutput) -> Result<ExitCode, Failure
     let new = || Draft::new(wall_clock().plus(ROOT_LIFETIME));
     let mut draft = Draft::read(&arguments.file).map_err(Failure::config_error)?.unwrap_or_else(new);
     let party = arguments.party.as_deref().unwrap_or_default();
-    let owner = arguments.owner.iter().map(|key| (KeyRole::Owner, "", key));
-    let replicas = arguments.replica.iter().map(|(address, key)| (KeyRole::Replica, address.as_str(), key));
-    let operators = arguments.operator.iter().map(|(name, key)| (KeyRole::Operator, name.as_str(), key));
-    for (role, name, key) in owner.chain(replicas).chain(operators) {
-        let key = read_secret_key(key).map_err(Failure::refusal_error)?;
-        draft.add_key(party, role, name, &key).map_err(draft_failure)?;
-    }
+    add_members(&mut draft, party, arguments)?;
     if let Some(file) = &arguments.policy {
         let policies = PolicyFile::read(file).map_err(Failure::config_error)?;
         check_parameters(policies.parameters()).map_err(Failure::config_error)?;
@@ -95,9 +117,68 @@ pub fn run(arguments: &DraftArgs, output: CliOutput) -> Result<ExitCode, Failure
         let completion = GenesisDefaults { agents, owner: arguments.party.clone(), rules: Rules::NEWEST };
         draft.set_policies(&policies, &completion).map_err(draft_failure)?;
     }
+    for (sources, file) in &arguments.relay {
+        if draft.is_for_next_root() {
+            let error = anyhow::anyhow!("the relays of a running cluster are not part of its root");
+            return Err(
+                Failure::usage_error(error).with_hint("add a [[relay]] table with `quorate policy apply`")
+            );
+        }
+        let sources: BTreeSet<SourceId> =
+            sources.split(',').map(SourceId::new).collect::<Result<_, _>>().map_err(Failure::usage_error)?;
+        let ed25519 = Digest::from_bytes(read_public_key_only(file)?.to_bytes());
+        let name = format!("{party:.55}-{:.8}", ed25519.to_string());
+        draft.add_relay(party, RegisteredRelay { name, ed25519, sources }).map_err(draft_failure)?;
+    }
     draft.write(&arguments.file).map_err(draft_failure)?;
     output.event(&DraftWrittenEvent::from_draft(&arguments.file, &draft))?;
     Ok(ExitCode::Done)
+}
+
+fn add_members(draft: &mut Draft, party: &str, arguments: &DraftArgs) -> Result<(), Failure> {
+    let DraftArgs { owner, replica, api, operator, may, on, .. } = arguments;
+    if !api.is_empty() && api.len() != replica.len() {
+        return Err(Failure::usage_error(anyhow::anyhow!("give --api once for each --replica")));
+    }
+    let kinds = RequestKind::ALL.iter().copied().filter(|kind| may.iter().any(|name| name == kind.as_str()));
+    let scope = OperatorScope {
+        targets: (!on.is_empty()).then(|| on.iter().cloned().collect()),
+        requests: (!may.is_empty()).then(|| kinds.collect()),
+    };
+    let mut add = |role, name: &str, key: Signer, api: Option<&String>| {
+        let scope = if role == KeyRole::Operator { scope.clone() } else { OperatorScope::UNLIMITED };
+        let member =
+            DraftMember { party, role, name, key: key.public(), api: api.map(String::as_str), scope };
+        draft.add_member(member, |message| key.sign(message).map_err(Failure::refusal_error))
+    };
+    owner.iter().try_for_each(|file| add(KeyRole::Owner, "", open_signer(file)?, None))?;
+    for (index, (address, file)) in replica.iter().enumerate() {
+        add(
+            KeyRole::Replica,
+            address,
+            read_secret_key(file).map_err(Failure::refusal_error)?.into(),
+            api.get(index),
+        )?;
+    }
+    operator.iter().try_for_each(|(name, file)| add(KeyRole::Operator, name, open_signer(file)?, None))
+}
+
+/// Reads a public key. A secret key has the same form, and would be published in the draft.
+fn read_public_key_only(file: &Path) -> Result<PublicKey, Failure> {
+    let beside = read_public_key(Path::new(&format!("{}.pub", file.display()))).ok();
+    if beside.is_some() && read_secret_key(file).ok().map(|key| key.public()) == beside {
+        let error = anyhow::anyhow!("{} is a secret key", file.display());
+        return Err(
+            Failure::refusal_error(error).with_hint("give the public key, the file that ends in .pub")
+        );
+    }
+    read_public_key(file).map_err(Failure::refusal_error)
+}
+
+impl From<DraftError> for Failure {
+    fn from(error: DraftError) -> Self {
+        draft_failure(error)
+    }
 }
 
 fn read_agent_keys(
@@ -117,7 +198,7 @@ fn read_agent_keys(
             );
             return Err(Failure::usage_error(error));
         }
-        let key = read_public_key(file).map_err(Failure::refusal_error)?;
+        let key = read_public_key_only(file)?;
         agents.extend(meant.into_iter().map(|target| (target.clone(), key)));
     }
     Ok(agents)

@@ -27,6 +27,7 @@ use crate::{
     ExitCode, Failure,
     common::{
         cluster::read_root,
+        connection::has_api_addresses,
         operator::ReplicaQueryArgs,
         protocol,
         roots::predict_rejection_reason,
@@ -35,8 +36,12 @@ use crate::{
     },
     output::CliOutput,
 };
-use quorate_config::{ReplicaFlags, draft::Draft, key_file::read_secret_key};
-use quorate_documents::root::VerifiedRoot;
+use quorate_config::{
+    ReplicaFlags,
+    draft::{Draft, DraftMember, KeyRole},
+    key_file::read_secret_key,
+};
+use quorate_documents::root::{OperatorScope, VerifiedRoot};
 use quorate_types::{Digest, Epoch, Protocol};
 
 const PROPOSE_HELP: &str = "\
@@ -46,7 +51,7 @@ Examples:
   quorate cluster draft next.toml --party acme --replica 10.0.0.5:7100=replica.key
       add a replica; run this on the new replica's machine
   quorate cluster remove next.toml r3
-  quorate cluster replace next.toml r3 --with 10.0.0.9:7100=replica.key
+  quorate cluster replace next.toml r3 --with 10.0.0.9:7100=replica.key --api 10.0.0.9:7200
       replace a replica whose key is lost
   quorate cluster propose next.toml --protocol chained-hotstuff
       switch the consensus protocol in the next epoch
@@ -116,6 +121,10 @@ pub(crate) enum MembershipCommand {
         /// The new replica's peer address and secret key file
         #[arg(long, value_name = "HOST:PORT=KEY", value_parser = parse_address_and_key)]
         with: (String, PathBuf),
+        /// The new replica's API address; required if the root has API addresses
+        #[arg(long, value_name = "HOST:PORT")]
+        api: Option<String>,
+
         /// Read the current root from this file and work offline [default: fetch it from the replicas]
         #[arg(long, value_name = "FILE")]
         after: Option<PathBuf>,
@@ -236,13 +245,26 @@ pub(crate) fn run(command: MembershipCommand, output: CliOutput) -> Result<ExitC
             draft.write(&file).map_err(draft_failure)?;
             propose(&file, current, output)
         }
-        MembershipCommand::Replace { file, old, with: (address, key), after, replicas } => {
+        MembershipCommand::Replace { file, old, with: (address, key), api, after, replicas } => {
             let current =
                 load_current_epoch(read_draft_rules_version(&file), after.as_deref(), replicas, output)?;
             let lost = replica_key(&old, &current.root)?;
             let mut draft = read_or_create_draft(&file, &current)?;
             let key = read_secret_key(&key).map_err(Failure::refusal_error)?;
-            draft.replace_replica(lost, &address, &key).map_err(draft_failure)?;
+            if api.is_none() && has_api_addresses(&current.root) {
+                let error = anyhow::anyhow!("the new replica needs --api HOST:PORT, as the others have one");
+                return Err(Failure::usage_error(error));
+            }
+            let party = draft.remove_replica(lost).map_err(draft_failure)?;
+            let member = DraftMember {
+                party: &party,
+                role: KeyRole::Replica,
+                name: &address,
+                key: key.public(),
+                api: api.as_deref(),
+                scope: OperatorScope::UNLIMITED,
+            };
+            draft.add_member(member, |message| Ok(key.sign(message))).map_err(draft_failure)?;
             draft.write(&file).map_err(draft_failure)?;
             propose(&file, current, output)
         }
@@ -273,11 +295,8 @@ pub(crate) fn sign_next_root(
         return Err(invalid_file_failure(draft, why)
             .with_hint("change the draft, and run `quorate cluster propose` again"));
     }
-    let envelope = add_signature_to_file(root, &next, fingerprint, |earlier| {
-        let key = read_secret_key(owner_key).map_err(Failure::refusal_error)?;
-        next.sign_as_successor(before.as_predecessor(), earlier, &key)
-            .map_err(|error| invalid_file_failure(root, error))
-    })?;
+    let envelope =
+        add_signature_to_file(root, &next, fingerprint, (Some(before.as_predecessor()), owner_key))?;
     output.event(&RootSigningProgress::new(root, &before, &next, &envelope))?;
     Ok(ExitCode::Done)
 }

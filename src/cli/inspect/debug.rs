@@ -12,8 +12,11 @@ use std::{
 use serde::Serialize;
 
 use crate::{
-    ClientFlags, ExitCode, Failure,
-    common::{cluster::DEV_REPLICA_URLS, runtime::run_async},
+    ExitCode, Failure,
+    common::{
+        connection::{ClusterFlags, Connection},
+        runtime::run_async,
+    },
     output::CliOutput,
 };
 use quorate_api::client::ReplicaClient;
@@ -65,20 +68,8 @@ struct BundleArguments {
     /// A log file whose last 10 MiB are included; repeat for each file
     #[arg(long = "log", value_name = "FILE")]
     logs: Vec<PathBuf>,
-    /// A replica's address, such as https://HOST:PORT; repeat for each replica [default: the four replicas of
-    /// `quorate dev`]
-    #[arg(
-        long = "replica",
-        env = "QUORATE_REPLICAS",
-        hide_env_values = true,
-        value_delimiter = ',',
-        value_name = "URL",
-        hide_default_value = true,
-        default_values = DEV_REPLICA_URLS
-    )]
-    replicas: Vec<String>,
     #[command(flatten)]
-    reach: ClientFlags,
+    cluster: ClusterFlags,
 }
 
 /// Runs `quorate debug`.
@@ -107,8 +98,8 @@ impl std::fmt::Display for BundleWrittenEvent {
 }
 
 async fn write_debug_bundle(arguments: BundleArguments, output: CliOutput) -> Result<ExitCode, Failure> {
-    let BundleArguments { out: directory, config, logs, replicas, reach } = arguments;
-    let client = reach.client(&replicas)?;
+    let BundleArguments { out: directory, config, logs, cluster } = arguments;
+    let Connection { client, urls: replicas, .. } = cluster.connect().await?;
     let unusable = |path: &Path, error: std::io::Error| {
         Failure::operation_error(anyhow::Error::new(error).context(format!("cannot use {}", path.display())))
     };

@@ -7,10 +7,11 @@ use std::{fmt, path::PathBuf};
 
 use serde::Serialize;
 
+use crate::common::connection::AccessFlags;
 use crate::{
-    ClientFlags, ExitCode, Failure,
+    ExitCode, Failure,
     common::{
-        cluster::{DEV_REPLICA_URLS, parse_first_address, read_document},
+        cluster::{parse_first_address, read_document},
         roots::{RootFiles, verify_in_any_epoch},
         runtime::run_async,
     },
@@ -60,11 +61,11 @@ struct VerifyArguments {
 
 #[derive(Debug, clap::Args)]
 struct EvidenceQueryArgs {
-    /// The replica's address
-    #[arg(long, env = "QUORATE_REPLICAS", hide_env_values = true, value_name = "URL", value_parser = parse_first_address, default_value = DEV_REPLICA_URLS[0])]
-    replica: String,
+    /// The replica's address [default: one in the root, or else the first of `quorate dev`]
+    #[arg(long, env = "QUORATE_REPLICAS", hide_env_values = true, value_name = "URL", value_parser = parse_first_address)]
+    replica: Option<String>,
     #[command(flatten)]
-    reach: ClientFlags,
+    access: AccessFlags,
 }
 
 #[derive(Debug, clap::Args)]
@@ -100,7 +101,7 @@ fn verify(arguments: &VerifyArguments, output: CliOutput) -> Result<ExitCode, Fa
 }
 
 async fn list(arguments: EvidenceQueryArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    let text = arguments.client()?.fetch_offences().await?;
+    let text = arguments.client().await?.fetch_offences().await?;
     for status in &text.evidence {
         output.event(&EvidenceLine(status))?;
     }
@@ -112,14 +113,14 @@ async fn list(arguments: EvidenceQueryArgs, output: CliOutput) -> Result<ExitCod
 
 /// Prints the exact bytes that the replica serves. Changing any byte makes verification fail.
 async fn show(arguments: ShowArguments, output: CliOutput) -> Result<ExitCode, Failure> {
-    let document = arguments.ask.client()?.fetch_evidence(arguments.digest).await?;
+    let document = arguments.ask.client().await?.fetch_evidence(arguments.digest).await?;
     output.document(&document)?;
     Ok(ExitCode::Done)
 }
 
 impl EvidenceQueryArgs {
-    fn client(&self) -> Result<ReplicaClient, Failure> {
-        self.reach.replica_client(&self.replica)
+    async fn client(&self) -> Result<ReplicaClient, Failure> {
+        self.access.connect_to_one(self.replica.as_deref()).await
     }
 }
 

@@ -5,10 +5,11 @@
 use serde::Serialize;
 use std::{collections::BTreeMap, fmt};
 
+use crate::common::connection::ClusterFlags;
 use crate::{
     ExitCode, Failure,
     common::{
-        replicas::{NoAnswer, ReplicaFlags, fetch_page, most_frequent},
+        replicas::{NoAnswer, fetch_page, most_frequent},
         time::{TypedTime, parse_time},
     },
     output::CliOutput,
@@ -50,7 +51,7 @@ pub(crate) struct HistoryArgs {
     #[arg(long, value_name = "COUNT", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     limit: u32,
     #[command(flatten)]
-    replicas: ReplicaFlags,
+    replicas: ClusterFlags,
 }
 
 pub(crate) async fn run(arguments: HistoryArgs, output: CliOutput) -> Result<ExitCode, Failure> {

@@ -3,15 +3,16 @@
 //! The command is read-only. Invariant: with `--root`, only plans and modes certified by the root's replicas
 //! are shown.
 
-use std::{fmt, path::PathBuf};
+use std::fmt;
 
 use serde::Serialize;
 
 use super::history::fetch_newest;
+use crate::common::connection::AccessFlags;
 use crate::{
-    ClientFlags, ExitCode, Failure,
+    ExitCode, Failure,
     common::{
-        cluster::{DEV_REPLICA_URLS, parse_first_address, parse_target, read_root},
+        cluster::{parse_first_address, parse_target, read_root},
         roots::fetch_chain,
         text::{ApprovalProgress, describe_reason, mode_name},
     },
@@ -56,20 +57,17 @@ Exit codes: 0 done, 1 the replica does not respond, 4 with --root: a plan or a h
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP_EXAMPLES)]
 pub struct PlanListArgs {
-    /// The replica's address
-    #[arg(long, env = "QUORATE_REPLICAS", hide_env_values = true, value_name = "URL", value_parser = parse_first_address, default_value = DEV_REPLICA_URLS[0])]
-    replica: String,
+    /// The replica's address [default: one in the root, or else the first of `quorate dev`]
+    #[arg(long, env = "QUORATE_REPLICAS", hide_env_values = true, value_name = "URL", value_parser = parse_first_address)]
+    replica: Option<String>,
     /// List only this target's plans [default: all targets]
     #[arg(long, value_name = "NAME", value_parser = parse_target)]
     target: Option<TargetId>,
     /// The maximum number of plans per target; the newest are shown
     #[arg(long, value_name = "COUNT", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..))]
     limit: u16,
-    /// Verify every plan against this root, or against an earlier or later root in its chain
-    #[arg(long, env = "QUORATE_ROOT", value_name = "FILE")]
-    root: Option<PathBuf>,
     #[command(flatten)]
-    reach: ClientFlags,
+    access: AccessFlags,
 }
 
 /// Fetches the replica's plans and prints them, oldest first.
@@ -77,8 +75,8 @@ pub struct PlanListArgs {
 /// # Errors
 /// Returns [`Failure`] with code 1 if the replica does not respond, and 4 if a plan fails verification.
 pub async fn run(arguments: PlanListArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    let root = arguments.root.as_deref().map(read_root).transpose()?;
-    let replica = arguments.reach.replica_client(&arguments.replica)?;
+    let root = arguments.access.root.as_deref().map(read_root).transpose()?;
+    let replica = arguments.access.connect_to_one(arguments.replica.as_deref()).await?;
     let url = replica.url();
     let mut targets = replica.status().await?.targets;
     if let Some(wanted) = &arguments.target {
@@ -341,7 +339,7 @@ impl fmt::Display for LoggedPlanLine {
 #[cfg(test)]
 mod tests {
     use super::{LoggedPlanLine, PlanListArgs, TargetSummaryLine, run};
-    use crate::{ClientFlags, ExitCode, output::CliOutput};
+    use crate::{ExitCode, output::CliOutput};
     use axum::{Json, Router, extract::RawQuery, http::StatusCode, routing::get};
     use quorate_api::{
         status::{StatusSnapshot, StopStatus, TargetStatus},
@@ -425,7 +423,12 @@ mod tests {
         std::fs::write(root.path(), verified_root().envelope().to_json()).expect("it is writable");
         let replica = serve(mock_routes(vec![serde_json::from_slice(&few).expect("it is JSON")])).await;
         let root = Some(root.path().to_owned());
-        let arguments = PlanListArgs { replica, target: None, limit: 2, root, reach: ClientFlags::default() };
+        let arguments = PlanListArgs {
+            replica: Some(replica),
+            target: None,
+            limit: 2,
+            access: super::AccessFlags { root, ..Default::default() },
+        };
         let refused =
             run(arguments, CliOutput::default()).await.expect_err("two of four signatures are not a quorum");
         assert_eq!(refused.code(), ExitCode::Refused);
@@ -452,11 +455,10 @@ mod tests {
         let replica = serve(mock_routes(vec![newest]).route("/v1/plans", get(serve_plans))).await;
         let target = plan().target;
         let arguments = PlanListArgs {
-            replica,
+            replica: Some(replica),
             target: Some(target),
             limit: 2,
-            root: None,
-            reach: ClientFlags::default(),
+            access: super::AccessFlags::default(),
         };
         let code = run(arguments, CliOutput::default()).await.expect("the plans are listed");
         assert_eq!(code, ExitCode::Done);

@@ -22,8 +22,8 @@ use self::{
     table::StatusTable,
 };
 use crate::{
-    ClientFlags, ExitCode, Failure,
-    common::cluster::DEV_REPLICA_URLS,
+    ExitCode, Failure,
+    common::connection::{ClusterFlags, Connection},
     output::{CliOutput, OutputFormat},
 };
 use quorate_api::status::StatusSnapshot;
@@ -51,18 +51,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP_EXAMPLES)]
 pub struct StatusArgs {
-    /// A replica's address, such as https://HOST:PORT; repeat for each replica [default: the four replicas of
-    /// `quorate dev`]
-    #[arg(
-        long = "replica",
-        env = "QUORATE_REPLICAS",
-        hide_env_values = true,
-        value_delimiter = ',',
-        value_name = "URL",
-        hide_default_value = true,
-        default_values = DEV_REPLICA_URLS
-    )]
-    replicas: Vec<String>,
     /// Show everything: a row for each replica, and all findings, targets and policies
     #[arg(long, conflicts_with = "dependencies")]
     details: bool,
@@ -77,7 +65,7 @@ pub struct StatusArgs {
     #[arg(long = "wait-ready", alias = "wait-whole", value_name = "SECONDS", num_args = 0..=1, default_missing_value = "300")]
     wait_whole: Option<u64>,
     #[command(flatten)]
-    reach: ClientFlags,
+    cluster: ClusterFlags,
 }
 
 /// Queries all replicas and prints their status.
@@ -85,16 +73,16 @@ pub struct StatusArgs {
 /// # Errors
 /// Returns [`Failure`] if the output cannot be written.
 pub async fn run(arguments: StatusArgs, reported: CliOutput) -> Result<ExitCode, Failure> {
-    let asked: Vec<String> = arguments.replicas.iter().chain(&arguments.beside).cloned().collect();
-    let client = arguments.reach.client(&asked)?;
-    let mut lines = fetch_all_statuses(&client, &arguments.replicas).await?;
+    let Connection { client, urls, .. } = arguments.cluster.connect().await?;
+    arguments.beside.iter().try_for_each(|url| client.check_address(url)).map_err(Failure::usage_error)?;
+    let mut lines = fetch_all_statuses(&client, &urls).await?;
     if let Some(seconds) = arguments.wait_whole {
         let watch = Stopwatch::start();
         while !lines.iter().all(ReplicaStatusResult::is_fully_ready)
             && watch.elapsed() < Millis::from_secs(seconds)
         {
             tokio::time::sleep(POLL_INTERVAL).await;
-            lines = fetch_all_statuses(&client, &arguments.replicas).await?;
+            lines = fetch_all_statuses(&client, &urls).await?;
         }
     }
     for line in &lines {

@@ -5,10 +5,11 @@
 use serde::Serialize;
 use std::{collections::BTreeMap, fmt};
 
+use crate::common::connection::ClusterFlags;
 use crate::{
     ExitCode, Failure,
     common::{
-        replicas::{NoAnswer, ReplicaFlags, fetch_page, most_frequent},
+        replicas::{NoAnswer, fetch_page, most_frequent},
         time::{TypedTime, parse_time},
     },
     output::CliOutput,
@@ -50,7 +51,7 @@ pub(crate) struct WhyArgs {
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     at: Option<TypedTime>,
     #[command(flatten)]
-    replicas: ReplicaFlags,
+    replicas: ClusterFlags,
 }
 
 pub(crate) async fn run(arguments: WhyArgs, output: CliOutput) -> Result<ExitCode, Failure> {

@@ -58,7 +58,7 @@ pub struct JoinArgs {
     /// Listen address for other replicas [default: the address in the draft, or its port on all interfaces]
     #[arg(long, value_name = "ADDRESS")]
     listen: Option<SocketAddr>,
-    /// Listen address for the HTTP API; a non-loopback address needs a certificate and tokens in replica.toml
+    /// Listen address for exporters and Prometheus; a non-loopback address needs a certificate and tokens in replica.toml
     #[arg(long, value_name = "ADDRESS", default_value_t = SocketAddr::from((Ipv4Addr::LOCALHOST, 8100)))]
     http: SocketAddr,
 }
@@ -130,8 +130,10 @@ impl JoinInputs {
             let error = anyhow::anyhow!("{}: this draft does not match the root", file.display());
             return Err(Failure::refusal_error(error).with_hint("use the draft that the owners signed"));
         }
-        let peers = draft.addresses().map(str::to_owned).collect();
-        Ok(Self { next: None, peers, genesis: policy_text(&draft.parse_genesis().map_err(draft_failure)?) })
+        let (peers, genesis) =
+            (draft.addresses().map(str::to_owned).collect(), draft.parse_genesis().map_err(draft_failure)?);
+        root.check_genesis(&genesis).map_err(Failure::refusal_error)?;
+        Ok(Self { next: None, peers, genesis: policy_text(&genesis) })
     }
 
     /// Reads and verifies the inputs for joining a running cluster.

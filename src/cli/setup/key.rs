@@ -11,7 +11,10 @@ use std::{
 use serde::Serialize;
 
 use crate::{ExitCode, Failure, output::CliOutput};
-use quorate_config::key_file::{generate_secret_key, read_public_key, read_secret_key, write_public_key};
+use quorate_config::{
+    key_file::{generate_secret_key, read_public_key, write_public_key},
+    signer::Signer,
+};
 use quorate_types::Digest;
 
 const EXAMPLES: &str = "\
@@ -21,8 +24,9 @@ Examples:
   quorate key show owner.key
       print the public key, for example to compare it with another owner's copy
 
-Each replica, owner, operator and agent has a separate key, generated on the machine that uses it. An owner's key \
-signs only roots, so keep it offline.";
+Each replica, owner, operator, agent and relay has a separate key, generated on the machine that uses it. An owner's \
+key signs only roots and suspensions, so keep it offline. Owners and operators can use an Ed25519 key in ssh-agent or a KMS \
+instead: see docs/security.md.";
 
 /// Generate a key pair, or show a public key
 #[derive(Debug, clap::Args)]
@@ -34,12 +38,13 @@ pub struct KeyArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum KeySubcommand {
-    /// Generate a new key pair
+    /// Generate one or more key pairs
     New {
-        /// The file to create for the secret key; the public key is written to FILE.pub
-        file: PathBuf,
+        /// The file to create for each secret key; the public key is written to FILE.pub
+        #[arg(required = true, value_name = "FILE")]
+        files: Vec<PathBuf>,
     },
-    /// Show the public key for a public or secret key file
+    /// Show the public key for a public key, secret key or signer file
     Show {
         /// The key file
         file: PathBuf,
@@ -52,13 +57,15 @@ enum KeySubcommand {
 /// Returns a [`Failure`] if an output file already exists, or the input file contains no key.
 pub fn run(arguments: &KeyArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match &arguments.what {
-        KeySubcommand::New { file } => generate_key_pair(file, output),
+        KeySubcommand::New { files } => {
+            files.iter().try_fold(ExitCode::Done, |_, file| generate_key_pair(file, output))
+        }
         KeySubcommand::Show { file } => {
             let is_public = file.extension().is_some_and(|extension| extension == "pub");
             let public = if is_public {
                 read_public_key(file).map_err(Failure::operation_error)?
             } else {
-                read_secret_key(file).map_err(Failure::operation_error)?.public()
+                Signer::open(file).map_err(Failure::operation_error)?.public()
             };
             output.event(&PublicKeyReport {
                 keyid: public.id(),

@@ -14,14 +14,13 @@ use crate::{
     cluster::{draft::draft_failure, next_root},
     common::{
         cluster::read_envelope,
-        roots::expiry_warning,
+        roots::{describe_access, expiry_warning},
         signing::{
             add_signature_to_file, format_fingerprint, invalid_file_failure, parse_fingerprint, read_draft,
         },
     },
     output::CliOutput,
 };
-use quorate_config::key_file::read_secret_key;
 use quorate_documents::{
     genesis::Genesis,
     policy::Target,
@@ -62,7 +61,7 @@ enum RootSubcommand {
         /// The current root, if the draft is for the next epoch of a running cluster
         #[arg(long, value_name = "FILE")]
         after: Option<PathBuf>,
-        /// The owner's secret key
+        /// The owner's key: a secret key file, an OpenSSH public key whose key is in ssh-agent, or a signer file
         #[arg(long, value_name = "KEY")]
         owner_key: PathBuf,
         /// The root file to add the signature to; created if it does not exist
@@ -124,12 +123,22 @@ fn sign_root(
     fingerprint: &str,
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
-    let root = read_draft(draft)?.build_first_root().map_err(draft_failure)?;
-    let envelope = add_signature_to_file(file, &root, fingerprint, |earlier| {
-        let key = read_secret_key(owner_key).map_err(Failure::refusal_error)?;
-        root.sign(earlier, &key).map_err(|error| invalid_file_failure(file, error))
-    })?;
-    output.event(&RootSignatureStatus::new(file, &root, &envelope))?;
+    let draft = read_draft(draft)?;
+    let (root, genesis) =
+        (draft.build_first_root().map_err(draft_failure)?, draft.parse_genesis().map_err(draft_failure)?);
+    let envelope = add_signature_to_file(file, &root, fingerprint, (None, owner_key))?;
+    let mut status = RootSignatureStatus::new(file, &root, &envelope);
+    for owner in genesis
+        .owners_of_relayed_sources()
+        .into_iter()
+        .filter(|it| !status.signed_by.iter().any(|by| by == it))
+        .collect::<Vec<_>>()
+    {
+        output.human_line(format_args!("{owner} must sign too, because a relay carries its source"))?;
+        status.is_enough = false;
+    }
+    output.event(&status)?;
+
     Ok(ExitCode::Done)
 }
 
@@ -204,6 +213,9 @@ struct RootSummary {
     operators: Vec<RootSummaryEntry>,
     targets: Vec<RootSummaryEntry>,
     policies: Vec<String>,
+    /// The API addresses, the limits on operators, and the relays.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    access: Vec<String>,
     genesis: Digest,
     until: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -239,6 +251,10 @@ impl RootSummary {
             policies: genesis.map_or_else(Vec::new, |it| {
                 it.declarations().map(|(policy, _)| policy.name.clone()).collect()
             }),
+            access: describe_access(root)
+                .into_iter()
+                .chain(genesis.into_iter().flat_map(describe_relays))
+                .collect(),
             genesis: root.genesis,
             until: Utc(root.not_after).to_string(),
             warning: expiry_warning(root),
@@ -252,6 +268,19 @@ impl RootSummary {
         let runs = |owner: &str| self.replicas.iter().filter(|replica| replica.owner == owner).count();
         self.owners.iter().map(String::as_str).filter(move |owner| runs(owner) > faulty)
     }
+}
+
+fn describe_relays(genesis: &Genesis) -> impl Iterator<Item = String> {
+    genesis.relays.iter().map(|relay| {
+        let sources =
+            relay.sources.iter().map(|it| format!("{it} ({})", genesis.source_owner(it).unwrap_or_default()));
+        format!(
+            "relay {}, key {:.8}, may carry: {}",
+            relay.name,
+            relay.ed25519.to_string(),
+            Vec::from_iter(sources).join(", ")
+        )
+    })
 }
 
 impl fmt::Display for RootSummary {
@@ -276,6 +305,7 @@ impl fmt::Display for RootSummary {
             members.iter().map(|it| format!("{} ({})", it.name, it.owner)).collect::<Vec<_>>().join(", ")
         };
         writeln!(f, "operators: {}", list(&self.operators))?;
+        self.access.iter().try_for_each(|line| writeln!(f, "{line}"))?;
         if !self.targets.is_empty() {
             writeln!(f, "targets: {}", list(&self.targets))?;
             writeln!(f, "initial policies: {}", self.policies.join(", "))?;

@@ -1,14 +1,15 @@
 //! The members of an epoch, as `quorate cluster show` and `quorate cluster propose` print them.
 
-use std::fmt;
+use std::{collections::BTreeMap, fmt};
 
 use serde::Serialize;
 
+use crate::common::roots::describe_access;
 use quorate_documents::{
     genesis::format_truncated_names,
     root::{EpochParameters, Root, RootReplica},
 };
-use quorate_types::{CommitteeSize, Epoch, Protocol, TargetId, Utc};
+use quorate_types::{CommitteeSize, Digest, Epoch, Protocol, TargetId, Utc};
 
 /// A replica's details, formatted for output.
 #[derive(Clone, Serialize, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,6 +40,12 @@ pub(super) struct CommitteeSummary {
     pub(super) owners: Vec<String>,
     pub(super) owners_needed: u32,
     pub(super) operators: Vec<String>,
+    /// The API addresses and the limits on operators.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) access: Vec<String>,
+    /// The owners' and operators' keys, each with its holder.
+    #[serde(skip)]
+    pub(super) keys: BTreeMap<String, Digest>,
     pub(super) protocol: Protocol,
     #[serde(skip_serializing_if = "EpochParameters::is_empty")]
     pub(super) parameters: EpochParameters,
@@ -91,6 +98,10 @@ impl CommitteeSummary {
             owners: root.owners.iter().map(|owner| owner.name.clone()).collect(),
             owners_needed: root.owner_threshold,
             operators: root.operators.iter().map(|it| format!("{} ({})", it.name, it.owner)).collect(),
+            access: describe_access(root),
+            keys: (root.owners.iter().map(|it| (format!("owner {}", it.name), it.ed25519)))
+                .chain(root.operators.iter().map(|it| (format!("operator {}", it.name), it.ed25519)))
+                .collect(),
             protocol: root.protocol,
             parameters: root.parameters,
             until: Utc(root.not_after).to_string(),
@@ -109,6 +120,8 @@ impl fmt::Display for CommitteeSummary {
             owners,
             owners_needed,
             operators,
+            access,
+            keys: _,
             protocol,
             parameters: _,
             until,
@@ -127,6 +140,7 @@ impl fmt::Display for CommitteeSummary {
             owners.join(", ")
         )?;
         writeln!(f, "operators: {}", operators.join(", "))?;
+        access.iter().try_for_each(|line| writeln!(f, "{line}"))?;
         write!(f, "valid until {until}")
     }
 }

@@ -51,7 +51,7 @@ async fn fetch_current_epoch(
 ) -> Result<CurrentEpoch, Failure> {
     let ClusterConnection { client, root, .. } = ClusterConnection::open(arguments, output).await?;
     let around = client.fetch_topology(&root, progress_callback(output)).await;
-    let mut rules = root.root().rules;
+    let mut rules = root.root().known_rules();
     if rules.is_none() {
         // Ignore errors: a cluster that has lost most of its replicas must still be able to get a new root.
         let served = client
@@ -94,7 +94,7 @@ pub(super) fn load_current_epoch(
             .ok()?;
         (genesis.digest() == root.root().genesis).then(|| genesis.rules.number())
     };
-    let rules = root.root().rules.or_else(beside);
+    let rules = root.root().known_rules().or_else(beside);
     Ok(CurrentEpoch {
         root,
         around: ClusterTopology { addresses, unheard: Vec::new() },

@@ -54,7 +54,7 @@ pub(super) fn propose(file: &Path, current: CurrentEpoch, output: CliOutput) -> 
     // `root sign` works offline, so write the default rules version into the draft if it cannot be derived
     // from the current root.
     let default = Draft::default_rules_version(rules);
-    if draft.rules_version().is_none() && default != Draft::default_rules_version(root.root().rules) {
+    if draft.rules_version().is_none() && default != Draft::default_rules_version(root.root().known_rules()) {
         draft.set_rules_version(default);
         draft.write(file).map_err(draft_failure)?;
     }
@@ -169,6 +169,10 @@ fn describe_changes(before: &CommitteeSummary, after: &CommitteeSummary) -> Vec<
     let names = |names: &[String]| names.iter().cloned().collect();
     compare("owner ", names(&before.owners), names(&after.owners));
     compare("operator ", names(&before.operators), names(&after.operators));
+    compare("", names(&before.access), names(&after.access));
+    let replaced =
+        after.keys.iter().filter(|(holder, key)| before.keys.get(*holder).is_some_and(|old| old != *key));
+    changes.extend(replaced.map(|(holder, key)| format!("{holder} has a new key: {key}")));
     if after.may_fail < before.may_fail {
         changes.push(format!("faulty replicas tolerated: {} -> only {}", before.may_fail, after.may_fail));
     }

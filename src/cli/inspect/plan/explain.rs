@@ -478,6 +478,7 @@ when = { absent = 1.5 }
             sources: Vec::new(),
             policies: file.policies().to_vec(),
             instances: Default::default(),
+            relays: Vec::new(),
         };
         let exactly = |value| {
             let point = Quantity::from_i64(value);

@@ -9,10 +9,11 @@ use std::{
 };
 
 use super::super::plans;
+use crate::common::connection::AccessFlags;
 use crate::{
-    ClientFlags, ExitCode, Failure,
+    ExitCode, Failure,
     common::{
-        cluster::{DEV_REPLICA_URLS, parse_first_address, read_document},
+        cluster::{parse_first_address, read_document},
         runtime::run_async,
     },
     output::{CliOutput, is_stdout},
@@ -80,10 +81,10 @@ pub(super) struct BundleSource {
     #[arg(long, value_name = "FILE")]
     bundle: Option<PathBuf>,
     /// The replica to query, unless --bundle is given
-    #[arg(long, env = "QUORATE_REPLICAS", hide_env_values = true, value_name = "URL", value_parser = parse_first_address, default_value = DEV_REPLICA_URLS[0])]
-    replica: String,
+    #[arg(long, env = "QUORATE_REPLICAS", hide_env_values = true, value_name = "URL", value_parser = parse_first_address)]
+    replica: Option<String>,
     #[command(flatten)]
-    reach: ClientFlags,
+    access: AccessFlags,
 }
 
 /// An evidence bundle, with the plan that the user selected.
@@ -148,7 +149,7 @@ pub(super) async fn fetch_plan_and_bundle(source: &BundleSource) -> Result<Loade
             "no plan selected: pass a digest prefix, a cycle number or --bundle FILE"
         ))
     })?;
-    let replica = source.reach.replica_client(&source.replica)?;
+    let replica = source.access.connect_to_one(source.replica.as_deref()).await?;
     let url = replica.url();
     let (plans, advice) = (plans::fetch_recent_plans(&replica).await?, replica.fetch_shadow_plans().await?);
     let mut meant = Vec::new();

@@ -9,11 +9,9 @@ use std::{
     ops::Range,
 };
 
-use super::replays::Replays;
-use crate::{
-    Failure,
-    common::replicas::{ReplicaFlags, fetch_raw_page},
-};
+use super::replays::{MAX_PERIOD, Replays};
+use crate::common::connection::ClusterFlags;
+use crate::{Failure, common::replicas::fetch_raw_page};
 use quorate_api::{
     client::ReplicaClient,
     on_call::{StoredSeries, StoredWindow, WindowsPage},
@@ -35,7 +33,11 @@ use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
 /// The maximum total size of the metric names in one request, which keeps its URL below 8 KB.
 const MAX_NAME_BYTES_PER_REQUEST: usize = 2_000;
 
-const OTHER_INPUT: &str = "raw samples can answer it: use --prometheus";
+/// How often a page is requested before the next replica is tried. A replica refuses it while its database is busy.
+const MAX_ATTEMPTS: u32 = 3;
+const RETRY_BACKOFF: std::time::Duration = std::time::Duration::from_secs(1);
+
+const OTHER_INPUT: &str = "use --prometheus, which reads raw samples";
 
 struct HistoryReader {
     /// The replicas that have not failed yet. The last one is asked.
@@ -50,23 +52,32 @@ struct HistoryReader {
 /// Replays the requested period, and returns a description of the input. If `is_open_ended`, the period ends
 /// with the newest stored window, whatever this machine's clock shows.
 pub(super) async fn replay(
-    flags: &ReplicaFlags,
+    flags: &ClusterFlags,
     in_force: Option<&Genesis>,
     is_open_ended: bool,
     replays: &mut Replays,
 ) -> Result<String, Failure> {
     let (geneses, window) = (replays.geneses(), replays.file.parameters.window);
-    if geneses.iter().any(|genesis| genesis.parameters.window != window) {
+    let stored = in_force.map_or(window, |in_force| in_force.parameters.window);
+    if let Some(other) = geneses.iter().map(|genesis| genesis.parameters.window).find(|it| *it != stored) {
         let error = anyhow::anyhow!(
-            "the stored statistics cannot answer policies with another `window` than the cluster's"
+            "the policies have a `window` of {}, but the cluster stores windows of {}",
+            format_duration(other),
+            format_duration(stored)
         );
         return Err(Failure::refusal_error(error).with_hint(OTHER_INPUT));
     }
     let selectors = geneses.iter().flat_map(|genesis| &genesis.policies).flat_map(Policy::selectors);
     let statistics: BTreeSet<Statistic> =
         geneses.iter().flat_map(|genesis| needed_statistics(genesis)).collect();
+    let connection = flags.connect().await?;
     let mut reader = HistoryReader {
-        replicas: flags.clients()?.into_iter().rev().collect(),
+        replicas: connection
+            .urls
+            .iter()
+            .rev()
+            .map(|url| ReplicaClient::new(connection.client.clone(), url))
+            .collect(),
         statistics: Vec::from_iter(statistics.into_iter().map(Statistic::as_str)).join(","),
         selection: SeriesSelection::new(selectors),
         window,
@@ -75,10 +86,12 @@ pub(super) async fn replay(
     let groups = group_metric_names(reader.selection.selectors());
     if is_open_ended {
         let empty = reader.fetch("", &(UnixMillis::ZERO..UnixMillis::ZERO)).await?;
-        replays.requested.end = empty.newest_ms.unwrap_or_default().plus(window);
+        // A replica cannot make the replay run for ever by claiming a window in the far future.
+        let latest = replays.requested.start.plus(MAX_PERIOD);
+        replays.requested.end = empty.newest_ms.unwrap_or_default().plus(window).min(latest);
     }
     let until = WindowIndex::from_time(replays.requested.end, window).start(window);
-    let (mut next, mut count) = (Some(replays.requested.start), 0);
+    let (mut next, mut count, mut doubtful) = (Some(replays.requested.start), 0, 0);
     while let Some(since) = next {
         let mut windows = BTreeMap::new();
         next = reader.read_page(&groups[0], since..until, &mut windows).await?;
@@ -92,6 +105,7 @@ pub(super) async fn replay(
         // The newest window may be stored between two requests, and would then lack some metrics.
         for (stored, _) in windows.into_values().filter(|(_, requests)| *requests == groups.len()) {
             check_answerable(replays, &stored)?;
+            doubtful += usize::from(stored.has_unknown || !stored.missed.is_empty());
             let step = stored.into_step(window, &mut replays.coverage);
             replays.feed(&step, window)?;
             count += 1;
@@ -106,15 +120,26 @@ pub(super) async fn replay(
         )));
     };
     let missing = (replayed.end.since(replayed.start).as_millis() / window.as_millis()).saturating_sub(count);
-    if missing > 0 {
-        let windows = format_count(usize::try_from(missing).unwrap_or(usize::MAX), "window");
-        replays
-            .warn(format!("the history lacks {windows} of this period; policies read unknown values there"));
-    }
+    warn_about_unknown_windows(replays, usize::try_from(missing).unwrap_or(usize::MAX), doubtful);
     if let Some(in_force) = in_force {
         warn_about_unselected_series(replays, in_force);
     }
     Ok(format!("the history of {}", reader.replicas.last().map_or("", ReplicaClient::url)))
+}
+
+fn warn_about_unknown_windows(replays: &mut Replays, missing: usize, doubtful: usize) {
+    if missing > 0 {
+        let windows = format_count(missing, "window");
+        replays
+            .warnings
+            .push(format!("the history lacks {windows} of this period; policies read unknown values there"));
+    }
+    if doubtful > 0 {
+        let windows = format_count(doubtful, "window");
+        replays.warnings.push(format!(
+            "the cluster may have missed samples in {windows}; policies may read unknown values there"
+        ));
+    }
 }
 
 fn group_metric_names(selectors: &[Selector]) -> Vec<String> {
@@ -132,7 +157,8 @@ fn group_metric_names(selectors: &[Selector]) -> Vec<String> {
 
 fn check_answerable(replays: &mut Replays, window: &StoredStatistics) -> Result<(), Failure> {
     if let Some((policy, why)) = find_unanswerable(&replays.file, window).first() {
-        let error = anyhow::anyhow!("the stored history cannot answer policy {}: {why}", policy.name);
+        let error =
+            anyhow::anyhow!("the stored statistics are not enough to evaluate policy {}: {why}", policy.name);
         let hint =
             format!("select a single series, or set `combine` to \"max\" or \"min\"; or {OTHER_INPUT}");
         return Err(Failure::refusal_error(error).with_hint(hint));
@@ -195,7 +221,7 @@ impl HistoryReader {
         let keys: BTreeMap<u64, SeriesKey> =
             keys.filter(|(_, key)| self.selection.is_read_by_selector(key)).collect();
         let period = period.start..page.next.map_or(period.end, |next| next.min(period.end));
-        for StoredWindow { start_ms, index, missed, values } in page.windows {
+        for StoredWindow { start_ms, index, missed, has_unknown, values } in page.windows {
             let window = WindowIndex::new(index);
             if window.start(self.window) != start_ms || !period.contains(&start_ms) {
                 let error = anyhow::anyhow!(
@@ -207,7 +233,7 @@ impl HistoryReader {
                     "if an epoch changed `window`, set --since to a time after it: see `quorate history`";
                 return Err(Failure::refusal_error(error).with_hint(hint));
             }
-            let empty = || (StoredStatistics { window, series: BTreeMap::new(), missed }, 0);
+            let empty = || (StoredStatistics { window, series: BTreeMap::new(), missed, has_unknown }, 0);
             let (stored, pages) = windows.entry(start_ms).or_insert_with(empty);
             *pages += 1;
             for (id, statistic, median, low, high) in values {
@@ -235,7 +261,9 @@ impl HistoryReader {
             ("until", Some(period.end.as_millis().to_string())),
         ];
         let mut errors = Vec::new();
+        let mut attempts = 0;
         while let Some(replica) = self.replicas.last() {
+            attempts += 1;
             match fetch_raw_page(replica, "/v1/windows", &query)
                 .await
                 .map(|body| serde_json::from_slice(&body))
@@ -244,13 +272,18 @@ impl HistoryReader {
                 Ok(Err(error)) => {
                     errors.push(format!("{}: the response is malformed: {error}", replica.url()));
                 }
+                Err(_) if attempts < MAX_ATTEMPTS && self.stored.is_some() => {
+                    tokio::time::sleep(RETRY_BACKOFF).await;
+                    continue;
+                }
                 Err(error) => errors.push(error.message),
             }
             self.replicas.pop();
         }
         errors.dedup();
         let error = anyhow::anyhow!("no replica serves its stored windows: {}", errors.join("; "));
-        Err(Failure::operation_error(error).with_hint("--history needs a replica with a database"))
+        Err(Failure::operation_error(error)
+            .with_hint("--history needs a running replica with a database; see `quorate status`"))
     }
 }
 

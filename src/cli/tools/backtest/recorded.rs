@@ -6,12 +6,16 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{history, prometheus, replays::Replays, report};
+use super::{
+    history, prometheus,
+    replays::{MAX_PERIOD, Replays},
+    report,
+};
+use crate::common::connection::ClusterFlags;
 use crate::{
     ExitCode, Failure,
     common::{
-        operator::ClusterConnection,
-        replicas::ReplicaFlags,
+        operator::{ClusterConnection, ReplicaQueryArgs},
         time::{TypedTime, parse_time},
     },
     operate::policy::series::served_genesis,
@@ -29,9 +33,6 @@ use quorate_types::{Millis, UnixMillis};
 const CLUSTER: &str = "cluster";
 
 const DEFAULT_PERIOD: Millis = Millis::from_secs(7 * 86_400);
-
-/// The longest period. A year of 10 s windows takes many minutes, so a longer one is most likely a typing error.
-const MAX_PERIOD: Millis = Millis::from_secs(366 * 86_400);
 
 /// How long to wait for the policies in force, in seconds.
 const CLUSTER_TIMEOUT_S: u64 = 20;
@@ -63,7 +64,7 @@ pub(super) struct RecordedFlags {
     #[command(flatten)]
     server: prometheus::PrometheusFlags,
     #[command(flatten)]
-    replicas: ReplicaFlags,
+    replicas: ClusterFlags,
 }
 
 pub(super) async fn run(path: &Path, flags: &RecordedFlags, output: CliOutput) -> Result<ExitCode, Failure> {
@@ -72,7 +73,11 @@ pub(super) async fn run(path: &Path, flags: &RecordedFlags, output: CliOutput) -
     let other = flags.compare_with.as_deref().filter(|path| *path != Path::new(CLUSTER));
     let other_file = other.map(PolicyFile::read).transpose().map_err(Failure::config_error)?;
     let in_force = if flags.history || (flags.compare_with.is_some() && other.is_none()) {
-        let cluster = ClusterConnection::open(flags.replicas.to_query(CLUSTER_TIMEOUT_S), output).await?;
+        let cluster = ClusterConnection::open(
+            ReplicaQueryArgs { cluster: flags.replicas.clone(), timeout: CLUSTER_TIMEOUT_S },
+            output,
+        )
+        .await?;
         Some(served_genesis(&cluster.await_policies(|_| true).await?)?)
     } else {
         None
@@ -81,7 +86,10 @@ pub(super) async fn run(path: &Path, flags: &RecordedFlags, output: CliOutput) -
     let (file, baseline) = (build_genesis(&file, in_force.as_ref())?, baseline.or_else(|| in_force.clone()));
     let mut replays = Replays::new(file, baseline, requested);
     if replays.file.policies.is_empty() {
-        return Err(Failure::config_error(anyhow::anyhow!("{} has no policies to test", path.display())));
+        let error = anyhow::anyhow!("{} has no policies to test", path.display());
+        return Err(Failure::config_error(error).with_hint(
+            "a policy with `for_each` needs targets that match it; see `quorate targets discover`",
+        ));
     }
     let input = match (&flags.prometheus, &in_force) {
         (Some(url), _) => prometheus::replay(url, &flags.server, &mut replays).await?,
@@ -89,6 +97,14 @@ pub(super) async fn run(path: &Path, flags: &RecordedFlags, output: CliOutput) -
             history::replay(&flags.replicas, in_force.as_ref(), flags.until.is_none(), &mut replays).await?
         }
     };
+    if let Some(replayed) = replays.replayed.as_ref().filter(|_| flags.since.is_some())
+        && replayed.start.since(replays.requested.start) > replays.file.parameters.longest_hold
+    {
+        let start = format_date(replayed.start);
+        replays
+            .warnings
+            .push(format!("nothing was recorded between --since and {start}, so the replay starts there"));
+    }
     warn_about_witnesses(&mut replays);
     let outcomes = replays.finish();
     let baseline = other.map_or("the policies in force".to_owned(), |path| path.display().to_string());
