@@ -13,6 +13,7 @@ mod checkpoints;
 mod cli;
 mod conduct;
 mod decisions;
+mod deploy;
 mod dev;
 mod documents;
 mod epochs;

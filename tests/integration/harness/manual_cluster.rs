@@ -275,8 +275,17 @@ impl Drop for ManualCluster {
 }
 
 /// Returns the commands under a heading of docs/deploy.md, with the example names and addresses replaced as
-/// given in `own`.
+/// given in `own`. API addresses and relays are left out, as in a cluster whose clients use tokens.
 pub(crate) fn guide_commands(heading: &str, own: &[(&str, &str)]) -> Vec<String> {
+    let without_keys = |command: &String| {
+        let end = [" --api ", " --relay "].iter().find_map(|flag| command.find(flag));
+        command[..end.unwrap_or(command.len())].replace(" --after root.json --with", " --with")
+    };
+    whole_guide_commands(heading, own).iter().map(without_keys).collect()
+}
+
+/// Returns the commands under a heading of docs/deploy.md, with the replacements in `own`.
+pub(crate) fn whole_guide_commands(heading: &str, own: &[(&str, &str)]) -> Vec<String> {
     let page = include_str!("../../../docs/deploy.md");
     let below = page.split(&format!("## {heading}\n")).nth(1).expect("the heading is there");
     let block =
@@ -319,7 +328,7 @@ pub(crate) fn run_with_replicas(
 }
 
 /// Returns the example policies sped up 20 times, without owners and agents.
-fn quick_policies() -> String {
+pub(crate) fn quick_policies() -> String {
     let text = include_str!("../../../examples/policies/airflow.toml");
     let file = PolicyFile::parse("policy.toml", text).expect("the example is sound");
     let nobody = SecretKey::from_seed(&[1; 32]).public();

@@ -11,6 +11,7 @@ pub(crate) mod fixture;
 pub(crate) mod http;
 pub(crate) mod journal;
 pub(crate) mod manual_cluster;
+pub(crate) mod network;
 pub(crate) mod postgres;
 pub(crate) mod processes;
 pub(crate) mod telemetry;
