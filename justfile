@@ -207,7 +207,7 @@ nightly:
     #!/usr/bin/env bash
     set -uo pipefail
     failed=()
-    for step in docs sim-hours whole-loop stress models mutants sturdy "fuzz 300" "kill-loop 1000" fleet-life recovery-times bench-fleet bench-history postgres-versions kafka dbt packages upgrade peers; do
+    for step in docs sim-hours whole-loop stress models mutants sturdy "fuzz 300" "kill-loop 1000" fleet-life recovery-times bench-fleet bench-history postgres-versions kafka vault dbt packages upgrade peers; do
         printf '\n=== %s\n' "$step"
         # Unquoted because a step is a recipe name followed by its arguments.
         {{just_executable()}} $step || failed+=("$step")
@@ -303,3 +303,9 @@ hostile-source seconds="60":
 # Check that a replica serves honest clients during slow HTTP attacks (takes minutes; not in CI)
 slowhttptest:
     scripts/slowhttptest
+
+# Requires `vault` on the PATH, for example from conda-forge.
+# Test owner and operator keys in a real Vault
+vault:
+    cargo build --locked
+    scripts/vault target/debug/quorate
