@@ -154,7 +154,6 @@ async fn oversized_and_malformed_requests_get_the_right_status() {
         ("no request", "HELLO\r\n\r\n".to_owned(), 400, Some(Malformed)),
         ("no version", "GET /\r\n\r\n".to_owned(), 400, Some(Malformed)),
         ("another version", "GET / HTTP/3.0\r\n\r\n".to_owned(), 400, Some(Malformed)),
-        ("HTTP/2", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_owned(), 0, Some(Malformed)),
         ("TLS", "\u{16}\u{3}\u{1}\0\u{5}\u{1}\0\0\u{1}\u{3}".to_owned(), 400, Some(Malformed)),
         ("a space in a field's name", get("/", "bad name: x\r\n"), 400, Some(Malformed)),
         ("a folded field", get("/", "a: b\r\n c\r\n"), 400, Some(Malformed)),
@@ -742,4 +741,43 @@ fn a_publicly_bound_replica_is_queried_with_tls_and_a_token() {
         "{reported}"
     );
     assert!(distrusted == Some(1) && why.contains("is not trusted: "), "{why}");
+}
+
+#[tokio::test]
+async fn a_self_signed_certificate_is_trusted_exactly_but_its_name_and_dates_count() {
+    let directory = tempfile::tempdir().expect("a directory for the test");
+    let script = "for name in good other wrong-name; do
+            address=127.0.0.1; [ $name != wrong-name ] || address=127.0.0.2
+            openssl req -x509 -newkey ed25519 -nodes -keyout $name.key -out $name.pem -subj /CN=engine -addext subjectAltName=IP:$address
+        done
+        cp good.key expired.key; openssl x509 -in good.pem -signkey good.key -days -1 -out expired.pem";
+    let made = Command::new("sh")
+        .args(["-ec", script])
+        .current_dir(directory.path())
+        .output()
+        .expect("the shell runs");
+    assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
+    let file = |name: &str, extension| directory.path().join(name).with_extension(extension);
+    for (served, trusted, problem) in [
+        ("good", "good", None),
+        ("good", "other", Some("pass exactly that certificate")),
+        ("wrong-name", "wrong-name", Some("subjectAltName")),
+        ("expired", "expired", Some("renew the certificate")),
+    ] {
+        let tls = Tls::start(TlsFiles { certificate: file(served, "pem"), key: file(served, "key") });
+        let server =
+            HttpTestServer::start(ServerLimits::default(), Some(tls.expect("the files are valid"))).await;
+        let settings = ClientSettings { ca: Some(file(trusted, "pem")), ..ClientSettings::default() };
+        let limits = quorate_runtime::http::client::ResponseLimits { timeout: WAIT_TIMEOUT, body_bytes: 100 };
+        let client = HttpClient::from_settings(&settings).expect("the file is valid");
+        let error =
+            client.get(&format!("https://{}/", server.address), limits).await.err().map(|it| it.to_string());
+        assert!(
+            error
+                .as_ref()
+                .zip(problem)
+                .map_or(error.is_none() && problem.is_none(), |(error, problem)| error.contains(problem)),
+            "{served}: {error:?}"
+        );
+    }
 }

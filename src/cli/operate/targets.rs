@@ -191,8 +191,13 @@ pub async fn run(arguments: TargetsArgs, output: CliOutput) -> Result<ExitCode, 
 }
 
 fn listing_failure(error: anyhow::Error) -> Failure {
-    Failure::operation_error(error)
-        .with_hint("check --url and the login: --engine-token-file, or --user with --password-file")
+    let hint = match error.downcast_ref() {
+        Some(quorate_runtime::http::client::HttpError::Untrusted { .. }) => {
+            "the flag for the CA file is --engine-ca"
+        }
+        _ => "check --url and the login: --engine-token-file, or --user with --password-file",
+    };
+    Failure::operation_error(error).with_hint(hint)
 }
 
 impl DiscoverArgs {

@@ -7,6 +7,7 @@
 
 mod identity;
 mod settings;
+mod trust;
 
 use std::{
     net::IpAddr,
@@ -31,11 +32,10 @@ use hyper_util::{
     },
     rt::TokioExecutor,
 };
-use rustls::RootCertStore;
 
 use self::identity::KeyIdentity;
 pub use self::settings::{ClientSettings, ClientSettingsError};
-use self::settings::{Credentials, load_ca_file, load_system_ca_store, tls_client_config};
+use self::{settings::Credentials, trust::TrustStore};
 use crate::{causes::error_chain, clock::wall_clock, dependencies::InFlightAttempt};
 use quorate_types::{PublicKey, SecretKey, UnixMillis};
 
@@ -73,7 +73,7 @@ pub enum HttpError {
     #[error("refusing to send a token in clear text: {0} is not on this machine; use https://")]
     TokenInClear(String),
     /// The server's certificate was rejected, or the server supports no acceptable TLS version.
-    #[error("{address} is not trusted: {why}")]
+    #[error("{address} is not trusted: {}", trust::explain(why))]
     Untrusted {
         /// The requested address.
         address: String,
@@ -143,7 +143,7 @@ pub struct HttpClient {
 #[derive(Debug, Default)]
 struct HttpClientInner {
     /// The trusted CA certificates. If `None`, the system's are loaded on first use.
-    authorities: Option<RootCertStore>,
+    authorities: Option<TrustStore>,
     credentials: Credentials,
     identity: Option<KeyIdentity>,
 
@@ -168,7 +168,7 @@ impl HttpClient {
     pub fn from_settings(settings: &ClientSettings) -> Result<Self, ClientSettingsError> {
         let ClientSettings { ca, token_file, is_for_engines } = settings;
         let shared = HttpClientInner {
-            authorities: ca.as_deref().map(load_ca_file).transpose()?,
+            authorities: ca.as_deref().map(TrustStore::from_file).transpose()?,
             credentials: token_file.as_deref().map(Credentials::read).transpose()?.unwrap_or_default(),
             proxies: is_for_engines.then(Matcher::from_env),
             ..HttpClientInner::default()
@@ -374,9 +374,9 @@ impl HttpClientInner {
     /// Wraps a connector in TLS. This is called lazily, because loading the system's CA certificates reads
     /// several hundred kilobytes.
     fn wrap_in_tls<C>(&self, connector: C) -> HttpsConnector<C> {
-        let authorities = self.authorities.clone().unwrap_or_else(load_system_ca_store);
+        let authorities = self.authorities.clone().unwrap_or_else(TrustStore::from_system);
         HttpsConnectorBuilder::new()
-            .with_tls_config(tls_client_config(authorities))
+            .with_tls_config(authorities.into_client_config())
             .https_only()
             .enable_http1()
             .wrap_connector(connector)
@@ -388,8 +388,10 @@ impl HttpClientInner {
 pub(crate) fn https_connector(
     ca: Option<&Path>,
 ) -> Result<HttpsConnector<HttpConnector>, ClientSettingsError> {
-    let inner =
-        HttpClientInner { authorities: ca.map(load_ca_file).transpose()?, ..HttpClientInner::default() };
+    let inner = HttpClientInner {
+        authorities: ca.map(TrustStore::from_file).transpose()?,
+        ..HttpClientInner::default()
+    };
     let mut connector = HttpConnector::new();
     connector.enforce_http(false);
     Ok(inner.wrap_in_tls(connector))

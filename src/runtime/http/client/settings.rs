@@ -9,15 +9,9 @@ use std::{
     fmt,
     io::{self, Read as _},
     path::{Path, PathBuf},
-    sync::Arc,
 };
 
 use axum::http::{HeaderValue, Uri};
-use rustls::{
-    ClientConfig, RootCertStore,
-    crypto::ring,
-    pki_types::{CertificateDer, pem::PemObject as _},
-};
 
 use crate::secret_file::{SecretFileError, open_secret};
 
@@ -162,40 +156,11 @@ pub(super) fn canonical_origin(address: &Uri) -> Option<String> {
     Some(format!("{scheme}://{host}:{}", address.port_u16().unwrap_or(usual)))
 }
 
-/// Loads the CA certificates from a PEM file.
-pub(super) fn load_ca_file(path: &Path) -> Result<RootCertStore, ClientSettingsError> {
-    let none = |why| ClientSettingsError::NoCertificate { path: path.to_owned(), why };
-    let pem = std::fs::read(path)
-        .map_err(|error| ClientSettingsError::Unreadable { path: path.to_owned(), error })?;
-    let mut store = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(&pem) {
-        let certificate = certificate.map_err(|error| none(Some(error.to_string())))?;
-        store.add(certificate).map_err(|error| none(Some(error.to_string())))?;
-    }
-    if store.is_empty() { Err(none(None)) } else { Ok(store) }
-}
-
-/// Loads the system's CA certificates. If there are none, the store is empty and no server is trusted.
-pub(super) fn load_system_ca_store() -> RootCertStore {
-    let mut store = RootCertStore::empty();
-    store.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    store
-}
-
-/// Builds a client configuration for TLS 1.3 or 1.2 that verifies the server name against its certificate.
-pub(super) fn tls_client_config(authorities: RootCertStore) -> ClientConfig {
-    ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .expect("the provider has suites for both versions")
-        .with_root_certificates(authorities)
-        .with_no_client_auth()
-}
-
 #[cfg(test)]
 mod tests {
     use std::{fs, os::unix::fs::PermissionsExt as _, path::PathBuf};
 
-    use super::{ClientSettingsError, Credentials, SecretFileError, load_ca_file};
+    use super::{super::trust::TrustStore, ClientSettingsError, Credentials, SecretFileError};
 
     fn write_token_file(text: &str, mode: u32) -> (tempfile::TempDir, PathBuf) {
         let directory = tempfile::tempdir().expect("a temporary directory");
@@ -257,11 +222,11 @@ mod tests {
     #[test]
     fn a_ca_file_without_valid_certificates_is_rejected() {
         let (_directory, path) = write_token_file("no certificate\n", 0o644);
-        let error = load_ca_file(&path).expect_err("the file has no certificate").to_string();
+        let error = TrustStore::from_file(&path).expect_err("the file has no certificate").to_string();
         assert!(error.ends_with("holds no certificate in PEM form"), "{error}");
         let (_directory, path) =
             write_token_file("-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n", 0o644);
-        let error = load_ca_file(&path).expect_err("the certificate is invalid").to_string();
+        let error = TrustStore::from_file(&path).expect_err("the certificate is invalid").to_string();
         assert!(error.contains("holds no certificate in PEM form: "), "{error}");
     }
 }

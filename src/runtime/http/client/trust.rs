@@ -1,0 +1,152 @@
+//! Decides which server certificates a client trusts, and explains TLS errors.
+//!
+//! Invariant: every accepted certificate is valid now and for the server's name, even one that is trusted exactly.
+
+use std::{path::Path, sync::Arc};
+
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    client::{
+        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+        verify_server_cert_signed_by_trust_anchor, verify_server_name,
+    },
+    crypto::{WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature},
+    pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject as _},
+    server::ParsedCertificate,
+};
+
+use super::settings::ClientSettingsError;
+
+/// The certificates that a client trusts.
+#[derive(Clone, Debug)]
+pub(super) struct TrustStore {
+    authorities: RootCertStore,
+    /// The certificates from the user's file. A server may present one of them as its own.
+    listed: Vec<CertificateDer<'static>>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl TrustStore {
+    fn empty() -> Self {
+        Self {
+            authorities: RootCertStore::empty(),
+            listed: Vec::new(),
+            algorithms: ring::default_provider().signature_verification_algorithms,
+        }
+    }
+
+    /// Loads the certificates in a PEM file.
+    pub(super) fn from_file(path: &Path) -> Result<Self, ClientSettingsError> {
+        let none = |why| ClientSettingsError::NoCertificate { path: path.to_owned(), why };
+        let pem = std::fs::read(path)
+            .map_err(|error| ClientSettingsError::Unreadable { path: path.to_owned(), error })?;
+        let mut store = Self::empty();
+        for certificate in CertificateDer::pem_slice_iter(&pem) {
+            let certificate = certificate.map_err(|error| none(Some(error.to_string())))?;
+            store.authorities.add(certificate.clone()).map_err(|error| none(Some(error.to_string())))?;
+            store.listed.push(certificate);
+        }
+        if store.listed.is_empty() { Err(none(None)) } else { Ok(store) }
+    }
+
+    /// Loads the system's CA certificates. If there are none, no server is trusted.
+    pub(super) fn from_system() -> Self {
+        let mut store = Self::empty();
+        store.authorities.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        store
+    }
+
+    /// Builds a client configuration for TLS 1.3 or 1.2.
+    pub(super) fn into_client_config(self) -> ClientConfig {
+        ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .expect("the provider has suites for both versions")
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(self))
+            .with_no_client_auth()
+    }
+}
+
+/// Returns whether a server's own certificate was refused because it is marked as a CA, as `openssl req -x509`
+/// does by default. The dates are checked before this flag.
+fn is_marked_as_ca(error: &Error) -> bool {
+    let Error::InvalidCertificate(CertificateError::Other(other)) = error else { return false };
+    matches!(other.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity))
+}
+
+impl ServerCertVerifier for TrustStore {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let certificate = ParsedCertificate::try_from(end_entity)?;
+        match verify_server_cert_signed_by_trust_anchor(
+            &certificate,
+            &self.authorities,
+            intermediates,
+            now,
+            self.algorithms.all,
+        ) {
+            Err(error) if is_marked_as_ca(&error) && self.listed.iter().any(|it| it == end_entity) => {}
+            verified => verified?,
+        }
+        verify_server_name(&certificate, name).map(|()| ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+/// Returns the cause of a TLS error, and its remedy.
+pub(super) fn explain(error: &Error) -> String {
+    use CertificateError::{
+        BadSignature, Expired, ExpiredContext, NotValidForName, NotValidForNameContext, NotValidYet,
+        NotValidYetContext, UnknownIssuer,
+    };
+    let remedy = match error {
+        _ if is_marked_as_ca(error) => {
+            return "its certificate is self-signed or a CA's; pass exactly that certificate as the CA file"
+                .to_owned();
+        }
+        Error::InvalidCertificate(UnknownIssuer | BadSignature) => {
+            "pass the issuing CA's certificate as the CA file, and make the server send its intermediate certificates"
+        }
+        Error::InvalidCertificate(
+            Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. },
+        ) => "renew the certificate, or correct this machine's clock",
+        Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. }) => {
+            "use a name from the certificate's subjectAltName in the URL, or add this name there"
+        }
+        Error::General(_) => "check that the root is current, and that the address belongs to this replica",
+        Error::InvalidCertificate(_) => "issue an X.509 version 3 server certificate with a subjectAltName",
+        Error::InvalidMessage(_) => "the server does not seem to speak TLS; try http://, or another port",
+        Error::AlertReceived(_) | Error::PeerIncompatible(_) => {
+            "check that the server offers TLS 1.2 or 1.3 with forward secrecy, and whether it requires a client key or certificate"
+        }
+        _ => "check the URL, and any proxy in between",
+    };
+    format!("{error}; {remedy}")
+}
