@@ -155,6 +155,7 @@ pub async fn measure_cycles(setting: &CycleBenchConfig) -> Result<CycleBenchResu
         },
         otlp_traces: None,
         agents: true,
+        grpc_port: None,
     };
     let mut ready = None;
     let (_never, interrupted) = tokio::sync::watch::channel(false);

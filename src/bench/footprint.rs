@@ -76,6 +76,7 @@ pub async fn measure_footprint(setting: &FootprintBenchConfig) -> Result<Vec<Foo
         },
         otlp_traces: None,
         agents: true,
+        grpc_port: None,
     };
     let (mut processes, mut otlp) = (BTreeMap::new(), String::new());
     let (_never, interrupted) = tokio::sync::watch::channel(false);

@@ -91,6 +91,8 @@ pub struct DevConfig {
     pub otlp_traces: Option<String>,
     /// Whether to start the agents with their targets.
     pub agents: bool,
+    /// A second port for the relay.
+    pub grpc_port: Option<u16>,
 }
 
 /// An update from the development cluster to display to the user.
@@ -345,6 +347,7 @@ impl DevCluster {
     fn start_relay(&mut self, apis: &[String]) -> Result<(), DevError> {
         let mut arguments = to_strings(["relay", "--listen"]);
         arguments.push(self.plan.otlp_address().to_string());
+        arguments.extend(self.config.grpc_port.map(|port| format!("--grpc-port={port}")));
         arguments.extend(["--queue".to_owned(), self.directory.path().join("relay").display().to_string()]);
         let named = apis.iter().enumerate().map(|(index, api)| format!("r{index}={api}"));
         arguments.extend(named.flat_map(|replica| ["--to".to_owned(), replica]));

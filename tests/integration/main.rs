@@ -20,6 +20,7 @@ mod epochs;
 mod evidence;
 mod faults;
 mod fleets;
+mod grpc;
 mod harness;
 mod http;
 mod key_in_use;

@@ -69,7 +69,10 @@ pub struct DevArgs {
     /// First port for the replicas; each replica uses two ports [default: 7100]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     base_port: Option<u16>,
-    /// Port that receives OTLP over HTTP [default: 4318]
+    /// A second port for OTLP, such as 4317 for exporters that use gRPC with their default endpoint
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    grpc_port: Option<u16>,
+    /// Port that receives OTLP over HTTP and gRPC [default: 4318]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     otlp_port: Option<u16>,
     /// Policy file with timing settings, targets and policies [default: the one for the recorded Airflow
@@ -151,6 +154,7 @@ async fn run_cluster(
         },
         otlp_traces: arguments.otlp_traces,
         agents: !arguments.no_agents,
+        grpc_port: arguments.grpc_port,
     };
     let mut screen = show::DevEventPrinter::new(output, events);
     let mut ready = None;

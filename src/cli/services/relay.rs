@@ -13,7 +13,7 @@ use std::{
     net::{Ipv4Addr, SocketAddr},
     path::PathBuf,
 };
-use tokio::{net::TcpListener, sync::watch};
+use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 
 use self::destinations::Destinations;
 
@@ -67,6 +67,9 @@ pub struct RelayArgs {
     /// The relay's secret key. The policy file must list its public key in a `[[relay]]` table.
     #[arg(long, value_name = "FILE", requires = "root", conflicts_with = "replicas")]
     key: Option<PathBuf>,
+    /// A second port at the same address, for exporters that expect gRPC on 4317. Both ports serve HTTP and gRPC.
+    #[arg(long, value_name = "PORT")]
+    grpc_port: Option<u16>,
     /// Address to listen on.
     #[arg(long, value_name = "ADDRESS", default_value_t = SocketAddr::from((Ipv4Addr::LOCALHOST, 4318)))]
     listen: SocketAddr,
@@ -144,8 +147,13 @@ pub async fn run(arguments: RelayArgs, output: CliOutput) -> Result<ExitCode, Fa
     let api = ApiListener::open(&arguments.listener.config(), arguments.listen);
     let api = api.map_err(Failure::config_error)?;
     // The socket stays open while the relay switches to new replicas, so that clients wait and are not refused.
-    let socket = server::listen(arguments.listen).await.map_err(Failure::operation_error)?;
-    let socket = socket.into_std().map_err(Failure::operation_error)?;
+    let mut sockets = Vec::new();
+    for port in [arguments.listen.port()].into_iter().chain(arguments.grpc_port) {
+        let socket = server::listen(SocketAddr::new(arguments.listen.ip(), port))
+            .await
+            .map_err(Failure::operation_error)?;
+        sockets.push(socket.into_std().map_err(Failure::operation_error)?);
+    }
     let mut shutdown = std::pin::pin!(wait_for_shutdown_request());
     let status = loop {
         let config = RelayConfig {
@@ -158,11 +166,15 @@ pub async fn run(arguments: RelayArgs, output: CliOutput) -> Result<ExitCode, Fa
         arguments.kafka.clone().attach(&mut relay)?;
         log_recovery(relay.recovery());
         let (stop, stopped) = watch::channel(false);
-        let listener =
-            socket.try_clone().and_then(TcpListener::from_std).map_err(Failure::operation_error)?;
-        let server = tokio::spawn(api.clone().serve(listener, relay.routes(api.metrics()), stopped));
+        let (mut servers, routes) = (JoinSet::new(), relay.routes(api.metrics()));
+        for socket in &sockets {
+            let listener =
+                socket.try_clone().and_then(TcpListener::from_std).map_err(Failure::operation_error)?;
+            servers.spawn(api.clone().serve(listener, routes.clone(), stopped.clone()));
+        }
+        drop(routes);
         output.event(&RelayListeningEvent {
-            address: socket.local_addr().map_err(Failure::operation_error)?,
+            address: sockets[0].local_addr().map_err(Failure::operation_error)?,
             scheme: api.scheme(),
             replicas: destinations.replicas.len(),
             queue: arguments.queue.clone(),
@@ -175,11 +187,11 @@ pub async fn run(arguments: RelayArgs, output: CliOutput) -> Result<ExitCode, Fa
         };
         stop.send_replace(true);
         if is_shutdown {
-            drop(socket);
-            server.await.map_err(Failure::operation_error)?;
+            drop(sockets);
+            servers.join_all().await;
             break relay.stop().await;
         }
-        server.await.map_err(Failure::operation_error)?;
+        servers.join_all().await;
         relay.stop_at_once().await;
     };
     for replica in status.replicas {

@@ -1,7 +1,7 @@
 //! The HTTP server behind the API and the telemetry ingest endpoint. It has its own accept loop, with the
 //! limits needed to serve untrusted clients.
 //!
-//! It serves HTTP/1.0 and HTTP/1.1, over TLS if configured. Routing and authorisation are handled elsewhere.
+//! It serves HTTP/1.0, HTTP/1.1 and OTLP/gRPC, over TLS if configured. Routing and authorisation are elsewhere.
 //! [`bounds`] defines the limits on clients, and [`HttpCounters`] counts the connections and requests that
 //! were terminated. Invariant: a slow or idle client holds a connection only for a bounded time, and the
 //! number of connections is bounded both in total and per client.
@@ -11,6 +11,8 @@ mod connection_limiter;
 mod counters;
 mod deadlines;
 mod exchange;
+mod grpc;
+mod http2;
 mod tls;
 
 use std::{net::SocketAddr, sync::Arc, task::Poll, time::Duration};
@@ -185,6 +187,15 @@ impl ConnectionContext {
             bounds: Arc::clone(&self.bounds),
             counters: Arc::clone(&self.counters),
         };
+        let is_http2 = tokio::select! {
+            biased;
+            is_http2 = http2::is_requested(&transport) => is_http2,
+            cut = watch.wait_for_timeout() => return self.counters.record_termination(cut),
+            _ = self.stop.wait_for(|stop| *stop) => false,
+        };
+        if is_http2 {
+            return Box::pin(http2::serve(transport, exchange, self.stop)).await;
+        }
         let io = TokioIo::new(TrackedTransport { transport, deadlines: Arc::clone(&watch) });
         let mut connection = http1_connection_builder().serve_connection(io, exchange);
         let mut stopping = false;

@@ -62,6 +62,18 @@ pub const MAX_HEAD_BYTES: usize = 32 * 1024;
 /// The maximum number of header fields in a request.
 pub const MAX_HEADERS: usize = 64;
 
+/// The maximum number of concurrent gRPC calls on one connection. An exporter makes one at a time, and a
+/// collector ten.
+pub const MAX_STREAMS: u32 = 32;
+
+/// The maximum number of HTTP/2 streams that a client may reset before the server has seen them, or that it may
+/// make the server reset. Such streams cost work without counting towards [`MAX_STREAMS`].
+pub const MAX_PENDING_RESETS: usize = 64;
+
+/// The maximum number of body bytes that an HTTP/2 connection buffers before the routes read them, and so before
+/// their quotas apply. It allows 10 MB/s at a round-trip time of 25 ms.
+pub const MAX_UNREAD_BYTES: u32 = 256 * 1024;
+
 /// The maximum size of a request body. The ingest endpoint and the document routes enforce smaller limits and
 /// report them in the client's format. This is the fallback for any route without its own limit.
 pub const MAX_BODY_BYTES: usize = 5 * 1024 * 1024;

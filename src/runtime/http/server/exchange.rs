@@ -57,7 +57,19 @@ impl hyper::service::Service<Request<Incoming>> for RequestService {
 }
 
 impl RequestService {
-    async fn respond(mut self, mut request: Request<Incoming>) -> Response {
+    async fn respond(self, request: Request<Incoming>) -> Response {
+        let deadlines = Arc::clone(&self.deadlines);
+        let (mut response, early) = self.respond_within_limits(request.map(Body::new)).await;
+        if early {
+            // Close the connection, so that the unread rest of the body is not parsed as the next request.
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
+        deadlines.on_response_ready(early);
+        response
+    }
+
+    /// Returns the response, and whether it was ready before the end of the request.
+    pub(super) async fn respond_within_limits(mut self, mut request: Request<Body>) -> (Response, bool) {
         request.extensions_mut().insert(self.client.clone());
         if let Some(key) = self.key {
             request.extensions_mut().insert(key);
@@ -93,15 +105,10 @@ impl RequestService {
             response.headers_mut().remove(header::RETRY_AFTER);
         }
         let early = !pace.lock_state().ended;
-        if early {
-            // Close the connection, so that the unread rest of the body is not parsed as the next request.
-            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
-        }
-        self.deadlines.on_response_ready(early);
-        response
+        (response, early)
     }
 
-    fn exceeded_size_limit(&self, request: &Request<Incoming>) -> Option<TerminationReason> {
+    fn exceeded_size_limit(&self, request: &Request<Body>) -> Option<TerminationReason> {
         let target = request.uri();
         let length = target.path().len() + target.query().map_or(0, str::len);
         if length > MAX_TARGET_BYTES {
@@ -119,10 +126,13 @@ impl RequestService {
         if waits { self.bounds.long_poll } else { self.bounds.request }
     }
 
-    fn error_response(&self, cut: TerminationReason) -> Response {
+    pub(super) fn error_response(&self, cut: TerminationReason) -> Response {
         self.counters.record_termination(cut);
         let (status, why) = match cut {
             TerminationReason::TargetTooLong => (StatusCode::URI_TOO_LONG, "the request URL is too long"),
+            TerminationReason::HeadTooLarge => {
+                (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "the request has too many headers")
+            }
             TerminationReason::BodyTooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "the body is too large"),
             TerminationReason::BodyStalled | TerminationReason::BodyTimeout => {
                 (StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time")
@@ -135,7 +145,6 @@ impl RequestService {
             | TerminationReason::HeaderTimeout
             | TerminationReason::IdleTimeout
             | TerminationReason::AnswerNotTaken
-            | TerminationReason::HeadTooLarge
             | TerminationReason::Malformed
             | TerminationReason::Stopped => (
                 StatusCode::SERVICE_UNAVAILABLE,
@@ -204,7 +213,7 @@ impl BodyProgress {
 
 /// A request body that records its progress.
 struct ProgressTrackingBody {
-    body: Limited<Incoming>,
+    body: Limited<Body>,
     progress: Arc<BodyProgress>,
 }
 
