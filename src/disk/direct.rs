@@ -5,11 +5,10 @@
 //! [`DIRECT_IO_ALIGNMENT`]). Other buffers go through the cache. Invariant: the file's contents are the same
 //! either way, and only whole, previously unwritten sectors are written directly.
 
-use rustix::{fs::OFlags, io::Errno};
+use rustix::io::Errno;
 use std::{
-    fs::{File, OpenOptions},
+    fs::File,
     io::{self, Write as _},
-    os::unix::fs::OpenOptionsExt as _,
     path::Path,
 };
 
@@ -29,9 +28,7 @@ pub(crate) struct Appender {
 impl Appender {
     /// Creates an appender. `file` must be the file at `path`, opened for appending.
     pub(crate) fn new(file: File, path: &Path) -> Self {
-        let direct =
-            OpenOptions::new().append(true).custom_flags(OFlags::DIRECT.bits().cast_signed()).open(path);
-        Self { file, direct: direct.ok() }
+        Self { file, direct: crate::platform::open_direct(path) }
     }
 
     /// Returns the file handle. Syncing it also covers the direct writes.

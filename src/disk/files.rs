@@ -4,7 +4,7 @@
 //! is open on the same directory, in this process or any other.
 
 use rustix::{
-    fs::{Advice, FlockOperation, fadvise, fdatasync, flock, fsync},
+    fs::{FlockOperation, flock},
     io::Errno,
 };
 use std::{
@@ -89,8 +89,8 @@ impl FileDisk {
                 continue;
             }
             let file = File::open(item.path())?;
-            fdatasync(&file)?;
-            fadvise(&file, 0, None, Advice::DontNeed)?;
+            file.sync_data()?;
+            crate::platform::evict(&file)?;
         }
         Ok(())
     }
@@ -126,7 +126,7 @@ impl Disk for FileDisk {
         if let Some((_, finished)) = &self.appending {
             // The previous file is rarely read again, so free its cached pages for the new one. This is only
             // advice, so a failure is harmless.
-            let _ = fadvise(finished.file(), 0, None, Advice::DontNeed);
+            let _ = crate::platform::evict(finished.file());
         }
         self.appending = Some(self.open_appender(OpenOptions::new().create_new(true).mode(0o600), name)?);
         Ok(())
@@ -138,11 +138,11 @@ impl Disk for FileDisk {
 
     fn sync(&mut self, name: &str) -> Result<(), DiskError> {
         let file = self.appender_for(name)?.file();
-        fdatasync(file).map_err(|error| to_disk_error(name)(error.into()))
+        file.sync_data().map_err(to_disk_error(name))
     }
 
     fn sync_folder(&mut self) -> Result<(), DiskError> {
-        fsync(&self.directory).map_err(|error| to_disk_error("")(error.into()))
+        self.directory.sync_all().map_err(to_disk_error(""))
     }
 
     fn len(&self, name: &str) -> Result<u64, DiskError> {

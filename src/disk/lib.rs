@@ -9,6 +9,8 @@ mod direct;
 #[cfg(feature = "files")]
 mod files;
 mod header;
+#[cfg(feature = "files")]
+mod platform;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
 pub mod testing;
