@@ -328,10 +328,13 @@ impl TopicReader {
                     self.ingest_record(&record);
                     quiet = Stopwatch::start();
                 }
-                // The client reconnects to a single broker by itself.
+                // The client reconnects to a single broker by itself. It also looks up its group, which it does not
+                // need, so a login with rights only on the topic gets one error and then its records.
                 None
                 | Some(Err(KafkaError::MessageConsumption(
-                    RDKafkaErrorCode::BrokerTransportFailure | RDKafkaErrorCode::Resolve,
+                    RDKafkaErrorCode::BrokerTransportFailure
+                    | RDKafkaErrorCode::Resolve
+                    | RDKafkaErrorCode::GroupAuthorizationFailed,
                 ))) => {}
                 Some(Err(error)) => return Err(error.into()),
             }
