@@ -70,6 +70,8 @@ pub struct HttpFile {
     pub(super) in_clear: bool,
     pub(super) secrets: BTreeMap<String, SecretSource>,
     pub(super) target: HttpTargetSpec,
+    /// The state if the response omits the field that holds it.
+    pub(super) default: Option<serde_json::Value>,
 }
 
 /// The kind of target, the location of its state in a response, and the requests that read and set it.
@@ -200,6 +202,29 @@ struct RawStateConfig {
     number: Option<Spanned<String>>,
     choice: Option<Spanned<String>>,
     paused: Option<Spanned<String>>,
+    default: Option<Spanned<serde_json::Value>>,
+}
+
+impl RawStateConfig {
+    fn checked_default(&self, source: ConfigText<'_>) -> Result<Option<serde_json::Value>, ConfigError> {
+        let Some(default) = &self.default else { return Ok(None) };
+        let value = default.get_ref();
+        let (is_valid, expected) = if self.paused.is_some() {
+            (value.is_boolean(), "true or false")
+        } else if self.choice.is_some() {
+            (
+                value.as_str().is_some_and(|it| quorate_types::ShortName::new(it).is_ok()),
+                "the name of a choice",
+            )
+        } else {
+            (value.as_u64().is_some_and(|it| u32::try_from(it).is_ok()), "a whole number")
+        };
+        if is_valid {
+            Ok(Some(value.clone()))
+        } else {
+            Err(source.error(default.span(), format!("`default` must be {expected}")))
+        }
+    }
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -269,6 +294,8 @@ impl RawHttpFile {
         let checking = HttpFileValidator { secrets: &contents, ..checking };
         let names: Vec<&str> = secrets.keys().map(String::as_str).collect();
         let requests = SetStateSections { set: self.set, pause: self.pause, resume: self.resume };
+        let default =
+            self.state.as_ref().map_or(Ok(None), |state| state.get_ref().checked_default(source))?;
         let target = match (self.tell, self.read, self.state) {
             (Some(tell), None, None) => {
                 requests.reject_if_present(
@@ -291,7 +318,7 @@ impl RawHttpFile {
                 return Err(ConfigError::for_whole_file(source.file, message));
             }
         };
-        Ok(HttpFile { timeout, answer_bytes, in_clear: checking.in_clear, secrets, target })
+        Ok(HttpFile { timeout, answer_bytes, in_clear: checking.in_clear, secrets, target, default })
     }
 }
 
@@ -319,7 +346,7 @@ impl SetStateSections {
         state: &Spanned<RawStateConfig>,
         read: RequestTemplate,
     ) -> Result<HttpTargetSpec, ConfigError> {
-        let RawStateConfig { slots, number, choice, paused } = state.get_ref();
+        let RawStateConfig { slots, number, choice, paused, .. } = state.get_ref();
         let values =
             [(Placeholder::Slots, slots), (Placeholder::Number, number), (Placeholder::Choice, choice)];
         let mut values = values.into_iter().filter_map(|(word, at)| at.as_ref().map(|at| (word, at)));

@@ -179,13 +179,19 @@ impl Actuator for HttpActuator {
                 response_excerpt(&answer, secrets.values())
             ))
         })?;
-        let value = json.pointer(pointer).ok_or_else(|| {
-            unexpected_response_error(format!(
-                "the response has no value at {pointer:?}: compare the JSON pointer in [state] with \
+        // Without the enclosing object, the response is not the expected one, and the state is unknown.
+        let has_parent = pointer
+            .rsplit_once('/')
+            .and_then(|(parent, _)| json.pointer(parent))
+            .is_some_and(Value::is_object);
+        let value =
+            json.pointer(pointer).or(self.file.default.as_ref().filter(|_| has_parent)).ok_or_else(|| {
+                unexpected_response_error(format!(
+                    "the response has no value at {pointer:?}: compare the JSON pointer in [state] with \
                      the response, which is {}",
-                response_excerpt(&answer, secrets.values())
-            ))
-        })?;
+                    response_excerpt(&answer, secrets.values())
+                ))
+            })?;
         let found = ResponseValue { value, pointer, secrets: &secrets };
         match (plan.desired, &self.file.target) {
             (DesiredState::Slots { .. }, HttpTargetSpec::Value { word: Placeholder::Slots, .. }) => {

@@ -125,6 +125,8 @@ fn the_example_request_files_for_other_engines_are_correct() {
     for (name, text) in [
         ("prefect-work-pool.toml", include_str!("../../../../examples/engines/prefect-work-pool.toml")),
         ("dagster-pool.toml", include_str!("../../../../examples/engines/dagster-pool.toml")),
+        ("temporal-schedule.toml", include_str!("../../../../examples/engines/temporal-schedule.toml")),
+        ("temporal-rate-limit.toml", include_str!("../../../../examples/engines/temporal-rate-limit.toml")),
     ] {
         HttpFile::parse(name, text, Path::new(".")).expect("it describes a pool");
     }
@@ -229,6 +231,44 @@ async fn start_mock_engine(begins: &str) -> (String, Arc<Mutex<String>>) {
     let url = format!("http://{}", listener.local_addr().expect("it is bound"));
     tokio::spawn(axum::serve(listener, routes).into_future());
     (url, text)
+}
+
+/// The responses are excerpts from those of Temporal 1.31.
+#[tokio::test]
+async fn the_default_stands_for_an_omitted_field_but_not_for_a_missing_object() {
+    let schedule = include_str!("../../../../examples/engines/temporal-schedule.toml");
+    let rate = include_str!("../../../../examples/engines/temporal-rate-limit.toml");
+    let number = |value| DesiredState::Number { value };
+    let limit = plan_changing_state(
+        Limits::Number { unit: String::new(), min: 0, max: 9, max_step: 9 },
+        number(5),
+        number(0),
+    );
+    let cases = [
+        (schedule, pause_plan(), r#"{"schedule":{"state":{}}}"#, Some(DesiredState::Running {})),
+        (
+            schedule,
+            pause_plan(),
+            r#"{"schedule":{"state":{"notes":"x","paused":true}}}"#,
+            Some(DesiredState::Paused {}),
+        ),
+        (
+            rate,
+            limit.clone(),
+            r#"{"config":{"queueRateLimit":{"rateLimit":{"requestsPerSecond":5}}}}"#,
+            Some(number(5)),
+        ),
+        (rate, limit.clone(), r#"{"config":{"queueRateLimit":{"rateLimit":{}}}}"#, Some(number(0))),
+        (rate, limit, r#"{"effectiveRateLimit":{"requestsPerSecond":4000}}"#, None),
+    ];
+    for (file, plan, response, expected) in cases {
+        let (url, _) = start_mock_engine(response).await;
+        let http = http_actuator(&file.replace("http://127.0.0.1:7243/", "SERVER/it?"), &url, Path::new("."));
+        let labels = ["namespace", "schedule", "queue"].map(|name| (name.to_owned(), "x".to_owned()));
+        assert_eq!(http.clone_with_labels(labels.into()).read(&plan).await.ok(), expected, "{response}");
+    }
+    let error = HttpFile::parse("f", &schedule.replace("default = false", "default = 0"), Path::new("."));
+    assert!(error.is_err_and(|error| error.to_string().contains("must be true or false")));
 }
 
 fn plan_changing_state(limits: Limits, from: DesiredState, to: DesiredState) -> Plan {
