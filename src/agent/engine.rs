@@ -5,6 +5,8 @@
 //! Invariant: routine reads and targets whose last attempt failed together hold at most half of the permits,
 //! so they cannot delay a plan for a healthy target.
 
+mod window;
+
 use std::{
     num::NonZeroU16,
     sync::{Arc, Mutex, PoisonError},
@@ -17,7 +19,9 @@ use tokio::{
     time::Instant,
 };
 
+use self::window::{ConcurrencyWindow, WindowSlot};
 use crate::actuator::ActuatorError;
+use quorate_runtime::{circuit_breaker::RetryCurve, http::client::HttpError};
 
 /// The longest `Retry-After` delay that is honored.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(60);
@@ -32,6 +36,8 @@ pub struct EngineLimiter {
     name: Arc<str>,
     permits: Arc<Semaphore>,
     low_priority_permits: Arc<Semaphore>,
+    window: ConcurrencyWindow,
+    pub(crate) retry_curve: RetryCurve,
     paused_until: Arc<Mutex<Option<Instant>>>,
     /// The minimum interval between two periodic reads of target state.
     read_interval: Duration,
@@ -51,6 +57,7 @@ pub(crate) enum Priority {
 /// A permit for one target to send requests to the engine. It is released on drop.
 #[derive(Debug)]
 pub(crate) struct EnginePermit {
+    _slot: WindowSlot,
     _permits: (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>),
 }
 
@@ -64,6 +71,8 @@ impl EngineLimiter {
             name: name.into(),
             permits: Arc::new(Semaphore::new(at_once)),
             low_priority_permits: Arc::new(Semaphore::new((at_once / 2).max(1))),
+            window: ConcurrencyWindow::new(at_once),
+            retry_curve: RetryCurve::default(),
             paused_until: Arc::default(),
             read_interval: Duration::from_secs(1) / u32::from(READS_PER_SECOND.get()),
             has_own_rate: false,
@@ -76,6 +85,12 @@ impl EngineLimiter {
     #[must_use]
     pub fn with_reads_per_second(self, reads: NonZeroU16) -> Self {
         Self { read_interval: Duration::from_secs(1) / u32::from(reads.get()), has_own_rate: true, ..self }
+    }
+
+    /// Sets how the delay between failed reads of a target grows.
+    #[must_use]
+    pub fn with_retry_curve(self, retry_curve: RetryCurve) -> Self {
+        Self { retry_curve, ..self }
     }
 
     /// Waits until the rate limit allows the next periodic read of a target's state, then acquires a permit.
@@ -114,15 +129,26 @@ impl EngineLimiter {
             Priority::Normal => None,
         };
         let permit = acquire(&self.permits).await;
+        let slot = self.window.enter(priority == Priority::Low).await;
         let paused_until = *self.paused_until.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(until) = paused_until {
             tokio::time::sleep_until(until).await;
         }
-        EnginePermit { _permits: (permit, low) }
+        EnginePermit { _slot: slot, _permits: (permit, low) }
     }
 
-    /// Pauses requests for all targets of the engine if the error is a 429 with `Retry-After`.
-    pub(crate) fn apply_retry_after(&self, error: &ActuatorError) {
+    /// Halves the concurrency after a 429 or a timeout. A 429 with `Retry-After` also pauses all requests.
+    pub(crate) fn back_off(&self, error: &ActuatorError) {
+        if matches!(
+            error,
+            ActuatorError::EngineRefused {
+                status: StatusCode::TOO_MANY_REQUESTS | StatusCode::GATEWAY_TIMEOUT,
+                ..
+            } | ActuatorError::Timeout { .. }
+                | ActuatorError::NoAnswer { source: HttpError::Timeout { .. }, .. }
+        ) {
+            self.window.shrink();
+        }
         if let ActuatorError::EngineRefused {
             status: StatusCode::TOO_MANY_REQUESTS,
             retry_after: Some(pause),
@@ -164,7 +190,7 @@ mod tests {
             [(StatusCode::SERVICE_UNAVAILABLE, true), (StatusCode::TOO_MANY_REQUESTS, false)]
         {
             let (doing, output, retry_after) = (String::new(), String::new(), Some(Duration::from_secs(60)));
-            engine.apply_retry_after(&ActuatorError::EngineRefused {
+            engine.back_off(&ActuatorError::EngineRefused {
                 doing,
                 status,
                 said: output,

@@ -116,7 +116,8 @@ impl<A: Actuator> TargetWorker<A> {
             rounds.mark_changed();
         }
         let trust = context.trust_config(&rounds.borrow(), &target, Shard::new(0));
-        let breaker = SharedCircuitBreaker::new(engine.name(), ENGINE_BREAKER_LIMITS);
+        let breaker =
+            SharedCircuitBreaker::new(engine.name(), ENGINE_BREAKER_LIMITS).with_curve(engine.retry_curve);
         context.status.add_target(target, breaker.clone());
         let worker = Self {
             rounds,
@@ -398,7 +399,7 @@ impl<A: Actuator> TargetWorker<A> {
     }
 
     async fn handle_read_error(&mut self, seq: CycleNumber, error: &ActuatorError) -> Result<(), AgentError> {
-        self.engine.apply_retry_after(error);
+        self.engine.back_off(error);
         self.report_observed_state(TargetReadResult::Unreadable, wall_clock());
         let error = error_chain(error);
         if self.last_emitted.error.as_ref() == Some(&error) {

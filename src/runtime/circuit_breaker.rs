@@ -6,7 +6,7 @@
 //! and is not needed while the dependency is up. Rules:
 //!
 //! - **EDGE-1** While the dependency is up, the number of attempts in flight is capped by the limits.
-//! - **EDGE-2** A failure starts a backoff, which doubles with each further failure up to a maximum.
+//! - **EDGE-2** A failure starts a backoff, which grows with each further failure up to a maximum.
 //!   Concurrent attempts that fail count as one failure.
 //! - **EDGE-3** After the backoff, a single attempt probes the dependency. No other attempt starts until the
 //!   probe finishes.
@@ -36,11 +36,39 @@ impl CircuitBreakerLimits {
     /// the dependency requested, and `random` is any random number, used for jitter.
     #[must_use]
     pub fn backoff(&self, failures: u32, asked: Option<Millis>, random: u64) -> Millis {
-        let doublings = failures.saturating_sub(1).min(63);
-        let doubled = self.first.as_millis().saturating_mul(1 << doublings).min(self.longest.as_millis());
-        let spread = (doubled / 5).max(1);
-        let jittered = doubled - spread + random % spread;
+        self.backoff_on(RetryCurve::Exponential, failures, asked, random)
+    }
+
+    fn backoff_on(&self, curve: RetryCurve, failures: u32, asked: Option<Millis>, random: u64) -> Millis {
+        let grown =
+            self.first.as_millis().saturating_mul(curve.factor(failures)).min(self.longest.as_millis());
+        let spread = (grown / 5).max(1);
+        let jittered = grown - spread + random % spread;
         Millis::new(jittered.max(asked.unwrap_or(Millis::ZERO).min(self.longest_asked).as_millis()))
+    }
+}
+
+/// How the backoff grows with consecutive failures.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RetryCurve {
+    /// 1, 2, 4, 8 and 16 times the first backoff.
+    #[default]
+    Exponential,
+    /// 1, 2, 3, 4 and 5 times the first backoff.
+    Linear,
+    /// 1, 2, 3, 5 and 8 times the first backoff.
+    Fibonacci,
+}
+
+impl RetryCurve {
+    fn factor(self, failures: u32) -> u64 {
+        let steps = failures.saturating_sub(1).min(63);
+        match self {
+            Self::Exponential => 1 << steps,
+            Self::Linear => failures.max(1).into(),
+            Self::Fibonacci => (0..steps).fold((1, 2), |(now, next), _| (next, now + next)).0,
+        }
     }
 }
 
@@ -74,6 +102,7 @@ pub struct AttemptToken {
 #[derive(Clone, Debug)]
 pub struct CircuitBreaker {
     limits: CircuitBreakerLimits,
+    curve: RetryCurve,
     in_flight: u32,
     probe_in_flight: bool,
     /// The number of consecutive failures, or 0 while the dependency is up.
@@ -91,6 +120,7 @@ impl CircuitBreaker {
     pub const fn new(limits: CircuitBreakerLimits) -> Self {
         Self {
             limits,
+            curve: RetryCurve::Exponential,
             in_flight: 0,
             probe_in_flight: false,
             failures: 0,
@@ -99,6 +129,11 @@ impl CircuitBreaker {
             attempts: 0,
             failed: 0,
         }
+    }
+
+    /// Sets how the backoff grows.
+    pub const fn set_curve(&mut self, curve: RetryCurve) {
+        self.curve = curve;
     }
 
     /// Starts an attempt, or returns `None` if none is allowed now.
@@ -151,7 +186,7 @@ impl CircuitBreaker {
                 self.since = Some(now);
             }
             self.failures = self.failures.saturating_add(1);
-            self.next_try = now.plus(self.limits.backoff(self.failures, asked, random)); // EDGE-4
+            self.next_try = now.plus(self.limits.backoff_on(self.curve, self.failures, asked, random)); // EDGE-4
         }
     }
 
@@ -364,5 +399,27 @@ mod tests {
         }
         let late = tried.iter().filter(|now| **now >= 30_000).count();
         assert!((714..=893).contains(&late), "{late} in {} s", 3_570);
+    }
+
+    #[test]
+    fn the_backoff_follows_the_chosen_curve() {
+        use super::RetryCurve::{Exponential, Fibonacci, Linear};
+        let longest = Millis::from_secs(10);
+        let limits =
+            CircuitBreakerLimits { at_once: 1, first: Millis::from_secs(1), longest, longest_asked: longest };
+        for (curve, seconds) in [
+            (Exponential, [1, 2, 4, 8, 10, 10]),
+            (Linear, [1, 2, 3, 4, 5, 6]),
+            (Fibonacci, [1, 2, 3, 5, 8, 10]),
+        ] {
+            let (mut breaker, mut now) = (CircuitBreaker::new(limits), Millis::ZERO);
+            breaker.set_curve(curve);
+            for expected in seconds {
+                let attempt = breaker.try_start(|| now).expect("the backoff is over");
+                breaker.record_failure(attempt, now, None, 0);
+                assert_eq!(breaker.remaining_backoff(now), Millis::new(800 * expected), "{curve:?}");
+                now = now.plus(longest);
+            }
+        }
     }
 }

@@ -80,6 +80,13 @@ impl SharedCircuitBreaker {
         Self(Arc::new(SharedBreakerInner { name: name.into(), clock: Stopwatch::start(), state }))
     }
 
+    /// Sets how the backoff grows.
+    #[must_use]
+    pub fn with_curve(self, curve: crate::circuit_breaker::RetryCurve) -> Self {
+        self.lock().breaker.set_curve(curve);
+        self
+    }
+
     /// Starts an attempt, or returns `None` if none is allowed now.
     #[must_use]
     pub fn try_start(&self) -> Option<InFlightAttempt> {

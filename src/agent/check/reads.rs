@@ -68,7 +68,7 @@ impl<A: Actuator> TargetRead<A> {
                 };
                 let read = actuator.read(probe).await;
                 let error = read.as_ref().err().filter(|error| is_engine_failure(error));
-                error.inspect(|error| engine.apply_retry_after(error));
+                error.inspect(|error| engine.back_off(error));
                 // Wake the waiting targets only at the limit, because there can be thousands of them.
                 failures.send_if_modified(|count| {
                     *count = if error.is_some() { *count + 1 } else { 0 };

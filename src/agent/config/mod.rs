@@ -82,6 +82,7 @@ pub struct AgentFile {
 struct EngineConfig {
     name: String,
     max_concurrency: NonZeroU16,
+    retry: quorate_runtime::circuit_breaker::RetryCurve,
     reads_per_second: Option<NonZeroU16>,
     ca_file: Option<PathBuf>,
     pool_metrics: Option<RawPoolMetricsConfig>,
@@ -245,6 +246,7 @@ impl AgentFileValidator<'_> {
         let RawEngineConfig {
             name,
             at_once,
+            retry,
             reads_per_second,
             ca_file,
             airflow,
@@ -258,6 +260,7 @@ impl AgentFileValidator<'_> {
         Ok(EngineConfig {
             name: name.into_inner(),
             max_concurrency: at_once.unwrap_or(DEFAULT_CONCURRENCY),
+            retry,
             reads_per_second: reads_per_second.or(airflow.as_ref().map(|_| AIRFLOW_READS_PER_SECOND)),
             ca_file: ca_file.map(|path| self.base_dir.join(path)),
             pool_metrics: worker_pool_metrics,

@@ -100,7 +100,8 @@ fn open_engine(table: &EngineConfig) -> Result<Vec<EngineTargetTable>, String> {
     let engine = table
         .reads_per_second
         .into_iter()
-        .fold(EngineLimiter::new(&table.name, table.max_concurrency), EngineLimiter::with_reads_per_second);
+        .fold(EngineLimiter::new(&table.name, table.max_concurrency), EngineLimiter::with_reads_per_second)
+        .with_retry_curve(table.retry);
     let metrics = table.pool_metrics.as_ref().map(|metrics| {
         PoolMetrics::start(metrics.otlp.clone(), Duration::from_millis(metrics.every.0.as_millis()))
     });

@@ -33,6 +33,8 @@ pub(super) struct RawAgentFile {
 pub(super) struct RawEngineConfig {
     pub(super) name: Spanned<String>,
     pub(super) at_once: Option<NonZeroU16>,
+    #[serde(default)]
+    pub(super) retry: quorate_runtime::circuit_breaker::RetryCurve,
     pub(super) reads_per_second: Option<NonZeroU16>,
     pub(super) ca_file: Option<PathBuf>,
     pub(super) airflow: Option<RawAirflowConfig>,

@@ -77,7 +77,7 @@ impl<A: Actuator> TargetWorker<A> {
                 self.emit(AgentEvent::Applied { seq, before, state }).await?;
             }
             Err(error) => {
-                self.engine.apply_retry_after(&error);
+                self.engine.back_off(&error);
                 if let ActuatorError::Halfway { .. } = error {
                     when = ChangeTiming::JustNowPartially;
                 }

@@ -115,7 +115,7 @@ impl AirflowListCache {
                 Ok(false) => continue,
                 Ok(true) => None,
                 Err(error) => {
-                    engine.apply_retry_after(&error);
+                    engine.back_off(&error);
                     read.failures += 1;
                     if read.failures < MAX_PAGE_ATTEMPTS {
                         continue;

@@ -1,0 +1,118 @@
+//! The number of concurrent requests that an engine currently tolerates. It halves on overload and recovers
+//! gradually.
+//!
+//! Invariant: low-priority requests use at most half of the window. It keeps two slots, so that one hung target
+//! cannot delay the plans of the others.
+
+use std::time::Duration;
+use tokio::{sync::watch, time::Instant};
+
+/// Requests that were in flight together fail together, so failures within this time count as one.
+const SHRINK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The time without overload that adds one slot. The default of 48 slots recovers from one halving in 2 minutes.
+const GROWTH_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Debug)]
+pub(super) struct ConcurrencyWindow(watch::Sender<WindowState>);
+
+#[derive(Debug)]
+struct WindowState {
+    most: usize,
+    /// When the window last shrank, and to which size.
+    shrunk: Option<(Instant, usize)>,
+    in_use: usize,
+    low_priority_in_use: usize,
+}
+
+/// One request's place in the window. It is released on drop.
+#[derive(Debug)]
+pub(super) struct WindowSlot {
+    window: ConcurrencyWindow,
+    is_low_priority: bool,
+}
+
+impl WindowState {
+    fn size(&self) -> usize {
+        self.shrunk.map_or(self.most, |(at, size)| {
+            let gained = usize::try_from(at.elapsed().as_secs() / GROWTH_INTERVAL.as_secs());
+            self.most.min(size.saturating_add(gained.unwrap_or(usize::MAX)))
+        })
+    }
+}
+
+impl ConcurrencyWindow {
+    pub(super) fn new(most: usize) -> Self {
+        Self(watch::Sender::new(WindowState { most, shrunk: None, in_use: 0, low_priority_in_use: 0 }))
+    }
+
+    pub(super) async fn enter(&self, is_low_priority: bool) -> WindowSlot {
+        let mut released = self.0.subscribe();
+        loop {
+            let mut has_entered = false;
+            // Entering wakes no one.
+            self.0.send_if_modified(|state| {
+                let size = state.size();
+                has_entered = state.in_use < size
+                    && !(is_low_priority && state.low_priority_in_use >= (size / 2).max(1));
+                state.in_use += usize::from(has_entered);
+                state.low_priority_in_use += usize::from(has_entered && is_low_priority);
+                false
+            });
+            if has_entered {
+                return WindowSlot { window: self.clone(), is_low_priority };
+            }
+            // The window may also grow without a release.
+            let _ = tokio::time::timeout(GROWTH_INTERVAL, released.changed()).await;
+        }
+    }
+
+    pub(super) fn shrink(&self) {
+        self.0.send_if_modified(|state| {
+            if state.shrunk.is_none_or(|(at, _)| at.elapsed() >= SHRINK_INTERVAL) {
+                state.shrunk = Some((Instant::now(), (state.size() / 2).max(2)));
+            }
+            false
+        });
+    }
+}
+
+impl Drop for WindowSlot {
+    fn drop(&mut self) {
+        self.window.0.send_modify(|state| {
+            state.in_use -= 1;
+            state.low_priority_in_use -= usize::from(self.is_low_priority);
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ConcurrencyWindow, Duration, GROWTH_INTERVAL, SHRINK_INTERVAL};
+    use tokio::time::{advance, timeout};
+
+    async fn count_slots(window: &ConcurrencyWindow, is_low_priority: bool) -> usize {
+        let mut slots = Vec::new();
+        while let Ok(slot) = timeout(Duration::ZERO, window.enter(is_low_priority)).await {
+            slots.push(slot);
+        }
+        slots.len()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_window_halves_once_for_each_overload_and_recovers_gradually() {
+        let window = ConcurrencyWindow::new(16);
+        for expected in [8, 4, 2, 2] {
+            (0..3).for_each(|_| window.shrink());
+            assert_eq!(
+                (count_slots(&window, false).await, count_slots(&window, true).await),
+                (expected, expected / 2)
+            );
+            advance(SHRINK_INTERVAL).await;
+        }
+        advance(3 * GROWTH_INTERVAL).await;
+        assert_eq!(count_slots(&window, false).await, 5);
+        advance(100 * GROWTH_INTERVAL).await;
+        assert_eq!(count_slots(&window, false).await, 16);
+    }
+}
