@@ -16,12 +16,19 @@ def kubectl(*arguments: str) -> str:
     return subprocess.run(["kubectl", *arguments], check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
+POOLS = {"Deployment", "StatefulSet", "ReplicaSet"}
+SWITCHES = {"CronWorkflow", "CronJob"}
+
+
 def read(thing: str) -> dict:
-    spec = json.loads(kubectl("get", thing, "-o", "json"))["spec"]
-    if thing.startswith("deployment/"):
+    found = json.loads(kubectl("get", thing, "-o", "json"))
+    kind, spec = found.get("kind"), found["spec"]
+    if kind in POOLS or thing.startswith("deployment/"):
         return {"kind": "slots", "slots": spec["replicas"]}
-    # A CronWorkflow that is not suspended does not say so.
-    return {"kind": "paused" if spec.get("suspend") else "running"}
+    if kind in SWITCHES or thing.startswith("cronworkflow/"):
+        # A CronWorkflow that is not suspended does not say so.
+        return {"kind": "paused" if spec.get("suspend") else "running"}
+    sys.exit(f"{thing} has the kind {kind}, but only these are supported: {', '.join(sorted(POOLS | SWITCHES))}")
 
 
 def patch(thing: str, state: dict) -> None:

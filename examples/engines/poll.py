@@ -15,6 +15,7 @@ import os
 import sys
 import time
 import urllib.error
+import urllib.parse
 import urllib.request
 
 SECONDS = 10
@@ -24,6 +25,8 @@ def post(url: str, body) -> dict:
     headers = {"Content-Type": "application/json"}
     if token := os.environ.get("ENGINE_TOKEN"):
         headers["Authorization"] = f"Bearer {token}"
+        if url.endswith("/graphql"):
+            headers["Dagster-Cloud-Api-Token"] = token
     elif login := os.environ.get("ENGINE_LOGIN"):
         headers["Authorization"] = f"Basic {base64.b64encode(login.encode()).decode()}"
     return call(url, body, headers)
@@ -43,25 +46,40 @@ def rise(name: str, value: int, **attributes) -> dict:
     return {"name": name, "kind": "increase", "value": value, "attributes": attributes}
 
 
+def pages(url: str):
+    """Yields every item of a Prefect list, which comes in pages."""
+    offset = 0
+    while page := post(url, {"offset": offset}):
+        yield from page
+        offset += len(page)
+
+
 def prefect(api: str, since: float, now: float) -> list:
     """For each work pool: runs by state, runs that ended badly, and workers that are there."""
     samples = []
-    for pool in post(f"{api}/work_pools/filter", {}):
-        name = pool["name"]
-
-        def count(**flow_runs) -> int:
-            asked = {"work_pools": {"name": {"any_": [name]}}, "flow_runs": flow_runs}
-            return post(f"{api}/flow_runs/count", asked)
-
-        for state in ("Late", "Pending", "Running"):
-            samples.append(level("prefect.flow_runs", count(state={"name": {"any_": [state]}}), work_pool=name, state=state))
-        ended = {"after_": utc(since), "before_": utc(now)}
-        failed = count(state={"type": {"any_": ["FAILED", "CRASHED"]}}, end_time=ended)
-        samples.append(rise("prefect.flow_runs_failed", failed, work_pool=name))
-        workers = post(f"{api}/work_pools/{name}/workers/filter", {})
-        online = sum(worker["status"] == "ONLINE" for worker in workers)
-        samples.append(level("prefect.workers_online", online, work_pool=name))
+    for name in dict.fromkeys(pool.get("name") for pool in pages(f"{api}/work_pools/filter")):
+        try:
+            samples += prefect_pool(api, name, since, now)
+        except (urllib.error.HTTPError, ValueError, KeyError, TypeError) as error:
+            # Only this pool's series are missing, for example because it was deleted a moment ago.
+            print(f"poll: work pool {name!r}: {error}", file=sys.stderr, flush=True)
     return samples
+
+
+def prefect_pool(api: str, name: str, since: float, now: float) -> list:
+    def count(**flow_runs) -> int:
+        asked = {"work_pools": {"name": {"any_": [name]}}, "flow_runs": flow_runs}
+        return int(post(f"{api}/flow_runs/count", asked))
+
+    ended = {"after_": utc(since), "before_": utc(now)}
+    failed = count(state={"type": {"any_": ["FAILED", "CRASHED"]}}, end_time=ended)
+    workers = pages(f"{api}/work_pools/{urllib.parse.quote(name, safe='')}/workers/filter")
+    return [
+        *(level("prefect.flow_runs", count(state={"name": {"any_": [state]}}), work_pool=name, state=state)
+          for state in ("Late", "Pending", "Running")),
+        rise("prefect.flow_runs_failed", failed, work_pool=name),
+        level("prefect.workers_online", sum(worker["status"] == "ONLINE" for worker in workers), work_pool=name),
+    ]
 
 
 DAGSTER = """

@@ -81,6 +81,12 @@ impl EngineClient {
         let mut value = HeaderValue::from_str(&format!("{scheme} {credential}"))?;
         value.set_sensitive(true);
         self.headers.insert(header::AUTHORIZATION, value);
+        if self.engine == EngineKind::Dagster && user.is_none() {
+            // Dagster+ reads this header, and a proxy in front of a self-hosted Dagster reads the other.
+            let mut token = HeaderValue::from_str(&credential)?;
+            token.set_sensitive(true);
+            self.headers.insert("dagster-cloud-api-token", token);
+        }
         self.secrets.push(Secret::from_network(credential));
         Ok(())
     }
