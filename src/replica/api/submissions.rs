@@ -13,7 +13,7 @@ use super::{
 };
 use quorate_consensus::{CommandClass, InputRejection};
 use quorate_knowledge::log::command::ControlCommand;
-use quorate_types::{KeyId, MAX_ENVELOPE_BYTES, TargetId};
+use quorate_types::{KeyId, TargetId};
 
 /// The capacity of each queue to the control task. When a queue is full, clients are asked to retry. The task
 /// drains a queue in milliseconds, except while it replays the journal.
@@ -22,6 +22,10 @@ const QUEUE_CAPACITY: usize = 256;
 /// How long a submission waits for a reply from consensus. Shorter than the request timeouts of agents and
 /// the CLI.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// The size of the largest operator request that is urgent. One key's pending requests then fill at most a quarter
+/// of the urgent capacity, so a thief who pads them cannot block stops or the key's suspension.
+const MAX_URGENT_REQUEST_BYTES: usize = 16 * 1024;
 
 /// A command submitted for ordering, with its reply channel.
 #[derive(Debug)]
@@ -117,7 +121,7 @@ impl Submitter {
             error
         };
         // A change to thousands of targets must not use the capacity reserved for stop requests.
-        let is_large = matches!(&command, ControlCommand::OperatorRequest { envelope } if envelope.len() > MAX_ENVELOPE_BYTES);
+        let is_large = matches!(&command, ControlCommand::OperatorRequest { envelope } if envelope.len() > MAX_URGENT_REQUEST_BYTES);
         let share = if is_large { CommandClass::Ordinary } else { share };
         let encoded = command.encode();
         let command = quorate_consensus::Command::new(encoded.head, encoded.body)
