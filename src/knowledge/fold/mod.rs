@@ -335,7 +335,8 @@
 //! - **FOLD-N4** Proofs against replicas are dropped, because they verify only in their own epoch. Standing
 //!   carries over (COND-G5).
 //! - **FOLD-N5** If an operator was removed or now acts for a different owner, their signatures for policy
-//!   changes and their approvals of waiting plans no longer count. Their stops remain active.
+//!   changes and their approvals of waiting plans no longer count. Their stops remain active. The same applies,
+//!   also to their votes, if their scope changes and is not unlimited.
 //! - **FOLD-N6** A `Root` command ends the epoch at the end of its block ([`Change::EpochEnded`]) if the root
 //!   succeeds the current root and has the owner signatures that each of the two roots requires. It is
 //!   refused in these cases:

@@ -98,7 +98,9 @@ pub fn verify_next_root(
     next.check_current_genesis(genesis).map_err(|error| in_force(&error))?;
     if rules.authenticates_by_key() {
         let before = genesis.rules.authenticates_by_key().then_some((genesis, operators));
-        check_targets_stay_controlled(before, (genesis, next.operators()), operations.suspended_keys())
+        let none = BTreeSet::new();
+        let suspended = if next.root().standby { &none } else { operations.suspended_keys() }; // FOLD-O24
+        check_targets_stay_controlled(before, (genesis, next.operators()), suspended)
             .map_err(RootRefusal::InForce)?;
     }
     let replicas: BTreeSet<KeyId> = next.committee().iter().map(|(_, key)| key.id()).collect();

@@ -117,7 +117,18 @@ impl ReplicatedState {
             .start_next_epoch(ended, EpochContext { operators: &operators, committee: &committee, ..ended });
         let owner = |operators: &Operators, key| Some(operators.find_by_key(key)?.owner.clone());
         let before = std::mem::replace(&mut self.operators, operators);
-        let stays = |key| owner(&self.operators, key).is_some_and(|now| owner(&before, key) == Some(now));
+        let is_newly_limited = |key| {
+            let scope = self.operators.scope_of(key);
+            !scope.is_unlimited() && scope != before.scope_of(key)
+        };
+        before
+            .iter()
+            .filter(|(key, _)| is_newly_limited(*key))
+            .for_each(|(key, _)| self.conduct.drop_operator_vote(key));
+        let stays = |key| {
+            !is_newly_limited(key)
+                && owner(&self.operators, key).is_some_and(|now| owner(&before, key) == Some(now))
+        };
         self.operations.retain_pending_signatures(stays); // FOLD-N5
         self.former_committees.push(std::mem::replace(&mut self.committee, committee)); // FOLD-N3
         self.next_root = None;

@@ -179,6 +179,19 @@ fn a_change_cannot_leave_a_target_without_an_operator_who_can_stop_and_resume_it
     assert!(matches!(replicas.refusal(OPERATOR_BEA, 1, added), Some(OperatorRefusal::BadTargets(_))));
 }
 
+/// Checks rule FOLD-N5.
+#[test]
+fn a_new_scope_drops_the_operators_pending_signatures() {
+    let mut replicas = FoldHarness::with_agreed_time(4);
+    let fewer = policy_change_request(&replicas.state, &replicas.state.genesis().policies[..1]);
+    replicas.submit_and_expect_ok(OPERATOR_BOB, 1, fewer);
+    for (limited, pending) in [(OPERATOR_BEA, 1), (OPERATOR_BOB, 0)] {
+        let next =
+            replicas.next_epoch(&[0, 1, 2, 3], operators_with_scope(limited, scope(Some("dag"), None)));
+        assert_eq!(next.state.operator_state().policies().pending_signatures().count(), pending);
+    }
+}
+
 #[test]
 fn a_root_with_scopes_needs_rules_3() {
     let mut root = Root { genesis: Genesis { rules: Rules::Two, ..genesis() }.digest(), ..root() };
