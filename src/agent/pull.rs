@@ -152,8 +152,8 @@ pub(crate) struct RequestRoundResult<T> {
     pub(crate) accepted: Vec<T>,
     /// The number of distinct replicas that sent a valid response.
     pub(crate) answered: usize,
-    /// The number of replicas that responded to a request for heads with status 401.
-    unauthorized: usize,
+    /// The replicas that responded to a request for heads with status 401. One may respond twice in a round.
+    unauthorized: std::collections::BTreeSet<Arc<str>>,
     /// The faulty responses, each with the replica's address.
     pub(crate) faults: Vec<(Arc<str>, ResponseFault)>,
 }
@@ -377,7 +377,9 @@ impl AgentReplicaClient {
 
     /// Returns whether f + 1 replicas refused the agent's key in this round. It is then bound to no target.
     pub(crate) fn is_key_refused<T>(&self, round: &RequestRoundResult<T>) -> bool {
-        self.is_from_root && round.unauthorized >= self.required_responses()
+        self.is_from_root
+            && round.unauthorized.len() >= self.required_responses()
+            && round.answered < self.required_responses()
     }
 
     /// Fetches the root of an epoch, and returns it once enough replicas have served the same one. `verify`
@@ -461,8 +463,9 @@ impl AgentReplicaClient {
                 }
             }
             let replica = Arc::clone(&peer.address);
-            round.unauthorized +=
-                usize::from(response.as_ref().is_ok_and(|it| it.status == StatusCode::UNAUTHORIZED));
+            if response.as_ref().is_ok_and(|it| it.status == StatusCode::UNAUTHORIZED) {
+                round.unauthorized.insert(Arc::clone(&replica));
+            }
             let heads = response.and_then(|response| parse_response::<Heads>(&response));
             match heads.map(|Heads { heads }| admit(&heads, &request)) {
                 Ok(HeadValidation::Admitted(head)) => {
@@ -631,7 +634,7 @@ type ReplicaRequestResult = (Arc<str>, Result<HttpResponse, ResponseFault>);
 
 impl<T> Default for RequestRoundResult<T> {
     fn default() -> Self {
-        Self { accepted: Vec::new(), answered: 0, unauthorized: 0, faults: Vec::new() }
+        Self { accepted: Vec::new(), answered: 0, unauthorized: [].into(), faults: Vec::new() }
     }
 }
 
