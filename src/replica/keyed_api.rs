@@ -70,7 +70,15 @@ impl KeyedApi {
                 return;
             }
         };
-        listener.serve(socket, routes, cluster, move |key| look_up(&api, &status, key), stop).await;
+        listener
+            .serve(
+                socket,
+                routes,
+                cluster,
+                move |key, is_for_telemetry| look_up(&api, &status, key, is_for_telemetry),
+                stop,
+            )
+            .await;
     }
 }
 
@@ -93,21 +101,27 @@ fn look_up(
     api: &AgentApi,
     status: &watch::Receiver<StatusSnapshot>,
     key: &PublicKey,
+    is_for_telemetry: bool,
 ) -> Result<KeyHolder, KeyDenial> {
     let (operations, in_force) = (api.operations.borrow().clone(), api.in_force.borrow().clone());
     let (operators, id, raw) = (&api.members.operators, key.id(), Digest::from_bytes(key.to_bytes()));
-    if let Some(operator) = operators.find_by_key(id).filter(|_| operations.suspended_keys().contains(&id)) {
-        return Err(KeyDenial::Suspended(operator.name.clone()));
+    if operations.suspended_keys().contains(&id) {
+        return Err(operators
+            .find_by_key(id)
+            .map_or(KeyDenial::Unknown, |it| KeyDenial::Suspended(it.name.clone())));
     }
     if operators.is_operator_or_owner(key) {
         return Ok(KeyHolder::Operator);
     }
-    if let Some(relay) = in_force.genesis.relays.iter().find(|relay| relay.ed25519 == raw) {
-        return Ok(KeyHolder::Relay { name: relay.name.clone(), sources: relay.sources.clone() });
-    }
+    let relay = in_force.genesis.relays.iter().find(|relay| relay.ed25519 == raw);
     let mut controls = in_force.genesis.present_targets().filter_map(|(index, _)| operations.target(index));
-    if controls.any(|controls| controls.bound_agent_keys().any(|bound| bound == key)) {
+    if !(is_for_telemetry && relay.is_some())
+        && controls.any(|controls| controls.bound_agent_keys().any(|bound| bound == key))
+    {
         return Ok(KeyHolder::Agent);
+    }
+    if let Some(relay) = relay {
+        return Ok(KeyHolder::Relay { name: relay.name.clone(), sources: relay.sources.clone() });
     }
     let is_behind = |reason| matches!(reason, NotReadyReason::Starting | NotReadyReason::CatchingUp);
     let is_behind = status.borrow().not_ready.iter().any(|it| is_behind(it.reason));

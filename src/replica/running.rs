@@ -310,7 +310,7 @@ impl ReplicaTasks {
                 Some(Err(error)) => return ExitReason::Failed(ReplicaError::Store(error)),
                 Some(Ok(())) | None => "store",
             },
-                        _ = join_once(&mut self.keyed) => return ExitReason::Failed(ReplicaError::TaskEnded("HTTP server")),
+            _ = join_once(&mut self.keyed) => return ExitReason::Failed(ReplicaError::TaskEnded("HTTP server")),
             _ = join_once(&mut self.server) => return ExitReason::Failed(ReplicaError::TaskEnded("HTTP server")),
         };
         // Consensus and the store exit after the control task does, and either exit may be observed here

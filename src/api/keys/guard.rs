@@ -49,12 +49,13 @@ pub enum KeyDenial {
     Suspended(String),
 }
 
-/// Wraps the routes in the key check. `look_up` returns the current role of a key.
+/// Wraps the routes in the key check. `look_up` returns the current role of a key. Its flag is set for
+/// telemetry routes, and decides the role of a key that is both an agent's and a relay's.
 pub fn protect_routes(
     routes: Router,
     cluster: Digest,
     counters: Arc<GuardCounters>,
-    look_up: impl Fn(&PublicKey) -> Result<KeyHolder, KeyDenial> + Clone + Send + Sync + 'static,
+    look_up: impl Fn(&PublicKey, bool) -> Result<KeyHolder, KeyDenial> + Clone + Send + Sync + 'static,
 ) -> Router {
     routes.layer(from_fn(move |mut request: Request, next: Next| {
         let verdict = authorize(&mut request, cluster, &look_up).map_err(|refusal| {
@@ -97,7 +98,7 @@ impl Refusal {
 fn authorize(
     request: &mut Request,
     cluster: Digest,
-    look_up: impl Fn(&PublicKey) -> Result<KeyHolder, KeyDenial>,
+    look_up: impl Fn(&PublicKey, bool) -> Result<KeyHolder, KeyDenial>,
 ) -> Result<(), Refusal> {
     let Some(&ClientKey(peer)) = request.extensions().get() else {
         return Err(Refusal::new(Denial::Missing, "the connection has no client key"));
@@ -105,14 +106,15 @@ fn authorize(
     let grant = request.headers().get(header::AUTHORIZATION);
     let key = grant.map_or(Ok(peer), |grant| SessionGrant::verify(grant, cluster, peer, wall_clock()));
     let key = key.map_err(|why| Refusal::new(Denial::Expired, why))?;
-    let holder = look_up(&key).map_err(|denial| describe_denial(denial, key.id()))?;
     let path = request.uri().path();
+    let scopes = required_scopes(path);
+    let holder = look_up(&key, scopes.contains(&TokenScope::Ingest))
+        .map_err(|denial| describe_denial(denial, key.id()))?;
     let (role, scope) = match holder {
         KeyHolder::Operator => ("an operator", TokenScope::Operator),
         KeyHolder::Agent => ("an agent", TokenScope::Agent),
         KeyHolder::Relay { .. } => ("a relay", TokenScope::Ingest),
     };
-    let scopes = required_scopes(path);
     // Every client follows the roots.
     if !scopes.is_empty() && !scopes.contains(&scope) && !path.starts_with("/v1/roots/") {
         return Err(Refusal::new(
@@ -140,7 +142,7 @@ fn describe_denial(denial: KeyDenial, keyid: KeyId) -> Refusal {
             status: StatusCode::SERVICE_UNAVAILABLE,
             ..Refusal::new(
                 Denial::Unknown,
-                "this replica is still catching up, and does not know the key so far",
+                "this replica is still catching up, and may not have applied the change that registers this key",
             )
         },
         KeyDenial::Suspended(operator) => Refusal {
