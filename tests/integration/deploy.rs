@@ -155,6 +155,23 @@ fn check_scopes_and_suspension(parties: &mut Parties) {
 }
 
 fn replace_a_machine(parties: &mut Parties) {
+    parties.run(0, "cluster propose next.toml");
+    for party in 0..3 {
+        let [peer, api] = [7100, 8100].map(|port| parties.network.address(party, port));
+        let api = format!(
+            "{}:{}",
+            peer.split_once(':').map_or("", |it| it.0),
+            api.split_once(':').map_or("", |it| it.1)
+        );
+        parties.run(
+            party,
+            &format!("cluster draft next.toml --party p{party} --replica {peer}=replica.key --api {api}"),
+        );
+    }
+    let proposal = text(&parties.attempt(0, "cluster propose next.toml"));
+    assert!(proposal.contains("must keep their key and API address, but 1 do"), "{proposal}");
+    parties.shell(0, "rm ../next.toml ../*/next.toml");
+
     parties.lose(3);
     // The new machine belongs to the party of the lost one, and receives only public files.
     parties.shell(4, "cp ../root.json ../0/genesis.toml .");

@@ -116,12 +116,29 @@ pub(crate) fn expiry_warning(root: &Root) -> Option<String> {
         .then(|| format!("the root expired at {}, and agents refuse it", Utc(root.not_after)))
 }
 
-/// Returns the reason why the replicas would reject the root `next` as the successor of the root `before`, if
-/// any. Runs only the checks that need no network access.
+/// Returns the reason why the root `next` must not succeed the root `before`, if any.
+/// Runs only the checks that need no network access.
 pub(crate) fn predict_rejection_reason(before: &VerifiedRoot, next: &Root) -> Option<String> {
     let (committee, _) = next.check_as_successor(before.as_predecessor()).ok()?;
-    let refusal = check_succession(before.committee(), &committee, next, Some(wall_clock())).err()?;
-    Some(format!("the replicas would refuse this root: {refusal}"))
+    match check_succession(before.committee(), &committee, next, Some(wall_clock())) {
+        Err(refusal) => Some(format!("the replicas would refuse this root: {refusal}")),
+        Ok(()) if next.recovery.is_some() || next.replicas.iter().all(|it| it.api.is_none()) => None,
+        Ok(()) => stranded_clients_warning(before, next)
+            .map(|why| format!("{why}; make the change in several epochs")),
+    }
+}
+
+/// Returns a warning if clients that follow the roots could not learn of the root `next`.
+pub(crate) fn stranded_clients_warning(before: &VerifiedRoot, next: &Root) -> Option<String> {
+    let known: Vec<_> = before.root().replicas.iter().filter(|it| it.api.is_some()).collect();
+    let stay = known
+        .iter()
+        .filter(|old| next.replicas.iter().any(|it| (it.keyid, &it.api) == (old.keyid, &old.api)))
+        .count();
+    let needed = before.committee().size().weak_quorum();
+    (!known.is_empty() && stay < needed).then(|| {
+        format!("agents, relays and operators would not find this root: {needed} replicas must keep their key and API address, but {stay} do")
+    })
 }
 
 fn invalid_file_failure(path: &Path, error: impl fmt::Display) -> Failure {

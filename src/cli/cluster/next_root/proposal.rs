@@ -11,7 +11,10 @@ use super::{
 use crate::{
     ExitCode, Failure,
     cluster::draft::{draft_failure, new_draft},
-    common::{roots::predict_rejection_reason, signing::format_fingerprint},
+    common::{
+        roots::{predict_rejection_reason, stranded_clients_warning},
+        signing::format_fingerprint,
+    },
     output::CliOutput,
 };
 use quorate_api::{OutdatedAgents, client::ClusterTopology};
@@ -64,6 +67,10 @@ pub(super) fn propose(file: &Path, current: CurrentEpoch, output: CliOutput) -> 
         unheard,
         outdated_agents: outdated,
         warnings: predict_rejection_reason(&root, &next)
+            .or_else(|| {
+                stranded_clients_warning(&root, &next)
+                    .map(|why| format!("{why}; restart them with the new root"))
+            })
             .into_iter()
             .chain(signature_threshold_warning(root.root(), &next))
             .collect(),
