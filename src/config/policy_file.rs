@@ -299,7 +299,7 @@ impl PolicyFileText {
                 if let GenesisError::Instances { name, .. } = &error {
                     return source.error(names[name].clone(), error.to_string());
                 }
-                                let is_blamed = |it: &&text::RelayText| matches!(&error, GenesisError::Relay { name, .. } if name == it.name.get_ref());
+                let is_blamed = |it: &&text::RelayText| matches!(&error, GenesisError::Relay { name, .. } if name == it.name.get_ref());
                 match self.relay.iter().rfind(is_blamed) {
                     Some(relay) => source.error(relay.name.span(), error.to_string()),
                     None => ConfigError::for_whole_file(source.file, error.to_string()),

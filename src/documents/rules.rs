@@ -244,7 +244,7 @@ capabilities! {
     /// worse. A plan that pauses a target is rolled back only if its policy opts in (FOLD-E11, PLAN-15).
     protects_pauses since 3;
     /// An approved plan keeps its place until its agent responds or it expires (PLAN-29).
-        keeps_approved_plans since 3;
+    keeps_approved_plans since 3;
     /// Roots can list API addresses and limit operators, relays have keys, an operator's key can be suspended,
     /// and a request can be signed by its digest (FOLD-O20 to FOLD-O25).
     authenticates_by_key since 3;

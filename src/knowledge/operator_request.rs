@@ -409,7 +409,7 @@ impl VerifiedOperatorRequest {
         self.digest
     }
 
-    /// Returns the operator who signed the request. For a suspension, it may stand for an owner.
+    /// Returns the operator who signed the request. For a suspension, this may be the owner.
     #[must_use]
     pub const fn operator(&self) -> &Operator {
         &self.operator

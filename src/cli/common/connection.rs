@@ -87,16 +87,17 @@ impl AccessFlags {
             return Ok(Connection { client: self.reach.client(&urls)?, urls, roots: None, signer });
         };
         let Some(key) = &signer else {
-            let error = anyhow::anyhow!("the replicas in this root admit only clients with a key");
+            let error = anyhow::anyhow!("the replicas in this root require key authentication");
             return Err(
                 Failure::usage_error(error).with_hint("pass --operator-key, or see `quorate profile --help`")
             );
         };
-        let (key, authorization) = connection_key(key, &root)?;
+        let (key, authorization) =
+            connection_key(key, open_follower(HttpClient::new(), root.clone()).roots().newest_root())?;
         let client = self.reach.client_with_key(key, authorization)?;
         let mut follower = open_follower(client.clone(), root);
         match follower.follow().await {
-            // The file only saves following the same roots again.
+            // The file is only a cache.
             Ok(true) => drop(follower.save()),
             Ok(false) => {}
             // The given URLs may belong to another listener, which does not need the key.

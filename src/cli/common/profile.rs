@@ -85,7 +85,14 @@ pub(crate) fn apply_profile(command: Command) -> Result<Command, Failure> {
         let separate = || words.iter().skip_while(|word| *word != flag).nth(1).cloned();
         joined.or_else(separate).or_else(|| env::var_os(variable).filter(|value| !value.is_empty()))
     };
-    if words.first().is_some_and(|word| word == "profile") {
+    // An unusable profile must not prevent a service from starting, or the profile from being replaced.
+    let is_global = |word: &OsString| ["-o", "--output", "--profile"].iter().any(|flag| word == flag);
+    let names = words.iter().enumerate().filter(|(index, _)| !words[..*index].last().is_some_and(is_global));
+    let names: String = names
+        .filter_map(|(_, word)| word.to_str().filter(|it| !it.starts_with('-')))
+        .flat_map(|it| [it, " "])
+        .collect();
+    if SERVICES.iter().chain(&["profile"]).any(|name| names.starts_with(&format!("{name} "))) {
         return Ok(command);
     }
     let (path, profile) = if let Some(name) = given("--profile", "QUORATE_PROFILE") {
@@ -112,15 +119,11 @@ pub(crate) fn apply_profile(command: Command) -> Result<Command, Failure> {
         ("QUORATE_CA", beside(profile.ca)),
         ("QUORATE_TOKEN_FILE", beside(profile.token_file)),
     ];
-    Ok(command.mut_subcommands(|subcommand| set_defaults(subcommand, "", &defaults)))
+    Ok(command.mut_subcommands(|subcommand| set_defaults(subcommand, &defaults)))
 }
 
 /// Sets the default of each flag that is read from one of these environment variables.
-fn set_defaults(command: Command, parent: &str, defaults: &[(&str, Option<OsString>)]) -> Command {
-    let name = format!("{parent} {}", command.get_name()).trim().to_owned();
-    if SERVICES.contains(&name.as_str()) {
-        return command;
-    }
+fn set_defaults(command: Command, defaults: &[(&str, Option<OsString>)]) -> Command {
     let command = command.mut_args(|flag| {
         match defaults.iter().find(|(variable, _)| flag.get_env().is_some_and(|it| it == *variable)) {
             Some((_, Some(value))) => {
@@ -129,5 +132,5 @@ fn set_defaults(command: Command, parent: &str, defaults: &[(&str, Option<OsStri
             Some((_, None)) | None => flag,
         }
     });
-    command.mut_subcommands(|subcommand| set_defaults(subcommand, &name, defaults))
+    command.mut_subcommands(|subcommand| set_defaults(subcommand, defaults))
 }

@@ -42,7 +42,7 @@ pub(super) fn connection_key(
     }
     let (cluster, holder, now) = (root.committee().cluster(), signer.public(), wall_clock());
     let file = cache_file(&format!("{:.16}-{:.16}.session", cluster.to_string(), holder.id().to_string()));
-    let file = file.filter(|_| !root.operators().is_owner(holder.id()));
+    let file = file.filter(|_| root.operators().find_by_key(holder.id()).is_some());
     let is_valid = |(key, header): &(SecretKey, HeaderValue), at: UnixMillis| {
         SessionGrant::verify(header, cluster, key.public(), at) == Ok(holder)
     };

@@ -7,7 +7,11 @@ mod report;
 use std::path::PathBuf;
 
 use self::report::Report;
-use crate::{ExitCode, Failure, common::connection::ClusterFlags, output::CliOutput};
+use crate::{
+    ExitCode, Failure,
+    common::{cluster::read_root, connection::ClusterFlags},
+    output::CliOutput,
+};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -43,7 +47,16 @@ pub(crate) async fn run(
     files::check_secret_files(&dir, &mut report);
     let config = config.or_else(|| Some(dir.join("replica.toml")).filter(|file| file.exists()));
     if let Some(config) = config.and_then(|file| files::check_replica_file(&file, &mut report)) {
-        cluster.access.root.get_or_insert(config.root_file);
+        let used = cluster.access.root.get_or_insert_with(|| config.root_file.clone());
+        let [used, own] =
+            [used, &config.root_file].map(|file| read_root(file).ok().map(|root| root.committee().cluster()));
+        if used.zip(own).is_some_and(|(used, own)| used != own) {
+            report.fail(
+                "config",
+                "the replica belongs to another cluster than the profile or --root",
+                "select its cluster with --profile",
+            );
+        }
     }
     cluster::check(&cluster, &mut report).await;
     report.print(output)

@@ -95,9 +95,7 @@ fn create(
             )?;
         }
         (None, true) => {
-            return Err(usage(
-                "the replicas in this root admit only clients with a key; pass --operator-key",
-            ));
+            return Err(usage("the replicas in this root require key authentication; pass --operator-key"));
         }
         (Some(_), _) | (None, false) => {}
     }

@@ -26,7 +26,7 @@ pub(super) fn sign(command: &str, directory: Option<&Path>, message: &[u8]) -> R
     };
     let mut output = Vec::new();
     let read = std::thread::scope(|scope| {
-        // A command that exits early closes the pipe, and its exit status says more than that error.
+        // A command that exits early closes the pipe, and its exit status is the more useful error.
         scope.spawn(move || drop(input.write_all(message)));
         printed.take(MAX_OUTPUT_BYTES).read_to_end(&mut output)
     });

@@ -58,7 +58,7 @@ impl Genesis {
             } else if sources.is_empty() {
                 "it must carry at least one source".to_owned()
             } else if let Some(source) = sources.iter().find(|source| self.source_owner(source).is_none()) {
-                format!("source {source} has no owner who could agree; add it as a `[[source]]`")
+                format!("source {source} has no owner to sign for it; add it as a `[[source]]`")
             } else {
                 continue;
             };

@@ -245,7 +245,7 @@ fn check_databases(statuses: &[&StatusSnapshot], report: &mut Report) {
     );
     if !names.is_empty() {
         let next = "set `database_url_file` in replica.toml, to keep the history and to use the dashboards";
-        report.warn("database", format_args!("no database at {names}"), next);
+        report.warn("database", format_args!("{names}: no database"), next);
     }
     report.otherwise_pass("database", "every replica that responds stores its history");
 }
@@ -258,13 +258,9 @@ fn check_links(statuses: &[&StatusSnapshot], report: &mut Report) {
     let mut blocked: BTreeMap<&str, std::collections::BTreeSet<&str>> = BTreeMap::new();
     for status in statuses {
         for peer in status.peers.iter().filter(|peer| !peer.connected) {
-            if peer.only_outbound != Some(true) {
-                blocked.entry(&peer.replica).or_default().insert(&status.replica);
-            }
-            // A peer that does not respond may simply be down.
-            if peer.only_outbound == Some(true) {
-                blocked.entry(&status.replica).or_default().insert(&peer.replica);
-            }
+            let (own, other) = (&status.replica, &peer.replica);
+            let (from, to) = if peer.only_outbound == Some(true) { (other, own) } else { (own, other) };
+            blocked.entry(to).or_default().insert(from);
         }
     }
     for (to, from) in blocked {
@@ -296,7 +292,7 @@ fn check_telemetry(statuses: &[&StatusSnapshot], genesis: &Genesis, report: &mut
     };
     for (replicas, sources) in group(statuses, missing) {
         let next = "check that the engine exports to a relay, and that a [[relay]] in `quorate policy show` lists the source, or that the relay's --to lists the replica";
-        report.fail("telemetry", format_args!("{replicas}: nothing arrives from {sources}"), next);
+        report.fail("telemetry", format_args!("{replicas}: no telemetry from {sources}"), next);
     }
     let losses = |status: &StatusSnapshot| {
         let losses = status

@@ -113,7 +113,7 @@ impl ArchiveQuery<'_> {
             .fetch_all(connection)
             .await
             .map_err(StatementError::error_mapper_for_table("recorded_periods")),
-                        Self::Windows { period, metrics, statistics } => fetch_windows(connection, period, metrics, statistics).await,
+            Self::Windows { period, metrics, statistics } => fetch_windows(connection, period, metrics, statistics).await,
             Self::Documents { kind, from, skip, limit } => {
                 fetch_documents(connection, kind, (to_bigint_saturating(from.number()), skip.into()), to_limit(limit)).await
             }
