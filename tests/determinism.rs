@@ -305,7 +305,7 @@ fn a_recorded_incident_leads_to_the_same_bytes_on_every_machine() {
     let pinned = [
         (Rules::One, "7bc3b9e16af893c8a16622f"),
         (Rules::Two, "7620ca4a79930a7d916dda5"),
-        (Rules::Three, "d9edce212936fc4f806390c"),
+        (Rules::Three, "b16044be2f0425788b602bd"),
     ];
     for (rules, expected) in pinned {
         let (totals, digest) =
@@ -320,7 +320,7 @@ fn learning_detectors_lead_to_the_same_bytes_on_every_machine() {
     let pinned = [
         (Rules::One, "8 plans; 2 holt, 2 level-shift, 6 novelty, 3 range", "28a42eb8e3effc6db150c29"),
         (Rules::Two, "8 plans; 2 level-shift, 6 novelty, 1248 outlier", "0255d4dfa0c00f839ab4f6b"),
-        (Rules::Three, "8 plans; 2 level-shift, 6 novelty, 1248 outlier", "856192791f25c55165c03bd"),
+        (Rules::Three, "8 plans; 2 level-shift, 6 novelty, 1248 outlier", "2792184cad6ab584267df75"),
     ];
     for (rules, totals, digest) in pinned {
         let found = check_backtest("latency", rules, latency_genesis(), generated_latency(), 1);

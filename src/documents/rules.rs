@@ -78,7 +78,7 @@ impl Rules {
         match self {
             Self::One => 10,
             Self::Two => 17,
-            Self::Three => 19,
+            Self::Three => 20,
         }
     }
 

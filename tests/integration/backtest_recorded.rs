@@ -190,7 +190,7 @@ fn policies_are_replayed_on_a_real_prometheus_within_its_limits() {
     let expected = [
         "1810 both fired backlog",
         "1810 both plan backlog",
-        "2140 file plan backlog",
+        "2130 file plan backlog",
         "2710 both cleared backlog",
         "3610 both fired failures",
         "3620 both cleared failures",
@@ -209,7 +209,7 @@ fn policies_are_replayed_on_a_real_prometheus_within_its_limits() {
 
     let human = text(&run(&mapping));
     for part in [
-        "+ 2024-01-01 00:35:40 UTC  plan     pool: 6 -> 9 slots",
+        "+ 2024-01-01 00:35:30 UTC  plan     pool: 6 -> 9 slots",
         "not recorded: queue.age of engine",
         "try --map 'queue.age=queue_age_seconds'",
         "do not react to these plans",
