@@ -282,8 +282,8 @@
 //! - **FOLD-O23** A suspension is permanent, also in later epochs. The key's pending approvals, policy
 //!   signatures and votes are dropped, and its requests are refused. Its stops stay.
 //! - **FOLD-O24** Under rules 3, a root or a policy change is refused if a target would be left without an
-//!   operator of its owner who is not suspended and may stop and resume it. A target that already has none
-//!   does not count, so that a suspension never blocks a standby root or a recovery.
+//!   operator of its owner who is not suspended and may stop and resume it. A suspension must not block a policy
+//!   change, a recovery or a standby root, so these only must not cause that state themselves.
 //! - **FOLD-O25** Under rules 3, a request's signature may cover the digest of its body instead of the body.
 //!
 //! # Policies in effect

@@ -97,7 +97,8 @@ pub fn verify_next_root(
     begun.check().map_err(|error| in_force(&error))?;
     next.check_current_genesis(genesis).map_err(|error| in_force(&error))?;
     if rules.authenticates_by_key() {
-        let before = genesis.rules.authenticates_by_key().then_some((genesis, operators));
+        let is_urgent = next.root().standby || next.root().recovery.is_some();
+        let before = (is_urgent && genesis.rules.authenticates_by_key()).then_some((genesis, operators));
         let none = BTreeSet::new();
         let suspended = if next.root().standby { &none } else { operations.suspended_keys() }; // FOLD-O24
         check_targets_stay_controlled(before, (genesis, next.operators()), suspended)

@@ -166,11 +166,11 @@ fn a_change_cannot_leave_a_target_without_an_operator_who_can_stop_and_resume_it
     }
     let mut suspended = replicas;
     assert_eq!(suspended.suspend(OPERATOR_ANA, &owner_keys()[0]), None);
-    assert_eq!(
-        suspended.end_epoch_signed_by(&next, &signers),
-        None,
-        "a suspension does not block the next root"
-    );
+    assert!(matches!(suspended.end_epoch_signed_by(&next, &signers), Some(RootRefusal::InForce(_))));
+    let mut with_new_key = next;
+    with_new_key.operators[OPERATOR_ANA].ed25519 =
+        Digest::from_bytes(numbered_agent_key(5).public().to_bytes());
+    assert_eq!(suspended.end_epoch_signed_by(&with_new_key, &signers), None);
 
     let mut replicas = FoldHarness::with_scope(OPERATOR_ANA, scope(Some("pool"), None));
     let added = change_targets(&replicas.state, |targets| {
