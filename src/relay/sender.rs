@@ -132,6 +132,7 @@ pub(crate) async fn run(parts: SenderTaskInputs) {
         held: VecDeque::new(),
         sends: JoinSet::new(),
         postponed: BTreeMap::new(),
+        refused: 0,
         served: BTreeMap::new(),
         next_read: Instant::now(),
         last_logged: LoggedReachability { reach: ReplicaReachability::Untried, at: None },
@@ -155,6 +156,8 @@ struct ReplicaSender {
     held: VecDeque<QueueEntry>,
     sends: JoinSet<(QueueEntry, SendResult, InFlightAttempt)>,
     postponed: BTreeMap<QueueClient, ClientBackoff>,
+    /// The number of requests that the replica has refused.
+    refused: u64,
     /// The last time the replica accepted a body, for each client that is not in backoff.
     served: BTreeMap<QueueClient, Instant>,
     next_read: Instant,
@@ -317,6 +320,8 @@ impl ReplicaSender {
                 has_more = self.postponed.remove(&body.kept.speaker).is_some();
                 self.record_success(body.kept.speaker.clone());
                 if outcome == DeliveryOutcome::Refused {
+                    self.log_refusal(&body, status);
+
                     self.parts.state.update(|view| view.last_error = Some(format!("it answered {status}")));
                 }
                 self.record_outcome(&body, outcome).await;
@@ -342,6 +347,19 @@ impl ReplicaSender {
         }
         self.log_reachability();
         has_more
+    }
+
+    fn log_refusal(&mut self, body: &QueueEntry, status: StatusCode) {
+        self.refused += 1;
+        if self.refused.is_power_of_two() {
+            let next = if status == StatusCode::UNPROCESSABLE_ENTITY {
+                "it has a source that this relay's key or token may not carry"
+            } else {
+                "see the replica's log"
+            };
+            let (replica, client, so_far) = (self.parts.replica_index, &body.kept.speaker, self.refused);
+            tracing::warn!(target: LOG_TARGET, replica, ?client, %status, so_far, "a replica refused a request, which is dropped; {next}");
+        }
     }
 
     fn record_success(&mut self, client: QueueClient) {
