@@ -153,7 +153,7 @@ pub(crate) struct RequestRoundResult<T> {
     /// The number of distinct replicas that sent a valid response.
     pub(crate) answered: usize,
     /// The replicas that responded to a request for heads with status 401. One may respond twice in a round.
-    unauthorized: std::collections::BTreeSet<Arc<str>>,
+    unauthorized: BTreeSet<Arc<str>>,
     /// The faulty responses, each with the replica's address.
     pub(crate) faults: Vec<(Arc<str>, ResponseFault)>,
 }

@@ -177,7 +177,7 @@ impl KeyListener {
         listener: TcpListener,
         routes: Router,
         cluster: Digest,
-        look_up: impl Fn(&PublicKey) -> Result<KeyHolder, KeyDenial> + Clone + Send + Sync + 'static,
+        look_up: impl Fn(&PublicKey, bool) -> Result<KeyHolder, KeyDenial> + Clone + Send + Sync + 'static,
         stop: watch::Receiver<bool>,
     ) {
         self.server.serve(listener, keys::protect_routes(routes, cluster, self.denials, look_up), stop).await;

@@ -96,6 +96,10 @@ impl Signer {
             let SignerFile { public_key, command } =
                 source.parse().map_err(|error| failed(error.to_string()))?;
             (parse_public_key(&public_key).map_err(failed)?, Method::Command(command))
+        } else if file.extension().is_some_and(|it| it == "pub") && metadata.is_some() {
+            return Err(failed(
+                "this is a public key, which cannot sign; name the file without .pub".to_owned(),
+            ));
         } else {
             return Ok(read_secret_key(file)?.into());
         };

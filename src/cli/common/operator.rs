@@ -458,10 +458,10 @@ impl fmt::Display for RequestCommittedEvent {
                 (Mode::Waiting, OperatorAction::Approve { .. }) => "waiting for the remaining approvals",
                 (Mode::Waiting, OperatorAction::Reject { .. }) => "waiting for its next plan",
                 (Mode::Hold, OperatorAction::Resume { .. }) => {
-                    "resumed; on hold until the next plan, which applies unless another stop remains"
+                    "on hold until the next plan, or longer if it has a stop that you may not lift"
                 }
                 (Mode::Revoked, OperatorAction::Resume { .. }) => {
-                    "resumed; revoked until the next plan, which applies unless another stop remains"
+                    "revoked until the next plan, or longer if it has a stop that you may not lift"
                 }
                 (Mode::Waiting | Mode::Hold | Mode::Revoked, _) => mode_name(*mode),
             };

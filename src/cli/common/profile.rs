@@ -12,6 +12,7 @@ use std::{
 
 use super::session::user_directory;
 use crate::{Failure, output::print_error};
+use quorate_documents::root::VerifiedRoot;
 use quorate_runtime::{config_file::ConfigText, text_file};
 
 pub(crate) const DEFAULT_PROFILE: &str = "default";
@@ -99,9 +100,11 @@ pub(crate) fn apply_profile(command: Command) -> Result<Command, Failure> {
         let path = profile_path(Path::new(&name))?;
         (path.clone(), Profile::read(&path)?)
     } else {
-        let is_named =
-            given("--root", "QUORATE_ROOT").or_else(|| given("--replica", "QUORATE_REPLICAS")).is_some();
-        let path = profile_path(Path::new(DEFAULT_PROFILE)).ok().filter(|path| !is_named && path.exists());
+        let (root, replicas) = (given("--root", "QUORATE_ROOT"), given("--replica", "QUORATE_REPLICAS"));
+        let applies = |path: &PathBuf| {
+            root.is_none() && path.exists() && replicas.as_ref().is_none_or(|urls| lists_any(path, urls))
+        };
+        let path = profile_path(Path::new(DEFAULT_PROFILE)).ok().filter(applies);
         match path.map(|path| (Profile::read(&path), path)) {
             Some((Ok(profile), path)) => (path, profile),
             Some((Err(failure), _)) => {
@@ -120,6 +123,17 @@ pub(crate) fn apply_profile(command: Command) -> Result<Command, Failure> {
         ("QUORATE_TOKEN_FILE", beside(profile.token_file)),
     ];
     Ok(command.mut_subcommands(|subcommand| set_defaults(subcommand, &defaults)))
+}
+
+/// Returns whether the root in a profile has one of these comma-separated URLs as an API address.
+fn lists_any(path: &Path, urls: &OsString) -> bool {
+    let root = Profile::read(path).ok().and_then(|it| VerifiedRoot::verify_pinned(it.root.as_bytes()).ok());
+    let mut listed = root.iter().flat_map(|root| &root.root().replicas).filter_map(|it| it.api.as_deref());
+    listed.any(|api| {
+        urls.to_string_lossy()
+            .split(',')
+            .any(|url| url.trim_end_matches('/').strip_prefix("https://") == Some(api))
+    })
 }
 
 /// Sets the default of each flag that is read from one of these environment variables.

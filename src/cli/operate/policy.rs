@@ -347,7 +347,9 @@ impl PolicyProgress {
         let owners: BTreeSet<&str> = signatures.clone().map(|one| one.owner.as_str()).collect();
         let (mut must_sign, needed) = wanted.required_owners(status.owners_needed);
         must_sign.retain(|owner| !owners.contains(owner.as_str()));
-        let others = root.operators().iter().map(|(_, operator)| operator);
+        let may_sign =
+            |key| root.operators().scope_of(key).allows(quorate_documents::root::RequestKind::Policies);
+        let others = root.operators().iter().filter(|(key, _)| may_sign(*key)).map(|(_, operator)| operator);
         // If only specific owners must sign, signatures from other owners do not count.
         let helps = |owner: &String| needed > 0 || must_sign.contains(owner);
         let others = others.filter(|one| helps(&one.owner) && !owners.contains(one.owner.as_str()));
@@ -387,7 +389,10 @@ impl fmt::Display for PolicyProgress {
         }
         let signers = signed_by.join(", ");
         match (in_force, signed_by.is_empty()) {
-            (true, true) => write!(f, "these policies are in force and come from the genesis ({policies:?})"),
+            (true, true) => write!(
+                f,
+                "this configuration is in force; its policies ({policies:?}) are those from the genesis"
+            ),
             (true, false) => write!(f, "these policies ({policies:?}) are in force, signed by {signers}"),
             (false, true) => write!(f, "no operator has signed these policies yet ({policies:?})"),
             (false, false) => {

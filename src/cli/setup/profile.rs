@@ -27,7 +27,7 @@ Examples:
       use a second cluster, with a key in ssh-agent; QUORATE_PROFILE works too
 
 Profiles are stored in ~/.config/quorate. A profile contains the root and the path of the key, but no secret. The \
-default profile is ignored if --root, --replica or their environment variables are set.
+default profile is ignored if you pass --root, or a --replica that is not in the profile's root.
 
 Exit codes: 0 done, 2 usage, 4 the root or the key is refused, 78 a profile is invalid.";
 

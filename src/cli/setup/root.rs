@@ -190,7 +190,7 @@ impl fmt::Display for RootSignatureStatus {
         write!(f, "{file}: signed by {count} owners ({by}); the root needs signatures from {needed}")?;
         match (is_enough, is_first) {
             (false, _) => f.write_str("\n  next: send the file to the next owner to sign"),
-            (true, true) => f.write_str("\n  next: run `quorate join` on each replica's machine"),
+            (true, true) => f.write_str("\n  next: run `quorate join` on each replica's machine; it also checks that the owners of relayed sources have signed"),
             (true, false) => {
                 write!(
                     f,

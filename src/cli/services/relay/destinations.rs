@@ -58,7 +58,7 @@ impl Destinations {
         loop {
             let followed = follower.follow().await;
             if let (Err(why), false) = (&followed, std::mem::replace(&mut is_refused, followed.is_err())) {
-                tracing::error!(target: LOG_TARGET, ?why, "the replicas refuse this relay's key; its requests stay queued");
+                tracing::error!(target: LOG_TARGET, %why, "the replicas refuse this relay's key; its requests stay queued");
             }
             if followed == Ok(true) {
                 if let Err(error) = follower.save() {

@@ -41,7 +41,7 @@ pub(super) async fn run(
     if !errors.is_empty() {
         let error = anyhow::anyhow!("some replicas did not accept the request: {}", errors.join("; "));
         return Err(Failure::operation_error(error).with_hint(
-            "check that those replicas run this version of quorate and accept the relay's token, then \
+            "check that those replicas run this version of quorate and accept the relay's key or token, then \
                  run the command again",
         ));
     }

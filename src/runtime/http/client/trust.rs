@@ -121,6 +121,7 @@ impl ServerCertVerifier for TrustStore {
 }
 
 /// Returns the cause of a TLS error, and its remedy.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other errors have no specific remedy")]
 pub(super) fn explain(error: &Error) -> String {
     use CertificateError::{
         BadSignature, Expired, ExpiredContext, NotValidForName, NotValidForNameContext, NotValidYet,
@@ -142,9 +143,9 @@ pub(super) fn explain(error: &Error) -> String {
         }
         Error::General(_) => "check that the root is current, and that the address belongs to this replica",
         Error::InvalidCertificate(_) => "issue an X.509 version 3 server certificate with a subjectAltName",
-        Error::InvalidMessage(_) => "the server does not seem to speak TLS; try http://, or another port",
+        Error::InvalidMessage(_) => "the server does not seem to speak TLS; check the scheme and the port",
         Error::AlertReceived(_) | Error::PeerIncompatible(_) => {
-            "check that the server offers TLS 1.2 or 1.3 with forward secrecy, and whether it requires a client key or certificate"
+            "the server must offer TLS 1.2 or 1.3 with forward secrecy. If this is a replica's API address, pass --root and a key, or --profile"
         }
         _ => "check the URL, and any proxy in between",
     };
