@@ -54,6 +54,7 @@ impl PolicyVotes {
             | OperatorAction::ChangeAgents { .. }
             | OperatorAction::Approve { .. }
             | OperatorAction::Conduct { .. }
+            | OperatorAction::Suspend { .. }
             | OperatorAction::Reject { .. } => true,
         }
     }
@@ -88,6 +89,7 @@ impl PolicyVotes {
             | OperatorAction::ChangeAgents { .. }
             | OperatorAction::Approve { .. }
             | OperatorAction::Conduct { .. }
+            | OperatorAction::Suspend { .. }
             | OperatorAction::Reject { .. } => {}
         }
     }

@@ -410,6 +410,7 @@ impl ControlModel {
         let owns = |book: &TargetModel| book.owner == owner_of_operator(by);
         let may = match &signed.request {
             OperatorAction::Stop { .. } => true,
+            OperatorAction::Suspend { .. } => unreachable!("simulated operators suspend no keys"),
             OperatorAction::Resume { targets, seen } => {
                 let lifts = |book: &TargetModel| !book.stops_lifted_by(by, seen).is_empty();
                 match targets {
@@ -545,6 +546,7 @@ impl ControlModel {
                 | OperatorAction::Approve { .. }
                 | OperatorAction::Reject { .. }
                 | OperatorAction::Conduct { .. }
+                | OperatorAction::Suspend { .. }
                 | OperatorAction::ChangePolicies { .. }
                 | OperatorAction::WithdrawPolicies {} => {}
             }

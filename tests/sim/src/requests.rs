@@ -362,6 +362,7 @@ impl CommandSigner {
             | OperatorAction::UnbindAgent { .. }
             | OperatorAction::ChangeAgents { .. }
             | OperatorAction::Conduct { .. }
+            | OperatorAction::Suspend { .. }
             | OperatorAction::WithdrawPolicies {} => {}
         }
         let request = OperatorRequest { v: 1, cluster, epoch, counter, expires_at, request };
