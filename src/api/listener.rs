@@ -155,11 +155,16 @@ impl ApiListener {
 
     /// Serves HTTP until `stop` is true, then gives the requests in flight a limited time to finish.
     pub async fn serve(self, listener: TcpListener, routes: Router, stop: watch::Receiver<bool>) {
+        self.serve_all(vec![listener], routes, stop).await;
+    }
+
+    /// Serves like [`Self::serve`] on several sockets, which share the connection limits.
+    pub async fn serve_all(self, listeners: Vec<TcpListener>, routes: Router, stop: watch::Receiver<bool>) {
         let routes = match self.guard {
             Some(guard) => guard.protect_routes(routes),
             None => routes,
         };
-        self.server.serve(listener, routes, stop).await;
+        self.server.serve_all(listeners, routes, stop).await;
     }
 }
 

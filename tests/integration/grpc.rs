@@ -147,6 +147,48 @@ async fn slow_clients_and_large_headers_are_cut_off() {
     assert_eq!(counters.terminations(TerminationReason::IdleTimeout), 1);
 }
 
+#[tokio::test]
+async fn a_call_beyond_the_connection_limit_gets_a_retry_delay() {
+    let (address, _, _stop) = start(ServerLimits { connections: 1, ..ServerLimits::default() }).await;
+    let (first, whole) = (connect(address).await, frame(0, b"points"));
+    assert_eq!(call(&first, EXPORT, &[], &[&whole, b""]).await.0["grpc-status"], "0");
+    let (metadata, _) = call(&connect(address).await, EXPORT, &[], &[&whole, b""]).await;
+    assert!(
+        metadata["grpc-status"] == "8" && metadata.contains_key("google.rpc.retryinfo-bin"),
+        "{metadata:?}"
+    );
+}
+
+#[tokio::test]
+async fn a_call_over_http_1_has_its_status_in_the_headers() {
+    let (address, _, _stop) = start(ServerLimits::default()).await;
+    let head = format!(
+        "POST {EXPORT} HTTP/1.1\r\nhost: x\r\nconnection: close\r\ncontent-type: application/grpc\r\ncontent-length: 11\r\n\r\n"
+    );
+    let (mut stream, mut response) =
+        (TcpStream::connect(address).await.expect("the server listens"), String::new());
+    stream.write_all(&[head.as_bytes(), &frame(0, b"points")].concat()).await.expect("the server reads");
+    stream.read_to_string(&mut response).await.expect("the response is text");
+    assert!(response.contains("grpc-status: 0") && response.contains("\u{6}points"), "{response}");
+}
+
+#[tokio::test]
+async fn a_call_without_a_message_reaches_its_route_as_a_failed_body() {
+    let (failed, mut has_failed) = watch::channel(false);
+    let record = move |body: axum::body::Body| async move {
+        failed.send_replace(axum::body::to_bytes(body, 99).await.is_err());
+    };
+    let listener = listen((Ipv4Addr::LOCALHOST, 0).into()).await.expect("a free port");
+    let (address, (_stop, stopping)) = (listener.local_addr().expect("it is bound"), watch::channel(false));
+    tokio::spawn(Server::default().serve(
+        listener,
+        Router::new().route("/v1/metrics", post(record)),
+        stopping,
+    ));
+    call(&connect(address).await, EXPORT, &[], &[b""]).await;
+    assert!(timeout(WAIT_TIMEOUT, has_failed.wait_for(|it| *it)).await.is_ok());
+}
+
 #[test]
 fn a_replica_reports_rejected_points_and_malformed_messages_over_grpc() {
     let cluster = DevTestCluster::start(&ClusterOptions::default());

@@ -34,7 +34,7 @@ Examples:
   quorate dev --database-url 'postgres://me@localhost/quorate_{replica}'
       use your own Postgres server for the replicas' databases
 
-Send OTLP over HTTP to http://127.0.0.1:4318. To inspect the running cluster, use `quorate status` and \
+Send OTLP over HTTP or gRPC to http://127.0.0.1:4318. To inspect the running cluster, use `quorate status` and \
 `quorate plan list` in another terminal.
 
 A cluster of n replicas tolerates f = (n-1)/3 faulty or malicious replicas, rounded down:

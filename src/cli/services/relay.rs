@@ -13,7 +13,7 @@ use std::{
     net::{Ipv4Addr, SocketAddr},
     path::PathBuf,
 };
-use tokio::{net::TcpListener, sync::watch, task::JoinSet};
+use tokio::{net::TcpListener, sync::watch};
 
 use self::destinations::Destinations;
 
@@ -166,13 +166,10 @@ pub async fn run(arguments: RelayArgs, output: CliOutput) -> Result<ExitCode, Fa
         arguments.kafka.clone().attach(&mut relay)?;
         log_recovery(relay.recovery());
         let (stop, stopped) = watch::channel(false);
-        let (mut servers, routes) = (JoinSet::new(), relay.routes(api.metrics()));
-        for socket in &sockets {
-            let listener =
-                socket.try_clone().and_then(TcpListener::from_std).map_err(Failure::operation_error)?;
-            servers.spawn(api.clone().serve(listener, routes.clone(), stopped.clone()));
-        }
-        drop(routes);
+        let listeners: Result<_, _> =
+            sockets.iter().map(|it| it.try_clone().and_then(TcpListener::from_std)).collect();
+        let listeners = listeners.map_err(Failure::operation_error)?;
+        let server = tokio::spawn(api.clone().serve_all(listeners, relay.routes(api.metrics()), stopped));
         output.event(&RelayListeningEvent {
             address: sockets[0].local_addr().map_err(Failure::operation_error)?,
             scheme: api.scheme(),
@@ -188,10 +185,10 @@ pub async fn run(arguments: RelayArgs, output: CliOutput) -> Result<ExitCode, Fa
         stop.send_replace(true);
         if is_shutdown {
             drop(sockets);
-            servers.join_all().await;
+            server.await.map_err(Failure::operation_error)?;
             break relay.stop().await;
         }
-        servers.join_all().await;
+        server.await.map_err(Failure::operation_error)?;
         relay.stop_at_once().await;
     };
     for replica in status.replicas {

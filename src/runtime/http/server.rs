@@ -12,13 +12,17 @@ mod counters;
 mod deadlines;
 mod exchange;
 mod grpc;
+mod http1;
 mod http2;
 mod tls;
 
 use std::{net::SocketAddr, sync::Arc, task::Poll, time::Duration};
 
-use axum::Router;
-use hyper::server::conn::http1;
+use axum::{
+    Router,
+    http::{StatusCode, header},
+};
+use hyper::server::conn::http1::Builder;
 use hyper_util::rt::TokioIo;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -89,20 +93,30 @@ pub struct Server {
 impl Server {
     /// Serves requests until `stop` is true, then drains connections for a bounded time.
     pub async fn serve(self, listener: TcpListener, router: Router, stop: channel::Receiver<bool>) {
-        self.serve_boxed(listener, router, stop).await;
+        self.serve_all(vec![listener], router, stop).await;
+    }
+
+    /// Serves like [`Self::serve`] on several sockets, which share the connection limits.
+    pub async fn serve_all(self, listeners: Vec<TcpListener>, router: Router, stop: channel::Receiver<bool>) {
+        self.serve_boxed(listeners, router, stop).await;
     }
 
     /// Boxes the future so that it is compiled here, fully optimised, and not in the crate that awaits it.
     fn serve_boxed(
         self,
-        listener: TcpListener,
+        listeners: Vec<TcpListener>,
         router: Router,
         stop: channel::Receiver<bool>,
     ) -> std::pin::Pin<Box<dyn Future<Output = ()> + Send>> {
-        Box::pin(self.accept_all(listener, router, stop))
+        Box::pin(self.accept_all(listeners, router, stop))
     }
 
-    async fn accept_all(self, listener: TcpListener, router: Router, mut stop: channel::Receiver<bool>) {
+    async fn accept_all(
+        self,
+        mut listeners: Vec<TcpListener>,
+        router: Router,
+        mut stop: channel::Receiver<bool>,
+    ) {
         let Self { bounds, tls, counters } = self;
         let limiter = ConnectionLimiter::new(&bounds, Arc::clone(&counters));
         let drain = bounds.drain;
@@ -111,8 +125,18 @@ impl Server {
         let mut connections = JoinSet::new();
         let turns = Arc::new(Semaphore::new(MAX_PENDING_REJECTIONS));
         loop {
+            // Rotating keeps a busy socket from starving the others.
+            let shift = listeners.len().min(1);
+            listeners.rotate_left(shift);
+            let accept = std::future::poll_fn(|context| {
+                listeners
+                    .iter()
+                    .map(|it| it.poll_accept(context))
+                    .find(Poll::is_ready)
+                    .unwrap_or(Poll::Pending)
+            });
             let accepted = tokio::select! {
-                accepted = listener.accept() => accepted,
+                accepted = accept => accepted,
                 Some(_) = connections.join_next() => continue,
                 _ = stop.wait_for(|stop| *stop) => break,
             };
@@ -139,7 +163,7 @@ impl Server {
                 }
             }
         }
-        drop(listener);
+        drop(listeners);
         let drained = async { while connections.join_next().await.is_some() {} };
         if timeout(drain, drained).await.is_err() {
             (0..connections.len())
@@ -233,6 +257,22 @@ impl ConnectionContext {
         let mut stop = self.stop.clone();
         let answer = async {
             let Some(mut transport) = self.accept_transport(stream).await else { return };
+            let Ok(is_http2) = timeout(LINGER_TIMEOUT, http2::is_requested(&transport)).await else { return };
+            if is_http2 {
+                let overloaded = async || (StatusCode::TOO_MANY_REQUESTS, [(header::RETRY_AFTER, "30")]);
+                let service = RequestService {
+                    router: Router::new().fallback(overloaded),
+                    client: ClientName("".into()),
+                    key: None,
+                    deadlines: ConnectionDeadlines::new(Arc::clone(&self.bounds)),
+                    bounds: Arc::clone(&self.bounds),
+                    counters: Arc::clone(&self.counters),
+                };
+                let _ =
+                    timeout(LINGER_TIMEOUT, Box::pin(http2::serve(transport, service, self.stop.clone())))
+                        .await;
+                return;
+            }
             // Clients do not accept a response before they have started to send a request.
             let begun = timeout(LINGER_TIMEOUT, transport.read(&mut [0; 1024])).await;
             if matches!(begun, Ok(Ok(1..))) && transport.write_all(OVER_CAPACITY_RESPONSE).await.is_ok() {
@@ -256,8 +296,8 @@ impl ConnectionContext {
     }
 }
 
-fn http1_connection_builder() -> http1::Builder {
-    let mut builder = http1::Builder::new();
+fn http1_connection_builder() -> Builder {
+    let mut builder = Builder::new();
     builder
         // The connection's own deadlines apply instead, because they distinguish an idle connection from a
         // slow request head.

@@ -4,7 +4,6 @@
 //! ends and the handler never responds.
 
 use std::{
-    convert::Infallible,
     pin::Pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     task::{Context, Poll, ready},
@@ -18,7 +17,7 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use http_body_util::Limited;
-use hyper::body::{Frame, Incoming, SizeHint};
+use hyper::body::{Frame, SizeHint};
 use tokio::time::{Instant, sleep, sleep_until};
 use tower::Service as _;
 
@@ -43,31 +42,7 @@ pub(super) struct RequestService {
     pub(super) counters: Arc<HttpCounters>,
 }
 
-impl hyper::service::Service<Request<Incoming>> for RequestService {
-    type Response = Response;
-    type Error = Infallible;
-    type Future = Pin<Box<dyn Future<Output = Result<Response, Infallible>> + Send>>;
-
-    fn call(&self, request: Request<Incoming>) -> Self::Future {
-        self.deadlines.on_request_start();
-        self.counters.record_request();
-        let exchange = self.clone();
-        Box::pin(async move { Ok(exchange.respond(request).await) })
-    }
-}
-
 impl RequestService {
-    async fn respond(self, request: Request<Incoming>) -> Response {
-        let deadlines = Arc::clone(&self.deadlines);
-        let (mut response, early) = self.respond_within_limits(request.map(Body::new)).await;
-        if early {
-            // Close the connection, so that the unread rest of the body is not parsed as the next request.
-            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
-        }
-        deadlines.on_response_ready(early);
-        response
-    }
-
     /// Returns the response, and whether it was ready before the end of the request.
     pub(super) async fn respond_within_limits(mut self, mut request: Request<Body>) -> (Response, bool) {
         request.extensions_mut().insert(self.client.clone());

@@ -10,15 +10,15 @@ use std::{
 use axum::{
     BoxError,
     body::{Body, Bytes, HttpBody, to_bytes},
-    http::{HeaderMap, HeaderValue, Request, StatusCode, Uri, header},
+    http::{HeaderMap, HeaderValue, Request, StatusCode, Uri, header, request::Parts},
     response::{IntoResponse as _, Response},
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
-use http_body_util::{BodyExt as _, Full};
+use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::{Frame, Incoming, SizeHint};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use prost::Message;
-use tokio::time::timeout;
+use tokio::{runtime::Handle, time::timeout};
 
 use super::{TerminationReason, exchange::RequestService};
 
@@ -82,22 +82,42 @@ struct RetryInfo {
     delay_seconds: Option<i64>,
 }
 
+pub(super) fn is_call(headers: &HeaderMap) -> bool {
+    headers.get(header::CONTENT_TYPE).is_some_and(|it| it.as_bytes().starts_with(GRPC.as_bytes()))
+}
+
+/// A call whose message has not started. If it is dropped in that state, the route still gets a request with a
+/// failing body, so that it records the client's data as lost.
+struct UnreadCall(Option<(RequestService, Parts)>);
+
+impl Drop for UnreadCall {
+    fn drop(&mut self) {
+        if let (Some((service, head)), Ok(runtime)) = (self.0.take(), Handle::try_current()) {
+            let failing = Body::new(Limited::new(Body::from("?"), 0));
+            runtime.spawn(service.respond_within_limits(Request::from_parts(head, failing)));
+        }
+    }
+}
+
 pub(super) async fn respond(service: RequestService, request: Request<Incoming>) -> Response {
     let (mut head, body) = request.into_parts();
-    if !head.headers.get(header::CONTENT_TYPE).is_some_and(|it| it.as_bytes().starts_with(GRPC.as_bytes())) {
+    if !is_call(&head.headers) {
         return (StatusCode::HTTP_VERSION_NOT_SUPPORTED, "HTTP/2 is served only for OTLP/gRPC; use HTTP/1.1")
             .into_response();
     }
     let Some((_, path)) = METHODS.iter().find(|(method, _)| *method == head.uri.path()) else {
         return error_response(Code::Unimplemented, "only the Export methods of OTLP are served", None);
     };
+    head.uri = Uri::from_static(path);
+    head.headers.insert(header::CONTENT_TYPE, PROTOBUF);
+    let mut unread = UnreadCall(Some((service.clone(), head.clone())));
     let (is_compressed, body) = match timeout(service.bounds.body_stall, MessageBody::open(body)).await {
         Ok(Some(message)) => message,
         Ok(None) => return error_response(Code::InvalidArgument, "the call has no valid message", None),
         Err(_) => return translate(service.error_response(TerminationReason::BodyStalled)).await,
     };
-    head.uri = Uri::from_static(path);
-    head.headers.insert(header::CONTENT_TYPE, PROTOBUF);
+    unread.0 = None;
+
     head.headers.insert(header::CONTENT_LENGTH, body.left.into());
     head.headers.remove(header::CONTENT_ENCODING);
     if let Some(encoding) = head.headers.remove("grpc-encoding").filter(|_| is_compressed) {

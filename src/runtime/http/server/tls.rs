@@ -187,7 +187,7 @@ fn read(files: &TlsFiles) -> Result<LoadedCertificate, TlsError> {
         .with_no_client_auth()
         .with_single_cert(chain, key)
         .map_err(refused)?;
-    // The server's order decides, so only gRPC clients, which offer nothing else, get HTTP/2.
+    // The server's order decides, so only clients that offer nothing else get HTTP/2.
     config.alpn_protocols = vec![b"http/1.1".to_vec(), b"h2".to_vec()];
     Ok(LoadedCertificate { acceptor: TlsAcceptor::from(Arc::new(config)), expires })
 }

@@ -1,0 +1,43 @@
+//! Connects the requests of an HTTP/1 connection to that connection's deadlines.
+
+use std::{convert::Infallible, pin::Pin, sync::Arc};
+
+use axum::{
+    body::Body,
+    http::{HeaderValue, Request, header},
+    response::Response,
+};
+use hyper::body::Incoming;
+
+use super::{exchange::RequestService, grpc};
+
+impl hyper::service::Service<Request<Incoming>> for RequestService {
+    type Response = Response;
+    type Error = Infallible;
+    type Future = Pin<Box<dyn Future<Output = Result<Response, Infallible>> + Send>>;
+
+    fn call(&self, request: Request<Incoming>) -> Self::Future {
+        self.deadlines.on_request_start();
+        self.counters.record_request();
+        let service = self.clone();
+        Box::pin(async move { Ok(respond(service, request).await) })
+    }
+}
+
+async fn respond(service: RequestService, request: Request<Incoming>) -> Response {
+    let deadlines = Arc::clone(&service.deadlines);
+    let (mut response, early) = if grpc::is_call(request.headers()) {
+        // The Java SDK offers both HTTP versions over TLS, and also reads the status from the headers.
+        let mut response = Box::pin(grpc::respond(service, request)).await;
+        let has_failed = *response.headers_mut().entry("grpc-status").or_insert(0.into()) != "0";
+        (response, has_failed)
+    } else {
+        service.respond_within_limits(request.map(Body::new)).await
+    };
+    if early {
+        // Close the connection, so that the unread rest of the body is not parsed as the next request.
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
+    deadlines.on_response_ready(early);
+    response
+}
