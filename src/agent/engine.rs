@@ -122,7 +122,7 @@ impl EngineLimiter {
         &self.name
     }
 
-    /// Acquires a permit. Waiters are served in FIFO order.
+    /// Acquires a permit. Waiters are served in FIFO order, except while the concurrency is reduced.
     pub(crate) async fn acquire_permit(&self, priority: Priority) -> EnginePermit {
         let low = match priority {
             Priority::Low => Some(acquire(&self.low_priority_permits).await),
@@ -137,16 +137,22 @@ impl EngineLimiter {
         EnginePermit { _slot: slot, _permits: (permit, low) }
     }
 
-    /// Halves the concurrency after a 429 or a timeout. A 429 with `Retry-After` also pauses all requests.
-    pub(crate) fn back_off(&self, error: &ActuatorError) {
+    /// Halves the concurrency after a timeout. Call this only for a target that was healthy until now, because one
+    /// that keeps hanging says nothing about the engine's load.
+    pub(crate) fn back_off_if_timeout(&self, error: &ActuatorError) {
         if matches!(
             error,
-            ActuatorError::EngineRefused {
-                status: StatusCode::TOO_MANY_REQUESTS | StatusCode::GATEWAY_TIMEOUT,
-                ..
-            } | ActuatorError::Timeout { .. }
+            ActuatorError::EngineRefused { status: StatusCode::GATEWAY_TIMEOUT, .. }
+                | ActuatorError::Timeout { .. }
                 | ActuatorError::NoAnswer { source: HttpError::Timeout { .. }, .. }
         ) {
+            self.window.shrink();
+        }
+    }
+
+    /// Halves the concurrency after a 429, and pauses all requests if it has `Retry-After`.
+    pub(crate) fn back_off(&self, error: &ActuatorError) {
+        if matches!(error, ActuatorError::EngineRefused { status: StatusCode::TOO_MANY_REQUESTS, .. }) {
             self.window.shrink();
         }
         if let ActuatorError::EngineRefused {

@@ -392,6 +392,9 @@ impl<A: Actuator> TargetWorker<A> {
                 Ok(Some(state))
             }
             Err(error) => {
+                if !self.breaker.is_down() {
+                    self.engine.back_off_if_timeout(&error);
+                }
                 attempt.record_failure(&error, error.retry_after());
                 self.handle_read_error(plan.document().seq, &error).await.map(|()| None)
             }
@@ -400,6 +403,7 @@ impl<A: Actuator> TargetWorker<A> {
 
     async fn handle_read_error(&mut self, seq: CycleNumber, error: &ActuatorError) -> Result<(), AgentError> {
         self.engine.back_off(error);
+
         self.report_observed_state(TargetReadResult::Unreadable, wall_clock());
         let error = error_chain(error);
         if self.last_emitted.error.as_ref() == Some(&error) {

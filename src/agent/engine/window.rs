@@ -18,14 +18,14 @@ pub(super) struct ConcurrencyWindow(watch::Sender<WindowState>);
 
 #[derive(Debug)]
 struct WindowState {
-    most: usize,
+    max_size: usize,
     /// When the window last shrank, and to which size.
     shrunk: Option<(Instant, usize)>,
     in_use: usize,
     low_priority_in_use: usize,
 }
 
-/// One request's place in the window. It is released on drop.
+/// One request's slot in the window. It is released on drop.
 #[derive(Debug)]
 pub(super) struct WindowSlot {
     window: ConcurrencyWindow,
@@ -34,27 +34,31 @@ pub(super) struct WindowSlot {
 
 impl WindowState {
     fn size(&self) -> usize {
-        self.shrunk.map_or(self.most, |(at, size)| {
+        self.shrunk.map_or(self.max_size, |(at, size)| {
             let gained = usize::try_from(at.elapsed().as_secs() / GROWTH_INTERVAL.as_secs());
-            self.most.min(size.saturating_add(gained.unwrap_or(usize::MAX)))
+            self.max_size.min(size.saturating_add(gained.unwrap_or(usize::MAX)))
         })
     }
 }
 
 impl ConcurrencyWindow {
-    pub(super) fn new(most: usize) -> Self {
-        Self(watch::Sender::new(WindowState { most, shrunk: None, in_use: 0, low_priority_in_use: 0 }))
+    pub(super) fn new(max_size: usize) -> Self {
+        Self(watch::Sender::new(WindowState { max_size, shrunk: None, in_use: 0, low_priority_in_use: 0 }))
     }
 
     pub(super) async fn enter(&self, is_low_priority: bool) -> WindowSlot {
         let mut released = self.0.subscribe();
         loop {
             let mut has_entered = false;
-            // Entering wakes no one.
+            // Do not notify waiters, because no slot was freed.
             self.0.send_if_modified(|state| {
                 let size = state.size();
-                has_entered = state.in_use < size
-                    && !(is_low_priority && state.low_priority_in_use >= (size / 2).max(1));
+                // Low-priority requests from before a reduction may exceed their half, and must not block the other.
+                let low_share = (size / 2).max(1);
+                has_entered = state.in_use - state.low_priority_in_use
+                    + state.low_priority_in_use.min(low_share)
+                    < size
+                    && !(is_low_priority && state.low_priority_in_use >= low_share);
                 state.in_use += usize::from(has_entered);
                 state.low_priority_in_use += usize::from(has_entered && is_low_priority);
                 false
@@ -97,6 +101,14 @@ mod tests {
             slots.push(slot);
         }
         slots.len()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn hung_low_priority_requests_do_not_block_others_after_a_reduction() {
+        let window = ConcurrencyWindow::new(4);
+        let _hung = [window.enter(true).await, window.enter(true).await];
+        window.shrink();
+        assert_eq!((count_slots(&window, false).await, count_slots(&window, true).await), (1, 0));
     }
 
     #[tokio::test(start_paused = true)]

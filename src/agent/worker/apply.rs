@@ -78,6 +78,7 @@ impl<A: Actuator> TargetWorker<A> {
             }
             Err(error) => {
                 self.engine.back_off(&error);
+                self.engine.back_off_if_timeout(&error);
                 if let ActuatorError::Halfway { .. } = error {
                     when = ChangeTiming::JustNowPartially;
                 }

@@ -88,6 +88,9 @@ impl<A: Actuator> TargetWorker<A> {
         let (state, at) = match read {
             Ok(ListedTargetState { state, at }) => (state.filter(|_| at > self.changed_at), at),
             Err(error) => {
+                if !self.breaker.is_down() {
+                    self.engine.back_off_if_timeout(&error);
+                }
                 attempt.record_failure(&error, error.retry_after());
                 return self.handle_read_error(CycleNumber::ZERO, &error).await;
             }
