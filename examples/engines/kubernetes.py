@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""How an agent changes what runs in Kubernetes: how many pods a Deployment has, or whether a CronWorkflow is suspended.
+"""How an agent changes what runs in Kubernetes: the pods of a Deployment or StatefulSet, or `spec.suspend` of an object.
 
     quorate agent run ... --actuator exec --command examples/engines/kubernetes.py --command-arg deployment/ingest-workers
     quorate agent run ... --actuator exec --command examples/engines/kubernetes.py --command-arg cronworkflow/nightly-etl
@@ -17,15 +17,15 @@ def kubectl(*arguments: str) -> str:
 
 
 POOLS = {"Deployment", "StatefulSet", "ReplicaSet"}
-SWITCHES = {"CronWorkflow", "CronJob"}
+SWITCHES = {"CronWorkflow", "CronJob", "Job", "Workflow", "Kustomization", "HelmRelease"}
 
 
 def read(thing: str) -> dict:
     found = json.loads(kubectl("get", thing, "-o", "json"))
-    kind, spec = found.get("kind"), found["spec"]
+    kind, spec = found.get("kind"), found.get("spec", {})
     if kind in POOLS or thing.startswith("deployment/"):
         return {"kind": "slots", "slots": spec["replicas"]}
-    if kind in SWITCHES or thing.startswith("cronworkflow/"):
+    if kind in SWITCHES or "suspend" in spec or thing.startswith("cronworkflow/"):
         # A CronWorkflow that is not suspended does not say so.
         return {"kind": "paused" if spec.get("suspend") else "running"}
     sys.exit(f"{thing} has the kind {kind}, but only these are supported: {', '.join(sorted(POOLS | SWITCHES))}")

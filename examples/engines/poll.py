@@ -19,6 +19,10 @@ import urllib.parse
 import urllib.request
 
 SECONDS = 10
+# After this many pools in a row without a response, the engine counts as down.
+MAX_TIMEOUTS = 3
+# For each Prefect pool that a poll skipped, the time from which its failed runs are not yet reported.
+UNREAD_SINCE = {}
 
 
 def post(url: str, body) -> dict:
@@ -56,12 +60,17 @@ def pages(url: str):
 
 def prefect(api: str, since: float, now: float) -> list:
     """For each work pool: runs by state, runs that ended badly, and workers that are there."""
-    samples = []
+    samples, timeouts = [], 0
     for name in dict.fromkeys(pool.get("name") for pool in pages(f"{api}/work_pools/filter")):
         try:
-            samples += prefect_pool(api, name, since, now)
-        except (urllib.error.HTTPError, ValueError, KeyError, TypeError) as error:
-            # Only this pool's series are missing, for example because it was deleted a moment ago.
+            samples += prefect_pool(api, name, min(since, UNREAD_SINCE.get(name, since)), now)
+            timeouts = 0
+        except (OSError, ValueError, KeyError, TypeError) as error:
+            # Only this pool's series are missing. Its failed runs are counted by a later poll.
+            UNREAD_SINCE.setdefault(name, since)
+            timeouts += isinstance(error, OSError) and not isinstance(error, urllib.error.HTTPError)
+            if timeouts == MAX_TIMEOUTS:
+                raise
             print(f"poll: work pool {name!r}: {error}", file=sys.stderr, flush=True)
     return samples
 
@@ -144,6 +153,8 @@ def main() -> None:
             call(f"{asked.to.rstrip('/')}/v1/samples", told, headers)
             # What was not told is told with the next samples.
             since = now
+            for sample in samples:
+                UNREAD_SINCE.pop(sample["attributes"].get("work_pool"), None)
         except (OSError, ValueError, KeyError) as error:
             print(f"poll: {error}", file=sys.stderr, flush=True)
 
