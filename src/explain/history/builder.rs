@@ -20,7 +20,7 @@ use quorate_knowledge::{
     log::change::{FoldChange, PlanEffect, PolicyChange, TargetUpdate},
     operator_request::{OperatorAction, TargetSelection, VerifiedOperatorRequest},
 };
-use quorate_types::{CycleNumber, Digest, Height, TargetId, UnixMillis};
+use quorate_types::{CycleNumber, Digest, Height, Protocol, TargetId, UnixMillis};
 
 /// The entries of one block. `state` is the state after that block.
 pub(crate) struct HistoryBuilder<'a> {
@@ -116,7 +116,10 @@ impl HistoryBuilder<'_> {
             let (verdict, why) = match effect {
                 PlanEffect::Better => ("helped", "the symptom ended"),
                 PlanEffect::Worse => ("did not help", "the symptom is as bad as before, or worse"),
-                PlanEffect::Inconclusive => ("was inconclusive", "the metrics do not show a clear effect"),
+                PlanEffect::Inconclusive => (
+                    "was inconclusive",
+                    "the metrics do not show a clear effect, or the policy does not evaluate its plans",
+                ),
             };
             let what = format!("plan {seq} for {target} {verdict}");
             let entry = self.add_for_plan(HistoryKind::Effect, "the replicas", &what, (target, *seq, *plan));
@@ -128,9 +131,12 @@ impl HistoryBuilder<'_> {
         } else if let FoldChange::EpochEnded(next) = change {
             let committee = next.committee();
             let what = format!(
-                "started epoch {} with {}",
+                "started epoch {} with {}{}",
                 committee.epoch(),
-                format_count(committee.size().replicas(), "replica")
+                format_count(committee.size().replicas(), "replica"),
+                Some(next.root().protocol)
+                    .filter(|it| *it != Protocol::default())
+                    .map_or_else(String::new, |it| format!(", using {}", it.name()))
             );
             self.add(HistoryKind::Epoch, "the owners", &what).why = Some("they signed a new root".to_owned());
         }
