@@ -169,7 +169,10 @@ fn replace_a_machine(parties: &mut Parties) {
         );
     }
     let proposal = text(&parties.attempt(0, "cluster propose next.toml"));
-    assert!(proposal.contains("must keep their key and API address, but 1 do"), "{proposal}");
+    assert!(
+        proposal.contains("must keep their key and API address, but the draft keeps only 1"),
+        "{proposal}"
+    );
     parties.shell(0, "rm ../next.toml ../*/next.toml");
 
     parties.lose(3);

@@ -34,7 +34,7 @@ pub struct StoredStatistics {
     /// The sources whose samples may have been lost, as formatted by `MissedSources::names`.
     pub missed: Vec<String>,
     /// Whether a policy read an unknown value. The database does not record of which series, so no series
-    /// counts as silent in this window (BACKTEST-R3).
+    /// that was seen earlier in the replay counts as silent in this window (BACKTEST-R3).
     pub has_unknown: bool,
 }
 

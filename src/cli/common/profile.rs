@@ -77,7 +77,7 @@ pub(crate) fn profile_path(name: &Path) -> Result<PathBuf, Failure> {
 
 /// Makes the values of the selected profile the defaults of `command`.
 ///
-/// The profile `default` applies only if nothing else names a cluster, so it is never mixed with another one.
+/// The profile `default` is ignored if the flags name another root or other replicas, so clusters are never mixed.
 pub(crate) fn apply_profile(command: Command) -> Result<Command, Failure> {
     let words: Vec<OsString> = env::args_os().skip(1).take_while(|word| word != "--").collect();
     let given = |flag: &str, variable: &str| {

@@ -122,7 +122,13 @@ pub(crate) fn predict_rejection_reason(before: &VerifiedRoot, next: &Root) -> Op
     let (committee, _) = next.check_as_successor(before.as_predecessor()).ok()?;
     match check_succession(before.committee(), &committee, next, Some(wall_clock())) {
         Err(refusal) => Some(format!("the replicas would refuse this root: {refusal}")),
-        Ok(()) if next.recovery.is_some() || next.replicas.iter().all(|it| it.api.is_none()) => None,
+        Ok(())
+            if next.recovery.is_some()
+                || before.root().replicas.len() == 1
+                || next.replicas.iter().all(|it| it.api.is_none()) =>
+        {
+            None
+        }
         Ok(()) => stranded_clients_warning(before, next)
             .map(|why| format!("{why}; make the change in several epochs")),
     }
@@ -137,7 +143,7 @@ pub(crate) fn stranded_clients_warning(before: &VerifiedRoot, next: &Root) -> Op
         .count();
     let needed = before.committee().size().weak_quorum();
     (!known.is_empty() && stay < needed).then(|| {
-        format!("agents, relays and operators would not find this root: {needed} replicas must keep their key and API address, but {stay} do")
+        format!("agents, relays and operators would not find this root: {needed} replicas must keep their key and API address, but the draft keeps only {stay}")
     })
 }
 

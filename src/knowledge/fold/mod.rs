@@ -282,8 +282,8 @@
 //! - **FOLD-O23** A suspension is permanent, also in later epochs. The key's pending approvals, policy
 //!   signatures and votes are dropped, and its requests are refused. Its stops stay.
 //! - **FOLD-O24** Under rules 3, a root or a policy change is refused if a target would be left without an
-//!   operator of its owner who is not suspended and may stop and resume it. A suspension must not block a policy
-//!   change, a recovery or a standby root, so these only must not cause that state themselves.
+//!   operator of its owner who is not suspended and may stop and resume it. A policy change and a recovery root
+//!   are exempt for a target that already has none. A standby root is checked as if no key were suspended.
 //! - **FOLD-O25** Under rules 3, a request's signature may cover the digest of its body instead of the body.
 //!
 //! # Policies in effect
@@ -335,8 +335,8 @@
 //! - **FOLD-N4** Proofs against replicas are dropped, because they verify only in their own epoch. Standing
 //!   carries over (COND-G5).
 //! - **FOLD-N5** If an operator was removed or now acts for a different owner, their signatures for policy
-//!   changes and their approvals of waiting plans no longer count. Their stops remain active. The same applies,
-//!   also to their votes, if their scope changes and is not unlimited.
+//!   changes and their approvals of waiting plans no longer count. Their stops remain active. If an operator
+//!   gets a different, limited scope, their signatures, approvals and votes are dropped.
 //! - **FOLD-N6** A `Root` command ends the epoch at the end of its block ([`Change::EpochEnded`]) if the root
 //!   succeeds the current root and has the owner signatures that each of the two roots requires. It is
 //!   refused in these cases:

@@ -24,7 +24,7 @@ const QUEUE_CAPACITY: usize = 256;
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// The size of the largest operator request that is urgent. One key's pending requests then fill at most a quarter
-/// of the urgent capacity, so a thief who pads them cannot block stops or the key's suspension.
+/// of the urgent capacity, so padded requests signed with a stolen key cannot block stops or its suspension.
 const MAX_URGENT_REQUEST_BYTES: usize = 16 * 1024;
 
 /// A command submitted for ordering, with its reply channel.

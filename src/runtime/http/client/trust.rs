@@ -129,7 +129,7 @@ pub(super) fn explain(error: &Error) -> String {
     };
     let remedy = match error {
         _ if is_marked_as_ca(error) => {
-            return "its certificate is self-signed or a CA's; pass exactly that certificate as the CA file"
+            return "its certificate is self-signed or a CA's; pass exactly that certificate as the CA file, after getting it from the server's administrator"
                 .to_owned();
         }
         Error::InvalidCertificate(UnknownIssuer | BadSignature) => {
@@ -141,7 +141,7 @@ pub(super) fn explain(error: &Error) -> String {
         Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. }) => {
             "use a name from the certificate's subjectAltName in the URL, or add this name there"
         }
-        Error::General(_) => "check that the root is current, and that the address belongs to this replica",
+        Error::General(_) => "check the address; for a replica, also check that the root is current",
         Error::InvalidCertificate(_) => "issue an X.509 version 3 server certificate with a subjectAltName",
         Error::InvalidMessage(_) => "the server does not seem to speak TLS; check the scheme and the port",
         Error::AlertReceived(_) | Error::PeerIncompatible(_) => {
