@@ -1,5 +1,5 @@
 //! `quorate backtest`: runs the production control loop on virtual time against a plant (a simulated system).
-//! For the built-in queue, it can also compare other scaling strategies. [`recorded`] replays real metrics
+//! For the built-in queue, it can also compare other scaling strategies. `recorded` replays real metrics
 //! instead.
 //!
 //! The loop is in [`quorate_backtest`]. This module handles flags, files and output. Invariant: the plant's
