@@ -88,6 +88,7 @@ fn genesis() -> Genesis {
         }],
         instances: Default::default(),
         relays: Vec::new(),
+        governance: quorate_documents::governance::Governance::default(),
     }
 }
 

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 use crate::{
+    governance::{Governance, GovernanceError},
     head::SHARD_TARGETS,
     policy::{BoundSource, Indicator, Policy, PolicyMode, Target, TargetKind, TargetLabels},
     rules::Rules,
@@ -94,6 +95,8 @@ pub struct Genesis {
     pub sources: Vec<BoundSource>,
     /// The relays that have keys, sorted by name (since rules version 3).
     pub relays: Vec<RegisteredRelay>,
+    /// The calendars, the proposers and the settings for proposals (since rules version 3).
+    pub governance: Governance,
     /// The policies in evaluation order. Each policy with `for_each` is replaced by one policy per target
     /// that it covers.
     pub policies: Vec<Policy>,
@@ -106,7 +109,11 @@ impl BorshSerialize for Genesis {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
         let Self { rules, parameters, targets, sources, .. } = self;
         (rules, parameters, targets, sources, self.declared_policies()).serialize(writer)?;
-        if rules.authenticates_by_key() { BorshSerialize::serialize(&self.relays, writer) } else { Ok(()) }
+        if rules.authenticates_by_key() {
+            BorshSerialize::serialize(&(&self.relays, &self.governance), writer)
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -115,9 +122,12 @@ impl BorshDeserialize for Genesis {
         let (rules, mut reader) = Rules::read(reader)?;
         let (parameters, targets, sources) = BorshDeserialize::deserialize_reader(&mut reader)?;
         let policies = Vec::deserialize_reader(&mut reader)?;
-        let relays =
-            if rules.authenticates_by_key() { Vec::deserialize_reader(&mut reader)? } else { Vec::new() };
-        Self { relays, ..Self::new(rules, parameters, targets, sources) }
+        let (relays, governance) = if rules.authenticates_by_key() {
+            BorshDeserialize::deserialize_reader(&mut reader)?
+        } else {
+            Default::default()
+        };
+        Self { relays, governance, ..Self::new(rules, parameters, targets, sources) }
             .with_policies(&policies)
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
     }
@@ -138,6 +148,7 @@ impl Genesis {
             targets,
             sources,
             relays: Vec::new(),
+            governance: Governance::default(),
             policies: Vec::new(),
             instances: TemplateInstanceIndex::default(),
         }
@@ -150,10 +161,12 @@ impl Genesis {
     }
 
     /// Returns the digest of the policies as written, before `for_each` is expanded. A request to change the
-    /// policies includes this digest to identify the version that it replaces.
+    /// policies includes this digest to identify the version that it replaces. It also covers the calendars and
+    /// proposers, if there are any.
     #[must_use]
     pub fn policies_digest(&self) -> Digest {
-        Digest::of_value(&self.declarations().map(|(policy, _)| policy).collect::<Vec<_>>())
+        self.governance
+            .digest_with(Digest::of_value(&self.declarations().map(|(policy, _)| policy).collect::<Vec<_>>()))
     }
 
     /// Iterates over the targets that have not been removed, with their indices.
@@ -257,6 +270,9 @@ pub enum GenesisError {
         /// What is wrong with it.
         why: String,
     },
+    /// A calendar, a proposer or the settings for proposals are invalid.
+    #[error(transparent)]
+    Governance(#[from] GovernanceError),
     /// A policy names a witness (another policy that must also have a finding) that does not exist.
     #[error(
         "policy {policy:?}: its witness {witness:?} is not a known policy; `witness` must name another \

@@ -12,6 +12,7 @@ pub mod finding;
 #[doc(hidden)]
 pub mod fixtures;
 pub mod genesis;
+pub mod governance;
 pub mod head;
 pub mod observation;
 pub mod plan;

@@ -315,8 +315,10 @@ pub enum PlanReason {
     /// The policy has had no reliable input for too long, so this plan applies the policy's configured
     /// fallback state.
     Fallback,
-    /// The target's newest plan made things worse, and this plan rolls it back.
+    /// This plan rolls back the target's newest plan, which made things worse or whose hold has ended.
     Rollback,
+    /// An operator or a proposer proposed the change, and it has its approvals (since rules version 3).
+    Proposal,
 }
 
 /// The body of a plan: the desired state of one target, with the conditions for applying it.
@@ -356,7 +358,7 @@ pub struct Plan {
     /// The digest of the evidence bundle: the state snapshot and findings from which the plan can be
     /// recomputed.
     pub evidence: Digest,
-    /// The digest of the policy that produced the plan.
+    /// The digest of the policy that produced the plan, or of the proposal that it applies or undoes.
     pub policy: Digest,
     /// The policy's risk class.
     pub risk: Risk,

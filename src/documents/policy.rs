@@ -631,6 +631,9 @@ impl Policy {
     #[must_use]
     pub fn evaluates_plan_effects(&self) -> bool {
         let by_symptom = match &self.condition {
+            // No action ends a calendar's period.
+            Condition::Threshold { .. } if self.calendar_condition().is_some() => false,
+
             Condition::Threshold { .. } | Condition::Absence { .. } | Condition::Inactivity { .. } => true,
             // Only metrics can verify a plan, so an expression that reads only findings cannot.
             Condition::Expression { expression, .. } => !expression.names().is_empty(),

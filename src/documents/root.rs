@@ -318,6 +318,18 @@ impl Root {
         if let Some(relay) = genesis.relays.iter().find(|relay| taken.contains(&relay.ed25519)) {
             return Err(GenesisMismatch::RelayKeyTaken { relay: relay.name.clone() });
         }
+        for (name, proposer) in &genesis.governance.proposers {
+            if let Some(owner) = proposer.owner.as_ref().filter(|owner| !owners.contains(&owner.as_str())) {
+                return Err(GenesisMismatch::UnknownOwner {
+                    what: format!("proposer {name}"),
+                    owner: owner.clone(),
+                    known: owners.join(", "),
+                });
+            }
+            if taken.contains(&proposer.ed25519) {
+                return Err(GenesisMismatch::ProposerKeyTaken { proposer: name.clone() });
+            }
+        }
         for target in held {
             if taken.contains(&Digest::from_bytes(target.agent.to_bytes())) {
                 return Err(GenesisMismatch::AgentKeyTaken { target: target.id.clone() });
@@ -677,6 +689,12 @@ pub enum GenesisMismatch {
     RelayKeyTaken {
         /// The relay's name.
         relay: String,
+    },
+    /// A proposer's key also has a role in the root.
+    #[error("proposer {proposer} uses the key of a replica, an owner or an operator; give it a separate key")]
+    ProposerKeyTaken {
+        /// The proposer's name.
+        proposer: String,
     },
     /// A relay carries a source whose owner has not signed the first root.
     #[error("a relay carries a source of {owner}, so {owner} must also sign the root")]

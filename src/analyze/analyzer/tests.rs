@@ -48,6 +48,7 @@ fn genesis(conditions: &[Condition]) -> Genesis {
             .collect(),
         instances: Default::default(),
         relays: Vec::new(),
+        governance: quorate_documents::governance::Governance::default(),
     }
 }
 

@@ -328,6 +328,7 @@ fn learned_state_survives_a_change_of_settings_but_not_of_series() {
         }],
         instances: Default::default(),
         relays: Vec::new(),
+        governance: quorate_documents::governance::Governance::default(),
     };
     let longer = Model { keep: Millis::from_secs(60), ..capacity_model() };
     let other = Model { work: indicator("other work", Statistic::Increase), ..longer.clone() };

@@ -47,6 +47,7 @@ fn genesis(policies: Vec<Policy>) -> Genesis {
         policies,
         instances: Default::default(),
         relays: Vec::new(),
+        governance: quorate_documents::governance::Governance::default(),
     };
     genesis.check().expect("the policies are valid");
     genesis

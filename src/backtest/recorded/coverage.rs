@@ -66,7 +66,12 @@ impl Coverage {
     #[must_use]
     pub fn by_selector<'a>(&self, genesis: &'a Genesis) -> Vec<SelectorCoverage<'a>> {
         let lookup = SeriesLookup::new(genesis.rules, &self.0);
-        let selectors: BTreeSet<&Selector> = genesis.policies.iter().flat_map(|it| it.selectors()).collect();
+        let selectors: BTreeSet<&Selector> = genesis
+            .policies
+            .iter()
+            .filter(|it| it.calendar_condition().is_none())
+            .flat_map(|it| it.selectors())
+            .collect();
         let describe = |selector: &'a Selector| {
             let periods = lookup.matching_values(selector);
             SelectorCoverage {

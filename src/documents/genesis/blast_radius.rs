@@ -59,6 +59,23 @@ impl ChangingTargets {
             });
         let own = policy.action.as_ref().and_then(|action| action.controls.changing_milli);
         let shares = [(all, Some(genesis.parameters.changing_milli)), (set.unwrap_or(all), own)];
+        self.exceeded_share(shares, position)
+    }
+
+    /// Like [`Self::exceeded_concurrency_limit`], for a plan that has no policy.
+    #[must_use]
+    pub fn exceeded_cluster_limit(&self, genesis: &Genesis, position: usize) -> Option<(usize, usize)> {
+        self.exceeded_share(
+            [((self.target_indices.len(), self.target_count), Some(genesis.parameters.changing_milli))],
+            position,
+        )
+    }
+
+    fn exceeded_share(
+        &self,
+        shares: impl IntoIterator<Item = ((usize, usize), Option<u32>)>,
+        position: usize,
+    ) -> Option<(usize, usize)> {
         let limits = shares.into_iter().filter_map(|((changing, targets), milli)| {
             let others = changing.saturating_sub(usize::from(self.target_indices.contains(&position)));
             Some((others, (targets * milli? as usize / 1000).max(1)))

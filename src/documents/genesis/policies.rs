@@ -41,6 +41,14 @@ impl Genesis {
             }
         }
         (0..policies.len()).try_for_each(|index| check_policy(self, policies, index))?;
+        let agents = self
+            .present_targets()
+            .map(|(_, target)| quorate_types::Digest::from_bytes(target.agent.to_bytes()));
+        self.governance.check(
+            self.rules,
+            policies,
+            self.relays.iter().map(|relay| relay.ed25519).chain(agents),
+        )?;
         self.templates().iter().try_for_each(|template| self.check_instances(template))
     }
 

@@ -57,6 +57,7 @@ fn valid_genesis() -> Genesis {
         policies: vec![policy],
         instances: Default::default(),
         relays: Vec::new(),
+        governance: crate::governance::Governance::default(),
     }
 }
 

@@ -19,13 +19,13 @@ const MAX_PATTERN_BYTES: usize = 128;
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum RequestKind {
-    /// Stop targets.
+    /// Stop targets, end holds, and disable proposers.
     Stop,
     /// Resume targets.
     Resume,
-    /// Approve plans.
+    /// Approve plans and proposals.
     Approve,
-    /// Reject plans.
+    /// Reject plans and proposals.
     Reject,
     /// Bind and unbind agent keys.
     Agents,
@@ -33,6 +33,8 @@ pub enum RequestKind {
     Policies,
     /// Vote on motions about replicas, including drills. This affects the whole cluster.
     Conduct,
+    /// Propose changes to targets.
+    Propose,
 }
 
 impl RequestKind {
@@ -94,6 +96,13 @@ impl OperatorScope {
             return Err(format!(
                 "its scope must have 1 to {MAX_PATTERNS} target patterns, or omit `targets`"
             ));
+        }
+        Self::check_patterns(patterns)
+    }
+
+    pub(crate) fn check_patterns(patterns: &BTreeSet<String>) -> Result<(), String> {
+        if !(1..=MAX_PATTERNS).contains(&patterns.len()) {
+            return Err(format!("it must have 1 to {MAX_PATTERNS} target patterns"));
         }
         let is_valid =
             |it: &&String| it.len() <= MAX_PATTERN_BYTES && TargetId::new(it.replace('*', "x")).is_ok();

@@ -1,0 +1,251 @@
+//! The settings that decide when targets may change and who may propose a change: calendars, proposers and the
+//! approvals of proposals (since rules version 3).
+//!
+//! They are signed and changed together with the policies.
+
+mod calendar;
+mod proposer;
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+pub use self::{
+    calendar::{Calendar, MINUTES_PER_DAY, WeeklyPeriod, ZoneOffsets},
+    proposer::{ChangeKind, Proposer},
+};
+use crate::{
+    observation::AttributeValue,
+    policy::{
+        Condition, Indicator, Policy, Selector, SeriesAggregation, Statistic, ThresholdSide, matches_glob,
+        split_instance_name,
+    },
+    rules::Rules,
+};
+use quorate_types::{Digest, Millis, Quantity, ShortName, TargetId};
+
+/// The name of the series that stands for a calendar in a policy's condition.
+const CALENDAR_SERIES: &str = "quorate.calendar";
+/// The maximum encoded size of these settings, so that they fit into one request together with some policies.
+const MAX_ENCODED_BYTES: usize = 24 * 1024;
+/// The maximum number of calendars. Each is evaluated for every plan.
+const MAX_CALENDARS: usize = 32;
+/// The maximum number of proposers. The replicated state keeps each one's recent proposals.
+const MAX_PROPOSERS: usize = 64;
+/// The maximum of every duration in [`ProposalSettings`].
+const MAX_DURATION: Millis = Millis::from_secs(31 * 86_400);
+
+/// The calendars, the proposers and the settings for proposals.
+#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Governance {
+    /// The settings for all proposals.
+    pub proposals: ProposalSettings,
+    /// The scripts and AI agents that may propose changes, by name.
+    pub proposers: BTreeMap<String, Proposer>,
+    /// The calendars, by name.
+    pub calendars: BTreeMap<String, Calendar>,
+    /// The policies that may act only during or outside a calendar, by the policy's declared name.
+    pub schedules: BTreeMap<String, Schedule>,
+}
+
+/// The settings for all proposals.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct ProposalSettings {
+    /// The number of approvals that an operator's proposal needs.
+    pub approvals: u32,
+    /// The time within which a proposal must be approved and become a plan.
+    pub approve_within: Millis,
+    /// The longest time for which a proposal may hold its value.
+    pub max_hold: Millis,
+    /// The time after which the effect of a proposal's plan is evaluated.
+    pub verify_within: Millis,
+}
+
+impl Default for ProposalSettings {
+    fn default() -> Self {
+        Self {
+            approvals: 1,
+            approve_within: Millis::from_secs(3600),
+            max_hold: Millis::from_secs(86_400),
+            verify_within: Millis::from_secs(300),
+        }
+    }
+}
+
+/// The times during a calendar, or those outside it.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Schedule {
+    /// The calendar's name.
+    pub calendar: String,
+    /// Whether these are the times during the calendar.
+    pub is_during: bool,
+}
+
+impl Schedule {
+    /// Returns `during` or `outside`, which is also the key in a policy file.
+    #[must_use]
+    pub const fn keyword(&self) -> &'static str {
+        if self.is_during { "during" } else { "outside" }
+    }
+
+    /// Returns the query and the condition of a policy that fires at these times. The fold gives that query the
+    /// value 1 during the calendar and 0 outside it, whatever the telemetry says (FOLD-K1).
+    #[must_use]
+    pub fn to_condition(&self) -> (Indicator, Condition) {
+        let attributes =
+            [("name".to_owned(), AttributeValue::Text(self.calendar.clone()))].into_iter().collect();
+        let selector = Selector { source: None, name: CALENDAR_SERIES.to_owned(), attributes };
+        let (side, enter, leave) =
+            if self.is_during { (ThresholdSide::Above, 1, 0) } else { (ThresholdSide::Below, 0, 1) };
+        let (enter, leave) = (Quantity::from_u64(enter), Quantity::from_u64(leave));
+        let indicator = Indicator { selector, statistic: Statistic::Last, combine: SeriesAggregation::Sum };
+        (indicator, Condition::Threshold { side, enter, leave, hold: Millis::ZERO })
+    }
+}
+
+impl std::fmt::Display for Schedule {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} calendar {}", self.keyword(), self.calendar)
+    }
+}
+
+impl Policy {
+    /// Returns the times at which the policy fires, if its condition is a calendar.
+    #[must_use]
+    pub fn calendar_condition(&self) -> Option<Schedule> {
+        let selector =
+            Some(&self.indicator.selector).filter(|it| it.name == CALENDAR_SERIES && self.over.is_none())?;
+        let (_, AttributeValue::Text(calendar)) = selector.attributes.iter().next()? else { return None };
+        let schedules = [true, false].map(|is_during| Schedule { calendar: calendar.clone(), is_during });
+        schedules.into_iter().find(|it| it.to_condition() == (self.indicator.clone(), self.condition.clone()))
+    }
+}
+
+/// An invalid part of the settings.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}: {why}", format!("{table} {}", name.escape_debug()).trim_end())]
+pub struct GovernanceError {
+    /// The table in the policy file.
+    pub table: &'static str,
+    /// The name of the entry. It is empty for a table that occurs once.
+    pub name: String,
+    /// What is wrong.
+    pub why: String,
+}
+
+impl Governance {
+    /// Returns whether nothing is configured.
+    #[must_use]
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Combines the digest of the policies with these settings. Default settings leave it as it is.
+    #[must_use]
+    pub fn digest_with(&self, policies: Digest) -> Digest {
+        if self.is_default() { policies } else { Digest::of_value(&(policies, self)) }
+    }
+
+    /// Returns the proposer with this key ID, and its name.
+    #[must_use]
+    pub fn proposer_by_key(&self, key: Digest) -> Option<(&String, &Proposer)> {
+        self.proposers.iter().find(|(_, proposer)| proposer.key_id() == key)
+    }
+
+    /// Returns the schedule of a policy, or of the template that it is an instance of.
+    #[must_use]
+    pub fn schedule_for(&self, policy: &str) -> Option<&Schedule> {
+        self.schedules.get(split_instance_name(policy).map_or(policy, |(template, _)| template))
+    }
+
+    /// Returns the calendars that can freeze a target, with their names.
+    pub fn freezes_for(&self, target: &TargetId) -> impl Iterator<Item = (&String, &Calendar)> {
+        self.calendars.iter().filter(|(_, it)| it.freezes.iter().any(|pattern| matches_glob(pattern, target)))
+    }
+
+    /// Returns the owners that must sign a change from `before`, because a proposer starts to act for them or changes.
+    pub fn owners_of_changed_proposers(&self, before: &Self) -> impl Iterator<Item = String> {
+        let changed =
+            self.proposers.iter().filter(|(name, proposer)| before.proposers.get(*name) != Some(proposer));
+        changed.filter_map(|(_, proposer)| proposer.owner.clone())
+    }
+
+    /// Validates the settings against the declared policies and the raw `keys` of the agents and relays.
+    pub(crate) fn check(
+        &self,
+        rules: Rules,
+        policies: &[Policy],
+        keys: impl Iterator<Item = Digest>,
+    ) -> Result<(), GovernanceError> {
+        let error = |table, name: &str, why: String| GovernanceError { table, name: name.to_owned(), why };
+        let has_policy = |name: &str| policies.iter().any(|policy| policy.name == name);
+        if !rules.accepts_proposals() && !self.is_default() {
+            return Err(error(
+                "calendars and proposals",
+                "",
+                "they need rules 3: see docs/upgrade.md".to_owned(),
+            ));
+        }
+        let ProposalSettings { approve_within, max_hold, verify_within, .. } = self.proposals;
+        if [approve_within, max_hold, verify_within].iter().any(|it| *it > MAX_DURATION)
+            || approve_within.min(verify_within) == Millis::ZERO
+        {
+            let why = "durations must be at most 744h (31 days), and only `max_hold` may be 0s";
+            return Err(error("proposals", "", why.to_owned()));
+        }
+        if self.calendars.len() > MAX_CALENDARS
+            || self.proposers.len() > MAX_PROPOSERS
+            || borsh::object_length(self).unwrap_or(usize::MAX) > MAX_ENCODED_BYTES
+        {
+            let why = format!(
+                "at most {MAX_CALENDARS} calendars and {MAX_PROPOSERS} proposers are allowed, with {MAX_ENCODED_BYTES} bytes in total"
+            );
+            return Err(error("calendars and proposers", "", why));
+        }
+        let mut zones = BTreeMap::new();
+        for (name, calendar) in &self.calendars {
+            check_name(name).and_then(|()| calendar.check()).map_err(|why| error("calendar", name, why))?;
+            if zones.insert(&calendar.zone.name, &calendar.zone).is_some_and(|other| *other != calendar.zone)
+            {
+                return Err(error(
+                    "calendar",
+                    name,
+                    "another calendar has other offsets for its time zone".to_owned(),
+                ));
+            }
+        }
+        let mut keys: BTreeSet<Digest> = keys.filter(|_| !self.proposers.is_empty()).collect();
+        for (name, proposer) in &self.proposers {
+            check_name(name)
+                .and_then(|()| proposer.check(has_policy))
+                .map_err(|why| error("proposer", name, why))?;
+            if !keys.insert(proposer.ed25519) {
+                return Err(error(
+                    "proposer",
+                    name,
+                    "an agent, a relay or another proposer has the same key".to_owned(),
+                ));
+            }
+        }
+        let conditions =
+            policies.iter().filter_map(|policy| Some((&policy.name, policy.calendar_condition()?.calendar)));
+        for (policy, calendar) in
+            self.schedules.iter().map(|(policy, it)| (policy, it.calendar.clone())).chain(conditions)
+        {
+            if !self.calendars.contains_key(&calendar) {
+                return Err(error("policy", policy, format!("there is no calendar {calendar:?}")));
+            }
+        }
+        let acts =
+            |name: &&String| policies.iter().any(|policy| policy.name == **name && policy.action.is_some());
+        if let Some(name) = self.schedules.keys().find(|name| !acts(name)) {
+            return Err(error("policy", name, "it has a schedule, but no action".to_owned()));
+        }
+        Ok(())
+    }
+}
+
+fn check_name(name: &str) -> Result<(), String> {
+    ShortName::new(name)
+        .map(drop)
+        .map_err(|_| "the name must have 1 to 64 characters of a-z A-Z 0-9 . _ - / :".to_owned())
+}

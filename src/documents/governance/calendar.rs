@@ -1,0 +1,222 @@
+//! Calendars: weekly and one-off periods in a time zone whose offsets are part of the signed configuration.
+//!
+//! Invariant: a time is in a period if the zone's clocks then show a time in that period. A skipped hour is
+//! therefore in no period, and a repeated hour is in its periods twice.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use std::collections::BTreeSet;
+
+use crate::root::OperatorScope;
+use quorate_types::{Millis, UnixMillis};
+
+/// The number of minutes in a day without a clock change.
+pub const MINUTES_PER_DAY: u16 = 1440;
+const DAY: u64 = MINUTES_PER_DAY as u64;
+const MINUTE: u64 = 60_000;
+/// The start of the year 9000, in minutes since 1970. Every earlier time can be written as a date.
+const LATEST_MINUTE: u64 = 2_567_655 * DAY;
+/// The maximum number of periods in a calendar, which bounds the cost of finding its next change.
+const MAX_PERIODS: usize = 64;
+
+/// A named set of times.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Calendar {
+    /// The time zone of the periods.
+    pub zone: ZoneOffsets,
+    /// The periods that recur every week.
+    pub weekly: Vec<WeeklyPeriod>,
+    /// The start and the exclusive end of each one-off period, in minutes of local time since 1970.
+    pub once: Vec<(u64, u64)>,
+    /// The patterns of the targets that are frozen during the calendar.
+    pub freezes: BTreeSet<String>,
+}
+
+/// A period that starts on some days of every week.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct WeeklyPeriod {
+    /// One bit for each day on which the period starts. The lowest bit is Monday.
+    pub days: u8,
+    /// The start, in minutes after midnight.
+    pub from: u16,
+    /// The exclusive end, in minutes after midnight. If it is before `from`, it is on the next day.
+    pub to: u16,
+}
+
+/// A time zone's offsets from UTC, up to a date.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct ZoneOffsets {
+    /// The IANA name, such as `Europe/Berlin`.
+    pub name: String,
+    /// The time from which each offset applies, and the offset in minutes east of UTC, oldest first.
+    pub offsets: Vec<(UnixMillis, i16)>,
+    /// The time from which the offset is unknown.
+    pub until: UnixMillis,
+}
+
+impl ZoneOffsets {
+    /// Returns UTC, whose offset never runs out.
+    #[must_use]
+    pub fn utc() -> Self {
+        Self {
+            name: "UTC".to_owned(),
+            offsets: vec![(UnixMillis::ZERO, 0)],
+            until: UnixMillis::new(LATEST_MINUTE * MINUTE),
+        }
+    }
+
+    /// Returns the offset at a time in minutes, or `None` if it is not listed.
+    #[must_use]
+    pub fn offset_at(&self, time: UnixMillis) -> Option<i16> {
+        let begun = &self.offsets[..self.offsets.partition_point(|(from, _)| *from <= time)];
+        begun.last().filter(|_| time < self.until).map(|(_, offset)| *offset)
+    }
+
+    fn check(&self) -> Result<(), String> {
+        let times: Vec<u64> = self
+            .offsets
+            .iter()
+            .map(|(from, _)| *from)
+            .chain([self.until])
+            .map(UnixMillis::as_millis)
+            .collect();
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/_+-".contains(&byte);
+        let is_valid = (1..=64).contains(&self.name.len())
+            && self.name.bytes().all(is_plain)
+            && (self.name != "UTC" || *self == Self::utc())
+            && times.len() > 1
+            && times.is_sorted_by(|earlier, later| earlier < later)
+            && times.iter().all(|time| time % MINUTE == 0 && time / MINUTE <= LATEST_MINUTE)
+            && self.offsets.iter().all(|(_, offset)| offset.unsigned_abs() < MINUTES_PER_DAY);
+        is_valid.then_some(()).ok_or_else(|| {
+            format!("the offsets of time zone {:?} are invalid; write them again with `quorate policy zones FILE`", self.name)
+        })
+    }
+}
+
+impl WeeklyPeriod {
+    fn contains(self, local_minute: u64) -> bool {
+        // 1 January 1970 was a Thursday.
+        let starts = |days_ago: u64| self.days >> ((local_minute / DAY + 10 - days_ago) % 7) & 1 == 1;
+        let (minute, from, to) = (local_minute % DAY, u64::from(self.from), u64::from(self.to));
+        if from < to {
+            starts(0) && (from..to).contains(&minute)
+        } else {
+            starts(0) && minute >= from || starts(1) && minute < to
+        }
+    }
+}
+
+impl Calendar {
+    /// Returns whether a time is in the calendar, or `None` if that depends on an offset that is not listed.
+    #[must_use]
+    pub fn contains(&self, time: UnixMillis) -> Option<bool> {
+        let minute = time.as_millis() / MINUTE;
+        let Some(offset) = self.zone.offset_at(time) else {
+            let is_near = |(from, to): &(u64, u64)| *from <= minute + DAY && minute < to.saturating_add(DAY);
+            return (self.weekly.is_empty() && !self.once.iter().any(is_near)).then_some(false);
+        };
+        let local = minute.saturating_add_signed(offset.into());
+        Some(
+            self.weekly.iter().any(|period| period.contains(local))
+                || self.once.iter().any(|(from, to)| (from..to).contains(&&local)),
+        )
+    }
+
+    /// Returns the first time at most `within` after `time` at which [`Self::contains`] has another result.
+    #[must_use]
+    pub fn next_change(&self, time: UnixMillis, within: Millis) -> Option<UnixMillis> {
+        let (now, minutes) =
+            (self.contains(time), time.as_millis() / MINUTE + 1..=time.plus(within).as_millis() / MINUTE);
+        minutes.map(|minute| UnixMillis::new(minute * MINUTE)).find(|later| self.contains(*later) != now)
+    }
+
+    /// Returns the time at which the zone's offsets run out, if the calendar has periods after that.
+    #[must_use]
+    pub fn known_until(&self) -> Option<UnixMillis> {
+        let until = self.zone.until.as_millis() / MINUTE;
+        let goes_on =
+            !self.weekly.is_empty() || self.once.iter().any(|(_, to)| to.saturating_add(DAY) > until);
+        (goes_on && until < LATEST_MINUTE).then_some(self.zone.until)
+    }
+
+    pub(super) fn check(&self) -> Result<(), String> {
+        self.zone.check()?;
+        if !self.freezes.is_empty() {
+            OperatorScope::check_patterns(&self.freezes)?;
+        }
+        let is_valid = |it: &WeeklyPeriod| {
+            (1..128).contains(&it.days)
+                && it.from < MINUTES_PER_DAY
+                && it.to <= MINUTES_PER_DAY
+                && it.from != it.to
+        };
+        if !(1..=MAX_PERIODS).contains(&(self.weekly.len() + self.once.len())) {
+            Err(format!("it must have 1 to {MAX_PERIODS} periods in `weekly` and `once`"))
+        } else if !self.weekly.iter().all(is_valid) {
+            Err("a weekly period needs at least one day, and an end that differs from its start; a whole day is 00:00 to 24:00".to_owned())
+        } else if self.once.iter().any(|(from, to)| from >= to || *to > LATEST_MINUTE) {
+            Err("a one-off period must end after it starts, and before the year 9000".to_owned())
+        } else {
+            Ok(())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Calendar, Millis, UnixMillis, WeeklyPeriod, ZoneOffsets};
+
+    /// Midnight UTC on the Sundays of 2027 on which Berlin's clocks change, at 01:00 UTC.
+    const SPRING: u64 = 1_806_192_000;
+    const AUTUMN: u64 = 1_824_940_800;
+    const DAY: Millis = Millis::from_secs(86_400);
+
+    fn at(midnight: u64, minutes: i64) -> UnixMillis {
+        UnixMillis::new(midnight.saturating_add_signed(minutes * 60) * 1000)
+    }
+
+    fn in_berlin(days: u8, from: u16, to: u16) -> Calendar {
+        let offsets = vec![(UnixMillis::ZERO, 60), (at(SPRING, 60), 120), (at(AUTUMN, 60), 60)];
+        let zone = ZoneOffsets { name: "Europe/Berlin".to_owned(), offsets, until: at(AUTUMN, 10_000) };
+        Calendar { zone, weekly: vec![WeeklyPeriod { days, from, to }], once: Vec::new(), freezes: [].into() }
+    }
+
+    /// Returns the minutes after `midnight` at which the calendar starts and ends, from two hours before it.
+    fn changes(calendar: &Calendar, midnight: u64) -> Vec<i64> {
+        let times = std::iter::successors(Some(at(midnight, -120)), |time| calendar.next_change(*time, DAY));
+        let minutes =
+            times.skip(1).map(|time| (time.as_millis().cast_signed() / 1000 - midnight.cast_signed()) / 60);
+        minutes.take_while(|minute| *minute < 1200).collect()
+    }
+
+    #[test]
+    fn a_skipped_hour_is_in_no_period_and_a_repeated_hour_counts_twice() {
+        let sunday = |from, to| in_berlin(1 << 6, from, to);
+        assert_eq!(changes(&sunday(120, 150), SPRING), [0_i64; 0]);
+        assert_eq!(changes(&sunday(150, 240), SPRING), [60, 120]);
+        assert_eq!(changes(&sunday(120, 150), AUTUMN), [0, 30, 60, 90]);
+        assert_eq!(changes(&sunday(60, 240), AUTUMN), [-60, 180]);
+    }
+
+    #[test]
+    fn a_period_that_passes_midnight_belongs_to_the_day_on_which_it_starts() {
+        assert_eq!(changes(&in_berlin(1 << 5, 23 * 60 + 30, 6 * 60), SPRING), [-90, 240]);
+        assert_eq!(changes(&in_berlin(1 << 4, 23 * 60 + 30, 6 * 60), SPRING), [0_i64; 0]);
+    }
+
+    #[test]
+    fn without_offsets_a_calendar_is_unknown_unless_no_period_is_near() {
+        let weekly = in_berlin(127, 0, 1440);
+        assert_eq!(
+            (weekly.contains(at(AUTUMN, 9_999)), weekly.contains(at(AUTUMN, 10_000))),
+            (Some(true), None)
+        );
+        let start = AUTUMN / 60 + 20_000;
+        let once = Calendar { weekly: Vec::new(), once: vec![(start, start + 60)], ..weekly };
+        assert_eq!(
+            [10_000, 19_000, 30_000].map(|minutes| once.contains(at(AUTUMN, minutes))),
+            [Some(false), None, Some(false)]
+        );
+        assert_eq!(once.known_until(), Some(at(AUTUMN, 10_000)));
+    }
+}
