@@ -9,6 +9,7 @@ pub mod evidence;
 pub mod fold;
 pub mod log;
 pub mod operator_request;
+pub mod proposal;
 mod store_failure;
 pub mod windows;
 

@@ -22,16 +22,18 @@ use crate::{
         policy_list::PolicyList, source_owners::SourceChange, target_list::TargetChange,
         times_change::TimingChange,
     },
+    proposal::{ProposalAction, check_reason},
 };
 use quorate_documents::{
     genesis::{MAX_OPERATORS, format_truncated_names},
+    governance::Governance,
     head::Mode,
     root::{Operator, Operators},
     rules::Rules,
 };
 use quorate_types::{
-    Digest, Envelope, EnvelopeError, Epoch, KeyId, SecretKey, Signature, TargetId, UnixMillis, encode_pae,
-    from_strict_json,
+    Digest, Envelope, EnvelopeError, Epoch, KeyId, Millis, PublicKey, SecretKey, Signature, TargetId,
+    UnixMillis, encode_pae, format_duration, from_strict_json,
 };
 
 /// The DSSE payload type of an operator request.
@@ -44,6 +46,9 @@ pub const REQUEST_BY_DIGEST_TYPE: &str = "application/vnd.quorate.operator-reque
 /// The maximum envelope size, in bytes, of a request that changes targets (since rules 2). This allows about
 /// 9,000 targets with 30-character names and still fits into one command.
 pub const MAX_TARGET_CHANGE_BYTES: usize = 2_900_000;
+
+/// The longest duration of a stop that has an end.
+pub const MAX_STOP_DURATION: Millis = Millis::from_secs(366 * 86_400);
 
 /// The signed body of an operator request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -158,14 +163,34 @@ pub enum OperatorAction {
         /// The ID of the key to suspend.
         keyid: KeyId,
     },
+    /// Like `Stop`, with a reason or an end. Requires rules 3.
+    StopWithDetails {
+        /// The targets to stop.
+        targets: TargetSelection,
+        /// Whether the newest plan is put on hold or withdrawn.
+        mode: StopMode,
+        /// Why the operator stops them.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        reason: Option<String>,
+        /// The number of milliseconds after which the stop ends by itself.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        lasts: Option<Millis>,
+    },
+    /// Propose a change, decide on a proposal, or disable or enable a proposer. Requires rules 3.
+    Proposal {
+        /// What to do.
+        action: ProposalAction,
+    },
 }
 
 impl OperatorAction {
-    /// Returns the name of the variant, as used in JSON, in Postgres and as a metric label.
+    /// Returns the name of the variant, as used in JSON, in Postgres and as a metric label. Every stop is
+    /// called `stop`.
     #[must_use]
     pub const fn kind(&self) -> &'static str {
         match self {
-            Self::Stop { .. } => "stop",
+            Self::Stop { .. } | Self::StopWithDetails { .. } => "stop",
+            Self::Proposal { .. } => "proposal",
             Self::Resume { .. } => "resume",
             Self::BindAgent { .. } => "bind_agent",
             Self::UnbindAgent { .. } => "unbind_agent",
@@ -176,6 +201,28 @@ impl OperatorAction {
             Self::Reject { .. } => "reject",
             Self::Conduct { .. } => "conduct",
             Self::Suspend { .. } => "suspend",
+        }
+    }
+
+    /// Returns the reason that was given for a stop or a proposal.
+    #[must_use]
+    pub fn reason(&self) -> Option<&str> {
+        if let Self::StopWithDetails { reason, .. } = self {
+            reason.as_deref()
+        } else if let Self::Proposal { action: ProposalAction::Submit(change) } = self {
+            Some(&change.reason)
+        } else {
+            None
+        }
+    }
+
+    /// Returns the targets to stop, if this is a stop.
+    #[must_use]
+    pub const fn stopped_targets(&self) -> Option<&TargetSelection> {
+        if let Self::Stop { targets, .. } | Self::StopWithDetails { targets, .. } = self {
+            Some(targets)
+        } else {
+            None
         }
     }
 }
@@ -282,6 +329,7 @@ pub struct VerifiedOperatorRequest {
     request: OperatorRequest,
     digest: Digest,
     operator: Operator,
+    is_from_proposer: bool,
     envelope: Envelope,
 }
 
@@ -297,6 +345,9 @@ pub enum OperatorRequestError {
     /// The signed body is not a valid request.
     #[error("the body is malformed: {0}")]
     Body(String),
+    /// A proposer signed something other than a proposal.
+    #[error("the key belongs to a proposer, which can only submit proposals")]
+    NotAProposal,
     /// The request belongs to a different cluster.
     #[error("the request belongs to cluster {got}, not to {expected}")]
     WrongCluster {
@@ -327,7 +378,13 @@ impl VerifiedOperatorRequest {
         cluster: Digest,
         epoch: Epoch,
     ) -> Result<Self, OperatorRequestError> {
-        Self::verify_envelope(Rules::NEWEST, Envelope::from_json(envelope_bytes)?, operators, cluster, epoch)
+        Self::verify_envelope(
+            Rules::NEWEST,
+            Envelope::from_json(envelope_bytes)?,
+            (operators, &Governance::default()),
+            cluster,
+            epoch,
+        )
     }
 
     /// Verifies a request like [`Self::verify`], using the size limits of these rules. Since rules 2, a
@@ -342,15 +399,29 @@ impl VerifiedOperatorRequest {
         cluster: Digest,
         epoch: Epoch,
     ) -> Result<Self, OperatorRequestError> {
+        Self::verify_with_proposers(rules, bytes, (operators, &Governance::default()), cluster, epoch)
+    }
+
+    /// Verifies a request like [`Self::verify_with_rules`], and also accepts a proposal that a proposer signed.
+    ///
+    /// # Errors
+    /// Returns an [`OperatorRequestError`] for the first check that fails.
+    pub fn verify_with_proposers(
+        rules: Rules,
+        bytes: &[u8],
+        signers: (&Operators, &Governance),
+        cluster: Digest,
+        epoch: Epoch,
+    ) -> Result<Self, OperatorRequestError> {
         let refusal = match Envelope::from_json(bytes) {
-            Ok(envelope) => return Self::verify_envelope(rules, envelope, operators, cluster, epoch),
+            Ok(envelope) => return Self::verify_envelope(rules, envelope, signers, cluster, epoch),
             Err(refusal) => refusal,
         };
         if rules.reconfigures_within_an_epoch()
             && bytes.len() <= MAX_TARGET_CHANGE_BYTES
             && let Some(large) = Envelope::from_large_json(bytes)
         {
-            let verified = Self::verify_envelope(rules, large, operators, cluster, epoch)?;
+            let verified = Self::verify_envelope(rules, large, signers, cluster, epoch)?;
             if matches!(verified.request.request, OperatorAction::ChangePolicies { targets: Some(_), .. }) {
                 return Ok(verified);
             }
@@ -361,7 +432,7 @@ impl VerifiedOperatorRequest {
     fn verify_envelope(
         rules: Rules,
         envelope: Envelope,
-        operators: &Operators,
+        (operators, governance): (&Operators, &Governance),
         cluster: Digest,
         epoch: Epoch,
     ) -> Result<Self, OperatorRequestError> {
@@ -372,7 +443,14 @@ impl VerifiedOperatorRequest {
             |request: &OperatorRequest| matches!(request.request, OperatorAction::Suspend { .. });
         let owner =
             owner.filter(|_| rules.authenticates_by_key() && parse(body).is_ok_and(|it| is_suspension(&it)));
-        let keys = operators.iter().map(|(_, operator)| &operator.key).chain(owner.map(|(_, key)| key));
+        let first = envelope
+            .signatures()
+            .first()
+            .map(|(key, _)| *key)
+            .filter(|key| operators.find_by_key(*key).is_none());
+        let proposer = first.filter(|_| owner.is_none()).and_then(|key| proposer_as_signer(governance, key));
+        let others = owner.map(|(_, key)| key).or(proposer.as_ref().map(|it| &it.key));
+        let keys = operators.iter().map(|(_, operator)| &operator.key).chain(others);
         let signed = if rules.authenticates_by_key() && envelope.document_type() == REQUEST_BY_DIGEST_TYPE {
             let signed =
                 Envelope::new(REQUEST_BY_DIGEST_TYPE, digest_text(body), envelope.signatures().to_vec());
@@ -385,16 +463,25 @@ impl VerifiedOperatorRequest {
         };
         let operator = match owner {
             Some((name, key)) => Operator { name: "the owner".to_owned(), key: *key, owner: name.to_owned() },
-            None => operators.find_by_key(*signer).ok_or(EnvelopeError::UnknownKey(*signer))?.clone(),
+            None => proposer
+                .as_ref()
+                .or(operators.find_by_key(*signer))
+                .ok_or(EnvelopeError::UnknownKey(*signer))?
+                .clone(),
         };
-        let request = parse(body)?;
+        let (request, is_from_proposer) = (parse(body)?, proposer.is_some());
+        if is_from_proposer
+            && !matches!(request.request, OperatorAction::Proposal { action: ProposalAction::Submit(_) })
+        {
+            return Err(OperatorRequestError::NotAProposal); // FOLD-Q1
+        }
         if request.cluster != cluster {
             return Err(OperatorRequestError::WrongCluster { got: request.cluster, expected: cluster });
         }
         if request.epoch != epoch && !is_suspension(&request) {
             return Err(OperatorRequestError::WrongEpoch { got: request.epoch, expected: epoch });
         }
-        Ok(Self { request, digest: Digest::of(body), operator, envelope })
+        Ok(Self { request, digest: Digest::of(body), operator, is_from_proposer, envelope })
     }
 
     /// Returns the signed request.
@@ -409,10 +496,17 @@ impl VerifiedOperatorRequest {
         self.digest
     }
 
-    /// Returns the operator who signed the request. For a suspension, this may be the owner.
+    /// Returns the operator who signed the request. For a suspension, this may be the owner, and for a
+    /// proposal a proposer.
     #[must_use]
     pub const fn operator(&self) -> &Operator {
         &self.operator
+    }
+
+    /// Returns whether a proposer signed the request.
+    #[must_use]
+    pub const fn is_from_proposer(&self) -> bool {
+        self.is_from_proposer
     }
 
     /// Returns the signed envelope.
@@ -420,6 +514,16 @@ impl VerifiedOperatorRequest {
     pub const fn envelope(&self) -> &Envelope {
         &self.envelope
     }
+}
+
+fn proposer_as_signer(governance: &Governance, key: KeyId) -> Option<Operator> {
+    let (name, proposer) = governance.proposer_by_key(key)?;
+    let owner = proposer.owner.clone().unwrap_or_else(|| "no owner".to_owned());
+    Some(Operator {
+        name: format!("proposer {name}"),
+        key: PublicKey::from_bytes(proposer.ed25519.as_bytes()).ok()?,
+        owner,
+    })
 }
 
 fn digest_text(body: &[u8]) -> Vec<u8> {
@@ -432,8 +536,10 @@ fn parse(body: &[u8]) -> Result<OperatorRequest, OperatorRequestError> {
     if request.v != 1 {
         return Err(refused(format!("version {} is not supported", request.v)));
     }
+    request.request.reason().map(check_reason).transpose().map_err(refused)?;
     match &request.request {
         OperatorAction::Stop { targets: TargetSelection::These(names), .. }
+        | OperatorAction::StopWithDetails { targets: TargetSelection::These(names), .. }
         | OperatorAction::Resume { targets: TargetSelection::These(names), .. }
         | OperatorAction::ChangeAgents { targets: names, .. }
             if names.is_empty() =>
@@ -451,7 +557,15 @@ fn parse(body: &[u8]) -> Result<OperatorRequest, OperatorRequestError> {
                 seen.len()
             )))
         }
+        OperatorAction::StopWithDetails { lasts: Some(lasts), .. }
+            if *lasts == Millis::ZERO || *lasts > MAX_STOP_DURATION =>
+        {
+            Err(refused("a stop with an end must last more than 0s and at most 366 days".to_owned()))
+        }
+
         OperatorAction::Stop { .. }
+        | OperatorAction::StopWithDetails { .. }
+        | OperatorAction::Proposal { .. }
         | OperatorAction::Resume { .. }
         | OperatorAction::BindAgent { .. }
         | OperatorAction::UnbindAgent { .. }
@@ -472,6 +586,11 @@ impl fmt::Display for OperatorAction {
             Self::Stop { targets, mode: StopMode::Revoked } => {
                 write!(f, "stop {targets} and withdraw the newest plans")
             }
+            Self::StopWithDetails { targets, mode, lasts, reason: _ } => {
+                Self::Stop { targets: targets.clone(), mode: *mode }.fmt(f)?;
+                lasts.iter().try_for_each(|lasts| write!(f, " for {}", format_duration(*lasts)))
+            }
+            Self::Proposal { action } => action.fmt(f),
             Self::Resume { targets, .. } => write!(f, "resume {targets}"),
             Self::BindAgent { target, ed25519, replaces: None } => {
                 write!(f, "bind agent key {ed25519} to {target}")
@@ -490,6 +609,9 @@ impl fmt::Display for OperatorAction {
             Self::ChangePolicies { policies, targets, sources, times, .. } => {
                 let (kept, new) = policies.count_unchanged_and_changed();
                 write!(f, "change the policies: {kept} unchanged, {new} new or changed")?;
+                if policies.governance().is_some() {
+                    f.write_str("; change the calendars, the proposers or the settings for proposals")?;
+                }
                 if let Some(TargetChange { targets, .. }) = targets {
                     let names = format_truncated_names(targets.iter().map(|target| &target.id));
                     write!(f, "; change, add or remove the targets {names}")?;

@@ -12,6 +12,7 @@ use crate::{
     conduct::ConductFact,
     evidence::VerifiedEvidence,
     operator_request::VerifiedOperatorRequest,
+    proposal::Proposal,
     windows::{
         merge::PerReportValues,
         snapshot::{Finality, PendingAdvice},
@@ -185,6 +186,12 @@ pub enum TargetUpdate {
     PlanWithdrawn(CycleNumber),
     /// A plan failed or was undone on this target, which contributed to halting the named policy template.
     HaltedTemplate(String),
+    /// The named operator's stop has reached its end.
+    StopEnded(String),
+    /// The plan with this sequence number was withdrawn, because the named calendar freezes the target.
+    PlanFrozen(CycleNumber, String),
+    /// A proposal was accepted, or has reached another state.
+    Proposal(Box<Proposal>),
 }
 
 /// One state change caused by a committed command.

@@ -93,6 +93,9 @@ impl ReceiptRefusal {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum OperatorRefusal {
+    /// A request about a proposal or a proposer is not allowed.
+    #[error("{0}")]
+    Proposal(Box<crate::proposal::ProposalRefusal>),
     /// The operator voted for an action on replicas, such as a quarantine, that cannot be applied in the
     /// current state.
     #[error("{0}")]

@@ -9,9 +9,9 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
 
-use quorate_documents::{genesis::MAX_POLICIES, policy::Policy, rules::Rules};
+use quorate_documents::{genesis::MAX_POLICIES, governance::Governance, policy::Policy, rules::Rules};
 
-/// The requested policies, in evaluation order.
+/// The requested policies, in evaluation order, and the calendars and proposers if they change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(try_from = "String", into = "String")]
@@ -23,6 +23,8 @@ enum PolicyListEntry {
     Kept(u16),
     /// A new or changed policy.
     New(Box<Policy>),
+    /// The new calendars, proposers and settings for proposals. Only the last entry can be of this kind.
+    Governance(Box<Governance>),
 }
 
 /// The error returned when a string is not a valid policy list.
@@ -33,6 +35,9 @@ pub struct PolicyListError(String);
 impl PolicyList {
     /// Returns an error message if a new or changed policy has a setting that needs newer rules than `rules`.
     pub(crate) fn unsupported_setting(&self, rules: Rules) -> Option<&'static str> {
+        if self.governance().is_some() && !rules.accepts_proposals() {
+            return Some("calendars and proposals need rules 3: see docs/upgrade.md");
+        }
         self.0.iter().find_map(|item| {
             if let PolicyListEntry::New(policy) = item { policy.unsupported_setting(rules) } else { None }
         })
@@ -49,6 +54,27 @@ impl PolicyList {
         Self(wanted.iter().map(item).collect())
     }
 
+    /// Adds the calendars, proposers and settings for proposals, if `wanted` differs from the current ones.
+    #[must_use]
+    pub fn with_governance(mut self, in_force: &Governance, wanted: &Governance) -> Self {
+        self.0.extend((in_force != wanted).then(|| PolicyListEntry::Governance(Box::new(wanted.clone()))));
+        self
+    }
+
+    /// Returns the new calendars, proposers and settings for proposals, or `None` if they stay as they are.
+    #[must_use]
+    pub fn governance(&self) -> Option<&Governance> {
+        if let Some(PolicyListEntry::Governance(governance)) = self.0.last() {
+            Some(governance)
+        } else {
+            None
+        }
+    }
+
+    fn policy_entries(&self) -> &[PolicyListEntry] {
+        &self.0[..self.0.len() - usize::from(self.governance().is_some())]
+    }
+
     /// Resolves the list against the current policies. Returns `None` if it references an index that does not
     /// exist.
     #[must_use]
@@ -56,15 +82,16 @@ impl PolicyList {
         let policy = |item: &PolicyListEntry| match item {
             PolicyListEntry::Kept(index) => in_force.get(usize::from(*index)).cloned(),
             PolicyListEntry::New(policy) => Some(Policy::clone(policy)),
+            PolicyListEntry::Governance(_) => None,
         };
-        self.0.iter().map(policy).collect()
+        self.policy_entries().iter().map(policy).collect()
     }
 
     /// Returns the number of unchanged policies and the number of new or changed ones.
     #[must_use]
     pub fn count_unchanged_and_changed(&self) -> (usize, usize) {
         let kept = self.0.iter().filter(|item| matches!(item, PolicyListEntry::Kept(_))).count();
-        (kept, self.0.len() - kept)
+        (kept, self.policy_entries().len() - kept)
     }
 }
 
@@ -79,15 +106,15 @@ impl TryFrom<String> for PolicyList {
 
     fn try_from(text: String) -> Result<Self, PolicyListError> {
         let bytes = STANDARD.decode(text).map_err(|error| PolicyListError(error.to_string()))?;
-        let items: Vec<PolicyListEntry> =
-            borsh::from_slice(&bytes).map_err(|error| PolicyListError(error.to_string()))?;
+        let list = Self(borsh::from_slice(&bytes).map_err(|error| PolicyListError(error.to_string()))?);
+        let items = list.policy_entries();
         // Each reference takes only three bytes but expands to a whole policy, so the number of entries must
         // be limited.
         if items.len() > MAX_POLICIES {
             let why = format!("the list has {} entries; at most {MAX_POLICIES} are allowed", items.len());
             return Err(PolicyListError(why));
         }
-        Ok(Self(items))
+        Ok(list)
     }
 }
 

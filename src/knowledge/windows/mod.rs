@@ -2,6 +2,7 @@
 //! which decisions are based.
 
 pub mod merge;
+pub(crate) mod observation;
 pub(crate) mod report;
 pub mod restraints;
 pub mod selection;

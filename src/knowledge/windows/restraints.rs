@@ -3,7 +3,8 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_types::{TargetId, UnixMillis};
+use crate::proposal::Proposal;
+use quorate_types::{Digest, TargetId, UnixMillis};
 
 /// The number of a target's plans that may be undone by hand or by another tool before the target receives no
 /// more plans.
@@ -21,6 +22,17 @@ pub struct PlanningBlockers {
     /// The policies whose event count reaches their threshold only if it includes events that a plan or
     /// manual change has already addressed (FOLD-S6).
     pub answered: BTreeSet<String>,
+    /// The proposals that take precedence over policies.
+    pub proposals: ProposalInputs,
+}
+
+/// What the planner needs to know about proposals.
+#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct ProposalInputs {
+    /// The approved proposals and those whose earlier state is due to be restored, oldest first.
+    pub due: Vec<Proposal>,
+    /// The targets that a proposal holds, each with that proposal's digest and description.
+    pub held: BTreeMap<TargetId, (Digest, String)>,
 }
 
 /// The conditions that block planning for one target.

@@ -5,15 +5,16 @@ use borsh::{BorshDeserialize, BorshSerialize, io};
 use std::collections::BTreeMap;
 use strum::IntoStaticStr;
 
+pub use super::observation::IndicatorObservation;
 use super::restraints::PlanningBlockers;
 use quorate_documents::{
     finding::Interval,
-    genesis::Genesis,
+    genesis::{Genesis, PLAN_HISTORY_RETENTION},
     observation::MissedSamples,
     plan::{DesiredState, PlanReason},
     reading::IndicatorReading,
 };
-use quorate_types::{CycleNumber, Digest, Epoch, ReplicaIndex, TargetId, UnixMillis, WindowIndex};
+use quorate_types::{CycleNumber, Digest, Epoch, Millis, ReplicaIndex, TargetId, UnixMillis, WindowIndex};
 
 /// Whether a window closed with a quorum of reports.
 #[derive(
@@ -34,15 +35,6 @@ impl Finality {
     pub fn as_str(self) -> &'static str {
         self.into()
     }
-}
-
-/// The value of a policy's indicator (its metric query) in a window that had samples and a quorum of reports.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
-pub struct IndicatorObservation {
-    /// The window in which the value was observed.
-    pub window: WindowIndex,
-    /// The merged value.
-    pub value: Interval,
 }
 
 /// A summary of a recently logged plan, kept to enforce cooldowns and hourly limits on plans.
@@ -171,6 +163,24 @@ pub struct TargetState {
     pub advice: BTreeMap<String, AdviceRecord>,
     /// The ongoing mismatch between the target's metrics and [`Self::state`], if there is one.
     pub contradiction: Option<Contradiction>,
+}
+
+impl TargetState {
+    /// Returns a cooldown extended by jitter, in whole windows, derived from the target's newest plan (PLAN-25).
+    #[must_use]
+    pub fn cooldown_with_jitter(&self, cooldown: Millis, window: Millis, target: &TargetId) -> Millis {
+        let drawn = Digest::of_value(&(target, self.newest_seq, self.newest_plan));
+        let longer = cooldown.as_millis().saturating_mul(u64::from(drawn.as_bytes()[0])) / 1024;
+        let windows = longer.checked_div(window.as_millis()).unwrap_or(0);
+        cooldown.plus(window.times(windows)).min(PLAN_HISTORY_RETENTION)
+    }
+
+    /// Returns the time from which another plan fits within a limit of `most` per hour, if that many are logged.
+    pub(crate) fn hourly_limit_end(&self, most: u32) -> Option<UnixMillis> {
+        let mut times: Vec<UnixMillis> = self.recent_plans.iter().map(|plan| plan.at).collect();
+        times.sort_unstable();
+        Some(times.get(times.len().checked_sub(most as usize)?)?.plus(PLAN_HISTORY_RETENTION))
+    }
 }
 
 /// All state that one control cycle may read.

@@ -1,0 +1,260 @@
+//! Checks a proposed change against its target's limits and its proposer's grant (FOLD-Q1, FOLD-Q2).
+//!
+//! The fold, a dry run and the planner all use these checks, so they give the same answer. The plan checker does
+//! not use them.
+
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+use super::ProposedChange;
+use crate::windows::{restraints::TargetBlockers, snapshot::TargetState};
+use quorate_documents::{
+    genesis::Genesis,
+    governance::{ChangeKind, Proposer},
+    plan::DesiredState,
+    policy::{Target, TargetKind, matches_glob},
+};
+use quorate_types::{Millis, UnixMillis, Utc, format_duration};
+
+/// How far ahead to look for the end of a freeze.
+const FREEZE_HORIZON: Millis = Millis::from_secs(32 * 86_400);
+
+/// The reason why a request about a proposal is refused, or why an approved proposal must wait.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ProposalRefusal {
+    /// A short name for the limit, such as `step` or `cooldown`.
+    pub limit: String,
+    /// The reason in words.
+    pub why: String,
+    /// The allowed state that is nearest to the proposed one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nearest: Option<Box<DesiredState>>,
+    /// The time from which this limit no longer applies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retry_ms: Option<UnixMillis>,
+}
+
+impl ProposalRefusal {
+    pub(crate) fn new(limit: &str, why: impl Into<String>) -> Self {
+        Self { limit: limit.to_owned(), why: why.into(), nearest: None, retry_ms: None }
+    }
+
+    pub(crate) fn until(self, retry_ms: Option<UnixMillis>) -> Self {
+        Self { retry_ms, ..self }
+    }
+}
+
+impl fmt::Display for ProposalRefusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.why)?;
+        self.retry_ms.iter().try_for_each(|time| write!(f, " until {}", Utc(*time)))?;
+        self.nearest.iter().try_for_each(|state| write!(f, "; the nearest allowed value is {state}"))
+    }
+}
+
+type Verdict = Result<(), ProposalRefusal>;
+
+fn refuse(limit: &str, why: impl Into<String>) -> Verdict {
+    Err(ProposalRefusal::new(limit, why))
+}
+
+/// What is known about a proposal's target.
+#[derive(Clone, Copy, Debug)]
+pub struct TargetFacts<'a> {
+    /// The configuration in force.
+    pub genesis: &'a Genesis,
+    /// The target's limits.
+    pub target: &'a Target,
+    /// The target's state and recent plans.
+    pub state: &'a TargetState,
+    /// Manual changes to the target, and its backoff.
+    pub blockers: TargetBlockers,
+    /// Whether an operator has stopped the target.
+    pub is_stopped: bool,
+    /// The agreed time.
+    pub now: UnixMillis,
+}
+
+impl TargetFacts<'_> {
+    /// Checks the limits that waiting does not lift. `grant` is that of the proposer, if one made the proposal.
+    ///
+    /// # Errors
+    /// Returns the first limit that the change exceeds.
+    pub fn check_change(&self, change: &ProposedChange, grant: Option<&Proposer>) -> Verdict {
+        let ProposedChange { target, from, to, hold, .. } = change;
+        if grant.is_some_and(|grant| !grant.targets.iter().any(|pattern| matches_glob(pattern, target))) {
+            return refuse("grant", format!("the proposer's `targets` do not include {target}"));
+        }
+        let Some(kind) = ChangeKind::between(*from, *to).filter(|_| self.target.kind.accepts_state_kind(*to))
+        else {
+            return refuse(
+                "kind",
+                format!("{target} cannot be set to {to}; {}", describe_kind(&self.target.kind)),
+            );
+        };
+        if *from != self.state.state {
+            return refuse(
+                "state",
+                format!("the proposal assumes {from}, but the target is now at {}", self.state.state),
+            );
+        }
+        if from == to {
+            return refuse("no_change", format!("the target is already at {to}"));
+        }
+        let needed = [Some(kind), hold.map(|_| ChangeKind::Hold)].into_iter().flatten();
+        if let Some(kind) =
+            needed.into_iter().find(|kind| grant.is_some_and(|grant| !grant.changes.contains(kind)))
+        {
+            return refuse(
+                "grant",
+                format!("the proposer's `changes` do not include \"{}\"", <&str>::from(kind)),
+            );
+        }
+        self.check_bounds((*from, *to), grant.and_then(|grant| grant.max_step))?;
+        let max_hold = self.genesis.governance.proposals.max_hold;
+        if hold.is_some_and(|hold| hold > max_hold || hold == Millis::ZERO) {
+            return refuse(
+                "max_hold",
+                format!(
+                    "a hold must last more than 0s and at most {} (`max_hold`)",
+                    format_duration(max_hold)
+                ),
+            );
+        }
+        if self.is_stopped {
+            return refuse("stopped", "an operator has stopped the target");
+        }
+        if grant.is_some() && self.blockers.is_paused_by_hand {
+            return refuse(
+                "paused_by_hand",
+                "the target was paused outside quorate, so only an operator can propose to resume it",
+            );
+        }
+        Ok(())
+    }
+
+    /// Checks that one plan may move the target between two states.
+    ///
+    /// # Errors
+    /// Returns the limit that the change exceeds, with the nearest allowed state.
+    pub fn check_bounds(&self, (from, to): (DesiredState, DesiredState), own_step: Option<u32>) -> Verdict {
+        if let TargetKind::Choice { values, .. } = &self.target.kind
+            && [from, to]
+                .iter()
+                .any(|state| !values.iter().any(|choice| *state == DesiredState::Chosen { choice: *choice }))
+        {
+            return refuse("bounds", format!("a change must be between the target's values {values:?}"));
+        }
+        let (
+            TargetKind::Pool { min, max, max_step, .. } | TargetKind::Number { min, max, max_step, .. },
+            Some(now),
+            Some(wanted),
+        ) = (&self.target.kind, from.numeric_value(), to.numeric_value())
+        else {
+            return Ok(());
+        };
+        if !(*min..=*max).contains(&now) {
+            return refuse(
+                "bounds",
+                format!("the target is at {from}, outside its limits of {min} to {max}"),
+            );
+        }
+        let step = own_step.unwrap_or(u32::MAX).min(*max_step);
+        let nearest = wanted.clamp(*min, *max).clamp(now.saturating_sub(step), now.saturating_add(step));
+        let refusal = if nearest == wanted {
+            return Ok(());
+        } else if nearest == wanted.clamp(*min, *max) {
+            ProposalRefusal::new("bounds", format!("the target's limits are {min} to {max}"))
+        } else {
+            let whose = if step == *max_step { "target" } else { "proposer" };
+            ProposalRefusal::new(
+                "step",
+                format!("one change may be at most {step} (the {whose}'s `max_step`)"),
+            )
+        };
+        let state = if matches!(to, DesiredState::Slots { .. }) {
+            DesiredState::Slots { slots: nearest }
+        } else {
+            DesiredState::Number { value: nearest }
+        };
+        Err(ProposalRefusal { nearest: (nearest != now).then(|| Box::new(state)), ..refusal })
+    }
+
+    /// Checks the limits that pass with time. `has_finding` returns whether a policy has a proven finding, and
+    /// `too_many` is the exceeded limit on changing targets, if any.
+    ///
+    /// # Errors
+    /// Returns the first limit that applies now.
+    pub fn check_timing(
+        &self,
+        change: &ProposedChange,
+        has_finding: impl Fn(&str) -> bool,
+        too_many: Option<(usize, usize)>,
+    ) -> Verdict {
+        let Self { genesis, target, state, blockers, now, .. } = *self;
+        let wait = |limit, why: &str, until: Option<UnixMillis>| match until.filter(|until| now < *until) {
+            Some(_) => Err(ProposalRefusal::new(limit, why).until(until)),
+            None => Ok(()),
+        };
+        if let Some((name, calendar)) =
+            genesis.governance.freezes_for(&target.id).find(|(_, it)| it.contains(now) != Some(false))
+        {
+            let note =
+                if calendar.contains(now).is_none() { ", whose time zone offsets have run out," } else { "" };
+            let refusal = ProposalRefusal::new("freeze", format!("calendar {name}{note} freezes the target"));
+            return Err(refusal.until(calendar.next_change(now, FREEZE_HORIZON)));
+        }
+        if let Some(policy) = change.finding.as_ref().filter(|policy| !has_finding(policy)) {
+            return refuse("finding", format!("policy {policy} has no finding now"));
+        }
+        if state.contradiction.is_some() {
+            return refuse(
+                "contradicted",
+                "the metrics contradict the state that the target's agent reports",
+            );
+        }
+        if blockers.has_too_many_undone_plans() {
+            return refuse(
+                "contested",
+                "something outside quorate keeps undoing the target's plans; see `quorate resume`",
+            );
+        }
+        wait(
+            "backoff",
+            "the target's last plans were not applied, so it is in backoff",
+            blockers.backoff_until,
+        )?;
+        wait(
+            "budget",
+            "the target has used up its `plans_per_hour`",
+            state.hourly_limit_end(target.plans_per_hour),
+        )?;
+        let after_manual_change = blockers.changed_by_hand.map(|at| at.plus(target.cooldown));
+        let after_plan = state.recent_plans.iter().map(|plan| plan.at).max();
+        let cooldown = state.cooldown_with_jitter(target.cooldown, genesis.parameters.window, &target.id);
+        wait(
+            "cooldown",
+            "the target is in cooldown",
+            after_plan.map(|at| at.plus(cooldown)).max(after_manual_change),
+        )?;
+        too_many.map_or(Ok(()), |(_, most)| {
+            refuse(
+                "blast_radius",
+                format!("other targets are changing, and `changing_at_once` allows at most {most} at a time"),
+            )
+        })
+    }
+}
+
+const fn describe_kind(kind: &TargetKind) -> &'static str {
+    match kind {
+        TargetKind::Pool { .. } => "it is a pool (--slots)",
+        TargetKind::Number { .. } => "it is a number (--value)",
+        TargetKind::Switch { .. } => "it is a switch (--pause or --resume)",
+        TargetKind::Choice { .. } => "it is a choice (--choose)",
+        TargetKind::Tasks { .. } | TargetKind::Notice | TargetKind::Removed => {
+            "retries and notifications cannot be proposed"
+        }
+    }
+}
