@@ -179,6 +179,7 @@ fn genesis(policies: Vec<Policy>) -> Genesis {
         policies,
         instances: Default::default(),
         relays: Vec::new(),
+        governance: quorate_documents::governance::Governance::default(),
     }
 }
 
@@ -305,7 +306,7 @@ fn a_recorded_incident_leads_to_the_same_bytes_on_every_machine() {
     let pinned = [
         (Rules::One, "7bc3b9e16af893c8a16622f"),
         (Rules::Two, "7620ca4a79930a7d916dda5"),
-        (Rules::Three, "b16044be2f0425788b602bd"),
+        (Rules::Three, "3adb000edbb5fc42c9a734d"),
     ];
     for (rules, expected) in pinned {
         let (totals, digest) =
@@ -320,7 +321,7 @@ fn learning_detectors_lead_to_the_same_bytes_on_every_machine() {
     let pinned = [
         (Rules::One, "8 plans; 2 holt, 2 level-shift, 6 novelty, 3 range", "28a42eb8e3effc6db150c29"),
         (Rules::Two, "8 plans; 2 level-shift, 6 novelty, 1248 outlier", "0255d4dfa0c00f839ab4f6b"),
-        (Rules::Three, "8 plans; 2 level-shift, 6 novelty, 1248 outlier", "2792184cad6ab584267df75"),
+        (Rules::Three, "8 plans; 2 level-shift, 6 novelty, 1248 outlier", "dbdb5263644e30ca0def8c6"),
     ];
     for (rules, totals, digest) in pinned {
         let found = check_backtest("latency", rules, latency_genesis(), generated_latency(), 1);

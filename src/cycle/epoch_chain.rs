@@ -191,6 +191,7 @@ mod tests {
             policies: vec![policy],
             instances: Default::default(),
             relays: Vec::new(),
+            governance: quorate_documents::governance::Governance::default(),
         };
         let window = Some(Millis::from_secs(600));
         let parameters = EpochParameters { window, ..EpochParameters::default() };

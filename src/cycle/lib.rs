@@ -595,6 +595,7 @@ impl Cycle {
         findings: Vec<Finding>,
         folded: &mut FoldedBlock,
     ) {
+        self.state.record_findings(&findings);
         let earlier = self.analyzer.remembered_findings().filter(|finding| finding.window != closed.window);
         let known: Vec<Finding> = findings.iter().chain(earlier).cloned().collect();
         let planned = plan(&self.state.snapshot(closed), &known);

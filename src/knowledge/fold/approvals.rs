@@ -53,9 +53,9 @@ impl PlanApprovals {
             | PlanReason::Detector
             | PlanReason::Expression
             | PlanReason::Fallback => required.needed > 0,
-            PlanReason::Rollback => false,
+            PlanReason::Rollback | PlanReason::Proposal => false,
         };
-        let deadline = plan.issued_at.plus(required.within);
+        let deadline = plan.issued_at.plus(required.within).min(plan.expires_at);
         is_asked.then_some(Self {
             plan: digest,
             required,

@@ -1,7 +1,7 @@
 //! Evaluates the effect of a logged plan, or the outcome of not applying a shadow-mode plan, from merged
 //! readings (rules FOLD-E1 to FOLD-E3 and FOLD-E8).
 
-use borsh::{BorshDeserialize, BorshSerialize};
+use borsh::{BorshDeserialize, BorshSerialize, io};
 
 use super::target_controls::TargetControls;
 use crate::{
@@ -11,8 +11,9 @@ use crate::{
 use quorate_documents::{
     genesis::Genesis,
     head::Mode,
+    plan::{DesiredState, Plan, PlanReason},
     policy::{
-        ActionKind, Condition, Statistic, ThresholdSide,
+        ActionKind, Condition, Policy, Statistic, ThresholdSide,
         expression::{Expression, StepValue, Truth},
     },
     reading::IndicatorReading,
@@ -26,8 +27,9 @@ pub(super) struct PlanAwaitingEvaluation {
     pub(super) plan: Digest,
     /// The deadline by which the symptom must have ended.
     pub(super) by: UnixMillis,
-    /// The index of the plan's policy in the genesis.
-    pub(super) policy: usize,
+    /// The index of the policy whose symptom shows the effect. A proposal's plan may have none.
+    #[borsh(serialize_with = "write_policy_index", deserialize_with = "read_policy_index")]
+    pub(super) policy: Option<usize>,
     /// Whether a logged receipt reports that the target is in the plan's desired state.
     pub(super) applied: bool,
     /// Whether any logged receipt reports an outcome for the plan.
@@ -37,7 +39,22 @@ pub(super) struct PlanAwaitingEvaluation {
     pub(super) baseline: Vec<IndicatorObservation>,
 }
 
+/// Writes an index as earlier rules do, and its absence as a number that is never an index.
+#[expect(clippy::ref_option, reason = "borsh passes the field by reference")]
+fn write_policy_index<W: io::Write>(index: &Option<usize>, writer: &mut W) -> io::Result<()> {
+    index.map_or(u64::MAX, |index| index as u64).serialize(writer)
+}
+
+fn read_policy_index<R: io::Read>(reader: &mut R) -> io::Result<Option<usize>> {
+    let index = u64::deserialize_reader(reader)?;
+    (index != u64::MAX).then(|| usize::try_from(index).map_err(io::Error::other)).transpose()
+}
+
 impl PlanAwaitingEvaluation {
+    pub(super) fn policy<'a>(&self, genesis: &'a Genesis) -> Option<&'a Policy> {
+        genesis.policies.get(self.policy?)
+    }
+
     /// Returns whether an agent may still apply this plan, however late. That is the case if no receipt
     /// reports its outcome yet, and the target's mode is `Act`, which permits agents to apply plans.
     pub(super) fn may_be_applied(&self, permit: Option<&TargetControls>) -> bool {
@@ -46,12 +63,25 @@ impl PlanAwaitingEvaluation {
 
     /// Evaluates the plan's effect after a window that ends at or after the deadline [`Self::by`] (FOLD-E2,
     /// FOLD-E3).
-    pub(super) fn evaluate_effect(&self, closed: &MergedWindow, genesis: &Genesis) -> PlanEffect {
-        let pauses_for_events = genesis.policies.get(self.policy).is_some_and(|policy| {
-            policy.indicator.statistic == Statistic::Increase
-                && policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Pause)
+    pub(super) fn evaluate_effect(
+        &self,
+        plan: &Plan,
+        closed: &MergedWindow,
+        genesis: &Genesis,
+    ) -> PlanEffect {
+        let is_proposed = plan.reason == PlanReason::Proposal;
+        let pauses_for_events = self.policy(genesis).is_some_and(|policy| {
+            let policy_pauses =
+                policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Pause);
+            let pauses = if is_proposed { plan.desired == DesiredState::Paused {} } else { policy_pauses };
+            policy.indicator.statistic == Statistic::Increase && pauses
         });
-        match self.applied.then(|| evaluate_symptom(closed, genesis, self.policy, &self.baseline)) {
+        let evaluate = if is_proposed { compare_symptom } else { evaluate_symptom };
+        match self
+            .policy
+            .filter(|_| self.applied)
+            .map(|index| evaluate(closed, genesis, index, &self.baseline))
+        {
             Some(PlanEffect::Worse) if pauses_for_events && genesis.rules.protects_pauses() => {
                 PlanEffect::Inconclusive
             } // FOLD-E11
@@ -98,7 +128,18 @@ pub(super) fn evaluate_symptom(
     index: usize,
     seen: &[IndicatorObservation],
 ) -> PlanEffect {
-    let judged = genesis.policies.get(index).filter(|policy| policy.evaluates_plan_effects());
+    let is_judged = genesis.policies.get(index).is_some_and(Policy::evaluates_plan_effects);
+    if is_judged { compare_symptom(closed, genesis, index, seen) } else { PlanEffect::Inconclusive }
+}
+
+/// Like [`evaluate_symptom`], but also for a policy that does not evaluate plans of its own.
+pub(super) fn compare_symptom(
+    closed: &MergedWindow,
+    genesis: &Genesis,
+    index: usize,
+    seen: &[IndicatorObservation],
+) -> PlanEffect {
+    let judged = genesis.policies.get(index).filter(|policy| policy.calendar_condition().is_none());
     let Some(policy) = judged else { return PlanEffect::Inconclusive };
     let reading = match closed.finality {
         Finality::Confirmed => closed.readings.get(index),

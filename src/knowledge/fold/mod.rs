@@ -285,6 +285,41 @@
 //!   operator of its owner who is not suspended and may stop and resume it. A policy change and a recovery root
 //!   are exempt for a target that already has none. A standby root is checked as if no key were suspended.
 //! - **FOLD-O25** Under rules 3, a request's signature may cover the digest of its body instead of the body.
+//! - **FOLD-O26** Under rules 3, a stop can have a reason and a duration. If an operator stops a target again,
+//!   the later end applies, and a stop without a duration has no end.
+//! - **FOLD-O27** When a window closes, each stop whose end has passed is removed. Other operators' stops stay.
+//!   Unlike a resume, this clears no failures.
+//!
+//! # Proposals (rules 3)
+//!
+//! - **FOLD-Q1** A proposal is accepted from an operator whose scope allows it, or from a proposer that is not
+//!   disabled and stays within its grant and hourly budget. A proposer's key can sign no other request.
+//! - **FOLD-Q2** It is refused if it assumes another state than the target's, exceeds the target's bounds or step,
+//!   or could not become a plan now because of a stop, freeze, hold, cooldown, backoff, budget or the blast radius.
+//!   If its proposer or target is in shadow mode, it is only recorded.
+//! - **FOLD-Q3** It needs the configured number of approvals from operators other than its author. If an operator
+//!   of another owner may approve it, only other owners count, once each. The target's owner must be the
+//!   author's owner or an approver's, unless a proposer's grant asks for no approvals.
+//! - **FOLD-Q4** Until it has a plan, it is checked again after every window and operator request. It is refused
+//!   if it is rejected, passes its deadline, or breaks a limit that waiting does not lift.
+//! - **FOLD-Q5** Its plan is logged only while it is approved, and needs no further approvals.
+//! - **FOLD-Q6** A plan without a receipt is withdrawn if it expires, or if its author loses the right to propose.
+//!   If the agent applied it anyway, the late receipt starts the hold.
+//! - **FOLD-Q7** A hold starts when the plan is applied. When it ends, a rollback restores the earlier state, with
+//!   up to three attempts. Any other change to the target ends the hold without a rollback.
+//! - **FOLD-Q8** A proposal that names a finding is evaluated by that policy's symptom (FOLD-E3, FOLD-E8), and the
+//!   result counts for its proposer, not for the policy. If the symptom is no better, the change is rolled back,
+//!   unless it is a pause.
+//! - **FOLD-Q9** Any operator who may stop targets can disable a proposer. Only that operator can enable it again,
+//!   or any other once that operator's key is suspended or has left the root.
+//! - **FOLD-Q10** Each author has at most 64 unfinished proposals, and its newest 16 finished ones are kept.
+//!
+//! # Calendars (rules 3)
+//!
+//! - **FOLD-K1** A policy whose condition is a calendar reads 1 if the window's end is in the calendar, and 0 if
+//!   it is not. The reading is unknown if the time zone's offsets have run out.
+//! - **FOLD-K2** When a window closes, a frozen target's plan is withdrawn if it has no receipt and has not expired.
+//!   This covers a freeze that was added after the plan. Rollbacks and notifications are exempt.
 //!
 //! # Policies in effect
 //!
@@ -470,6 +505,7 @@ mod next_root;
 mod offences;
 mod operations;
 mod policies;
+mod proposal_book;
 mod readings;
 mod record;
 mod restore_error;
@@ -496,8 +532,9 @@ pub use operations::{MAX_COUNTER_JUMP, NewestOperatorRequest, OperatorState};
 pub use policies::{
     PolicyAdoption, PolicySignature, PolicySignatures, requested_change_digest, required_owner_count,
 };
+pub use proposal_book::{ProposalBook, ProposerRecord};
 pub use restore_error::RestoreError;
 pub use roster::build_roster;
 pub use state::{AppliedChanges, MAX_REPORT_BODY_BYTES, ReplicatedState};
-pub use target_controls::{MAX_BOUND_KEYS, MAX_KEYS_EVER_BOUND, OperatorStop, TargetControls};
+pub use target_controls::{MAX_BOUND_KEYS, MAX_KEYS_EVER_BOUND, OperatorStop, StopDetails, TargetControls};
 pub use tracking::TargetView;

@@ -4,7 +4,7 @@
 //!
 //! Invariant: a refused request changes nothing except its key's counter.
 
-use borsh::{BorshDeserialize, BorshSerialize};
+use borsh::{BorshDeserialize, BorshSerialize, io};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -15,15 +15,14 @@ use super::{
     epoch_context::EpochContext,
     policies::{PolicySignature, PolicySignatures, RequestedChange, ValidatedChange, validate_change},
     rights::check_rights,
-    target_controls::TargetControls,
+    target_controls::{StopDetails, TargetControls},
 };
 use crate::{
-    conduct::Motion,
     log::{
         change::ReceiptOrder,
         refusal::{ApprovalRefusal, OperatorRefusal},
     },
-    operator_request::{AllTargets, OperatorAction, TargetSelection, VerifiedOperatorRequest},
+    operator_request::{AllTargets, OperatorAction, StopMode, TargetSelection, VerifiedOperatorRequest},
 };
 use quorate_documents::{
     genesis::Genesis,
@@ -82,6 +81,8 @@ pub(super) fn check_supported_by_rules(
     if matches!(action, OperatorAction::ChangeAgents { .. }) && !rules.changes_agents_in_bulk()
         || matches!(action, OperatorAction::Conduct { .. }) && !rules.tracks_conduct()
         || matches!(action, OperatorAction::Suspend { .. }) && !rules.authenticates_by_key()
+        || matches!(action, OperatorAction::StopWithDetails { .. } | OperatorAction::Proposal { .. })
+            && !rules.accepts_proposals()
     {
         let why = format!("the body is malformed: unknown variant `{}`", action.kind());
         return Err(OperatorRefusal::NotVerified(why));
@@ -191,7 +192,7 @@ impl OperatorState {
     /// Checks whether the request would be accepted now, without applying it. Its expiry time is not checked.
     /// An operator's vote for an action on replicas, such as a quarantine, always passes. The validity of
     /// such a vote can change with every window, so one replica might otherwise refuse a vote that another
-    /// has already submitted.
+    /// has already submitted. The same holds for a request about a proposal.
     ///
     /// # Errors
     /// Returns an [`OperatorRefusal`] for the first rule that the request breaks.
@@ -207,7 +208,9 @@ impl OperatorState {
             self.check_counter(request)?;
         }
         match &request.request().request {
-            OperatorAction::Stop { targets, .. } => target_indexes(targets, operator, parties).map(drop),
+            OperatorAction::Stop { targets, .. } | OperatorAction::StopWithDetails { targets, .. } => {
+                target_indexes(targets, operator, parties).map(drop)
+            }
             OperatorAction::Resume { targets, seen } => {
                 self.stops_removed_by_resume(targets, seen, operator, parties).map(drop)
             }
@@ -229,7 +232,9 @@ impl OperatorState {
                 )
                 .map(drop)
             }
-            OperatorAction::Conduct { .. } | OperatorAction::Suspend { .. } => Ok(()),
+            OperatorAction::Conduct { .. }
+            | OperatorAction::Suspend { .. }
+            | OperatorAction::Proposal { .. } => Ok(()),
             OperatorAction::WithdrawPolicies {} => self.policies.check_can_withdraw(operator.key.id()),
             OperatorAction::Approve { target, plan } => {
                 self.check_approval(target, *plan, operator, parties, None).map(drop)
@@ -241,26 +246,26 @@ impl OperatorState {
     }
 
     /// Applies a verified request and consumes its counter (FOLD-O2 to FOLD-O18). A vote for an action on
-    /// replicas is only validated here, by calling `check`. The caller must apply that vote.
+    /// replicas and a request about a proposal are decided and applied by the caller, whose result is `verdict`.
     pub(super) fn apply_request(
         &mut self,
         request: &VerifiedOperatorRequest,
         parties: EpochContext<'_>,
-        check: impl Fn(&Motion) -> Result<(), OperatorRefusal>,
+        verdict: Result<(), OperatorRefusal>,
         (now, cycle): (Option<UnixMillis>, CycleNumber),
         has_plan: impl Fn(usize) -> bool,
     ) -> Result<RequestEffects, OperatorRefusal> {
         check_rights(request, &self.suspended, parties)?;
         let signed = request.request();
         if matches!(signed.request, OperatorAction::Suspend { .. }) {
-            return self.apply_action(request, parties, check, (now, cycle), has_plan); // FOLD-O22
+            return self.apply_action(request, parties, verdict, (now, cycle), has_plan); // FOLD-O22
         }
         self.check_counter(request)?;
 
         if now.is_some_and(|now| now > signed.expires_at) {
             return Err(OperatorRefusal::Expired(signed.expires_at)); // FOLD-O2
         }
-        let taken = self.apply_action(request, parties, check, (now, cycle), has_plan);
+        let taken = self.apply_action(request, parties, verdict, (now, cycle), has_plan);
         let (counter, digest, took_effect) = (signed.counter, request.digest(), taken.is_ok());
         self.newest
             // FOLD-O2
@@ -274,20 +279,24 @@ impl OperatorState {
         &mut self,
         request: &VerifiedOperatorRequest,
         parties: EpochContext<'_>,
-        check: impl Fn(&Motion) -> Result<(), OperatorRefusal>,
+        verdict: Result<(), OperatorRefusal>,
         (now, cycle): (Option<UnixMillis>, CycleNumber),
         has_plan: impl Fn(usize) -> bool,
     ) -> Result<RequestEffects, OperatorRefusal> {
         let (operator, signed) = (request.operator(), request.request());
         match &signed.request {
             OperatorAction::Stop { targets, mode } => {
-                let indices = target_indexes(targets, operator, parties)?;
-                for index in &indices {
-                    if let Some(permit) = self.target_mut(*index) {
-                        permit.stop(operator.key.id(), *mode, signed.counter, now);
-                    }
-                }
-                Ok(RequestEffects::for_targets(indices))
+                self.stop(request, parties, (targets, *mode), now, &StopDetails::default())
+            }
+            OperatorAction::StopWithDetails { targets, mode, reason, lasts } => {
+                let until = lasts.map(|lasts| now.unwrap_or(signed.expires_at).plus(lasts));
+                self.stop(
+                    request,
+                    parties,
+                    (targets, *mode),
+                    now,
+                    &StopDetails { reason: reason.clone(), until },
+                )
             }
             OperatorAction::Resume { targets, seen } => {
                 let lifted = self.stops_removed_by_resume(targets, seen, operator, parties)?;
@@ -334,7 +343,9 @@ impl OperatorState {
                 let adopted = requests.map(|requests| (wanted, requests));
                 Ok(RequestEffects { target_indexes: BTreeSet::new(), adopted })
             }
-            OperatorAction::Conduct { motion } => check(motion).map(|()| RequestEffects::default()),
+            OperatorAction::Conduct { .. } | OperatorAction::Proposal { .. } => {
+                verdict.map(|()| RequestEffects::default())
+            }
             OperatorAction::Suspend { keyid } => {
                 self.suspended.insert(*keyid);
                 self.retain_pending_signatures(|key| key != *keyid); // FOLD-O23
@@ -359,6 +370,61 @@ impl OperatorState {
                 Ok(RequestEffects::for_targets(BTreeSet::from([index])))
             }
         }
+    }
+
+    fn stop(
+        &mut self,
+        request: &VerifiedOperatorRequest,
+        parties: EpochContext<'_>,
+        (targets, mode): (&TargetSelection, StopMode),
+        now: Option<UnixMillis>,
+        details: &StopDetails,
+    ) -> Result<RequestEffects, OperatorRefusal> {
+        let indices = target_indexes(targets, request.operator(), parties)?;
+        for index in &indices {
+            if let Some(permit) = self.target_mut(*index) {
+                permit.stop(
+                    request.operator().key.id(),
+                    mode,
+                    request.request().counter,
+                    now,
+                    details.clone(),
+                );
+            }
+        }
+        Ok(RequestEffects::for_targets(indices))
+    }
+
+    /// Removes the target's stops that have ended, and returns their operators' keys (FOLD-O27).
+    pub(super) fn remove_ended_stops(
+        &mut self,
+        index: usize,
+        now: UnixMillis,
+        cycle: CycleNumber,
+        has_plan: bool,
+    ) -> BTreeSet<KeyId> {
+        let details = self.target(index).into_iter().flat_map(|permit| &permit.stop_details);
+        let ended: BTreeSet<KeyId> =
+            details.filter(|(_, it)| it.until.is_some_and(|until| until <= now)).map(|(by, _)| *by).collect();
+        if !ended.is_empty()
+            && let Some(permit) = self.target_mut(index)
+        {
+            permit.remove_stops(&ended, cycle, has_plan);
+        }
+        ended
+    }
+
+    /// Encodes the reasons and ends of all stops.
+    pub(super) fn write_stop_details<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
+        self.targets.iter().try_for_each(|permit| permit.stop_details.serialize(writer))
+    }
+
+    /// Decodes what [`Self::write_stop_details`] wrote.
+    pub(super) fn read_stop_details<R: io::Read>(&mut self, reader: &mut R) -> io::Result<()> {
+        for permit in &mut self.targets {
+            Arc::make_mut(permit).stop_details = BorshDeserialize::deserialize_reader(reader)?;
+        }
+        Ok(())
     }
 
     /// Adds entries for the targets that were appended to the genesis (FOLD-F5).
@@ -599,7 +665,11 @@ impl OperatorState {
 /// Parses an agent key, and checks that it does not belong to a replica, operator or owner (FOLD-O10).
 fn parse_agent_key(ed25519: Digest, parties: EpochContext<'_>) -> Result<PublicKey, OperatorRefusal> {
     let key = PublicKey::from_bytes(ed25519.as_bytes()).map_err(OperatorRefusal::BadKey)?;
-    if parties.committee.index_of(&key).is_some() || parties.operators.is_operator_or_owner(&key) {
+    let is_proposer = parties.genesis.governance.proposer_by_key(key.id()).is_some();
+    if is_proposer
+        || parties.committee.index_of(&key).is_some()
+        || parties.operators.is_operator_or_owner(&key)
+    {
         return Err(OperatorRefusal::KeyTaken);
     }
     Ok(key)

@@ -19,6 +19,7 @@ use crate::{
 };
 use quorate_documents::{
     genesis::{Genesis, Parameters},
+    governance::Governance,
     policy::{BoundSource, Policy, Target, TargetKind},
     root::{GenesisMismatch, Operators},
 };
@@ -208,6 +209,11 @@ pub(super) fn validate_change(
     if let Some(change) = times {
         changed.parameters = validate_timing_change(change, genesis)?;
     }
+    if let Some(governance) = list.governance() {
+        check_proposers(governance, parties)?;
+        required_owners.of_wider.extend(governance.owners_of_changed_proposers(&genesis.governance));
+        changed.governance = governance.clone();
+    }
     let missing = || {
         OperatorRefusal::BadPolicies(
             "the request asks to keep a policy unchanged, but that policy is not among the current \
@@ -240,6 +246,32 @@ pub(super) fn validate_change(
     let digest =
         requested_change_digest(&changed, targets.map(|change| &change.targets), sources, times, genesis);
     Ok(ValidatedChange { genesis: changed, digest, changes_policies, required_owners })
+}
+
+/// Checks that each new or changed proposer has a key of its own, and an owner that exists.
+fn check_proposers(
+    wanted: &Governance,
+    EpochContext { genesis, operators, committee }: EpochContext<'_>,
+) -> Result<(), OperatorRefusal> {
+    let is_taken =
+        |key: PublicKey| operators.is_operator_or_owner(&key) || committee.index_of(&key).is_some();
+    for (name, proposer) in
+        wanted.proposers.iter().filter(|(name, it)| genesis.governance.proposers.get(*name) != Some(it))
+    {
+        if PublicKey::from_bytes(proposer.ed25519.as_bytes()).is_ok_and(is_taken) {
+            return Err(OperatorRefusal::BadPolicies(
+                GenesisMismatch::ProposerKeyTaken { proposer: name.escape_debug().to_string() }.to_string(),
+            ));
+        }
+        if let Some(owner) =
+            proposer.owner.as_ref().filter(|owner| operators.iter().all(|(_, it)| it.owner != **owner))
+        {
+            return Err(OperatorRefusal::BadPolicies(format!(
+                "proposer {name:?}: no operator acts for its owner {owner:?}"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Checks that no policy changes its target by more than the target's `max_step`. The current policies are

@@ -24,7 +24,7 @@ use quorate_documents::{
     plan::{Plan, PlanReason},
     policy::{Target, TargetKind},
 };
-use quorate_types::{CycleNumber, Digest, UnixMillis};
+use quorate_types::{CycleNumber, Digest, Millis, UnixMillis};
 
 /// The number of a target's newest plans for which receipts are accepted (FOLD-A2). An agent that was down
 /// sends receipts for its last few plans. Receipts for older plans no longer reflect the target's state.
@@ -111,7 +111,8 @@ impl TargetRecord {
             None => (self.state.newest_seq, self.state.newest_plan) == (CycleNumber::ZERO, Digest::ZERO),
         };
         let knows_policy = self.pending.as_ref().is_none_or(|pending| {
-            pending.policy < genesis.policies.len() && pending.baseline.len() <= MAX_RECENT_VALUES
+            pending.policy.map_or(genesis.rules.accepts_proposals(), |index| index < genesis.policies.len())
+                && pending.baseline.len() <= MAX_RECENT_VALUES
         });
         is_newest
             && knows_policy
@@ -144,7 +145,7 @@ impl TargetRecord {
     pub(super) fn pending_evaluation(&self, genesis: &Genesis) -> Option<PendingEvaluation> {
         let pending =
             self.pending.as_ref().filter(|pending| pending.applied && !self.newest_plan_is_fallback())?;
-        let policy = genesis.policies.get(pending.policy).filter(|policy| policy.evaluates_plan_effects())?;
+        let policy = pending.policy(genesis).filter(|policy| policy.evaluates_plan_effects())?;
         Some(PendingEvaluation { policy: policy.name.clone(), by: pending.by })
     }
 
@@ -193,6 +194,17 @@ impl TargetRecord {
         }
     }
 
+    /// Returns the time that the newest plan has to show an effect, and its own limit on the share of changing
+    /// targets.
+    pub(super) fn newest_plan_limits(&self, genesis: &Genesis) -> Option<(Millis, Option<u32>)> {
+        let (pending, newest) = self.pending.as_ref().zip(self.newest.as_ref())?;
+        if pending.policy.is_none() || newest.document().reason == PlanReason::Proposal {
+            return Some((genesis.governance.proposals.verify_within, None));
+        }
+        let action = pending.policy(genesis)?.action.as_ref()?;
+        Some((action.verify_within, action.controls.changing_milli))
+    }
+
     /// Returns whether the newest plan applies a policy's fallback state, which is used when the policy has
     /// no reliable input (FOLD-E9).
     pub(super) fn newest_plan_is_fallback(&self) -> bool {
@@ -207,7 +219,7 @@ impl TargetRecord {
         effect: PlanEffect,
         genesis: &Genesis,
     ) {
-        let (Some(newest), Some(policy)) = (&self.newest, genesis.policies.get(pending.policy)) else {
+        let (Some(newest), Some(policy)) = (&self.newest, pending.policy(genesis)) else {
             return;
         };
         match newest.document().reason {
@@ -218,6 +230,7 @@ impl TargetRecord {
             | PlanReason::Expression => {}
             PlanReason::Rollback => return, // FOLD-E4
             PlanReason::Fallback => return, // FOLD-E9
+            PlanReason::Proposal => return, // FOLD-Q8
         }
         self.state.records.entry(policy.name.clone()).or_default().record_effect(effect);
         match effect {
@@ -238,6 +251,7 @@ const fn to_failed_plan(plan: &Plan) -> FailedPlan {
         | PlanReason::Capacity
         | PlanReason::Detector
         | PlanReason::Expression
+        | PlanReason::Proposal
         | PlanReason::Fallback => FailedPlan { policy, made: plan.desired, back: plan.rollback },
     }
 }

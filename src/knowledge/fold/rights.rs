@@ -6,6 +6,7 @@ use super::epoch_context::EpochContext;
 use crate::{
     log::refusal::OperatorRefusal,
     operator_request::{OperatorAction, TargetSelection, VerifiedOperatorRequest},
+    proposal::ProposalAction,
 };
 use quorate_documents::{
     genesis::Genesis,
@@ -36,7 +37,19 @@ pub(super) fn check_rights(
         _ if suspended.contains(&signer.key.id()) => {
             return Err(OperatorRefusal::Suspended(signer.name.clone()));
         }
-        OperatorAction::Stop { targets, .. } => (RequestKind::Stop, named_targets(targets)),
+        OperatorAction::Proposal { action } => {
+            let kind = match action {
+                ProposalAction::Submit(_) => RequestKind::Propose,
+                ProposalAction::Approve { .. } => RequestKind::Approve,
+                ProposalAction::Reject { .. } => RequestKind::Reject,
+                ProposalAction::EndHold { .. } | ProposalAction::Disable { .. } => RequestKind::Stop,
+                ProposalAction::Enable { .. } => RequestKind::Resume,
+            };
+            (kind, Vec::from_iter(action.target()))
+        }
+        OperatorAction::Stop { targets, .. } | OperatorAction::StopWithDetails { targets, .. } => {
+            (RequestKind::Stop, named_targets(targets))
+        }
         OperatorAction::Resume { targets, .. } => (RequestKind::Resume, named_targets(targets)),
         OperatorAction::Approve { target, .. } => (RequestKind::Approve, vec![target]),
         OperatorAction::Reject { target, .. } => (RequestKind::Reject, vec![target]),
@@ -50,7 +63,7 @@ pub(super) fn check_rights(
         OperatorAction::Conduct { .. } => (RequestKind::Conduct, Vec::new()),
     };
     let scope = operators.scope_of(signer.key.id());
-    let is_for_all = matches!(action, OperatorAction::Stop { targets: TargetSelection::All(_), .. });
+    let is_for_all = matches!(action.stopped_targets(), Some(TargetSelection::All(_)));
     let what = if !scope.allows(kind) {
         format!("requests of the kind `{}`", kind.as_str())
     } else if let Some(target) = targets.into_iter().find(|target| !scope.covers(target)) {

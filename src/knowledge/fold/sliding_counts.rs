@@ -180,6 +180,7 @@ mod tests {
             }],
             instances: Default::default(),
             relays: Vec::new(),
+            governance: quorate_documents::governance::Governance::default(),
         };
         let mut spans = SlidingCounts::default();
         let count = |(window, merged)| {

@@ -10,9 +10,12 @@ mod encoding;
 mod evidence;
 mod heads;
 mod plans;
+mod proposal_progress;
+mod proposal_requests;
 mod reports;
 mod state_reports;
 mod succession;
+mod timers;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,6 +28,7 @@ use super::{
     epoch_context::EpochContext,
     offences::EvidenceLog,
     operations::{OperatorState, RequestEffects, check_supported_by_rules},
+    proposal_book::ProposalBook,
     readings::IndicatorHistory,
     selections::SeriesSelectionHistory,
     sliding_counts::SlidingCounts,
@@ -33,14 +37,15 @@ use super::{
     windows::OpenWindows,
 };
 use crate::{
-    conduct::Motion,
     log::{
         change::{FoldChange, MergedWindow},
         command::{ControlCommand, SharedBody},
         refusal::OperatorRefusal,
     },
     operator_request::{OperatorAction, VerifiedOperatorRequest},
+    proposal::Proposal,
     windows::{
+        restraints::PlanningBlockers,
         selection::SeriesSelection,
         snapshot::{IndicatorObservation, Snapshot, TargetState},
     },
@@ -86,7 +91,9 @@ pub struct ReplicatedState {
     cycle: CycleNumber,
     targets: TargetTable,
     operations: OperatorState,
+    proposals: ProposalBook,
     evidence: EvidenceLog,
+
     /// The conduct state. Under rules 1 it keeps its initial value.
     conduct: ConductState,
     /// The shards that need a new head at the end of the current block.
@@ -163,6 +170,7 @@ impl ReplicatedState {
             cycle: CycleNumber::ZERO,
             targets: TargetTable::new(&genesis),
             operations: OperatorState::new(&genesis),
+            proposals: ProposalBook::default(),
             evidence: EvidenceLog::default(),
             conduct: ConductState::new(committee.size()),
             pending_heads: BTreeSet::new(),
@@ -239,6 +247,7 @@ impl ReplicatedState {
             Ok(ControlCommand::Root { envelope }) => changes.push(self.apply_root(&envelope)),
             Err(_) => changes.push(FoldChange::Malformed), // FOLD-C1
         }
+        self.update_proposals(&mut changes);
         AppliedChanges { changes }
     }
 
@@ -283,7 +292,10 @@ impl ReplicatedState {
             stopped: self.stopped_targets(),
             awaiting: self.targets_awaiting_approval(closed.closed_at),
             genesis: &self.genesis,
-            restraints: self.targets.restraints(&self.genesis, &self.sliding_counts),
+            restraints: PlanningBlockers {
+                proposals: self.proposal_inputs(closed.closed_at),
+                ..self.targets.restraints(&self.genesis, &self.sliding_counts)
+            },
         }
     }
 
@@ -416,27 +428,46 @@ impl ReplicatedState {
         &self.committee
     }
 
-    fn apply_operator_request(&mut self, envelope: &[u8], changes: &mut Vec<FoldChange>) {
+    /// Verifies a request's signature, and checks that the current rules define it (FOLD-O1).
+    fn verify_request(&self, envelope: &[u8]) -> Result<VerifiedOperatorRequest, OperatorRefusal> {
         let (cluster, epoch, rules) = (self.committee.cluster(), self.committee.epoch(), self.genesis.rules);
+        let signers = (&self.operators, &self.genesis.governance);
         let verified =
-            VerifiedOperatorRequest::verify_with_rules(rules, envelope, &self.operators, cluster, epoch);
-        let verified = verified.map_err(|error| OperatorRefusal::NotVerified(error.to_string()));
-        let request = match verified.and_then(|it| check_supported_by_rules(&it, rules).map(|()| it)) {
+            VerifiedOperatorRequest::verify_with_proposers(rules, envelope, signers, cluster, epoch);
+        let verified = verified.map_err(|error| OperatorRefusal::NotVerified(error.to_string()))?;
+        check_supported_by_rules(&verified, rules).map(|()| verified)
+    }
+
+    /// Decides the requests that depend on more than the operators' own state. Returns the resulting proposal, if any.
+    fn decide_request(
+        &self,
+        request: &VerifiedOperatorRequest,
+        parties: EpochContext<'_>,
+    ) -> Result<Option<Proposal>, OperatorRefusal> {
+        if let OperatorAction::Conduct { motion } = &request.request().request {
+            self.conduct.check_operator_vote(motion, request.operator(), parties).map(|()| None)
+        } else if let OperatorAction::Proposal { action } = &request.request().request {
+            self.decide_proposal_request(request, action)
+                .map_err(|why| OperatorRefusal::Proposal(Box::new(why)))
+        } else {
+            Ok(None)
+        }
+    }
+
+    fn apply_operator_request(&mut self, envelope: &[u8], changes: &mut Vec<FoldChange>) {
+        let request = match self.verify_request(envelope) {
             Ok(request) => request,
-            Err(why) => {
-                changes.push(FoldChange::OperatorRequestRefused { request: None, why }); // FOLD-O1
-                return;
-            }
+            Err(why) => return changes.push(FoldChange::OperatorRequestRefused { request: None, why }),
         };
         let parties =
             EpochContext { genesis: &self.genesis, operators: &self.operators, committee: &self.committee };
         let has_plan = |index| self.targets.newest_seq(index).is_some_and(|seq| seq > CycleNumber::ZERO);
 
-        let check = |motion: &Motion| self.conduct.check_operator_vote(motion, request.operator(), parties);
-        let now = self.agreed.now();
-        match self.operations.apply_request(&request, parties, check, (now, self.cycle), has_plan) {
+        let (decided, now) = (self.decide_request(&request, parties), self.agreed.now());
+        let verdict = decided.as_ref().map(drop).map_err(Clone::clone);
+        match self.operations.apply_request(&request, parties, verdict, (now, self.cycle), has_plan) {
             Ok(RequestEffects { target_indexes, adopted }) => {
-                let mut facts = Vec::new();
+                let (mut facts, mut updates) = (Vec::new(), Vec::new());
                 match &request.request().request {
                     OperatorAction::Conduct { motion } => {
                         facts = self.conduct.record_operator_vote(motion, &request, parties, now);
@@ -446,7 +477,15 @@ impl ReplicatedState {
                     OperatorAction::Approve { .. } => {
                         target_indexes.iter().for_each(|index| self.start_plan_evaluation(*index)); // FOLD-G6
                     }
+                    OperatorAction::Proposal { action } => {
+                        self.apply_proposal_request(
+                            (request.operator().into(), action),
+                            decided.unwrap_or_default(),
+                            &mut updates,
+                        );
+                    }
                     OperatorAction::Stop { .. }
+                    | OperatorAction::StopWithDetails { .. }
                     | OperatorAction::BindAgent { .. }
                     | OperatorAction::UnbindAgent { .. }
                     | OperatorAction::ChangeAgents { .. }
@@ -468,7 +507,8 @@ impl ReplicatedState {
                 let numbers = shards.iter().filter_map(|shard| self.renew_head(*shard, &mut heads)).collect();
                 let request = Box::new(request);
                 changes.push(FoldChange::OperatorRequestLogged { request, heads: numbers });
-                changes.extend(heads.into_iter().chain(facts.into_iter().map(FoldChange::from)));
+                changes
+                    .extend(heads.into_iter().chain(updates).chain(facts.into_iter().map(FoldChange::from)));
                 let denied = |index: &&usize| {
                     self.operations.target(**index).is_some_and(TargetControls::is_approval_denied)
                 };

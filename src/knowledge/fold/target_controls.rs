@@ -36,6 +36,18 @@ pub struct TargetControls {
     /// The agent keys that were ever bound. The values are boxed because a map reserves space for eleven
     /// entries and most targets have one key.
     agents: BTreeMap<KeyId, Box<AgentKey>>,
+    /// The reasons and ends of the stops that have any. They are encoded separately, and only under rules 3.
+    #[borsh(skip)]
+    pub(super) stop_details: BTreeMap<KeyId, StopDetails>,
+}
+
+/// The reason and the end of one operator's stop.
+#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct StopDetails {
+    /// The operator's reason, which is untrusted text.
+    pub reason: Option<String>,
+    /// The agreed time at which the stop ends, or `None` if it lasts until it is lifted.
+    pub until: Option<UnixMillis>,
 }
 
 /// One operator's stop of a target.
@@ -67,6 +79,8 @@ impl TargetControls {
             stops: BTreeMap::new(),
             resumed_in_cycle: CycleNumber::ZERO,
             approvals: None,
+            stop_details: BTreeMap::new(),
+
             agents: BTreeMap::from([(target.agent.id(), Box::new(AgentKey::new(target.agent)))]), // FOLD-O12
         }
     }
@@ -75,6 +89,7 @@ impl TargetControls {
     /// is added again.
     pub(super) fn remove(&mut self, cycle: CycleNumber) {
         self.stops.clear();
+        self.stop_details.clear();
         self.resumed_in_cycle = cycle;
         self.mode = self.mode.max(Mode::Hold);
     }
@@ -109,6 +124,12 @@ impl TargetControls {
     /// Returns the active stops, each with its operator's key. There are none if the target is not stopped.
     pub fn stops(&self) -> impl Iterator<Item = (KeyId, OperatorStop)> {
         self.stops.iter().map(|(key, stop)| (*key, *stop))
+    }
+
+    /// Returns the reason and the end of the stop by this operator's key.
+    #[must_use]
+    pub fn stop_details(&self, by: KeyId) -> StopDetails {
+        self.stop_details.get(&by).cloned().unwrap_or_default()
     }
 
     /// Returns whether any operator's stop is active.
@@ -153,6 +174,7 @@ impl TargetControls {
         self.agents.iter().all(|(id, agent)| *id == agent.key.id())
             && (1..=MAX_BOUND_KEYS).contains(&self.bound_agent_keys().count())
             && self.agents.len() <= MAX_KEYS_EVER_BOUND
+            && self.stop_details.keys().all(|by| self.stops.contains_key(by))
             && self.approvals.as_ref().is_none_or(PlanApprovals::is_valid)
     }
 
@@ -215,7 +237,24 @@ impl TargetControls {
     }
 
     /// Records an operator's stop, and cancels any wait for approvals (FOLD-O4, FOLD-G5).
-    pub(super) fn stop(&mut self, by: KeyId, mode: StopMode, counter: u64, now: Option<UnixMillis>) {
+    pub(super) fn stop(
+        &mut self,
+        by: KeyId,
+        mode: StopMode,
+        counter: u64,
+        now: Option<UnixMillis>,
+        new: StopDetails,
+    ) {
+        let old =
+            self.stop_details.remove(&by).or_else(|| self.stops.contains_key(&by).then(StopDetails::default));
+        // FOLD-O26: the stop that ends later decides.
+        let (longer, shorter) = match old {
+            Some(old) if new.until.is_some_and(|new| old.until.is_none_or(|old| old > new)) => (old, new),
+            old => (new, old.unwrap_or_default()),
+        };
+        let details = StopDetails { reason: longer.reason.or(shorter.reason), ..longer };
+        self.stop_details.extend((details != StopDetails::default()).then_some((by, details)));
+
         if let Some(consent) = &mut self.approvals {
             consent.stop();
         }
@@ -229,13 +268,14 @@ impl TargetControls {
     /// Stops the target after the cluster has recovered from a lost quorum (FOLD-N8). No operator issued this
     /// stop, so only an operator of the target's owner can remove it.
     pub(super) fn hold_after_quorum_loss(&mut self, now: Option<UnixMillis>) {
-        self.stop(KeyId::ZERO, StopMode::Hold, 0, now);
+        self.stop(KeyId::ZERO, StopMode::Hold, 0, now, StopDetails::default());
     }
 
     /// Removes the stops that the given operators issued for this target (FOLD-O5). If no stop remains and
     /// the target has no plan, its mode returns to `Act`, which lets agents apply plans (FOLD-O6).
     pub(super) fn remove_stops(&mut self, stops: &BTreeSet<KeyId>, cycle: CycleNumber, has_plan: bool) {
         self.stops.retain(|by, _| !stops.contains(by));
+        self.stop_details.retain(|by, _| !stops.contains(by));
         if self.is_stopped() {
             return;
         }

@@ -67,6 +67,16 @@ pub(super) struct TargetTable {
     setbacks: TemplateFailures,
 }
 
+/// The policy or proposal that a plan was derived from.
+pub(super) struct PlanOrigin {
+    pub(super) name: String,
+    pub(super) is_proposal: bool,
+    /// The index of the policy whose symptom shows the plan's effect.
+    pub(super) policy: Option<usize>,
+    /// The newest values of that policy's indicator.
+    pub(super) baseline: Vec<IndicatorObservation>,
+}
+
 /// The encoding of the targets in a snapshot. The envelopes of the newest plans are stored separately from
 /// the records.
 type EncodedTargetTable = (Vec<TargetRecord>, Vec<Option<Vec<u8>>>, MerkleTree, Vec<HeadNumber>, Option<u64>);
@@ -296,14 +306,30 @@ impl TargetTable {
         operations: &OperatorState,
         now: UnixMillis,
     ) -> &ChangingTargets {
-        let changing = self.changing.take().unwrap_or_else(|| {
-            ChangingTargets::new(
-                genesis,
-                (0..self.records.len())
-                    .filter(|index| self.has_change_in_progress(*index, genesis, operations, now)),
-            )
-        });
+        let changing =
+            self.changing.take().unwrap_or_else(|| self.find_changing_targets(genesis, operations, now));
         self.changing.insert(changing)
+    }
+
+    pub(super) fn find_changing_targets(
+        &self,
+        genesis: &Genesis,
+        operations: &OperatorState,
+        now: UnixMillis,
+    ) -> ChangingTargets {
+        ChangingTargets::new(
+            genesis,
+            (0..self.records.len())
+                .filter(|index| self.has_change_in_progress(*index, genesis, operations, now)),
+        )
+    }
+
+    /// Returns whether the effect of this plan of the target at index `index` is still to be evaluated.
+    pub(super) fn is_being_evaluated(&self, index: usize, plan: Digest) -> bool {
+        self.records
+            .get(index)
+            .and_then(|record| record.pending.as_ref())
+            .is_some_and(|pending| pending.plan == plan)
     }
 
     /// Updates the cache of changing targets after one target received a new plan or receipt (FOLD-P6).
@@ -328,21 +354,22 @@ impl TargetTable {
 
     /// Validates a certified plan and appends it to the plan log (FOLD-P2 to FOLD-P6).
     ///
-    /// `index` and `policy` are the genesis indexes of the plan's target and policy. `baseline` holds the
-    /// newest values of the policy's indicator. Returns the effect of the superseded plan, if that plan had
+    /// `index` is the genesis index of the plan's target. Returns the effect of the superseded plan, if that plan had
     /// not been evaluated yet (FOLD-E1).
     pub(super) fn log_plan(
         &mut self,
         index: usize,
-        (policy, baseline): (usize, Vec<IndicatorObservation>),
+        PlanOrigin { name, policy, is_proposal, baseline }: PlanOrigin,
         certified: &Certified<Plan>,
         genesis: &Genesis,
         operations: &OperatorState,
         now: UnixMillis,
     ) -> Result<Option<FoldChange>, PlanRefusal> {
-        let by = genesis.policies.get(policy).ok_or(PlanRefusal::UnknownPolicy)?;
-        let too_many =
-            self.changing_targets(genesis, operations, now).exceeded_concurrency_limit(genesis, by, index);
+        let changing = self.changing_targets(genesis, operations, now);
+        let too_many = match policy.filter(|_| !is_proposal).and_then(|policy| genesis.policies.get(policy)) {
+            Some(by) => changing.exceeded_concurrency_limit(genesis, by, index),
+            None => changing.exceeded_cluster_limit(genesis, index),
+        };
         let record = self.records.get_mut(index).ok_or(PlanRefusal::UnknownTarget)?;
         let (plan, digest) = (certified.document(), certified.digest());
         if digest == record.state.newest_plan {
@@ -385,14 +412,14 @@ impl TargetTable {
         let (from, to) = (plan.preconditions.state, plan.desired);
         record.state.recent_plans.push(RecentPlan {
             at: now,
-            policy: by.name.clone(),
+            policy: name.clone(),
             from,
             to,
             reason: plan.reason,
             applied: false,
         }); // FOLD-P5
         if let DesiredState::Told { .. } = to {
-            record.state.records.entry(by.name.clone()).or_default(); // FOLD-A5
+            record.state.records.entry(name).or_default(); // FOLD-A5
         }
         let surplus = record.state.recent_plans.len().saturating_sub(MAX_PLANS_PER_HOUR as usize);
         record.state.recent_plans.drain(..surplus);
@@ -492,15 +519,17 @@ impl TargetTable {
         seen: impl Fn(usize) -> Vec<IndicatorObservation>,
     ) {
         let Some(record) = self.records.get_mut(index) else { return };
+        let Some((verify_within, _)) = record.newest_plan_limits(genesis) else { return };
         let (Some(pending), Some(newest)) = (&mut record.pending, &record.newest) else { return };
-        let Some(policy) = genesis.policies.get(pending.policy) else { return };
-        let Some(action) = &policy.action else { return };
         // An agent never applies an expired plan, however late its receipt arrives.
-        let by = now.min(newest.document().expires_at).plus(action.verify_within);
+        let by = now.min(newest.document().expires_at).plus(verify_within);
         if by > pending.by.plus(genesis.parameters.window) {
             pending.by = by;
-            let newest = seen(pending.policy);
-            if has_worsened(&policy.condition, &pending.baseline, &newest) {
+            let newest = pending.policy.map(seen).unwrap_or_default();
+            if pending
+                .policy(genesis)
+                .is_some_and(|policy| has_worsened(&policy.condition, &pending.baseline, &newest))
+            {
                 pending.baseline = newest;
             }
         }
@@ -519,19 +548,26 @@ impl TargetTable {
             let permit = operations.target(index);
             let is_due = record.evaluation_due_at(permit).is_some_and(|due| end >= due);
             let Some(pending) = record.pending.take_if(|_| is_due) else { continue };
-            let effect = if record.newest_plan_is_fallback() {
-                PlanEffect::Inconclusive
-            } else {
-                pending.evaluate_effect(closed, genesis)
-            };
-            let is_rollback =
-                record.newest.as_ref().is_some_and(|plan| plan.document().reason == PlanReason::Rollback);
-            if effect == PlanEffect::Worse && !is_rollback && genesis.rules.halts_templates() {
-                let policy = &genesis.policies[pending.policy].name;
-                self.setbacks.record_failure(policy, &target.id, closed.closed_at, genesis); // FOLD-S9
+            let plan = record
+                .newest
+                .as_ref()
+                .map(|plan| plan.document())
+                .filter(|_| !record.newest_plan_is_fallback());
+            let effect =
+                plan.map_or(PlanEffect::Inconclusive, |plan| pending.evaluate_effect(plan, closed, genesis));
+            let is_own =
+                plan.is_some_and(|plan| !matches!(plan.reason, PlanReason::Rollback | PlanReason::Proposal));
+            if effect == PlanEffect::Worse
+                && is_own
+                && genesis.rules.halts_templates()
+                && let Some(policy) = pending.policy(genesis)
+            {
+                self.setbacks.record_failure(&policy.name, &target.id, closed.closed_at, genesis); // FOLD-S9
             }
             record.record_effect(&pending, effect, genesis);
-            record.retry_rollback(permit); // FOLD-E4
+            if pending.policy.is_some() {
+                record.retry_rollback(permit); // FOLD-E4
+            }
             changes.push(build_plan_effect_change(&target.id, &pending, effect));
         }
         changes
@@ -551,10 +587,13 @@ impl TargetTable {
         let mut changes = Vec::new();
         for (record, target) in self.records.iter_mut().zip(&genesis.targets) {
             if let Some(pending) = record.pending.take() {
-                match place_now(pending.policy) {
-                    Some(policy) => record.pending = Some(PlanAwaitingEvaluation { policy, ..pending }),
+                match pending.policy.map(place_now) {
+                    None => record.pending = Some(pending),
+                    Some(policy @ Some(_)) => {
+                        record.pending = Some(PlanAwaitingEvaluation { policy, ..pending });
+                    }
                     // FOLD-F3
-                    None => {
+                    Some(None) => {
                         changes.push(build_plan_effect_change(
                             &target.id,
                             &pending,
@@ -662,10 +701,10 @@ impl TargetTable {
         let Some(pending) = self.records.get_mut(index).and_then(|record| record.pending.as_mut()) else {
             return;
         };
-        let action = genesis.policies.get(pending.policy).and_then(|policy| policy.action.as_ref());
+        let action = pending.policy(genesis).and_then(|policy| policy.action.as_ref());
         if let Some(action) = action {
             pending.by = pending.by.min(now.plus(action.verify_within));
-            pending.baseline = seen(pending.policy);
+            pending.baseline = pending.policy.map(seen).unwrap_or_default();
         }
     }
 

@@ -248,6 +248,7 @@ fn genesis() -> Genesis {
         policies,
         instances: Default::default(),
         relays: Vec::new(),
+        governance: quorate_documents::governance::Governance::default(),
     }
 }
 

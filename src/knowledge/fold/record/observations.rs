@@ -125,7 +125,10 @@ impl TargetRecord {
         (tracking.withdraw_at, tracking.withdrawal) = (None, None);
         if is_in_force {
             (tracking.restraints.unapplied, tracking.restraints.backoff_until) = (0, None);
-            let answered = self.state.recent_plans.last().filter(|_| receipt.after.is_persistent());
+            let answered =
+                self.state.recent_plans.last().filter(|plan| {
+                    receipt.after.is_persistent() && genesis.policy_index(&plan.policy).is_some()
+                });
             tracking
                 .answered
                 .extend(answered.map(|plan| (plan.policy.clone(), when.later_of_agreed_and_agent_time())));
@@ -228,11 +231,10 @@ impl TargetRecord {
             return false;
         };
         let (parameters, was_unreadable) = (&genesis.parameters, self.tracking.unreadable_since.is_some());
-        let policy = self.pending.as_ref().and_then(|pending| genesis.policies.get(pending.policy));
-        if let Some(action) = policy.and_then(|policy| policy.action.as_ref()) {
-            let share = action.controls.changing_milli.unwrap_or(1_000).min(parameters.changing_milli);
+        if let Some((verify_within, share)) = self.newest_plan_limits(genesis) {
+            let share = share.unwrap_or(1_000).min(parameters.changing_milli);
             if share < 1_000 || was_unreadable {
-                let patience = action.verify_within.min(parameters.stale_after.times(4));
+                let patience = verify_within.min(parameters.stale_after.times(4));
                 self.tracking.withdraw_at.get_or_insert(now.plus(patience));
             }
         }

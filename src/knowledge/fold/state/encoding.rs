@@ -7,8 +7,8 @@ use borsh::{BorshDeserialize, BorshSerialize, io};
 use std::collections::BTreeSet;
 
 use super::{
-    AgreedTime, ConductState, EvidenceLog, IndicatorHistory, OpenWindows, OperatorState, ReplicatedState,
-    SeriesSelectionHistory, SlidingCounts, TargetTable, indexes_by_digest,
+    AgreedTime, ConductState, EvidenceLog, IndicatorHistory, OpenWindows, OperatorState, ProposalBook,
+    ReplicatedState, SeriesSelectionHistory, SlidingCounts, TargetTable, indexes_by_digest,
 };
 use crate::fold::restore_error::RestoreError;
 use quorate_documents::{genesis::Genesis, rules::Rules};
@@ -57,7 +57,7 @@ impl BorshSerialize for ReplicatedState {
         }
         self.genesis.declared_policies().serialize(writer)?;
         if self.genesis.rules.authenticates_by_key() {
-            (&self.genesis.relays, &self.operations.suspended).serialize(writer)?;
+            (&self.genesis.relays, &self.genesis.governance, &self.operations.suspended).serialize(writer)?;
         }
         if self.genesis.rules.reports_carry_a_selection() {
             self.selections.serialize(writer)?;
@@ -66,6 +66,10 @@ impl BorshSerialize for ReplicatedState {
         (&self.operations, &self.targets, &self.evidence).serialize(writer)?;
         if self.genesis.rules.observes_targets() {
             self.targets.write_tracking(writer)?;
+        }
+        if self.genesis.rules.accepts_proposals() {
+            self.operations.write_stop_details(writer)?;
+            self.proposals.serialize(writer)?;
         }
         self.conduct().map_or(Ok(()), |conduct| conduct.serialize(writer))
     }
@@ -99,7 +103,9 @@ impl ReplicatedState {
             targets.read_tracking(bytes).map_err(|error| RestoreError::Malformed(error.to_string()))?;
             operations.resumable = targets.resumable(&genesis);
         }
+        let proposals = decode_proposals(&genesis, &mut operations, bytes)?;
         let size = committee.size();
+
         let conduct =
             if genesis.rules.tracks_conduct() { decode_value(bytes)? } else { ConductState::new(size) };
         let has_all_histories = histories.len() == genesis.indicators().count();
@@ -133,6 +139,7 @@ impl ReplicatedState {
             targets,
             operations,
             evidence,
+            proposals,
             conduct,
             pending_heads: BTreeSet::new(),
         };
@@ -156,12 +163,25 @@ fn decode_configuration(
     let (parameters, targets, sources, sliding_counts) =
         if genesis.rules.reconfigures_within_an_epoch() { decode_value(bytes)? } else { created() };
     let policies: Vec<_> = decode_value(bytes)?;
-    let (relays, suspended) =
+    let (relays, governance, suspended) =
         if genesis.rules.authenticates_by_key() { decode_value(bytes)? } else { Default::default() };
-    let genesis = Genesis { relays, ..Genesis::new(genesis.rules, parameters, targets, sources) }
+    let genesis = Genesis { relays, governance, ..Genesis::new(genesis.rules, parameters, targets, sources) }
         .with_policies(&policies)?;
     genesis.check()?;
     Ok((genesis, sliding_counts, suspended))
+}
+
+/// Decodes the details of stops and the proposals, which exist since rules 3.
+fn decode_proposals(
+    genesis: &Genesis,
+    operations: &mut OperatorState,
+    bytes: &mut &[u8],
+) -> Result<ProposalBook, RestoreError> {
+    if !genesis.rules.accepts_proposals() {
+        return Ok(ProposalBook::default());
+    }
+    operations.read_stop_details(bytes).map_err(|error| RestoreError::Malformed(error.to_string()))?;
+    decode_value(bytes)
 }
 
 const NON_CANONICAL_MESSAGE: &str = "its encoding is not canonical";

@@ -2,7 +2,7 @@
 
 use super::{ReplicatedState, recent_values_lookup};
 use crate::{
-    fold::approvals::PlanApprovals,
+    fold::{approvals::PlanApprovals, targets::PlanOrigin},
     log::{
         change::{FoldChange, ReceiptOrder},
         refusal::{PlanRefusal, ReceiptRefusal},
@@ -65,7 +65,7 @@ impl ReplicatedState {
     ) -> Result<(usize, UnixMillis, Option<FoldChange>), PlanRefusal> {
         let plan = certified.document();
         let index = self.genesis.target_index(&plan.target).ok_or(PlanRefusal::UnknownTarget)?;
-        let policy = *self.policies.get(&plan.policy).ok_or(PlanRefusal::UnknownPolicy)?;
+        let origin = self.plan_origin(plan).ok_or(PlanRefusal::UnknownPolicy)?;
         let now = self.agreed.now().ok_or(PlanRefusal::Late)?; // FOLD-P3
         let target = self.genesis.targets.get(index).ok_or(PlanRefusal::UnknownTarget)?;
         if self.genesis.rules.checks_plan_limits()
@@ -80,15 +80,31 @@ impl ReplicatedState {
         if plan.seq <= permit.resumed_in_cycle() {
             return Err(PlanRefusal::BeforeResume); // FOLD-O7
         }
-        let seen = recent_values_lookup(&self.histories)(policy); // FOLD-E3
+        let policy =
+            origin.policy.filter(|_| !origin.is_proposal).and_then(|index| self.genesis.policies.get(index));
         let (genesis, operations) = (&self.genesis, &self.operations);
-        let superseded = self.targets.log_plan(index, (policy, seen), certified, genesis, operations, now)?;
-        let policy = self.genesis.policies.get(policy).ok_or(PlanRefusal::UnknownPolicy)?;
+        let superseded = self.targets.log_plan(index, origin, certified, genesis, operations, now)?;
+
         // FOLD-O6, FOLD-G1
-        self.operations
-            .set_mode_for_new_plan(index, PlanApprovals::for_plan(plan, certified.digest(), policy));
+        self.operations.set_mode_for_new_plan(
+            index,
+            policy.and_then(|policy| PlanApprovals::for_plan(plan, certified.digest(), policy)),
+        );
+        self.record_proposal_plan(certified);
         self.update_resumable_flag(index);
         Ok((index, now, superseded))
+    }
+
+    fn plan_origin(&self, plan: &Plan) -> Option<PlanOrigin> {
+        let (name, policy, is_proposal) = if let Some(index) = self.policies.get(&plan.policy) {
+            (self.genesis.policies.get(*index)?.name.clone(), Some(*index), false)
+        } else {
+            let proposal = self.proposal_for_plan(plan)?; // FOLD-Q5
+            let finding = proposal.change.finding.as_ref().filter(|_| proposal.is_open());
+            (proposal.label(), finding.and_then(|name| self.genesis.policy_index(name)), true)
+        };
+        let baseline = policy.map(recent_values_lookup(&self.histories)).unwrap_or_default(); // FOLD-E3
+        Some(PlanOrigin { name, is_proposal, policy, baseline })
     }
 
     pub(super) fn apply_receipt(&mut self, envelope: Vec<u8>, changes: &mut Vec<FoldChange>) {

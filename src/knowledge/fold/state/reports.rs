@@ -104,6 +104,7 @@ impl ReplicatedState {
             }
             let trusted = self.trusted_reports(&closing.reports); // COND-R4
             let mut closed = self.merge(&closing, &trusted, now);
+            self.read_calendars(&mut closed);
             let awaited = LazyCell::new(|| awaited_series(&trusted, self.genesis.rules));
             let is_incomplete =
                 |selector: &Selector| is_sum_incomplete(selector, &trusted, &awaited, &self.genesis, size);
@@ -124,6 +125,7 @@ impl ReplicatedState {
             let scored = self.targets.evaluate_shadow_plans(&closed, &self.genesis); // FOLD-E8
             changes.push(FoldChange::WindowClosed(closed));
             changes.extend(effects.into_iter().chain(contradicted).chain(scored));
+            self.end_stops_and_enforce_freezes(now, changes);
             self.withdraw_plans_and_halt_templates(now, changes);
             self.evaluate_conduct(&closing.reports, now, changes);
         }

@@ -13,7 +13,7 @@ use crate::{
         tracking::{ObservationTime, TargetTrackingState, TargetView},
     },
     log::change::{FoldChange, TargetUpdate},
-    windows::restraints::{PlanningBlockers, TargetBlockers, TemplateHalt},
+    windows::restraints::{PlanningBlockers, ProposalInputs, TargetBlockers, TemplateHalt},
 };
 use quorate_documents::{
     genesis::{Genesis, PLAN_HISTORY_RETENTION, Template},
@@ -186,6 +186,7 @@ impl TargetTable {
         PlanningBlockers {
             targets: tracked.collect(),
             halts: self.setbacks.halts.clone(),
+            proposals: ProposalInputs::default(),
             answered: spans.policies_with_handled_events(genesis, answered_until).collect(),
         }
     }

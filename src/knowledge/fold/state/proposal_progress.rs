@@ -1,0 +1,331 @@
+//! Moves proposals through their states after each command (rules FOLD-Q4 to FOLD-Q8).
+//!
+//! Invariant: between two commands, a proposal is `Approved` only if it has all its approvals and is within its
+//! grant and its target's limits.
+
+use super::{ReplicatedState, proposal_requests::proposal_change};
+use crate::{
+    fold::effect::compare_symptom,
+    log::change::{AdviceOutcome, FoldChange, MergedWindow, PlanEffect},
+    proposal::{Proposal, ProposalRefusal, ProposalState, TargetFacts},
+    windows::restraints::ProposalInputs,
+};
+use quorate_documents::{
+    certified::Certified,
+    head::{Mode, SHARD_TARGETS},
+    plan::{DesiredState, Plan, PlanReason},
+    policy::PolicyMode,
+};
+use quorate_types::{Digest, TargetId, UnixMillis};
+
+/// The number of restoring plans that the agent may fail to apply before policies get the target back.
+const MAX_RESTORE_FAILURES: u32 = 3;
+
+impl ReplicatedState {
+    /// Returns the proposals that the planner reads at agreed time `now`.
+    pub(super) fn proposal_inputs(&self, now: UnixMillis) -> ProposalInputs {
+        let mut inputs = ProposalInputs::default();
+        for proposal in self.proposals.iter() {
+            if is_due(proposal, now) {
+                inputs.due.push(proposal.clone());
+            }
+            if proposal.holds_target() {
+                inputs.held.insert(proposal.change.target.clone(), (proposal.id, proposal.to_string()));
+            }
+        }
+        inputs.due.sort_by_key(|proposal| proposal.submitted_ms);
+        inputs
+    }
+
+    /// Returns the proposal that a plan was derived from, if that plan may still be logged (FOLD-Q5).
+    pub(super) fn proposal_for_plan(&self, plan: &Plan) -> Option<&Proposal> {
+        let proposal = self.proposals.find(&plan.target, plan.policy)?;
+        let expected = if proposal.is_open() { PlanReason::Proposal } else { PlanReason::Rollback };
+        (is_due(proposal, self.now()?) && plan.reason == expected).then_some(proposal)
+    }
+
+    /// Records that a plan of a proposal was logged.
+    pub(super) fn record_proposal_plan(&mut self, certified: &Certified<Plan>) {
+        let plan = certified.document();
+        let Some(proposal) = self.proposals.find_mut(&plan.target, plan.policy) else { return };
+        if let ProposalState::Restoring { due_ms, .. } = &mut proposal.state {
+            *due_ms = None;
+        } else {
+            (proposal.state, proposal.plan) = (ProposalState::Planned, Some((plan.seq, certified.digest())));
+        }
+    }
+
+    /// Updates the proposals that the changes of one command affect, and appends the resulting changes.
+    pub(super) fn update_proposals(&mut self, changes: &mut Vec<FoldChange>) {
+        if self.proposals.by_target.is_empty() {
+            return;
+        }
+        let (mut targets, mut affects_all, mut updates) = (Vec::new(), false, Vec::new());
+        for change in changes.iter() {
+            if let FoldChange::EffectSettled { target, plan, effect, .. } = change {
+                self.record_proposal_effect(target, *plan, *effect, &mut updates);
+            } else if let FoldChange::WindowClosed(closed) = change {
+                self.evaluate_shadow_proposals(closed);
+                affects_all = true;
+            } else if let FoldChange::ReceiptLogged { receipt, .. } = change {
+                targets.push(receipt.target.clone());
+            } else if let FoldChange::Target { target, .. } = change {
+                targets.push(target.clone());
+            } else if let FoldChange::OperatorRequestLogged { request, .. } = change {
+                affects_all |= !request.is_from_proposer();
+            }
+        }
+        if affects_all {
+            targets = self.proposals.by_target.keys().cloned().collect();
+        }
+        changes.extend(updates);
+        for target in &targets {
+            self.advance_proposals(target, changes);
+        }
+        if affects_all {
+            let mut book = std::mem::take(&mut self.proposals);
+            book.drop_old(|proposal| self.plan_lacks_receipt(proposal));
+            book.proposers.retain(|key, _| self.genesis.governance.proposer_by_key(*key).is_some());
+            self.proposals = book;
+        }
+    }
+
+    fn plan_lacks_receipt(&self, proposal: &Proposal) -> bool {
+        let plan = self
+            .genesis
+            .target_index(&proposal.change.target)
+            .and_then(|index| self.plan_without_receipt(index));
+        plan.is_some_and(|plan| plan.document().policy == proposal.id)
+    }
+
+    fn advance_proposals(&mut self, target: &TargetId, changes: &mut Vec<FoldChange>) {
+        for position in 0..self.proposals.by_target.get(target).map_or(0, Vec::len) {
+            let before = &self.proposals.by_target[target][position];
+            let Some(after) = self.advance(before).filter(|after| after != before) else { continue };
+            let is_cancelled = before.state == ProposalState::Planned
+                && matches!(after.state, ProposalState::Refused { .. });
+            if std::mem::discriminant(&before.state) != std::mem::discriminant(&after.state) {
+                changes.push(proposal_change(&after));
+            }
+            if let Some(index) =
+                self.genesis.target_index(target).filter(|_| is_cancelled && self.plan_lacks_receipt(&after))
+            {
+                self.operations.withdraw_plan(index);
+                self.targets.invalidate_changing_targets();
+                self.renew_head(index / SHARD_TARGETS, changes);
+            }
+            if let Some(known) = self.proposals.find_mut(target, after.id) {
+                *known = after;
+            }
+        }
+    }
+
+    /// Returns the proposal as it should be now, or `None` if it stays as it is.
+    fn advance(&self, proposal: &Proposal) -> Option<Proposal> {
+        let facts = self.target_facts(&proposal.change.target);
+        let state = match (&proposal.state, &facts) {
+            (ProposalState::Waiting | ProposalState::Approved, _) => {
+                match facts.and_then(|facts| self.recheck_open(proposal, &facts)) {
+                    Ok(updated) => return Some(updated),
+                    Err(refusal) => ProposalState::Refused { why: refusal.to_string() },
+                }
+            }
+            (ProposalState::Planned, Err(gone)) => ProposalState::Refused { why: gone.to_string() },
+            (ProposalState::Holding { .. } | ProposalState::Restoring { .. }, Err(gone)) => {
+                ProposalState::Ended { why: gone.to_string() }
+            }
+            (ProposalState::Planned | ProposalState::Refused { .. }, Ok(facts)) => {
+                self.follow_plan(proposal, facts)?
+            }
+            (ProposalState::Holding { .. } | ProposalState::Restoring { .. }, Ok(facts)) => {
+                self.follow_hold(proposal, facts)?
+            }
+            (ProposalState::Applied, _)
+                if proposal.awaits_evaluation() && !self.is_being_evaluated(proposal) =>
+            {
+                return Some(Proposal {
+                    effect: Some(PlanEffect::Inconclusive.as_str().to_owned()),
+                    ..proposal.clone()
+                });
+            }
+            (
+                ProposalState::Shadow
+                | ProposalState::Applied
+                | ProposalState::Restored
+                | ProposalState::Ended { .. }
+                | ProposalState::Refused { .. },
+                _,
+            ) => return None,
+        };
+        Some(Proposal { state, ..proposal.clone() })
+    }
+
+    fn is_being_evaluated(&self, proposal: &Proposal) -> bool {
+        let index = self.genesis.target_index(&proposal.change.target);
+        index
+            .zip(proposal.plan)
+            .is_some_and(|(index, (_, plan))| self.targets.is_being_evaluated(index, plan))
+    }
+
+    /// Checks an open proposal again, because its author, its grant or its target may have changed (FOLD-Q4).
+    fn recheck_open(
+        &self,
+        proposal: &Proposal,
+        facts: &TargetFacts<'_>,
+    ) -> Result<Proposal, ProposalRefusal> {
+        let (author, grant) = self.find_author(proposal.author.keyid, &facts.target.id)?;
+        facts.check_change(&proposal.change, grant)?;
+        let is_shadow =
+            facts.target.mode == PolicyMode::Shadow || grant.is_some_and(|it| it.mode == PolicyMode::Shadow);
+        if is_shadow
+            || author != proposal.author
+            || self.resolve_finding(&proposal.change, grant)? != proposal.change.finding
+        {
+            return Err(ProposalRefusal::new(
+                "author",
+                "the configuration of its author or its target has changed",
+            ));
+        }
+        if facts.now > proposal.deadline_ms {
+            let delay = || {
+                self.delayed_proposals().into_iter().find(|(id, _)| *id == proposal.id).map(|(_, it)| it.why)
+            };
+            let why =
+                proposal.missing_approvals().map(|missing| format!("it lacked {missing}")).or_else(delay);
+            let why = why.unwrap_or_else(|| "no plan was certified".to_owned());
+            return Err(ProposalRefusal::new("expired", format!("it expired, because {why}")));
+        }
+        let mut updated = proposal.clone();
+        self.update_approvals(&mut updated, grant, facts.target)?;
+        Ok(updated)
+    }
+
+    /// Follows a proposal's plan until it is applied. A late receipt revives a refused proposal (FOLD-Q6).
+    fn follow_plan(&self, proposal: &Proposal, facts: &TargetFacts<'_>) -> Option<ProposalState> {
+        let ((_, digest), target) = (proposal.plan?, &facts.target.id);
+        let plan =
+            self.newest_plan(target).filter(|plan| plan.digest() == digest).map(|plan| plan.document());
+        if let Some(plan) = plan
+            && facts.state.state == plan.desired
+            && facts.state.recent_plans.last().is_some_and(|logged| logged.applied)
+        {
+            let holding =
+                |hold| ProposalState::Holding { until_ms: facts.now.min(plan.expires_at).plus(hold) };
+            return Some(proposal.change.hold.map_or(ProposalState::Applied, holding));
+        }
+        let why = if proposal.state != ProposalState::Planned {
+            return None;
+        } else if !self.plan_lacks_receipt(proposal) {
+            format!("the agent could not apply its plan; see `quorate history --target {target}`")
+        } else if facts.is_stopped {
+            "an operator stopped the target".to_owned()
+        } else if !self.may_agent_apply(facts) {
+            "no agent applied its plan in time".to_owned()
+        } else {
+            self.find_author(proposal.author.keyid, target).err()?.to_string()
+        };
+        Some(ProposalState::Refused { why })
+    }
+
+    /// Returns whether an agent may still apply the target's newest plan, or be about to report that it did.
+    fn may_agent_apply(&self, facts: &TargetFacts<'_>) -> bool {
+        let controls =
+            self.genesis.target_index(&facts.target.id).and_then(|index| self.operations.target(index));
+        let expiry = self.newest_plan(&facts.target.id).map(|plan| plan.document().expires_at);
+        controls.is_some_and(|controls| controls.mode() == Mode::Act)
+            && expiry.is_some_and(|expiry| facts.now <= expiry.plus(self.genesis.parameters.stale_after))
+    }
+
+    /// Ends a hold, and follows the plans that restore the earlier state (FOLD-Q7).
+    fn follow_hold(&self, proposal: &Proposal, facts: &TargetFacts<'_>) -> Option<ProposalState> {
+        let (change, now) = (&proposal.change, facts.now);
+        let ended = |why: String| Some(ProposalState::Ended { why });
+        let has_restoring_plan = Some(facts.state.newest_plan) != proposal.plan.map(|(_, digest)| digest);
+        if facts.state.state == change.from && has_restoring_plan {
+            return Some(ProposalState::Restored);
+        }
+        if facts.state.state != change.to {
+            return ended(format!("someone changed the target to {}", facts.state.state));
+        }
+        if let ProposalState::Holding { until_ms } = proposal.state {
+            return (now >= until_ms).then_some(ProposalState::Restoring { due_ms: Some(now), failures: 0 });
+        }
+        let ProposalState::Restoring { due_ms, failures } = proposal.state else { return None };
+        if let Err(refusal) = facts.check_bounds((change.to, change.from), None) {
+            ended(refusal.why)
+        } else if facts.target.mode == PolicyMode::Shadow {
+            ended("the target is in shadow mode".to_owned())
+        } else if due_ms.is_some() {
+            None
+        } else if self.plan_lacks_receipt(proposal) {
+            (!self.may_agent_apply(facts)).then_some(ProposalState::Restoring { due_ms: Some(now), failures })
+        } else if failures + 1 < MAX_RESTORE_FAILURES {
+            let due_ms = Some(now.plus(self.genesis.governance.proposals.verify_within));
+            Some(ProposalState::Restoring { due_ms, failures: failures + 1 })
+        } else {
+            ended(format!("the agent could not apply {MAX_RESTORE_FAILURES} restoring plans"))
+        }
+    }
+
+    /// Records the effect of a proposal that names a finding, and undoes one that did not help (FOLD-Q8).
+    fn record_proposal_effect(
+        &mut self,
+        target: &TargetId,
+        plan: Digest,
+        effect: PlanEffect,
+        changes: &mut Vec<FoldChange>,
+    ) {
+        let now = self.now();
+        let proposals = self.proposals.by_target.get_mut(target).into_iter().flatten();
+        let mut own = proposals
+            .filter(|it| it.plan.is_some_and(|(_, digest)| digest == plan) && it.change.finding.is_some());
+        let Some(proposal) = own.next() else { return };
+        let is_in_force = matches!(proposal.state, ProposalState::Applied | ProposalState::Holding { .. });
+        // As with policies, a pause stays, because resuming could repeat the harm.
+        if effect == PlanEffect::Worse && is_in_force && proposal.change.to != (DesiredState::Paused {}) {
+            proposal.state = ProposalState::Restoring { due_ms: now, failures: 0 };
+            changes.push(proposal_change(proposal));
+        }
+        let id = proposal.id;
+        self.set_proposal_effect(target, id, effect.as_str());
+    }
+
+    fn set_proposal_effect(&mut self, target: &TargetId, id: Digest, effect: &str) {
+        let Some(proposal) = self.proposals.find_mut(target, id) else { return };
+        (proposal.effect, proposal.baseline) = (Some(effect.to_owned()), Vec::new());
+        let author = proposal.author.keyid;
+        if let Some(record) = self.proposals.proposers.get_mut(&author) {
+            let count = record.effects.entry(effect.to_owned()).or_default();
+            *count = count.saturating_add(1);
+        }
+    }
+
+    /// Records how the finding of a proposal in shadow mode developed without the change (FOLD-Q8).
+    fn evaluate_shadow_proposals(&mut self, closed: &MergedWindow) {
+        let (genesis, end) = (&self.genesis, closed.window.end_time(self.genesis.parameters.window));
+        let due = self.proposals.iter().filter(|it| {
+            it.state == ProposalState::Shadow
+                && it.awaits_evaluation()
+                && end >= it.submitted_ms.plus(genesis.governance.proposals.verify_within)
+        });
+        let evaluate = |Proposal { change, baseline, submitted_ms, .. }: &Proposal| {
+            let state = self.target(genesis.target_index(&change.target)?)?;
+            let is_untouched =
+                state.state == change.from && state.recent_plans.iter().all(|plan| plan.at < *submitted_ms);
+            let policy = genesis.policy_index(change.finding.as_ref()?).filter(|_| is_untouched)?;
+            Some(AdviceOutcome::from(compare_symptom(closed, genesis, policy, baseline)))
+        };
+        let outcomes: Vec<_> = due
+            .map(|it| (it.change.target.clone(), it.id, evaluate(it).unwrap_or(AdviceOutcome::Unknown)))
+            .collect();
+        for (target, id, outcome) in outcomes {
+            self.set_proposal_effect(&target, id, outcome.as_str());
+        }
+    }
+}
+
+/// Returns whether the planner should derive a plan from the proposal.
+fn is_due(proposal: &Proposal, now: UnixMillis) -> bool {
+    proposal.state == ProposalState::Approved
+        || matches!(proposal.state, ProposalState::Restoring { due_ms: Some(due), .. } if due <= now)
+}

@@ -1,0 +1,330 @@
+//! Decides and applies the requests about proposals and proposers (rules FOLD-Q1 to FOLD-Q4, FOLD-Q9).
+
+use super::{ReplicatedState, recent_values_lookup};
+use crate::{
+    fold::proposal_book::{MAX_UNFINISHED_PER_AUTHOR, ProposalBook},
+    log::change::{FoldChange, TargetUpdate},
+    operator_request::VerifiedOperatorRequest,
+    proposal::{
+        Party, Proposal, ProposalAction, ProposalRefusal, ProposalState, ProposedChange, TargetFacts,
+    },
+};
+use quorate_documents::{
+    finding::{Certainty, Finding},
+    genesis::{ChangingTargets, PLAN_HISTORY_RETENTION},
+    governance::Proposer,
+    policy::{PolicyMode, Target, instance_name, split_instance_name},
+    root::RequestKind,
+};
+use quorate_types::{Digest, KeyId, TargetId, UnixMillis};
+
+type Verdict<T = ()> = Result<T, ProposalRefusal>;
+
+fn refuse<T>(limit: &str, why: impl Into<String>) -> Verdict<T> {
+    Err(ProposalRefusal::new(limit, why))
+}
+
+impl ReplicatedState {
+    /// Returns the proposals and the proposers' records.
+    #[must_use]
+    pub const fn proposals(&self) -> &ProposalBook {
+        &self.proposals
+    }
+
+    /// Records the findings of the window that just closed, which proposals can name.
+    pub fn record_findings(&mut self, findings: &[Finding]) {
+        if self.genesis.rules.accepts_proposals() {
+            let proven = findings.iter().filter(|finding| finding.symptom.certainty() == Certainty::Proven);
+            self.proposals.findings = proven.filter_map(|finding| finding.policy.clone()).collect();
+        }
+    }
+
+    /// Returns the record that a proposal by the key `author` would start with, without changing anything.
+    ///
+    /// # Errors
+    /// Returns the reason why the proposal would be refused.
+    pub fn try_proposal(&self, id: Digest, author: KeyId, change: &ProposedChange) -> Verdict<Proposal> {
+        if !self.genesis.rules.accepts_proposals() {
+            return refuse("rules", "proposals need rules 3: see docs/upgrade.md");
+        }
+        let (author, grant) = self.find_author(author, &change.target)?;
+        let facts = self.target_facts(&change.target)?;
+        facts.check_change(change, grant)?;
+        let change = ProposedChange { finding: self.resolve_finding(change, grant)?, ..change.clone() };
+        let is_shadow =
+            facts.target.mode == PolicyMode::Shadow || grant.is_some_and(|it| it.mode == PolicyMode::Shadow);
+        let mut proposal = Proposal {
+            id,
+            change,
+            author,
+            is_from_proposer: grant.is_some(),
+            submitted_ms: facts.now,
+            deadline_ms: facts.now.plus(self.genesis.governance.proposals.approve_within),
+            approvals_needed: 0,
+            needs_other_owners: false,
+            required_owner: None,
+            approved_by: Vec::new(),
+            state: ProposalState::Shadow,
+            plan: None,
+            effect: None,
+            baseline: Vec::new(),
+        };
+        if !is_shadow {
+            self.update_approvals(&mut proposal, grant, facts.target)?;
+        }
+        self.check_author_limits(proposal.author.keyid, grant, facts.now)?;
+        self.check_timing(&proposal, &self.changing_targets())?;
+        Ok(proposal)
+    }
+
+    /// Returns each approved proposal that cannot become a plan now, with the reason.
+    #[must_use]
+    pub fn delayed_proposals(&self) -> Vec<(Digest, ProposalRefusal)> {
+        let changing = std::cell::LazyCell::new(|| self.changing_targets());
+        let approved = self.proposals.iter().filter(|proposal| proposal.state == ProposalState::Approved);
+        approved
+            .filter_map(|proposal| Some((proposal.id, self.check_timing(proposal, &changing).err()?)))
+            .collect()
+    }
+
+    fn changing_targets(&self) -> ChangingTargets {
+        self.targets.find_changing_targets(&self.genesis, &self.operations, self.now().unwrap_or_default())
+    }
+
+    pub(super) fn check_timing(&self, proposal: &Proposal, changing: &ChangingTargets) -> Verdict {
+        let target = &proposal.change.target;
+        if let Some(holder) = self.proposals.holder(target) {
+            return refuse("held", holder.to_string());
+        }
+        let too_many = self
+            .genesis
+            .target_index(target)
+            .and_then(|index| changing.exceeded_cluster_limit(&self.genesis, index));
+        self.target_facts(target)?.check_timing(
+            &proposal.change,
+            |policy| self.proposals.findings.contains(policy),
+            too_many,
+        )
+    }
+
+    pub(super) fn target_facts(&self, id: &TargetId) -> Verdict<TargetFacts<'_>> {
+        let Some(now) = self.now() else {
+            return refuse("starting", "the cluster has not agreed on a time yet");
+        };
+        let facts = || {
+            let index = self.genesis.target_index(id)?;
+            Some(TargetFacts {
+                genesis: &self.genesis,
+                target: &self.genesis.targets[index],
+                state: self.targets.state(index)?,
+                blockers: self.targets.belief(index)?.restraints,
+                is_stopped: self.operations.target(index)?.is_stopped(),
+                now,
+            })
+        };
+        facts().ok_or_else(|| ProposalRefusal::new("target", format!("there is no target {id}")))
+    }
+
+    /// Returns the operator or proposer with this key, if it may propose, and a proposer's grant (FOLD-Q1).
+    pub(super) fn find_author(&self, keyid: KeyId, target: &TargetId) -> Verdict<(Party, Option<&Proposer>)> {
+        if self.operations.suspended.contains(&keyid) {
+            return refuse("author", "the author's key is suspended");
+        }
+        if let Some(operator) = self.operators.find_by_key(keyid) {
+            let scope = self.operators.scope_of(keyid);
+            if !scope.allows(RequestKind::Propose) || !scope.covers(target) {
+                return refuse(
+                    "author",
+                    format!("the scope of operator {} allows only: {scope}", operator.name),
+                );
+            }
+            return Ok((Party::from(operator), None));
+        }
+        let Some((name, grant)) = self.genesis.governance.proposer_by_key(keyid) else {
+            return refuse("author", "the author's key belongs to no operator and no proposer");
+        };
+        if let Some(by) = self.proposals.proposer(keyid).and_then(|record| record.disabled_by.values().next())
+        {
+            return refuse("disabled", format!("operator {by} has disabled proposer {name}"));
+        }
+        Ok((Party { name: format!("proposer {name}"), owner: grant.owner.clone(), keyid }, Some(grant)))
+    }
+
+    /// Returns the policy or instance whose finding the proposal names, or else the one that its grant requires.
+    pub(super) fn resolve_finding(
+        &self,
+        change: &ProposedChange,
+        grant: Option<&Proposer>,
+    ) -> Verdict<Option<String>> {
+        let resolve = |name: &String| {
+            let names = [name.clone(), instance_name(name, &change.target)];
+            names.into_iter().find(|name| self.has_policy(name)).ok_or_else(|| {
+                let what = if split_instance_name(name).is_some() { "" } else { " for this target" };
+                ProposalRefusal::new("finding", format!("there is no policy {}{what}", name.escape_debug()))
+            })
+        };
+        let required = grant.and_then(|grant| grant.only_when.as_ref()).map(resolve).transpose()?;
+        match (change.finding.as_ref().map(resolve).transpose()?, required) {
+            (Some(named), Some(required)) if named != required => refuse(
+                "grant",
+                format!("the proposer may respond only to findings of {required} (`only_when`)"),
+            ),
+            (named, required) => Ok(named.or(required)),
+        }
+    }
+
+    fn check_author_limits(&self, author: KeyId, grant: Option<&Proposer>, now: UnixMillis) -> Verdict {
+        if let Some((grant, record)) = grant.zip(self.proposals.proposer(author))
+            && let Some(oldest) = record.submitted_ms.iter().rev().nth(grant.per_hour as usize - 1)
+            && now.since(*oldest) < PLAN_HISTORY_RETENTION
+        {
+            let refusal = ProposalRefusal::new("proposer_budget", "the proposer has used up its `per_hour`");
+            return Err(refusal.until(Some(oldest.plus(PLAN_HISTORY_RETENTION))));
+        }
+        if self.proposals.unfinished_count(author) >= MAX_UNFINISHED_PER_AUTHOR {
+            return refuse(
+                "too_many",
+                format!(
+                    "the author already has {MAX_UNFINISHED_PER_AUTHOR} proposals that wait or hold a target"
+                ),
+            );
+        }
+        Ok(())
+    }
+
+    /// Derives the approvals that an open proposal needs, drops those that no longer count, and sets its state
+    /// (FOLD-Q3).
+    pub(super) fn update_approvals(
+        &self,
+        proposal: &mut Proposal,
+        grant: Option<&Proposer>,
+        target: &Target,
+    ) -> Verdict {
+        let may_approve = |key: KeyId| {
+            let scope = self.operators.scope_of(key);
+            key != proposal.author.keyid && scope.allows(RequestKind::Approve) && scope.covers(&target.id)
+        };
+        let mut approvers: Vec<Party> =
+            self.operators.iter().filter(|(key, _)| may_approve(*key)).map(|(_, it)| it.into()).collect();
+        // Suspended operators count here, or suspending a key would lower the requirement.
+        proposal.needs_other_owners = approvers.iter().any(|party| party.owner != proposal.author.owner);
+        approvers.retain(|party| !self.operations.suspended.contains(&party.keyid));
+        proposal.approvals_needed =
+            grant.map_or(self.genesis.governance.proposals.approvals, |grant| grant.approvals);
+        proposal.required_owner = grant.is_none_or(|grant| grant.approvals > 0).then(|| target.owner.clone());
+        proposal.approved_by.retain(|party| approvers.contains(party));
+        let missing = proposal.missing_approvals();
+        if proposal.shortfall(approvers.iter()) != (0, None) {
+            let table = if grant.is_some() {
+                "its [[proposer]] table"
+            } else {
+                "the policy file's [proposals] table"
+            };
+            let missing = missing.unwrap_or_default();
+            return refuse(
+                "approvals",
+                format!(
+                    "the proposal needs {missing}, which the cluster's operators cannot give; add an operator, or lower `approvals` in {table}"
+                ),
+            );
+        }
+        proposal.state = if missing.is_some() { ProposalState::Waiting } else { ProposalState::Approved };
+        Ok(())
+    }
+
+    /// Checks a request whose signer's rights have been checked. Returns the new or changed proposal, if any.
+    pub(super) fn decide_proposal_request(
+        &self,
+        request: &VerifiedOperatorRequest,
+        action: &ProposalAction,
+    ) -> Verdict<Option<Proposal>> {
+        let signer = Party::from(request.operator());
+        let (target, id) = match action {
+            ProposalAction::Submit(change) => {
+                return self.try_proposal(request.digest(), signer.keyid, change).map(Some);
+            }
+            ProposalAction::Disable { proposer } => return self.proposer_key(proposer).map(|_| None),
+            ProposalAction::Enable { proposer } => {
+                let record = self.proposals.proposer(self.proposer_key(proposer)?);
+                let mut disablers = record.into_iter().flat_map(|record| record.disabled_by.keys());
+                return if disablers.any(|key| self.may_enable(signer.keyid, *key)) {
+                    Ok(None)
+                } else {
+                    refuse("not_disabled", "only an operator who has disabled a proposer can enable it again")
+                };
+            }
+            ProposalAction::Approve { target, proposal }
+            | ProposalAction::Reject { target, proposal }
+            | ProposalAction::EndHold { target, proposal } => (target, *proposal),
+        };
+        let Some(mut proposal) = self.proposals.find(target, id).cloned() else {
+            return refuse("unknown", format!("{target} has no proposal {id}"));
+        };
+        if matches!(action, ProposalAction::Approve { .. }) && proposal.needs_approval_from(&signer) {
+            proposal.approved_by.push(signer);
+        } else if matches!(action, ProposalAction::Reject { .. }) && proposal.is_open() {
+            proposal.state = ProposalState::Refused { why: format!("operator {} rejected it", signer.name) };
+        } else if matches!(action, ProposalAction::EndHold { .. })
+            && matches!(proposal.state, ProposalState::Holding { .. })
+        {
+            proposal.state = ProposalState::Restoring { due_ms: self.now(), failures: 0 };
+        } else {
+            return refuse("state", format!("operator {} cannot do that, because {proposal}", signer.name));
+        }
+        Ok(Some(proposal))
+    }
+
+    fn proposer_key(&self, name: &str) -> Verdict<KeyId> {
+        let proposer = self.genesis.governance.proposers.get(name).map(Proposer::key_id);
+        proposer.ok_or_else(|| ProposalRefusal::new("unknown", format!("there is no proposer {name:?}")))
+    }
+
+    /// Returns whether an operator may undo the request with which the key `by` disabled a proposer (FOLD-Q9).
+    fn may_enable(&self, operator: KeyId, by: KeyId) -> bool {
+        operator == by || self.operators.find_by_key(by).is_none() || self.operations.suspended.contains(&by)
+    }
+
+    /// Applies a request that [`Self::decide_proposal_request`] has accepted with the result `decided`.
+    pub(super) fn apply_proposal_request(
+        &mut self,
+        (signer, action): (Party, &ProposalAction),
+        decided: Option<Proposal>,
+        changes: &mut Vec<FoldChange>,
+    ) {
+        if let ProposalAction::Disable { proposer } | ProposalAction::Enable { proposer } = action
+            && let Ok(key) = self.proposer_key(proposer)
+        {
+            let mut record = self.proposals.proposers.remove(&key).unwrap_or_default();
+            if matches!(action, ProposalAction::Disable { .. }) {
+                record.disabled_by.insert(signer.keyid, signer.name);
+            } else {
+                record.disabled_by.retain(|by, _| !self.may_enable(signer.keyid, *by));
+            }
+            self.proposals.proposers.insert(key, record);
+        }
+        let Some(mut proposal) = decided else { return };
+        if let Some(known) = self.proposals.find_mut(&proposal.change.target, proposal.id) {
+            changes.extend((known.state != proposal.state).then(|| proposal_change(&proposal)));
+            *known = proposal;
+            return;
+        }
+        if proposal.is_from_proposer {
+            let times = &mut self.proposals.proposers.entry(proposal.author.keyid).or_default().submitted_ms;
+            times.retain(|time| proposal.submitted_ms.since(*time) < PLAN_HISTORY_RETENTION);
+            times.push(proposal.submitted_ms);
+        }
+        let policy = proposal.change.finding.as_ref().and_then(|name| self.genesis.policy_index(name));
+        if let Some(index) = policy.filter(|_| proposal.state == ProposalState::Shadow) {
+            proposal.baseline = recent_values_lookup(&self.histories)(index);
+        }
+        changes.push(proposal_change(&proposal));
+        self.proposals.by_target.entry(proposal.change.target.clone()).or_default().push(proposal);
+    }
+}
+
+pub(super) fn proposal_change(proposal: &Proposal) -> FoldChange {
+    FoldChange::Target {
+        target: proposal.change.target.clone(),
+        fact: Box::new(TargetUpdate::Proposal(Box::new(proposal.clone()))),
+    }
+}
