@@ -66,7 +66,20 @@
 //!   or in an earlier window if the plan retries tasks.
 //! - **I32** Except for a rollback, the plan does not come from an instance of a halted template, and is not
 //!   for events that were already answered. Its target is not contested, in backoff, or in cooldown after a
-//!   manual change. It resumes a manually paused target only if its policy allows that.
+//!   manual change. It resumes a manually paused target only if its policy allows that, or if an operator
+//!   proposed it.
+//! - **I33** A plan that names a proposal instead of a policy makes exactly the proposed change, while the proposal
+//!   is approved, within its deadline, and has the finding that it names. Or it is a rollback that undoes exactly
+//!   that change when it is due. The invariants about policies do not apply to it, but all others do.
+//! - **I34** Except for a rollback, the proposal has the configured number of approvals from operators other than
+//!   its author, and the consent of the target's owner.
+//! - **I35** Except for a rollback, a proposer's plan is within its grant, and the proposer is not in shadow mode.
+//! - **I36** No other proposal holds the target.
+//! - **I37** Except for a rollback, the plan's policy is within its schedule until the plan expires. Except for a
+//!   rollback or a notification, the target is not frozen before then. Such an expiry may cut the approval period
+//!   of I30 short.
+
+mod proposals;
 
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -219,6 +232,21 @@ pub enum PlanViolation {
     /// I32: a manual change, a backoff or a halted policy template blocks the plan.
     #[error("I32: a manual change, a backoff or a halted policy template blocks the plan")]
     Restrained,
+    /// I33: the plan does not follow from a proposal that is due.
+    #[error("I33: the plan neither makes the change of an approved proposal, nor undoes it when that is due")]
+    Proposal,
+    /// I34: the proposal lacks approvals.
+    #[error("I34: the proposal lacks approvals")]
+    ProposalApprovals,
+    /// I35: the plan is outside its proposer's grant.
+    #[error("I35: the plan is outside its proposer's grant")]
+    Grant,
+    /// I36: a proposal holds the target.
+    #[error("I36: a proposal holds the target")]
+    Held,
+    /// I37: the plan could be applied during a freeze, or outside its policy's schedule.
+    #[error("I37: the plan could be applied during a freeze, or outside its policy's schedule")]
+    Calendar,
 }
 
 /// Checks a plan against every invariant.
@@ -287,6 +315,9 @@ pub fn check_with_context(plan: &Plan, facts: &CheckContext<'_>) -> Result<(), V
     // An unknown policy violates I15, and the other checks that depend on the policy are skipped.
     let controls = named.and_then(|policy| policy.action.as_ref()).map(|action| &action.controls);
     let takes_back = plan.reason == PlanReason::Rollback;
+    let proposal = snapshot.restraints.proposals.due.iter().find(|proposal| proposal.id == plan.policy);
+    let is_unknown = named.is_none() && proposal.is_none();
+    let from_proposer = proposal.filter(|proposal| proposal.is_from_proposer);
     let rows = [
         (PlanViolation::Identity, identity_matches_snapshot(plan, snapshot)),
         (PlanViolation::Order, plan.prev == state.newest_plan && plan.seq > state.newest_seq),
@@ -320,7 +351,8 @@ pub fn check_with_context(plan: &Plan, facts: &CheckContext<'_>) -> Result<(), V
         (PlanViolation::Limits, limits_match_target(plan, target)),
         (
             PlanViolation::Policy,
-            named.is_some_and(|policy| policy_permits_plan(plan, policy, state, snapshot)),
+            proposal.is_some()
+                || named.is_some_and(|policy| policy_permits_plan(plan, policy, state, snapshot)),
         ),
         (PlanViolation::Size, plan.to_bytes().len() <= MAX_DOCUMENT_BYTES),
         (PlanViolation::Stopped, !snapshot.stopped.contains_key(&plan.target)),
@@ -352,7 +384,7 @@ pub fn check_with_context(plan: &Plan, facts: &CheckContext<'_>) -> Result<(), V
         ),
         (
             PlanViolation::BlastRadius,
-            takes_back || named.is_none_or(|policy| is_within_blast_radius(plan, policy, state, facts)),
+            takes_back || is_unknown || is_within_blast_radius(plan, named, state, facts),
         ),
         (PlanViolation::FallsBack, named.is_none_or(|policy| may_fall_back(plan, policy, state, snapshot))),
         (PlanViolation::Notice, named.is_none_or(|policy| is_new_notification(plan, policy, state))),
@@ -371,8 +403,26 @@ pub fn check_with_context(plan: &Plan, facts: &CheckContext<'_>) -> Result<(), V
         ),
         (
             PlanViolation::Restrained,
-            takes_back || named.is_none_or(|policy| has_no_planning_blockers(plan, policy, target, snapshot)),
+            takes_back
+                || is_unknown
+                || has_no_planning_blockers(plan, (named, from_proposer.is_some()), target, snapshot),
         ),
+        (
+            PlanViolation::Proposal,
+            proposal.map_or(plan.reason != PlanReason::Proposal, |it| {
+                proposals::follows_proposal(plan, it, facts)
+            }),
+        ),
+        (
+            PlanViolation::ProposalApprovals,
+            takes_back || proposal.is_none_or(|it| proposals::is_approved(it, target, snapshot)),
+        ),
+        (
+            PlanViolation::Grant,
+            takes_back || from_proposer.is_none_or(|it| proposals::is_within_grant(plan, it, snapshot)),
+        ),
+        (PlanViolation::Held, proposals::is_not_held(plan, snapshot)),
+        (PlanViolation::Calendar, takes_back || proposals::calendars_allow(plan, named, snapshot)),
     ];
     let broken: Vec<PlanViolation> =
         rows.into_iter().filter(|(_, holds)| !holds).map(|(violation, _)| violation).collect();
@@ -625,7 +675,14 @@ fn meets_approval_requirements(
     let asked = action.controls.approvals;
     // A plan that may wait a long time for approval must not cancel the evaluation of the applied plan.
     let others_wait = snapshot.awaiting.contains_key(&plan.target) || state.judging.is_some();
-    let has_time = plan.expires_at.since(plan.issued_at) > asked.within
+    let is_cut_short = || {
+        !proposals::calendars_allow(
+            &Plan { expires_at: plan.expires_at.plus(Millis::new(1)), ..plan.clone() },
+            Some(policy),
+            snapshot,
+        )
+    };
+    let has_time = (plan.expires_at.since(plan.issued_at) > asked.within || is_cut_short())
         && plan.verify.by.since(plan.issued_at) > asked.within;
     asked.needed >= fewest
         && (plan.reason == PlanReason::Rollback || asked.needed == 0 || (has_time && !others_wait))
@@ -647,12 +704,21 @@ fn cooldown_with_backoff(policy: &Policy, action: &PolicyAction, state: &TargetS
     if rest < hour { rest } else { hour }
 }
 
-fn has_no_planning_blockers(plan: &Plan, policy: &Policy, target: &Target, snapshot: &Snapshot<'_>) -> bool {
-    let PlanningBlockers { targets, halts, answered } = &snapshot.restraints;
-    let is_halted = policy.name.split_once('@').is_some_and(|(template, _)| halts.contains_key(template));
+/// Checks I32 for the plan of `policy`, or of a proposal if there is none.
+fn has_no_planning_blockers(
+    plan: &Plan,
+    (policy, is_from_proposer): (Option<&Policy>, bool),
+    target: &Target,
+    snapshot: &Snapshot<'_>,
+) -> bool {
+    let PlanningBlockers { targets, halts, answered, proposals: _ } = &snapshot.restraints;
+    let is_halted = policy
+        .and_then(|it| it.name.split_once('@'))
+        .is_some_and(|(template, _)| halts.contains_key(template));
     let is_fallback = plan.reason == PlanReason::Fallback;
-    let overrules_people =
-        !is_fallback && policy.action.as_ref().is_some_and(|it| it.change == ActionKind::ResumeManualPause);
+    let overrules_people = policy.map_or(!is_from_proposer, |policy| {
+        !is_fallback && policy.action.as_ref().is_some_and(|it| it.change == ActionKind::ResumeManualPause)
+    });
     let is_free = targets.get(&plan.target).is_none_or(|own| {
         own.resets < 3
             && own.backoff_until.is_none_or(|until| until <= snapshot.now)
@@ -661,7 +727,7 @@ fn has_no_planning_blockers(plan: &Plan, policy: &Policy, target: &Target, snaps
                 .is_none_or(|at| at <= snapshot.now && snapshot.now.since(at) >= target.cooldown)
             && (!own.is_paused_by_hand || overrules_people)
     });
-    is_free && !is_halted && (is_fallback || !answered.contains(&policy.name))
+    is_free && !is_halted && (is_fallback || policy.is_none_or(|policy| !answered.contains(&policy.name)))
 }
 
 fn is_valid_rollback(
@@ -756,7 +822,7 @@ fn count_changing_targets_per_template<'a>(snapshot: &Snapshot<'a>) -> BTreeMap<
 
 fn is_within_blast_radius(
     plan: &Plan,
-    policy: &Policy,
+    policy: Option<&Policy>,
     state: &TargetState,
     facts: &CheckContext<'_>,
 ) -> bool {
@@ -764,15 +830,15 @@ fn is_within_blast_radius(
         return true;
     }
     let snapshot = facts.snapshot;
-    let Some(action) = &policy.action else { return true };
+    let own_share = policy.and_then(|policy| policy.action.as_ref()?.controls.changing_milli);
     let all = (facts.changing, snapshot.targets.len() as u64);
-    let own = facts.template_counts.get(policy.name.as_str()).copied().unwrap_or(all);
+    let own =
+        policy.and_then(|policy| facts.template_counts.get(policy.name.as_str())).copied().unwrap_or(all);
     let fits = |(changing, targets): (u64, u64), share: u32| {
         let changing = changing + u64::from(state.changing_until.is_none());
         changing == 1 || changing * 1000 <= u64::from(share) * targets
     };
-    fits(all, snapshot.genesis.parameters.changing_milli)
-        && action.controls.changing_milli.is_none_or(|share| fits(own, share))
+    fits(all, snapshot.genesis.parameters.changing_milli) && own_share.is_none_or(|share| fits(own, share))
 }
 
 fn may_fall_back(plan: &Plan, policy: &Policy, state: &TargetState, snapshot: &Snapshot<'_>) -> bool {

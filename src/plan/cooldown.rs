@@ -5,12 +5,9 @@
 //! Invariant: only logged plans are counted.
 
 use crate::report::HoldReason;
-use quorate_documents::{
-    genesis::PLAN_HISTORY_RETENTION,
-    policy::{Policy, PolicyAction, Target},
-};
+use quorate_documents::policy::{Policy, PolicyAction, Target};
 use quorate_knowledge::windows::snapshot::{Snapshot, TargetState};
-use quorate_types::{Digest, Millis, UnixMillis};
+use quorate_types::{Millis, UnixMillis};
 
 pub(crate) const HOUR: Millis = Millis::from_secs(60 * 60);
 
@@ -37,7 +34,7 @@ pub(crate) fn check_cooldowns(
     }
     let of_policy =
         || state.recent_plans.iter().filter(|plan| plan.policy == policy.name).map(|plan| plan.at);
-    let cooldown = cooldown_with_jitter(action.cooldown.times(1 << failures), window, state, target);
+    let cooldown = state.cooldown_with_jitter(action.cooldown.times(1 << failures), window, &target.id);
     if let Some(until) = of_policy().max().map(|at| at.plus(cooldown)).filter(|until| now < *until) {
         return Err(match failures {
             0 => HoldReason::PolicyCooldown { until },
@@ -49,7 +46,7 @@ pub(crate) fn check_cooldowns(
         return Err(HoldReason::Judging { by: judging.by });
     }
     let of_any = || state.recent_plans.iter().map(|plan| plan.at);
-    let cooldown = cooldown_with_jitter(target.cooldown, window, state, target);
+    let cooldown = state.cooldown_with_jitter(target.cooldown, window, &target.id);
     if let Some(until) = of_any().max().map(|at| at.plus(cooldown)).filter(|until| now < *until) {
         return Err(HoldReason::TargetCooldown { until });
     }
@@ -58,16 +55,6 @@ pub(crate) fn check_cooldowns(
     // PLAN-18: apply the policy's own hourly limit.
     let most = action.controls.plans_per_hour.unwrap_or(u32::MAX);
     check_hourly_limit(now, of_policy(), most).map_err(|until| HoldReason::PolicyPlansPerHour { until })
-}
-
-/// Returns the cooldown extended by jitter, in whole windows, derived from the target's newest plan
-/// (PLAN-25).
-fn cooldown_with_jitter(rest: Millis, window: Millis, state: &TargetState, target: &Target) -> Millis {
-    let drawn = Digest::of_value(&(&target.id, state.newest_seq, state.newest_plan));
-    let parts = u64::from(drawn.as_bytes()[0]);
-    let longer = rest.as_millis().saturating_mul(parts) / 1024;
-    let windows = longer.checked_div(window.as_millis()).unwrap_or(0);
-    rest.plus(window.times(windows)).min(PLAN_HISTORY_RETENTION)
 }
 
 /// Checks that one more plan fits within the hourly limit. The error holds the time at which it will fit, or

@@ -104,10 +104,19 @@
 //!   those of other targets, so it uses only `changing_at_once` capacity that no other target needs.
 //! - **PLAN-35** A policy acts on an event count only if the events that have not been answered yet (FOLD-S6)
 //!   reach its threshold.
+//! - **PLAN-36** A frozen target gets no plan except a rollback or a notification. A policy with a schedule makes
+//!   no plan outside it, except a rollback. A calendar whose offsets have run out allows no such plan.
+//! - **PLAN-37** These plans expire no later than the next freeze begins or the schedule ends.
+//! - **PLAN-38** An approved proposal becomes a plan as soon as its target's limits allow (FOLD-Q2). Proposals are
+//!   tried oldest first, after policies' rollbacks and before their other plans.
+//! - **PLAN-39** Policies make no plan for a target while a proposal's plan waits for its agent, while its hold
+//!   lasts, or while the earlier state is being restored.
+//! - **PLAN-40** The plan that restores the earlier state is a rollback, so only a stop delays it.
 //!
 //! The report has one line for each policy, in genesis order, whether or not the policy acted.
 
 mod bundle;
+mod calendars;
 mod check;
 mod cooldown;
 mod desired;

@@ -1,7 +1,9 @@
-//! The planner, which turns findings into plans (rules PLAN-1 to PLAN-29).
+//! The planner, which turns findings into plans (rules PLAN-1 to PLAN-40).
 //!
 //! It does not have the final say on whether a plan is allowed: the checker verifies every limit again from
 //! the plan's own fields. Invariant: there is at most one plan per target.
+
+mod proposals;
 
 use std::{
     cell::{LazyCell, OnceCell},
@@ -10,6 +12,7 @@ use std::{
 
 use crate::{
     bundle::{EvidenceBundle, MAX_BUNDLE_BYTES},
+    calendars::Calendars,
     check::{CheckContext, PlanViolation, check_with_context},
     cooldown::check_cooldowns,
     desired::{ChangeContext, desired_state, fallback_state},
@@ -33,6 +36,7 @@ use quorate_documents::{
     },
     reading::IndicatorReading,
 };
+use quorate_knowledge::proposal::Proposal;
 use quorate_knowledge::windows::snapshot::{
     Contradiction, FailedPlan, Finality, PendingAdvice, Snapshot, TargetState,
 };
@@ -69,7 +73,7 @@ pub fn plan(snapshot: &Snapshot<'_>, findings: &[Finding]) -> PlanningResult {
     };
     let findings: Vec<Finding> = findings.iter().filter(counts).cloned().collect();
     let mut cycle = CyclePlanner::new(snapshot, &findings);
-    let mut planned = PlanningResult::default();
+    let mut planned = PlanningResult { plans: cycle.plan_proposals(), ..PlanningResult::default() };
     let mut decisions = vec![None; snapshot.genesis.policies.len()];
     for (index, policy) in cycle.policies_by_priority() {
         let decision = match cycle.decide(index, policy) {
@@ -113,6 +117,9 @@ struct CyclePlanner<'a> {
     changing: ChangingTargets,
     /// The targets that have a plan in this cycle, each with the policy that made it.
     claimed_targets: BTreeMap<TargetId, &'a Policy>,
+    /// The targets that have a proposal's plan in this cycle.
+    proposed_targets: BTreeMap<&'a TargetId, &'a Proposal>,
+    calendars: Calendars<'a>,
 }
 
 impl From<HoldReason> for Box<PolicyDecision> {
@@ -141,6 +148,8 @@ impl<'a> CyclePlanner<'a> {
                 changing.filter_map(|(target, _)| snapshot.genesis.target_index(target)),
             ),
             claimed_targets: BTreeMap::new(),
+            proposed_targets: BTreeMap::new(),
+            calendars: Calendars::new(&snapshot.genesis.governance, snapshot.now),
         }
     }
 
@@ -296,10 +305,12 @@ impl<'a> CyclePlanner<'a> {
             | PlanReason::Capacity
             | PlanReason::Expression
             | PlanReason::Detector
+            | PlanReason::Proposal
             | PlanReason::Rollback => desired_state(action, &target.kind, start)?,
         };
         restraint::check_restraints(self.snapshot, (policy, action), target, (desired, reason))?;
-        let plan = self.build_plan(policy, action, target, state, desired, reason)?;
+        let mut plan = self.build_plan(policy, action, target, state, desired, reason)?;
+        self.calendars.restrict(&mut plan, self.snapshot.genesis.governance.schedule_for(&policy.name))?;
         // PLAN-8: the checker must accept the plan.
         let mut violations = self.check(&plan).err().unwrap_or_default();
         let shadow = self.shadow_reason(policy, action);
@@ -485,6 +496,17 @@ impl<'a> CyclePlanner<'a> {
         if let Some(by) = snapshot.stopped.get(&action.target) {
             return Err(HoldReason::Stopped { by: by.clone() });
         }
+        let held = snapshot
+            .restraints
+            .proposals
+            .held
+            .get(&action.target)
+            .map(|(_, description)| description.clone());
+        if let Some(proposal) =
+            held.or_else(|| self.proposed_targets.get(&action.target).map(ToString::to_string))
+        {
+            return Err(HoldReason::Proposal { proposal }); // PLAN-39
+        }
         match known.1.contradiction {
             Some(Contradiction { seen, since, .. }) => {
                 Err(HoldReason::Contradicted { said: known.1.state, seen: seen.to_string(), since })
@@ -510,7 +532,7 @@ impl<'a> CyclePlanner<'a> {
             | PlanReason::Detector
             | PlanReason::Expression
             | PlanReason::Fallback => action.controls.approvals.within,
-            PlanReason::Rollback => Millis::ZERO,
+            PlanReason::Rollback | PlanReason::Proposal => Millis::ZERO,
         };
         Ok(Plan {
             v: 1,

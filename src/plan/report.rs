@@ -320,6 +320,32 @@ pub enum HoldReason {
     /// The policy's event count reaches its threshold only by including events that a plan or a manual change
     /// has already responded to.
     Answered,
+    /// A proposal holds the target, or is changing it.
+    Proposal {
+        /// A description of the proposal and its state.
+        proposal: String,
+    },
+    /// A calendar freezes the target.
+    Frozen {
+        /// The calendar's name.
+        calendar: String,
+        /// The end of the freeze, if it is within eight days.
+        until: Option<UnixMillis>,
+    },
+    /// The policy may act only during a calendar, or only outside it.
+    NotScheduled {
+        /// The calendar's name.
+        calendar: String,
+        /// Whether the policy may act during the calendar.
+        during: bool,
+        /// The time from which the policy may act, if it is within eight days.
+        until: Option<UnixMillis>,
+    },
+    /// The plan depends on a calendar whose time zone offsets have run out.
+    CalendarUnknown {
+        /// The calendar's name.
+        calendar: String,
+    },
     /// The checker refused the plan.
     Rejected {
         /// The invariants that the plan violates.
@@ -551,6 +577,18 @@ impl fmt::Display for HoldReason {
                 "the events counted since the target's last change are too few to reach the policy's \
                      threshold again",
             ),
+            Self::Proposal { proposal } => f.write_str(proposal),
+            Self::Frozen { calendar, .. } => write!(f, "calendar {calendar} freezes the target"),
+            Self::NotScheduled { calendar, during, .. } => {
+                write!(
+                    f,
+                    "the policy may act only {} calendar {calendar}",
+                    if *during { "during" } else { "outside" }
+                )
+            }
+            Self::CalendarUnknown { calendar } => {
+                write!(f, "the time zone offsets of calendar {calendar} have run out")
+            }
             Self::Rejected { violations } => {
                 f.write_str("the safety checker refused the plan: ")?;
                 for (index, violation) in violations.iter().enumerate() {

@@ -106,6 +106,7 @@ pub(crate) fn genesis(targets: Vec<Target>, policies: Vec<Policy>) -> Genesis {
         policies,
         instances: Default::default(),
         relays: Vec::new(),
+        governance: quorate_documents::governance::Governance::default(),
     }
 }
 

@@ -1,0 +1,208 @@
+//! The checker's invariants for proposals and calendars (I33 to I37). Like the rest of the checker, it shares no
+//! code with the planner, or with the fold that tracks proposals.
+
+use std::collections::BTreeSet;
+
+use super::{CheckContext, amounts_added_and_removed, is_proven_symptom};
+use quorate_documents::{
+    governance::ChangeKind,
+    plan::{DesiredState, Plan, PlanReason},
+    policy::{Policy, PolicyMode, Target, instance_name, matches_glob},
+};
+use quorate_knowledge::{
+    proposal::{Proposal, ProposalState},
+    windows::snapshot::Snapshot,
+};
+use quorate_types::{Millis, UnixMillis};
+
+/// Returns whether the plan makes exactly the proposal's change, or restores the state from before it (I33).
+pub(super) fn follows_proposal(plan: &Plan, proposal: &Proposal, facts: &CheckContext<'_>) -> bool {
+    let (change, snapshot) = (&proposal.change, facts.snapshot);
+    let states = (plan.preconditions.state, plan.desired);
+    let has_finding = |policy: &String| {
+        facts
+            .findings_for_policy(policy)
+            .any(|it| it.window == snapshot.window && is_proven_symptom(it.symptom))
+    };
+    let is_restoring = plan.reason == PlanReason::Rollback
+        && matches!(proposal.state, ProposalState::Restoring { due_ms: Some(due), .. } if due <= snapshot.now)
+        && states == (change.to, change.from);
+    let is_proposed = plan.reason == PlanReason::Proposal
+        && proposal.state == ProposalState::Approved
+        && snapshot.now <= proposal.deadline_ms
+        && states == (change.from, change.to)
+        && change.hold.is_none_or(|hold| hold <= snapshot.genesis.governance.proposals.max_hold)
+        && change.finding.as_ref().is_none_or(has_finding);
+    change.target == plan.target && (is_restoring || is_proposed)
+}
+
+/// Returns whether the proposal has the approvals that the configuration asks for (I34).
+pub(super) fn is_approved(proposal: &Proposal, target: &Target, snapshot: &Snapshot<'_>) -> bool {
+    let (governance, author) = (&snapshot.genesis.governance, &proposal.author);
+    let grant = governance.proposer_by_key(author.keyid).filter(|_| proposal.is_from_proposer);
+    let needed = grant.map_or(governance.proposals.approvals, |(_, grant)| grant.approvals) as usize;
+    let others = || proposal.approved_by.iter().filter(|party| party.keyid != author.keyid);
+    let given = if proposal.needs_other_owners {
+        others()
+            .map(|party| &party.owner)
+            .filter(|owner| **owner != author.owner)
+            .collect::<BTreeSet<_>>()
+            .len()
+    } else {
+        others().map(|party| party.keyid).collect::<BTreeSet<_>>().len()
+    };
+    let has_owner = others().chain([author]).any(|party| party.owner.as_ref() == Some(&target.owner));
+    given >= needed && (has_owner || grant.is_some() && needed == 0)
+}
+
+/// Returns whether a plan of a proposer is within that proposer's grant (I35).
+pub(super) fn is_within_grant(plan: &Plan, proposal: &Proposal, snapshot: &Snapshot<'_>) -> bool {
+    let Some((_, grant)) = snapshot.genesis.governance.proposer_by_key(proposal.author.keyid) else {
+        return false;
+    };
+    let (added, taken) = amounts_added_and_removed(plan.preconditions.state, plan.desired);
+    let uses = [
+        (ChangeKind::Increase, added > 0),
+        (ChangeKind::Decrease, taken > 0),
+        (ChangeKind::Pause, plan.desired == DesiredState::Paused {}),
+        (ChangeKind::Resume, plan.desired == DesiredState::Running {}),
+        (ChangeKind::Choose, matches!(plan.desired, DesiredState::Chosen { .. })),
+        (ChangeKind::Hold, proposal.change.hold.is_some()),
+    ];
+    let names = |policy: &String| {
+        proposal
+            .change
+            .finding
+            .as_ref()
+            .is_some_and(|named| named == policy || *named == instance_name(policy, &plan.target))
+    };
+    grant.mode == PolicyMode::Act
+        && grant.targets.iter().any(|pattern| matches_glob(pattern, &plan.target))
+        && uses.iter().all(|(kind, is_used)| !is_used || grant.changes.contains(kind))
+        && grant.max_step.is_none_or(|most| added.max(taken) <= u64::from(most))
+        && grant.only_when.as_ref().is_none_or(names)
+}
+
+/// Returns whether no other proposal holds the plan's target (I36).
+pub(super) fn is_not_held(plan: &Plan, snapshot: &Snapshot<'_>) -> bool {
+    snapshot.restraints.proposals.held.get(&plan.target).is_none_or(|(holder, _)| *holder == plan.policy)
+}
+
+/// Returns whether the calendars allow the plan in every minute before it expires (I37).
+pub(super) fn calendars_allow(plan: &Plan, policy: Option<&Policy>, snapshot: &Snapshot<'_>) -> bool {
+    let governance = &snapshot.genesis.governance;
+    let freezes =
+        governance.freezes_for(&plan.target).filter(|_| !matches!(plan.desired, DesiredState::Told { .. }));
+    let schedule = policy.and_then(|policy| governance.schedule_for(&policy.name));
+    let scheduled =
+        schedule.map(|schedule| (governance.calendars.get(&schedule.calendar), schedule.is_during));
+    let last = plan.expires_at.minus(Millis::new(1)).min(plan.issued_at.plus(super::MAX_PLAN_LIFETIME));
+    let minutes = plan.issued_at.as_millis() / 60_000..=last.as_millis() / 60_000;
+    freezes.map(|(_, calendar)| (Some(calendar), false)).chain(scheduled).all(|(calendar, must_be_in)| {
+        minutes.clone().all(|minute| {
+            calendar.and_then(|it| it.contains(UnixMillis::new(minute * 60_000))) == Some(must_be_in)
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        PlanViolation, check, plan,
+        testing::{NOW, backlog_genesis, snapshot},
+    };
+    use quorate_documents::{
+        genesis::Genesis,
+        governance::{Calendar, Proposer, ZoneOffsets},
+    };
+    use quorate_knowledge::proposal::{Party, ProposedChange};
+    use quorate_types::Digest;
+
+    fn grant(genesis: &mut Genesis) -> &mut Proposer {
+        genesis.governance.proposers.entry("bot".to_owned()).or_insert_with(|| Proposer {
+            ed25519: Digest::of(b"bot"),
+            owner: None,
+            targets: ["*".to_owned()].into(),
+            changes: [ChangeKind::Increase].into(),
+            max_step: None,
+            per_hour: 4,
+            approvals: 1,
+            mode: PolicyMode::Act,
+            only_when: None,
+        })
+    }
+
+    /// Returns a proposer's proposal for two more slots, which the target's owner has approved.
+    fn approved_proposal(genesis: &mut Genesis) -> Proposal {
+        let author = Party { name: "proposer bot".to_owned(), owner: None, keyid: grant(genesis).key_id() };
+        let Target { id, kind, owner, .. } = genesis.targets[0].clone();
+        let from = kind.initial_state();
+        let to = DesiredState::Slots { slots: from.numeric_value().expect("it is a pool") + 2 };
+        let change =
+            ProposedChange { target: id, from, to, reason: "load".to_owned(), hold: None, finding: None };
+        let approver = Party { name: "ana".to_owned(), owner: Some(owner), keyid: Digest::of(b"ana") };
+        Proposal {
+            id: Digest::of(b"proposal"),
+            change,
+            author,
+            is_from_proposer: true,
+            submitted_ms: NOW,
+            deadline_ms: NOW,
+            approvals_needed: 1,
+            needs_other_owners: true,
+            required_owner: None,
+            approved_by: vec![approver],
+            state: ProposalState::Approved,
+            plan: None,
+            effect: None,
+            baseline: Vec::new(),
+        }
+    }
+
+    fn freeze_in_five_minutes(genesis: &mut Genesis) {
+        let start = NOW.as_millis() / 60_000 + 5;
+        let calendar = Calendar {
+            zone: ZoneOffsets::utc(),
+            weekly: Vec::new(),
+            once: vec![(start, start + 1)],
+            freezes: ["*".to_owned()].into(),
+        };
+        genesis.governance.calendars.insert("audit".to_owned(), calendar);
+    }
+
+    #[test]
+    fn the_checker_refuses_a_proposals_plan_on_its_own_evidence() {
+        type Edit = fn(&mut Genesis, &mut Proposal);
+        let cases: [(PlanViolation, Edit); 12] = [
+            (PlanViolation::Proposal, |_, it| it.state = ProposalState::Waiting),
+            (PlanViolation::Proposal, |_, it| it.deadline_ms = NOW.minus(Millis::new(1))),
+            (PlanViolation::Proposal, |_, it| it.change.to = it.change.from),
+            (PlanViolation::Proposal, |_, it| it.change.finding = Some("backlog".to_owned())),
+            (PlanViolation::ProposalApprovals, |_, it| it.approved_by.clear()),
+            (PlanViolation::ProposalApprovals, |_, it| it.approved_by[0].owner = Some("other".to_owned())),
+            (PlanViolation::ProposalApprovals, |genesis, _| grant(genesis).approvals = 2),
+            (PlanViolation::Grant, |genesis, _| grant(genesis).mode = PolicyMode::Shadow),
+            (PlanViolation::Grant, |genesis, _| grant(genesis).max_step = Some(1)),
+            (PlanViolation::Grant, |genesis, _| grant(genesis).targets = ["other".to_owned()].into()),
+            (PlanViolation::Grant, |_, it| it.change.hold = Some(Millis::from_secs(60))),
+            (PlanViolation::Calendar, |genesis, _| freeze_in_five_minutes(genesis)),
+        ];
+        let mut genesis = backlog_genesis();
+        let proposal = approved_proposal(&mut genesis);
+        let mut valid = snapshot(&genesis);
+        valid.restraints.proposals.due.push(proposal.clone());
+        let [derived] = &plan(&valid, &[]).plans[..] else { panic!("one plan") };
+        assert_eq!(check(derived, &valid, &[]), Ok(()));
+        for (nth, (expected, edit)) in cases.into_iter().enumerate() {
+            let (mut genesis, mut proposal) = (genesis.clone(), proposal.clone());
+            edit(&mut genesis, &mut proposal);
+            let mut edited = snapshot(&genesis);
+            edited.restraints.proposals.due.push(proposal);
+            let violations = check(derived, &edited, &[]).expect_err("the plan is not allowed");
+            assert!(violations.contains(&expected), "case {nth}: {violations:?}");
+        }
+        valid.restraints.proposals.held.insert(derived.target.clone(), (Digest::ZERO, String::new()));
+        assert!(check(derived, &valid, &[]).is_err_and(|it| it.contains(&PlanViolation::Held)));
+    }
+}

@@ -1,0 +1,104 @@
+//! Derives plans from approved proposals and from holds that have ended (rules PLAN-38 to PLAN-40).
+
+use std::collections::BTreeSet;
+
+use super::CyclePlanner;
+use quorate_documents::{
+    finding::Certainty,
+    plan::{
+        DecimalValue, OnStale, Plan, PlanReason, PlanVerification, Preconditions, Risk, VerifyElse, VerifyOp,
+    },
+};
+use quorate_knowledge::proposal::{Proposal, TargetFacts};
+use quorate_types::Millis;
+
+/// The time within which an agent must apply a proposal's plan. It equals a policy's default `expiry`.
+const PLAN_LIFETIME: Millis = Millis::from_secs(15 * 60);
+
+impl CyclePlanner<'_> {
+    /// Returns the plans for the proposals that are due, oldest first, and reserves their targets.
+    pub(super) fn plan_proposals(&mut self) -> Vec<Plan> {
+        let (snapshot, mut plans) = (self.snapshot, Vec::new());
+        let due = &snapshot.restraints.proposals.due;
+        let failed = snapshot
+            .genesis
+            .policies
+            .iter()
+            .filter(|policy| !due.is_empty() && self.failed_plan(policy).is_some());
+        let rolling_back: BTreeSet<_> =
+            failed.filter_map(|policy| Some(&policy.action.as_ref()?.target)).collect();
+        for proposal in due {
+            let target = &proposal.change.target;
+            let is_free = !rolling_back.contains(target) && !self.proposed_targets.contains_key(target);
+            let Some(index) = snapshot.genesis.target_index(target).filter(|_| is_free) else { continue };
+            if let Some(plan) = self.plan_proposal(proposal, index).filter(|plan| self.check(plan).is_ok()) {
+                self.changing.set_changing(snapshot.genesis, index, true);
+                self.proposed_targets.insert(target, proposal);
+                plans.push(plan);
+            }
+        }
+        plans
+    }
+
+    fn plan_proposal(&self, proposal: &Proposal, index: usize) -> Option<Plan> {
+        let (snapshot, change) = (self.snapshot, &proposal.change);
+        let (genesis, now) = (snapshot.genesis, snapshot.now);
+        let facts = TargetFacts {
+            genesis,
+            target: &genesis.targets[index],
+            state: snapshot.targets.get(&change.target)?,
+            blockers: snapshot.restraints.targets.get(&change.target).copied().unwrap_or_default(),
+            is_stopped: snapshot.stopped.contains_key(&change.target),
+            now,
+        };
+        let (from, to, reason) = if proposal.is_open() {
+            let has_finding = |policy: &str| {
+                self.findings_for_policy(policy)
+                    .any(|it| it.window == snapshot.window && it.symptom.certainty() == Certainty::Proven)
+            };
+            facts
+                .check_timing(change, has_finding, self.changing.exceeded_cluster_limit(genesis, index))
+                .ok()?;
+            (change.from, change.to, PlanReason::Proposal)
+        } else {
+            (change.to, change.from, PlanReason::Rollback)
+        };
+        let by = now.plus(genesis.governance.proposals.verify_within);
+        let named =
+            change.finding.as_ref().and_then(|name| genesis.policy(name)).filter(|_| proposal.is_open());
+        let unverified = || PlanVerification {
+            series: String::new(),
+            op: VerifyOp::Present,
+            value: DecimalValue { value: 0, scale: 0, unit: String::new() },
+            by,
+            otherwise: VerifyElse::Finding,
+        };
+        let mut plan = Plan {
+            v: 1,
+            cluster: snapshot.cluster,
+            epoch: snapshot.epoch,
+            target: change.target.clone(),
+            seq: snapshot.cycle,
+            prev: facts.state.newest_plan,
+            issued_at: now,
+            not_before: now,
+            expires_at: now.plus(PLAN_LIFETIME.max(genesis.parameters.activation_limit)),
+            desired: to,
+            preconditions: Preconditions { state: from },
+            limits: facts.target.kind.limits(),
+            verify: named
+                .and_then(|policy| super::build_plan_verification(policy, reason, by).ok())
+                .unwrap_or_else(unverified),
+            rollback: from,
+            on_stale: OnStale::Hold,
+            evidence: self.evidence_digest(),
+            policy: proposal.id,
+            risk: Risk::Low,
+            reason,
+        };
+        if proposal.is_open() {
+            self.calendars.restrict(&mut plan, None).ok()?;
+        }
+        Some(plan)
+    }
+}
