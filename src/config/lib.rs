@@ -19,6 +19,7 @@ mod policy_text;
 mod replica;
 mod scale;
 pub mod signer;
+pub mod time_zones;
 mod values;
 mod webhook;
 

@@ -13,11 +13,11 @@ use std::{
 use toml::Spanned;
 
 use self::action::check_then_clause;
-pub(crate) use self::each::ROW_KEYS;
 use self::expression::ParsedCondition;
 pub use self::proposal::{DiscoveredState, DiscoveryProposal, EngineListing, MetricLabel};
 use self::target::FileTarget;
 use self::text::{CapacityText, CycleText, ForEachText, PolicyFileText, PolicyText, SeriesText, WhenText};
+pub(crate) use self::{calendar::DAY_NAMES, each::ROW_KEYS};
 use crate::values::Decimal;
 use quorate_documents::{
     genesis::{
@@ -254,6 +254,7 @@ impl PolicyFileText {
         let times = |rules| check_cycle(self.cycle.as_ref(), rules, source);
         let (parameters, rules_1_parameters) =
             (times(rules.unwrap_or(Rules::NEWEST))?, Box::new(times(Rules::OLDEST)?));
+        let (governance, locations) = governance::check_governance(&self, source)?;
         let targets = each::check_targets(self.target, source)?;
         let sources = trust::check_sources(self.source, source)?;
         let mut names = BTreeMap::new();
@@ -291,20 +292,25 @@ impl PolicyFileText {
         let any_key = SecretKey::from_seed(&[0; 32]).public();
         let completed = targets.iter().map(|target| target.to_target("owner".to_owned(), any_key)).collect();
         let relays = trust::sorted_relays(&self.relay);
-        let outline = Genesis { relays, ..Genesis::new(rules.unwrap_or(Rules::NEWEST), parameters, completed, sources) }
-
-            .with_policies(&policies)
-            .and_then(|genesis| genesis.check().map(|()| Box::new(genesis)))
-            .map_err(|error| {
-                if let GenesisError::Instances { name, .. } = &error {
-                    return source.error(names[name].clone(), error.to_string());
-                }
-                let is_blamed = |it: &&text::RelayText| matches!(&error, GenesisError::Relay { name, .. } if name == it.name.get_ref());
-                match self.relay.iter().rfind(is_blamed) {
-                    Some(relay) => source.error(relay.name.span(), error.to_string()),
-                    None => ConfigError::for_whole_file(source.file, error.to_string()),
-                }
-            })?;
+        let locate = |error: GenesisError| {
+            let span = if let GenesisError::Instances { name, .. } = &error {
+                names.get(name).cloned()
+            } else if let GenesisError::Relay { name, .. } = &error {
+                self.relay.iter().rfind(|it| name == it.name.get_ref()).map(|it| it.name.span())
+            } else if let GenesisError::Governance(error) = &error {
+                locations.find(error)
+            } else {
+                None
+            };
+            span.map_or_else(
+                || ConfigError::for_whole_file(source.file, error.to_string()),
+                |span| source.error(span, error.to_string()),
+            )
+        };
+        let plain = Genesis::new(rules.unwrap_or(Rules::NEWEST), parameters, completed, sources);
+        let outline =
+            Box::new(Genesis { relays, governance, ..plain }.with_policies(&policies).map_err(locate)?);
+        outline.check().map_err(locate)?;
         Ok(PolicyFile { rules, outline, has_cycle_table, rules_1_parameters, targets })
     }
 }
@@ -409,6 +415,29 @@ impl PolicyText {
         source: ConfigText<'_>,
     ) -> Result<ParsedCondition, ConfigError> {
         let when = self.when.get_ref();
+        if let Some(schedule) =
+            governance::check_schedule(when.during.as_ref(), when.outside.as_ref(), source)?
+        {
+            let has_series = self.series.is_some()
+                || self.statistic.is_some()
+                || self.combine.is_some()
+                || !self.inputs.is_empty();
+            let has_timing = when.hold.is_some() || when.over.is_some() || when.sensitivity.is_some();
+            if has_series
+                || has_timing
+                || when.expr.is_some()
+                || when.has_non_detector_condition()
+                || when.has_detector()
+            {
+                let message = format!(
+                    "a calendar as a condition takes no series and no other keys; to limit when this policy acts, move `{}` to `then`",
+                    schedule.keyword()
+                );
+                return Err(source.error(self.when.span(), message));
+            }
+            let (indicator, condition) = schedule.to_condition();
+            return Ok(ParsedCondition { indicator, condition, offsets: Vec::new() });
+        }
         let Some(expression) = &when.expr else {
             if let Some(name) = self.inputs.keys().next() {
                 let message = "`inputs` can only be used with an expression: `when = { expr = \"...\" }`";
@@ -549,7 +578,7 @@ fn check_when_clause(when: Spanned<WhenText>, source: ConfigText<'_>) -> Result<
         }
         (_, _, _, _) => {
             let message = "a condition needs exactly one of `above`, `below`, `absent`, `inactive`, `capacity`, \
-                 `unusual`, `burns`, `reaches`, `stalls_while` and `expr`";
+                 `unusual`, `burns`, `reaches`, `stalls_while`, `expr`, `during` and `outside`";
             return Err(source.error(whole, message));
         }
     };
@@ -593,6 +622,7 @@ fn check_interval_multiple(
 
 mod action;
 mod advice;
+mod calendar;
 mod candidate;
 mod conservation;
 mod controls;
@@ -600,6 +630,7 @@ mod detection;
 mod each;
 mod expression;
 mod fallback;
+mod governance;
 mod limit;
 mod proposal;
 mod target;

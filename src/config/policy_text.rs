@@ -4,9 +4,13 @@
 use serde::Serialize;
 use std::{collections::BTreeMap, fmt::Write as _};
 
-use crate::policy_file::ROW_KEYS;
+use crate::{
+    policy_file::{DAY_NAMES, ROW_KEYS},
+    time_zones::{format_local_minute, format_minutes, zone_table},
+};
 use quorate_documents::{
     genesis::Genesis,
+    governance::{Governance, ProposalSettings},
     observation::AttributeValue,
     policy::{
         ActionKind, Approvals, BoundSource, CapacityModelSpec, Condition, DetectorSpec, DirectionState,
@@ -68,12 +72,65 @@ fn render_with_targets(genesis: &Genesis, put_tables: impl Fn(&mut PolicyTextWri
         lines.write_key("key", relay.ed25519);
         lines.write_key("sources", &relay.sources);
     }
+    write_proposers(&mut lines, &genesis.governance);
+    write_calendars(&mut lines, &genesis.governance);
     for (policy, indices) in genesis.declarations() {
         let action = genesis.policies[indices].first().unwrap_or(policy).action.as_ref();
         let target = action.and_then(|action| genesis.target(&action.target));
         write_policy(&mut lines, policy, target.map(|target| &target.kind));
+        if let Some(schedule) = genesis.governance.schedules.get(&policy.name) {
+            lines.write_key(schedule.keyword(), &schedule.calendar);
+        }
     }
     lines.0
+}
+
+fn write_proposers(lines: &mut PolicyTextWriter, Governance { proposals, proposers, .. }: &Governance) {
+    if *proposals != ProposalSettings::default() {
+        lines.write_line("\n[proposals]");
+        lines.write_key("approvals", proposals.approvals);
+        lines.write_key("approve_within", format_duration(proposals.approve_within));
+        lines.write_key("max_hold", format_duration(proposals.max_hold));
+        lines.write_key("verify_within", format_duration(proposals.verify_within));
+    }
+    for (name, proposer) in proposers {
+        lines.write_line("\n[[proposer]]");
+        lines.write_key("name", name);
+        lines.write_key("key", proposer.ed25519);
+        lines.write_key("owner", &proposer.owner);
+        lines.write_key("targets", &proposer.targets);
+        lines.write_key("changes", &proposer.changes);
+        lines.write_key("max_step", proposer.max_step);
+        lines.write_key("per_hour", proposer.per_hour);
+        lines.write_key("approvals", proposer.approvals);
+        lines.write_key("mode", proposer.mode);
+        lines.write_key("only_when", &proposer.only_when);
+    }
+}
+
+fn write_calendars(lines: &mut PolicyTextWriter, Governance { calendars, .. }: &Governance) {
+    for (name, calendar) in calendars {
+        lines.write_line("\n[[calendar]]");
+        lines.write_key("name", name);
+        lines.write_key("time_zone", &calendar.zone.name);
+        let weekly = calendar.weekly.iter().map(|period| {
+            let days =
+                (0..).zip(DAY_NAMES).filter(|(bit, _)| period.days >> bit & 1 == 1).map(|(_, day)| day);
+            let (from, to) = (format_minutes(period.from), format_minutes(period.to));
+            format!("{{ days = {:?}, from = {from:?}, to = {to:?} }}", Vec::from_iter(days))
+        });
+        let once = calendar.once.iter().map(|(from, to)| {
+            format!("{{ from = {:?}, to = {:?} }}", format_local_minute(*from), format_local_minute(*to))
+        });
+        for (key, periods) in [("weekly", Vec::from_iter(weekly)), ("once", once.collect())] {
+            if !periods.is_empty() {
+                lines.write_line(format_args!("{key} = [{}]", periods.join(", ")));
+            }
+        }
+        lines.write_key("freezes", Some(&calendar.freezes).filter(|patterns| !patterns.is_empty()));
+    }
+    let zones: BTreeMap<_, _> = calendars.values().map(|it| (it.zone.name.as_str(), &it.zone)).collect();
+    zones.into_values().filter(|zone| zone.name != "UTC").for_each(|zone| lines.write_line(zone_table(zone)));
 }
 
 #[derive(Default)]
@@ -203,12 +260,20 @@ fn write_policy(lines: &mut PolicyTextWriter, policy: &Policy, kind: Option<&Tar
             format_toml_value(&each.except)
         ));
     }
-    if !is_check && !matches!(condition, Condition::Expression { .. }) {
+    let schedule = policy.calendar_condition();
+    if !is_check && schedule.is_none() && !matches!(condition, Condition::Expression { .. }) {
         lines.write_line(format_args!("series = {}", format_selector(&indicator.selector)));
         lines.write_key("statistic", indicator.statistic);
         lines.write_key("combine", indicator.combine);
     }
-    write_condition(lines, condition, indicator, *over);
+    match schedule {
+        Some(it) => lines.write_line(format_args!(
+            "when = {{ {} = {} }}",
+            it.keyword(),
+            format_toml_value(&it.calendar)
+        )),
+        None => write_condition(lines, condition, indicator, *over),
+    }
     if let Some(action) = action {
         lines.write_line("[policy.then]");
         lines.write_key("target", (!policy.acts_on_each_target()).then_some(&action.target));

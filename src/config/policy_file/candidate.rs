@@ -92,6 +92,7 @@ impl<'a> CandidateValidator<'a> {
         let targets = self.named.iter().cloned().chain([target]).collect();
         let genesis =
             Genesis::new(self.outline.rules, self.outline.parameters, targets, self.outline.sources.clone());
+        let genesis = Genesis { governance: self.outline.governance.clone(), ..genesis };
         let misfits = match genesis.with_policies(&self.policies) {
             Ok(genesis) => matches!(genesis.check_policies(), Err(GenesisError::Instances { .. })),
             // If a template fails for an ordinary name, it needs a label that the table lacks.

@@ -5,7 +5,11 @@ use serde::Deserialize;
 use std::collections::BTreeMap;
 use toml::Spanned;
 
-use super::limit::LimitText;
+use super::{
+    calendar::{CalendarText, ZoneText},
+    governance::{ProposalsText, ProposerText},
+    limit::LimitText,
+};
 use crate::values::{AttributeLiteral, Decimal};
 use quorate_documents::{
     plan::OnStale,
@@ -24,6 +28,14 @@ pub(super) struct PolicyFileText {
     pub(super) source: Vec<BoundSourceText>,
     #[serde(default)]
     pub(super) relay: Vec<RelayText>,
+    #[serde(default)]
+    pub(super) proposals: ProposalsText,
+    #[serde(default)]
+    pub(super) proposer: Vec<ProposerText>,
+    #[serde(default)]
+    pub(super) calendar: Vec<CalendarText>,
+    #[serde(default)]
+    pub(super) time_zone: Vec<ZoneText>,
     #[serde(default)]
     pub(super) policy: Vec<Spanned<PolicyText>>,
     #[serde(default)]
@@ -220,6 +232,8 @@ pub(super) struct WhenText {
     pub(super) reaches: Option<Spanned<ReachesText>>,
     pub(super) stalls_while: Option<Spanned<SeriesText>>,
     pub(super) expr: Option<Spanned<String>>,
+    pub(super) during: Option<Spanned<String>>,
+    pub(super) outside: Option<Spanned<String>>,
 }
 
 impl WhenText {
@@ -304,6 +318,8 @@ pub(super) struct ThenText {
     pub(super) fallback: Option<Spanned<FallbackText>>,
     pub(super) witness: Option<Spanned<NamesText>>,
     pub(super) approvals: Option<Spanned<ApprovalsText>>,
+    pub(super) during: Option<Spanned<String>>,
+    pub(super) outside: Option<Spanned<String>>,
 }
 
 #[derive(Deserialize)]

@@ -1,0 +1,174 @@
+//! Validates the `[[calendar]]` and `[[time_zone]]` tables of a policy file.
+
+use jiff::{
+    SignedDuration, Timestamp,
+    civil::{Date, DateTime},
+    tz::Offset,
+};
+use serde::Deserialize;
+use std::collections::{BTreeMap, BTreeSet};
+use toml::Spanned;
+
+use quorate_documents::governance::{Calendar, MINUTES_PER_DAY, WeeklyPeriod, ZoneOffsets};
+use quorate_runtime::config_file::{ConfigError, ConfigText};
+use quorate_types::UnixMillis;
+
+/// The names of the days, in the order of the bits of [`WeeklyPeriod::days`].
+pub(crate) const DAY_NAMES: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct CalendarText {
+    pub(super) name: Spanned<String>,
+    time_zone: Spanned<String>,
+    #[serde(default)]
+    weekly: Vec<WeeklyText>,
+    #[serde(default)]
+    once: Vec<OnceText>,
+    #[serde(default)]
+    freezes: BTreeSet<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct WeeklyText {
+    days: Option<Vec<Spanned<String>>>,
+    from: Spanned<String>,
+    to: Spanned<String>,
+}
+
+/// A period whose ends are strings or TOML dates.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct OnceText {
+    from: Spanned<toml::Value>,
+    to: Spanned<toml::Value>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ZoneText {
+    name: Spanned<String>,
+    until: Spanned<String>,
+    offsets: Vec<Spanned<String>>,
+}
+
+pub(super) fn check_calendars(
+    calendars: &[CalendarText],
+    zones: &[ZoneText],
+    source: ConfigText<'_>,
+) -> Result<BTreeMap<String, Calendar>, ConfigError> {
+    let mut known = BTreeMap::from([("UTC", ZoneOffsets::utc())]);
+    for ZoneText { name, until, offsets } in zones {
+        let expected = "write the offsets again with `quorate policy zones FILE`";
+        let offsets = offsets
+            .iter()
+            .map(|text| parse(text, parse_offset, expected, source))
+            .collect::<Result<_, _>>()?;
+        let zone = ZoneOffsets {
+            name: name.get_ref().clone(),
+            offsets,
+            until: parse(until, parse_instant, expected, source)?,
+        };
+        if known.insert(name.get_ref(), zone).is_some() {
+            return Err(
+                source.error(name.span(), "this time zone appears twice, or is UTC, which needs no table")
+            );
+        }
+    }
+    let mut checked = BTreeMap::new();
+    for CalendarText { name, time_zone, weekly, once, freezes } in calendars {
+        let Some(zone) = known.get(time_zone.get_ref().as_str()).cloned() else {
+            let message = format!(
+                "the file has no offsets for this time zone; add them with `quorate policy zones {}`",
+                source.file
+            );
+            return Err(source.error(time_zone.span(), message));
+        };
+        let calendar = Calendar {
+            zone,
+            weekly: weekly.iter().map(|period| check_weekly(period, source)).collect::<Result<_, _>>()?,
+            once: once.iter().map(|period| check_once(period, source)).collect::<Result<_, _>>()?,
+            freezes: freezes.clone(),
+        };
+        if checked.insert(name.get_ref().clone(), calendar).is_some() {
+            return Err(source.error(name.span(), format!("calendar {} appears twice", name.get_ref())));
+        }
+    }
+    Ok(checked)
+}
+
+fn parse<T>(
+    text: &Spanned<String>,
+    read: fn(&str) -> Option<T>,
+    expected: &str,
+    source: ConfigText<'_>,
+) -> Result<T, ConfigError> {
+    read(text.get_ref())
+        .ok_or_else(|| source.error(text.span(), format!("this value is invalid; {expected}")))
+}
+
+fn check_weekly(
+    WeeklyText { days, from, to }: &WeeklyText,
+    source: ConfigText<'_>,
+) -> Result<WeeklyPeriod, ConfigError> {
+    let mut bits = if days.is_some() { 0 } else { 0b111_1111 };
+    for text in days.iter().flatten() {
+        bits |= parse(
+            text,
+            parse_days,
+            "use mon, tue, wed, thu, fri, sat, sun, or a range such as mon-fri",
+            source,
+        )?;
+    }
+    let time = |text| parse(text, parse_time_of_day, "use a time from 00:00 to 24:00", source);
+    Ok(WeeklyPeriod { days: bits, from: time(from)?, to: time(to)? })
+}
+
+fn parse_days(text: &str) -> Option<u8> {
+    let index = |name: &str| DAY_NAMES.iter().position(|day| day.eq_ignore_ascii_case(name));
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    let (first, last) = (index(first)?, index(last)?);
+    Some((0..=(last + 7 - first) % 7).fold(0, |bits, step| bits | 1 << ((first + step) % 7)))
+}
+
+fn parse_time_of_day(text: &str) -> Option<u16> {
+    let (hours, minutes) =
+        text.split_once(':').filter(|(hours, minutes)| minutes.len() == 2 && !hours.starts_with('+'))?;
+    let (hours, minutes): (u8, u8) = (hours.parse().ok()?, minutes.parse().ok()?);
+    Some(u16::from(hours) * 60 + u16::from(minutes)).filter(|total| minutes < 60 && *total <= MINUTES_PER_DAY)
+}
+
+fn check_once(OnceText { from, to }: &OnceText, source: ConfigText<'_>) -> Result<(u64, u64), ConfigError> {
+    let minute = |value: &Spanned<toml::Value>, is_end: bool| {
+        let text = value.get_ref().as_str().map_or_else(|| value.get_ref().to_string(), str::to_owned);
+        parse_local_minute(&text, is_end).ok_or_else(|| {
+            let message = "use a date such as \"2027-12-20\", or a local time such as \"2027-12-20 18:00\", without an offset";
+            source.error(value.span(), message)
+        })
+    };
+    Ok((minute(from, false)?, minute(to, true)?))
+}
+
+/// Parses a local time into minutes since 1970. A date without a time means the whole day.
+fn parse_local_minute(text: &str, is_end: bool) -> Option<u64> {
+    let (date, time) = text.split_once([' ', 'T']).map_or((text, None), |(date, time)| (date, Some(time)));
+    let midnight = Offset::UTC.to_timestamp(DateTime::from(date.parse::<Date>().ok()?)).ok()?;
+    let minutes = match time {
+        Some(time) => parse_time_of_day(time).or_else(|| parse_time_of_day(time.strip_suffix(":00")?))?,
+        None => u16::from(is_end) * MINUTES_PER_DAY,
+    };
+    u64::try_from(midnight.checked_add(SignedDuration::from_mins(minutes.into())).ok()?.as_second() / 60).ok()
+}
+
+fn parse_instant(text: &str) -> Option<UnixMillis> {
+    u64::try_from(text.parse::<Timestamp>().ok()?.as_millisecond()).ok().map(UnixMillis::new)
+}
+
+/// Parses an entry such as `2027-03-28T01:00:00Z +02:00`.
+fn parse_offset(text: &str) -> Option<(UnixMillis, i16)> {
+    let (from, offset) = text.split_once(' ')?;
+    let (sign, size) =
+        offset.strip_prefix('+').map(|size| (1, size)).or_else(|| Some((-1, offset.strip_prefix('-')?)))?;
+    Some((parse_instant(from)?, sign * parse_time_of_day(size)?.cast_signed()))
+}

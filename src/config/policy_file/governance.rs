@@ -1,0 +1,115 @@
+//! Validates the `[proposals]` and `[[proposer]]` tables of a policy file, and the keys `during` and `outside`.
+
+use serde::Deserialize;
+use std::{collections::BTreeSet, ops::Range};
+use toml::Spanned;
+
+use super::{
+    calendar::check_calendars,
+    text::{KeyText, PolicyFileText},
+};
+use quorate_documents::{
+    governance::{ChangeKind, Governance, GovernanceError, ProposalSettings, Proposer, Schedule},
+    policy::PolicyMode,
+};
+use quorate_runtime::config_file::{ConfigError, ConfigText, DurationText};
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ProposalsText {
+    approvals: Option<u32>,
+    approve_within: Option<DurationText>,
+    max_hold: Option<DurationText>,
+    verify_within: Option<DurationText>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ProposerText {
+    name: Spanned<String>,
+    key: KeyText,
+    owner: Option<String>,
+    targets: BTreeSet<String>,
+    changes: BTreeSet<ChangeKind>,
+    max_step: Option<u32>,
+    per_hour: u32,
+    approvals: Option<u32>,
+    #[serde(default)]
+    mode: PolicyMode,
+    only_when: Option<String>,
+}
+
+/// The location of each calendar's, proposer's and policy's name.
+pub(super) struct NameLocations(Vec<(&'static str, Spanned<String>)>);
+
+impl NameLocations {
+    pub(super) fn find(&self, error: &GovernanceError) -> Option<Range<usize>> {
+        self.0
+            .iter()
+            .find(|(table, name)| *table == error.table && *name.get_ref() == error.name)
+            .map(|(_, name)| name.span())
+    }
+}
+
+/// Converts the tables. The genesis validates the result.
+pub(super) fn check_governance(
+    file: &PolicyFileText,
+    source: ConfigText<'_>,
+) -> Result<(Governance, NameLocations), ConfigError> {
+    let (text, defaults) = (&file.proposals, ProposalSettings::default());
+    let proposals = ProposalSettings {
+        approvals: text.approvals.unwrap_or(defaults.approvals),
+        approve_within: text.approve_within.map_or(defaults.approve_within, |it| it.0),
+        max_hold: text.max_hold.map_or(defaults.max_hold, |it| it.0),
+        verify_within: text.verify_within.map_or(defaults.verify_within, |it| it.0),
+    };
+    let mut governance = Governance {
+        proposals,
+        calendars: check_calendars(&file.calendar, &file.time_zone, source)?,
+        ..Governance::default()
+    };
+    let mut names: Vec<_> = file.calendar.iter().map(|it| ("calendar", it.name.clone())).collect();
+    for text in &file.proposer {
+        let proposer = Proposer {
+            ed25519: text.key.0,
+            owner: text.owner.clone(),
+            targets: text.targets.clone(),
+            changes: text.changes.clone(),
+            max_step: text.max_step,
+            per_hour: text.per_hour,
+            approvals: text.approvals.unwrap_or(defaults.approvals),
+            mode: text.mode,
+            only_when: text.only_when.clone(),
+        };
+        if governance.proposers.insert(text.name.get_ref().clone(), proposer).is_some() {
+            return Err(
+                source.error(text.name.span(), format!("proposer {} appears twice", text.name.get_ref()))
+            );
+        }
+        names.push(("proposer", text.name.clone()));
+    }
+    for policy in file.policy.iter().map(Spanned::get_ref) {
+        let then = policy.then.as_ref().map(Spanned::get_ref);
+        let schedule = then
+            .map(|then| check_schedule(then.during.as_ref(), then.outside.as_ref(), source))
+            .transpose()?;
+        governance
+            .schedules
+            .extend(schedule.flatten().map(|schedule| (policy.name.get_ref().clone(), schedule)));
+        names.push(("policy", policy.name.clone()));
+    }
+    Ok((governance, NameLocations(names)))
+}
+
+pub(super) fn check_schedule(
+    during: Option<&Spanned<String>>,
+    outside: Option<&Spanned<String>>,
+    source: ConfigText<'_>,
+) -> Result<Option<Schedule>, ConfigError> {
+    if let Some(outside) = outside.filter(|_| during.is_some()) {
+        return Err(source.error(outside.span(), "use only one of `during` and `outside`"));
+    }
+    Ok(during
+        .or(outside)
+        .map(|name| Schedule { calendar: name.get_ref().clone(), is_during: during.is_some() }))
+}
