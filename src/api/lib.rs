@@ -10,6 +10,7 @@ pub mod on_call;
 mod outcome;
 mod outdated_agents;
 pub mod pages;
+pub mod proposals;
 mod responses;
 pub mod routes;
 mod series;

@@ -202,7 +202,7 @@ pub struct ListenerMetrics {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Expiry {
-    /// The item that expires: `certificate`, `root`, or `token NAME`.
+    /// The item that expires: `certificate`, `root`, `token NAME`, or `time zone table NAME`.
     pub what: String,
     /// The time at which it expires.
     pub at_ms: UnixMillis,
@@ -228,7 +228,7 @@ pub fn encode_expiries(
     if expiries.is_empty() {
         return Ok(());
     }
-    let help = "When a certificate, a token or the root expires, in seconds since 1970";
+    let help = "When a certificate, a token, a time zone table or the root expires, in seconds since 1970";
     let mut family = encoder.encode_descriptor("expires_seconds", help, None, MetricType::Gauge)?;
     for Expiry { what, at_ms } in expiries {
         let labels = [("what", what.as_str())];

@@ -42,6 +42,8 @@ routes! {
     OUTDATED_AGENTS = "/v1/outdated-agents", READER_SCOPES;
     POLICIES = "/v1/policies", READER_SCOPES;
     POLICIES_TEXT = "/v1/policies/text", READER_SCOPES;
+    PROPOSALS = "/v1/proposals", READER_SCOPES;
+    PROPOSAL_CHECK = "/v1/proposals/check", READER_SCOPES;
     REMOVED_TARGETS = "/v1/removed-targets", READER_SCOPES;
     REPLICAS = "/v1/replicas", READER_SCOPES;
     REPLICA_CASE = "/v1/replicas/{replica}/case", READER_SCOPES;

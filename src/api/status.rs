@@ -118,9 +118,12 @@ pub struct StatusSnapshot {
     /// The replica's dependencies other than its peers, and whether each one responds.
     #[serde(default)]
     pub edges: Vec<DependencyStatus>,
-    /// The expiry times of the certificate, the tokens and the root.
+    /// The expiry times of the certificate, the tokens, the root and the offsets of time zones.
     #[serde(default)]
     pub expires: Vec<Expiry>,
+    /// The number of proposals that wait for approval.
+    #[serde(default)]
+    pub waiting_proposals: usize,
     /// The committee's agreed assessment of each replica's conduct. Absent under rules version 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conduct: Option<ConductOverview>,
@@ -567,6 +570,7 @@ impl StatusSnapshot {
             without: vec!["its journal (being read)".to_owned()],
             edges: Vec::new(),
             expires: Vec::new(),
+            waiting_proposals: 0,
             conduct: None,
             margin: None,
             vitals: Vec::new(),

@@ -39,6 +39,7 @@ pub fn snapshot() -> StatusSnapshot {
         only_outbound: None,
     };
     StatusSnapshot {
+        waiting_proposals: 0,
         version: "0.1.0".to_owned(),
         replica: "r0".to_owned(),
         suspended: Vec::new(),

@@ -10,7 +10,7 @@ use crate::{
     evaluation::Evaluation,
     explanation::{Explanation, Link, Obstacle, Step, StepState},
     holds,
-    text::{describe_change, escape_line, format_date},
+    text::{describe_change, describe_stop_details, escape_line, format_date},
 };
 use quorate_cycle::Cycle;
 use quorate_documents::policy::{Policy, PolicyAction, PolicyMode};
@@ -217,7 +217,9 @@ impl ChainWalk<'_> {
                 .operators()
                 .find_by_key(key)
                 .map_or("a former operator or a lost quorum", |it| &it.name);
-            stop.since.map_or_else(|| by.to_owned(), |since| format!("{by} since {}", format_date(since)))
+            let since = stop.since.map_or_else(String::new, |since| format!(" since {}", format_date(since)));
+            let details = controls.map(|it| it.stop_details(key)).unwrap_or_default();
+            format!("{by}{since}{}", describe_stop_details(details.until, details.reason.as_deref()))
         });
         let stops: Vec<String> = stops.collect();
         if stops.is_empty() {

@@ -98,6 +98,8 @@ pub enum Link {
     Budget,
     /// Few enough other targets are changing.
     BlastRadius,
+    /// Whether calendars allow a plan now.
+    Calendar,
     /// The action would change the target, within its limits.
     Change,
     /// A quorum has signed the plan, and it is logged.

@@ -96,6 +96,8 @@ pub enum HistoryKind {
     PolicyChange,
     /// A new epoch started.
     Epoch,
+    /// Someone made or decided on a proposal, or a proposal reached another state.
+    Proposal,
 }
 
 /// A selection of history entries. An entry must match every field that is set.

@@ -17,6 +17,8 @@ pub(crate) const LIMIT_CHECKS: [(Link, &str); 3] = [
     (Link::BlastRadius, "within `changing_at_once`"),
 ];
 
+pub(crate) const EXTEND_OFFSETS: &str = "run `quorate policy zones FILE`, then `quorate policy apply FILE`";
+
 /// Returns how many of [`LIMIT_CHECKS`] the planner has certainly passed when it gives this reason.
 pub(crate) fn passed_limit_checks(why: &Hold) -> usize {
     if matches!(why, Hold::PlansPerHour { .. } | Hold::PolicyPlansPerHour { .. }) {
@@ -155,6 +157,18 @@ pub(crate) fn obstacle(why: &Hold, policy: &Policy, action: &PolicyAction) -> Bo
                 why.to_string()
             };
             Obstacle::new((Link::Change, Quiet), "no_change", "there is nothing to change", detail)
+        }
+        Hold::Proposal { .. } => new(Link::Target, Waiting, "proposal", "a proposal holds its target")
+            .next(format!("see `quorate proposal list --target {target}`")),
+        Hold::Frozen { until, .. } => {
+            new(Link::Calendar, Waiting, "frozen", "its target is frozen").until(*until)
+        }
+        Hold::NotScheduled { until, .. } => {
+            new(Link::Calendar, Waiting, "not_scheduled", "it may not act at this time").until(*until)
+        }
+        Hold::CalendarUnknown { .. } => {
+            new(Link::Calendar, Blocked, "calendar_unknown", "its calendar is out of date")
+                .next(EXTEND_OFFSETS)
         }
         Hold::Told | Hold::Answered => {
             new(Link::Change, Quiet, "answered", "it has already responded to this symptom")

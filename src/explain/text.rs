@@ -118,7 +118,11 @@ pub fn describe_selector(selector: &Selector) -> String {
 /// Describes what a policy found, with the numbers, such as `80 >= 20`.
 #[must_use]
 pub fn describe_symptom(policy: &Policy, finding: &Finding) -> String {
+    if let Some(schedule) = policy.calendar_condition().filter(|_| finding.symptom == Symptom::Threshold) {
+        return format!("it is {schedule}");
+    }
     let since = format_time(finding.since);
+
     match (&policy.condition, finding.symptom, finding.observed) {
         (_, Symptom::Blind, _) => format!("no usable reading since {since}, so the fallback is due"),
         (_, Symptom::Absence, _) => format!("no activity since {since}"),
@@ -253,6 +257,13 @@ pub fn describe_reading(reading: &IndicatorReading) -> String {
         }
         IndicatorReading::Unknown => "too few valid reports from replicas".to_owned(),
     }
+}
+
+/// Describes the end and the reason of a stop, to follow the operator's name. The reason is quoted and escaped.
+#[must_use]
+pub fn describe_stop_details(until: Option<UnixMillis>, reason: Option<&str>) -> String {
+    let until = until.map_or_else(String::new, |until| format!(" until {}", format_date(until)));
+    until + &reason.map_or_else(String::new, |reason| format!(" ({reason:?})"))
 }
 
 #[cfg(test)]

@@ -113,6 +113,9 @@ fn look_up(
     if operators.is_operator_or_owner(key) {
         return Ok(KeyHolder::Operator);
     }
+    if in_force.genesis.governance.proposer_by_key(id).is_some() {
+        return Ok(KeyHolder::Proposer);
+    }
     let relay = in_force.genesis.relays.iter().find(|relay| relay.ed25519 == raw);
     let mut controls = in_force.genesis.present_targets().filter_map(|(index, _)| operations.target(index));
     if !(is_for_telemetry && relay.is_some())

@@ -183,6 +183,16 @@ impl ReplicaStatusBuilder {
         now: UnixMillis,
     ) {
         (self.snapshot.edges, self.snapshot.expires) = (outside.dependency_statuses(), outside.expiries());
+        let zones = quorate_config::time_zones::time_zone_ends(&state.genesis().governance).into_iter();
+        self.snapshot.expires.extend(zones.map(|(name, at_ms)| quorate_api::listener::Expiry {
+            what: format!("time zone table {name}"),
+            at_ms,
+        }));
+        self.snapshot.waiting_proposals = state
+            .proposals()
+            .iter()
+            .filter(|it| it.state == quorate_knowledge::proposal::ProposalState::Waiting)
+            .count();
         self.snapshot.recovery_alarm = outside.recovery_alarm.get().cloned();
         self.lines.check_agents(&mut self.snapshot.targets, outside, state, now);
         let is_settled = self.progress.is_past_warm_up(self.snapshot.agreed_time_ms, &self.parameters);

@@ -88,6 +88,11 @@ fn describe_event(entry: &HistoryEntry) -> Option<String> {
             "Approval needed",
             format!("quorate plan approve {:.12} --operator-key KEY", entry.digest?.to_string()),
         ),
+        (HistoryKind::Proposal, "waiting") => (
+            "Approval needed",
+            format!("quorate proposal approve {:.12} --operator-key KEY", entry.digest?.to_string()),
+        ),
+        (HistoryKind::Proposal, "refused" | "ended") => ("Proposal ended", history()),
         (HistoryKind::Plan, "rollback") => ("Rolling back", history()),
         (HistoryKind::Receipt, "applied") => ("Applied", history()),
         (HistoryKind::Receipt, "reverted") => ("Rolled back", history()),

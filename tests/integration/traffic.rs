@@ -240,6 +240,7 @@ fn genesis() -> Genesis {
         }],
         instances: Default::default(),
         relays: Vec::new(),
+        governance: quorate_documents::governance::Governance::default(),
     }
 }
 

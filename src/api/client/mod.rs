@@ -642,14 +642,20 @@ async fn get(
     address: &str,
     bounds: ResponseLimits,
 ) -> Result<HttpResponse, SubmitResponse> {
+    let answer = get_any_status(client, breaker, address, bounds).await?;
+    if answer.status.is_success() { Ok(answer) } else { Err(classify_error(url, &answer)) }
+}
+
+async fn get_any_status(
+    client: &HttpClient,
+    breaker: &SharedCircuitBreaker,
+    address: &str,
+    bounds: ResponseLimits,
+) -> Result<HttpResponse, SubmitResponse> {
     let attempt = breaker.wait_and_start().await;
     let answer = client.get(address, bounds).await;
     record_attempt_outcome(attempt, &answer);
-    match answer {
-        Ok(answer) if answer.status.is_success() => Ok(answer),
-        Ok(answer) => Err(classify_error(url, &answer)),
-        Err(error) => Err(SubmitResponse::Unanswered(error.to_string())),
-    }
+    answer.map_err(|error| SubmitResponse::Unanswered(error.to_string()))
 }
 
 /// Classifies an error response. A 4xx status is permanent, except for 408 and 429. Everything else is

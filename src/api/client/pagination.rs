@@ -91,6 +91,33 @@ impl OperatorClient {
         Ok(self.await_agreement(answers, root, |_, _| {}, Vec::clone).await?.0)
     }
 
+    /// Polls `path` until `part` extracts the same value from the responses of enough replicas. `part` gets `None`
+    /// for status 404, and returns `None` to keep waiting.
+    ///
+    /// # Errors
+    /// Returns [`OperatorClientError::NoAgreement`] if too few replicas agree in time.
+    pub async fn fetch_agreed<A: DeserializeOwned + Clone + Send + 'static, T: Clone + PartialEq>(
+        &self,
+        path: String,
+        root: &VerifiedRoot,
+        part: impl Fn(Option<A>) -> Option<T>,
+    ) -> Result<T, OperatorClientError> {
+        let needed = self.agreement_threshold(root);
+        let mut answers =
+            self.poll_replicas_with(move |reader: PageReader| reader.fetch_if_found::<A>(path.clone()));
+        while answers.next(|_: &str, _: &SubmitResponse| {}).await {
+            let parts = answers.filter_map_responses(|answer| part(answer.clone()));
+            if let Some((agreed, _)) = super::find_agreed_value(&parts, needed) {
+                return Ok(agreed.clone());
+            }
+            let answered = answers.filter_map_responses(Some).len();
+            if answered + answers.pending_count(answered) < needed {
+                break;
+            }
+        }
+        Err(OperatorClientError::NoAgreement { needed, troubles: answers.errors() })
+    }
+
     /// Requests `path` from the replicas, and returns the first response that `verify` accepts. Returns `None`
     /// once every replica has failed or sent something else.
     pub async fn fetch_verified<T>(&self, path: &str, verify: impl Fn(&[u8]) -> Option<T>) -> Option<T> {
@@ -154,6 +181,20 @@ impl PageReader {
         }
         serde_json::from_slice(&body).map_err(|error| {
             SubmitResponse::Refused(format!("{}{path}: the response is malformed: {error}", self.url))
+        })
+    }
+
+    async fn fetch_if_found<T: DeserializeOwned>(self, path: String) -> Result<Option<T>, SubmitResponse> {
+        let address = format!("{}{path}", self.url);
+        let answer = super::get_any_status(&self.client, &self.breaker, &address, PAGE_LIMITS).await?;
+        if answer.status == super::StatusCode::NOT_FOUND {
+            return Ok(None);
+        }
+        if !answer.status.is_success() {
+            return Err(super::classify_error(&self.url, &answer));
+        }
+        serde_json::from_slice(&answer.body).map_err(|error| {
+            SubmitResponse::Refused(format!("{address}: the response is malformed: {error}"))
         })
     }
 

@@ -279,6 +279,8 @@ async fn active_stops_need_f_plus_one_matching_replicas() {
         status.targets[0].stopped_by = counters
             .iter()
             .map(|counter| StopStatus {
+                reason: None,
+                until_ms: None,
                 operator: "bea".to_owned(),
                 mode: Mode::Hold,
                 keyid: operator_keys()[1].public().id(),

@@ -29,6 +29,8 @@ pub enum KeyHolder {
     Operator,
     /// An agent that is bound to at least one target.
     Agent,
+    /// A proposer, which may read and submit requests.
+    Proposer,
     /// A registered relay.
     Relay {
         /// The relay's name.
@@ -112,6 +114,10 @@ fn authorize(
         .map_err(|denial| describe_denial(denial, key.id()))?;
     let (role, scope) = match holder {
         KeyHolder::Operator => ("an operator", TokenScope::Operator),
+        KeyHolder::Proposer if path.starts_with(crate::routes::OPERATOR_REQUESTS) => {
+            ("a proposer", TokenScope::Operator)
+        }
+        KeyHolder::Proposer => ("a proposer", TokenScope::Read),
         KeyHolder::Agent => ("an agent", TokenScope::Agent),
         KeyHolder::Relay { .. } => ("a relay", TokenScope::Ingest),
     };
@@ -135,7 +141,7 @@ fn describe_denial(denial: KeyDenial, keyid: KeyId) -> Refusal {
             Denial::Unknown,
             format!(
                 "the cluster does not know the key with keyid {keyid}: an operator must be in the root, an agent \
-                 bound with `quorate agent enroll`, and a relay in the policy file"
+                 bound with `quorate agent enroll`, and a relay or proposer in the policy file"
             ),
         ),
         KeyDenial::NotYetKnown => Refusal {

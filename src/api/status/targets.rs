@@ -202,6 +202,12 @@ pub struct StopStatus {
     pub counter: u64,
     /// The agreed time at which the stop took effect. Absent if there was no agreed time yet.
     pub since_ms: Option<UnixMillis>,
+    /// The agreed time at which the stop ends. Absent if it lasts until it is lifted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub until_ms: Option<UnixMillis>,
+    /// The operator's reason, which is untrusted text.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
 }
 
 /// Aliases for names from earlier releases.

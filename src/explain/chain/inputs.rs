@@ -10,6 +10,7 @@ use crate::{
 };
 use quorate_documents::{
     finding::Symptom,
+    governance::Schedule,
     policy::{Condition, Indicator, Statistic, ThresholdSide},
     reading::IndicatorReading,
 };
@@ -32,6 +33,9 @@ impl ChainWalk<'_> {
                 detail,
             )
             .next("see `quorate status`"));
+        }
+        if let Some(schedule) = self.policy.calendar_condition() {
+            return self.check_calendar(&schedule);
         }
         let is_unconfirmed = finding.is_some_and(|finding| finding.symptom == Symptom::Unconfirmed);
         // An expression can be false without all of its inputs.
@@ -73,6 +77,29 @@ impl ChainWalk<'_> {
             (_, None) => {
                 self.pass(Link::Condition, "an earlier failure or plan still needs a response");
                 Ok(())
+            }
+        }
+    }
+
+    fn check_calendar(&mut self, schedule: &Schedule) -> Check {
+        let calendar = self.cycle.state().genesis().governance.calendars.get(&schedule.calendar);
+        let obstacle =
+            |state, reason, summary, detail| Obstacle::new((Link::Condition, state), reason, summary, detail);
+        match calendar.and_then(|calendar| calendar.contains(self.window_end())) {
+            Some(is_in) if is_in == schedule.is_during => {
+                self.pass(Link::Condition, schedule.to_string());
+                Ok(())
+            }
+            Some(_) => Err(obstacle(
+                StepState::Quiet,
+                "not_scheduled",
+                "it is not its time",
+                format!("it fires only {schedule}"),
+            )),
+            None => {
+                let detail = format!("the time zone offsets of calendar {} have run out", schedule.calendar);
+                Err(obstacle(StepState::Blocked, "calendar_unknown", "its calendar is out of date", detail)
+                    .next(crate::holds::EXTEND_OFFSETS))
             }
         }
     }

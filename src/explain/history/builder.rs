@@ -19,6 +19,7 @@ use quorate_knowledge::{
     fold::{ReplicatedState, requested_change_digest},
     log::change::{FoldChange, PlanEffect, PolicyChange, TargetUpdate},
     operator_request::{OperatorAction, TargetSelection, VerifiedOperatorRequest},
+    proposal::Proposal,
 };
 use quorate_types::{CycleNumber, Digest, Height, Protocol, TargetId, UnixMillis};
 
@@ -65,7 +66,7 @@ impl HistoryBuilder<'_> {
         what: &str,
         (target, seq, digest): (&TargetId, CycleNumber, Digest),
     ) -> &mut HistoryEntry {
-        let policy = self.policy_of_plan(target, digest);
+        let policy = self.policy_of_plan(target, digest).filter(|name| !Proposal::is_label(name));
         let entry = self.add(kind, who, what);
         (entry.targets, entry.policies) = (vec![target.to_string()], Vec::from_iter(policy));
         (entry.plan, entry.digest) = (Some(seq), Some(digest));
@@ -155,8 +156,14 @@ impl HistoryBuilder<'_> {
             let finding = evaluation.filter(|it| it.window.cycle == *seq)?.finding(index)?;
             Some(describe_cause(&genesis.policies[index], finding))
         };
+        let proposal = self.state.proposals().find(target, plan.policy);
         let (why, outcome, suffix) = if plan.reason == PlanReason::Rollback {
-            (Some("the previous plan did not help".to_owned()), Some("rollback"), " (a rollback)")
+            let is_hold = proposal.is_some_and(|it| it.effect.as_deref() != Some(PlanEffect::Worse.as_str()));
+            let why =
+                if is_hold { "the proposal's hold has ended" } else { "the previous plan did not help" };
+            (Some(why.to_owned()), Some("rollback"), " (a rollback)")
+        } else if let Some(proposal) = proposal {
+            (Some(quote_reason(&proposal.change.reason)), None, "")
         } else if needs_approval {
             (cause(), Some("awaiting_approval"), " (needs approval)")
         } else {
@@ -234,7 +241,12 @@ impl HistoryBuilder<'_> {
                 self.add(HistoryKind::Request, &who, &format!("signed {name}")).digest = digest;
                 return;
             }
-            OperatorAction::Stop { targets, .. } => (HistoryKind::Stop, selected(targets)),
+            OperatorAction::Stop { targets, .. } | OperatorAction::StopWithDetails { targets, .. } => {
+                (HistoryKind::Stop, selected(targets))
+            }
+            OperatorAction::Proposal { action } => {
+                (HistoryKind::Proposal, Vec::from_iter(action.target().map(ToString::to_string)))
+            }
             OperatorAction::Resume { targets, .. } => (HistoryKind::Resume, selected(targets)),
             OperatorAction::BindAgent { target, .. } | OperatorAction::UnbindAgent { target, .. } => {
                 (HistoryKind::Request, vec![target.to_string()])
@@ -252,8 +264,9 @@ impl HistoryBuilder<'_> {
             }
         };
         let limit = scope.targets.as_ref().map(|_| format!("within the operator's scope: {scope}"));
+        let why = Vec::from_iter(action.reason().map(quote_reason).into_iter().chain(limit)).join("; ");
         let entry = self.add(kind, &who, &action.to_string());
-        (entry.targets, entry.why) = (targets, limit);
+        (entry.targets, entry.why) = (targets, Some(why).filter(|why| !why.is_empty()));
     }
 
     fn add_target_update(&mut self, target: &TargetId, update: &TargetUpdate) {
@@ -277,6 +290,36 @@ impl HistoryBuilder<'_> {
                 );
                 (entry.plan, entry.outcome) = (Some(*seq), Some("withdrawn".to_owned()));
                 entry.why = Some("no agent sent a receipt".to_owned());
+                entry
+            }
+            TargetUpdate::StopEnded(operator) => {
+                let entry = self.add(
+                    HistoryKind::Resume,
+                    "the replicas",
+                    &format!("lifted the stop of {target} by {operator}"),
+                );
+                entry.why = Some("it reached its end".to_owned());
+                entry
+            }
+            TargetUpdate::PlanFrozen(seq, calendar) => {
+                let entry = self.add(
+                    HistoryKind::Target,
+                    "the replicas",
+                    &format!("put plan {seq} for {target} on hold"),
+                );
+                (entry.plan, entry.outcome) = (Some(*seq), Some("withdrawn".to_owned()));
+                entry.why = Some(format!("calendar {calendar} freezes the target"));
+                entry
+            }
+            TargetUpdate::Proposal(proposal) => {
+                let entry = self.add(
+                    HistoryKind::Proposal,
+                    &proposal.label(),
+                    &format!("{} ({})", proposal.describe_state(), proposal.change),
+                );
+                (entry.digest, entry.outcome) =
+                    (Some(proposal.id), Some(<&str>::from(&proposal.state).to_owned()));
+                entry.why = proposal.is_open().then(|| quote_reason(&proposal.change.reason));
                 entry
             }
             TargetUpdate::HaltedTemplate(template) => {
@@ -310,7 +353,8 @@ impl HistoryBuilder<'_> {
             }
             Some(_) | None => None,
         };
-        let in_force = quorate_documents::genesis::policies_digest(&change.after);
+        let in_force =
+            after.governance.digest_with(quorate_documents::genesis::policies_digest(&change.after));
         let signed_as = signed.map_or_else(String::new, |it| format!("signed as {:.12}, ", it.to_string()));
         let what = format!("changed the policies ({signed_as}in force as {:.12})", in_force.to_string());
         let who = Vec::from_iter(change.signed_by.keys().map(String::as_str)).join(", ");
@@ -339,9 +383,14 @@ impl HistoryBuilder<'_> {
     }
 }
 
+/// Marks a reason as its author's own words.
+fn quote_reason(reason: &str) -> String {
+    format!("reason given: {reason:?}")
+}
+
 fn describe_cause(policy: &Policy, finding: &Finding) -> String {
     let symptom = describe_symptom(policy, finding);
-    if finding.symptom == Symptom::Expression {
+    if finding.symptom == Symptom::Expression || policy.calendar_condition().is_some() {
         symptom
     } else {
         format!("{}: {symptom}", describe_selector(&policy.indicator.selector))

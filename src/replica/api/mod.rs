@@ -19,6 +19,7 @@ mod outdated_agents;
 mod pending;
 mod plans;
 mod policies;
+mod proposals;
 mod receipts;
 mod rejections;
 mod removed_targets;
@@ -49,7 +50,7 @@ use quorate_knowledge::fold::{ConductState, EpochContext, EvidenceLog, OperatorS
 use quorate_types::{Committee, SecretKey};
 
 pub use agent_activity::AgentActivity;
-pub(crate) use on_call::{OnCallSources, WhyQuestion};
+pub(crate) use on_call::{OnCallSources, Question};
 pub use openapi::OPENAPI_JSON;
 pub use pending::PendingDocuments;
 pub use policies::ActivePolicies;
@@ -137,6 +138,7 @@ pub fn router(api: AgentApi) -> Router {
         .merge(history::router())
         .merge(windows::router())
         .merge(review::router())
+        .merge(proposals::router())
         .merge(audit::router())
         .with_state(api)
         .merge(openapi::router())

@@ -1,4 +1,4 @@
-//! What the routes `why`, `history`, `review`, `audit` and `windows` share.
+//! What the routes `why`, `history`, `review`, `proposals`, `audit` and `windows` share.
 
 use axum::{Extension, extract::FromRequestParts, http::request::Parts};
 use std::sync::Arc;
@@ -9,24 +9,26 @@ use crate::recent_history::RecentHistory;
 use quorate_api::status::StatusSnapshot;
 use quorate_config::ReplicaConfig;
 use quorate_explain::Explanation;
+use quorate_knowledge::fold::ReplicatedState;
 use quorate_runtime::causes::error_chain;
 use quorate_store::{ArchiveReader, ConnectError};
 use quorate_types::Height;
 
-/// The number of questions that may wait for the control task. Further requests get status 503.
+/// The number of questions that may wait for the control task. Further requests for `why` get status 503.
 const QUESTION_QUEUE_CAPACITY: usize = 8;
 
-/// A request to the control task to explain some policies.
-#[derive(Debug)]
-pub(crate) struct WhyQuestion {
-    pub(crate) policies: Vec<String>,
-    pub(crate) answer: oneshot::Sender<Vec<Explanation>>,
+/// A request to the control task, which owns the replicated state.
+pub(crate) enum Question {
+    /// Explain these policies.
+    Why { policies: Vec<String>, answer: oneshot::Sender<Vec<Explanation>> },
+    /// Run a short function on the state.
+    Read(Box<dyn FnOnce(&ReplicatedState) + Send>),
 }
 
 /// The data behind these routes.
 #[derive(Clone, Debug)]
 pub(crate) struct OnCallSources {
-    pub(super) questions: mpsc::Sender<WhyQuestion>,
+    pub(super) questions: mpsc::Sender<Question>,
     pub(super) recent: RecentHistory,
     pub(super) status: watch::Receiver<StatusSnapshot>,
     /// A separate connection, so that a slow query here cannot keep plans from agents.
@@ -38,10 +40,21 @@ impl OnCallSources {
         recent: RecentHistory,
         status: watch::Receiver<StatusSnapshot>,
         config: &ReplicaConfig,
-    ) -> (Self, mpsc::Receiver<WhyQuestion>) {
+    ) -> (Self, mpsc::Receiver<Question>) {
         let (questions, receiver) = mpsc::channel(QUESTION_QUEUE_CAPACITY);
         let archive = config.database.as_ref().map(|url| Arc::new(ArchiveReader::new(url.reveal())));
         (Self { questions, recent, status, archive }, receiver)
+    }
+
+    /// Returns what `read` finds in the replicated state. Callers wait in order, so none can starve another.
+    pub(super) async fn read_state<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&ReplicatedState) -> T + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let (answer, answered) = oneshot::channel();
+        let question = Question::Read(Box::new(move |state| drop(answer.send(read(state)))));
+        self.questions.send(question).await.map_err(|_| ApiError::Stopping)?;
+        answered.await.map_err(|_| ApiError::Stopping)
     }
 
     /// Returns the database, or an error that says that `purpose` needs one.

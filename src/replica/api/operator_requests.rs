@@ -99,17 +99,13 @@ async fn post_operator_request(
     let envelope = body?;
     let committee = &api.members.committee;
     let (cluster, epoch) = (committee.cluster(), committee.epoch());
-    let rules = api.in_force.borrow().genesis.rules;
-    let request =
-        VerifiedOperatorRequest::verify_with_rules(rules, &envelope, &api.members.operators, cluster, epoch)
-            .map_err(|error| {
-                api.refused.increment(
-                    SubmissionKind::OperatorRequest,
-                    RejectionStage::Api,
-                    rejection_label(&error),
-                );
-                verification_error(&error)
-            })?;
+    let in_force = Arc::clone(&api.in_force.borrow());
+    let (rules, signers) = (in_force.genesis.rules, (&api.members.operators, &in_force.genesis.governance));
+    let request = VerifiedOperatorRequest::verify_with_proposers(rules, &envelope, signers, cluster, epoch)
+        .map_err(|error| {
+        api.refused.increment(SubmissionKind::OperatorRequest, RejectionStage::Api, rejection_label(&error));
+        verification_error(&error)
+    })?;
     let digest = request.digest();
     let queued = || {
         (StatusCode::ACCEPTED, Json(QueuedRequestResponse { digest, status: "queued", suspended: None }))
@@ -126,7 +122,6 @@ async fn post_operator_request(
         return Ok(Json(known.clone()).into_response());
     }
 
-    let in_force = Arc::clone(&api.in_force.borrow());
     let judged = api.operations.borrow().check_request(&request, api.members.epoch_context(&in_force));
     match judged {
         Ok(()) => {}
@@ -141,9 +136,12 @@ async fn post_operator_request(
         }
     }
     let (signer, envelope) = (request.operator().key.id(), request.envelope().to_json());
-    api.submitter
-        .submit(SubmissionKind::OperatorRequest, signer, ControlCommand::OperatorRequest { envelope })
-        .await?;
+    let command = ControlCommand::OperatorRequest { envelope };
+    if request.is_from_proposer() {
+        api.submitter.submit_for_proposer(signer, command).await?;
+    } else {
+        api.submitter.submit(SubmissionKind::OperatorRequest, signer, command).await?;
+    }
     Ok(queued())
 }
 
@@ -212,6 +210,7 @@ const fn rejection_label(error: &OperatorRequestError) -> &'static str {
         )
         | OperatorRequestError::Signatures(_)
         | OperatorRequestError::WrongCluster { .. }
+        | OperatorRequestError::NotAProposal
         | OperatorRequestError::WrongEpoch { .. } => "not_verified",
     }
 }
@@ -234,6 +233,7 @@ fn verification_error(error: &OperatorRequestError) -> ApiError {
         )
         | OperatorRequestError::Signatures(_)
         | OperatorRequestError::WrongCluster { .. }
+        | OperatorRequestError::NotAProposal
         | OperatorRequestError::WrongEpoch { .. } => ApiError::Refused(error.to_string()),
     }
 }
@@ -255,6 +255,7 @@ fn rejection_error(why: &OperatorRefusal) -> ApiError {
         | OperatorRefusal::BadTimes(_) => ApiError::BadRequest(why.to_string()),
         OperatorRefusal::Duplicate { .. }
         | OperatorRefusal::Motion(_)
+        | OperatorRefusal::Proposal(_)
         | OperatorRefusal::Expired(_)
         | OperatorRefusal::OldCounter { .. }
         | OperatorRefusal::CounterAhead { .. }

@@ -4,8 +4,15 @@
 //! This module verifies nothing. Invariant: every submission gets a reply: either the command is pending or
 //! ordered, or it was not accepted.
 
-use std::time::Duration;
-use tokio::sync::{mpsc, mpsc::error::TrySendError, oneshot};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+use tokio::{
+    sync::{mpsc, mpsc::error::TrySendError, oneshot},
+    time::Instant,
+};
 
 use super::{
     ApiError, RefusedDocuments, RejectionStage, SubmissionKind,
@@ -27,6 +34,11 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// of the urgent capacity, so padded requests signed with a stolen key cannot block stops or its suspension.
 const MAX_URGENT_REQUEST_BYTES: usize = 16 * 1024;
 
+/// The average interval between one proposer's requests, and how many may come at once. Refused proposals use no
+/// budget, so this is what keeps a proposer from filling the log.
+const PROPOSER_INTERVAL: Duration = Duration::from_secs(1);
+const PROPOSER_BURST: u32 = 20;
+
 /// A command submitted for ordering, with its reply channel.
 #[derive(Debug)]
 pub struct CommandSubmission {
@@ -44,6 +56,8 @@ pub struct Submitter {
     receipts: mpsc::Sender<CommandSubmission>,
     operator_requests: mpsc::Sender<CommandSubmission>,
     waiting: PendingDocuments,
+    /// For each proposer, the time at which its whole burst is available again.
+    proposer_pace: Arc<Mutex<BTreeMap<KeyId, Instant>>>,
     refused: RefusedDocuments,
 }
 
@@ -63,6 +77,7 @@ pub fn create_queues(refused: RefusedDocuments) -> (Submitter, SubmissionReceive
         receipts: receipt_sender,
         operator_requests: request_sender,
         waiting: PendingDocuments::default(),
+        proposer_pace: Arc::default(),
         refused,
     };
     (submitter, SubmissionReceiver { receipts, operator_requests })
@@ -102,6 +117,30 @@ impl Submitter {
         self.submit_for_target(None, kind, signer, command).await
     }
 
+    /// Submits a proposer's request. It has a rate limit of its own, and never uses the capacity reserved for stops.
+    pub(super) async fn submit_for_proposer(
+        &self,
+        signer: KeyId,
+        command: ControlCommand,
+    ) -> Result<(), ApiError> {
+        let kind = SubmissionKind::OperatorRequest;
+        if !self.admit_proposer(signer) {
+            self.refused.increment(kind, RejectionStage::Api, "signer_full");
+            return Err(ApiError::TooMany("this proposer sends more than one request per second".to_owned()));
+        }
+        self.enqueue((&self.receipts, CommandClass::Ordinary), None, kind, signer, command).await
+    }
+
+    fn admit_proposer(&self, signer: KeyId) -> bool {
+        let (mut pace, now) =
+            (self.proposer_pace.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        pace.retain(|_, rested| *rested > now);
+        let rested = pace.entry(signer).or_insert(now);
+        let is_admitted = *rested < now + PROPOSER_INTERVAL * PROPOSER_BURST;
+        *rested += PROPOSER_INTERVAL * u32::from(is_admitted);
+        is_admitted
+    }
+
     /// Submits a command like [`Self::submit`], but applies the signer's quota separately to each target.
     pub(super) async fn submit_for_target(
         &self,
@@ -110,12 +149,23 @@ impl Submitter {
         signer: KeyId,
         command: ControlCommand,
     ) -> Result<(), ApiError> {
-        let (queue, share) = match kind {
+        let lane = match kind {
             SubmissionKind::Receipt => (&self.receipts, CommandClass::Ordinary),
             SubmissionKind::OperatorRequest | SubmissionKind::Root => {
                 (&self.operator_requests, CommandClass::Urgent)
             }
         };
+        self.enqueue(lane, target, kind, signer, command).await
+    }
+
+    async fn enqueue(
+        &self,
+        (queue, share): (&mpsc::Sender<CommandSubmission>, CommandClass),
+        target: Option<TargetId>,
+        kind: SubmissionKind,
+        signer: KeyId,
+        command: ControlCommand,
+    ) -> Result<(), ApiError> {
         let refused = |reason, error| {
             self.refused.increment(kind, RejectionStage::Api, reason);
             error

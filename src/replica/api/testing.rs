@@ -68,6 +68,7 @@ pub(crate) fn genesis() -> Genesis {
         policies,
         instances: Default::default(),
         relays: Vec::new(),
+        governance: quorate_documents::governance::Governance::default(),
     }
 }
 

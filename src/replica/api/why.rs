@@ -11,7 +11,7 @@ use serde::Deserialize;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-use super::{AgentApi, ApiError, OnCallSources, WhyQuestion};
+use super::{AgentApi, ApiError, OnCallSources, Question};
 use quorate_api::{
     on_call::{MAX_ITEMS_PER_PAGE, WhyPage},
     routes,
@@ -75,7 +75,7 @@ async fn get_why(
             let policies = names.into_iter().take(MAX_ITEMS_PER_PAGE).cloned().collect();
             let (answer, answered) = oneshot::channel();
             let busy = |_| ApiError::Unavailable("this replica is busy; try again".to_owned());
-            sources.questions.try_send(WhyQuestion { policies, answer }).map_err(busy)?;
+            sources.questions.try_send(Question::Why { policies, answer }).map_err(busy)?;
             answered.await.map_err(|_| ApiError::Stopping)?
         }
     };

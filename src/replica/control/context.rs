@@ -11,7 +11,7 @@ use super::{
     on_call::OnCallRecorder, oversight::DrillAndHealthTracker, store::StoreHandle, windows::WindowCloser,
 };
 use crate::{
-    api::{SubmissionReceiver, WhyQuestion},
+    api::{Question, SubmissionReceiver},
     event::ReplicaEvent,
     external::ExternalState,
     gate::SafetyGate,
@@ -45,7 +45,7 @@ pub(crate) struct ControlContext {
     pub(crate) links: LinkSender,
     pub(crate) monitor: MonitorHandle,
     pub(crate) submissions: SubmissionReceiver,
-    pub(crate) questions: mpsc::Receiver<WhyQuestion>,
+    pub(crate) questions: mpsc::Receiver<Question>,
     pub(crate) recent: RecentHistory,
     pub(crate) webhook: Option<WebhookQueue>,
     pub(crate) store: Option<StoreChannels>,
@@ -68,7 +68,7 @@ pub(crate) struct ControlContext {
 pub(super) struct ControlInputs {
     pub(super) consensus: mpsc::Receiver<ConsensusEvent>,
     pub(super) submissions: SubmissionReceiver,
-    pub(super) questions: mpsc::Receiver<WhyQuestion>,
+    pub(super) questions: mpsc::Receiver<Question>,
     pub(super) stop: watch::Receiver<bool>,
 }
 

@@ -293,6 +293,15 @@ fn log_target_change(target: &quorate_types::TargetId, fact: &TargetUpdate) {
         TargetUpdate::PlanWithdrawn(seq) => {
             tracing::warn!(target: LOG_TARGET, %target, %seq, "no agent has sent a receipt for a plan, so the plan is on hold");
         }
+        TargetUpdate::StopEnded(operator) => {
+            tracing::info!(target: LOG_TARGET, %target, operator, "a stop has reached its end");
+        }
+        TargetUpdate::PlanFrozen(seq, calendar) => {
+            tracing::warn!(target: LOG_TARGET, %target, %seq, calendar, "a plan is on hold, because its target is frozen");
+        }
+        TargetUpdate::Proposal(proposal) => {
+            tracing::info!(target: LOG_TARGET, %target, %proposal, "a proposal has a new state");
+        }
         TargetUpdate::HaltedTemplate(template) => tracing::warn!(
             target: LOG_TARGET, %target, template, "a policy template (a policy with `for_each`) was halted for all its targets because its \
                  plans made things worse or were undone"

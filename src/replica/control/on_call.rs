@@ -5,7 +5,7 @@
 use std::{cell::LazyCell, collections::BTreeMap};
 
 use crate::{
-    api::WhyQuestion,
+    api::Question,
     recent_history::{RecentHistory, new_recorder},
     webhook::WebhookQueue,
 };
@@ -55,11 +55,15 @@ impl OnCallRecorder {
 
     pub(super) fn answer(
         &self,
-        question: WhyQuestion,
+        question: Question,
         cycle: &Cycle,
         status: &StatusSnapshot,
         catalog: &Catalog,
     ) {
+        let (policies, answer) = match question {
+            Question::Why { policies, answer } => (policies, answer),
+            Question::Read(read) => return read(cycle.state()),
+        };
         let without = (status.works == ServiceLevel::Holding).then(|| status.without.first()).flatten();
         let silent: LazyCell<BTreeMap<_, _>, _> = LazyCell::new(|| {
             status.targets.iter().filter_map(|row| Some((&row.target, row.agent_silent_since_ms?))).collect()
@@ -69,10 +73,10 @@ impl OnCallRecorder {
             stalled_without: without.map(String::as_str),
             agent_silent_since: Some(&|target: &TargetId| silent.get(target).copied()),
         };
-        let indices = question.policies.iter().filter_map(|name| cycle.state().genesis().policy_index(name));
+        let indices = policies.iter().filter_map(|name| cycle.state().genesis().policy_index(name));
         let explanations =
             indices.take(MAX_ITEMS_PER_PAGE).map(|index| self.recorder.explain(cycle, index, local));
         // The client may have disconnected.
-        let _ = question.answer.send(explanations.collect());
+        let _ = answer.send(explanations.collect());
     }
 }

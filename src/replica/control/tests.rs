@@ -78,6 +78,7 @@ fn genesis() -> Genesis {
         policies: Vec::new(),
         instances: Default::default(),
         relays: Vec::new(),
+        governance: quorate_documents::governance::Governance::default(),
     }
 }
 

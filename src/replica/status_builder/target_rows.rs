@@ -187,6 +187,8 @@ fn fill_row(line: &mut TargetStatus, index: usize, state: &ReplicatedState) {
             keyid: key,
             counter: stop.counter,
             since_ms: stop.since,
+            until_ms: permit.stop_details(key).until,
+            reason: permit.stop_details(key).reason,
         })
         .collect();
     line.awaits = permit.plan_approvals().and_then(|consent| awaited_approvals(consent, state));

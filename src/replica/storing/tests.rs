@@ -38,6 +38,7 @@ fn config() -> CycleConfig {
         policies: Vec::new(),
         instances: Default::default(),
         relays: Vec::new(),
+        governance: quorate_documents::governance::Governance::default(),
     };
     let (operators, me) = (verified_root().operators().clone(), ReplicaIndex::new(0));
     CycleConfig { former: Vec::new(), genesis, committee: Arc::new(committee), operators, me, key }

@@ -36,6 +36,7 @@ fn generate_document() -> Value {
         api::history::describe,
         api::windows::describe,
         api::review::describe,
+        api::proposals::describe,
         api::why::describe,
         api::bundles::describe,
         api::conduct::describe,

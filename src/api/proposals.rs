@@ -1,0 +1,59 @@
+//! The responses of `GET /v1/proposals` and `GET /v1/proposals/check`.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+use quorate_documents::plan::DesiredState;
+use quorate_knowledge::{
+    fold::ProposerRecord,
+    proposal::{Proposal, ProposalRefusal},
+};
+use quorate_types::TargetId;
+
+/// One page of the unfinished and the recent proposals.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ProposalsPage {
+    /// The proposals, by target and then oldest first.
+    pub proposals: Vec<ProposalStatus>,
+    /// Every proposer, by name. It is empty if the query names a target.
+    pub proposers: BTreeMap<String, ProposerStatus>,
+    /// The value of `after` for the next page. Absent on the last page.
+    pub next: Option<TargetId>,
+}
+
+/// A proposal, and what delays it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ProposalStatus {
+    /// The proposal.
+    #[serde(flatten)]
+    pub proposal: Proposal,
+    /// The limit that keeps an approved proposal from becoming a plan now.
+    pub delay: Option<ProposalRefusal>,
+}
+
+/// A proposer's mode and track record.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ProposerStatus {
+    /// Whether its proposals are only recorded.
+    pub shadow: bool,
+    /// Who has disabled it, and how its proposals turned out.
+    #[serde(flatten)]
+    pub record: ProposerRecord,
+}
+
+/// What would happen to a proposal if it were submitted now.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ProposalCheck {
+    /// The state that the proposal assumes.
+    pub from: DesiredState,
+    /// The reason why it would be refused.
+    pub refusal: Option<ProposalRefusal>,
+    /// Whether it would only be recorded.
+    pub shadow: bool,
+    /// The approvals that it would wait for.
+    pub needs: Option<String>,
+}

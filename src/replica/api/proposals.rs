@@ -1,0 +1,128 @@
+//! `GET /v1/proposals` lists proposals and proposers. `GET /v1/proposals/check` is a dry run of a proposal.
+//!
+//! Proposals are submitted as operator requests.
+
+use axum::{
+    Json, Router,
+    extract::{Query, rejection::QueryRejection},
+    routing::get,
+};
+use serde::Deserialize;
+use std::{collections::BTreeMap, ops::Bound};
+
+use super::{AgentApi, ApiError, OnCallSources};
+use quorate_api::{
+    on_call::MAX_ITEMS_PER_PAGE,
+    proposals::{ProposalCheck, ProposalStatus, ProposalsPage, ProposerStatus},
+    routes,
+};
+use quorate_documents::{plan::DesiredState, policy::PolicyMode};
+use quorate_knowledge::{
+    fold::ReplicatedState,
+    proposal::{ProposalState, ProposedChange},
+};
+use quorate_types::{Digest, KeyId, Millis, TargetId};
+
+pub(super) fn router() -> Router<AgentApi> {
+    Router::new().route(routes::PROPOSALS, get(get_proposals)).route(routes::PROPOSAL_CHECK, get(get_check))
+}
+
+#[cfg(test)]
+pub(super) fn describe(document: &mut super::OpenApiBuilder) {
+    document
+        .get("/v1/proposals", "The unfinished and the recent proposals, and the proposers")
+        .query_parameters::<ProposalsQuery>()
+        .json_response::<ProposalsPage>(200, "One page")
+        .error_responses(&[(400, "A parameter is unknown or malformed")]);
+    document
+        .get("/v1/proposals/check", "What would happen to a proposal, without submitting it")
+        .query_parameters::<CheckQuery>()
+        .json_response::<ProposalCheck>(200, "The answer, which may be a refusal")
+        .error_responses(&[
+            (400, "A parameter is missing, unknown or malformed"),
+            (404, "There is no such target"),
+        ]);
+}
+
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+struct ProposalsQuery {
+    /// List only this target's proposals.
+    target: Option<TargetId>,
+    /// The value of `next` from the previous page.
+    after: Option<TargetId>,
+}
+
+async fn get_proposals(
+    sources: OnCallSources,
+    query: Result<Query<ProposalsQuery>, QueryRejection>,
+) -> Result<Json<ProposalsPage>, ApiError> {
+    let Query(query) = query?;
+    sources.read_state(move |state| build_page(state, &query)).await.map(Json)
+}
+
+fn build_page(state: &ReplicatedState, ProposalsQuery { target, after }: &ProposalsQuery) -> ProposalsPage {
+    let (book, mut page) = (state.proposals(), ProposalsPage::default());
+    let range = match target {
+        Some(target) => (Bound::Included(target), Bound::Included(target)),
+        None => (after.as_ref().map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded),
+    };
+    let mut delays: BTreeMap<_, _> = state.delayed_proposals().into_iter().collect();
+    for (target, proposals) in book.by_target().range::<TargetId, _>(range) {
+        let statuses =
+            proposals.iter().map(|it| ProposalStatus { proposal: it.clone(), delay: delays.remove(&it.id) });
+        page.proposals.extend(statuses);
+        if page.proposals.len() >= MAX_ITEMS_PER_PAGE {
+            page.next = Some(target.clone());
+            break;
+        }
+    }
+    for (name, proposer) in state.genesis().governance.proposers.iter().filter(|_| target.is_none()) {
+        let record = book.proposer(proposer.key_id()).cloned().unwrap_or_default();
+        page.proposers
+            .insert(name.clone(), ProposerStatus { shadow: proposer.mode == PolicyMode::Shadow, record });
+    }
+    page
+}
+
+#[derive(Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(deny_unknown_fields)]
+struct CheckQuery {
+    /// The ID of the key that would sign the proposal.
+    keyid: KeyId,
+    /// The target to change.
+    target: TargetId,
+    /// The wanted state as JSON, such as `{"kind":"slots","slots":6}`.
+    to: String,
+    /// The assumed state as JSON. Defaults to the current state.
+    from: Option<String>,
+    /// The length of the hold, in milliseconds.
+    hold: Option<Millis>,
+    /// The policy whose finding the change is meant to end.
+    finding: Option<String>,
+}
+
+async fn get_check(
+    sources: OnCallSources,
+    query: Result<Query<CheckQuery>, QueryRejection>,
+) -> Result<Json<ProposalCheck>, ApiError> {
+    let Query(CheckQuery { keyid, target, to, from, hold, finding }) = query?;
+    let parse = |text: &str| {
+        serde_json::from_str::<DesiredState>(text)
+            .map_err(|error| ApiError::BadRequest(format!("not a target's state: {error}")))
+    };
+    let (to, from) = (parse(&to)?, from.as_deref().map(parse).transpose()?);
+    let check = move |state: &ReplicatedState| {
+        let current = state.genesis().target_index(&target).and_then(|index| state.target(index));
+        let current = current.ok_or_else(|| ApiError::NotFound(format!("there is no target {target}")))?;
+        let from = from.unwrap_or(current.state);
+        let change = ProposedChange { target, from, to, reason: String::new(), hold, finding };
+        let result = state.try_proposal(Digest::ZERO, keyid, &change);
+        let shadow = result.as_ref().is_ok_and(|it| it.state == ProposalState::Shadow);
+        let needs = result.as_ref().ok().and_then(quorate_knowledge::proposal::Proposal::missing_approvals);
+        Ok(Json(ProposalCheck { from, refusal: result.err(), shadow, needs }))
+    };
+    sources.read_state(check).await?
+}
