@@ -12,7 +12,10 @@ use crate::{ExitCode, Failure, output::CliOutput};
 const COMMAND_GROUPS: [(&str, &[&str]); 6] = [
     (
         "Everyday commands",
-        &["status", "why", "history", "review", "plan", "policy", "stop", "resume", "targets"],
+        &[
+            "status", "why", "history", "review", "propose", "proposal", "proposer", "plan", "policy",
+            "stop", "resume", "targets",
+        ],
     ),
     ("Try it out", &["dev", "backtest", "hazards", "analyze", "replay-otlp", "inspect-otlp"]),
     ("Run services", &["run", "relay", "agent"]),

@@ -7,6 +7,7 @@ pub(super) mod motion;
 pub(super) mod operator;
 pub(super) mod pending_plan;
 pub(super) mod profile;
+pub(super) mod proposals;
 pub(super) mod protocol;
 pub(super) mod replicas;
 pub(super) mod roots;

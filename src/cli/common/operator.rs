@@ -27,6 +27,7 @@ use quorate_documents::{
     head::{Head, Mode},
     root::{Operator, Roots, VerifiedRoot},
 };
+use quorate_explain::text::describe_stop_details;
 use quorate_knowledge::{
     conduct::{ConductOverview, Motion, OpenMotion},
     operator_request::{OperatorAction, TargetSelection},
@@ -189,6 +190,23 @@ impl OperatorSession {
     /// Returns [`Failure`] with code 4 if the key does not belong to an operator, and 1 if no root is
     /// available.
     pub(crate) async fn open(arguments: OperatorArguments, output: CliOutput) -> Result<Self, Failure> {
+        let key_file = arguments.replicas.cluster.access.operator_key.clone().unwrap_or_default();
+        let session = Self::open_with_any_key(arguments, output).await?;
+        if session.operator().is_none() {
+            let error = anyhow::anyhow!(
+                "{}: this key does not belong to any operator listed in the root",
+                key_file.display()
+            );
+            return Err(Failure::refusal_error(error).with_hint("check that the root is this cluster's; `quorate init` writes its operators' keys to DIR/operators"));
+        }
+        Ok(session)
+    }
+
+    /// Like [`Self::open`], but leaves it to the replicas to check the key, which may be a proposer's.
+    pub(crate) async fn open_with_any_key(
+        arguments: OperatorArguments,
+        output: CliOutput,
+    ) -> Result<Self, Failure> {
         let OperatorArguments { counter, replicas } = arguments;
         let no_key = || {
             Failure::usage_error(anyhow::anyhow!(
@@ -196,20 +214,9 @@ impl OperatorSession {
             ))
             .with_hint("pass the flag, or save the key with `quorate profile new`")
         };
-        let operator_key = replicas.cluster.access.operator_key.clone().ok_or_else(no_key)?;
+        replicas.cluster.access.operator_key.as_ref().ok_or_else(no_key)?;
         let mut replicas = ClusterConnection::open(replicas, output).await?;
         let key = replicas.signer.take().ok_or_else(no_key)?;
-        if replicas.root.operators().find_by_key(key.public().id()).is_none() {
-            let error = anyhow::anyhow!(
-                "{}: this key does not belong to any operator listed in the root",
-                operator_key.display()
-            );
-            return Err(
-                Failure::refusal_error(error).with_hint(
-                    "check that the root is this cluster's; `quorate init` writes its operators' keys to DIR/operators",
-                )
-            );
-        }
         Ok(Self { replicas, key, counter, output })
     }
 
@@ -289,7 +296,9 @@ impl OperatorSession {
         let targets = match &signed.request {
             // The request was committed earlier, and the head that followed it is unknown, so show no head.
             _ if matches!(committed.outcome.outcome, RequestEffect::OrderedBefore { .. }) => Vec::new(),
-            OperatorAction::Stop { targets, .. } | OperatorAction::Resume { targets, .. } => {
+            OperatorAction::Stop { targets, .. }
+            | OperatorAction::StopWithDetails { targets, .. }
+            | OperatorAction::Resume { targets, .. } => {
                 let heads =
                     client.await_heads(&committed.marks, root).await.map_err(operator_client_failure)?;
                 target_mode_lines(&heads, targets)
@@ -305,16 +314,17 @@ impl OperatorSession {
             | OperatorAction::ChangePolicies { .. }
             | OperatorAction::Conduct { .. }
             | OperatorAction::Suspend { .. }
+            | OperatorAction::Proposal { .. }
             | OperatorAction::WithdrawPolicies {} => Vec::new(),
         };
         let scope = root.operators().scope_of(self.key_id());
         let targets: Vec<_> = targets.into_iter().filter(|line| scope.covers(&line.target)).collect();
         if scope.targets.is_some()
-            && matches!(signed.request, OperatorAction::Stop { targets: TargetSelection::All(_), .. })
+            && matches!(signed.request.stopped_targets(), Some(TargetSelection::All(_)))
         {
             output.warn(format_args!("only the targets in your scope were stopped: {scope}"))?;
         }
-        let is_stop = matches!(signed.request, OperatorAction::Stop { .. });
+        let is_stop = signed.request.stopped_targets().is_some();
         let undone = is_stop && targets.iter().any(|line| line.mode == Mode::Act);
         output.event(&RequestCommittedEvent {
             request: signed.request,
@@ -348,6 +358,11 @@ pub(crate) fn progress_callback(output: CliOutput) -> impl FnMut(&str, &SubmitRe
             SubmitResponse::Unanswered(why) => output.human_line(format_args!("{why}; retrying")),
         };
     }
+}
+
+/// Returns whether a refusal says that the cluster's release or rules do not define the request.
+pub(crate) fn is_unknown_request(refusal: &str) -> bool {
+    refusal.contains("unknown variant")
 }
 
 pub(crate) fn operator_client_failure(error: OperatorClientError) -> Failure {
@@ -410,7 +425,8 @@ impl fmt::Display for ActiveStopsEvent<'_> {
             }
             for stop in stops {
                 let since = stop.since_ms.map_or_else(String::new, |since| format!(" since {}", Utc(since)));
-                write!(f, "\n  {target}: {} by {}{since}", mode_name(stop.mode), stop.operator)?;
+                let details = describe_stop_details(stop.until_ms, stop.reason.as_deref());
+                write!(f, "\n  {target}: {} by {}{since}{details}", mode_name(stop.mode), stop.operator)?;
             }
         }
         Ok(())

@@ -27,8 +27,14 @@ pub(crate) const fn describe_reason(reason: PlanReason) -> &'static str {
         PlanReason::Detector => "a detector",
         PlanReason::Expression => "an expression",
         PlanReason::Fallback => "telemetry that was missing, or that the replicas disagreed on, for too long",
-        PlanReason::Rollback => "a plan that made things worse",
+        PlanReason::Rollback => "a plan that made things worse, or the end of a hold",
+        PlanReason::Proposal => "a proposal",
     }
+}
+
+/// Parses the reason for a stop or a proposal.
+pub(crate) fn parse_reason(text: &str) -> Result<String, String> {
+    quorate_knowledge::proposal::check_reason(text).map(|()| text.to_owned())
 }
 
 /// Displays the approvals that a plan has received and needs, and their deadline.

@@ -8,6 +8,7 @@ use jiff::{
 use std::fmt;
 
 use quorate_explain::text::format_date;
+use quorate_knowledge::operator_request::MAX_STOP_DURATION;
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{Millis, UnixMillis};
 
@@ -56,6 +57,13 @@ fn parse_in_zone(text: &str, now: UnixMillis, zone: Option<TimeZone>) -> Result<
     let time = parse_civil(text, &now.to_zoned_datetime(zone)).ok_or(EXPECTED)?;
     let local = (!time.offset().is_zero()).then(|| time.strftime("%Y-%m-%d %H:%M:%S %Z").to_string());
     Ok(TypedTime { at: from_timestamp(time.timestamp())?, local })
+}
+
+/// Parses a duration of at most a year, such as `90m`, `2h` or `3d`.
+pub(crate) fn parse_duration(text: &str) -> Result<Millis, &'static str> {
+    let duration = parse_age(text)
+        .filter(|it| !text.ends_with("ago") && (Millis::new(1)..=MAX_STOP_DURATION).contains(it));
+    duration.ok_or("use a number and one unit, such as 90m, 2h or 3d, for more than 0s and at most 366d")
 }
 
 /// Parses an age such as `2h`, `90 min ago` or `now`.

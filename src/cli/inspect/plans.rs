@@ -395,6 +395,8 @@ mod tests {
             );
         }
         status.stopped_by = vec![StopStatus {
+            until_ms: None,
+            reason: None,
             operator: "bea".to_owned(),
             mode: Mode::Hold,
             keyid: Digest::ZERO,

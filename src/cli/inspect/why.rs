@@ -9,6 +9,7 @@ use crate::common::connection::ClusterFlags;
 use crate::{
     ExitCode, Failure,
     common::{
+        proposals::ProposalEvent,
         replicas::{NoAnswer, fetch_page, most_frequent},
         time::{TypedTime, parse_time},
     },
@@ -17,6 +18,7 @@ use crate::{
 use quorate_api::{
     client::ReplicaClient,
     on_call::{MAX_ITEMS_PER_PAGE, WhyPage},
+    proposals::{ProposalStatus, ProposalsPage},
 };
 use quorate_documents::genesis::{MAX_INSTANCES, format_truncated_names};
 use quorate_explain::{
@@ -24,7 +26,7 @@ use quorate_explain::{
     text::{format_count, format_date, format_elapsed, format_time},
 };
 use quorate_runtime::clock::wall_clock;
-use quorate_types::UnixMillis;
+use quorate_types::{TargetId, UnixMillis};
 
 const HELP_EXAMPLES: &str = "\
 Examples:
@@ -88,6 +90,9 @@ pub(crate) async fn run(arguments: WhyArgs, output: CliOutput) -> Result<ExitCod
         ));
     }
     lines.sort_by_key(|line| line.explanation.state());
+    if at.is_none() && TargetId::new(name).is_ok() {
+        show_proposals(&arguments.replicas, name, output).await?;
+    }
     if lines.is_empty() {
         output.human_line(format_args!("no policy acts on {name}"))?;
     } else if lines.len() > MAX_SHOWN_IN_FULL {
@@ -97,6 +102,28 @@ pub(crate) async fn run(arguments: WhyArgs, output: CliOutput) -> Result<ExitCod
         lines.iter().try_for_each(|line| output.event(line))?;
     }
     Ok(ExitCode::Done)
+}
+
+/// Shows the proposals that hold a target or wait to change it, if enough replicas agree on them.
+async fn show_proposals(replicas: &ClusterFlags, target: &str, output: CliOutput) -> Result<(), Failure> {
+    let fetch = |replica: ReplicaClient| {
+        let query = [("target", Some(target.to_owned()))];
+        async move { fetch_page::<ProposalsPage>(&replica, quorate_api::routes::PROPOSALS, &query).await }
+    };
+    // Replicas of earlier releases have no proposals.
+    let Ok(answers) = replicas.ask_all(fetch, |_| false).await else { return Ok(()) };
+    let pages: Vec<&ProposalsPage> = answers.by_url.iter().map(|(_, page)| page).collect();
+    let is_current = |it: &&ProposalStatus| it.proposal.is_open() || it.proposal.holds_target();
+    let mut shown = Vec::new();
+    for status in pages.iter().flat_map(|page| &page.proposals).filter(is_current) {
+        if !shown.contains(&status.proposal.id)
+            && pages.iter().filter(|page| page.proposals.contains(status)).count() >= answers.needed
+        {
+            shown.push(status.proposal.id);
+            output.event(&ProposalEvent { status })?;
+        }
+    }
+    Ok(())
 }
 
 pub(crate) async fn fetch_all(

@@ -3,7 +3,9 @@
 pub(super) mod drill;
 pub(super) mod operator;
 pub mod policy;
-pub(super) mod replica;
+pub(super) mod proposal;
+pub(crate) mod propose;
+pub(crate) mod replica;
 pub mod resume;
 pub(super) mod review;
 pub mod stop;

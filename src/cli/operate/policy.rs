@@ -5,6 +5,7 @@
 
 pub(super) mod pending;
 pub(crate) mod series;
+mod zones;
 
 use serde::Serialize;
 use std::{collections::BTreeSet, fmt, path::PathBuf};
@@ -15,7 +16,7 @@ use crate::{
     output::CliOutput,
 };
 use quorate_api::ServedPolicies;
-use quorate_config::{PolicyDiff, PolicyFile, coverage::CoverageReport};
+use quorate_config::{PolicyDiff, PolicyFile, coverage::CoverageReport, time_zones::time_zone_warnings};
 use quorate_documents::{genesis::Genesis, root::VerifiedRoot};
 use quorate_knowledge::{
     fold::requested_change_digest,
@@ -41,7 +42,7 @@ Examples:
   quorate policy apply policy.toml --operator-key operator.key
       sign the change; it takes effect once operators of enough owners have signed
 
-A policy file can change policies, targets and their limits, source owners, and timing parameters. Changing window, series_limit or \
+A policy file can change policies, targets and their limits, source owners, calendars, proposers, and timing parameters. Changing window, series_limit or \
 checkpoint_interval needs a new epoch: see `quorate cluster propose`.
 
 Exit codes: 0 done, 1 the replicas do not respond or do not agree, 4 refused, 78 the file is invalid.";
@@ -66,6 +67,8 @@ enum PolicyCommand {
     Apply(ApplyArguments),
     /// Withdraw this operator's signature from a pending policy change
     Withdraw(OperatorArguments),
+    /// Write the offsets of the calendars' time zones into a policy file
+    Zones(zones::ZonesArgs),
 }
 
 #[derive(Debug, clap::Args)]
@@ -91,6 +94,7 @@ struct ApplyArguments {
 pub async fn run(arguments: PolicyArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match arguments.command {
         PolicyCommand::Check(arguments) => series::run(arguments, output).await,
+        PolicyCommand::Zones(arguments) => zones::run(&arguments, output),
         PolicyCommand::Show(replicas) => {
             let served = ClusterConnection::open(replicas, output).await?.await_policies(|_| true).await?;
             output.document(&served.text)?;
@@ -124,6 +128,9 @@ async fn apply(arguments: ApplyArguments, output: CliOutput) -> Result<ExitCode,
         return Ok(ExitCode::Done);
     }
     output.human_line(&wanted.diff)?;
+    time_zone_warnings(&wanted.genesis.governance, wall_clock())
+        .iter()
+        .try_for_each(|warning| output.warn(warning))?;
     if let Some(coverage) = wanted.coverage_report() {
         output.human_line(coverage)?;
     }
@@ -163,7 +170,7 @@ async fn sign_change(
         let error = anyhow::anyhow!("a different policy change took effect in the meantime");
         return Err(Failure::refusal_error(error).with_hint("compare again with `quorate policy diff FILE`"));
     }
-    output.event(&PolicyProgress { changes: None, coverage: None, ..progress })?;
+    output.event(&PolicyProgress { changes: None, coverage: None, warnings: Vec::new(), ..progress })?;
     Ok(ExitCode::Done)
 }
 
@@ -210,6 +217,7 @@ impl RequestedPolicyChange {
         let entries = in_force.targets.iter().cloned().chain(removed).collect();
         let before = Genesis {
             relays: in_force.relays.clone(),
+            governance: in_force.governance.clone(),
             ..Genesis::new(in_force.rules, in_force.parameters, entries, in_force.sources.clone())
         };
         let targets = TargetChange::from_difference(&before.targets, &genesis.targets);
@@ -276,7 +284,8 @@ impl RequestedPolicyChange {
             policies: PolicyList::from_difference(
                 &self.in_force.declared_policies(),
                 &self.genesis.declared_policies(),
-            ),
+            )
+            .with_governance(&self.in_force.governance, &self.genesis.governance),
             targets: self.targets.clone(),
             sources: self.sources.clone().map(Box::new),
             times: self.times.clone().map(Box::new),
@@ -291,8 +300,12 @@ impl RequestedPolicyChange {
         let RequiredOwners { mut of_wider, of_narrower } = asked.unwrap_or_default();
         let sources = self.sources.as_ref().map(|change| change.all_required_owners(&self.in_force));
         of_wider.extend(sources.into_iter().flatten());
+        of_wider.extend(self.genesis.governance.owners_of_changed_proposers(&self.in_force.governance));
         let only_less = of_wider.is_empty() && !of_narrower.is_empty();
-        if only_less && self.diff.policies.is_empty() && self.diff.order.is_none() && self.times.is_none() {
+        if only_less
+            && self.genesis.policies_digest() == self.in_force.policies_digest()
+            && self.times.is_none()
+        {
             return (of_narrower, 0);
         }
         (of_wider, owners_needed)
@@ -310,6 +323,8 @@ struct PolicyProgress {
     changes: Option<PolicyDiff>,
     #[serde(skip_serializing_if = "Option::is_none")]
     coverage: Option<CoverageReport>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
     /// The operators who have signed the change.
     signed_by: Vec<String>,
     /// The number of additional owners whose operators must sign.
@@ -333,6 +348,7 @@ impl PolicyProgress {
             in_force: true,
             changes: None,
             coverage: None,
+            warnings: time_zone_warnings(&wanted.genesis.governance, wall_clock()),
             signed_by: status.signed_by.clone(),
             owners_missing: 0,
             must_sign: Vec::new(),
@@ -375,6 +391,7 @@ impl fmt::Display for PolicyProgress {
             in_force,
             changes,
             coverage,
+            warnings,
             signed_by,
             owners_missing,
             must_sign,
@@ -387,6 +404,7 @@ impl fmt::Display for PolicyProgress {
         if let Some(coverage) = coverage {
             writeln!(f, "{coverage}")?;
         }
+        warnings.iter().try_for_each(|warning| writeln!(f, "warning: {warning}"))?;
         let signers = signed_by.join(", ");
         match (in_force, signed_by.is_empty()) {
             (true, true) => write!(
@@ -414,7 +432,7 @@ impl fmt::Display for PolicyProgress {
         }
         write!(
             f,
-            "\n  the signers must include the owners of the changed targets and sources: {}",
+            "\n  the signers must include the owners of the changed targets, sources and proposers: {}",
             must_sign.join(", ")
         )
     }

@@ -12,13 +12,18 @@ use crate::{
         motion::MotionSignedEvent,
         operator::{ClusterConnection, OperatorSession, ReplicaQueryArgs, operator_client_failure},
         pending_plan::PlanDescriber,
+        proposals::ProposalEvent,
     },
     output::{CliOutput, OutputFormat, print_error},
 };
-use quorate_api::{client::AwaitingPlan, on_call::ReviewItem};
+use quorate_api::{client::AwaitingPlan, on_call::ReviewItem, proposals::ProposalStatus};
 use quorate_documents::root::Operator;
 use quorate_explain::text::format_count;
-use quorate_knowledge::{conduct::OpenMotion, operator_request::OperatorAction};
+use quorate_knowledge::{
+    conduct::OpenMotion,
+    operator_request::OperatorAction,
+    proposal::{Party, ProposalAction, ProposalState},
+};
 
 const HELP_EXAMPLES: &str = "\
 Examples:
@@ -34,7 +39,7 @@ Exit codes: 0 done, 1 the replicas do not respond, or an item could not be shown
 /// The number of items that a human-readable list shows.
 const MAX_LISTED: usize = 20;
 
-/// Show the plans, policy changes and motions that wait for you, and sign them
+/// Show and sign the plans, proposals, policy changes and motions that wait for you
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP_EXAMPLES)]
 pub(crate) struct ReviewArgs {
@@ -43,6 +48,11 @@ pub(crate) struct ReviewArgs {
     list: bool,
     #[command(flatten)]
     replicas: ReplicaQueryArgs,
+}
+
+enum Item {
+    Listed(ReviewItem),
+    Proposal(Box<ProposalStatus>),
 }
 
 enum Reviewer {
@@ -85,6 +95,17 @@ pub(crate) async fn run(
     let mut items =
         cluster.client.fetch_review_items(&cluster.root).await.map_err(operator_client_failure)?;
     items.retain(|item| review.me.as_ref().is_none_or(|me| !has_signed(item, &me.owner)));
+    let mut proposals = review.cluster().fetch_proposals().await?.proposals;
+    let me = review.me.as_ref().map(Party::from);
+    proposals.retain(|it| {
+        it.proposal.state == ProposalState::Waiting
+            && me.as_ref().is_none_or(|me| it.proposal.needs_approval_from(me))
+    });
+    let items: Vec<_> = items
+        .into_iter()
+        .map(Item::Listed)
+        .chain(proposals.into_iter().map(|it| Item::Proposal(Box::new(it))))
+        .collect();
     let whom = review.me.as_ref().map_or("operators", |me| &me.name);
     output.human_line(format_args!("waiting for {whom}: {}", format_count(items.len(), "item")))?;
     let (mut code, total) = (ExitCode::Done, items.len());
@@ -98,7 +119,11 @@ pub(crate) async fn run(
         }
         output.human_line("")?;
         // An item can expire while the operator reads. That must not end the review of the others.
-        match review.review(item).await {
+        let reviewed = match item {
+            Item::Listed(item) => review.review(item).await,
+            Item::Proposal(status) => review.review_proposal(&status).await,
+        };
+        match reviewed {
             Err(Failure::OutputClosed) => return Err(Failure::OutputClosed),
             Err(failure) => {
                 print_error(format_args!("quorate: {failure}"));
@@ -169,6 +194,18 @@ impl ReviewRun {
             }
         }
         Ok(())
+    }
+
+    async fn review_proposal(&mut self, status: &ProposalStatus) -> Result<(), Failure> {
+        let output = self.output;
+        output.event(&ProposalEvent { status })?;
+        let Some((word, session)) = self.ask(&["approve", "reject"]).await? else { return Ok(()) };
+        let action: fn(_, _) -> _ = if word == "approve" {
+            |target, proposal| ProposalAction::Approve { target, proposal }
+        } else {
+            |target, proposal| ProposalAction::Reject { target, proposal }
+        };
+        super::proposal::decide(session, status, action, output).await
     }
 
     /// Asks the operator for one of `words`. Returns it with the session that signs, or `None` to sign nothing.

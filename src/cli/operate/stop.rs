@@ -4,7 +4,11 @@
 
 use crate::{
     ExitCode, Failure,
-    common::operator::{OperatorArguments, OperatorSession, TargetArguments},
+    common::{
+        operator::{OperatorArguments, OperatorSession, TargetArguments, is_unknown_request},
+        text::parse_reason,
+        time::parse_duration,
+    },
     output::CliOutput,
 };
 use quorate_knowledge::operator_request::{OperatorAction, StopMode};
@@ -14,6 +18,7 @@ Examples:
   export QUORATE_ROOT=root.json
   export QUORATE_REPLICAS=https://10.0.0.1:8100,https://10.0.0.2:8100,https://10.0.0.3:8100
   quorate stop --target airflow/extract_pool --operator-key operator.key
+  quorate stop --target airflow/extract_pool --reason \"database migration\" --for 2h --operator-key operator.key
   quorate stop --all --revoke --operator-key operator.key
 
 The request is sent to every replica, with retries, until f+1 replicas report it as committed and a head signed by \
@@ -21,7 +26,8 @@ a quorum shows the stop. With --root, the head is verified against that file. Ot
 that a majority of the given replicas serve. A minority can neither fake nor prevent a stop, so list all replicas.
 
 Any operator may stop any target. Its agents then apply no new plans, and earlier changes stay in place. No plans \
-are made for the target until the operator who stopped it, or an operator of its owner, runs `quorate resume`.
+are made for the target until the operator who stopped it, or an operator of its owner, runs `quorate resume`, or until \
+--for has passed. Stopping a target again never shortens your earlier stop.
 
 Exit codes: 0 a certified head shows the stop, 1 no replica accepted the request or the head did not arrive in time, \
 3 the target was resumed in the meantime, 4 the key or the request was refused.";
@@ -35,6 +41,12 @@ pub struct StopArgs {
     /// Also revoke each target's newest plan
     #[arg(long)]
     revoke: bool,
+    /// Why you stop them; status, why and history show it
+    #[arg(long, value_name = "TEXT", value_parser = parse_reason)]
+    reason: Option<String>,
+    /// End the stop after this long, such as 2h [default: when it is lifted]
+    #[arg(long = "for", value_name = "DURATION", value_parser = parse_duration)]
+    lasts: Option<quorate_types::Millis>,
     #[command(flatten)]
     operator: OperatorArguments,
 }
@@ -46,5 +58,20 @@ pub struct StopArgs {
 pub async fn run(arguments: StopArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let mode = if arguments.revoke { StopMode::Revoked } else { StopMode::Hold };
     let session = OperatorSession::open(arguments.operator, output).await?;
-    session.submit_and_report(OperatorAction::Stop { targets: arguments.targets.selection(), mode }).await
+    let (targets, reason, lasts) = (arguments.targets.selection(), arguments.reason, arguments.lasts);
+    if reason.is_none() && lasts.is_none() {
+        return session.submit_and_report(OperatorAction::Stop { targets, mode }).await;
+    }
+    // Trying is faster than asking for the cluster's rules first, and a stop is urgent.
+    match session
+        .submit_and_report(OperatorAction::StopWithDetails { targets: targets.clone(), mode, reason, lasts })
+        .await
+    {
+        Err(failure) if is_unknown_request(&failure.to_string()) => {
+            let code = session.submit_and_report(OperatorAction::Stop { targets, mode }).await?;
+            output.warn("the stop's reason and end were not recorded, because that needs rules 3; it lasts until you run `quorate resume`")?;
+            Ok(code)
+        }
+        result => result,
+    }
 }

@@ -253,7 +253,7 @@ impl RootSummary {
             }),
             access: describe_access(root)
                 .into_iter()
-                .chain(genesis.into_iter().flat_map(describe_relays))
+                .chain(genesis.into_iter().flat_map(describe_relays_and_proposers))
                 .collect(),
             genesis: root.genesis,
             until: Utc(root.not_after).to_string(),
@@ -270,17 +270,40 @@ impl RootSummary {
     }
 }
 
-fn describe_relays(genesis: &Genesis) -> impl Iterator<Item = String> {
-    genesis.relays.iter().map(|relay| {
-        let sources =
-            relay.sources.iter().map(|it| format!("{it} ({})", genesis.source_owner(it).unwrap_or_default()));
+fn describe_relays_and_proposers(genesis: &Genesis) -> impl Iterator<Item = String> {
+    genesis
+        .relays
+        .iter()
+        .map(|relay| {
+            let sources = relay
+                .sources
+                .iter()
+                .map(|it| format!("{it} ({})", genesis.source_owner(it).unwrap_or_default()));
+            format!(
+                "relay {}, key {:.8}, may carry: {}",
+                relay.name,
+                relay.ed25519.to_string(),
+                Vec::from_iter(sources).join(", ")
+            )
+        })
+        .chain(describe_proposers(genesis))
+}
+
+/// Describes who may propose changes without an operator's key, and warns about the calendars' time zones.
+fn describe_proposers(genesis: &Genesis) -> impl Iterator<Item = String> {
+    let proposers = genesis.governance.proposers.iter().map(|(name, it)| {
         format!(
-            "relay {}, key {:.8}, may carry: {}",
-            relay.name,
-            relay.ed25519.to_string(),
-            Vec::from_iter(sources).join(", ")
+            "proposer {name}, key {:.8}, may propose changes to {:?} with {} approvals",
+            it.ed25519.to_string(),
+            it.targets,
+            it.approvals
         )
-    })
+    });
+    let warnings = quorate_config::time_zones::time_zone_warnings(
+        &genesis.governance,
+        quorate_runtime::clock::wall_clock(),
+    );
+    proposers.chain(warnings.into_iter().map(|warning| format!("warning: {warning}")))
 }
 
 impl fmt::Display for RootSummary {

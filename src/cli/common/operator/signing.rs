@@ -1,13 +1,15 @@
 //! Signs an operator's request and waits until it is committed.
 //!
 //! A key's request counters must increase in log order (FOLD-O2), so some concurrent requests are refused for
-//! a stale counter. Such a request can never take effect, so a stop or a resume is signed again with a higher
-//! counter. Other requests are not retried, because the concurrent request that was committed first may have
+//! a stale counter. Such a request can never take effect, so a stop, a resume, a proposal or a request to disable a
+//! proposer is signed again with a higher counter. Other requests are not retried, because the concurrent request that was committed first may have
 //! been meant to cancel them. A counter given with `--counter` is never replaced.
 
 use std::time::Duration;
 
-use super::{ClusterConnection, OperatorSession, operator_client_failure, progress_callback};
+use super::{
+    ClusterConnection, OperatorSession, is_unknown_request, operator_client_failure, progress_callback,
+};
 use crate::{Failure, output::CliOutput};
 use quorate_api::client::{CommittedRequest, SubmitResponse};
 use quorate_config::{PolicyFile, signer::PORTABLE_MESSAGE_BYTES};
@@ -15,6 +17,7 @@ use quorate_documents::rules::Rules;
 use quorate_knowledge::{
     conduct::Motion,
     operator_request::{MAX_TARGET_CHANGE_BYTES, OPERATOR_REQUEST_TYPE, OperatorAction, OperatorRequest},
+    proposal::ProposalAction,
 };
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{Digest, Envelope, Millis, UnixMillis, encode_pae};
@@ -47,13 +50,24 @@ impl OperatorSession {
     ) -> Result<(OperatorRequest, CommittedRequest), Failure> {
         let ClusterConnection { client, root, .. } = &self.replicas;
         let may_retry = self.counter.is_none()
-            && matches!(request, OperatorAction::Stop { .. } | OperatorAction::Resume { .. });
+            && matches!(
+                request,
+                OperatorAction::Stop { .. }
+                    | OperatorAction::StopWithDetails { .. }
+                    | OperatorAction::Resume { .. }
+                    | OperatorAction::Proposal {
+                        action: ProposalAction::Submit(_) | ProposalAction::Disable { .. }
+                    }
+            );
+        let has_fallback = matches!(request, OperatorAction::StopWithDetails { .. });
         let (mut backoff, mut refused_counter) = (FIRST_BACKOFF, 0);
         loop {
             let (signed, envelope) = self.sign(request.clone(), refused_counter).await?;
             let (digest, mut print) = (Digest::of(&signed.to_bytes()), progress_callback(self.output));
             let print_unless_retried = |replica: &str, response: &SubmitResponse| {
-                if !(may_retry && response.is_stale_counter_error()) {
+                let is_expected = has_fallback
+                    && matches!(response, SubmitResponse::Refused(why) if is_unknown_request(why));
+                if !(is_expected || may_retry && response.is_stale_counter_error()) {
                     print(replica, response);
                 }
             };
@@ -102,6 +116,8 @@ impl OperatorSession {
             | OperatorAction::Approve { .. }
             | OperatorAction::Reject { .. }
             | OperatorAction::Suspend { .. }
+            | OperatorAction::StopWithDetails { .. }
+            | OperatorAction::Proposal { .. }
             | OperatorAction::WithdrawPolicies {} => REQUEST_LIFETIME,
         };
         let signed = OperatorRequest {

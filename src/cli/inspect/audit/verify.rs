@@ -19,6 +19,7 @@ use crate::{
 use quorate_config::{GenesisDefaults, PolicyFile};
 use quorate_documents::{
     certified::Certified,
+    governance::Governance,
     head::Head,
     plan::Plan,
     receipt::{ReceiptError, VerifiedReceipt, claimed_target},
@@ -26,8 +27,14 @@ use quorate_documents::{
     rules::Rules,
 };
 use quorate_explain::text::format_date;
-use quorate_knowledge::operator_request::{MAX_TARGET_CHANGE_BYTES, OperatorAction, VerifiedOperatorRequest};
-use quorate_types::{Digest, EnvelopeError, Epoch, MerkleTree, PublicKey, TargetId, UnixMillis};
+use quorate_knowledge::{
+    operator_request::{
+        MAX_TARGET_CHANGE_BYTES, OperatorAction, OperatorRequest, OperatorRequestError,
+        VerifiedOperatorRequest,
+    },
+    proposal::ProposalAction,
+};
+use quorate_types::{Digest, Envelope, EnvelopeError, Epoch, MerkleTree, PublicKey, TargetId, UnixMillis};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct VerifyArgs {
@@ -49,7 +56,7 @@ pub(super) fn run(
     let (pinned, head) = (read_root(root)?, read_envelope(&directory.join(HEAD_FILE))?);
     let report = verify_export(directory, &pinned, &head).map_err(Failure::refusal_error)?;
     output.event(&report)?;
-    Ok(if report.complete && report.receipts_of_unknown_keys == 0 {
+    Ok(if report.complete && report.receipts_of_unknown_keys + report.proposals_of_unknown_keys == 0 {
         ExitCode::Done
     } else {
         ExitCode::Degraded
@@ -78,8 +85,19 @@ pub(super) fn verify_export(
     }
     let genesis = PolicyFile::read(&directory.join(POLICIES_FILE))?.genesis(&GenesisDefaults::default())?;
     let mut keys: AgentKeys = genesis.targets.iter().map(|it| (it.id.clone(), vec![it.agent])).collect();
-    let requests =
-        for_each_line(&directory.join("requests.jsonl"), |line| verify_request(line, &roots, &mut keys))?;
+    let (mut proposers, mut proposals_of_unknown_keys) = (genesis.governance, 0);
+    let requests = for_each_line(&directory.join("requests.jsonl"), |line| {
+        let verified = verify_request(line, &roots, &mut keys, &mut proposers);
+        // A proposer from the genesis that was removed since is in neither the policies nor a request.
+        let is_unknown = verified.as_ref().is_err_and(|error| {
+            matches!(error.downcast_ref(), Some(OperatorRequestError::Envelope(EnvelopeError::UnknownKey(_))))
+        });
+        if is_unknown && is_proposal(line) {
+            proposals_of_unknown_keys += 1;
+            return Ok(());
+        }
+        verified
+    })?;
     let mut receipts_of_unknown_keys = 0;
     let receipts = for_each_line(&directory.join("receipts.jsonl"), |line| {
         let bound = keys.get(&claimed_target(line)?).into_iter().flatten();
@@ -99,6 +117,7 @@ pub(super) fn verify_export(
         requests,
         receipts,
         receipts_of_unknown_keys,
+        proposals_of_unknown_keys,
     })
 }
 
@@ -119,11 +138,22 @@ fn read_roots(path: &Path, pinned: &VerifiedRoot) -> anyhow::Result<Roots> {
         .ok_or_else(|| anyhow!("{} does not have the root given with --root", path.display()))
 }
 
-/// Verifies a request against the root of its epoch, and collects the agent keys that it names.
-fn verify_request(line: &[u8], roots: &Roots, keys: &mut AgentKeys) -> anyhow::Result<()> {
+/// Verifies a request against the root of its epoch, and collects the agent and proposer keys that it names.
+fn verify_request(
+    line: &[u8],
+    roots: &Roots,
+    keys: &mut AgentKeys,
+    proposers: &mut Governance,
+) -> anyhow::Result<()> {
     let verify = |root: &VerifiedRoot| {
         let (cluster, epoch) = (root.committee().cluster(), root.committee().epoch());
-        VerifiedOperatorRequest::verify_with_rules(Rules::NEWEST, line, root.operators(), cluster, epoch)
+        VerifiedOperatorRequest::verify_with_proposers(
+            Rules::NEWEST,
+            line,
+            (root.operators(), proposers),
+            cluster,
+            epoch,
+        )
     };
     let earlier = |error| roots.earlier_roots().iter().find_map(|root| verify(root).ok()).ok_or(error);
     let request = verify(roots.newest_root()).or_else(earlier)?;
@@ -131,6 +161,10 @@ fn verify_request(line: &[u8], roots: &Roots, keys: &mut AgentKeys) -> anyhow::R
         |target: &TargetId, key: Option<PublicKey>| keys.entry(target.clone()).or_default().extend(key);
     let parse = |raw: &Digest| PublicKey::from_bytes(raw.as_bytes()).ok();
     let action = &request.request().request;
+    if let OperatorAction::ChangePolicies { policies, .. } = action {
+        let named = policies.governance().into_iter().flat_map(|it| it.proposers.values());
+        proposers.proposers.extend(named.map(|it| (it.ed25519.to_string(), it.clone())));
+    }
     if let OperatorAction::BindAgent { target, ed25519, .. } = action {
         bind(target, parse(ed25519));
     } else if let OperatorAction::ChangeAgents { targets, bind: Some(raw), .. } = action {
@@ -140,6 +174,15 @@ fn verify_request(line: &[u8], roots: &Roots, keys: &mut AgentKeys) -> anyhow::R
         change.targets.iter().for_each(|target| bind(&target.id, Some(target.agent)));
     }
     Ok(())
+}
+
+fn is_proposal(line: &[u8]) -> bool {
+    let request = Envelope::from_json(line)
+        .ok()
+        .and_then(|it| serde_json::from_slice::<OperatorRequest>(it.unverified_body()).ok());
+    request.is_some_and(|it| {
+        matches!(it.request, OperatorAction::Proposal { action: ProposalAction::Submit(_) })
+    })
 }
 
 /// Calls `check` for each line that is not blank, and returns their number.
@@ -181,6 +224,7 @@ pub(super) struct AuditReport {
     requests: u64,
     receipts: u64,
     receipts_of_unknown_keys: u64,
+    proposals_of_unknown_keys: u64,
 }
 
 impl fmt::Display for AuditReport {
@@ -195,6 +239,7 @@ impl fmt::Display for AuditReport {
             requests,
             receipts,
             receipts_of_unknown_keys,
+            proposals_of_unknown_keys,
         } = self;
         writeln!(f, "cluster {cluster:?}, epochs 1 to {epoch}, up to {}", format_date(*time_ms))?;
         if *complete {
@@ -206,10 +251,17 @@ impl fmt::Display for AuditReport {
             )?;
             writeln!(f, "            the export declares that its database continued from a checkpoint")?;
         }
+        let verified = requests - proposals_of_unknown_keys;
         writeln!(
             f,
-            "  requests  {requests}: signed by operators; nothing proves that they are complete or took effect"
+            "  requests  {verified}: signed by operators or proposers; nothing proves that they are complete or took effect"
         )?;
+        if *proposals_of_unknown_keys > 0 {
+            writeln!(
+                f,
+                "            {proposals_of_unknown_keys} more proposals are NOT verified, because the export lacks their keys"
+            )?;
+        }
         let verified = receipts - receipts_of_unknown_keys;
         write!(
             f,

@@ -14,7 +14,9 @@ use super::{
     focus::select_instances_to_omit,
     source::{LoadedBundle, PlanName},
 };
+use crate::common::proposals::ProposalEvent;
 use crate::{ExitCode, Failure, output::CliOutput};
+use quorate_api::proposals::ProposalStatus;
 use quorate_documents::{
     finding::Finding,
     observation::MissedSamples,
@@ -51,7 +53,7 @@ pub(super) fn run(
         Some(PlanName::Cycle(_)) => false,
         None => certified.is_some_and(|body| body == plan.to_bytes()),
     });
-    let meant = meant.map(|(_, plan)| &policies[indices[&plan.policy]]);
+    let meant = meant.and_then(|(_, plan)| Some(&policies[*indices.get(&plan.policy)?]));
     let (hidden, counted) = select_instances_to_omit(snapshot.genesis, &planned.report, targets, meant);
     let mut found: BTreeMap<Option<&str>, Vec<Finding>> = BTreeMap::new();
     findings
@@ -67,8 +69,18 @@ pub(super) fn run(
     counted.iter().try_for_each(|instances| output.event(instances))?;
     let (facts, mut passed_over) =
         (CheckContext::from_snapshot(&snapshot, findings), overridden_policies(&planned.report));
-    for (event, plan) in plans.filter(|(_, plan)| !hidden.contains(&indices[&plan.policy])) {
-        let over = passed_over.remove(&policies[indices[&plan.policy]].name).unwrap_or_default();
+    for (event, plan) in
+        plans.filter(|(_, plan)| indices.get(&plan.policy).is_none_or(|index| !hidden.contains(index)))
+    {
+        let over = indices
+            .get(&plan.policy)
+            .and_then(|index| passed_over.remove(&policies[*index].name))
+            .unwrap_or_default();
+        for proposal in snapshot.restraints.proposals.due.iter().filter(|it| it.id == plan.policy) {
+            output.event(&ProposalEvent {
+                status: &ProposalStatus { proposal: proposal.clone(), delay: None },
+            })?;
+        }
         output.event(&PlanExplanation::new(event, plan, (&snapshot, &facts), over, certified))?;
     }
     Ok(ExitCode::Done)
@@ -181,7 +193,9 @@ impl PolicyExplanation {
                 + &policy
                     .over
                     .map_or_else(String::new, |over| format!(", over the last {}", format_duration(over))),
-            condition: describe_condition(&policy.condition),
+            condition: policy
+                .calendar_condition()
+                .map_or_else(|| describe_condition(&policy.condition), |it| it.to_string()),
             saw: describe_inputs(policy, |input, _| {
                 readings.get(input).map_or_else(|| "nothing".to_owned(), describe_reading)
             }),
@@ -479,6 +493,7 @@ when = { absent = 1.5 }
             policies: file.policies().to_vec(),
             instances: Default::default(),
             relays: Vec::new(),
+            governance: quorate_documents::governance::Governance::default(),
         };
         let exactly = |value| {
             let point = Quantity::from_i64(value);

@@ -2,7 +2,10 @@
 //!
 //! Invariant: it has at most 24 lines, whatever the size of the fleet.
 
-use std::{collections::BTreeMap, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 use super::{
     responses::{ReplicaStatusResult, overall_health},
@@ -15,7 +18,7 @@ use quorate_api::{
     status::{BlockedPolicyStatus, NotReadyReason, ServiceLevel, SourceStatus, StatusSnapshot, TargetStatus},
 };
 use quorate_documents::head::Mode;
-use quorate_explain::text::{format_count, format_date};
+use quorate_explain::text::{describe_stop_details, format_count, format_date};
 use quorate_runtime::http::client::HttpClient;
 use quorate_types::UnixMillis;
 
@@ -205,6 +208,7 @@ fn shorten(names: &[&str]) -> String {
 
 fn target_problems(status: &StatusSnapshot) -> impl Iterator<Item = Problem> {
     type TargetRule = (fn(&TargetStatus) -> bool, [&'static str; 2], &'static str);
+    const STOPPED: [&str; 2] = ["is stopped", "are stopped"];
     let rules: [TargetRule; 7] = [
         (
             |it| it.unreadable_since_ms.is_some(),
@@ -236,18 +240,29 @@ fn target_problems(status: &StatusSnapshot) -> impl Iterator<Item = Problem> {
             ["is contradicted by its metrics", "are contradicted by their metrics"],
             "`quorate why NAME`",
         ),
-        (
-            |it| !it.stopped_by.is_empty(),
-            ["is stopped", "are stopped"],
-            "`quorate resume --target NAME` when it is safe",
-        ),
+        (|it| !it.stopped_by.is_empty(), STOPPED, "`quorate resume --target NAME` when it is safe"),
     ];
     rules.into_iter().filter_map(|(applies, texts, next)| {
-        let names =
-            Vec::from_iter(status.targets.iter().filter(|it| applies(it)).map(|it| it.target.as_str()));
+        let targets = Vec::from_iter(status.targets.iter().filter(|it| applies(it)));
+        let names = Vec::from_iter(targets.iter().map(|it| it.target.as_str()));
         let next = next.replace("NAME", names.first()?);
         let text = texts[usize::from(names.len() > 1)];
-        Some(Problem(format!("{} {text}: {}", format_count(names.len(), "target"), shorten(&names)), next))
+        let stops = targets.iter().filter(|_| texts == STOPPED).flat_map(|it| &it.stopped_by);
+        let stops = stops.filter(|stop| stop.reason.is_some() || stop.until_ms.is_some());
+        let details: BTreeSet<String> = stops
+            .map(|stop| {
+                format!(
+                    "; by {}{}",
+                    stop.operator,
+                    describe_stop_details(stop.until_ms, stop.reason.as_deref())
+                )
+            })
+            .collect();
+        let details: String = details.into_iter().take(3).collect();
+        Some(Problem(
+            format!("{} {text}: {}{details}", format_count(names.len(), "target"), shorten(&names)),
+            next,
+        ))
     })
 }
 
@@ -284,6 +299,7 @@ fn review_problem(status: &StatusSnapshot) -> Option<Problem> {
         };
         *counts.entry(noun).or_default() += 1;
     }
+    counts.extend((status.waiting_proposals > 0).then_some(("proposal", status.waiting_proposals)));
     let counts = Vec::from_iter(counts.into_iter().map(|(noun, count)| format_count(count, noun))).join(", ");
     (!counts.is_empty()).then(|| {
         Problem(format!("waiting for operators: {counts}"), "`quorate review --operator-key FILE`".to_owned())

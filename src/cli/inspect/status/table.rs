@@ -382,9 +382,13 @@ fn most_up_to_date_status(lines: &[ReplicaStatusResult]) -> Option<&StatusSnapsh
 /// Describes a target's mode and the operators who stopped it.
 fn describe_target_mode(target: &TargetStatus) -> String {
     let mode = mode_name(target.mode);
-    let stop = |stop: &StopStatus| match stop.since_ms {
-        Some(since) => format!("{} since {}", stop.operator, Utc(since)),
-        None => stop.operator.clone(),
+    let stop = |stop: &StopStatus| {
+        let since = stop.since_ms.map_or_else(String::new, |since| format!(" since {}", Utc(since)));
+        format!(
+            "{}{since}{}",
+            stop.operator,
+            quorate_explain::text::describe_stop_details(stop.until_ms, stop.reason.as_deref())
+        )
     };
     let stops: Vec<String> = target.stopped_by.iter().map(stop).collect();
     match (&target.awaits, stops.is_empty(), target.mode) {

@@ -99,8 +99,9 @@ fn rebuild_file(response: &[u8], cluster: &ClusterConnection, in_force: &Genesis
     let relays = sources.as_ref().map_or(&in_force.relays, |change| &change.relays).clone();
     let sources = sources.as_ref().map_or_else(|| in_force.sources.clone(), |change| change.sources());
     let parameters = times.as_ref().map_or(in_force.parameters, |change| change.after);
+    let governance = policies.governance().unwrap_or(&in_force.governance).clone();
     let policies = policies.resolve(&in_force.declared_policies())?;
-    let wanted = Genesis { relays, ..Genesis::new(in_force.rules, parameters, targets, sources) }
+    let wanted = Genesis { relays, governance, ..Genesis::new(in_force.rules, parameters, targets, sources) }
         .with_policies(&policies)
         .ok()?;
     wanted.check().ok()?;

@@ -5,11 +5,7 @@
 //! series is a warning, not an error, because an engine may not have sent it yet.
 
 use serde::Serialize;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-    path::PathBuf,
-};
+use std::{collections::BTreeMap, collections::BTreeSet, fmt, path::PathBuf};
 
 use crate::common::connection::AccessFlags;
 use crate::{ExitCode, Failure, output::CliOutput};
@@ -18,6 +14,7 @@ use quorate_api::{SeriesList, ServedHistogram, ServedPolicies, ServedSeries};
 use quorate_config::{
     GenesisDefaults, PolicyFile, attribute_text,
     coverage::{CoverageReport, TemplateCoverage},
+    time_zones::{next_periods, time_zone_warnings},
 };
 use quorate_documents::{
     genesis::{Genesis, format_truncated_names},
@@ -26,7 +23,7 @@ use quorate_documents::{
     rules::Rules,
 };
 use quorate_knowledge::windows::selection::SeriesLookup;
-use quorate_runtime::config_file::suggestion_suffix;
+use quorate_runtime::{clock::wall_clock, config_file::suggestion_suffix};
 use quorate_types::Millis;
 
 /// The maximum number of series listed per policy instance. An Airflow DAG has one series for each of its
@@ -35,7 +32,11 @@ const MAX_SERIES_LISTED: usize = 20;
 /// The maximum number of targets for which the policy check explains why a selector matches no series.
 const MAX_REASONS_LISTED: usize = 10;
 
+/// The number of upcoming periods that are listed for each calendar.
+const PERIODS_LISTED: usize = 3;
+
 /// Check a policy file
+
 #[derive(Debug, clap::Args)]
 pub(super) struct PolicyCheckArgs {
     /// The policy file
@@ -70,7 +71,9 @@ pub(super) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result
         let posted: Vec<ReportedSeries> = list.series.into_iter().map(ReportedSeries::from).collect();
         let known = ReportedSeriesIndex::new(rules, &posted);
         warnings.extend(Genesis { rules, ..genesis.clone() }.check().err().map(|error| error.to_string()));
-        for (policy, indices) in genesis.declarations() {
+        for (policy, indices) in
+            genesis.declarations().filter(|(policy, _)| policy.calendar_condition().is_none())
+        {
             let policies = &genesis.policies[indices];
             warnings.extend(policy_warnings(&policy.name, policies, &known));
             warnings.extend(
@@ -93,8 +96,20 @@ pub(super) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result
         series,
         instances,
         templates: coverage.templates,
+        calendars: genesis
+            .governance
+            .calendars
+            .iter()
+            .map(|(name, it)| (name.clone(), next_periods(it, wall_clock(), PERIODS_LISTED)))
+            .collect(),
         notes: file.advisory_notes(),
-        warnings: [file.relay_warnings(), coverage.warnings, warnings].concat(),
+        warnings: [
+            file.relay_warnings(),
+            time_zone_warnings(&genesis.governance, wall_clock()),
+            coverage.warnings,
+            warnings,
+        ]
+        .concat(),
     })?;
     Ok(ExitCode::Done)
 }
@@ -371,16 +386,27 @@ struct PolicyCheckReport {
     instances: Vec<InstanceMatches>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     templates: Vec<TemplateCoverage>,
+    /// The next periods of each calendar.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    calendars: BTreeMap<String, Vec<String>>,
     notes: Vec<String>,
     warnings: Vec<String>,
 }
 
 impl fmt::Display for PolicyCheckReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { file, policies, series, instances, templates, notes, warnings } = self;
+        let Self { file, policies, series, instances, templates, calendars, notes, warnings } = self;
         write!(f, "{file}: valid policy file; policies: {policies}")?;
         if let Some(series) = series {
             write!(f, "; the cluster has {series} series")?;
+        }
+        for (name, periods) in calendars {
+            write!(
+                f,
+                "\n  calendar {name}:{}",
+                if periods.is_empty() { " no period in the next year" } else { "" }
+            )?;
+            periods.iter().try_for_each(|period| write!(f, "\n    {period}"))?;
         }
         for InstanceMatches { name, finds, series } in instances {
             write!(f, "\n  {name} matches {finds} series")?;

@@ -1,0 +1,218 @@
+//! `quorate proposal` and `quorate proposer`: list proposals and proposers, and decide on them.
+//!
+//! Invariant: an operator signs only the full digest of a proposal that f+1 replicas agree on.
+
+use anyhow::anyhow;
+use serde::Serialize;
+use std::fmt;
+
+use crate::{
+    ExitCode, Failure,
+    common::{
+        cluster::parse_target,
+        operator::{ClusterConnection, OperatorArguments, OperatorSession, ReplicaQueryArgs},
+        proposals::ProposalEvent,
+    },
+    output::CliOutput,
+};
+use quorate_api::proposals::{ProposalStatus, ProposerStatus};
+use quorate_knowledge::{operator_request::OperatorAction, proposal::ProposalAction};
+use quorate_types::{Digest, TargetId};
+
+/// The shortest accepted start of a digest. An author cannot practically make two proposals that share it.
+const MIN_ID_LENGTH: usize = 12;
+
+const PROPOSAL_EXAMPLES: &str = "\
+Examples:
+  quorate proposal list
+  quorate proposal approve 3f9c01ab77de --operator-key operator.key
+  quorate proposal release 3f9c01ab77de --operator-key operator.key
+
+`quorate propose` makes a proposal, and `quorate review` shows each one before you sign.
+
+Exit codes: 0 done, 1 the replicas do not respond or do not agree, 4 refused.";
+
+const PROPOSER_EXAMPLES: &str = "\
+Examples:
+  quorate proposer list
+  quorate proposer disable on-call-agent --operator-key operator.key
+
+Proposers are defined in the policy file: see docs/proposals.md.
+
+Exit codes: 0 done, 1 the replicas do not respond or do not agree, 4 refused.";
+
+/// List, approve or reject proposals, or end their holds
+#[derive(Debug, clap::Args)]
+#[command(after_help = PROPOSAL_EXAMPLES)]
+pub(crate) struct ProposalArgs {
+    #[command(subcommand)]
+    command: ProposalCommand,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum ProposalCommand {
+    /// List the unfinished and the recent proposals, oldest first
+    List {
+        /// List only this target's proposals
+        #[arg(long, value_name = "NAME", value_parser = parse_target)]
+        target: Option<TargetId>,
+        #[command(flatten)]
+        replicas: ReplicaQueryArgs,
+    },
+    /// Approve a waiting proposal
+    Approve(DecisionArgs),
+    /// Reject a proposal that has no plan yet, such as your own
+    Reject(DecisionArgs),
+    /// End a proposal's hold now, which restores the earlier state
+    Release(DecisionArgs),
+}
+
+#[derive(Debug, clap::Args)]
+struct DecisionArgs {
+    /// The proposal's digest, or its first 12 or more characters
+    id: String,
+    #[command(flatten)]
+    operator: OperatorArguments,
+}
+
+/// Show the scripts and AI agents that may propose changes, or disable one
+#[derive(Debug, clap::Args)]
+#[command(after_help = PROPOSER_EXAMPLES)]
+pub(crate) struct ProposerArgs {
+    #[command(subcommand)]
+    command: ProposerCommand,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum ProposerCommand {
+    /// List the proposers with their modes and track records
+    List(ReplicaQueryArgs),
+    /// Refuse a proposer's proposals, including those that are not applied yet
+    Disable(NamedProposer),
+    /// Enable a proposer that you disabled
+    Enable(NamedProposer),
+}
+
+#[derive(Debug, clap::Args)]
+struct NamedProposer {
+    /// The proposer's name
+    name: String,
+    #[command(flatten)]
+    operator: OperatorArguments,
+}
+
+pub(crate) async fn run(arguments: ProposalArgs, output: CliOutput) -> Result<ExitCode, Failure> {
+    let (DecisionArgs { id, operator }, action): (_, fn(TargetId, Digest) -> ProposalAction) = match arguments
+        .command
+    {
+        ProposalCommand::List { target, replicas } => {
+            let mut all = ClusterConnection::open(replicas, output).await?.fetch_proposals().await?.proposals;
+            all.retain(|it| target.as_ref().is_none_or(|target| it.proposal.change.target == *target));
+            all.sort_by_key(|it| it.proposal.submitted_ms);
+            if all.is_empty() {
+                output.human_line("there are no recent proposals")?;
+            }
+            all.iter().try_for_each(|status| output.event(&ProposalEvent { status }))?;
+            return Ok(ExitCode::Done);
+        }
+        ProposalCommand::Approve(arguments) => {
+            (arguments, |target, proposal| ProposalAction::Approve { target, proposal })
+        }
+        ProposalCommand::Reject(arguments) => {
+            (arguments, |target, proposal| ProposalAction::Reject { target, proposal })
+        }
+        ProposalCommand::Release(arguments) => {
+            (arguments, |target, proposal| ProposalAction::EndHold { target, proposal })
+        }
+    };
+    if id.len() < MIN_ID_LENGTH {
+        return Err(Failure::usage_error(anyhow!(
+            "give at least {MIN_ID_LENGTH} characters of the proposal's digest"
+        )));
+    }
+    let session = OperatorSession::open(operator, output).await?;
+    let mut all = session.replicas.fetch_proposals().await?.proposals;
+    all.retain(|it| it.proposal.id.to_string().starts_with(&id));
+    let [before] = &all[..] else {
+        return Err(Failure::refusal_error(anyhow!(
+            "{} recent proposals have a digest that starts with {id:?}",
+            all.len()
+        ))
+        .with_hint("see `quorate proposal list`"));
+    };
+    decide(&session, before, action, output).await.map(|()| ExitCode::Done)
+}
+
+/// Signs a decision on a proposal, and prints the proposal afterwards.
+pub(super) async fn decide(
+    session: &OperatorSession,
+    before: &ProposalStatus,
+    action: fn(TargetId, Digest) -> ProposalAction,
+    output: CliOutput,
+) -> Result<(), Failure> {
+    let (target, id) = (&before.proposal.change.target, before.proposal.id);
+    session.submit_and_report(OperatorAction::Proposal { action: action(target.clone(), id) }).await?;
+    let status = session.replicas.await_proposal((target, id), |it| it.proposal != before.proposal).await?;
+    Ok(output.event(&ProposalEvent { status: &status })?)
+}
+
+pub(crate) async fn run_proposer(arguments: ProposerArgs, output: CliOutput) -> Result<ExitCode, Failure> {
+    match arguments.command {
+        ProposerCommand::List(replicas) => {
+            let proposers =
+                ClusterConnection::open(replicas, output).await?.fetch_proposals().await?.proposers;
+            if proposers.is_empty() {
+                output.human_line("the policy file has no [[proposer]]")?;
+            }
+            proposers.iter().try_for_each(|(name, status)| output.event(&ProposerEvent { name, status }))?;
+            Ok(ExitCode::Done)
+        }
+        ProposerCommand::Enable(NamedProposer { name, operator }) => {
+            let action = ProposalAction::Enable { proposer: name };
+            OperatorSession::open(operator, output)
+                .await?
+                .submit_and_report(OperatorAction::Proposal { action })
+                .await
+        }
+        ProposerCommand::Disable(NamedProposer { name, operator }) => {
+            let (session, author) =
+                (OperatorSession::open(operator, output).await?, format!("proposer {name}"));
+            let code = session
+                .submit_and_report(OperatorAction::Proposal {
+                    action: ProposalAction::Disable { proposer: name },
+                })
+                .await?;
+            // The proposer is disabled, whether or not its holds can be listed.
+            let all = session.replicas.fetch_proposals().await.unwrap_or_default().proposals;
+            for status in
+                all.iter().filter(|it| it.proposal.author.name == author && it.proposal.holds_target())
+            {
+                output.event(&ProposalEvent { status })?;
+            }
+            Ok(code)
+        }
+    }
+}
+
+#[derive(Serialize)]
+#[serde(tag = "event", rename = "proposer")]
+struct ProposerEvent<'a> {
+    name: &'a str,
+    #[serde(flatten)]
+    status: &'a ProposerStatus,
+}
+
+impl fmt::Display for ProposerEvent<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ProposerStatus { shadow, record } = self.status;
+        write!(f, "proposer {}: {}", self.name, if *shadow { "in shadow mode" } else { "may act" })?;
+        record.disabled_by.values().try_for_each(|operator| write!(f, ", disabled by {operator}"))?;
+        let effects: Vec<String> =
+            record.effects.iter().map(|(effect, count)| format!("{count} {effect}")).collect();
+        write!(
+            f,
+            "; track record: {}",
+            if effects.is_empty() { "none yet".to_owned() } else { effects.join(", ") }
+        )
+    }
+}

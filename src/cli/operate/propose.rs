@@ -1,0 +1,224 @@
+//! `quorate propose`: proposes a change to a target, and follows it until it is applied or refused, or waits.
+//!
+//! Invariant: nothing is signed unless a dry run says that the proposal is allowed.
+
+use anyhow::anyhow;
+use serde::Serialize;
+use std::fmt;
+
+use crate::{
+    ExitCode, Failure,
+    common::{
+        cluster::parse_target,
+        operator::{OperatorArguments, OperatorSession, operator_client_failure},
+        proposals::ProposalEvent,
+        replicas::with_query,
+        text::parse_reason,
+        time::parse_duration,
+    },
+    output::CliOutput,
+};
+use quorate_api::{
+    proposals::{ProposalCheck, ProposalStatus},
+    routes,
+};
+use quorate_documents::plan::DesiredState;
+use quorate_knowledge::{
+    operator_request::OperatorAction,
+    proposal::{ProposalAction, ProposalState, ProposedChange},
+};
+use quorate_types::{Digest, Millis, ShortName, TargetId};
+
+const HELP_EXAMPLES: &str = "\
+Examples:
+  quorate propose airflow/extract_pool --slots 6 --for 2h --reason \"backfill of March\"
+  quorate propose airflow/dag/billing --pause --reason \"bad input\" --dry-run
+
+The target's limits, cooldown, budget, stops and freezes apply, as they do to policies. By default, an operator of \
+another owner must approve. A script or an AI agent passes its proposer key as --operator-key. See docs/proposals.md.
+
+Exit codes: 0 applied (with --dry-run: allowed), 1 the outcome is not known yet, 2 usage error, 3 waiting for \
+approval or recorded in shadow mode, 4 refused.";
+
+/// Propose a change to a target
+#[derive(Debug, clap::Args)]
+#[command(after_help = HELP_EXAMPLES)]
+pub(crate) struct ProposeArgs {
+    /// The target to change
+    #[arg(value_parser = parse_target)]
+    target: TargetId,
+    #[command(flatten)]
+    wanted: WantedState,
+    /// Why you want the change; approvers and the history show it
+    #[arg(long, value_name = "TEXT", value_parser = parse_reason, required_unless_present = "dry_run")]
+    reason: Option<String>,
+    /// Hold the new state against policies for this long, such as 2h, and then restore the earlier state
+    #[arg(long = "for", value_name = "DURATION", value_parser = parse_duration)]
+    hold: Option<Millis>,
+    /// Refuse unless the target is now at this number or choice [default: whatever it is now]
+    #[arg(long, value_name = "STATE", conflicts_with_all = ["pause", "resume"])]
+    from: Option<String>,
+    /// The policy whose finding the change should end; the change is rolled back if it does not help
+    #[arg(long, value_name = "POLICY")]
+    finding: Option<String>,
+    /// Only show what would happen
+    #[arg(long)]
+    dry_run: bool,
+    /// Keep following the proposal while it waits for approval, until --timeout
+    #[arg(long, conflicts_with = "dry_run")]
+    wait: bool,
+    #[command(flatten)]
+    operator: OperatorArguments,
+}
+
+#[derive(Debug, clap::Args)]
+#[group(required = true, multiple = false)]
+struct WantedState {
+    /// Set a pool to this many slots
+    #[arg(long, value_name = "COUNT")]
+    slots: Option<u32>,
+    /// Set a number to this value
+    #[arg(long, value_name = "NUMBER")]
+    value: Option<u32>,
+    /// Select this value of a choice
+    #[arg(long, value_name = "NAME", value_parser = |name: &str| ShortName::new(name))]
+    choose: Option<ShortName>,
+    /// Pause a switch
+    #[arg(long)]
+    pause: bool,
+    /// Resume a switch
+    #[arg(long)]
+    resume: bool,
+}
+
+impl WantedState {
+    /// Returns the wanted state, and the state of the same kind that `from` names.
+    fn states(&self, from: Option<&str>) -> Result<(DesiredState, Option<DesiredState>), Failure> {
+        let (to, parse): (_, fn(&str) -> Option<DesiredState>) = match *self {
+            Self { slots: Some(slots), .. } => (DesiredState::Slots { slots }, |text| {
+                Some(DesiredState::Slots { slots: text.parse().ok()? })
+            }),
+            Self { value: Some(value), .. } => (DesiredState::Number { value }, |text| {
+                Some(DesiredState::Number { value: text.parse().ok()? })
+            }),
+            Self { choose: Some(choice), .. } => (DesiredState::Chosen { choice }, |text| {
+                Some(DesiredState::Chosen { choice: ShortName::new(text).ok()? })
+            }),
+            Self { pause, .. } => {
+                (if pause { DesiredState::Paused {} } else { DesiredState::Running {} }, |_| None)
+            }
+        };
+        let invalid =
+            || Failure::usage_error(anyhow!("--from must be a value of the same kind as the wanted one"));
+        Ok((to, from.map(|text| parse(text).ok_or_else(invalid)).transpose()?))
+    }
+}
+
+pub(crate) async fn run(arguments: ProposeArgs, output: CliOutput) -> Result<ExitCode, Failure> {
+    let ProposeArgs { target, wanted, reason, hold, from, finding, dry_run, wait, operator } = arguments;
+    let (to, from) = wanted.states(from.as_deref())?;
+    let session = OperatorSession::open_with_any_key(operator, output).await?;
+    let json = |state| serde_json::json!(state).to_string();
+    let query = [
+        ("keyid", Some(session.key_id().to_string())),
+        ("target", Some(target.to_string())),
+        ("to", Some(json(to))),
+        ("from", from.map(json)),
+        ("hold", hold.map(|hold| hold.as_millis().to_string())),
+        ("finding", finding.clone()),
+    ];
+    let cluster = &session.replicas;
+    let check = cluster.client.fetch_agreed(with_query(routes::PROPOSAL_CHECK, &query), &cluster.root, Some);
+    let check: Option<ProposalCheck> = check.await.map_err(operator_client_failure)?;
+    let check = check.ok_or_else(|| {
+        Failure::refusal_error(anyhow!("the replicas have no target {target}, or are too old for proposals"))
+            .with_hint("`quorate plan list` shows the targets")
+    })?;
+    let change = ProposedChange {
+        target: target.clone(),
+        from: check.from,
+        to,
+        reason: reason.unwrap_or_default(),
+        hold,
+        finding,
+    };
+    if dry_run || check.refusal.is_some() {
+        output.event(&CheckEvent { change: &change, allowed: check.refusal.is_none(), check: &check })?;
+        return Ok(if check.refusal.is_some() { ExitCode::Refused } else { ExitCode::Done });
+    }
+    let (_, committed) =
+        session.commit(OperatorAction::Proposal { action: ProposalAction::Submit(Box::new(change)) }).await?;
+    follow(&session, (&target, committed.outcome.digest), wait, output).await
+}
+
+/// Prints the proposal's progress until its outcome is known, or it waits for approval and `wait` is not set.
+async fn follow(
+    session: &OperatorSession,
+    proposal: (&TargetId, Digest),
+    wait: bool,
+    output: CliOutput,
+) -> Result<ExitCode, Failure> {
+    let mut status = session.replicas.await_proposal(proposal, |_| true).await?;
+    loop {
+        let code = match status.proposal.state {
+            ProposalState::Waiting if wait => None,
+            ProposalState::Approved | ProposalState::Planned => None,
+            ProposalState::Waiting | ProposalState::Shadow => Some(ExitCode::Degraded),
+            ProposalState::Refused { .. } => Some(ExitCode::Refused),
+            ProposalState::Applied
+            | ProposalState::Holding { .. }
+            | ProposalState::Restoring { .. }
+            | ProposalState::Restored
+            | ProposalState::Ended { .. } => Some(ExitCode::Done),
+        };
+        if let Some(code) = code {
+            output.event(&ProposalEvent { status: &status })?;
+            return Ok(code);
+        }
+        let delay = status.delay.as_ref().map_or_else(String::new, |delay| format!(": {delay}"));
+        output.human_line(format_args!("{}{delay}", status.proposal))?;
+        let progress = |it: &ProposalStatus| {
+            (it.proposal.plan.is_some(), it.proposal.approved_by.len(), !it.proposal.is_open())
+        };
+        // A replica that is behind still has an earlier state.
+        let is_newer = |it: &ProposalStatus| *it != status && progress(it) >= progress(&status);
+        if let Ok(newer) = session.replicas.await_proposal(proposal, is_newer).await {
+            status = newer;
+            continue;
+        }
+        output.event(&ProposalEvent { status: &status })?;
+        if status.proposal.state == ProposalState::Waiting {
+            return Ok(ExitCode::Degraded);
+        }
+        return Err(Failure::operation_error(anyhow!("the proposal is still in progress after --timeout"))
+            .with_hint(format!(
+                "follow it with `quorate proposal list --target {}`; do not propose it again",
+                proposal.0
+            )));
+    }
+}
+
+/// The result of a dry run.
+#[derive(Serialize)]
+#[serde(tag = "event", rename = "proposal_check")]
+struct CheckEvent<'a> {
+    change: &'a ProposedChange,
+    allowed: bool,
+    #[serde(flatten)]
+    check: &'a ProposalCheck,
+}
+
+impl fmt::Display for CheckEvent<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { change, check: ProposalCheck { refusal, shadow, needs, .. }, .. } = self;
+        match (refusal, needs) {
+            (Some(refusal), _) => write!(f, "refused: {change}\n  {refusal}"),
+            (None, _) if *shadow => {
+                write!(f, "allowed: {change}\n  it would only be recorded, because of shadow mode")
+            }
+            (None, Some(needs)) => write!(f, "allowed: {change}\n  it would need {needs}"),
+            (None, None) => write!(f, "allowed: {change}\n  it would need no approval"),
+        }?;
+        f.write_str("\n  nothing was submitted")
+    }
+}
