@@ -255,6 +255,21 @@ only_when = 'at-night'
     }
 
     #[test]
+    fn a_freeze_that_matches_no_target_gets_a_note() {
+        let notes = |text: &str| {
+            PolicyFile::parse("policy.toml", &with_zones(text))
+                .expect("it is valid")
+                .advisory_notes()
+                .concat()
+        };
+        assert!(!notes(FILE).contains("matches no target"));
+        assert!(
+            notes(&FILE.replace("po*", "pl*"))
+                .contains(r#"calendar audit: the pattern "pl*" matches no target"#)
+        );
+    }
+
+    #[test]
     fn a_period_is_skipped_in_spring_and_repeated_in_autumn() {
         let night = &genesis(&with_zones(FILE)).governance.calendars["night"];
         assert_eq!(

@@ -29,6 +29,7 @@ mod on_call;
 mod operators;
 mod otlp_clients;
 mod private_postgres;
+mod proposals;
 mod relay;
 mod released;
 mod scaling;

@@ -1,0 +1,314 @@
+//! Tests of proposals, proposers, timed stops and calendars on four replicas.
+//!
+//! Ana acts for owner-0, which owns the pool. Bea and Bob act for owner-1.
+
+mod calendars;
+mod proposers;
+
+use std::sync::Arc;
+
+use super::{CycleTestCluster, FIRST_WINDOW, cycle_for_genesis, summary_with_backlog};
+use quorate_config::{GenesisDefaults, PolicyFile};
+use quorate_documents::{
+    fixtures::{agent_key, operator_keys, target},
+    genesis::Genesis,
+    plan::{DesiredState, Plan, PlanReason},
+    receipt::ReceiptOutcome,
+    rules::Rules,
+};
+use quorate_knowledge::{
+    log::{change::FoldChange, command::ControlCommand},
+    operator_request::{OperatorAction, OperatorRequest, StopMode, TargetSelection},
+    proposal::{Proposal, ProposalAction, ProposalState, ProposedChange},
+};
+use quorate_types::{Digest, Millis, SecretKey, UnixMillis};
+
+const ANA: usize = 0;
+const BEA: usize = 1;
+const BOB: usize = 2;
+const BOT: usize = 3;
+const CALM: i64 = 2;
+const BACKLOG: i64 = 37;
+
+const POOL: &str = "
+[[target]]
+id = 'extract_pool'
+pool = { initial = 3, min = 1, max = 12, max_step = 4 }
+cooldown = '30s'
+plans_per_hour = 20
+
+[[policy]]
+name = 'backlog'
+series.name = 'backlog'
+statistic = 'last'
+when = { above = 20, until = 5, for = '0s' }
+";
+const SCALES: &str = "then = { target = 'extract_pool', add_slots = 1, cooldown = '30s', risk = 'low', mode = 'act', \
+                      if_worse = 'keep', verify_within = '20s' }\n";
+
+fn key(signer: usize) -> SecretKey {
+    operator_keys().get(signer).cloned().unwrap_or_else(|| SecretKey::from_seed(&[77; 32]))
+}
+
+fn parse_genesis(more: &str) -> Genesis {
+    let file = PolicyFile::parse("policy.toml", &format!("{POOL}{more}")).expect("it is valid");
+    let agents = [(target(), agent_key().public())].into();
+    let defaults = GenesisDefaults { agents, owner: Some("owner-0".to_owned()), rules: Rules::NEWEST };
+    file.genesis(&defaults).expect("it is complete")
+}
+
+const fn slots(slots: u32) -> DesiredState {
+    DesiredState::Slots { slots }
+}
+
+fn change(from: u32, to: u32, hold_s: Option<u64>) -> ProposedChange {
+    let (reason, hold) = ("backfill".to_owned(), hold_s.map(Millis::from_secs));
+    ProposedChange { target: target(), from: slots(from), to: slots(to), reason, hold, finding: None }
+}
+
+/// A cluster with one pool, whose agent applies every plan unless `outcome` says otherwise.
+struct PoolFixture {
+    cluster: CycleTestCluster,
+    genesis: Genesis,
+    window: u64,
+    counter: u64,
+    outcome: Option<ReceiptOutcome>,
+}
+
+impl PoolFixture {
+    /// Starts a cluster whose policy file is [`POOL`] followed by `more`.
+    fn new(more: &str) -> Self {
+        let genesis = parse_genesis(more);
+        let (cluster, outcome) = (CycleTestCluster::from_genesis(&genesis), Some(ReceiptOutcome::Applied {}));
+        let mut pool = Self { cluster, genesis, window: FIRST_WINDOW, counter: 0, outcome };
+        pool.run(1, CALM);
+        pool
+    }
+
+    /// Runs some windows, and returns their plans. One replica restarts from a snapshot before each.
+    fn run(&mut self, windows: u64, backlog: i64) -> Vec<Plan> {
+        let mut plans = Vec::new();
+        for _ in 0..windows {
+            let mut restored = cycle_for_genesis(&self.genesis, &Arc::clone(&self.cluster.committee), 3);
+            restored.install(&self.cluster.cycles[0].snapshot()).expect("the snapshot is this cluster's");
+            self.cluster.cycles[3] = restored;
+            let plan = self.cluster.run_window(self.window, &summary_with_backlog(backlog));
+            (self.window, self.counter) = (self.window + 1, self.counter + 1);
+            if let Some((plan, outcome)) = plan.as_ref().zip(self.outcome.clone()) {
+                self.cluster.commit_receipt(plan, self.counter, outcome);
+            }
+            plans.extend(plan);
+        }
+        assert_eq!(
+            self.cluster.cycles[3].snapshot_root_digest(),
+            self.cluster.cycles[0].snapshot_root_digest()
+        );
+        plans
+    }
+
+    /// Like [`Self::run`], but returns only each plan's reason and number of slots.
+    fn moves(&mut self, windows: u64, backlog: i64) -> Vec<(PlanReason, u32)> {
+        let describe = |plan: Plan| (plan.reason, plan.desired.numeric_value().expect("it is a pool"));
+        self.run(windows, backlog).into_iter().map(describe).collect()
+    }
+
+    /// Commits a request, and returns its digest or the reason for its refusal.
+    fn request(&mut self, signer: usize, request: OperatorAction) -> Result<Digest, String> {
+        self.counter += 1;
+        let (committee, expires_at) = (&self.cluster.committee, UnixMillis::new(4_000_000_000_000));
+        let (cluster, epoch, counter) = (committee.cluster(), committee.epoch(), self.counter);
+        let envelope =
+            OperatorRequest { v: 1, cluster, epoch, counter, expires_at, request }.sign(&key(signer));
+        self.cluster.outputs[0].changes.clear();
+        let command = ControlCommand::OperatorRequest { envelope: envelope.to_json() };
+        self.cluster.outputs[0].submitted.push(command.encode());
+        self.cluster.commit_submitted_commands();
+        for change in &self.cluster.outputs[0].changes {
+            if let FoldChange::OperatorRequestLogged { request, .. } = change {
+                return Ok(request.digest());
+            } else if let FoldChange::OperatorRequestRefused { why, .. } = change {
+                return Err(why.to_string());
+            }
+        }
+        panic!("the request has no outcome")
+    }
+
+    fn act(&mut self, signer: usize, action: ProposalAction) -> Result<Digest, String> {
+        self.request(signer, OperatorAction::Proposal { action })
+    }
+
+    fn propose(&mut self, signer: usize, change: ProposedChange) -> Result<Digest, String> {
+        self.act(signer, ProposalAction::Submit(Box::new(change)))
+    }
+
+    fn approve(&mut self, signer: usize, proposal: Digest) -> Result<Digest, String> {
+        self.act(signer, ProposalAction::Approve { target: target(), proposal })
+    }
+
+    /// Makes Ana propose a change and Bea approve it.
+    fn approved(&mut self, change: ProposedChange) -> Digest {
+        let id = self.propose(ANA, change).expect("the change is allowed");
+        self.approve(BEA, id).expect("Bea acts for another owner");
+        id
+    }
+
+    fn stop(&mut self, signer: usize, lasts_s: Option<u64>) {
+        let (targets, reason, lasts) = (
+            TargetSelection::These([target()].into()),
+            Some("upgrade".to_owned()),
+            lasts_s.map(Millis::from_secs),
+        );
+        let stop = OperatorAction::StopWithDetails { targets, mode: StopMode::Hold, reason, lasts };
+        self.request(signer, stop).expect("every operator may stop");
+    }
+
+    fn proposal(&self, id: Digest) -> &Proposal {
+        self.cluster.cycles[0].state().proposals().find(&target(), id).expect("the proposal is kept")
+    }
+
+    /// Returns the limit that a dry run reports, and the nearest allowed number of slots.
+    fn dry_run(&self, signer: usize, change: &ProposedChange) -> Option<(String, Option<u32>)> {
+        let state = self.cluster.cycles[0].state();
+        let refusal = state.try_proposal(Digest::ZERO, key(signer).public().id(), change).err()?;
+        Some((refusal.limit, refusal.nearest.and_then(|it| it.numeric_value())))
+    }
+
+    /// Checks that a dry run and the real request are both refused.
+    #[track_caller]
+    fn assert_refused(&mut self, signer: usize, change: ProposedChange, limit: &str, nearest: Option<u32>) {
+        assert_eq!(self.dry_run(signer, &change), Some((limit.to_owned(), nearest)));
+        assert!(self.propose(signer, change).is_err());
+    }
+
+    #[track_caller]
+    fn assert_state(&self, id: Digest, words: &str) {
+        let state = self.proposal(id).describe_state();
+        assert!(state.contains(words), "{state}");
+    }
+}
+
+#[test]
+fn a_proposal_needs_another_owner_and_the_targets_owner() {
+    let mut pool = PoolFixture::new("");
+    let id = pool.propose(BEA, change(3, 6, None)).expect("it is within the limits");
+    assert!(pool.approve(BEA, id).is_err(), "the author cannot approve");
+    assert!(pool.approve(BOB, id).is_err(), "nor can the author's colleague");
+    assert_eq!(pool.moves(2, CALM), []);
+    pool.approve(ANA, id).expect("Ana acts for the target's owner");
+    let [plan] = &pool.run(2, CALM)[..] else { panic!("one plan") };
+    assert_eq!((plan.reason, plan.policy, plan.desired), (PlanReason::Proposal, id, slots(6)));
+    assert_eq!(pool.proposal(id).state, ProposalState::Applied);
+}
+
+#[test]
+fn only_the_configuration_can_waive_approval_and_never_the_consent_of_the_targets_owner() {
+    let mut pool = PoolFixture::new("[proposals]\napprovals = 0");
+    pool.propose(BEA, change(3, 5, None)).expect("it waits for the owner");
+    assert_eq!(pool.moves(1, CALM), []);
+    pool.propose(ANA, change(3, 6, None)).expect("it is within the limits");
+    assert_eq!(pool.moves(6, CALM), [(PlanReason::Proposal, 6)]);
+
+    let mut pool = PoolFixture::new("[proposals]\napprovals = 2");
+    let why = pool.propose(ANA, change(3, 6, None)).expect_err("there is only one other owner");
+    assert!(why.contains("`approvals`") && why.contains("[proposals]"), "{why}");
+}
+
+#[test]
+fn a_proposal_outside_the_limits_is_refused_with_the_nearest_value() {
+    let mut pool = PoolFixture::new("");
+    pool.assert_refused(ANA, change(3, 9, None), "step", Some(7));
+    pool.assert_refused(ANA, change(3, 0, None), "bounds", Some(1));
+    pool.assert_refused(ANA, change(4, 6, None), "state", None);
+    pool.assert_refused(ANA, change(3, 6, Some(86_401)), "max_hold", None);
+    pool.assert_refused(
+        ANA,
+        ProposedChange { to: DesiredState::Paused {}, ..change(3, 6, None) },
+        "kind",
+        None,
+    );
+    assert!(
+        pool.propose(ANA, ProposedChange { reason: "a\u{1b}[2J".to_owned(), ..change(3, 6, None) }).is_err()
+    );
+    pool.approved(change(3, 6, None));
+    pool.run(1, CALM);
+    pool.assert_refused(ANA, change(6, 7, None), "cooldown", None);
+    pool.run(5, CALM);
+    assert_eq!(pool.dry_run(ANA, &change(6, 7, None)), None);
+    pool.stop(BOB, None);
+    pool.assert_refused(ANA, change(6, 7, None), "stopped", None);
+}
+
+#[test]
+fn a_waiting_proposal_blocks_no_policy_and_lapses_when_the_target_changes() {
+    let mut pool = PoolFixture::new(SCALES);
+    let id = pool.propose(ANA, change(3, 6, None)).expect("it is within the limits");
+    assert_eq!(pool.moves(1, BACKLOG), [(PlanReason::Threshold, 4)]);
+    assert!(pool.approve(BEA, id).is_err());
+    pool.assert_state(id, "was not applied");
+}
+
+#[test]
+fn a_proposal_that_is_rejected_or_expires_gets_no_plan() {
+    let mut pool = PoolFixture::new("[proposals]\napprove_within = '30s'");
+    let [rejected, late] = [5, 6].map(|to| pool.propose(ANA, change(3, to, None)).expect("it is allowed"));
+    pool.act(BOB, ProposalAction::Reject { target: target(), proposal: rejected }).expect("it waits");
+    assert!(pool.approve(BEA, rejected).is_err());
+    pool.run(4, CALM);
+    assert!(pool.approve(BEA, late).is_err());
+    assert_eq!(pool.moves(1, CALM), []);
+    pool.assert_state(late, "expired");
+}
+
+#[test]
+fn a_hold_blocks_policies_and_then_restores_the_earlier_state() {
+    let mut pool = PoolFixture::new(SCALES);
+    let id = pool.approved(change(3, 6, Some(120)));
+    assert_eq!(pool.moves(12, BACKLOG), [(PlanReason::Proposal, 6)]);
+    pool.assert_refused(ANA, change(6, 7, None), "held", None);
+    assert_eq!(pool.moves(2, BACKLOG), [(PlanReason::Rollback, 3)]);
+    assert_eq!(pool.proposal(id).state, ProposalState::Restored);
+    assert_eq!(pool.moves(6, BACKLOG).first(), Some(&(PlanReason::Threshold, 4)));
+}
+
+#[test]
+fn any_operator_can_end_a_hold_and_a_stop_delays_the_restoring_plan() {
+    let mut pool = PoolFixture::new("");
+    let id = pool.approved(change(3, 6, Some(3600)));
+    pool.run(1, CALM);
+    pool.stop(ANA, Some(40));
+    pool.act(BOB, ProposalAction::EndHold { target: target(), proposal: id }).expect("it holds");
+    assert_eq!(pool.moves(3, CALM), []);
+    assert_eq!(pool.moves(3, CALM), [(PlanReason::Rollback, 3)]);
+}
+
+#[test]
+fn a_hold_ends_after_three_restoring_plans_have_failed() {
+    let mut pool = PoolFixture::new("[proposals]\nverify_within = '20s'");
+    let id = pool.approved(change(3, 6, Some(10)));
+    pool.run(1, CALM);
+    pool.outcome = Some(ReceiptOutcome::Refused { why: quorate_documents::receipt::Refusal::TargetFailed });
+    assert_eq!(pool.moves(20, CALM), [(PlanReason::Rollback, 3); 3]);
+    pool.assert_state(id, "could not apply 3 restoring plans");
+}
+
+#[test]
+fn the_end_of_one_stop_lifts_no_other() {
+    let mut pool = PoolFixture::new(SCALES);
+    pool.stop(ANA, Some(20));
+    pool.stop(BEA, Some(80));
+    pool.stop(BEA, Some(10));
+    assert_eq!(pool.moves(7, BACKLOG), []);
+    assert_eq!(pool.moves(2, BACKLOG), [(PlanReason::Threshold, 4)]);
+    pool.stop(ANA, None);
+    pool.stop(ANA, Some(10));
+    assert_eq!(pool.moves(12, BACKLOG), []);
+}
+
+#[test]
+fn earlier_rules_refuse_proposals() {
+    let mut pool = PoolFixture::new("");
+    pool.genesis.rules = Rules::Two;
+    pool.cluster = CycleTestCluster::from_genesis(&pool.genesis);
+    pool.run(1, CALM);
+    pool.assert_refused(ANA, change(3, 6, None), "rules", None);
+}
