@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-use quorate_documents::plan::DesiredState;
+use quorate_documents::plan::{DesiredState, Limits};
 use quorate_knowledge::{
     fold::ProposerRecord,
     proposal::{Proposal, ProposalRefusal},
@@ -20,6 +20,24 @@ pub struct ProposalsPage {
     pub proposers: BTreeMap<String, ProposerStatus>,
     /// The value of `after` for the next page. Absent on the last page.
     pub next: Option<TargetId>,
+    /// The target that the query names, if it exists.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target: Option<TargetOverview>,
+}
+
+/// What the author of a proposal needs to know about a target.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct TargetOverview {
+    /// The target's name.
+    pub target: TargetId,
+    /// The state that the cluster has on record.
+    pub state: DesiredState,
+    /// The allowed states, in the form that plans use.
+    #[cfg_attr(feature = "schema", schemars(with = "serde_json::Value"))]
+    pub limits: Limits,
+    /// A description of each stop and freeze that applies now. A stop's reason is untrusted text.
+    pub blocked_by: Vec<String>,
 }
 
 /// A proposal, and what delays it.
@@ -29,7 +47,7 @@ pub struct ProposalStatus {
     /// The proposal.
     #[serde(flatten)]
     pub proposal: Proposal,
-    /// The limit that keeps an approved proposal from becoming a plan now.
+    /// The limit that keeps an approved proposal, or the end of a hold, from getting its plan now.
     pub delay: Option<ProposalRefusal>,
 }
 

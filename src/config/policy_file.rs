@@ -158,7 +158,7 @@ impl PolicyFile {
                 format_truncated_names(ids)
             )
         });
-        agents.chain(self.policy_notes()).collect()
+        agents.chain(self.policy_notes()).chain(governance::unmatched_pattern_notes(&self.outline)).collect()
     }
 
     /// Returns advisory notes about the policies, such as which policies only raise findings and never act,

@@ -263,7 +263,9 @@ pub fn describe_reading(reading: &IndicatorReading) -> String {
 #[must_use]
 pub fn describe_stop_details(until: Option<UnixMillis>, reason: Option<&str>) -> String {
     let until = until.map_or_else(String::new, |until| format!(" until {}", format_date(until)));
-    until + &reason.map_or_else(String::new, |reason| format!(" ({reason:?})"))
+    until
+        + &reason
+            .map_or_else(String::new, |reason| format!(" (\"{}\")", escape_line(reason).replace('"', "'")))
 }
 
 #[cfg(test)]

@@ -197,7 +197,7 @@ impl OperatorSession {
                 "{}: this key does not belong to any operator listed in the root",
                 key_file.display()
             );
-            return Err(Failure::refusal_error(error).with_hint("check that the root is this cluster's; `quorate init` writes its operators' keys to DIR/operators"));
+            return Err(Failure::refusal_error(error).with_hint("use an operator's key (a proposer's key can only run `quorate propose`), and check that the root is this cluster's; `quorate init` writes its operators' keys to DIR/operators"));
         }
         Ok(session)
     }

@@ -18,13 +18,14 @@ use crate::{
 use quorate_api::{
     client::ReplicaClient,
     on_call::{MAX_ITEMS_PER_PAGE, WhyPage},
-    proposals::{ProposalStatus, ProposalsPage},
+    proposals::{ProposalStatus, ProposalsPage, TargetOverview},
 };
 use quorate_documents::genesis::{MAX_INSTANCES, format_truncated_names};
 use quorate_explain::{
     Explanation, Step,
     text::{format_count, format_date, format_elapsed, format_time},
 };
+use quorate_knowledge::proposal::ProposalState;
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{TargetId, UnixMillis};
 
@@ -91,7 +92,7 @@ pub(crate) async fn run(arguments: WhyArgs, output: CliOutput) -> Result<ExitCod
     }
     lines.sort_by_key(|line| line.explanation.state());
     if at.is_none() && TargetId::new(name).is_ok() {
-        show_proposals(&arguments.replicas, name, output).await?;
+        show_target(&arguments.replicas, name, output).await?;
     }
     if lines.is_empty() {
         output.human_line(format_args!("no policy acts on {name}"))?;
@@ -105,7 +106,7 @@ pub(crate) async fn run(arguments: WhyArgs, output: CliOutput) -> Result<ExitCod
 }
 
 /// Shows the proposals that hold a target or wait to change it, if enough replicas agree on them.
-async fn show_proposals(replicas: &ClusterFlags, target: &str, output: CliOutput) -> Result<(), Failure> {
+async fn show_target(replicas: &ClusterFlags, target: &str, output: CliOutput) -> Result<(), Failure> {
     let fetch = |replica: ReplicaClient| {
         let query = [("target", Some(target.to_owned()))];
         async move { fetch_page::<ProposalsPage>(&replica, quorate_api::routes::PROPOSALS, &query).await }
@@ -113,7 +114,16 @@ async fn show_proposals(replicas: &ClusterFlags, target: &str, output: CliOutput
     // Replicas of earlier releases have no proposals.
     let Ok(answers) = replicas.ask_all(fetch, |_| false).await else { return Ok(()) };
     let pages: Vec<&ProposalsPage> = answers.by_url.iter().map(|(_, page)| page).collect();
-    let is_current = |it: &&ProposalStatus| it.proposal.is_open() || it.proposal.holds_target();
+    let overviews: Vec<&TargetOverview> = pages.iter().filter_map(|page| page.target.as_ref()).collect();
+    let is_confirmed =
+        |it: &&&TargetOverview| overviews.iter().filter(|other| other == it).count() >= answers.needed;
+    let Some(overview) = overviews.iter().find(is_confirmed) else { return Ok(()) };
+    output.event(&TargetEvent { overview })?;
+    let is_current = |ProposalStatus { proposal, .. }: &&ProposalStatus| {
+        let is_left_in_force =
+            matches!(proposal.state, ProposalState::Ended { .. }) && proposal.change.to == overview.state;
+        proposal.is_open() || proposal.holds_target() || is_left_in_force
+    };
     let mut shown = Vec::new();
     for status in pages.iter().flat_map(|page| &page.proposals).filter(is_current) {
         if !shown.contains(&status.proposal.id)
@@ -144,6 +154,20 @@ pub(crate) async fn fetch_all(
         }
     }
     Ok(all)
+}
+
+#[derive(Serialize)]
+#[serde(tag = "event", rename = "target")]
+struct TargetEvent<'a> {
+    #[serde(flatten)]
+    overview: &'a TargetOverview,
+}
+
+impl fmt::Display for TargetEvent<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.overview.target, self.overview.state)?;
+        self.overview.blocked_by.iter().try_for_each(|line| write!(f, "\n  {line}"))
+    }
 }
 
 #[derive(Serialize)]

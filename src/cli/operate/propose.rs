@@ -128,7 +128,12 @@ pub(crate) async fn run(arguments: ProposeArgs, output: CliOutput) -> Result<Exi
         ("finding", finding.clone()),
     ];
     let cluster = &session.replicas;
-    let check = cluster.client.fetch_agreed(with_query(routes::PROPOSAL_CHECK, &query), &cluster.root, Some);
+    let once_started = |check: Option<ProposalCheck>| {
+        let refusal = check.as_ref().and_then(|it| it.refusal.as_ref());
+        refusal.is_none_or(|it| it.limit != "starting").then_some(check)
+    };
+    let check =
+        cluster.client.fetch_agreed(with_query(routes::PROPOSAL_CHECK, &query), &cluster.root, once_started);
     let check: Option<ProposalCheck> = check.await.map_err(operator_client_failure)?;
     let check = check.ok_or_else(|| {
         Failure::refusal_error(anyhow!("the replicas have no target {target}, or are too old for proposals"))
@@ -146,8 +151,13 @@ pub(crate) async fn run(arguments: ProposeArgs, output: CliOutput) -> Result<Exi
         output.event(&CheckEvent { change: &change, allowed: check.refusal.is_none(), check: &check })?;
         return Ok(if check.refusal.is_some() { ExitCode::Refused } else { ExitCode::Done });
     }
-    let (_, committed) =
-        session.commit(OperatorAction::Proposal { action: ProposalAction::Submit(Box::new(change)) }).await?;
+    let request = OperatorAction::Proposal { action: ProposalAction::Submit(Box::new(change)) };
+    let (_, committed) = session.commit(request).await.map_err(|failure| {
+        if failure.code() == ExitCode::Refused {
+            return failure;
+        }
+        failure.with_hint("the proposal may still be committed within five minutes; check `quorate proposal list` before you propose it again")
+    })?;
     follow(&session, (&target, committed.outcome.digest), wait, output).await
 }
 

@@ -9,8 +9,9 @@ use super::{
     text::{KeyText, PolicyFileText},
 };
 use quorate_documents::{
+    genesis::Genesis,
     governance::{ChangeKind, Governance, GovernanceError, ProposalSettings, Proposer, Schedule},
-    policy::PolicyMode,
+    policy::{PolicyMode, matches_glob},
 };
 use quorate_runtime::config_file::{ConfigError, ConfigText, DurationText};
 
@@ -49,6 +50,21 @@ impl NameLocations {
             .find(|(table, name)| *table == error.table && *name.get_ref() == error.name)
             .map(|(_, name)| name.span())
     }
+}
+
+/// Returns a note for each pattern of a freeze or a proposer that matches no target, which is usually a typo.
+pub(super) fn unmatched_pattern_notes(genesis: &Genesis) -> impl Iterator<Item = String> {
+    let Governance { calendars, proposers, .. } = &genesis.governance;
+    let freezes = calendars.iter().map(|(name, it)| ("calendar", name, &it.freezes));
+    let tables = freezes.chain(proposers.iter().map(|(name, it)| ("proposer", name, &it.targets)));
+    tables.flat_map(move |(table, name, patterns)| {
+        let is_unmatched =
+            |pattern: &&String| !genesis.present_targets().any(|(_, it)| matches_glob(pattern, &it.id));
+        patterns
+            .iter()
+            .filter(is_unmatched)
+            .map(move |it| format!("{table} {name}: the pattern {it:?} matches no target"))
+    })
 }
 
 /// Converts the tables. The genesis validates the result.

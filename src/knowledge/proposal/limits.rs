@@ -10,11 +10,11 @@ use super::ProposedChange;
 use crate::windows::{restraints::TargetBlockers, snapshot::TargetState};
 use quorate_documents::{
     genesis::Genesis,
-    governance::{ChangeKind, Proposer},
+    governance::{ChangeKind, Governance, Proposer},
     plan::DesiredState,
     policy::{Target, TargetKind, matches_glob},
 };
-use quorate_types::{Millis, UnixMillis, Utc, format_duration};
+use quorate_types::{Millis, TargetId, UnixMillis, Utc, format_duration};
 
 /// How far ahead to look for the end of a freeze.
 const FREEZE_HORIZON: Millis = Millis::from_secs(32 * 86_400);
@@ -38,6 +38,17 @@ pub struct ProposalRefusal {
 impl ProposalRefusal {
     pub(crate) fn new(limit: &str, why: impl Into<String>) -> Self {
         Self { limit: limit.to_owned(), why: why.into(), nearest: None, retry_ms: None }
+    }
+
+    /// Returns the refusal for a target that a calendar freezes at `now`, or `None` if none does.
+    #[must_use]
+    pub fn for_freeze(governance: &Governance, target: &TargetId, now: UnixMillis) -> Option<Self> {
+        let (name, calendar) =
+            governance.freezes_for(target).find(|(_, it)| it.contains(now) != Some(false))?;
+        let note =
+            if calendar.contains(now).is_none() { ", whose time zone offsets have run out," } else { "" };
+        let refusal = Self::new("freeze", format!("calendar {name}{note} freezes the target"));
+        Some(refusal.until(calendar.next_change(now, FREEZE_HORIZON)))
     }
 
     pub(crate) fn until(self, retry_ms: Option<UnixMillis>) -> Self {
@@ -197,14 +208,7 @@ impl TargetFacts<'_> {
             Some(_) => Err(ProposalRefusal::new(limit, why).until(until)),
             None => Ok(()),
         };
-        if let Some((name, calendar)) =
-            genesis.governance.freezes_for(&target.id).find(|(_, it)| it.contains(now) != Some(false))
-        {
-            let note =
-                if calendar.contains(now).is_none() { ", whose time zone offsets have run out," } else { "" };
-            let refusal = ProposalRefusal::new("freeze", format!("calendar {name}{note} freezes the target"));
-            return Err(refusal.until(calendar.next_change(now, FREEZE_HORIZON)));
-        }
+        ProposalRefusal::for_freeze(&genesis.governance, &target.id, now).map_or(Ok(()), Err)?;
         if let Some(policy) = change.finding.as_ref().filter(|policy| !has_finding(policy)) {
             return refuse("finding", format!("policy {policy} has no finding now"));
         }

@@ -13,13 +13,14 @@ use std::{collections::BTreeMap, ops::Bound};
 use super::{AgentApi, ApiError, OnCallSources};
 use quorate_api::{
     on_call::MAX_ITEMS_PER_PAGE,
-    proposals::{ProposalCheck, ProposalStatus, ProposalsPage, ProposerStatus},
+    proposals::{ProposalCheck, ProposalStatus, ProposalsPage, ProposerStatus, TargetOverview},
     routes,
 };
 use quorate_documents::{plan::DesiredState, policy::PolicyMode};
+use quorate_explain::text::describe_stop_details;
 use quorate_knowledge::{
     fold::ReplicatedState,
-    proposal::{ProposalState, ProposedChange},
+    proposal::{ProposalRefusal, ProposalState, ProposedChange},
 };
 use quorate_types::{Digest, KeyId, Millis, TargetId};
 
@@ -83,7 +84,26 @@ fn build_page(state: &ReplicatedState, ProposalsQuery { target, after }: &Propos
         page.proposers
             .insert(name.clone(), ProposerStatus { shadow: proposer.mode == PolicyMode::Shadow, record });
     }
+    page.target = target.as_ref().and_then(|target| describe_target(state, target));
     page
+}
+
+fn describe_target(state: &ReplicatedState, target: &TargetId) -> Option<TargetOverview> {
+    let (genesis, now) = (state.genesis(), state.now().unwrap_or_default());
+    let index = genesis.target_index(target)?;
+    let controls = state.operator_state().target(index)?;
+    let stops = controls.stops().map(|(key, _)| {
+        let name = state.operators().find_by_key(key).map_or("a former operator", |it| &it.name);
+        let details = controls.stop_details(key);
+        format!("stopped by {name}{}", describe_stop_details(details.until, details.reason.as_deref()))
+    });
+    let freeze = ProposalRefusal::for_freeze(&genesis.governance, target, now);
+    Some(TargetOverview {
+        target: target.clone(),
+        state: state.target(index)?.state,
+        limits: genesis.targets[index].kind.limits(),
+        blocked_by: stops.chain(freeze.map(|it| it.to_string())).collect(),
+    })
 }
 
 #[derive(Deserialize)]

@@ -49,7 +49,9 @@ impl ReplicatedState {
         }
         let (author, grant) = self.find_author(author, &change.target)?;
         let facts = self.target_facts(&change.target)?;
-        facts.check_change(change, grant)?;
+        facts.check_change(change, grant).map_err(|refusal| {
+            self.stop_refusal(&change.target).filter(|stop| stop.limit == refusal.limit).unwrap_or(refusal)
+        })?;
         let change = ProposedChange { finding: self.resolve_finding(change, grant)?, ..change.clone() };
         let is_shadow =
             facts.target.mode == PolicyMode::Shadow || grant.is_some_and(|it| it.mode == PolicyMode::Shadow);
@@ -77,14 +79,28 @@ impl ReplicatedState {
         Ok(proposal)
     }
 
-    /// Returns each approved proposal that cannot become a plan now, with the reason.
+    /// Returns each proposal that is due for a plan but cannot get one now, with the reason.
     #[must_use]
     pub fn delayed_proposals(&self) -> Vec<(Digest, ProposalRefusal)> {
         let changing = std::cell::LazyCell::new(|| self.changing_targets());
-        let approved = self.proposals.iter().filter(|proposal| proposal.state == ProposalState::Approved);
-        approved
-            .filter_map(|proposal| Some((proposal.id, self.check_timing(proposal, &changing).err()?)))
-            .collect()
+        let delay = |proposal: &Proposal| {
+            if matches!(proposal.state, ProposalState::Restoring { .. }) {
+                return self.stop_refusal(&proposal.change.target);
+            }
+            (proposal.state == ProposalState::Approved)
+                .then(|| self.check_timing(proposal, &changing).err())?
+        };
+        self.proposals.iter().filter_map(|proposal| Some((proposal.id, delay(proposal)?))).collect()
+    }
+
+    /// Returns the refusal for a stopped target, with the time at which its last stop ends if all have an end.
+    fn stop_refusal(&self, target: &TargetId) -> Option<ProposalRefusal> {
+        let controls =
+            self.operations.target(self.genesis.target_index(target)?).filter(|it| it.is_stopped())?;
+        let ends: Option<Vec<_>> =
+            controls.stops().map(|(key, _)| controls.stop_details(key).until).collect();
+        let refusal = ProposalRefusal::new("stopped", "an operator has stopped the target");
+        Some(refusal.until(ends.and_then(|ends| ends.into_iter().max())))
     }
 
     fn changing_targets(&self) -> ChangingTargets {
@@ -269,7 +285,16 @@ impl ReplicatedState {
         {
             proposal.state = ProposalState::Restoring { due_ms: self.now(), failures: 0 };
         } else {
-            return refuse("state", format!("operator {} cannot do that, because {proposal}", signer.name));
+            let cause = if matches!(action, ProposalAction::EndHold { .. }) {
+                "the proposal has no hold to end"
+            } else if proposal.state != ProposalState::Waiting {
+                "the proposal no longer waits for a decision"
+            } else if proposal.author.keyid == signer.keyid {
+                "an author cannot approve their own proposal"
+            } else {
+                "this operator's owner is already counted, or is not one that the proposal needs"
+            };
+            return refuse("state", format!("{cause}: {proposal}"));
         }
         Ok(Some(proposal))
     }
