@@ -1,6 +1,8 @@
-"""Verifies a plan offline, as docs/formats.md says: python3 verify.py ROOT PLAN [HEAD] [--next-root ROOT]...
+"""Verifies a plan offline, as docs/formats.md says: python3 verify.py ROOT PLAN [HEAD] [--next-root ROOT]... [--proposal FILE [--proposer-key HEX]...]
+--proposal also checks that the plan applies or undoes a signed proposal. FILE is its envelope, or the requests.jsonl of `quorate audit export`.
+The signer must be an operator of the root, or have a given proposer public key. Approvals and a proposer's grant are not checked.
 Exit code 0 verified, 4 refused, 2 usage."""
-import base64, hashlib, json, re, sys
+import base64, fnmatch, hashlib, json, re, sys
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 P, EIGHT = 2**255 - 19, 0x05FC536D880238B13933C6D305ACDFD5F098EFF289F4C345B027B2C28F95E826  # y of a point of order 8
 D, SMALL_ORDER = -121665 * pow(121666, -1, P), {0, 1, P - 1, EIGHT, P - EIGHT}
@@ -12,7 +14,7 @@ NAME, STATE = "[A-Za-z0-9._/:-]{1,128}", ({"kind": {"slots"}, "slots": U32}, {"k
 LIMITS = ({"kind": {"slots"}, "min": U32, "max": U32, "max_step": U32}, {"kind": {"switch", "notice"}}, {"kind": {"tasks"}, "most": U32, "within": U64},
           {"kind": {"number"}, "unit": TEXT, "min": U32, "max": U32, "max_step": U32}, {"kind": {"choice"}, "values": [SHORT]})
 ENVELOPE = {"payload": TEXT, "payloadType": TEXT, "signatures": [{"keyid": HEX, "sig": TEXT}]}
-SCOPE = {"targets?": [TEXT], "requests?": [{"stop", "resume", "approve", "reject", "agents", "policies", "conduct"}]}
+SCOPE = {"targets?": [TEXT], "requests?": [{"stop", "resume", "approve", "reject", "agents", "policies", "conduct", "propose"}]}
 FIRST_ROOT = {"v": {1}, "cluster": {"0" * 64}, "epoch": {1}, "prev": {"0" * 64},
               "replicas": [{"keyid": HEX, "ed25519": HEX, "owner": TEXT, "address?": TEXT, "api?": TEXT}], "owners": [{"name": TEXT, "ed25519": HEX}],
               "operators": [{"name": "[A-Za-z0-9._/:@-]{1,64}", "ed25519": HEX, "owner": TEXT, "scope?": SCOPE}], "owner_threshold": U32, "genesis": HEX, "not_after": U64}
@@ -30,7 +32,9 @@ VERIFY = {"series": TEXT, "op": {"at_most", "at_least", "present", "ended"}, "by
 PLAN = {"v": {1}, "target": NAME, "seq": U64, "prev": HEX, "issued_at": U64, "not_before": U64, "expires_at": U64, "desired": STATE,
         "preconditions": {"state": STATE}, "limits": LIMITS, "verify": VERIFY, "rollback": STATE, "evidence": HEX, "policy": HEX,
         "on_stale": {"hold", "rollback"}, "risk": {"low", "medium", "high"},
-        "reason": {"threshold", "absence", "capacity", "detector", "expression", "fallback", "rollback"}}
+        "reason": {"threshold", "absence", "capacity", "detector", "expression", "fallback", "rollback", "proposal"}}
+CHANGE = {"target": NAME, "from": STATE, "to": STATE, "reason": r"[^\x00-\x1f\x7f-\x9f]+", "hold?": U64, "finding?": TEXT}
+PROPOSAL = {"v": {1}, "cluster": HEX, "epoch": U64, "counter": U64, "expires_at": U64, "request": {"kind": {"proposal"}, "action": {"submit": CHANGE}}}
 def need(holds, why):
     if not holds: raise ValueError(why)
 def fits(value, shape):
@@ -104,7 +108,40 @@ def read_chain(pinned_file, other_files):
             signed("root", new["signatures"], new["message"], old["owners"] | old["replicas"] | new["owners"], 1)
             signed("root", [one for one in new["signatures"] if one[0] in old["owners"]], new["message"], old["owners"], old["owner_threshold"])
     return {root["epoch"]: root for root in roots}
-def main(other_roots, root_file, plan_file, head_file=None):
+def find_request(path, wanted):
+    """Returns the body, the signatures and the signed message of the request whose body has the digest `wanted`."""
+    data = open(path, "rb").read()
+    text = data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig").strip()
+    for line in re.split(r"(?<=\})\s*\n(?=\{)", text):  # one envelope in any layout, or one on each line
+        envelope = parse(line.encode(), ENVELOPE, "proposal: envelope")
+        if digest(body := unbase64(envelope["payload"])) != wanted: continue
+        kind = envelope["payloadType"]
+        covered = {"application/vnd.quorate.operator-request.v1+json": body, "application/vnd.quorate.operator-request-by-digest.v1+json": wanted.encode()}.get(kind)
+        need(covered and len(body) <= 64 * 1024, "proposal: too large or of another type")
+        return body, [(one["keyid"], unbase64(one["sig"])) for one in envelope["signatures"]], f"DSSEv1 {len(kind)} {kind} {len(covered)} ".encode() + covered
+    raise ValueError(f"proposal: {path} has no request with the digest {wanted}, which the plan names")
+def check_proposal(plan, roots, path, proposer_keys):
+    """Checks that the plan applies or undoes a signed proposal, and returns a line that describes the proposal."""
+    need(plan["reason"] in ("proposal", "rollback"), f"plan: its reason is {plan['reason']}, so it does not come from a proposal")
+    body, signatures, message = find_request(path, plan["policy"])
+    request = parse(body, PROPOSAL, "proposal")
+    change = request["request"]["action"]["submit"]
+    need(change["reason"].strip(" ") and len(change["reason"].encode()) <= 256, "proposal: its reason is empty or too long")
+    need(request["cluster"] == plan["cluster"] and request["epoch"] <= plan["epoch"], "proposal: it is of another cluster, or of a later epoch than the plan")
+    need(request["epoch"] in roots, f"proposal: it is of epoch {request['epoch']}: add each root from that one on with --next-root")
+    need(all(re.fullmatch(HEX, one) for one in proposer_keys), "--proposer-key: expected 64 lower-case hexadecimal digits, as in the key's .pub file")
+    authors = {digest(bytes.fromhex(one["ed25519"])): one for one in [{"ed25519": raw} for raw in proposer_keys] + roots[request["epoch"]]["operators"]}
+    need(len(signatures) == 1, "proposal: it must have exactly one signature")
+    need(author := authors.get(keyid := signatures[0][0]), f"proposal: its signer {keyid} is not an operator: if it is a proposer, pass its public key with --proposer-key")
+    signed("proposal", signatures, message, {keyid: key(bytes.fromhex(author["ed25519"]))}, 1)
+    scope = {"requests": ["propose"], "targets": ["*"]} | author.get("scope", {})
+    is_covered = any(fnmatch.fnmatchcase(change["target"], pattern) for pattern in scope["targets"])  # `*` is the only special character that a pattern can have
+    need("propose" in scope["requests"] and is_covered, "proposal: the operator's scope does not allow it")
+    verb, old, new = ("applies", change["from"], change["to"]) if plan["reason"] == "proposal" else ("undoes", change["to"], change["from"])
+    need((plan["target"], plan["preconditions"]["state"], plan["desired"]) == (change["target"], old, new), "proposal: its target or states are not those of the plan")
+    signer = f"operator {author['name']}" if "name" in author else f"proposer key {author['ed25519']}"
+    return f"\n  it {verb} proposal {plan['policy'][:12]}, signed by {signer}, with the untrusted reason {json.dumps(change['reason'])}"
+def main(other_roots, proposal_files, proposer_keys, root_file, plan_file, head_file=None):
     roots = read_chain(root_file, other_roots)
     def certified(path, kind, *shapes):
         body, signatures, message = opened(path, kind)
@@ -128,9 +165,12 @@ def main(other_roots, root_file, plan_file, head_file=None):
     if head_file:
         lines = [one for one in certified(head_file, "head", HEAD, HEAD_OF_RULES_3)[0]["targets"] if one["target"] == plan["target"]]
         need(len(lines) == 1 and (lines[0]["seq"], lines[0]["plan"]) == (plan["seq"], plan_digest), "head: it names another plan")
-    print(f"verified: plan {plan['seq']} for {plan['target']}, signed by {count} of {n} replicas ({quorum} needed): {states[0]} -> {states[1]}")
+    origin = "".join(check_proposal(plan, roots, path, proposer_keys) for path in proposal_files)
+    print(f"verified: plan {plan['seq']} for {plan['target']}, signed by {count} of {n} replicas ({quorum} needed): {states[0]} -> {states[1]}{origin}")
 files, other_roots = sys.argv[1:], []
-while "--next-root" in files[:-1]: other_roots.append(files.pop(at := files.index("--next-root")) and files.pop(at))
-if len(files) not in (2, 3) or "--next-root" in files: sys.exit(print(__doc__, file=sys.stderr) or 2)
-try: main(other_roots, *files)
+options = {"--next-root": other_roots, "--proposal": [], "--proposer-key": []}
+for flag, values in options.items():
+    while flag in files[:-1]: values.append(files.pop(at := files.index(flag)) and files.pop(at))
+if len(files) not in (2, 3) or options.keys() & files or options["--proposer-key"] and not options["--proposal"]: sys.exit(print(__doc__, file=sys.stderr) or 2)
+try: main(*options.values(), *files)
 except Exception as why: sys.exit(print(f"refused: {why or type(why).__name__}", file=sys.stderr) or 4)  # whatever goes wrong, the answer is no
