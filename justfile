@@ -272,6 +272,24 @@ demo:
     envelopes=$(sed -n '$s/^envelopes: //p' "$dir/demo.out")
     python3 examples/verify.py "$envelopes/root.json" "$envelopes/plan.json" "$envelopes/head.json"
 
+# Requires Postgres and Alertmanager, which `scripts/setup test` installs. Set QUORATE_PROGRAM to test an
+# existing binary.
+# Test the MCP server, the Alertmanager webhook and the verifier's proposal check against a real cluster
+proposers:
+    #!/usr/bin/env bash
+    set -euo pipefail
+    # `--target` needs no python3-venv. Some packages are compiled for one version of Python.
+    wanted=$(python3 --version && cat examples/proposers/requirements.txt)
+    if [ "$(cat .tools/mcp/installed 2>/dev/null)" != "$wanted" ]; then
+        rm -rf .tools/mcp
+        PIP_ROOT_USER_ACTION=ignore python3 -m pip install --quiet --disable-pip-version-check --no-deps --only-binary :all: \
+            --target .tools/mcp --requirement examples/proposers/requirements.txt
+        echo "$wanted" >.tools/mcp/installed
+    fi
+    [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --locked --bin quorate
+    QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/debug/quorate}" PYTHONPATH="$PWD/.tools/mcp" \
+        python3 -B -m unittest discover --start-directory tests/proposers
+
 # Incidents: backlog, retries, failing, killed, silent, locked, broken, races, circle, trials. The first run
 # installs Airflow.
 # Run the named incidents (default: all) on a real Airflow (a few minutes each; not in CI)
