@@ -187,10 +187,14 @@ fn policies_are_replayed_on_a_real_prometheus_within_its_limits() {
         let second = it["at_ms"].as_u64().expect("a time") / 1000 - START;
         format!("{second} {} {} {}", it["side"], it["kind"], it["policy"]).replace('"', "")
     };
+    let timeline = records(&output, "timeline");
+    // The second plan follows the cooldown of 300 s, plus up to a quarter more that depends on the first plan's digest.
+    let second_plan = timeline[2]["at_ms"].as_u64().expect("a time") / 1000 - START;
+    assert!((2_110..=2_200).contains(&second_plan), "{second_plan}");
     let expected = [
         "1810 both fired backlog",
         "1810 both plan backlog",
-        "2130 file plan backlog",
+        &format!("{second_plan} file plan backlog"),
         "2710 both cleared backlog",
         "3610 both fired failures",
         "3620 both cleared failures",
@@ -199,7 +203,7 @@ fn policies_are_replayed_on_a_real_prometheus_within_its_limits() {
         "6020 both fired silent",
         "6310 both cleared silent",
     ];
-    assert_eq!(Vec::from_iter(records(&output, "timeline").iter().map(line)), expected);
+    assert_eq!(Vec::from_iter(timeline.iter().map(line)), expected);
     let end = &records(&output, "replayed")[0];
     assert_eq!(
         end["comparison"],
@@ -209,7 +213,11 @@ fn policies_are_replayed_on_a_real_prometheus_within_its_limits() {
 
     let human = text(&run(&mapping));
     for part in [
-        "+ 2024-01-01 00:35:30 UTC  plan     pool: 6 -> 9 slots",
+        &format!(
+            "+ 2024-01-01 00:{}:{:02} UTC  plan     pool: 6 -> 9 slots",
+            second_plan / 60,
+            second_plan % 60
+        ),
         "not recorded: queue.age of engine",
         "try --map 'queue.age=queue_age_seconds'",
         "do not react to these plans",
