@@ -9,6 +9,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use crate::{CycleConfig, EpochEndProof, EpochEndProofError};
 use quorate_documents::{
     genesis::Genesis,
+    governance::Governance,
     root::{EpochParameters, Roots, VerifiedRoot},
     rules::Rules,
 };
@@ -145,9 +146,12 @@ impl EpochChain {
         let parameters = roots
             .fold(EpochParameters::default(), |newer, root| newer.with_defaults_from(root.root().parameters));
         // A later epoch gets its policies from its initial state. The original policies may not be valid for
-        // its window length.
-        let genesis =
-            if epoch > Epoch::new(1) { genesis.clone().without_policies() } else { genesis.clone() };
+        // its window length, and the original schedules and proposers refer to them.
+        let genesis = if epoch > Epoch::new(1) {
+            Genesis { governance: Governance::default(), ..genesis.clone().without_policies() }
+        } else {
+            genesis.clone()
+        };
         Some(CycleConfig {
             genesis: Genesis { rules, ..genesis }.with_epoch_parameters(parameters),
             committee: Arc::new(root.committee().clone()),
@@ -168,7 +172,8 @@ mod tests {
             next_root, owner_keys, policy_without_action, replica_keys, roots, signed_envelope, verified_root,
         },
         genesis::{Genesis, Parameters},
-        policy::{Condition, Statistic},
+        governance::{ChangeKind, Governance, Proposer},
+        policy::{Condition, PolicyMode, Statistic},
         root::{EpochParameters, ROOT_TYPE, RecoveryPoint, Root, VerifiedRoot},
         rules::Rules,
     };
@@ -183,6 +188,17 @@ mod tests {
         let (outflow, stock) = (policy.indicator.selector.clone(), policy.indicator.selector.clone());
         let over = Millis::from_secs(300);
         policy.condition = Condition::Conservation { outflow, stock, tolerance: Quantity::ZERO, over };
+        let proposer = Proposer {
+            ed25519: Digest::from_bytes(owner_keys()[0].public().to_bytes()),
+            owner: None,
+            targets: ["*".to_owned()].into(),
+            changes: [ChangeKind::Pause].into(),
+            max_step: None,
+            per_hour: 1,
+            approvals: 1,
+            mode: PolicyMode::Shadow,
+            only_when: Some(policy.name.clone()),
+        };
         let genesis = Genesis {
             rules: Rules::NEWEST,
             parameters: Parameters::defaults_for_rules(Rules::NEWEST, Millis::from_secs(10)),
@@ -191,7 +207,10 @@ mod tests {
             policies: vec![policy],
             instances: Default::default(),
             relays: Vec::new(),
-            governance: quorate_documents::governance::Governance::default(),
+            governance: Governance {
+                proposers: [("bot".to_owned(), proposer)].into(),
+                ..Governance::default()
+            },
         };
         let window = Some(Millis::from_secs(600));
         let parameters = EpochParameters { window, ..EpochParameters::default() };
