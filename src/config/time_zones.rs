@@ -132,7 +132,7 @@ pub fn time_zone_warnings(governance: &Governance, now: UnixMillis) -> Vec<Strin
         time_zone_ends(governance).into_iter().filter(|(_, until)| *until < now.plus(WARNING_PERIOD))
     {
         warnings.push(format!(
-            "the offsets of time zone {name} end on {}; from then on, its freezes hold and its schedules allow nothing; \
+            "the offsets of time zone {name} end on {}; from then on, its freezes apply at all times, and its scheduled policies do not act; \
              extend them with `quorate policy zones FILE`",
             timestamp(until).strftime("%Y-%m-%d")
         ));

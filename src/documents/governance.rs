@@ -16,8 +16,8 @@ pub use self::{
 use crate::{
     observation::AttributeValue,
     policy::{
-        Condition, Indicator, Policy, Selector, SeriesAggregation, Statistic, ThresholdSide, matches_glob,
-        split_instance_name,
+        Condition, Indicator, Policy, PolicyMode, Selector, SeriesAggregation, Statistic, Target, TargetKind,
+        ThresholdSide, matches_glob, split_instance_name,
     },
     rules::Rules,
 };
@@ -162,11 +162,23 @@ impl Governance {
         self.calendars.iter().filter(|(_, it)| it.freezes.iter().any(|pattern| matches_glob(pattern, target)))
     }
 
-    /// Returns the owners that must sign a change from `before`, because a proposer starts to act for them or changes.
-    pub fn owners_of_changed_proposers(&self, before: &Self) -> impl Iterator<Item = String> {
-        let changed =
-            self.proposers.iter().filter(|(name, proposer)| before.proposers.get(*name) != Some(proposer));
-        changed.filter_map(|(_, proposer)| proposer.owner.clone())
+    /// Returns the owners that must sign a change from `before`: the owner of each new or changed proposer, and the
+    /// owners of the `targets` that such a proposer may change without approval.
+    #[must_use]
+    pub fn owners_of_changed_proposers(&self, before: &Self, targets: &[Target]) -> BTreeSet<String> {
+        let mut owners = BTreeSet::new();
+        for (_, proposer) in
+            self.proposers.iter().filter(|(name, it)| before.proposers.get(*name) != Some(it))
+        {
+            let acts_alone = proposer.approvals == 0 && proposer.mode == PolicyMode::Act;
+            let is_covered = |it: &&Target| {
+                it.kind != TargetKind::Removed
+                    && proposer.targets.iter().any(|pattern| matches_glob(pattern, &it.id))
+            };
+            let covered = targets.iter().filter(|_| acts_alone).filter(is_covered);
+            owners.extend(covered.map(|target| &target.owner).chain(&proposer.owner).cloned());
+        }
+        owners
     }
 
     /// Validates the settings against the declared policies and the raw `keys` of the agents and relays.

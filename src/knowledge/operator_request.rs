@@ -47,6 +47,10 @@ pub const REQUEST_BY_DIGEST_TYPE: &str = "application/vnd.quorate.operator-reque
 /// 9,000 targets with 30-character names and still fits into one command.
 pub const MAX_TARGET_CHANGE_BYTES: usize = 2_900_000;
 
+/// How long a signed request usually stays valid. It is long enough for clock skew and a slow cluster, and short
+/// enough that an attacker gains nothing by delaying the request. The end of a stop depends on it (FOLD-O26).
+pub const REQUEST_LIFETIME: Millis = Millis::from_secs(300);
+
 /// The longest duration of a stop that has an end.
 pub const MAX_STOP_DURATION: Millis = Millis::from_secs(366 * 86_400);
 

@@ -74,7 +74,7 @@ pub enum ProposalAction {
         /// The proposer's name.
         proposer: String,
     },
-    /// Take back this operator's earlier request to disable the proposer.
+    /// Undo this operator's earlier request to disable the proposer.
     Enable {
         /// The proposer's name.
         proposer: String,

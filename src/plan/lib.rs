@@ -111,7 +111,8 @@
 //!   tried oldest first, after policies' rollbacks and before their other plans.
 //! - **PLAN-39** Policies make no plan for a target while a proposal's plan waits for its agent, while its hold
 //!   lasts, or while the earlier state is being restored.
-//! - **PLAN-40** The plan that restores the earlier state is a rollback, so only a stop delays it.
+//! - **PLAN-40** The plan that restores the earlier state is a rollback, so only a stop delays it, or metrics
+//!   that contradict the target's state.
 //!
 //! The report has one line for each policy, in genesis order, whether or not the policy acted.
 

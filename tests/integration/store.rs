@@ -607,6 +607,7 @@ async fn a_policy_change_is_stored_with_its_operators_and_their_requests() {
         before: Vec::new(),
         after: Vec::new(),
         ran: Vec::new(),
+        digests: (Digest::ZERO, Digest::ZERO),
         targets: Vec::new(),
         signed_by: signed_by.map(|(name, request)| (name.to_owned(), Digest::of(request))).into(),
     };

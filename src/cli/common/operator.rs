@@ -372,6 +372,9 @@ pub(crate) fn operator_client_failure(error: OperatorClientError) -> Failure {
         | OperatorClientError::NoAgreement { .. }
         | OperatorClientError::NoPlan(_) => Failure::operation_error(error)
             .with_hint("see which replicas answer with `quorate status --replica URL`"),
+        OperatorClientError::Refused(_) if is_unknown_request(&error.to_string()) => {
+            Failure::refusal_error(error).with_hint("this request needs newer rules: see docs/upgrade.md")
+        }
         OperatorClientError::Refused(_) | OperatorClientError::UnknownTarget(_) => {
             Failure::refusal_error(error)
         }

@@ -300,7 +300,11 @@ impl RequestedPolicyChange {
         let RequiredOwners { mut of_wider, of_narrower } = asked.unwrap_or_default();
         let sources = self.sources.as_ref().map(|change| change.all_required_owners(&self.in_force));
         of_wider.extend(sources.into_iter().flatten());
-        of_wider.extend(self.genesis.governance.owners_of_changed_proposers(&self.in_force.governance));
+        of_wider.extend(
+            self.genesis
+                .governance
+                .owners_of_changed_proposers(&self.in_force.governance, &self.genesis.targets),
+        );
         let only_less = of_wider.is_empty() && !of_narrower.is_empty();
         if only_less
             && self.genesis.policies_digest() == self.in_force.policies_digest()

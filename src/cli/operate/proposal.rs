@@ -134,9 +134,9 @@ pub(crate) async fn run(arguments: ProposalArgs, output: CliOutput) -> Result<Ex
     let mut all = session.replicas.fetch_proposals().await?.proposals;
     all.retain(|it| it.proposal.id.to_string().starts_with(&id));
     let [before] = &all[..] else {
+        let count = if all.is_empty() { "no" } else { "more than one" };
         return Err(Failure::refusal_error(anyhow!(
-            "{} recent proposals have a digest that starts with {id:?}",
-            all.len()
+            "{count} recent proposal has a digest that starts with {id:?}"
         ))
         .with_hint("see `quorate proposal list`"));
     };
@@ -205,7 +205,7 @@ struct ProposerEvent<'a> {
 impl fmt::Display for ProposerEvent<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ProposerStatus { shadow, record } = self.status;
-        write!(f, "proposer {}: {}", self.name, if *shadow { "in shadow mode" } else { "may act" })?;
+        write!(f, "proposer {}: {} mode", self.name, if *shadow { "shadow" } else { "act" })?;
         record.disabled_by.values().try_for_each(|operator| write!(f, ", disabled by {operator}"))?;
         let effects: Vec<String> =
             record.effects.iter().map(|(effect, count)| format!("{count} {effect}")).collect();

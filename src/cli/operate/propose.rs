@@ -49,7 +49,7 @@ pub(crate) struct ProposeArgs {
     target: TargetId,
     #[command(flatten)]
     wanted: WantedState,
-    /// Why you want the change; approvers and the history show it
+    /// Why you want the change; approvers and the history show it [required without --dry-run]
     #[arg(long, value_name = "TEXT", value_parser = parse_reason, required_unless_present = "dry_run")]
     reason: Option<String>,
     /// Hold the new state against policies for this long, such as 2h, and then restore the earlier state
@@ -136,8 +136,8 @@ pub(crate) async fn run(arguments: ProposeArgs, output: CliOutput) -> Result<Exi
         cluster.client.fetch_agreed(with_query(routes::PROPOSAL_CHECK, &query), &cluster.root, once_started);
     let check: Option<ProposalCheck> = check.await.map_err(operator_client_failure)?;
     let check = check.ok_or_else(|| {
-        Failure::refusal_error(anyhow!("the replicas have no target {target}, or are too old for proposals"))
-            .with_hint("`quorate plan list` shows the targets")
+        Failure::refusal_error(anyhow!("there is no target {target}"))
+            .with_hint("`quorate plan list` shows the targets; if it is there, the replicas need an upgrade")
     })?;
     let change = ProposedChange {
         target: target.clone(),

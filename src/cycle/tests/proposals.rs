@@ -12,13 +12,17 @@ use quorate_config::{GenesisDefaults, PolicyFile};
 use quorate_documents::{
     fixtures::{agent_key, operator_keys, target},
     genesis::Genesis,
+    head::Mode,
     plan::{DesiredState, Plan, PlanReason},
     receipt::ReceiptOutcome,
     rules::Rules,
+    state_report::{StateReport, TargetObservation, TargetReadResult},
 };
 use quorate_knowledge::{
     log::{change::FoldChange, command::ControlCommand},
-    operator_request::{OperatorAction, OperatorRequest, StopMode, TargetSelection},
+    operator_request::{
+        OperatorAction, OperatorRequest, REQUEST_LIFETIME, StopMode, TargetSelection, policy_list::PolicyList,
+    },
     proposal::{Proposal, ProposalAction, ProposalState, ProposedChange},
 };
 use quorate_types::{Digest, Millis, SecretKey, UnixMillis};
@@ -115,7 +119,8 @@ impl PoolFixture {
     /// Commits a request, and returns its digest or the reason for its refusal.
     fn request(&mut self, signer: usize, request: OperatorAction) -> Result<Digest, String> {
         self.counter += 1;
-        let (committee, expires_at) = (&self.cluster.committee, UnixMillis::new(4_000_000_000_000));
+        let (committee, expires_at) =
+            (&self.cluster.committee, UnixMillis::new(self.window * 10_000).plus(REQUEST_LIFETIME));
         let (cluster, epoch, counter) = (committee.cluster(), committee.epoch(), self.counter);
         let envelope =
             OperatorRequest { v: 1, cluster, epoch, counter, expires_at, request }.sign(&key(signer));
@@ -160,6 +165,49 @@ impl PoolFixture {
         );
         let stop = OperatorAction::StopWithDetails { targets, mode: StopMode::Hold, reason, lasts };
         self.request(signer, stop).expect("every operator may stop");
+    }
+
+    /// Makes operators of both owners adopt the calendars and proposers of another policy file.
+    fn reconfigure(&mut self, more: &str) {
+        let (old, new) = (self.cluster.cycles[0].state().genesis().clone(), parse_genesis(more));
+        let policies = PolicyList::from_difference(&old.policies, &new.policies)
+            .with_governance(&old.governance, &new.governance);
+        for signer in [ANA, BEA] {
+            let (in_force, policies) = (old.policies_digest(), policies.clone());
+            let request = OperatorAction::ChangePolicies {
+                in_force,
+                policies,
+                targets: None,
+                sources: None,
+                times: None,
+            };
+            self.request(signer, request).expect("the change is valid");
+        }
+        let digests = (old.policies_digest(), new.policies_digest());
+        assert!(
+            self.cluster.outputs[0]
+                .changes
+                .iter()
+                .any(|it| matches!(it, FoldChange::PoliciesChanged(it) if it.digests == digests))
+        );
+    }
+
+    /// Commits the agent's report of the pool's size, or that it could not read it.
+    fn report(&mut self, size: Option<u32>) {
+        let state = self.cluster.cycles[0].state();
+        let (seq, at) =
+            (state.newest_seq(&target()).expect("it exists"), state.now().expect("a window has closed"));
+        let found = size.map_or(TargetReadResult::Unreadable, |size| TargetReadResult::State(slots(size)));
+        let targets = [(target(), TargetObservation { seq, at, found })].into();
+        let report = StateReport { v: 1, cluster: self.cluster.committee.cluster(), at, targets };
+        let command = ControlCommand::StateReport { envelope: report.sign(&agent_key()).to_json() };
+        self.cluster.outputs[0].submitted.push(command.encode());
+        self.cluster.commit_submitted_commands();
+    }
+
+    /// Returns whether the agent may apply the newest plan.
+    fn may_apply(&self) -> bool {
+        self.cluster.cycles[0].state().operator_state().target(0).is_some_and(|it| it.mode() == Mode::Act)
     }
 
     fn proposal(&self, id: Digest) -> &Proposal {
@@ -311,4 +359,72 @@ fn earlier_rules_refuse_proposals() {
     pool.cluster = CycleTestCluster::from_genesis(&pool.genesis);
     pool.run(1, CALM);
     pool.assert_refused(ANA, change(3, 6, None), "rules", None);
+}
+
+#[test]
+fn a_hold_does_not_resume_a_switch_that_the_agent_found_paused() {
+    for (outcome, plans) in [(ReceiptOutcome::Applied {}, 1), (ReceiptOutcome::Noop {}, 0)] {
+        let mut pool = PoolFixture::new("");
+        pool.genesis.targets[0].kind =
+            quorate_documents::policy::TargetKind::Switch { initially_paused: false };
+        pool.cluster = CycleTestCluster::from_genesis(&pool.genesis);
+        pool.run(1, CALM);
+        pool.approved(ProposedChange {
+            from: DesiredState::Running {},
+            to: DesiredState::Paused {},
+            ..change(0, 0, Some(20))
+        });
+        pool.outcome = Some(outcome);
+        assert_eq!((pool.run(1, CALM).len(), pool.run(6, CALM).len()), (1, plans));
+    }
+}
+
+#[test]
+fn a_proposal_is_kept_for_some_time_after_it_finishes_however_old_it_is() {
+    let mut pool = PoolFixture::new("");
+    let reject = |pool: &mut PoolFixture, proposal| {
+        pool.run(1, CALM);
+        pool.act(BOB, ProposalAction::Reject { target: target(), proposal }).expect("it waits");
+    };
+    let ids = [(); 18].map(|()| pool.propose(ANA, change(3, 6, None)).expect("it is allowed"));
+    ids.iter().rev().for_each(|id| reject(&mut pool, *id));
+    pool.assert_state(ids[0], "bob rejected it");
+    assert_eq!(pool.cluster.cycles[0].state().proposals().iter().count(), 16);
+}
+
+#[test]
+fn a_manual_change_to_the_proposed_value_does_not_revive_a_refused_proposal() {
+    let mut pool = PoolFixture::new("");
+    pool.approved(change(3, 4, None));
+    pool.run(6, CALM);
+    pool.outcome = None;
+    let id = pool.approved(change(4, 7, Some(10)));
+    assert_eq!(pool.run(1, CALM).len(), 1);
+    // A plan for a target that is unreadable is withdrawn, and a later report proves that it was not applied.
+    pool.report(None);
+    pool.run(60, CALM);
+    pool.report(Some(4));
+    pool.run(1, CALM);
+    pool.report(Some(7));
+    assert_eq!(pool.moves(6, CALM), []);
+    pool.assert_state(id, "was not applied");
+}
+
+#[test]
+fn a_manual_change_ends_a_hold_without_restoring() {
+    let mut pool = PoolFixture::new("");
+    let id = pool.approved(change(3, 6, Some(40)));
+    pool.run(2, CALM);
+    pool.report(Some(9));
+    assert_eq!(pool.moves(9, CALM), []);
+    pool.assert_state(id, "someone changed the target to 9 slots");
+}
+
+#[test]
+fn an_outage_before_a_stop_does_not_shorten_it() {
+    let mut pool = PoolFixture::new(SCALES);
+    pool.window += 360;
+    pool.stop(ANA, Some(120));
+    assert_eq!(pool.moves(10, BACKLOG), []);
+    assert_eq!(pool.moves(3, BACKLOG), [(PlanReason::Threshold, 4)]);
 }

@@ -125,9 +125,30 @@ impl Calendar {
     /// Returns the first time at most `within` after `time` at which [`Self::contains`] has another result.
     #[must_use]
     pub fn next_change(&self, time: UnixMillis, within: Millis) -> Option<UnixMillis> {
-        let (now, minutes) =
-            (self.contains(time), time.as_millis() / MINUTE + 1..=time.plus(within).as_millis() / MINUTE);
-        minutes.map(|minute| UnixMillis::new(minute * MINUTE)).find(|later| self.contains(*later) != now)
+        let (now, last) = (self.contains(time), time.plus(within).as_millis() / MINUTE);
+        let edges =
+            std::iter::successors(Some(time.as_millis() / MINUTE), |minute| Some(self.next_edge(*minute)));
+        let mut times =
+            edges.skip(1).take_while(|minute| *minute <= last).map(|minute| UnixMillis::new(minute * MINUTE));
+        times.find(|later| self.contains(*later) != now)
+    }
+
+    /// Returns a later minute, such that [`Self::contains`] keeps its result before then.
+    fn next_edge(&self, minute: u64) -> u64 {
+        let offset = self.zone.offset_at(UnixMillis::new(minute * MINUTE));
+        let (local, margin) =
+            offset.map_or((minute, DAY), |offset| (minute.saturating_add_signed(offset.into()), 0));
+        let zone = self.zone.offsets.iter().map(|(from, _)| *from).chain([self.zone.until]);
+        let zone = zone.map(|time| time.as_millis().div_ceil(MINUTE).saturating_sub(minute));
+        let weekly = self
+            .weekly
+            .iter()
+            .flat_map(|it| [it.from, it.to])
+            .map(|edge| (u64::from(edge) + DAY - local % DAY) % DAY);
+        let once =
+            self.once.iter().flat_map(|(from, to)| [from.saturating_sub(margin), to.saturating_add(margin)]);
+        let waits = zone.chain(weekly).chain(once.map(|edge| edge.saturating_sub(local)));
+        minute + waits.filter(|wait| *wait > 0).fold(DAY, u64::min)
     }
 
     /// Returns the time at which the zone's offsets run out, if the calendar has periods after that.
@@ -218,5 +239,40 @@ mod tests {
             [Some(false), None, Some(false)]
         );
         assert_eq!(once.known_until(), Some(at(AUTUMN, 10_000)));
+    }
+
+    #[test]
+    fn the_next_change_is_the_one_that_a_search_by_minutes_finds() {
+        let (start, at) = (20_000 * super::DAY, |minute| UnixMillis::new(minute * super::MINUTE));
+        let offsets = vec![
+            (at(start + 30), 60),
+            (at(start + super::DAY + 60), 120),
+            (at(start + 2 * super::DAY + 60), -330),
+        ];
+        let zone = ZoneOffsets { name: "Test/Zone".to_owned(), offsets, until: at(start + 4 * super::DAY) };
+        let weekly = [(127, 135, 165), (0b101_0101, 1380, 200), (0b10, 0, 1440)]
+            .map(|(days, from, to)| WeeklyPeriod { days, from, to });
+        let once = vec![
+            (start + super::DAY + 150, start + 2 * super::DAY + 7),
+            (start + 6 * super::DAY + 5, start + 6 * super::DAY + 9),
+        ];
+        for weekly in [&weekly[..], &weekly[..1], &[]] {
+            let calendar = Calendar {
+                zone: zone.clone(),
+                weekly: weekly.to_vec(),
+                once: once.clone(),
+                freezes: [].into(),
+            };
+            for minute in (start..start + 8 * super::DAY).step_by(37) {
+                let now = calendar.contains(at(minute));
+                let expected =
+                    (minute + 1..=minute + 2 * super::DAY).map(at).find(|it| calendar.contains(*it) != now);
+                assert_eq!(
+                    calendar.next_change(at(minute), Millis::new(2 * super::DAY * super::MINUTE)),
+                    expected,
+                    "{minute}"
+                );
+            }
+        }
     }
 }

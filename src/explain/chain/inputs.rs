@@ -93,7 +93,7 @@ impl ChainWalk<'_> {
             Some(_) => Err(obstacle(
                 StepState::Quiet,
                 "not_scheduled",
-                "it is not its time",
+                "it is outside its schedule",
                 format!("it fires only {schedule}"),
             )),
             None => {

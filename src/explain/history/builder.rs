@@ -308,7 +308,7 @@ impl HistoryBuilder<'_> {
                     &format!("put plan {seq} for {target} on hold"),
                 );
                 (entry.plan, entry.outcome) = (Some(*seq), Some("withdrawn".to_owned()));
-                entry.why = Some(format!("calendar {calendar} freezes the target"));
+                entry.why = Some(format!("calendar {calendar} does not allow it now"));
                 entry
             }
             TargetUpdate::Proposal(proposal) => {

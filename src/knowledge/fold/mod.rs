@@ -286,7 +286,8 @@
 //!   are exempt for a target that already has none. A standby root is checked as if no key were suspended.
 //! - **FOLD-O25** Under rules 3, a request's signature may cover the digest of its body instead of the body.
 //! - **FOLD-O26** Under rules 3, a stop can have a reason and a duration. If an operator stops a target again,
-//!   the later end applies, and a stop without a duration has no end.
+//!   the later end applies, and a stop without a duration has no end. The duration starts at the agreed time, or
+//!   five minutes before the request's expiry if that is later.
 //! - **FOLD-O27** When a window closes, each stop whose end has passed is removed. Other operators' stops stay.
 //!   Unlike a resume, this clears no failures.
 //!
@@ -303,15 +304,16 @@
 //! - **FOLD-Q4** Until it has a plan, it is checked again after every window and operator request. It is refused
 //!   if it is rejected, passes its deadline, or breaks a limit that waiting does not lift.
 //! - **FOLD-Q5** Its plan is logged only while it is approved, and needs no further approvals.
-//! - **FOLD-Q6** A plan without a receipt is withdrawn if it expires, or if its author loses the right to propose.
+//! - **FOLD-Q6** A plan without a receipt is withdrawn if it expires, or if its author may no longer propose it.
 //!   If the agent applied it anyway, the late receipt starts the hold.
 //! - **FOLD-Q7** A hold starts when the plan is applied. When it ends, a rollback restores the earlier state, with
-//!   up to three attempts. Any other change to the target ends the hold without a rollback.
+//!   up to three attempts. Any other change to the target ends the hold without a rollback, and so does a pause that
+//!   the agent finds already in place.
 //! - **FOLD-Q8** A proposal that names a finding is evaluated by that policy's symptom (FOLD-E3, FOLD-E8), and the
 //!   result counts for its proposer, not for the policy. If the symptom is no better, the change is rolled back,
 //!   unless it is a pause.
 //! - **FOLD-Q9** Any operator who may stop targets can disable a proposer. Only that operator can enable it again,
-//!   or any other once that operator's key is suspended or has left the root.
+//!   or any other once that operator's key is suspended, has left the root or may not resume targets.
 //! - **FOLD-Q10** Each author has at most 64 unfinished proposals, and its newest 16 finished ones are kept.
 //!
 //! # Calendars (rules 3)
@@ -319,7 +321,8 @@
 //! - **FOLD-K1** A policy whose condition is a calendar reads 1 if the window's end is in the calendar, and 0 if
 //!   it is not. The reading is unknown if the time zone's offsets have run out.
 //! - **FOLD-K2** When a window closes, a frozen target's plan is withdrawn if it has no receipt and has not expired.
-//!   This covers a freeze that was added after the plan. Rollbacks and notifications are exempt.
+//!   So is a plan outside its policy's schedule. This covers calendars that were added after the plan. Rollbacks are
+//!   exempt, and notifications are never frozen.
 //!
 //! # Policies in effect
 //!

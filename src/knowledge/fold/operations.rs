@@ -22,7 +22,9 @@ use crate::{
         change::ReceiptOrder,
         refusal::{ApprovalRefusal, OperatorRefusal},
     },
-    operator_request::{AllTargets, OperatorAction, StopMode, TargetSelection, VerifiedOperatorRequest},
+    operator_request::{
+        AllTargets, OperatorAction, REQUEST_LIFETIME, StopMode, TargetSelection, VerifiedOperatorRequest,
+    },
 };
 use quorate_documents::{
     genesis::Genesis,
@@ -289,7 +291,9 @@ impl OperatorState {
                 self.stop(request, parties, (targets, *mode), now, &StopDetails::default())
             }
             OperatorAction::StopWithDetails { targets, mode, reason, lasts } => {
-                let until = lasts.map(|lasts| now.unwrap_or(signed.expires_at).plus(lasts));
+                // FOLD-O26: right after an outage, the agreed time is still that of the outage's start.
+                let start = now.unwrap_or_default().max(signed.expires_at.minus(REQUEST_LIFETIME));
+                let until = lasts.map(|lasts| start.plus(lasts));
                 self.stop(
                     request,
                     parties,

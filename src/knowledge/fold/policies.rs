@@ -211,7 +211,9 @@ pub(super) fn validate_change(
     }
     if let Some(governance) = list.governance() {
         check_proposers(governance, parties)?;
-        required_owners.of_wider.extend(governance.owners_of_changed_proposers(&genesis.governance));
+        required_owners
+            .of_wider
+            .extend(governance.owners_of_changed_proposers(&genesis.governance, &changed.targets));
         changed.governance = governance.clone();
     }
     let missing = || {

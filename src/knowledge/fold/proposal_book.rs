@@ -78,7 +78,7 @@ impl ProposalBook {
     /// Drops the oldest finished proposals. `may_be_applied` marks those whose plan may still get a receipt.
     pub(super) fn drop_old(&mut self, may_be_applied: impl Fn(&Proposal) -> bool) {
         let finished = self.iter().filter(|proposal| is_finished(proposal) && !may_be_applied(proposal));
-        let newest_last: BTreeSet<_> = finished.map(|it| (it.submitted_ms, it.id, it.author.keyid)).collect();
+        let newest_last: BTreeSet<_> = finished.map(|it| (it.updated_ms, it.id, it.author.keyid)).collect();
         let (mut counts, mut kept, mut dropped) = (BTreeMap::<KeyId, usize>::new(), 0, BTreeSet::new());
         for (_, id, author) in newest_last.into_iter().rev() {
             let count = counts.entry(author).or_default();

@@ -123,6 +123,8 @@ pub struct PolicyChange {
     pub after: Vec<Policy>,
     /// The policies before the change, with each template expanded into its instances.
     pub ran: Vec<Policy>,
+    /// The digests of the policies, calendars and proposers before and after the change.
+    pub digests: (Digest, Digest),
     /// The targets that were added or whose limits changed.
     pub targets: Vec<TargetId>,
     /// The operators who signed the change, with the digests of their requests.
@@ -188,7 +190,7 @@ pub enum TargetUpdate {
     HaltedTemplate(String),
     /// The named operator's stop has reached its end.
     StopEnded(String),
-    /// The plan with this sequence number was withdrawn, because the named calendar freezes the target.
+    /// The plan with this sequence number was withdrawn, because the named calendar does not allow it.
     PlanFrozen(CycleNumber, String),
     /// A proposal was accepted, or has reached another state.
     Proposal(Box<Proposal>),

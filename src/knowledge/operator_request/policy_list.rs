@@ -108,6 +108,9 @@ impl TryFrom<String> for PolicyList {
         let bytes = STANDARD.decode(text).map_err(|error| PolicyListError(error.to_string()))?;
         let list = Self(borsh::from_slice(&bytes).map_err(|error| PolicyListError(error.to_string()))?);
         let items = list.policy_entries();
+        if items.iter().any(|item| matches!(item, PolicyListEntry::Governance(_))) {
+            return Err(PolicyListError("only the last entry may hold calendars and proposers".to_owned()));
+        }
         // Each reference takes only three bytes but expands to a whole policy, so the number of entries must
         // be limited.
         if items.len() > MAX_POLICIES {

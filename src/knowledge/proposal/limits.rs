@@ -155,7 +155,10 @@ impl TargetFacts<'_> {
                 .iter()
                 .any(|state| !values.iter().any(|choice| *state == DesiredState::Chosen { choice: *choice }))
         {
-            return refuse("bounds", format!("a change must be between the target's values {values:?}"));
+            return refuse(
+                "bounds",
+                format!("the current and the wanted value must each be one of {values:?}"),
+            );
         }
         let (
             TargetKind::Pool { min, max, max_step, .. } | TargetKind::Number { min, max, max_step, .. },
@@ -192,6 +195,16 @@ impl TargetFacts<'_> {
         Err(ProposalRefusal { nearest: (nearest != now).then(|| Box::new(state)), ..refusal })
     }
 
+    pub(crate) fn check_uncontradicted(&self) -> Verdict {
+        if self.state.contradiction.is_some() {
+            return refuse(
+                "contradicted",
+                "the metrics contradict the state that the target's agent reports",
+            );
+        }
+        Ok(())
+    }
+
     /// Checks the limits that pass with time. `has_finding` returns whether a policy has a proven finding, and
     /// `too_many` is the exceeded limit on changing targets, if any.
     ///
@@ -212,12 +225,7 @@ impl TargetFacts<'_> {
         if let Some(policy) = change.finding.as_ref().filter(|policy| !has_finding(policy)) {
             return refuse("finding", format!("policy {policy} has no finding now"));
         }
-        if state.contradiction.is_some() {
-            return refuse(
-                "contradicted",
-                "the metrics contradict the state that the target's agent reports",
-            );
-        }
+        self.check_uncontradicted()?;
         if blockers.has_too_many_undone_plans() {
             return refuse(
                 "contested",

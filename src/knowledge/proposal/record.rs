@@ -41,6 +41,8 @@ pub struct Proposal {
     pub is_from_proposer: bool,
     /// The agreed time at which the proposal was accepted.
     pub submitted_ms: UnixMillis,
+    /// The agreed time of its newest approval or result.
+    pub updated_ms: UnixMillis,
     /// The time by which it must become a plan.
     pub deadline_ms: UnixMillis,
     /// The number of approvals that it needs.

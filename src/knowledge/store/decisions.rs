@@ -14,7 +14,6 @@ use crate::{
 };
 use quorate_documents::{
     certified::Certified,
-    genesis::policies_digest,
     head::Head,
     plan::Plan,
     receipt::{Receipt, ReceiptOutcome},
@@ -296,8 +295,7 @@ pub(crate) async fn insert_policy_change(
     position: ChangePosition,
     change: &PolicyChange,
 ) -> Result<(), ApplyError> {
-    let PolicyChange { before, after, signed_by, .. } = change;
-    let (replaced, in_force) = (policies_digest(before), policies_digest(after));
+    let PolicyChange { digests: (replaced, in_force), after, signed_by, .. } = change;
     let names: Vec<String> = after.iter().map(|policy| sanitize_text(&policy.name)).collect();
     let (operators, requests): (Vec<String>, Vec<Vec<u8>>) =
         signed_by.iter().map(|(name, request)| (sanitize_text(name), request.as_bytes().to_vec())).unzip();

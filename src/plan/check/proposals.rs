@@ -148,6 +148,7 @@ mod tests {
             author,
             is_from_proposer: true,
             submitted_ms: NOW,
+            updated_ms: NOW,
             deadline_ms: NOW,
             approvals_needed: 1,
             needs_other_owners: true,

@@ -2,7 +2,7 @@
 
 use axum::{Extension, extract::FromRequestParts, http::request::Parts};
 use std::sync::Arc;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use super::ApiError;
 use crate::recent_history::RecentHistory;
@@ -16,6 +16,8 @@ use quorate_types::Height;
 
 /// The number of questions that may wait for the control task. Further requests for `why` get status 503.
 const QUESTION_QUEUE_CAPACITY: usize = 8;
+/// The number of those slots that reads of proposals may use, so that a flood of them cannot keep `why` out.
+const MAX_QUEUED_READS: usize = 2;
 
 /// A request to the control task, which owns the replicated state.
 pub(crate) enum Question {
@@ -29,6 +31,7 @@ pub(crate) enum Question {
 #[derive(Clone, Debug)]
 pub(crate) struct OnCallSources {
     pub(super) questions: mpsc::Sender<Question>,
+    read_permits: Arc<Semaphore>,
     pub(super) recent: RecentHistory,
     pub(super) status: watch::Receiver<StatusSnapshot>,
     /// A separate connection, so that a slow query here cannot keep plans from agents.
@@ -43,7 +46,16 @@ impl OnCallSources {
     ) -> (Self, mpsc::Receiver<Question>) {
         let (questions, receiver) = mpsc::channel(QUESTION_QUEUE_CAPACITY);
         let archive = config.database.as_ref().map(|url| Arc::new(ArchiveReader::new(url.reveal())));
-        (Self { questions, recent, status, archive }, receiver)
+        (
+            Self {
+                questions,
+                read_permits: Arc::new(Semaphore::new(MAX_QUEUED_READS)),
+                recent,
+                status,
+                archive,
+            },
+            receiver,
+        )
     }
 
     /// Returns what `read` finds in the replicated state. Callers wait in order, so none can starve another.
@@ -52,7 +64,8 @@ impl OnCallSources {
         read: impl FnOnce(&ReplicatedState) -> T + Send + 'static,
     ) -> Result<T, ApiError> {
         let (answer, answered) = oneshot::channel();
-        let question = Question::Read(Box::new(move |state| drop(answer.send(read(state)))));
+        let permit = Arc::clone(&self.read_permits).acquire_owned().await.map_err(|_| ApiError::Stopping)?;
+        let question = Question::Read(Box::new(move |state| drop((answer.send(read(state)), permit))));
         self.questions.send(question).await.map_err(|_| ApiError::Stopping)?;
         answered.await.map_err(|_| ApiError::Stopping)
     }

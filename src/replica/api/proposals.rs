@@ -8,7 +8,7 @@ use axum::{
     routing::get,
 };
 use serde::Deserialize;
-use std::{collections::BTreeMap, ops::Bound};
+use std::ops::Bound;
 
 use super::{AgentApi, ApiError, OnCallSources};
 use quorate_api::{
@@ -69,10 +69,9 @@ fn build_page(state: &ReplicatedState, ProposalsQuery { target, after }: &Propos
         Some(target) => (Bound::Included(target), Bound::Included(target)),
         None => (after.as_ref().map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded),
     };
-    let mut delays: BTreeMap<_, _> = state.delayed_proposals().into_iter().collect();
+    let delay = state.proposal_delays();
     for (target, proposals) in book.by_target().range::<TargetId, _>(range) {
-        let statuses =
-            proposals.iter().map(|it| ProposalStatus { proposal: it.clone(), delay: delays.remove(&it.id) });
+        let statuses = proposals.iter().map(|it| ProposalStatus { proposal: it.clone(), delay: delay(it) });
         page.proposals.extend(statuses);
         if page.proposals.len() >= MAX_ITEMS_PER_PAGE {
             page.next = Some(target.clone());

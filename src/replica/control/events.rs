@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 
 use crate::event::{ReplicaEvent, describe_alarm};
 use quorate_cycle::{CycleAlarm, CycleResult};
-use quorate_documents::{certified::Certified, finding::Finding, genesis::policies_digest, plan::Plan};
+use quorate_documents::{certified::Certified, finding::Finding, plan::Plan};
 use quorate_knowledge::{
     evidence::VerifiedEvidence,
     log::{
@@ -147,7 +147,7 @@ impl ReplicaEventEmitter {
                 FoldChange::PoliciesChanged(change) => self.push(ReplicaEvent::PoliciesChanged {
                     replica: self.replica.clone(),
                     count: change.after.len(),
-                    policies: policies_digest(&change.after),
+                    policies: change.digests.1,
                     signed_by: change.signed_by.keys().cloned().collect(),
                     targets: change.targets.clone(),
                 }),
@@ -297,7 +297,7 @@ fn log_target_change(target: &quorate_types::TargetId, fact: &TargetUpdate) {
             tracing::info!(target: LOG_TARGET, %target, operator, "a stop has reached its end");
         }
         TargetUpdate::PlanFrozen(seq, calendar) => {
-            tracing::warn!(target: LOG_TARGET, %target, %seq, calendar, "a plan is on hold, because its target is frozen");
+            tracing::warn!(target: LOG_TARGET, %target, %seq, calendar, "a plan is on hold, because a calendar does not allow it");
         }
         TargetUpdate::Proposal(proposal) => {
             tracing::info!(target: LOG_TARGET, %target, %proposal, "a proposal has a new state");

@@ -16,15 +16,13 @@ use quorate_config::{PolicyFile, signer::PORTABLE_MESSAGE_BYTES};
 use quorate_documents::rules::Rules;
 use quorate_knowledge::{
     conduct::Motion,
-    operator_request::{MAX_TARGET_CHANGE_BYTES, OPERATOR_REQUEST_TYPE, OperatorAction, OperatorRequest},
+    operator_request::{
+        MAX_TARGET_CHANGE_BYTES, OPERATOR_REQUEST_TYPE, OperatorAction, OperatorRequest, REQUEST_LIFETIME,
+    },
     proposal::ProposalAction,
 };
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{Digest, Envelope, Millis, UnixMillis, encode_pae};
-
-/// How long a signed request stays valid. It is long enough for clock skew and a slow cluster, and short
-/// enough that an attacker gains nothing by delaying the request.
-const REQUEST_LIFETIME: Millis = Millis::from_secs(300);
 
 /// How long an operator's signature on a policy change or another proposal stays valid. It gives the other
 /// owners' operators a working day to review.
@@ -120,6 +118,9 @@ impl OperatorSession {
             | OperatorAction::Proposal { .. }
             | OperatorAction::WithdrawPolicies {} => REQUEST_LIFETIME,
         };
+        // After an outage the agreed time is behind, and a stop that counted from it would end too early.
+        let is_timed = matches!(request, OperatorAction::StopWithDetails { lasts: Some(_), .. });
+        let expires_at = if is_timed { now.max(wall_clock()) } else { now }.plus(lifetime);
         let signed = OperatorRequest {
             v: 1,
             cluster: committee.cluster(),
@@ -128,7 +129,7 @@ impl OperatorSession {
             counter: self
                 .counter
                 .unwrap_or_else(|| now.as_millis().max(newest.max(refused_counter).saturating_add(1))),
-            expires_at: now.plus(lifetime),
+            expires_at,
             request,
         };
         let by_digest = self.should_sign_by_digest(&signed).await?;

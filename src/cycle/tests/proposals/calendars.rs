@@ -61,3 +61,20 @@ fn a_freeze_holds_once_its_offsets_have_run_out() {
     assert_eq!(pool.moves(40, BACKLOG), []);
     pool.assert_refused(ANA, change(4, 6, None), "freeze", None);
 }
+
+#[test]
+fn a_new_freeze_or_schedule_withdraws_a_plan_that_is_not_applied_yet() {
+    let all_day = NIGHT.replace("02:48", "00:00");
+    for (wanted, stays) in [
+        (format!("{SCALES}{all_day}freezes = ['*']"), false),
+        (format!("{}{all_day}", SCALES.replace("mode", "outside = 'night', mode")), false),
+        (format!("{}{all_day}", SCALES.replace("mode", "during = 'night', mode")), true),
+    ] {
+        let mut pool = PoolFixture::new(SCALES);
+        pool.outcome = None;
+        assert_eq!(pool.run(1, BACKLOG).len(), 1);
+        pool.reconfigure(&wanted);
+        pool.run(1, BACKLOG);
+        assert_eq!(pool.may_apply(), stays, "{wanted}");
+    }
+}

@@ -1,9 +1,8 @@
 //! Tests of proposers' grants, shadow mode and track records.
 
 use super::{ANA, BACKLOG, BEA, BOB, BOT, CALM, PoolFixture, SCALES, change, key};
-use quorate_documents::{fixtures::target, head::Mode, plan::PlanReason};
+use quorate_documents::{fixtures::target, plan::PlanReason};
 use quorate_knowledge::{
-    fold::TargetControls,
     operator_request::{OperatorAction, StopMode, TargetSelection},
     proposal::{ProposalAction, ProposalState},
 };
@@ -61,13 +60,9 @@ fn disabling_a_proposer_withdraws_its_plan_until_the_same_operator_enables_it() 
     pool.outcome = None;
     let id = pool.propose(BOT, change(3, 5, None)).expect("it is within the grant");
     assert_eq!(pool.moves(1, CALM), [(PlanReason::Proposal, 5)]);
-    let mode = |pool: &PoolFixture| {
-        let state = pool.cluster.cycles[0].state();
-        state.operator_state().target(state.genesis().target_index(&target())?).map(TargetControls::mode)
-    };
-    assert_eq!(mode(&pool), Some(Mode::Act));
+    assert!(pool.may_apply());
     pool.act(BOB, ProposalAction::Disable { proposer: "bot".to_owned() }).expect("any operator may");
-    assert_eq!(mode(&pool), Some(Mode::Hold));
+    assert!(!pool.may_apply());
     pool.assert_state(id, "bob has disabled");
     pool.run(6, CALM);
     pool.assert_refused(BOT, change(3, 4, None), "disabled", None);
@@ -94,4 +89,33 @@ fn a_proposal_that_names_a_finding_is_judged_and_rolled_back_if_it_does_not_help
         assert_eq!(pool.moves(7, afterwards), moves, "{effect}");
         assert_eq!(track_record(&pool), [(effect, 1)]);
     }
+}
+
+#[test]
+fn narrowing_a_grant_withdraws_a_plan_that_it_no_longer_allows() {
+    let granted = proposer("mode = 'act'\napprovals = 0");
+    for (old, new, stays) in [
+        ("'act'", "'shadow'", false),
+        ("extract_*", "load_*", false),
+        ("step = 2", "step = 1", false),
+        ("hour = 3", "hour = 2", true),
+    ] {
+        let mut pool = PoolFixture::new(&granted);
+        pool.outcome = None;
+        pool.propose(BOT, change(3, 5, None)).expect("it is within the grant");
+        assert_eq!(pool.moves(1, CALM), [(PlanReason::Proposal, 5)]);
+        pool.reconfigure(&granted.replace(old, new));
+        assert_eq!(pool.may_apply(), stays, "{new}");
+    }
+}
+
+#[test]
+fn a_proposer_acts_alone_only_if_its_targets_owners_sign_for_it() {
+    let before = super::parse_genesis("").governance;
+    let owners = |more| {
+        let genesis = super::parse_genesis(&proposer(more));
+        Vec::from_iter(genesis.governance.owners_of_changed_proposers(&before, &genesis.targets))
+    };
+    assert_eq!(owners("owner = 'owner-1'\nmode = 'act'"), ["owner-1"]);
+    assert_eq!(owners("owner = 'owner-1'\nmode = 'act'\napprovals = 0"), ["owner-0", "owner-1"]);
 }

@@ -77,6 +77,7 @@ impl ReplicatedState {
             history_keys(&old).zip(std::mem::take(&mut self.histories)).collect();
         let memory = |measure| known.get(&measure).cloned().unwrap_or_default();
         self.histories = history_keys(&self.genesis).map(memory).collect(); // FOLD-F1
+        let digests = (old.policies_digest(), self.genesis.policies_digest());
         let (before, after, ran) = (old.declared_policies(), self.genesis.declared_policies(), old.policies);
         self.targets.update_halts(&before, &self.genesis); // FOLD-S10
         self.sliding_counts.change_policies(&ran, &self.genesis); // FOLD-F1
@@ -98,6 +99,7 @@ impl ReplicatedState {
             before,
             after,
             ran,
+            digests,
             targets,
             signed_by,
         })));

@@ -8,13 +8,15 @@ use crate::{
     fold::effect::compare_symptom,
     log::change::{AdviceOutcome, FoldChange, MergedWindow, PlanEffect},
     proposal::{Proposal, ProposalRefusal, ProposalState, TargetFacts},
-    windows::restraints::ProposalInputs,
+    windows::{restraints::ProposalInputs, snapshot::TargetState},
 };
 use quorate_documents::{
     certified::Certified,
+    governance::Proposer,
     head::{Mode, SHARD_TARGETS},
     plan::{DesiredState, Plan, PlanReason},
     policy::PolicyMode,
+    receipt::{Receipt, ReceiptOutcome},
 };
 use quorate_types::{Digest, TargetId, UnixMillis};
 
@@ -68,6 +70,7 @@ impl ReplicatedState {
                 self.evaluate_shadow_proposals(closed);
                 affects_all = true;
             } else if let FoldChange::ReceiptLogged { receipt, .. } = change {
+                self.leave_manual_pause(receipt, &mut updates);
                 targets.push(receipt.target.clone());
             } else if let FoldChange::Target { target, .. } = change {
                 targets.push(target.clone());
@@ -90,6 +93,25 @@ impl ReplicatedState {
         }
     }
 
+    /// Cancels the hold of a pause if the agent found the target paused, because its end would undo someone else's
+    /// pause (FOLD-Q7).
+    fn leave_manual_pause(&mut self, receipt: &Receipt, changes: &mut Vec<FoldChange>) {
+        let now = self.now().unwrap_or_default();
+        for proposal in self.proposals.by_target.get_mut(&receipt.target).into_iter().flatten() {
+            if receipt.outcome == (ReceiptOutcome::Noop {})
+                && proposal.plan == Some((receipt.seq, receipt.plan))
+                && matches!(proposal.state, ProposalState::Planned | ProposalState::Refused { .. })
+                && proposal.change.to == (DesiredState::Paused {})
+                && proposal.change.hold.is_some()
+            {
+                proposal.state =
+                    ProposalState::Ended { why: "the agent found the target already paused".to_owned() };
+                proposal.updated_ms = now;
+                changes.push(proposal_change(proposal));
+            }
+        }
+    }
+
     fn plan_lacks_receipt(&self, proposal: &Proposal) -> bool {
         let plan = self
             .genesis
@@ -101,10 +123,11 @@ impl ReplicatedState {
     fn advance_proposals(&mut self, target: &TargetId, changes: &mut Vec<FoldChange>) {
         for position in 0..self.proposals.by_target.get(target).map_or(0, Vec::len) {
             let before = &self.proposals.by_target[target][position];
-            let Some(after) = self.advance(before).filter(|after| after != before) else { continue };
+            let Some(mut after) = self.advance(before).filter(|after| after != before) else { continue };
             let is_cancelled = before.state == ProposalState::Planned
                 && matches!(after.state, ProposalState::Refused { .. });
             if std::mem::discriminant(&before.state) != std::mem::discriminant(&after.state) {
+                after.updated_ms = self.now().unwrap_or_default();
                 changes.push(proposal_change(&after));
             }
             if let Some(index) =
@@ -167,12 +190,12 @@ impl ReplicatedState {
             .is_some_and(|(index, (_, plan))| self.targets.is_being_evaluated(index, plan))
     }
 
-    /// Checks an open proposal again, because its author, its grant or its target may have changed (FOLD-Q4).
-    fn recheck_open(
+    /// Checks that the author may still make this change, and returns a proposer's grant.
+    fn recheck_rights(
         &self,
         proposal: &Proposal,
         facts: &TargetFacts<'_>,
-    ) -> Result<Proposal, ProposalRefusal> {
+    ) -> Result<Option<&Proposer>, ProposalRefusal> {
         let (author, grant) = self.find_author(proposal.author.keyid, &facts.target.id)?;
         facts.check_change(&proposal.change, grant)?;
         let is_shadow =
@@ -186,10 +209,18 @@ impl ReplicatedState {
                 "the configuration of its author or its target has changed",
             ));
         }
+        Ok(grant)
+    }
+
+    /// Checks an open proposal again, because its author, its grant or its target may have changed (FOLD-Q4).
+    fn recheck_open(
+        &self,
+        proposal: &Proposal,
+        facts: &TargetFacts<'_>,
+    ) -> Result<Proposal, ProposalRefusal> {
+        let grant = self.recheck_rights(proposal, facts)?;
         if facts.now > proposal.deadline_ms {
-            let delay = || {
-                self.delayed_proposals().into_iter().find(|(id, _)| *id == proposal.id).map(|(_, it)| it.why)
-            };
+            let delay = || Some(self.check_timing(proposal, None).err()?.why);
             let why =
                 proposal.missing_approvals().map(|missing| format!("it lacked {missing}")).or_else(delay);
             let why = why.unwrap_or_else(|| "no plan was certified".to_owned());
@@ -207,7 +238,11 @@ impl ReplicatedState {
             self.newest_plan(target).filter(|plan| plan.digest() == digest).map(|plan| plan.document());
         if let Some(plan) = plan
             && facts.state.state == plan.desired
-            && facts.state.recent_plans.last().is_some_and(|logged| logged.applied)
+            && facts
+                .state
+                .recent_plans
+                .last()
+                .is_some_and(|logged| logged.applied && logged.policy == proposal.label())
         {
             let holding =
                 |hold| ProposalState::Holding { until_ms: facts.now.min(plan.expires_at).plus(hold) };
@@ -220,9 +255,12 @@ impl ReplicatedState {
         } else if facts.is_stopped {
             "an operator stopped the target".to_owned()
         } else if !self.may_agent_apply(facts) {
-            "no agent applied its plan in time".to_owned()
+            let freeze = ProposalRefusal::for_freeze(&self.genesis.governance, target, facts.now);
+            freeze.map_or_else(|| "no agent applied its plan in time".to_owned(), |it| it.why)
         } else {
-            self.find_author(proposal.author.keyid, target).err()?.to_string()
+            // The agent may be applying the plan right now, so the target's state is no reason to withdraw it.
+            let state = TargetState { state: proposal.change.from, ..facts.state.clone() };
+            self.recheck_rights(proposal, &TargetFacts { state: &state, ..*facts }).err()?.why
         };
         Some(ProposalState::Refused { why })
     }

@@ -61,6 +61,7 @@ impl ReplicatedState {
             author,
             is_from_proposer: grant.is_some(),
             submitted_ms: facts.now,
+            updated_ms: facts.now,
             deadline_ms: facts.now.plus(self.genesis.governance.proposals.approve_within),
             approvals_needed: 0,
             needs_other_owners: false,
@@ -75,22 +76,23 @@ impl ReplicatedState {
             self.update_approvals(&mut proposal, grant, facts.target)?;
         }
         self.check_author_limits(proposal.author.keyid, grant, facts.now)?;
-        self.check_timing(&proposal, &self.changing_targets())?;
+        self.check_timing(&proposal, Some(&self.changing_targets()))?;
         Ok(proposal)
     }
 
-    /// Returns each proposal that is due for a plan but cannot get one now, with the reason.
-    #[must_use]
-    pub fn delayed_proposals(&self) -> Vec<(Digest, ProposalRefusal)> {
+    /// Returns a function that gives the reason why a proposal that is due for a plan cannot get one now.
+    pub fn proposal_delays(&self) -> impl Fn(&Proposal) -> Option<ProposalRefusal> {
         let changing = std::cell::LazyCell::new(|| self.changing_targets());
-        let delay = |proposal: &Proposal| {
+        move |proposal| {
+            let target = &proposal.change.target;
             if matches!(proposal.state, ProposalState::Restoring { .. }) {
-                return self.stop_refusal(&proposal.change.target);
+                return self
+                    .stop_refusal(target)
+                    .or_else(|| self.target_facts(target).ok()?.check_uncontradicted().err());
             }
             (proposal.state == ProposalState::Approved)
-                .then(|| self.check_timing(proposal, &changing).err())?
-        };
-        self.proposals.iter().filter_map(|proposal| Some((proposal.id, delay(proposal)?))).collect()
+                .then(|| self.check_timing(proposal, Some(&changing)).err())?
+        }
     }
 
     /// Returns the refusal for a stopped target, with the time at which its last stop ends if all have an end.
@@ -107,7 +109,8 @@ impl ReplicatedState {
         self.targets.find_changing_targets(&self.genesis, &self.operations, self.now().unwrap_or_default())
     }
 
-    pub(super) fn check_timing(&self, proposal: &Proposal, changing: &ChangingTargets) -> Verdict {
+    /// Checks the limits that pass with time. The blast radius is checked only if `changing` is given.
+    pub(super) fn check_timing(&self, proposal: &Proposal, changing: Option<&ChangingTargets>) -> Verdict {
         let target = &proposal.change.target;
         if let Some(holder) = self.proposals.holder(target) {
             return refuse("held", holder.to_string());
@@ -115,7 +118,7 @@ impl ReplicatedState {
         let too_many = self
             .genesis
             .target_index(target)
-            .and_then(|index| changing.exceeded_cluster_limit(&self.genesis, index));
+            .and_then(|index| changing?.exceeded_cluster_limit(&self.genesis, index));
         self.target_facts(target)?.check_timing(
             &proposal.change,
             |policy| self.proposals.findings.contains(policy),
@@ -266,7 +269,10 @@ impl ReplicatedState {
                 return if disablers.any(|key| self.may_enable(signer.keyid, *key)) {
                     Ok(None)
                 } else {
-                    refuse("not_disabled", "only an operator who has disabled a proposer can enable it again")
+                    refuse(
+                        "not_disabled",
+                        "you have not disabled this proposer; `quorate proposer list` shows who has, if anyone",
+                    )
                 };
             }
             ProposalAction::Approve { target, proposal }
@@ -306,7 +312,10 @@ impl ReplicatedState {
 
     /// Returns whether an operator may undo the request with which the key `by` disabled a proposer (FOLD-Q9).
     fn may_enable(&self, operator: KeyId, by: KeyId) -> bool {
-        operator == by || self.operators.find_by_key(by).is_none() || self.operations.suspended.contains(&by)
+        operator == by
+            || self.operators.find_by_key(by).is_none()
+            || self.operations.suspended.contains(&by)
+            || !self.operators.scope_of(by).allows(RequestKind::Resume)
     }
 
     /// Applies a request that [`Self::decide_proposal_request`] has accepted with the result `decided`.
@@ -328,6 +337,7 @@ impl ReplicatedState {
             self.proposals.proposers.insert(key, record);
         }
         let Some(mut proposal) = decided else { return };
+        proposal.updated_ms = self.now().unwrap_or_default();
         if let Some(known) = self.proposals.find_mut(&proposal.change.target, proposal.id) {
             changes.extend((known.state != proposal.state).then(|| proposal_change(&proposal)));
             *known = proposal;

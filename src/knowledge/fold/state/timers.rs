@@ -12,7 +12,7 @@ use quorate_documents::{
     certified::Certified,
     finding::Interval,
     head::{Mode, SHARD_TARGETS},
-    plan::{Limits, PlanReason},
+    plan::{Limits, Plan, PlanReason},
     reading::IndicatorReading,
 };
 use quorate_types::{CycleNumber, Quantity, UnixMillis};
@@ -32,7 +32,7 @@ impl ReplicatedState {
         }
     }
 
-    /// Lifts the stops that have ended, and withdraws the plans that a new freeze covers.
+    /// Lifts the stops that have ended, and withdraws the plans that a new freeze or schedule forbids.
     pub(super) fn end_stops_and_enforce_freezes(&mut self, now: UnixMillis, changes: &mut Vec<FoldChange>) {
         if !self.genesis.rules.accepts_proposals() {
             return;
@@ -55,16 +55,8 @@ impl ReplicatedState {
             };
             let is_valid = self.operations.target(index).is_some_and(|it| it.mode() < Mode::Hold)
                 && now < plan.expires_at;
-            if is_valid
-                && plan.reason != PlanReason::Rollback
-                && plan.limits != (Limits::Notice {})
-                && let Some((name, _)) = self
-                    .genesis
-                    .governance
-                    .freezes_for(&target.id)
-                    .find(|(_, it)| it.contains(now) != Some(false))
-            {
-                report(TargetUpdate::PlanFrozen(plan.seq, name.clone())); // FOLD-K2
+            if is_valid && let Some(name) = self.forbidding_calendar(plan, now) {
+                report(TargetUpdate::PlanFrozen(plan.seq, name)); // FOLD-K2
                 self.operations.mark_plan_outdated(index);
                 self.operations.withdraw_plan(index);
             }
@@ -72,5 +64,18 @@ impl ReplicatedState {
         for shard in shards {
             self.renew_head(shard, changes);
         }
+    }
+
+    /// Returns the name of a calendar that freezes the plan's target, or that its policy is scheduled around.
+    fn forbidding_calendar(&self, plan: &Plan, now: UnixMillis) -> Option<String> {
+        let governance = Some(&self.genesis.governance).filter(|_| plan.reason != PlanReason::Rollback)?;
+        let mut freezes = governance.freezes_for(&plan.target).filter(|_| plan.limits != (Limits::Notice {}));
+        if let Some((name, _)) = freezes.find(|(_, it)| it.contains(now) != Some(false)) {
+            return Some(name.clone());
+        }
+        let schedule =
+            governance.schedule_for(&self.genesis.policies.get(*self.policies.get(&plan.policy)?)?.name)?;
+        let is_in = governance.calendars.get(&schedule.calendar)?.contains(now);
+        (is_in != Some(schedule.is_during)).then(|| schedule.calendar.clone())
     }
 }
