@@ -47,7 +47,9 @@ impl PolicyVotes {
                     && wanted.is_some_and(|wanted| wanted != self.in_force)
             }
             OperatorAction::WithdrawPolicies {} => self.votes.contains_key(&by),
-            OperatorAction::Stop { .. }
+            OperatorAction::StopWithDetails { .. }
+            | OperatorAction::Proposal { .. }
+            | OperatorAction::Stop { .. }
             | OperatorAction::Resume { .. }
             | OperatorAction::BindAgent { .. }
             | OperatorAction::UnbindAgent { .. }
@@ -82,7 +84,9 @@ impl PolicyVotes {
                 }
             }
             OperatorAction::WithdrawPolicies {} => drop(self.votes.remove(&by)),
-            OperatorAction::Stop { .. }
+            OperatorAction::StopWithDetails { .. }
+            | OperatorAction::Proposal { .. }
+            | OperatorAction::Stop { .. }
             | OperatorAction::Resume { .. }
             | OperatorAction::BindAgent { .. }
             | OperatorAction::UnbindAgent { .. }

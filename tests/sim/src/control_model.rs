@@ -410,7 +410,11 @@ impl ControlModel {
         let owns = |book: &TargetModel| book.owner == owner_of_operator(by);
         let may = match &signed.request {
             OperatorAction::Stop { .. } => true,
-            OperatorAction::Suspend { .. } => unreachable!("simulated operators suspend no keys"),
+            OperatorAction::Suspend { .. }
+            | OperatorAction::StopWithDetails { .. }
+            | OperatorAction::Proposal { .. } => {
+                unreachable!("this model's operators do not send {signed:?}")
+            }
             OperatorAction::Resume { targets, seen } => {
                 let lifts = |book: &TargetModel| !book.stops_lifted_by(by, seen).is_empty();
                 match targets {
@@ -539,6 +543,8 @@ impl ControlModel {
                     }
                 }
                 OperatorAction::Stop { .. }
+                | OperatorAction::StopWithDetails { .. }
+                | OperatorAction::Proposal { .. }
                 | OperatorAction::Resume { .. }
                 | OperatorAction::BindAgent { .. }
                 | OperatorAction::UnbindAgent { .. }

@@ -357,7 +357,9 @@ impl CommandSigner {
             OperatorAction::Approve { target, plan } | OperatorAction::Reject { target, plan } => {
                 *plan = newest.get(target).copied().unwrap_or(Digest::ZERO);
             }
-            OperatorAction::Stop { .. }
+            OperatorAction::StopWithDetails { .. }
+            | OperatorAction::Proposal { .. }
+            | OperatorAction::Stop { .. }
             | OperatorAction::BindAgent { .. }
             | OperatorAction::UnbindAgent { .. }
             | OperatorAction::ChangeAgents { .. }

@@ -47,6 +47,8 @@ pub enum Cause {
     WholeLoop = 18,
     /// The victims, times and sizes of a stress scenario.
     Stress = 19,
+    /// The scenario of a whole-loop run with proposals, and the requests of its operators and proposers.
+    Proposals = 20,
 }
 
 /// A stream of random numbers.

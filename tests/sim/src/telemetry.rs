@@ -160,6 +160,7 @@ pub fn genesis(window: Millis) -> Genesis {
         policies: (0..TARGET_NAMES.len()).map(|index| policy(index, window)).collect(),
         instances: Default::default(),
         relays: Vec::new(),
+        governance: quorate_documents::governance::Governance::default(),
     }
 }
 

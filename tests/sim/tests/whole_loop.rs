@@ -21,5 +21,6 @@ fn equal_seeds_have_equal_traces() {
         (run_traced(seed, &mut |line| lines.push(line.to_owned())), lines)
     };
     assert_eq!(trace(1), trace(1));
+    assert_eq!(trace(2), trace(2));
     assert_ne!(trace(1).1, trace(2).1);
 }

@@ -16,7 +16,7 @@ use super::{
 };
 use quorate_consensus::{Block, Command, Payload, QuorumCertificate};
 use quorate_cycle::CycleOutput;
-use quorate_documents::{root::Roots, state_report::StateReport};
+use quorate_documents::{genesis::Genesis, root::Roots, state_report::StateReport};
 use quorate_knowledge::log::command::{ControlCommand, EncodedCommand};
 use quorate_types::{CommitteeSize, ReplicaIndex, TargetId, View};
 
@@ -32,9 +32,12 @@ pub(super) struct LoopCluster {
 
 impl LoopCluster {
     pub(super) fn new(scenario: &LoopScenario) -> Self {
-        let genesis = policy::genesis(scenario);
-        let root = root::first_root(&genesis, scenario.clocks.len());
-        let replica = |index| LoopReplica::new(scenario, index, &genesis, Roots::new(root.clone()));
+        Self::with_genesis(scenario, &policy::genesis(scenario))
+    }
+
+    pub(super) fn with_genesis(scenario: &LoopScenario, genesis: &Genesis) -> Self {
+        let root = root::first_root(genesis, scenario.clocks.len());
+        let replica = |index| LoopReplica::new(scenario, index, genesis, Roots::new(root.clone()));
         Self {
             replicas: (0..scenario.clocks.len()).map(replica).collect(),
             size: root.committee().size(),

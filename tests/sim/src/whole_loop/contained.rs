@@ -21,7 +21,7 @@ use quorate_types::CycleNumber;
 
 /// The amount by which a configured time limit can appear shorter when it is measured in true time. The
 /// cluster measures limits in its agreed time, which lags behind true time and advances one window at a time.
-const AGREED_TIME_LAG: Seconds = 2 * WINDOW + 2;
+pub(super) const AGREED_TIME_LAG: Seconds = 2 * WINDOW + 2;
 
 /// How soon after a plan is decided a person must undo it, so that the cluster detects the undo before the
 /// policy's cooldown ends.

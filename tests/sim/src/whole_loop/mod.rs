@@ -19,6 +19,7 @@ mod manual_changes;
 mod network;
 mod operator;
 mod policy;
+mod proposals;
 mod relay;
 mod replica;
 mod responsive;
@@ -38,10 +39,22 @@ pub use summary::{LoopOutcome, LoopSummary};
 /// Runs one seed.
 #[must_use]
 pub fn run(seed: u64) -> LoopOutcome {
-    world::run(&scenario::LoopScenario::draw(seed), None)
+    run_scenarios(seed, None)
 }
 
 /// Runs one seed and passes each line of its trace to `trace`.
 pub fn run_traced(seed: u64, trace: &mut dyn FnMut(&str)) -> LoopOutcome {
-    world::run(&scenario::LoopScenario::draw(seed), Some(trace))
+    run_scenarios(seed, Some(trace))
+}
+
+/// Runs the seed's scenario. An even seed then also runs a scenario with proposals and calendars.
+fn run_scenarios(seed: u64, mut trace: Option<&mut dyn FnMut(&str)>) -> LoopOutcome {
+    let reborrowed = trace.as_mut().map(|trace| &mut **trace as &mut dyn FnMut(&str));
+    let mut outcome = world::run(&scenario::LoopScenario::draw(seed), reborrowed);
+    if outcome.violation.is_none() && seed.is_multiple_of(2) {
+        let second = proposals::run(seed, trace);
+        outcome.violation = second.violation;
+        outcome.counts.extend(second.counts);
+    }
+    outcome
 }

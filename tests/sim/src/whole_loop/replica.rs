@@ -19,6 +19,7 @@ use quorate_cycle::{Cycle, CycleConfig, CycleOutput, ReportSchedule, SigningReco
 use quorate_documents::{
     certified::Certified,
     genesis::Genesis,
+    governance::Governance,
     root::{Roots, VerifiedRoot},
     rules::Rules,
     state_report::{StateReport, TargetReadResult},
@@ -155,7 +156,12 @@ impl LoopReplica {
     fn new_cycle(&self) -> Cycle {
         let root = self.roots.newest_root();
         let genesis = match root.root().rules.and_then(Rules::from_number) {
-            Some(rules) => Genesis { rules, ..self.genesis.clone().without_policies() },
+            // Schedules and proposers refer to policies. The installed state supplies all of them.
+            Some(rules) => Genesis {
+                rules,
+                governance: Governance::default(),
+                ..self.genesis.clone().without_policies()
+            },
             None => self.genesis.clone(),
         };
         let config = CycleConfig {

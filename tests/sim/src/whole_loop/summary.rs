@@ -2,7 +2,7 @@
 //! fault.
 
 use std::{collections::BTreeMap, fmt};
-use strum::VariantArray as _;
+use strum::VariantArray;
 
 use super::{fault::LoopFaultKind, policy::PolicyKind, sound::FalseReasonException};
 
@@ -34,6 +34,54 @@ pub(super) enum CoverageEvent {
     Full,
     /// A replica status other than `full` (fully operational).
     NotFull,
+    Proposals(ProposalEvent),
+    /// A proposal that was refused because of one of the [`PROPOSAL_LIMITS`].
+    ProposalRefused(&'static str),
+}
+
+/// The names of the limits that the simulated proposals must run into.
+pub(super) const PROPOSAL_LIMITS: [&str; 12] = [
+    "bounds",
+    "cooldown",
+    "disabled",
+    "finding",
+    "freeze",
+    "grant",
+    "held",
+    "max_hold",
+    "proposer_budget",
+    "state",
+    "step",
+    "stopped",
+];
+
+/// A kind of event that only a run with proposals counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, VariantArray)]
+pub(super) enum ProposalEvent {
+    AppliedForOperator,
+    AppliedForProposer,
+    /// A change by a policy that may act only during or outside a calendar.
+    AppliedOnSchedule,
+    /// A change by a policy whose condition is a calendar.
+    AppliedForCalendar,
+    RecordedInShadow,
+    OperatorRequestOfProposerRefused,
+    RestoredAfterHold,
+    /// A hold that an operator ended early.
+    RestoredOnRequest,
+    /// A proposal that was rolled back because the finding that it named continued.
+    RestoredAsUseless,
+    RestoredInFreeze,
+    /// A proposal that was refused in a freeze that applied only because the clocks had jumped forward.
+    FrozenAfterSkippedHour,
+    /// A proposal that was refused in a freeze that applied only because the clocks had jumped back.
+    FrozenInRepeatedHour,
+    /// A policy that made no plan in a freeze that applied only because the clocks had jumped.
+    PolicyFrozenByJump,
+    /// A change to a target that would have been frozen if the clocks had not jumped.
+    FreezeEndedByJump,
+    /// A stop that stayed in force when another operator's stop expired.
+    StopOutlastedAnother,
 }
 
 /// The result of one seed.
@@ -66,12 +114,14 @@ impl LoopSummary {
         }
     }
 
-    /// Returns the kinds of plans, faults and statuses that no run had.
+    /// Returns the kinds of plans, faults, statuses and outcomes of proposals that no run had.
     #[must_use]
     pub fn unexercised_cases(&self) -> Vec<String> {
         let plans = PolicyKind::VARIANTS.iter().copied().map(CoverageEvent::Plan);
         let faults = LoopFaultKind::VARIANTS.iter().copied().map(CoverageEvent::Fault);
-        let all = plans.chain(faults).chain([
+        let proposals = ProposalEvent::VARIANTS.iter().copied().map(CoverageEvent::Proposals);
+        let refusals = PROPOSAL_LIMITS.map(CoverageEvent::ProposalRefused);
+        let all = plans.chain(faults).chain(proposals).chain(refusals).chain([
             CoverageEvent::ScaleDown,
             CoverageEvent::Rollback,
             CoverageEvent::Answered,
