@@ -129,7 +129,10 @@ impl<'a> ProposalChecker<'a> {
             }
             if why.limit == "freeze" {
                 let is_frozen = |time| self.is_frozen(&change.target, scenario.local_clock(time));
-                if !(request.signed.saturating_sub(AGREED_TIME_LAG)..=now + 1).any(is_frozen) {
+                // After an outage, the agreed time is still that of the outage's start.
+                let is_time_stale = request.signed <= self.last_fault + AGREED_TIME_LAG;
+                let mut times = request.signed.saturating_sub(AGREED_TIME_LAG)..=now + 1;
+                if !is_time_stale && !times.any(is_frozen) {
                     return Err(format!("not timely: {} was refused outside the freeze", request.action));
                 }
                 let is_due_to_jump =
