@@ -10,8 +10,9 @@ use crate::{
     budget::FindingBudget,
     detector_io::{DetectedSymptom, WindowContext},
     series::{
-        BacklogState, BurnRate, CompletionState, DetectorNotReady, Explanation, Holt, IncidentDetector,
-        LevelShift, LimitForecast, Outlier, RangeDetector, SeriesDetector, SeriesSample, Stall,
+        AutoDetector, BacklogState, BurnRate, CompletionState, DetectorNotReady, Explanation, Holt,
+        IncidentDetector, LevelShift, LimitForecast, Outlier, RangeDetector, SeriesDetector, SeriesSample,
+        Stall,
     },
 };
 use quorate_documents::{
@@ -61,6 +62,7 @@ impl AnomalyDetector {
                 SeriesDetector::Incidents(Box::new(IncidentDetector::new(sensitivity)))
             }
             TunableDetector::Outlier => SeriesDetector::Outlier(Box::new(Outlier::new(sensitivity))),
+            TunableDetector::Auto => SeriesDetector::Auto(Box::new(AutoDetector::new(sensitivity))),
         };
         let detector = match wanted {
             Wanted::Novelty if !rules.has_tunable_detectors() => SeriesDetector::Novelty(Box::default()),
@@ -70,6 +72,7 @@ impl AnomalyDetector {
             Wanted::Outlier | Wanted::Holt | Wanted::Range => {
                 tuned(TunableDetector::Outlier, Sensitivity::Normal)
             }
+            Wanted::Auto => tuned(TunableDetector::Auto, Sensitivity::Normal),
             Wanted::Tuned { unusual, sensitivity } => tuned(*unusual, *sensitivity),
             Wanted::LevelShift => SeriesDetector::LevelShift(LevelShift::new()),
             Wanted::BurnRate { objective, .. } => SeriesDetector::BurnRate(
@@ -129,8 +132,10 @@ impl AnomalyDetector {
     /// Checks a reading that has only a lower bound for an anomaly, without updating what the detector has
     /// learned (ANA-U9).
     fn observe_lower_bound(&mut self, moment: WindowContext, own: IndicatorReading) {
-        let is_of_one_value =
-            matches!(self.detector, SeriesDetector::Incidents(_) | SeriesDetector::Outlier(_));
+        let is_of_one_value = matches!(
+            self.detector,
+            SeriesDetector::Incidents(_) | SeriesDetector::Outlier(_) | SeriesDetector::Auto(_)
+        );
         let value = match own {
             IndicatorReading::Fresh(value) if is_of_one_value && !value.is_unbounded_below() => value,
             IndicatorReading::Held { .. } if is_of_one_value => return,
@@ -246,6 +251,7 @@ impl AnomalyDetector {
                 | SeriesDetector::Limit(_)
                 | SeriesDetector::Incidents(_)
                 | SeriesDetector::Outlier(_)
+                | SeriesDetector::Auto(_)
                 | SeriesDetector::Frozen(_),
                 _,
             ) => Some(choices([own.low, own.median, own.high], [Quantity::ZERO; 3])),
@@ -330,7 +336,7 @@ impl AnomalyDetector {
             SeriesDetector::BurnRate(_) => Symptom::BurnRate,
             SeriesDetector::Limit(_) => Symptom::Limit,
             SeriesDetector::Stall(_) | SeriesDetector::Frozen(_) => Symptom::Stall,
-            SeriesDetector::Outlier(_) => Symptom::Outlier,
+            SeriesDetector::Outlier(_) | SeriesDetector::Auto(_) => Symptom::Outlier,
         }
     }
 }
@@ -357,6 +363,7 @@ fn run_detector(
         | SeriesDetector::Limit(_)
         | SeriesDetector::Incidents(_)
         | SeriesDetector::Outlier(_)
+        | SeriesDetector::Auto(_)
         | SeriesDetector::Frozen(_) => detector.observe(SeriesSample { at, value: primary }),
     };
     verdict.finding

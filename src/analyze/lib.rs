@@ -152,8 +152,8 @@
 //!   applies when the error series merely has no new samples. Errors that arrive while the total number of
 //!   events is held are counted with the next total, because two engines may send the two series at different
 //!   times.
-//! - **ANA-U9** Under rules 3, no detector learns from a value that is unbounded on one side. `outlier` and
-//!   `novelty` test a lower bound and report it if it is unusually high. The other detectors treat it as
+//! - **ANA-U9** Under rules 3, no detector learns from a value that is unbounded on one side. `auto`, `outlier`
+//!   and `novelty` test a lower bound and report it if it is unusually high. The other detectors treat it as
 //!   unknown (ANA-U5).
 //!
 //! For expressions over several series and other policies' findings:

@@ -9,7 +9,7 @@ use std::fmt;
 use serde::Serialize;
 
 use quorate_analyze::series::{
-    IncidentDetector, SeriesSample,
+    AutoDetector, SeriesSample,
     clean::{CleanSamples, CleanSeries},
 };
 use quorate_runtime::clock::Stopwatch;
@@ -56,7 +56,7 @@ pub fn measure(kind: CleanSeries) -> DetectorBenchResults {
     let (mut elapsed_ms, mut largest, mut alarms) = (0, 0, 0);
     for seed in 0..SERIES_COUNT {
         let samples: Vec<SeriesSample> = CleanSamples::new(kind, seed).take(length).collect();
-        let mut detector = IncidentDetector::default();
+        let mut detector = AutoDetector::default();
         let clock = Stopwatch::start();
         alarms += samples.iter().filter(|sample| detector.observe(**sample).finding.is_some()).count();
         elapsed_ms += clock.elapsed().as_millis();

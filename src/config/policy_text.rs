@@ -356,6 +356,7 @@ fn format_detector(detection: &DetectorSpec) -> String {
         | DetectorSpec::Range
         | DetectorSpec::LevelShift
         | DetectorSpec::Outlier
+        | DetectorSpec::Auto
         | DetectorSpec::Frozen => {
             format!("unusual = {}", format_toml_value(detection))
         }
@@ -363,6 +364,7 @@ fn format_detector(detection: &DetectorSpec) -> String {
             let unusual = match unusual {
                 TunableDetector::Novelty => DetectorSpec::Novelty,
                 TunableDetector::Outlier => DetectorSpec::Outlier,
+                TunableDetector::Auto => DetectorSpec::Auto,
             };
             format!(
                 "unusual = {}, sensitivity = {}",

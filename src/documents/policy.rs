@@ -271,7 +271,7 @@ pub enum DetectorSpec {
     },
     /// Detects a value that is unusually far from the series' typical value (since rules version 2).
     Outlier,
-    /// A novelty or outlier detector with a non-default sensitivity (since rules version 2).
+    /// A detector with a non-default sensitivity (since rules version 2).
     #[serde(skip)]
     Tuned {
         /// The detector to run.
@@ -281,6 +281,8 @@ pub enum DetectorSpec {
     },
     /// Detects that a gauge that usually varies has stopped changing (since rules version 2).
     Frozen,
+    /// Detects a sudden change, and everything that `Outlier` detects (since rules version 3).
+    Auto,
 }
 
 /// A detector whose sensitivity is configurable.
@@ -290,6 +292,8 @@ pub enum TunableDetector {
     Novelty,
     /// The [`DetectorSpec::Outlier`] detector.
     Outlier,
+    /// The [`DetectorSpec::Auto`] detector.
+    Auto,
 }
 
 impl DetectorSpec {
@@ -305,7 +309,8 @@ impl DetectorSpec {
             | Self::Limit { .. }
             | Self::Outlier
             | Self::Tuned { .. }
-            | Self::Frozen => None,
+            | Self::Frozen
+            | Self::Auto => None,
         }
     }
 
@@ -318,6 +323,7 @@ impl DetectorSpec {
             | Self::Range
             | Self::LevelShift
             | Self::Outlier
+            | Self::Auto
             | Self::Tuned { .. } => true,
             Self::BurnRate { .. } | Self::Limit { .. } | Self::Stall { .. } | Self::Frozen => false,
         }
@@ -330,6 +336,7 @@ impl DetectorSpec {
         let unusual = match self {
             Self::Novelty => TunableDetector::Novelty,
             Self::Outlier | Self::Holt | Self::Range => TunableDetector::Outlier,
+            Self::Auto => TunableDetector::Auto,
             Self::Tuned { unusual, .. } => *unusual,
             Self::LevelShift
             | Self::BurnRate { .. }
@@ -616,7 +623,12 @@ impl Policy {
     #[must_use]
     pub fn unsupported_setting(&self, rules: Rules) -> Option<&'static str> {
         let acts = |is: fn(&PolicyAction) -> bool| self.action.as_ref().is_some_and(is);
-        if matches!(self.condition, Condition::Inactivity { .. }) && !rules.has_inactivity_condition() {
+        let is_auto = matches!(&self.condition, Condition::Detection { detection, .. }
+            if matches!(**detection, DetectorSpec::Auto | DetectorSpec::Tuned { unusual: TunableDetector::Auto, .. }));
+        if is_auto && !rules.has_auto_detector() {
+            Some("`unusual = \"auto\"` needs rules 3: see docs/upgrade.md, or use \"outlier\"")
+        } else if matches!(self.condition, Condition::Inactivity { .. }) && !rules.has_inactivity_condition()
+        {
             Some("`inactive` needs rules 3: see docs/upgrade.md, or use `below = 0` with `over`")
         } else if acts(|action| action.change == ActionKind::ResumeManualPause) && !rules.observes_targets() {
             Some("`undo_manual_pause` needs rules 3: see docs/upgrade.md")

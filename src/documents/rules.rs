@@ -288,9 +288,11 @@ capabilities! {
     /// A new target reuses the index of a removed one, and every added target starts without a plan (FOLD-F8,
     /// FOLD-F9).
     reuses_target_slots since 3;
-        /// Operators and proposers can propose changes, the configuration has calendars, and a stop can have a reason
+    /// Operators and proposers can propose changes, the configuration has calendars, and a stop can have a reason
     /// and an end (FOLD-Q1 to FOLD-Q10, FOLD-K1, FOLD-O26).
     accepts_proposals since 3;
+    /// Policies can use the `auto` detector.
+    has_auto_detector since 3;
     /// Agents of earlier releases do not support these rules, so a cluster upgrades to them only when that is
     /// explicitly requested.
     requires_upgraded_agents since 3;

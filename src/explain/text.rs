@@ -227,6 +227,9 @@ fn describe_detector(detection: &DetectorSpec) -> String {
         DetectorSpec::Outlier | DetectorSpec::Tuned { unusual: TunableDetector::Outlier, .. } => {
             "unusually far from its normal level, even for this time of day".to_owned()
         }
+        DetectorSpec::Auto | DetectorSpec::Tuned { unusual: TunableDetector::Auto, .. } => {
+            "far from the previous values, or unusually far from its normal level".to_owned()
+        }
         DetectorSpec::LevelShift => "the level of the series has shifted".to_owned(),
         DetectorSpec::Frozen => "a value that usually changes is constant".to_owned(),
         DetectorSpec::BurnRate { objective, of } => {

@@ -131,7 +131,7 @@ fn a_recorded_series_is_scored_row_by_row() {
     let path = |path: &Path| path.to_str().expect("it is UTF-8").to_owned();
     let (code, stdout, stderr) = run(&["analyze", "--in", &path(&input), "--out", &path(&out)]);
     assert_eq!((code, stderr.as_str()), (Some(0), ""));
-    assert!(stdout.ends_with("1000 rows, 1 findings by novelty\n"), "{stdout}");
+    assert!(stdout.ends_with("1000 rows, 1 findings by auto\n"), "{stdout}");
 
     let scored = std::fs::read_to_string(&out).expect("it was written");
     let lines: Vec<&str> = scored.lines().collect();
@@ -141,7 +141,7 @@ fn a_recorded_series_is_scored_row_by_row() {
     assert_eq!(found.len(), 1, "{found:?}");
     assert!(found[0].starts_with("1700210000,0."), "{found:?}");
     assert!(
-        found[0].contains("value 500 with recent mean")
+        found[0].contains("value 500 where ")
             && found[0].ends_with("since 2023-11-17 08:33:20.000 UTC")
     );
 }

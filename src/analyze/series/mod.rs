@@ -21,6 +21,7 @@
 //!
 //! Each detector's file documents its specific rules.
 
+mod auto;
 mod burn_rate;
 pub mod clean;
 mod explanation;
@@ -38,6 +39,7 @@ mod ring;
 mod sample;
 mod stall;
 
+pub use auto::AutoDetector;
 pub use burn_rate::{BurnRate, InvalidObjective};
 pub use explanation::{Anomaly, Explanation};
 pub use holt::Holt;
@@ -77,6 +79,8 @@ pub enum SeriesDetector {
     Outlier(Box<Outlier>),
     /// Detects a value that has stopped changing.
     Frozen(Stall),
+    /// Detects the same anomalies as `Outlier`, and also sudden changes.
+    Auto(Box<AutoDetector>),
 }
 
 /// The reason why a detector cannot produce findings yet.
@@ -135,6 +139,8 @@ pub enum DetectionMethod {
     Limit,
     /// The [`Stall`] detector.
     Stall,
+    /// The [`AutoDetector`], which is the default.
+    Auto,
 }
 
 #[cfg(feature = "clap")]
@@ -168,7 +174,7 @@ impl DetectionMethod {
     pub const fn warm_up_samples(self) -> u64 {
         match self {
             Self::Novelty => novelty::WARM_UP_SAMPLES,
-            Self::Outlier => outlier::WARM_UP_SAMPLES,
+            Self::Outlier | Self::Auto => outlier::WARM_UP_SAMPLES,
             Self::LevelShift => level_shift::WARM_UP_SAMPLES,
             Self::BurnRate => 0,
             Self::Limit => limit::WARM_UP_SAMPLES,
@@ -186,6 +192,7 @@ impl DetectionMethod {
             Self::Outlier => {
                 "a value unusually far from the level of the series, and unusual for its time of day"
             }
+            Self::Auto => "a sudden change from the previous values, or anything that `outlier` finds",
             Self::LevelShift => "a lasting change in the level of the series",
             Self::BurnRate => {
                 "an error budget that is being used up too fast; values are error ratios from 0 to 1"
@@ -210,6 +217,7 @@ impl SeriesDetector {
             Self::Stall(detector) | Self::Frozen(detector) => detector.observe(sample, BacklogState::Waiting),
             Self::Incidents(detector) => detector.observe(sample),
             Self::Outlier(detector) => detector.observe(sample),
+            Self::Auto(detector) => detector.observe(sample),
         }
     }
 
@@ -222,6 +230,7 @@ impl SeriesDetector {
             Self::Novelty(detector) => novelty(detector),
             Self::Incidents(detector) => novelty(detector.novelty_detector()),
             Self::Outlier(detector) => (detector.sample_count(), outlier::WARM_UP_SAMPLES, false),
+            Self::Auto(detector) => (detector.sample_count(), outlier::WARM_UP_SAMPLES, false),
             Self::LevelShift(detector) => (detector.sample_count(), level_shift::WARM_UP_SAMPLES, false),
             Self::Limit(detector) => (detector.sample_count(), limit::WARM_UP_SAMPLES, false),
             Self::Stall(detector) | Self::Frozen(detector) => {
@@ -251,6 +260,7 @@ impl SeriesDetector {
             Self::Stall(detector) | Self::Frozen(detector) => *detector = Stall::new(),
             Self::Incidents(detector) => detector.reset(),
             Self::Outlier(detector) => detector.reset(),
+            Self::Auto(detector) => detector.reset(),
         }
     }
 
@@ -260,6 +270,7 @@ impl SeriesDetector {
         match self {
             Self::BurnRate(detector) => detector.handle_gap(),
             Self::Limit(detector) => detector.handle_gap(),
+            Self::Auto(detector) => detector.handle_gap(),
             Self::Stall(detector) | Self::Frozen(detector) => detector.handle_gap(),
             Self::Novelty(_)
             | Self::Holt(_)
@@ -284,6 +295,7 @@ impl SeriesDetector {
             Self::Stall(detector) | Self::Frozen(detector) => detector.is_valid(),
             Self::Incidents(detector) => detector.is_valid(),
             Self::Outlier(detector) => detector.is_valid(),
+            Self::Auto(detector) => detector.is_valid(),
         }
     }
 }

@@ -133,6 +133,10 @@ impl Outlier {
         self.samples
     }
 
+    pub(super) const fn sensitivity(&self) -> Sensitivity {
+        self.sensitivity
+    }
+
     pub(super) fn reset(&mut self) {
         *self = Self::new(self.sensitivity);
     }

@@ -8,6 +8,7 @@ use super::{
     IncidentDetector, LevelShift, LimitForecast, MAX_STATE_BYTES, Novelty, Outlier, RangeDetector,
     SeriesDetector, SeriesSample, Stall,
     clean::{CleanSamples, CleanSeries},
+    sample::count_to_f64,
 };
 use quorate_types::{Digest, Hasher, Quantity, Sensitivity, UnixMillis};
 
@@ -23,7 +24,7 @@ fn sample_at(index: u64, value: f64) -> SeriesSample {
 }
 
 /// Returns a new detector of each kind, with its name.
-fn all_detectors() -> [(&'static str, SeriesDetector); 9] {
+fn all_detectors() -> [(&'static str, SeriesDetector); 10] {
     [
         ("novelty", SeriesDetector::Novelty(Box::default())),
         ("holt", SeriesDetector::Holt(Holt::new())),
@@ -37,6 +38,7 @@ fn all_detectors() -> [(&'static str, SeriesDetector); 9] {
         ("stall", SeriesDetector::Stall(Stall::new())),
         ("incidents", SeriesDetector::Incidents(Box::default())),
         ("outlier", SeriesDetector::Outlier(Box::default())),
+        ("auto", SeriesDetector::Auto(Box::default())),
     ]
 }
 
@@ -117,6 +119,8 @@ fn a_recurring_outage_is_detected_every_time() {
         ("incidents", CleanSeries::Noisy),
         ("incidents", CleanSeries::Daily),
         ("outlier", CleanSeries::Daily),
+        ("auto", CleanSeries::Noisy),
+        ("auto", CleanSeries::Daily),
     ] {
         for apart in [30, 1440, 3 * 1440] {
             let is_out = |index: u64| {
@@ -135,6 +139,36 @@ fn a_recurring_outage_is_detected_every_time() {
             assert_eq!((0..5).filter(in_time).count(), 5, "{name} on {kind:?}, {apart} min apart: {found:?}");
         }
     }
+}
+
+/// Returns a daily wave from 20 to 180 with a sample a minute, of which `share` gives the part that remains.
+fn daily_wave(days: u64, share: impl Fn(u64) -> f64) -> impl Iterator<Item = SeriesSample> {
+    (0..days * 1440).map(move |minute| {
+        let wave = 20.0 + 160.0 * count_to_f64((minute % 1440).min(1440 - minute % 1440)) / 720.0;
+        let noise = f64::from(Digest::of_value(&minute).as_bytes()[0]) / 40.0;
+        SeriesSample { at: UnixMillis::new(60_000 * minute), value: quantity(wave * share(minute) + noise) }
+    })
+}
+
+#[test]
+fn auto_finds_every_drop_within_the_daily_wave_and_not_the_recovery() {
+    for (minutes, reported) in [(3, 3), (40, 10)] {
+        let share =
+            |minute| if minute > 1440 && (700..700 + minutes).contains(&(minute % 1440)) { 0.7 } else { 1.0 };
+        let expected = (1..20).flat_map(|day| (700..700 + reported).map(move |minute| day * 1440 + minute));
+        assert_eq!(finding_indexes("auto", daily_wave(20, share)), Vec::from_iter(expected));
+        assert_eq!(finding_indexes("outlier", daily_wave(20, share)), [0; 0]);
+    }
+}
+
+#[test]
+fn auto_states_the_expected_value_and_has_no_forecast_across_a_gap() {
+    let mut detector = detector_by_name("auto");
+    let samples = daily_wave(2, |minute| if minute == 2160 { 0.7 } else { 1.0 });
+    let found = Vec::from_iter(samples.filter_map(|sample| detector.observe(sample).finding));
+    assert!(found.len() == 1 && (178.0..190.0).contains(&found[0].seen.reference_value()), "{found:?}");
+    let with_gap = daily_wave(3, |_| 1.0).filter(|it| !(3000..3400).contains(&(it.at.as_millis() / 60_000)));
+    assert_eq!(finding_indexes("auto", with_gap), [0; 0]);
 }
 
 #[test]
@@ -402,7 +436,7 @@ fn scores_and_state_match_the_golden_digests_on_every_machine() {
 }
 
 /// The expected digest prefixes. They change when a detector's logic or its state encoding changes.
-const GOLDEN_DIGESTS: [&str; 9] = [
+const GOLDEN_DIGESTS: [&str; 10] = [
     "novelty c7873d94e879601783d6039",
     "holt 0b90572a0f9d6e2c7b5f7fd",
     "range 6cb0a86ac8d637aeed87874",
@@ -412,4 +446,5 @@ const GOLDEN_DIGESTS: [&str; 9] = [
     "stall 505d97e904a1c17145afb70",
     "incidents 1e3e5296290384d2b07d1f4",
     "outlier 507d39c87dfe83a1fe8be67",
+    "auto 5ce86db1810325e1d9d0147",
 ];

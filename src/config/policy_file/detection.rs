@@ -22,8 +22,7 @@ fn apply_sensitivity(
     source: ConfigText<'_>,
 ) -> Result<DetectorSpec, ConfigError> {
     let Some(sensitivity) = sensitivity else { return Ok(unusual) };
-    let message =
-        "`sensitivity` applies only to `novelty` and `outlier`; this detector has a fixed sensitivity";
+    let message = "`sensitivity` applies only to `auto`, `novelty` and `outlier`; this detector has a fixed sensitivity";
     let tuned = unusual
         .with_sensitivity(*sensitivity.get_ref())
         .ok_or_else(|| source.error(sensitivity.span(), message))?;

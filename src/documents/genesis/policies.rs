@@ -402,6 +402,7 @@ pub fn check_detection(policy: &Policy) -> Result<(), &'static str> {
         | DetectorSpec::Stall { .. }
         | DetectorSpec::Outlier
         | DetectorSpec::Frozen
+        | DetectorSpec::Auto
         | DetectorSpec::Tuned { sensitivity: Sensitivity::Low | Sensitivity::High, .. } => Ok(()),
         DetectorSpec::Tuned { sensitivity: Sensitivity::Normal, .. } => {
             Err("normal sensitivity is the default and must be omitted")

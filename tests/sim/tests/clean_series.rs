@@ -24,13 +24,14 @@ const HIGHER_ALARM_LIMITS: [(&str, CleanSeries, usize); 7] = [
 ];
 
 /// Returns one new detector of each kind.
-fn detectors() -> [(&'static str, SeriesDetector); 4] {
+fn detectors() -> [(&'static str, SeriesDetector); 5] {
     let limit = Quantity::from_f64(1e6).expect("the limit is in range");
     [
         ("level-shift", SeriesDetector::LevelShift(LevelShift::new())),
         ("limit", SeriesDetector::Limit(LimitForecast::new(limit, DEFAULT_HORIZON))),
         ("incidents", SeriesDetector::Incidents(Box::default())),
         ("outlier", SeriesDetector::Outlier(Box::default())),
+        ("auto", SeriesDetector::Auto(Box::default())),
     ]
 }
 

@@ -318,6 +318,7 @@ fn describe_inputs(policy: &Policy, say: impl Fn(usize, &Indicator) -> String) -
             | DetectorSpec::Limit { .. }
             | DetectorSpec::Outlier
             | DetectorSpec::Frozen
+            | DetectorSpec::Auto
             | DetectorSpec::Tuned { .. } => return say(0, &policy.indicator),
         },
         Condition::Threshold { .. }

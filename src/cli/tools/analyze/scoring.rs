@@ -15,15 +15,15 @@ use serde::Serialize;
 use super::series_table;
 use crate::{Failure, common::table_file};
 use quorate_analyze::series::{
-    BurnRate, DEFAULT_HORIZON, DetectionMethod, DetectorVerdict, IncidentDetector, LevelShift, LimitForecast,
-    Outlier, SeriesDetector, Stall,
+    AutoDetector, BurnRate, DEFAULT_HORIZON, DetectionMethod, DetectorVerdict, IncidentDetector, LevelShift,
+    LimitForecast, Outlier, SeriesDetector, Stall,
 };
 use quorate_types::{Quantity, Sensitivity, Utc};
 
 const EXAMPLES: &str = "\
 Examples:
   quorate analyze --in latency.csv --out found.csv
-      find where the series differs from all of its earlier behaviour
+      find sudden changes and unusual values
   quorate analyze --in disk.csv --out found.csv --detector limit --limit 500e9
       find when a 500 GB disk is predicted to fill within four hours
   quorate analyze --in errors.csv --out found.csv --detector burn-rate --objective 0.999
@@ -59,9 +59,9 @@ pub struct AnalyzeArgs {
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(super) threads: Option<u16>,
     /// The detector to run
-    #[arg(long, value_name = "NAME", value_enum, default_value = "novelty")]
+    #[arg(long, value_name = "NAME", value_enum, default_value = "auto")]
     pub(super) detector: DetectionMethod,
-    /// Sensitivity of the `novelty` and `outlier` detectors
+    /// Sensitivity of the `auto`, `novelty` and `outlier` detectors
     #[arg(long, value_name = "HOW", value_enum, default_value = "normal")]
     pub(super) sensitivity: Sensitivity,
     /// The upper limit that the series must not reach, for the `limit` detector
@@ -151,6 +151,7 @@ pub(super) fn build_detector(arguments: &AnalyzeArgs) -> Result<SeriesDetector, 
             SeriesDetector::Incidents(Box::new(IncidentDetector::new(arguments.sensitivity)))
         }
         DetectionMethod::Outlier => SeriesDetector::Outlier(Box::new(Outlier::new(arguments.sensitivity))),
+        DetectionMethod::Auto => SeriesDetector::Auto(Box::new(AutoDetector::new(arguments.sensitivity))),
         DetectionMethod::LevelShift => SeriesDetector::LevelShift(LevelShift::new()),
         DetectionMethod::BurnRate => {
             SeriesDetector::BurnRate(BurnRate::new(arguments.objective).map_err(|error| {

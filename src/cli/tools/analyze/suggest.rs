@@ -50,7 +50,12 @@ pub(super) fn run(arguments: &AnalyzeArgs, output: CliOutput) -> Result<ExitCode
         Failure::operation_error(anyhow::Error::new(error).context(arguments.input.display().to_string()))
     })?;
     output.human_line("detector     sensitivity  alarms   per day  alarm start times")?;
-    for method in [DetectionMethod::Novelty, DetectionMethod::Outlier, DetectionMethod::LevelShift] {
+    for method in [
+        DetectionMethod::Auto,
+        DetectionMethod::Novelty,
+        DetectionMethod::Outlier,
+        DetectionMethod::LevelShift,
+    ] {
         for sensitivity in Sensitivity::VARIANTS {
             if method == DetectionMethod::LevelShift && *sensitivity != Sensitivity::Normal {
                 continue;

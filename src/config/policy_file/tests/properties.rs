@@ -155,6 +155,8 @@ fn any_detection() -> impl Strategy<Value = Condition> {
         DetectorSpec::LevelShift,
         DetectorSpec::Outlier,
         DetectorSpec::Tuned { unusual: TunableDetector::Novelty, sensitivity: Sensitivity::Low },
+        DetectorSpec::Auto,
+        DetectorSpec::Tuned { unusual: TunableDetector::Auto, sensitivity: Sensitivity::Low },
         DetectorSpec::Tuned { unusual: TunableDetector::Outlier, sensitivity: Sensitivity::High },
     ];
     let lasting = prop_oneof![

@@ -1,0 +1,176 @@
+//! The default detector: reports what [`Outlier`] finds, and also a sudden change from the previous values.
+//!
+//! A forecast from the previous value follows a daily wave without lag, so it finds incidents that stay within
+//! the wave's range. Invariant: while it reports a finding, the value is still far from the expected one.
+//!
+//! - **AUTO-1** The forecast is the previous value plus the smoothed trend. The error is the distance of the
+//!   value from it.
+//! - **AUTO-2** The scale is the [`SCALE_RANK`]th largest of the largest errors in each of the last [`BLOCKS`]
+//!   blocks of samples. Findings count too, so that frequent spikes become normal.
+//! - **AUTO-3** After [`WARM_UP_SAMPLES`] samples, an error of [`THRESHOLD`] times the scale is a jump. The
+//!   threshold grows further if the scale exceeds [`SPIKY_RATIO`] times the mean error, because the spikes of
+//!   such a series vary more.
+//! - **AUTO-4** A jump is reported for at most [`MAX_FINDING_SAMPLES`] samples, and only until the value is back
+//!   within half the threshold of the forecast from before it. A later jump back towards that forecast is a
+//!   recovery, and is not reported.
+//! - **AUTO-5** A sample that follows more than [`GAP_INTERVALS`] times the previous interval has no forecast.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+
+use super::{
+    explanation::{Anomaly, Explanation},
+    outlier::Outlier,
+    sample::{
+        DetectorVerdict, MAX_COUNT, SeriesSample, count_to_f64, has_plausible_magnitude,
+        is_plausible_non_negative, threshold_factor,
+    },
+};
+use quorate_types::{Millis, Sensitivity, UnixMillis};
+
+const WARM_UP_SAMPLES: u64 = 600;
+const TREND_SMOOTHING: f64 = 0.2;
+const MEAN_ERROR_SMOOTHING: f64 = 0.001;
+const BLOCK_SAMPLES: u64 = 50;
+const BLOCKS: usize = 32;
+const SCALE_RANK: usize = 6;
+const THRESHOLD: f64 = 2.2;
+const SPIKY_RATIO: f64 = 6.0;
+const MAX_FINDING_SAMPLES: u32 = 10;
+/// The number of samples after a jump during which a jump back counts as its recovery.
+const MAX_RECOVERY_SAMPLES: u32 = 300;
+const GAP_INTERVALS: u64 = 3;
+
+/// The default detector and its state.
+#[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
+pub struct AutoDetector {
+    outlier: Outlier,
+    jumps: JumpDetector,
+}
+
+impl AutoDetector {
+    /// Creates a detector that has seen no samples.
+    #[must_use]
+    pub fn new(sensitivity: Sensitivity) -> Self {
+        Self { outlier: Outlier::new(sensitivity), jumps: JumpDetector::default() }
+    }
+
+    /// Scores the next sample.
+    pub fn observe(&mut self, sample: SeriesSample) -> DetectorVerdict {
+        let jump = self.jumps.observe(sample, threshold_factor(self.outlier.sensitivity()));
+        let outlier = self.outlier.observe(sample);
+        if jump.score > outlier.score { jump } else { outlier }
+    }
+
+    pub(super) const fn sample_count(&self) -> u64 {
+        self.outlier.sample_count()
+    }
+
+    pub(super) fn reset(&mut self) {
+        *self = Self::new(self.outlier.sensitivity());
+    }
+
+    pub(super) const fn handle_gap(&mut self) {
+        self.jumps.previous = None;
+    }
+
+    pub(super) fn is_valid(&self) -> bool {
+        let JumpDetector { previous, trend, samples, mean_error, peaks, block_peak, scale, jump, .. } =
+            &self.jumps;
+        let values = [previous.map(|(_, value)| value), Some(*trend), jump.map(|it| it.expected)];
+        self.outlier.is_valid()
+            && *samples < MAX_COUNT
+            && jump.is_none_or(|it| it.samples <= MAX_RECOVERY_SAMPLES)
+            && values.into_iter().flatten().all(has_plausible_magnitude)
+            && peaks.iter().chain([mean_error, block_peak, scale]).copied().all(is_plausible_non_negative)
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
+struct JumpDetector {
+    previous: Option<(UnixMillis, f64)>,
+    /// The time between the two previous samples.
+    interval: Millis,
+    trend: f64,
+    samples: u64,
+    mean_error: f64,
+    /// The largest error of each recent block, indexed by the block's number modulo [`BLOCKS`].
+    peaks: [f64; BLOCKS],
+    block_peak: f64,
+    scale: f64,
+    /// The last jump, until the series has recovered from it.
+    jump: Option<Jump>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
+struct Jump {
+    expected: f64,
+    since: UnixMillis,
+    samples: u32,
+}
+
+impl JumpDetector {
+    fn observe(&mut self, sample: SeriesSample, factor: f64) -> DetectorVerdict {
+        let value = sample.value.to_f64();
+        let Some((at, previous)) = self.previous.replace((sample.at, value)) else {
+            return DetectorVerdict::QUIET;
+        };
+        let interval = sample.at.since(at);
+        let earlier = std::mem::replace(&mut self.interval, interval);
+        if earlier > Millis::ZERO && interval > earlier.times(GAP_INTERVALS) {
+            self.trend = 0.0;
+            return DetectorVerdict::QUIET; // AUTO-5
+        }
+        self.samples += 1;
+        let forecast = previous + self.trend;
+        // The floor keeps the rounding errors of a perfectly regular series from becoming its scale.
+        let verdict = if self.samples >= WARM_UP_SAMPLES && self.scale > 1e-9 * (value.abs() + 1.0) {
+            let spikiness = (self.scale / (SPIKY_RATIO * self.mean_error).max(1e-12)).max(1.0);
+            self.judge(sample.at, value, forecast, factor * THRESHOLD * self.scale * spikiness)
+        } else {
+            DetectorVerdict::QUIET
+        };
+        self.learn((value - forecast).abs(), value - previous);
+        verdict
+    }
+
+    /// Applies AUTO-3 and AUTO-4.
+    fn judge(&mut self, at: UnixMillis, value: f64, forecast: f64, threshold: f64) -> DetectorVerdict {
+        let usual = self.mean_error;
+        let verdict = |predicted: f64, least: f64, since| {
+            let seen = Anomaly::Surprise { value, predicted, usual };
+            DetectorVerdict::new((value - predicted).abs() / least, Explanation { seen, since })
+        };
+        if let Some(jump @ Jump { expected, since, samples }) = self.jump.take() {
+            let lasting = verdict(expected, threshold / 2.0, since);
+            if lasting.finding.is_some() && samples < MAX_RECOVERY_SAMPLES {
+                self.jump = Some(Jump { samples: samples + 1, ..jump });
+            }
+            if samples < MAX_FINDING_SAMPLES {
+                return lasting;
+            } else if (value - expected).abs() < (forecast - expected).abs() {
+                return DetectorVerdict::QUIET;
+            }
+        }
+        let new = verdict(forecast, threshold, at);
+        if new.finding.is_some() {
+            self.jump = Some(Jump { expected: forecast, since: at, samples: 1 });
+        }
+        new
+    }
+
+    fn learn(&mut self, error: f64, change: f64) {
+        // Limit the inputs, so that an incident does not distort the means.
+        let limited = if self.scale > 0.0 { error.min(self.scale) } else { error };
+        self.mean_error +=
+            (limited - self.mean_error) * MEAN_ERROR_SMOOTHING.max(1.0 / count_to_f64(self.samples));
+        self.trend += (change.clamp(-self.scale / 2.0, self.scale / 2.0) - self.trend) * TREND_SMOOTHING;
+        self.block_peak = self.block_peak.max(error);
+        if self.samples.is_multiple_of(BLOCK_SAMPLES) {
+            let blocks = usize::try_from(self.samples / BLOCK_SAMPLES).unwrap_or(usize::MAX);
+            self.peaks[blocks % BLOCKS] = std::mem::take(&mut self.block_peak);
+            let mut sorted = self.peaks;
+            sorted.sort_unstable_by(|one, other| other.total_cmp(one));
+            self.scale = sorted[SCALE_RANK.min(blocks) - 1]; // AUTO-2
+        }
+    }
+}
