@@ -17,9 +17,13 @@
 //!   would be idle for longer than the start-up time. Workers are then removed from ever shorter parts of the
 //!   schedule, as long as that causes no violation and lowers the cost. The result is a feasible schedule,
 //!   not a proven optimum. The total work is the lower bound for any schedule.
+//! - **BACKTEST-B4** *Queue length*, modelled on KEDA: recommends one worker for each t waiting jobs, with the
+//!   interval, tolerance and limits of target tracking. The target t is chosen in hindsight.
 //!
 //! Invariant: except for foresight, a rule has no access to anything that happens after the time at which it
 //! is called.
+
+mod queue_length;
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -226,64 +230,27 @@ const TOLERANCE_DIVISOR: u64 = 10;
 /// number or the current pool size, whichever is larger.
 const SCALE_UP_WORKERS: u32 = 4;
 
-/// The target tracking baseline, modelled on the Kubernetes horizontal pod autoscaler (BACKTEST-B2).
+/// The timing and the limits with which the Kubernetes horizontal pod autoscaler applies a recommendation.
 #[derive(Clone, Debug)]
-pub struct TargetTrackingAutoscaler {
-    target_percent: u64,
+struct Stabilizer {
     bounds: (u32, u32),
     current: u32,
     next_ms: u64,
-    previous_totals: PoolTotals,
     recommended: VecDeque<(u64, u32)>,
 }
 
-impl TargetTrackingAutoscaler {
-    /// Creates a rule with this target utilisation, `current` initial workers, and a minimum and maximum pool
-    /// size.
-    #[must_use]
-    pub fn new(target_percent: u64, current: u32, bounds: (u32, u32)) -> Self {
-        let (next_ms, previous_totals, recommended) =
-            (AUTOSCALER_INTERVAL_MS, PoolTotals::default(), VecDeque::new());
-        Self { target_percent: target_percent.max(1), bounds, current, next_ms, previous_totals, recommended }
+impl Stabilizer {
+    const fn new(current: u32, bounds: (u32, u32)) -> Self {
+        Self { bounds, current, next_ms: AUTOSCALER_INTERVAL_MS, recommended: VecDeque::new() }
     }
 
-    fn recommend(&self, busy_ms: u64, ready_ms: u64, queue: &QueuePlant) -> u32 {
-        let (ready, starting) = (queue.ready_workers(), queue.starting_workers());
-        if ready_ms == 0 {
-            return self.current;
-        }
-        let usage = |share_ms: u64, of: u64, all: u64| share_ms * 100 * of / (ready_ms * all.max(1));
-        let is_near =
-            |percent: u64| percent.abs_diff(self.target_percent) * TOLERANCE_DIVISOR <= self.target_percent;
-        let wanted = |percent: u64, workers: u64| {
-            u32::try_from((percent * workers).div_ceil(self.target_percent)).unwrap_or(u32::MAX)
-        };
-        let percent = usage(busy_ms, 1, 1);
-        if percent <= self.target_percent || starting == 0 {
-            return if is_near(percent) { self.current } else { wanted(percent, ready) };
-        }
-        // Count starting workers as unused, so that capacity that was already requested is not requested
-        // again.
-        let all = ready + starting;
-        let percent = usage(busy_ms, ready, all);
-        if is_near(percent) || percent < self.target_percent {
-            return self.current;
-        }
-        wanted(percent, all).max(self.current)
+    const fn is_due(&self, now_ms: u64) -> bool {
+        now_ms >= self.next_ms
     }
-}
 
-impl ScalingRule for TargetTrackingAutoscaler {
-    fn workers(&mut self, now_ms: u64, queue: &QueuePlant) -> u32 {
-        if now_ms < self.next_ms {
-            return self.current;
-        }
+    /// Returns the size that follows from this recommendation and the recent ones.
+    fn apply(&mut self, now_ms: u64, now: u32) -> u32 {
         self.next_ms = now_ms + AUTOSCALER_INTERVAL_MS;
-        let totals = *queue.totals();
-        let (busy, ready) =
-            (totals.busy_ms - self.previous_totals.busy_ms, totals.ready_ms - self.previous_totals.ready_ms);
-        self.previous_totals = totals;
-        let now = self.recommend(busy, ready, queue);
         self.recommended.push_back((now_ms, now));
         while self.recommended.front().is_some_and(|(at, _)| *at + SCALE_DOWN_STABILIZATION_MS < now_ms) {
             self.recommended.pop_front();
@@ -293,6 +260,62 @@ impl ScalingRule for TargetTrackingAutoscaler {
         let wanted = if now > self.current { now.min(most) } else { highest.min(self.current) };
         self.current = wanted.clamp(self.bounds.0, self.bounds.1);
         self.current
+    }
+}
+
+/// The target tracking baseline, modelled on the Kubernetes horizontal pod autoscaler (BACKTEST-B2).
+#[derive(Clone, Debug)]
+pub struct TargetTrackingAutoscaler {
+    target_percent: u64,
+    previous_totals: PoolTotals,
+    stabilizer: Stabilizer,
+}
+
+impl TargetTrackingAutoscaler {
+    /// Creates a rule with this target utilisation, `current` initial workers, and a minimum and maximum pool
+    /// size.
+    #[must_use]
+    pub fn new(target_percent: u64, current: u32, bounds: (u32, u32)) -> Self {
+        let stabilizer = Stabilizer::new(current, bounds);
+        Self { target_percent: target_percent.max(1), previous_totals: PoolTotals::default(), stabilizer }
+    }
+
+    fn recommend(&self, busy_ms: u64, ready_ms: u64, queue: &QueuePlant) -> u32 {
+        let (ready, starting) = (queue.ready_workers(), queue.starting_workers());
+        if ready_ms == 0 {
+            return self.stabilizer.current;
+        }
+        let usage = |share_ms: u64, of: u64, all: u64| share_ms * 100 * of / (ready_ms * all.max(1));
+        let is_near =
+            |percent: u64| percent.abs_diff(self.target_percent) * TOLERANCE_DIVISOR <= self.target_percent;
+        let wanted = |percent: u64, workers: u64| {
+            u32::try_from((percent * workers).div_ceil(self.target_percent)).unwrap_or(u32::MAX)
+        };
+        let percent = usage(busy_ms, 1, 1);
+        if percent <= self.target_percent || starting == 0 {
+            return if is_near(percent) { self.stabilizer.current } else { wanted(percent, ready) };
+        }
+        // Count starting workers as unused, so that capacity that was already requested is not requested
+        // again.
+        let all = ready + starting;
+        let percent = usage(busy_ms, ready, all);
+        if is_near(percent) || percent < self.target_percent {
+            return self.stabilizer.current;
+        }
+        wanted(percent, all).max(self.stabilizer.current)
+    }
+}
+
+impl ScalingRule for TargetTrackingAutoscaler {
+    fn workers(&mut self, now_ms: u64, queue: &QueuePlant) -> u32 {
+        if !self.stabilizer.is_due(now_ms) {
+            return self.stabilizer.current;
+        }
+        let totals = *queue.totals();
+        let (busy, ready) =
+            (totals.busy_ms - self.previous_totals.busy_ms, totals.ready_ms - self.previous_totals.ready_ms);
+        self.previous_totals = totals;
+        self.stabilizer.apply(now_ms, self.recommend(busy, ready, queue))
     }
 }
 

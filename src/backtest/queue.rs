@@ -73,6 +73,8 @@ pub struct PoolTotals {
     pub busy_ms: u64,
     /// The longest wait of any job that has started, in milliseconds.
     pub longest_wait_ms: u64,
+    /// The number of times that the pool's size was changed.
+    pub changes: u64,
 }
 
 /// A simulated job queue and its worker pool. Times are in milliseconds since the start of the simulation.
@@ -138,6 +140,10 @@ impl QueuePlant {
         let staying = |workers: &[PoolWorker]| {
             workers.iter().filter(|worker| !matches!(worker, PoolWorker::Draining { .. })).count()
         };
+        if staying(&self.workers) == wanted {
+            return;
+        }
+        self.totals.changes += 1;
         let mut surplus = staying(&self.workers).saturating_sub(wanted);
         // Remove the newest first. The most recently requested workers are at the end of the list.
         for leaving in [PoolWorker::is_starting as fn(&PoolWorker) -> bool, PoolWorker::is_idle] {

@@ -5,6 +5,7 @@
 //! The loop is in [`quorate_backtest`]. This module handles flags, files and output. Invariant: the plant's
 //! final state is always reported, however the run ends.
 
+mod compare;
 mod history;
 mod prometheus;
 mod recorded;
@@ -22,12 +23,12 @@ use std::{
 use crate::{
     ExitCode, Failure,
     common::{cluster::parse_target, runtime::run_async, table_file},
-    output::{CliOutput, print_error, terminal_width},
+    output::CliOutput,
 };
 use quorate_backtest::{
     BacktestEndReason, BacktestEvent, BacktestResult, BacktestSettings,
     arrivals::{self, JobDurationModel, WorkloadJob},
-    baseline::{BaselineResult, BaselineScenario, TargetTrackingAutoscaler},
+    baseline::BaselineScenario,
     protocol::{CostAndViolations, OrderedTargetState, PlantAnswer},
     queue::{QueuePlant, QueueSettings},
     run as run_loop,
@@ -35,14 +36,16 @@ use quorate_backtest::{
 use quorate_config::PolicyFile;
 use quorate_dev::plant::ProcessPlant;
 use quorate_documents::{
+    finding::{Finding, Symptom},
     genesis::Genesis,
     plan::{DesiredState, Plan},
-    policy::{Target, TargetKind},
+    policy::{ActionKind, Target, TargetKind},
     rules::Rules,
 };
+use quorate_explain::text::describe_symptom;
 use quorate_plan::{PolicyDecision, PolicyReport};
 use quorate_runtime::{config_file::parse_duration_text, lifecycle::wait_for_shutdown_request};
-use quorate_types::{Digest, Millis, TargetId};
+use quorate_types::{Digest, Millis, Quantity, TargetId};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -66,13 +69,7 @@ policy, 78 a policy file is invalid.";
 /// The `--plant` value that selects the built-in queue.
 const QUEUE_PLANT_NAME: &str = "queue";
 
-/// The metric export intervals that `--compare` tries, in seconds. These are the defaults of common SDKs and
-/// scrapers.
-const EXPORT_INTERVALS_S: [u64; 3] = [10, 30, 60];
-
-/// The largest pool size that `--compare` tries when it searches for a fixed-size pool in which no job waits
-/// too long. This size is allowed to exceed the target's `max`.
-const MAX_STATIC_WORKERS: u32 = 10_000;
+const DEFAULT_MAX_TIME: Millis = Millis::from_secs(24 * 3600);
 
 /// Test a policy on recorded metrics, or against a simulated system
 #[derive(Debug, clap::Args)]
@@ -90,9 +87,9 @@ pub struct BacktestArgs {
     /// Virtual time per simulation step; must divide the window length evenly
     #[arg(long, value_name = "DURATION", conflicts_with_all = RECORDED, default_value = "1s", value_parser = parse_duration)]
     step: Millis,
-    /// Maximum duration of the run, in virtual time
-    #[arg(long = "max-time", alias = "at-most", value_name = "DURATION", conflicts_with_all = RECORDED, default_value = "24h", value_parser = parse_duration)]
-    at_most: Millis,
+    /// Maximum duration of the run, in virtual time [default: 24h, counted from the last of --arrivals]
+    #[arg(long = "max-time", alias = "at-most", value_name = "DURATION", conflicts_with_all = RECORDED, value_parser = parse_duration)]
+    at_most: Option<Millis>,
     /// Timeout for each response from the simulated system
     #[arg(long = "timeout", alias = "time-out", value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
     time_out: Millis,
@@ -131,7 +128,7 @@ struct QueueFlags {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     export_every: Option<Millis>,
     /// Compare, on the same arrivals: the policy with metrics every 10, 30 and 60 s, static pools, target
-    /// tracking, and a schedule with perfect foresight
+    /// tracking, a queue-length rule, and a schedule with perfect foresight
     #[arg(long)]
     compare: bool,
     /// Target utilisation for target tracking, in percent; may be repeated
@@ -178,7 +175,7 @@ pub fn run(arguments: &BacktestArgs, output: CliOutput) -> Result<ExitCode, Fail
     let settings = BacktestSettings {
         replicas: usize::from(arguments.replica_count),
         step: arguments.step,
-        at_most: arguments.at_most,
+        at_most: arguments.at_most.unwrap_or(DEFAULT_MAX_TIME),
     };
     if plant == QUEUE_PLANT_NAME {
         return run_queue(arguments, &genesis, settings, output);
@@ -229,14 +226,17 @@ fn run_and_print_plans(
     plant: &mut impl quorate_backtest::BacktestPlant,
     output: CliOutput,
 ) -> Result<BacktestOutcome, Failure> {
-    let mut reported = Ok(());
+    let (mut reported, mut limited) = (Ok(()), BTreeSet::new());
     let mut decisions: BTreeMap<String, PolicyDecision> = BTreeMap::new();
     let mut planned: BTreeSet<String> = BTreeSet::new();
     let mut watch = |event: BacktestEvent<'_>| match event {
         BacktestEvent::Logged(after, plan) if reported.is_ok() => {
             reported = output.event(&PlanLine::from_plan(after, plan)).map_err(Failure::from);
         }
-        BacktestEvent::Decided(_, decided) => {
+        BacktestEvent::Decided(after, decided) => {
+            for line in BottleneckLine::find(after, &decided.findings, genesis, &mut limited) {
+                reported = std::mem::replace(&mut reported, Ok(())).and_then(|()| Ok(output.event(&line)?));
+            }
             for PolicyReport { policy, decision } in &decided.report.policies {
                 if matches!(decision, PolicyDecision::Fired { .. } | PolicyDecision::TookBack { .. }) {
                     planned.insert(policy.clone());
@@ -274,6 +274,11 @@ fn run_queue(
     let flags = &arguments.queue;
     let pool = QueuePoolTarget::from_genesis(genesis, flags.target.as_ref())?;
     let jobs = read_jobs(flags)?;
+    let last_arrival = Millis::new(jobs.last().map_or(0, |job| job.at_ms));
+    let settings = BacktestSettings {
+        at_most: arguments.at_most.unwrap_or(last_arrival.plus(DEFAULT_MAX_TIME)),
+        ..settings
+    };
     let queue = QueueSettings { start_up: flags.start_up, wait_bound: flags.wait_bound };
     let fresh = QueuePlant::new(queue, pool.target.clone(), Arc::clone(&jobs), pool.initial);
     let mut plant = fresh.clone().with_export_interval(flags.export_every.unwrap_or(Millis::ZERO));
@@ -287,78 +292,17 @@ fn run_queue(
         target: pool.target.clone(),
         jobs,
         step: arguments.step,
-        at_most: arguments.at_most,
+        at_most: settings.at_most,
     };
-    output.human_line(ComparisonRow::TABLE_HEADER)?;
-    output.event(&ComparisonRow::new(
-        "quorate".to_owned(),
-        Ok(collect_queue_result(&plant, &followed.finished)),
-    ))?;
-    for seconds in EXPORT_INTERVALS_S {
-        let rule = format!("quorate, metrics every {seconds} s");
-        print_progress(&rule);
-        let mut plant = fresh.clone().with_export_interval(Millis::from_secs(seconds));
-        let finished = run_loop(genesis, settings, &mut plant, &mut |_| {}).map_err(Failure::config_error)?;
-        output.event(&ComparisonRow::new(rule, Ok(collect_queue_result(&plant, &finished))))?;
-    }
-    print_baseline_rows(&world, &pool, &flags.tracking_target, output)?;
-    ended
-}
-
-fn collect_queue_result(queue: &QueuePlant, finished: &BacktestResult) -> BaselineResult {
-    BaselineResult {
-        account: queue.cost_and_violations(),
-        totals: *queue.totals(),
-        is_done: finished.ended == BacktestEndReason::Done,
-        ended_ms: finished.after.as_millis(),
-    }
-}
-
-/// Prints which part of the strategy comparison is running if the output is a terminal, because a comparison
-/// takes minutes.
-fn print_progress(rule: &str) {
-    if terminal_width().is_some() {
-        print_error(format_args!("... {rule}"));
-    }
-}
-
-/// Prints one comparison row for each baseline: target tracking, static pools, a schedule with perfect
-/// foresight, and the total job time without any idle workers.
-fn print_baseline_rows(
-    world: &BaselineScenario,
-    pool: &QueuePoolTarget,
-    targets: &[u8],
-    output: CliOutput,
-) -> Result<(), Failure> {
-    let tell = |rule: String, measured| output.event(&ComparisonRow::new(rule, measured));
-    for percent in targets {
-        let mut rule = TargetTrackingAutoscaler::new(u64::from(*percent), pool.initial, (pool.min, pool.max));
-        let measured = world.measure(pool.initial, &mut rule);
-        tell(format!("target tracking {percent} %"), Ok(measured))?;
-    }
-    let mean = world.mean_workers();
-    tell(format!("static, the mean: {mean}"), Ok(world.measure_fixed_pool(mean)))?;
-    print_progress("the smallest static pool without violations");
-    let smallest = world.find_smallest_fixed_pool(MAX_STATIC_WORKERS);
-    let workers = smallest.map_or_else(|| "none".to_owned(), |(workers, _)| workers.to_string());
-    let serves = smallest
-        .map(|(_, measured)| measured)
-        .ok_or("no static pool size meets the service level in every step");
-    tell(format!("static, the smallest that serves: {workers}"), serves)?;
-    print_progress("foresight");
-    let most = smallest.map_or(pool.max, |(workers, _)| workers);
-    tell(
-        "foresight".to_owned(),
-        world.measure_clairvoyant_schedule(most).ok_or("the search found no schedule without a violation"),
+    let own = compare::collect_queue_result(&plant, &followed.finished);
+    compare::print_policy_rows(own, (genesis, settings), &fresh, output)?;
+    compare::print_baseline_rows(
+        &world,
+        (pool.initial, (pool.min, pool.max)),
+        &flags.tracking_target,
+        output,
     )?;
-    output.event(&ComparisonRow {
-        rule: "the work alone".to_owned(),
-        violation_minutes: None,
-        worker_hours: millis_to_hours(world.total_work_ms()),
-        longest_wait_s: None,
-        why: None,
-    })?;
-    Ok(())
+    ended
 }
 
 /// The pool target that represents the queue's workers.
@@ -449,6 +393,46 @@ impl fmt::Display for PlanLine {
     }
 }
 
+/// A pool that is kept below the size that its load needs, because more workers did not help.
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename = "bottleneck")]
+struct BottleneckLine {
+    after_ms: u64,
+    policy: String,
+    text: String,
+}
+
+impl BottleneckLine {
+    /// Returns a line for each policy that is limited now and is not in `limited` yet, and updates that set.
+    fn find(
+        after: Millis,
+        findings: &[Finding],
+        genesis: &Genesis,
+        limited: &mut BTreeSet<String>,
+    ) -> Vec<Self> {
+        let line = |finding: &Finding| {
+            let policy = genesis
+                .policy(finding.policy.as_ref()?)
+                .filter(|it| it.action.as_ref().is_some_and(|it| it.change == ActionKind::Scale))?;
+            if finding.symptom == Symptom::Capacity && finding.against > Some(Quantity::ZERO) {
+                let (policy, text) = (policy.name.clone(), describe_symptom(policy, finding));
+                limited.insert(policy.clone()).then_some(Self { after_ms: after.as_millis(), policy, text })
+            } else {
+                limited.remove(&policy.name);
+                None
+            }
+        };
+        findings.iter().filter_map(line).collect()
+    }
+}
+
+impl fmt::Display for BottleneckLine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { after_ms, policy, text } = self;
+        write!(f, "{:>8}.{:03} s  {policy} found a bottleneck: {text}", after_ms / 1000, after_ms % 1000)
+    }
+}
+
 /// The final output record of a backtest.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "ended")]
@@ -498,7 +482,7 @@ impl fmt::Display for BacktestEndRecord<'_> {
         };
         write!(f, "{ended} after {} s, {} plans logged", self.after_ms / 1000, self.plans)?;
         if let Some(account) = &self.account {
-            let (minutes, hours) = (account.violation_minutes, millis_to_hours(account.worker_ms));
+            let (minutes, hours) = (account.violation_minutes, compare::millis_to_hours(account.worker_ms));
             write!(f, "\n  {minutes} violation minutes, {hours:.2} worker-hours")?;
         }
         for desired in self.desired {
@@ -512,52 +496,4 @@ impl fmt::Display for BacktestEndRecord<'_> {
         }
         write!(f, "\n  digest {}", self.digest)
     }
-}
-
-/// One row of the comparison table.
-#[derive(Debug, Serialize)]
-#[serde(tag = "event", rename = "row")]
-struct ComparisonRow {
-    rule: String,
-    violation_minutes: Option<u64>,
-    worker_hours: f64,
-    longest_wait_s: Option<u64>,
-    /// The reason that a figure is missing or incomplete.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    why: Option<&'static str>,
-}
-
-impl ComparisonRow {
-    const TABLE_HEADER: &'static str =
-        "rule                                 violation minutes   worker-hours   longest wait s";
-
-    fn new(rule: String, measured: Result<BaselineResult, &'static str>) -> Self {
-        let unfinished = "jobs remained at the time limit; increase --max-time";
-        let why = match measured {
-            Ok(BaselineResult { is_done, .. }) => (!is_done).then_some(unfinished),
-            Err(why) => Some(why),
-        };
-        let measured = measured.ok();
-        Self {
-            rule,
-            why,
-            violation_minutes: measured.map(|measured| measured.account.violation_minutes),
-            worker_hours: millis_to_hours(measured.map_or(0, |measured| measured.account.worker_ms)),
-            longest_wait_s: measured.map(|measured| measured.totals.longest_wait_ms / 1000),
-        }
-    }
-}
-
-impl fmt::Display for ComparisonRow {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let number = |value: Option<u64>| value.map_or_else(|| "-".to_owned(), |value| value.to_string());
-        let (minutes, wait) = (number(self.violation_minutes), number(self.longest_wait_s));
-        write!(f, "{:<36} {minutes:>17}   {:>12.2}   {wait:>14}", self.rule, self.worker_hours)?;
-        self.why.map_or(Ok(()), |why| write!(f, "   ({why})"))
-    }
-}
-
-#[expect(clippy::cast_precision_loss, reason = "the value is only displayed, and is far below 2^53")]
-fn millis_to_hours(worker_ms: u64) -> f64 {
-    worker_ms as f64 / 3_600_000.0
 }

@@ -1,0 +1,170 @@
+//! `quorate backtest --compare`: the table that compares a policy with other scaling rules on the built-in queue.
+
+use serde::Serialize;
+use std::fmt;
+
+use crate::{
+    Failure,
+    output::{CliOutput, print_error, terminal_width},
+};
+use quorate_backtest::{
+    BacktestEndReason, BacktestResult, BacktestSettings,
+    baseline::{BaselineResult, BaselineScenario, TargetTrackingAutoscaler},
+    queue::QueuePlant,
+};
+use quorate_documents::genesis::Genesis;
+use quorate_types::Millis;
+
+/// The metric export intervals that `--compare` tries, in seconds. These are the defaults of common SDKs and
+/// scrapers.
+const EXPORT_INTERVALS_S: [u64; 3] = [10, 30, 60];
+
+/// The largest pool size that `--compare` tries when it searches for a fixed-size pool in which no job waits
+/// too long. This size is allowed to exceed the target's `max`.
+const MAX_STATIC_WORKERS: u32 = 10_000;
+
+/// The largest trace for which a schedule with foresight is searched. The search takes time in proportion to
+/// the product of the two.
+const MAX_FORESIGHT_JOBS: usize = 30_000;
+const MAX_FORESIGHT_MS: u64 = 2 * 3_600_000;
+
+/// Prints the header, the policy's result `own`, and its results with other export intervals.
+pub(super) fn print_policy_rows(
+    own: BaselineResult,
+    (genesis, settings): (&Genesis, BacktestSettings),
+    fresh: &QueuePlant,
+    output: CliOutput,
+) -> Result<(), Failure> {
+    output.human_line(ComparisonRow::TABLE_HEADER)?;
+    output.event(&ComparisonRow::new("quorate".to_owned(), Ok(own)))?;
+    for seconds in EXPORT_INTERVALS_S {
+        let rule = format!("quorate, metrics every {seconds} s");
+        print_progress(&rule);
+        let mut plant = fresh.clone().with_export_interval(Millis::from_secs(seconds));
+        let finished = quorate_backtest::run(genesis, settings, &mut plant, &mut |_| {})
+            .map_err(Failure::config_error)?;
+        output.event(&ComparisonRow::new(rule, Ok(collect_queue_result(&plant, &finished))))?;
+    }
+    Ok(())
+}
+
+pub(super) fn collect_queue_result(queue: &QueuePlant, finished: &BacktestResult) -> BaselineResult {
+    BaselineResult {
+        account: queue.cost_and_violations(),
+        totals: *queue.totals(),
+        is_done: finished.ended == BacktestEndReason::Done,
+        ended_ms: finished.after.as_millis(),
+    }
+}
+
+/// Prints which part of the strategy comparison is running if the output is a terminal, because a comparison
+/// can take a minute.
+fn print_progress(rule: &str) {
+    if terminal_width().is_some() {
+        print_error(format_args!("... {rule}"));
+    }
+}
+
+/// Prints one comparison row for each baseline: target tracking, queue length, static pools, a schedule
+/// with perfect foresight, and the total job time without any idle workers.
+pub(super) fn print_baseline_rows(
+    world: &BaselineScenario,
+    (initial, bounds): (u32, (u32, u32)),
+    targets: &[u8],
+    output: CliOutput,
+) -> Result<(), Failure> {
+    let tell = |rule: String, measured| output.event(&ComparisonRow::new(rule, measured));
+    for percent in targets {
+        let mut rule = TargetTrackingAutoscaler::new(u64::from(*percent), initial, bounds);
+        let measured = world.measure(initial, &mut rule);
+        tell(format!("target tracking {percent} %"), Ok(measured))?;
+    }
+    print_progress("the best target for the queue-length rule");
+    let (jobs, measured) = world.tune_queue_length_rule(initial, bounds);
+    tell(format!("queue length, tuned: {jobs} per worker"), Ok(measured))?;
+    let mean = world.mean_workers();
+    tell(format!("static, the mean: {mean}"), Ok(world.measure_fixed_pool(mean)))?;
+    print_progress("the smallest static pool without violations");
+    let smallest = world.find_smallest_fixed_pool(MAX_STATIC_WORKERS);
+    let workers = smallest.map_or_else(|| "none".to_owned(), |(workers, _)| workers.to_string());
+    let serves = smallest
+        .map(|(_, measured)| measured)
+        .ok_or("no static pool size meets the service level in every step");
+    tell(format!("static, the smallest that serves: {workers}"), serves)?;
+    print_progress("foresight");
+    let most = smallest.map_or(bounds.1, |(workers, _)| workers);
+    let is_short = world.jobs.len() <= MAX_FORESIGHT_JOBS
+        && world.jobs.last().is_none_or(|job| job.at_ms <= MAX_FORESIGHT_MS);
+    let foresight = if is_short {
+        world.measure_clairvoyant_schedule(most).ok_or("the search found no schedule without a violation")
+    } else {
+        Err("left out, because the search takes too long above 2 hours or 30,000 jobs")
+    };
+    tell("foresight".to_owned(), foresight)?;
+    output.event(&ComparisonRow {
+        rule: "the work alone".to_owned(),
+        violation_minutes: None,
+        worker_hours: millis_to_hours(world.total_work_ms()),
+        longest_wait_s: None,
+        changes: None,
+        why: None,
+    })?;
+    Ok(())
+}
+
+/// One row of the comparison table.
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename = "row")]
+struct ComparisonRow {
+    rule: String,
+    violation_minutes: Option<u64>,
+    worker_hours: f64,
+    longest_wait_s: Option<u64>,
+    changes: Option<u64>,
+    /// The reason that a figure is missing or incomplete.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    why: Option<&'static str>,
+}
+
+impl ComparisonRow {
+    const TABLE_HEADER: &'static str =
+        "rule                                 violation minutes   worker-hours   longest wait s   changes";
+
+    fn new(rule: String, measured: Result<BaselineResult, &'static str>) -> Self {
+        let unfinished = "jobs remained at the time limit; increase --max-time";
+        let why = match measured {
+            Ok(BaselineResult { is_done, .. }) => (!is_done).then_some(unfinished),
+            Err(why) => Some(why),
+        };
+        let measured = measured.ok();
+        Self {
+            rule,
+            why,
+            violation_minutes: measured.map(|measured| measured.account.violation_minutes),
+            worker_hours: millis_to_hours(measured.map_or(0, |measured| measured.account.worker_ms)),
+            longest_wait_s: measured.map(|measured| measured.totals.longest_wait_ms / 1000),
+            changes: measured.map(|measured| measured.totals.changes),
+        }
+    }
+}
+
+impl fmt::Display for ComparisonRow {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let number = |value: Option<u64>| value.map_or_else(|| "-".to_owned(), |value| value.to_string());
+        let (minutes, wait) = (number(self.violation_minutes), number(self.longest_wait_s));
+        let is_missing = self.why.is_some() && self.violation_minutes.is_none();
+        let hours = if is_missing { "-".to_owned() } else { format!("{:.2}", self.worker_hours) };
+        write!(
+            f,
+            "{:<36} {minutes:>17}   {hours:>12}   {wait:>14}   {:>7}",
+            self.rule,
+            number(self.changes)
+        )?;
+        self.why.map_or(Ok(()), |why| write!(f, "   ({why})"))
+    }
+}
+
+#[expect(clippy::cast_precision_loss, reason = "the value is only displayed, and is far below 2^53")]
+pub(super) fn millis_to_hours(worker_ms: u64) -> f64 {
+    worker_ms as f64 / 3_600_000.0
+}
