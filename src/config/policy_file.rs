@@ -16,19 +16,16 @@ use self::action::check_then_clause;
 use self::expression::ParsedCondition;
 pub use self::proposal::{DiscoveredState, DiscoveryProposal, EngineListing, MetricLabel};
 use self::target::FileTarget;
-use self::text::{CapacityText, CycleText, ForEachText, PolicyFileText, PolicyText, SeriesText, WhenText};
+use self::text::{CycleText, ForEachText, PolicyFileText, PolicyText, SeriesText, WhenText};
 pub(crate) use self::{calendar::DAY_NAMES, each::ROW_KEYS};
 use crate::values::Decimal;
 use quorate_documents::{
     genesis::{
-        Genesis, GenesisError, PLAN_HISTORY_RETENTION, Parameters, check_capacity, check_detection,
-        check_event_count_period, check_fallback, format_truncated_names,
+        Genesis, GenesisError, Parameters, check_capacity, check_detection, check_event_count_period,
+        check_fallback, format_truncated_names,
     },
     plan::DecimalValue,
-    policy::{
-        CapacityModelSpec, Condition, ForEach, Indicator, Policy, Selector, SeriesAggregation, Statistic,
-        ThresholdSide,
-    },
+    policy::{Condition, ForEach, Indicator, Policy, Selector, ThresholdSide},
     rules::Rules,
 };
 use quorate_plan::{WitnessError, check_witness_independence};
@@ -167,6 +164,7 @@ impl PolicyFile {
         let declared = self.outline.declared_policies();
         self.outline.declarations().filter_map(move |(policy, indices)| match &policy.action {
             None if matches!(policy.condition, Condition::Conservation { .. }) => None,
+            Some(_) if matches!(policy.condition, Condition::Brake { .. }) => None,
             None => Some(format!("policy {} has no action: it only raises findings", policy.name)),
             Some(action) => match self.check_required_witnesses(indices) {
                 Ok(()) => advice::policy_action_note(policy, action, &declared),
@@ -271,8 +269,11 @@ impl PolicyFileText {
             let witness = policy.then.as_ref().and_then(|then| then.get_ref().witness.as_ref());
             witnesses.extend(witness.map(|witness| (policies.len(), witness.span())));
             let (policy, steps) = policy.into_policy(whole, &targets, &parameters, source)?;
+            let brakes = policy.brake_policies();
             policies.push(policy);
             step_offsets.push(steps);
+            policies.extend(brakes);
+            step_offsets.resize(policies.len(), Vec::new());
         }
         for conservation in self.conservation {
             let conservation = conservation.into_inner();
@@ -394,6 +395,10 @@ impl PolicyText {
         let (name, then) = (self.name.clone(), self.then.take());
         let for_each = self.for_each.take().map(|text| check_for_each(text, source)).transpose()?;
         let over = self.when.get_ref().over.map(|over| over.0);
+        if let Some(brake) = self.when.get_ref().goal.as_ref().and_then(|goal| goal.get_ref().brake.as_ref())
+        {
+            scaling::check_brake(brake, targets, source)?;
+        }
         let ParsedCondition { indicator, condition, offsets } = self.check_condition(whole, source)?;
         let mut policy =
             Policy { name: name.get_ref().clone(), indicator, condition, action: None, for_each, over };
@@ -505,37 +510,12 @@ fn to_thousandths(number: &Decimal) -> Option<u32> {
     number.0.times(1000).to_i64().and_then(|milli| u32::try_from(milli).ok())
 }
 
-fn check_capacity_model(text: CapacityText, source: ConfigText<'_>) -> Result<Condition, ConfigError> {
-    let utilization_milli = check_fraction("utilization", &text.utilization, source)?;
-    if text.drain.get_ref().0 == Millis::ZERO {
-        let message = "`drain` must be more than 0, because a pool cannot empty a queue instantly";
-        return Err(source.error(text.drain.span(), message));
-    }
-    let smooth = text.smooth.as_ref();
-    for span in [Some(&text.drain), Some(&text.lead), smooth, Some(&text.keep)].into_iter().flatten() {
-        if span.get_ref().0 > PLAN_HISTORY_RETENTION {
-            return Err(source.error(span.span(), "`drain`, `lead`, `smooth` and `keep` must be at most 1h"));
-        }
-    }
-    let indicator = |series, statistic| {
-        let selector = check_series(series, source)?;
-        Ok(Indicator { selector, statistic, combine: SeriesAggregation::Sum })
-    };
-    Ok(Condition::Capacity(Box::new(CapacityModelSpec {
-        utilization_milli,
-        drain: text.drain.get_ref().0,
-        lead: text.lead.get_ref().0,
-        smooth: smooth.map_or(Millis::ZERO, |smooth| smooth.get_ref().0),
-        keep: text.keep.get_ref().0,
-        work: indicator(text.work, Statistic::Increase)?,
-        completions: indicator(text.completions, Statistic::Increase)?,
-        backlog: indicator(text.backlog, Statistic::Last)?,
-    })))
-}
-
 fn check_when_clause(when: Spanned<WhenText>, source: ConfigText<'_>) -> Result<Condition, ConfigError> {
     let whole = when.span();
     let mut text = when.into_inner();
+    if let Some(goal) = text.goal.take() {
+        return scaling::check_goal(goal, &text, source);
+    }
     if let Some(condition) = text.take_detector_condition(whole.clone(), source)? {
         return Ok(condition);
     }
@@ -552,24 +532,14 @@ fn check_when_clause(when: Spanned<WhenText>, source: ConfigText<'_>) -> Result<
         (Some(enter), None, None, None) => (ThresholdSide::Above, enter.0),
         (None, Some(enter), None, None) => (ThresholdSide::Below, enter.0),
         (None, None, None, Some(capacity)) if text.until.is_none() && text.hold.is_none() => {
-            return check_capacity_model(capacity.into_inner(), source);
+            return scaling::check_capacity_model(capacity.into_inner(), source);
         }
         (None, None, None, Some(capacity)) => {
             let message = "a capacity model is evaluated in every window; remove `until` and `for`";
             return Err(source.error(capacity.span(), message));
         }
         (None, None, Some(absent), None) => {
-            if let Some(until) = &text.until {
-                return Err(source.error(
-                    until.span(),
-                    "a symptom about a missing series ends with the next sample, so it needs no \
-                         recovery threshold; remove `until`",
-                ));
-            }
-            if let Some(hold) = &text.hold {
-                let message = format!("`{key}` already sets how long the condition must last; remove `for`");
-                return Err(source.error(hold.span(), message));
-            }
+            check_no_timing_keys(key, text.until.as_ref(), text.hold.as_ref(), source)?;
             let after_milli_intervals = check_interval_multiple(key, absent, source)?;
             return Ok(match text.inactive {
                 Some(_) => Condition::Inactivity { after_milli_intervals },
@@ -577,7 +547,7 @@ fn check_when_clause(when: Spanned<WhenText>, source: ConfigText<'_>) -> Result<
             });
         }
         (_, _, _, _) => {
-            let message = "a condition needs exactly one of `above`, `below`, `absent`, `inactive`, `capacity`, \
+            let message = "a condition needs exactly one of `above`, `below`, `absent`, `inactive`, `goal`, `capacity`, \
                  `unusual`, `burns`, `reaches`, `stalls_while`, `expr`, `during` and `outside`";
             return Err(source.error(whole, message));
         }
@@ -603,6 +573,27 @@ fn check_when_clause(when: Spanned<WhenText>, source: ConfigText<'_>) -> Result<
     }
     let hold = text.hold.as_ref().map_or(Millis::ZERO, |hold| hold.get_ref().0);
     Ok(Condition::Threshold { side, enter, leave, hold })
+}
+
+/// Checks that the condition `key`, which watches for missing samples, has neither `until` nor `for`.
+fn check_no_timing_keys(
+    key: &str,
+    until: Option<&Spanned<Decimal>>,
+    hold: Option<&Spanned<DurationText>>,
+    source: ConfigText<'_>,
+) -> Result<(), ConfigError> {
+    if let Some(until) = until {
+        return Err(source.error(
+            until.span(),
+            "a symptom about a missing series ends with the next sample, so it needs no \
+                         recovery threshold; remove `until`",
+        ));
+    }
+    if let Some(hold) = hold {
+        let message = format!("`{key}` already sets how long the condition must last; remove `for`");
+        return Err(source.error(hold.span(), message));
+    }
+    Ok(())
 }
 
 /// Validates a multiple of a series' learned sample interval and returns it in thousandths.
@@ -633,6 +624,7 @@ mod fallback;
 mod governance;
 mod limit;
 mod proposal;
+mod scaling;
 mod target;
 #[cfg(test)]
 mod tests;

@@ -13,9 +13,10 @@ use quorate_documents::{
     governance::{Governance, ProposalSettings},
     observation::AttributeValue,
     policy::{
-        ActionKind, Approvals, BoundSource, CapacityModelSpec, Condition, DetectorSpec, DirectionState,
-        Fallback, IfWorse, Indicator, OwnersApproval, Policy, PolicyAction, PolicyControls, PolicyMode,
-        Selector, SuccessCriterion, Target, TargetKind, TargetLabels, ThresholdSide, TunableDetector,
+        ActionKind, Approvals, BoundSource, Brake, CapacityModelSpec, Condition, DetectorSpec,
+        DirectionState, Fallback, Goal, IfWorse, Indicator, OwnersApproval, Policy, PolicyAction,
+        PolicyControls, PolicyMode, Selector, SuccessCriterion, Target, TargetKind, TargetLabels,
+        ThresholdSide, TunableDetector,
     },
 };
 use quorate_types::{Digest, Millis, Quantity, format_duration};
@@ -74,7 +75,10 @@ fn render_with_targets(genesis: &Genesis, put_tables: impl Fn(&mut PolicyTextWri
     }
     write_proposers(&mut lines, &genesis.governance);
     write_calendars(&mut lines, &genesis.governance);
-    for (policy, indices) in genesis.declarations() {
+    // The policies of a brake are derived from its goal.
+    for (policy, indices) in
+        genesis.declarations().filter(|(it, _)| !matches!(it.condition, Condition::Brake { .. }))
+    {
         let action = genesis.policies[indices].first().unwrap_or(policy).action.as_ref();
         let target = action.and_then(|action| genesis.target(&action.target));
         write_policy(&mut lines, policy, target.map(|target| &target.kind));
@@ -338,6 +342,8 @@ fn write_condition(
             ));
         }
         Condition::Capacity(capacity) => write_capacity_model(lines, capacity),
+        Condition::Goal(goal) => write_goal(lines, goal),
+        Condition::Brake { .. } => {}
         Condition::Detection { detection, hold } => {
             let hold = if *hold == Millis::ZERO {
                 String::new()
@@ -392,6 +398,21 @@ fn write_capacity_model(lines: &mut PolicyTextWriter, capacity: &CapacityModelSp
     lines.write_key("lead", format_duration(capacity.lead));
     lines.write_key("smooth", format_duration(capacity.smooth));
     lines.write_key("keep", format_duration(capacity.keep));
+}
+
+fn write_goal(lines: &mut PolicyTextWriter, goal: &Goal) {
+    lines.write_line("[policy.when.goal]");
+    lines.write_key("wait", format_duration(goal.wait));
+    for (key, series) in
+        [("work", &goal.work), ("completions", &goal.completions), ("backlog", &goal.backlog)]
+    {
+        lines.write_line(format_args!("{key} = {}", format_selector(&series.selector)));
+    }
+    lines.write_key("startup", format_duration(goal.startup));
+    lines.write_key("concurrency", goal.concurrency);
+    if let Some(Brake { target, on, off }) = &goal.brake {
+        lines.write_line(format_args!("brake = {{ target = \"{target}\", on = \"{on}\", off = \"{off}\" }}"));
+    }
 }
 
 /// Formats a number of thousandths as a decimal.

@@ -93,7 +93,11 @@ pub fn scale_genesis(genesis: &Genesis, speed: ReplaySpeed) -> Genesis {
             | Condition::Expression { hold: span, .. } => {
                 *span = speed.scale_duration(*span);
             }
-            Condition::Absence { .. } | Condition::Inactivity { .. } => {}
+            Condition::Absence { .. } | Condition::Inactivity { .. } | Condition::Brake { .. } => {}
+            Condition::Goal(goal) => {
+                (goal.wait, goal.startup) =
+                    (speed.scale_duration(goal.wait), speed.scale_duration(goal.startup));
+            }
             Condition::Detection { detection, hold } => {
                 *hold = speed.scale_duration(*hold);
                 if let DetectorSpec::Limit { within, .. } = detection.as_mut() {

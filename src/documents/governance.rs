@@ -15,6 +15,7 @@ pub use self::{
 };
 use crate::{
     observation::AttributeValue,
+    policy::goal::goal_of_engaging_policy,
     policy::{
         Condition, Indicator, Policy, PolicyMode, Selector, SeriesAggregation, Statistic, Target, TargetKind,
         ThresholdSide, matches_glob, split_instance_name,
@@ -154,7 +155,9 @@ impl Governance {
     /// Returns the schedule of a policy, or of the template that it is an instance of.
     #[must_use]
     pub fn schedule_for(&self, policy: &str) -> Option<&Schedule> {
-        self.schedules.get(split_instance_name(policy).map_or(policy, |(template, _)| template))
+        // A brake is engaged on its goal's schedule, and can always be released.
+        let template = split_instance_name(policy).map(|(template, _)| template);
+        self.schedules.get(template.or(goal_of_engaging_policy(policy)).unwrap_or(policy))
     }
 
     /// Returns the calendars that can freeze a target, with their names.
@@ -247,8 +250,13 @@ impl Governance {
                 return Err(error("policy", policy, format!("there is no calendar {calendar:?}")));
             }
         }
-        let acts =
-            |name: &&String| policies.iter().any(|policy| policy.name == **name && policy.action.is_some());
+        let acts = |name: &&String| {
+            policies.iter().any(|policy| {
+                policy.name == **name
+                    && policy.action.is_some()
+                    && !matches!(policy.condition, Condition::Brake { .. })
+            })
+        };
         if let Some(name) = self.schedules.keys().find(|name| !acts(name)) {
             return Err(error("policy", name, "it has a schedule, but no action".to_owned()));
         }

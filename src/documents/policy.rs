@@ -19,8 +19,10 @@ use crate::{
 use quorate_types::{Millis, PublicKey, Quantity, Sensitivity, ShortName, SourceId, TargetId, UnixMillis};
 
 mod encoding;
+pub(crate) mod goal;
 mod template;
 
+pub use goal::{Brake, Goal};
 pub use template::{
     ForEach, TargetLabels, instance_name, matches_glob, notification_name, split_instance_name,
 };
@@ -213,6 +215,13 @@ pub enum Condition {
         /// increases.
         after_milli_intervals: u32,
     },
+    /// A goal for a pool. The finding states how many workers it needs (since rules version 3).
+    Goal(Box<Goal>),
+    /// The goal of the preceding policy needs its brake changed. See [`Policy::brake_policies`].
+    Brake {
+        /// Whether the condition is that the brake is needed, rather than that it is no longer needed.
+        engages: bool,
+    },
 }
 
 impl Condition {
@@ -223,7 +232,9 @@ impl Condition {
             Self::Threshold { .. }
             | Self::Absence { .. }
             | Self::Inactivity { .. }
+            | Self::Brake { .. }
             | Self::Conservation { .. } => Vec::new(),
+            Self::Goal(goal) => vec![&goal.work, &goal.completions, &goal.backlog],
             Self::Capacity(capacity) => vec![&capacity.work, &capacity.completions, &capacity.backlog],
             Self::Detection { detection, .. } => detection.extra_indicator().into_iter().collect(),
             Self::Expression { others, .. } => others.iter().collect(),
@@ -613,6 +624,8 @@ impl Policy {
             | Condition::Absence { .. }
             | Condition::Inactivity { .. }
             | Condition::Capacity(_)
+            | Condition::Goal(_)
+            | Condition::Brake { .. }
             | Condition::Detection { .. }
             | Condition::Expression { .. } => Vec::new(),
         };
@@ -627,6 +640,10 @@ impl Policy {
             if matches!(**detection, DetectorSpec::Auto | DetectorSpec::Tuned { unusual: TunableDetector::Auto, .. }));
         if is_auto && !rules.has_auto_detector() {
             Some("`unusual = \"auto\"` needs rules 3: see docs/upgrade.md, or use \"outlier\"")
+        } else if matches!(self.condition, Condition::Goal(_) | Condition::Brake { .. })
+            && !rules.learns_scaling()
+        {
+            Some("`goal` needs rules 3: see docs/upgrade.md, or use `capacity`")
         } else if matches!(self.condition, Condition::Inactivity { .. }) && !rules.has_inactivity_condition()
         {
             Some("`inactive` needs rules 3: see docs/upgrade.md, or use `below = 0` with `over`")
@@ -649,8 +666,11 @@ impl Policy {
             Condition::Threshold { .. } | Condition::Absence { .. } | Condition::Inactivity { .. } => true,
             // Only metrics can verify a plan, so an expression that reads only findings cannot.
             Condition::Expression { expression, .. } => !expression.names().is_empty(),
-            // A capacity recommendation is not a bound to return to. The next recommendation corrects it.
-            Condition::Capacity(_) | Condition::Conservation { .. } => false,
+            // A recommendation is not a bound to return to. Added workers are judged by their gain instead.
+            Condition::Capacity(_)
+            | Condition::Goal(_)
+            | Condition::Brake { .. }
+            | Condition::Conservation { .. } => false,
             // A detector's baseline adapts to the series, so there is no fixed bound to return to.
             Condition::Detection { .. } => false,
         };

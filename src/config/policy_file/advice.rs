@@ -7,13 +7,46 @@ use quorate_documents::policy::{
     ActionKind, Condition, DirectionState, IfWorse, Indicator, Policy, PolicyAction, PolicyMode, Statistic,
     SuccessCriterion, ThresholdSide,
 };
+use quorate_types::TargetId;
 
 /// Returns the most important note about a policy's action, if there is one.
 pub(super) fn policy_action_note(policy: &Policy, action: &PolicyAction, all: &[Policy]) -> Option<String> {
     never_acts_note(&policy.name, action)
+        .or_else(|| conflict_note(policy, action, all))
         .or_else(|| rollback_note(policy, action))
         .or_else(|| oscillation_note(policy, action, all))
         .or_else(|| unbounded_change_note(policy, action))
+}
+
+/// Warns about a policy that can remove slots from a pool that a capacity model or a goal sizes.
+fn conflict_note(policy: &Policy, action: &PolicyAction, all: &[Policy]) -> Option<String> {
+    let removes = matches!(action.change, ActionKind::AddSlots(..0) | ActionKind::SetSlots(_))
+        && action.controls.down.way == DirectionState::Open;
+    let covers = |policy: &Policy, target: &TargetId| {
+        policy.for_each.as_ref().is_some_and(|each| each.target_matcher()(target))
+    };
+    let sizes_the_pool = |other: &&Policy| {
+        other.action.as_ref().filter(|it| it.change == ActionKind::Scale).is_some_and(|it| {
+            match (policy.acts_on_each_target(), other.acts_on_each_target()) {
+                (false, false) => it.target == action.target,
+                (false, true) => covers(other, &action.target),
+                (true, false) => covers(policy, &it.target),
+                (true, true) => patterns_may_overlap(policy, other),
+            }
+        })
+    };
+    let (name, other) = (&policy.name, &all.iter().filter(|_| removes).find(sizes_the_pool)?.name);
+    Some(format!(
+        "policy {name} can remove slots that {other} asks for; under rules 3 it stops at the size that the load \
+         needs, and under earlier rules the two undo each other; use one `goal` for the pool instead"
+    ))
+}
+
+/// Returns whether two templates may cover the same target, judging by the text before their first `*`.
+fn patterns_may_overlap(one: &Policy, other: &Policy) -> bool {
+    let [one, other] =
+        [one, other].map(|it| it.for_each.as_ref().and_then(|it| it.target.split('*').next()).unwrap_or(""));
+    one.starts_with(other) || other.starts_with(one)
 }
 
 /// Warns about a template that can change all its targets at once. A single cause, such as a database outage,
@@ -86,8 +119,8 @@ fn oscillation_note(policy: &Policy, action: &PolicyAction, all: &[Policy]) -> O
         let (name, other, series) = (&policy.name, &other.name, both.selector.name);
         Some(format!(
             "policies {name} and {other} both read {series} and may oscillate: when {other} reduces \
-             the load, {name} removes slots, and the load returns; set `down = false` in {name} and \
-             add a policy that removes slots after a quiet period, as in examples/policies/service.toml"
+             the load, {name} removes slots, and the load returns; replace both with a `goal` that has \
+             a `brake`, as in examples/policies/service.toml"
         ))
     })
 }

@@ -3,6 +3,7 @@
 
 mod conditions;
 mod fleets;
+mod goals;
 mod properties;
 
 use proptest::prelude::*;
@@ -385,7 +386,11 @@ fn detectors_are_parsed_and_incompatible_keys_are_rejected() {
     let bad = [
         ("unusual = \"strange\"", "last", "did you mean `range`?"),
         ("unusual = \"holt\", for = \"5m\"", "last", "remove `for`"),
-        ("unusual = \"level-shift\", sensitivity = \"high\"", "last", "only to `novelty` and `outlier`"),
+        (
+            "unusual = \"level-shift\", sensitivity = \"high\"",
+            "last",
+            "only to `auto`, `novelty` and `outlier`",
+        ),
         (
             "reaches = { limit = 1, within = \"4h\" }, sensitivity = \"low\"",
             "last",
@@ -445,8 +450,8 @@ fn every_kind_of_action_round_trips_and_is_rejected_on_the_wrong_target() {
 
 #[test]
 fn the_scale_action_and_a_capacity_model_require_each_other() {
-    let text = include_str!("../../../examples/policies/scaling.toml");
-    let file = PolicyFile::parse("scaling.toml", text).expect("the example is valid");
+    let text = include_str!("../../../tests/data/policies/capacity.toml");
+    let file = PolicyFile::parse("capacity.toml", text).expect("the example is valid");
     let Condition::Capacity(capacity) = &file.policies()[0].condition else {
         panic!("the condition is a capacity model")
     };
@@ -460,7 +465,11 @@ fn the_scale_action_and_a_capacity_model_require_each_other() {
         ("keep = \"30s\"", "", "missing field `keep`"),
         ("lead = ", "led = ", "`led` is not known here; did you mean `lead`?"),
         ("statistic = \"increase\"", "statistic = \"last\"", "the statistic must be `increase`"),
-        ("scale = true", "add_slots = 3", "the only action allowed with a capacity model is `scale`"),
+        (
+            "scale = true",
+            "add_slots = 3",
+            "the only action allowed with a capacity model or a goal is `scale`",
+        ),
         ("scale = true", "scale = false", "omit it"),
         (
             "[policy.when.capacity]",
@@ -480,7 +489,7 @@ fn the_scale_action_and_a_capacity_model_require_each_other() {
     let other = VALID_POLICY_TOML.replace("add_slots = 3", "scale = true");
     let error =
         PolicyFile::parse("bad.toml", &other).expect_err("a threshold does not determine a slot count");
-    assert!(error.message().contains("the `scale` action needs a capacity model"), "{error}");
+    assert!(error.message().contains("the `scale` action needs a goal or a capacity model"), "{error}");
 }
 
 #[test]

@@ -226,6 +226,7 @@ pub(super) struct WhenText {
     pub(super) absent: Option<Spanned<Decimal>>,
     pub(super) inactive: Option<Spanned<Decimal>>,
     pub(super) capacity: Option<Spanned<CapacityText>>,
+    pub(super) goal: Option<Spanned<GoalText>>,
     pub(super) unusual: Option<Spanned<DetectorSpec>>,
     pub(super) sensitivity: Option<Spanned<Sensitivity>>,
     pub(super) burns: Option<Spanned<BurnsText>>,
@@ -237,10 +238,14 @@ pub(super) struct WhenText {
 }
 
 impl WhenText {
-    /// Returns whether the condition has a threshold, `absent`, `inactive` or a capacity model.
+    /// Returns whether the condition has a threshold, `absent`, `inactive`, a capacity model or a goal.
     pub(super) const fn has_non_detector_condition(&self) -> bool {
         let has_threshold = self.above.is_some() || self.below.is_some() || self.until.is_some();
-        has_threshold || self.absent.is_some() || self.inactive.is_some() || self.capacity.is_some()
+        has_threshold
+            || self.absent.is_some()
+            || self.inactive.is_some()
+            || self.capacity.is_some()
+            || self.goal.is_some()
     }
 
     /// Returns whether the condition has a detector.
@@ -275,6 +280,26 @@ pub(super) struct CapacityText {
     pub(super) lead: Spanned<DurationText>,
     pub(super) smooth: Option<Spanned<DurationText>>,
     pub(super) keep: Spanned<DurationText>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct GoalText {
+    pub(super) wait: DurationText,
+    pub(super) work: SeriesText,
+    pub(super) completions: SeriesText,
+    pub(super) backlog: SeriesText,
+    pub(super) startup: Option<DurationText>,
+    pub(super) concurrency: Option<u32>,
+    pub(super) brake: Option<Spanned<BrakeText>>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct BrakeText {
+    pub(super) target: TargetId,
+    pub(super) on: ShortName,
+    pub(super) off: ShortName,
 }
 
 #[derive(Deserialize)]

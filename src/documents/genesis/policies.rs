@@ -9,7 +9,7 @@ use crate::{
     policy::{
         ActionKind, Approvals, Condition, DetectorSpec, DirectionLimits, IfWorse, Indicator, Policy,
         PolicyAction, PolicyControls, SeriesAggregation, Statistic, TargetKind, ThresholdSide,
-        split_instance_name,
+        goal::check_brake_policies, split_instance_name,
     },
     rules::Rules,
 };
@@ -176,6 +176,7 @@ fn check_policy(genesis: &Genesis, policies: &[Policy], index: usize) -> Result<
     let refused = |why| GenesisError::Policy { name: policy.name.clone(), why };
     check_condition(&policy.condition).map_err(refused)?;
     check_capacity(policy).map_err(refused)?;
+    check_brake_policies(policies, index).map_err(refused)?;
     check_detection(policy).map_err(refused)?;
     check_rules(genesis.rules, policy).map_err(refused)?;
     check_event_count_period(policy).map_err(refused)?;
@@ -247,8 +248,8 @@ pub fn referenced_policy<'a>(
     let asked = policies.iter().enumerate().find(|(_, policy)| policy.name == name);
     match asked {
         None => Err("the expression refers to a policy that does not exist"),
-        Some((_, Policy { condition: Condition::Capacity(_), .. })) => {
-            Err("an expression cannot refer to a capacity model, because a capacity model produces a \
+        Some((_, policy)) if policy.recommends() => {
+            Err("an expression cannot refer to a capacity model or a goal, because those produce a \
                  finding in every window, even when nothing is wrong")
         }
         Some((index, Policy { condition: Condition::Expression { .. }, .. })) if index > asking => {
@@ -287,10 +288,10 @@ pub fn check_witness(policy: &Policy, witness: &Policy) -> Result<(), &'static s
         return Err("a policy cannot be its own witness; `witness` must name another policy");
     }
     match witness.condition {
-        Condition::Capacity(_) => {
-            Err("a capacity model cannot be a witness, because it produces a finding in every window and \
-                 so would confirm any symptom")
-        }
+        Condition::Capacity(_) | Condition::Goal(_) | Condition::Brake { .. } => Err(
+            "a capacity model or a goal cannot be a witness, because it produces a finding in every window and \
+                 so would confirm any symptom",
+        ),
         Condition::Threshold { .. }
         | Condition::Absence { .. }
         | Condition::Inactivity { .. }
@@ -359,6 +360,8 @@ fn check_condition(condition: &Condition) -> Result<(), &'static str> {
         | Condition::Inactivity { .. }
         | Condition::Conservation { .. }
         | Condition::Capacity(_)
+        | Condition::Goal(_)
+        | Condition::Brake { .. }
         | Condition::Detection { .. } => Ok(()),
         Condition::Expression { expression, .. } => expression.check().map_err(|error| error.why),
     }
@@ -421,6 +424,8 @@ fn check_rules(rules: Rules, policy: &Policy) -> Result<(), &'static str> {
         | Condition::Inactivity { .. }
         | Condition::Conservation { .. }
         | Condition::Capacity(_)
+        | Condition::Goal(_)
+        | Condition::Brake { .. }
         | Condition::Expression { .. } => false,
     };
     if (policy.for_each.is_some() || policy.over.is_some()) && !rules.policies_have_for_each_and_over() {
@@ -442,16 +447,19 @@ fn check_rules(rules: Rules, policy: &Policy) -> Result<(), &'static str> {
 /// # Errors
 /// Returns a message that describes the conflicting settings.
 pub fn check_capacity(policy: &Policy) -> Result<(), &'static str> {
-    let is_model = matches!(policy.condition, Condition::Capacity(_));
+    if let Condition::Goal(goal) = &policy.condition {
+        goal.check(policy)?;
+    }
+    let is_model = matches!(policy.condition, Condition::Capacity(_) | Condition::Goal(_));
     if is_model && policy.indicator.statistic != Statistic::Increase {
-        return Err("a capacity model counts arrivals, so the statistic must be `increase`");
+        return Err("a capacity model or a goal counts arrivals, so the statistic must be `increase`");
     }
     match policy.action.as_ref().map(|action| action.change) {
         Some(ActionKind::Scale) if !is_model => {
-            Err("the `scale` action needs a capacity model as the policy's condition")
+            Err("the `scale` action needs a goal or a capacity model as the policy's condition")
         }
         Some(ActionKind::Scale) | None => Ok(()),
-        Some(_) if is_model => Err("the only action allowed with a capacity model is `scale`"),
+        Some(_) if is_model => Err("the only action allowed with a capacity model or a goal is `scale`"),
         Some(_) => Ok(()),
     }
 }

@@ -242,7 +242,9 @@ impl Policy {
             Condition::Threshold { .. }
             | Condition::Absence { .. }
             | Condition::Inactivity { .. }
+            | Condition::Brake { .. }
             | Condition::Conservation { .. } => {}
+            Condition::Goal(goal) => read.extend([&mut goal.work, &mut goal.completions, &mut goal.backlog]),
             Condition::Capacity(model) => {
                 read.extend([&mut model.work, &mut model.completions, &mut model.backlog]);
             }

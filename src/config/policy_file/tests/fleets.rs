@@ -67,7 +67,7 @@ fn target_rows_compute_their_limits_from_formulas_unless_overridden() {
 
 #[test]
 fn a_genesis_with_templates_round_trips_and_is_rejected_under_rules_version_1() {
-    let plain = include_str!("../../../../examples/policies/scaling.toml");
+    let plain = include_str!("../../../../tests/data/policies/capacity.toml");
     let numbers = POOL_TARGETS_TOML
         .replace("pool = { min", "number = { unit = 'runs', min")
         .replace("add_slots", "add");

@@ -1,0 +1,95 @@
+//! Validates the conditions that size a pool: `capacity` and `goal`.
+
+use toml::Spanned;
+
+use super::{
+    check_fraction, check_series,
+    target::FileTarget,
+    text::{BrakeText, CapacityText, GoalText, SeriesText, WhenText},
+};
+use quorate_documents::{
+    genesis::PLAN_HISTORY_RETENTION,
+    policy::{
+        Brake, CapacityModelSpec, Condition, Goal, Indicator, SeriesAggregation, Statistic, TargetKind,
+    },
+};
+use quorate_runtime::config_file::{ConfigError, ConfigText, suggestion_suffix};
+use quorate_types::Millis;
+
+fn sum(series: SeriesText, statistic: Statistic, source: ConfigText<'_>) -> Result<Indicator, ConfigError> {
+    Ok(Indicator { selector: check_series(series, source)?, statistic, combine: SeriesAggregation::Sum })
+}
+
+pub(super) fn check_capacity_model(
+    text: CapacityText,
+    source: ConfigText<'_>,
+) -> Result<Condition, ConfigError> {
+    let utilization_milli = check_fraction("utilization", &text.utilization, source)?;
+    if text.drain.get_ref().0 == Millis::ZERO {
+        let message = "`drain` must be more than 0, because a pool cannot empty a queue instantly";
+        return Err(source.error(text.drain.span(), message));
+    }
+    let smooth = text.smooth.as_ref();
+    for span in [Some(&text.drain), Some(&text.lead), smooth, Some(&text.keep)].into_iter().flatten() {
+        if span.get_ref().0 > PLAN_HISTORY_RETENTION {
+            return Err(source.error(span.span(), "`drain`, `lead`, `smooth` and `keep` must be at most 1h"));
+        }
+    }
+    Ok(Condition::Capacity(Box::new(CapacityModelSpec {
+        utilization_milli,
+        drain: text.drain.get_ref().0,
+        lead: text.lead.get_ref().0,
+        smooth: smooth.map_or(Millis::ZERO, |smooth| smooth.get_ref().0),
+        keep: text.keep.get_ref().0,
+        work: sum(text.work, Statistic::Increase, source)?,
+        completions: sum(text.completions, Statistic::Increase, source)?,
+        backlog: sum(text.backlog, Statistic::Last, source)?,
+    })))
+}
+
+/// Validates a goal. `rest` has the other keys of its `when`.
+pub(super) fn check_goal(
+    text: Spanned<GoalText>,
+    rest: &WhenText,
+    source: ConfigText<'_>,
+) -> Result<Condition, ConfigError> {
+    let has_modifier = rest.hold.is_some() || rest.over.is_some() || rest.sensitivity.is_some();
+    if rest.has_non_detector_condition() || rest.has_detector() || has_modifier {
+        return Err(source.error(text.span(), "a goal takes no other keys in `when`"));
+    }
+    let text = text.into_inner();
+    Ok(Condition::Goal(Box::new(Goal {
+        wait: text.wait.0,
+        startup: text.startup.map_or(Goal::DEFAULT_STARTUP, |startup| startup.0),
+        concurrency: text.concurrency.unwrap_or(1),
+        brake: text.brake.map(Spanned::into_inner).map(|BrakeText { target, on, off }| Brake {
+            target,
+            on,
+            off,
+        }),
+        work: sum(text.work, Statistic::Increase, source)?,
+        completions: sum(text.completions, Statistic::Increase, source)?,
+        backlog: sum(text.backlog, Statistic::Last, source)?,
+    })))
+}
+
+/// Checks that a brake names a choice target and two of its values.
+pub(super) fn check_brake(
+    text: &Spanned<BrakeText>,
+    targets: &[FileTarget],
+    source: ConfigText<'_>,
+) -> Result<(), ConfigError> {
+    let BrakeText { target, on, off } = text.get_ref();
+    let message = match targets.iter().find(|it| it.id == *target).map(|it| &it.kind) {
+        Some(TargetKind::Choice { values, .. }) if values.contains(on) && values.contains(off) => {
+            return Ok(());
+        }
+        Some(TargetKind::Choice { values, .. }) => format!("`on` and `off` must each be one of {values:?}"),
+        Some(_) => format!("a brake must be a target of kind `choice`, but {target} is not"),
+        None => {
+            let known = targets.iter().map(|it| it.id.as_str());
+            format!("there is no target {target}{}", suggestion_suffix(target.as_str(), known))
+        }
+    };
+    Err(source.error(text.span(), message))
+}

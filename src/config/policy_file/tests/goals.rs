@@ -1,0 +1,68 @@
+//! Tests goals, their brakes, and the note about rules that remove a scaled pool's slots.
+
+use crate::{GenesisDefaults, PolicyFile, policy_text};
+use quorate_documents::{fixtures::agent_key, genesis::Genesis, rules::Rules};
+
+const SERVICE: &str = include_str!("../../../../examples/policies/service.toml");
+
+fn parse(text: &str) -> Genesis {
+    let file = PolicyFile::parse("service.toml", text).expect("it is valid");
+    let agents = file.targets().map(|target| (target.clone(), agent_key().public())).collect();
+    file.genesis(&GenesisDefaults { agents, owner: Some("team".to_owned()), rules: Rules::NEWEST })
+        .expect("it is complete")
+}
+
+#[test]
+fn a_brake_becomes_two_policies_that_follow_its_goal() {
+    let calendar = "during = 'days'\n[[calendar]]\nname = 'days'\ntime_zone = 'UTC'\n\
+                    weekly = [{ days = ['mon'], from = '08:00', to = '18:00' }]\n";
+    let genesis = parse(&format!("{SERVICE}{calendar}"));
+    let scheduled = genesis
+        .policies
+        .iter()
+        .map(|it| (it.name.as_str(), genesis.governance.schedule_for(&it.name).is_some()));
+    let expected =
+        [("workers-by-load", true), ("workers-by-load+brake", true), ("workers-by-load+release", false)];
+    assert_eq!(Vec::from_iter(scheduled), expected);
+    assert_eq!(parse(&policy_text(&genesis)), genesis);
+    for index in 0..3 {
+        let mut without = parse(SERVICE);
+        without.policies.remove(index);
+        assert!(without.check().is_err_and(|why| why.to_string().contains("must be derived from its goal")));
+    }
+}
+
+#[test]
+fn a_wrong_goal_is_refused_with_its_cause() {
+    for (part, instead, words) in [
+        ("wait = \"2s\"", "wait = \"0s\"", "`wait` must be more than 0"),
+        ("wait = \"2s\"", "wait = \"2s\"\nstartup = \"2h\"", "at most 1h"),
+        ("wait = \"2s\"", "wait = \"2s\"\nconcurrency = 0", "`concurrency` must be 1 to"),
+        ("target = \"api/detail\"", "target = \"api/detial\"", "did you mean api/detail"),
+        ("target = \"api/detail\"", "target = \"api/workers\"", "of kind `choice`"),
+        ("on = \"short\"", "on = \"brief\"", "must each be one of"),
+        ("on = \"short\"", "on = \"full\"", "must differ"),
+        ("scale = true", "add_slots = 1", "is `scale`"),
+        (
+            "statistic = \"increase\"",
+            "statistic = \"increase\"\nfor_each.target = \"api/w*\"",
+            "cannot have a brake",
+        ),
+        ("[policy.when.goal]", "[policy.when]\nabove = 3\n[policy.when.goal]", "takes no other keys"),
+        ("[[target]]", "[cycle]\nrules = 2\n[[target]]", "`goal` needs rules 3"),
+    ] {
+        let error = PolicyFile::parse("bad.toml", &SERVICE.replacen(part, instead, 1)).expect_err(instead);
+        assert!(error.message().contains(words), "{instead}: {error}");
+    }
+}
+
+#[test]
+fn a_rule_that_removes_slots_from_a_scaled_pool_gets_a_note() {
+    let notes =
+        |text| Vec::from_iter(PolicyFile::parse("policy.toml", text).expect("it is valid").policy_notes());
+    let rivals = notes(include_str!("../../../../tests/data/policies/rival-rules.toml"));
+    assert!(
+        rivals.iter().any(|it| it.starts_with("policy workers-idle can remove slots that workers-by-load"))
+    );
+    assert_eq!(notes(SERVICE), [""; 0]);
+}

@@ -1,0 +1,131 @@
+//! A goal for a pool, and the two policies that operate its brake (since rules version 3).
+
+use borsh::{BorshDeserialize, BorshSerialize};
+
+use super::{
+    ActionKind, Condition, DirectionLimits, Indicator, Policy, PolicyAction, PolicyControls, SuccessCriterion,
+};
+use quorate_types::{Millis, ShortName, TargetId};
+
+/// The suffixes of the names of a brake's policies. A name in a policy file cannot contain a `+`.
+const ENGAGE_SUFFIX: &str = "+brake";
+const RELEASE_SUFFIX: &str = "+release";
+const MAX_DURATION: Millis = Millis::from_secs(3600);
+const MAX_CONCURRENCY: u32 = 100_000;
+
+/// What a pool must achieve, and the series that describe its load (rules ANA-G1 to ANA-G7). The policy's main
+/// metric counts the arriving jobs.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Goal {
+    /// The longest time that a job may wait until it starts.
+    pub wait: Millis,
+    /// The metric query for the total processing time of the jobs that finished in a window, in seconds.
+    pub work: Indicator,
+    /// The metric query for the number of jobs that finished in a window.
+    pub completions: Indicator,
+    /// The metric query for the number of waiting jobs.
+    pub backlog: Indicator,
+    /// The time that a worker is assumed to take to start, until that is learned.
+    pub startup: Millis,
+    /// The number of jobs that one worker runs at once.
+    pub concurrency: u32,
+    /// The setting that makes jobs cheaper while the pool is too small, if there is one.
+    pub brake: Option<Brake>,
+}
+
+/// A choice target that trades the quality of jobs for their cost.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct Brake {
+    /// The target.
+    pub target: TargetId,
+    /// The value that makes jobs cheaper.
+    pub on: ShortName,
+    /// The value for full quality.
+    pub off: ShortName,
+}
+
+impl Goal {
+    /// The start-up time that is assumed if a policy states none.
+    pub const DEFAULT_STARTUP: Millis = Millis::from_secs(60);
+
+    /// Validates the goal of `policy`.
+    pub(crate) fn check(&self, policy: &Policy) -> Result<(), &'static str> {
+        if self.wait == Millis::ZERO || self.wait.max(self.startup) > MAX_DURATION {
+            Err("a goal's `wait` must be more than 0, and `wait` and `startup` must be at most 1h")
+        } else if !(1..=MAX_CONCURRENCY).contains(&self.concurrency) {
+            Err("a goal's `concurrency` must be 1 to 100000")
+        } else if policy.action.is_none() {
+            Err(
+                "a goal needs a pool: add `then` with `scale = true`, and use `mode = \"shadow\"` to only watch",
+            )
+        } else if self.brake.as_ref().is_some_and(|brake| brake.on == brake.off) {
+            Err("a brake's `on` and `off` must differ")
+        } else if self.brake.is_some() && policy.for_each.is_some() {
+            Err("a goal with `for_each` cannot have a brake; write one policy for each pool that has a brake")
+        } else {
+            Ok(())
+        }
+    }
+}
+
+impl Policy {
+    /// Returns the policies that engage and release the brake of this policy's goal. They must follow it in the
+    /// list of policies.
+    #[must_use]
+    pub fn brake_policies(&self) -> Vec<Self> {
+        let (Condition::Goal(goal), Some(action)) = (&self.condition, &self.action) else {
+            return Vec::new();
+        };
+        let Some(brake) = &goal.brake else { return Vec::new() };
+        let controls = PolicyControls {
+            max_step: None,
+            plans_per_hour: None,
+            up: DirectionLimits::OPEN,
+            down: DirectionLimits::OPEN,
+            judged: SuccessCriterion::ByNothing,
+            fallback: None,
+            ..action.controls
+        };
+        let policy = |(suffix, choice, engages)| Self {
+            name: format!("{}{suffix}", self.name),
+            indicator: goal.backlog.clone(),
+            condition: Condition::Brake { engages },
+            action: Some(PolicyAction {
+                target: brake.target.clone(),
+                change: ActionKind::Choose(choice),
+                controls,
+                // Witnesses confirm an overload, which has ended when the brake is released.
+                witnesses: if engages { action.witnesses.clone() } else { Vec::new() },
+                ..action.clone()
+            }),
+            for_each: None,
+            over: None,
+        };
+        [(ENGAGE_SUFFIX, brake.on, true), (RELEASE_SUFFIX, brake.off, false)].map(policy).into()
+    }
+
+    /// Returns whether the policy's finding is a recommendation that a capacity model or a goal makes, rather than
+    /// a symptom.
+    #[must_use]
+    pub const fn recommends(&self) -> bool {
+        matches!(self.condition, Condition::Capacity(_) | Condition::Goal(_) | Condition::Brake { .. })
+    }
+}
+
+/// Returns the name of the policy with the goal, if `policy` is the one that engages its brake.
+pub(crate) fn goal_of_engaging_policy(policy: &str) -> Option<&str> {
+    policy.strip_suffix(ENGAGE_SUFFIX)
+}
+
+/// Checks that the policy at `index` is followed by the policies of its brake, and that it is such a policy only
+/// if it follows its goal.
+pub(crate) fn check_brake_policies(policies: &[Policy], index: usize) -> Result<(), &'static str> {
+    let follows_goal =
+        |distance| index >= distance && !policies[index - distance].brake_policies().is_empty();
+    let is_placed = if let Condition::Brake { engages } = policies[index].condition {
+        follows_goal(if engages { 1 } else { 2 })
+    } else {
+        policies[index + 1..].starts_with(&policies[index].brake_policies())
+    };
+    is_placed.then_some(()).ok_or("the two policies of a brake must be derived from its goal, and follow it")
+}
