@@ -1,0 +1,165 @@
+//! Estimates the arrival rate, the job duration and the ages of the waiting jobs (rules ANA-G1 and ANA-G2).
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use std::collections::VecDeque;
+
+use super::pool::PLAN_DELAY;
+
+/// The time constants of the two arrival rates, as multiples of the allowed wait. The job duration is added.
+const SLOW_RATE_WAITS: f64 = 5.0;
+const FAST_RATE_WAITS: f64 = 0.6;
+/// The time constant of the arrival rate's variance, in seconds.
+const VARIANCE_MEMORY: f64 = 1800.0;
+/// The time constant of the job duration's average, in seconds.
+const DURATION_MEMORY: f64 = 200.0;
+/// The smallest number of jobs that the job duration's average covers.
+const DURATION_JOBS: f64 = 30.0;
+/// The period that the very first samples are assumed to cover if jobs are waiting, in seconds. Few engines
+/// export less often.
+const FIRST_INTERVAL: f64 = 60.0;
+/// The number of parts into which the arrivals within the allowed wait are grouped.
+const COHORTS_PER_WAIT: f64 = 24.0;
+
+/// The new samples of one window. Times are in seconds.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Samples {
+    pub(super) now: f64,
+    pub(super) arrivals: Option<f64>,
+    /// Whether more jobs than `arrivals` may have arrived.
+    pub(super) is_partial: bool,
+    /// The number of finished jobs, and their total processing time.
+    pub(super) finished: Option<(f64, f64)>,
+    /// The number of waiting jobs, which may be from an earlier window.
+    pub(super) backlog: f64,
+}
+
+/// The jobs that arrived between two times.
+#[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
+pub(super) struct Cohort {
+    pub(super) from: f64,
+    pub(super) until: f64,
+    pub(super) jobs: f64,
+}
+
+/// The mean duration of recent jobs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
+struct MeanDuration {
+    work: f64,
+    jobs: f64,
+}
+
+impl MeanDuration {
+    fn add(&mut self, passed: f64, (jobs, work): (f64, f64)) {
+        let decay = 1.0 + (passed / DURATION_MEMORY).min(jobs / DURATION_JOBS);
+        (self.work, self.jobs) = (self.work / decay + work, self.jobs / decay + jobs);
+    }
+
+    fn get(self) -> Option<f64> {
+        (self.jobs >= 1.0).then(|| self.work / self.jobs)
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
+pub(super) struct Demand {
+    /// The end of the last window with arrival samples. `None` if samples may have been lost since.
+    sampled_at: Option<f64>,
+    /// The time between the last two windows with arrival samples.
+    pub(super) interval: f64,
+    /// The total time over which arrivals were measured.
+    pub(super) measured: f64,
+    /// The arrivals per second.
+    pub(super) slow_rate: f64,
+    pub(super) fast_rate: f64,
+    /// The variance of the number of arrivals in one second.
+    pub(super) variance: f64,
+    /// The recent arrivals, oldest first.
+    pub(super) cohorts: VecDeque<Cohort>,
+    pub(super) backlog: f64,
+    pub(super) running: f64,
+    full_duration: MeanDuration,
+    braked_duration: MeanDuration,
+    /// For how long jobs have run before the first one finished.
+    unfinished_for: f64,
+    is_braked: bool,
+    /// Whether the brake has changed since jobs last finished, so that the next ones are of both kinds.
+    is_mixed: bool,
+}
+
+impl Demand {
+    /// Returns the longest time from a job's arrival until a worker that is requested for it is ready.
+    pub(super) fn reaction_time(&self, startup: f64) -> f64 {
+        self.interval + PLAN_DELAY + startup
+    }
+
+    pub(super) fn has_duration(&self) -> bool {
+        self.full_duration.get().or(self.braked_duration.get()).is_some()
+    }
+
+    /// Returns the duration of a job at full quality. Until a job has finished, it is a multiple of the time
+    /// for which the first jobs have run.
+    pub(super) fn duration(&self) -> f64 {
+        let known = [self.full_duration, self.braked_duration].into_iter().filter_map(MeanDuration::get);
+        known.reduce(f64::max).unwrap_or(self.unfinished_for).max(0.001)
+    }
+
+    /// Returns the duration of a job with the brake as it is now.
+    pub(super) fn current_duration(&self) -> f64 {
+        self.braked_duration.get().filter(|_| self.is_braked).unwrap_or(self.duration()).max(0.001)
+    }
+
+    pub(super) fn set_braked(&mut self, is_braked: bool) {
+        self.is_mixed |= std::mem::replace(&mut self.is_braked, is_braked) != is_braked;
+    }
+
+    /// Makes the next arrival samples only start a measurement, because the period that they cover is unknown.
+    pub(super) const fn interrupt(&mut self) {
+        self.sampled_at = None;
+    }
+
+    /// Learns from a window. `ready` is the number of jobs that the ready workers can run at once.
+    pub(super) fn observe(&mut self, samples: Samples, wait: f64, ready: f64) {
+        let Samples { now, arrivals, is_partial, finished, backlog } = samples;
+        let passed = arrivals.and_then(|_| self.sampled_at.replace(now)).map(|before| now - before);
+        self.interval = passed.filter(|it| *it > 0.0).unwrap_or(self.interval);
+        if let Some(finished) = finished
+            && !(std::mem::take(&mut self.is_mixed) && self.has_duration())
+        {
+            let mean = if self.is_braked { &mut self.braked_duration } else { &mut self.full_duration };
+            mean.add(self.interval, finished);
+        }
+        if !self.has_duration() && self.running > 0.0 && finished.is_some() {
+            self.unfinished_for += passed.unwrap_or(0.0);
+        }
+        if let Some((jobs, passed)) = arrivals.zip(passed).filter(|(_, passed)| *passed > 0.0) {
+            let jobs = if is_partial { jobs.max(self.slow_rate * passed) } else { jobs };
+            self.add_arrivals(Cohort { from: now - passed, until: now, jobs }, wait);
+        } else if let Some(jobs) = arrivals.filter(|_| self.measured == 0.0 && backlog > 0.0) {
+            (self.slow_rate, self.fast_rate) = (jobs / FIRST_INTERVAL, jobs / FIRST_INTERVAL);
+        }
+        let started = arrivals.unwrap_or(0.0) - (backlog - self.backlog);
+        // The decay removes the error that lost samples would leave in this sum.
+        let earlier = self.running / (1.0 + passed.unwrap_or(0.0) / (8.0 * self.duration().max(wait)));
+        let running = earlier + started - finished.map_or(0.0, |(jobs, _)| jobs);
+        self.running = if backlog > 0.0 { ready } else { running.max(0.0).min(ready) };
+        self.backlog = backlog;
+    }
+
+    fn add_arrivals(&mut self, new: Cohort, wait: f64) {
+        let (passed, duration, before) = (new.until - new.from, self.duration(), self.measured);
+        if before > 0.0 {
+            let error = new.jobs - self.slow_rate * passed;
+            let weight = (passed / before.min(VARIANCE_MEMORY)).min(1.0);
+            self.variance += (error * error / passed - self.variance) * weight;
+        }
+        for (rate, waits) in [(&mut self.slow_rate, SLOW_RATE_WAITS), (&mut self.fast_rate, FAST_RATE_WAITS)]
+        {
+            *rate += (new.jobs / passed - *rate) * passed / (passed + before.min(waits * wait + duration));
+        }
+        self.measured += passed;
+        match self.cohorts.back_mut().filter(|last| (new.until - last.from) * COHORTS_PER_WAIT <= wait) {
+            Some(last) => (last.until, last.jobs) = (new.until, last.jobs + new.jobs),
+            None => self.cohorts.push_back(new),
+        }
+        self.cohorts.retain(|it| it.until + wait >= new.until);
+    }
+}

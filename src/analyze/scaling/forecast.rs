@@ -1,0 +1,179 @@
+//! Predicts when jobs will start, and derives the sizes at which they start in time (rules ANA-G3 and ANA-G4).
+//!
+//! The constants were chosen on the loads that docs/scaling.md names. Measure any change with `just bench-scaling`.
+
+use super::{
+    demand::Demand,
+    pool::{PLAN_DELAY, Pool},
+};
+
+/// The part of the allowed wait beyond which a job's start is at risk, and the part that a new size aims for.
+const RISK_WAIT: f64 = 0.92;
+const PLANNED_WAIT: f64 = 0.85;
+/// How long a new size must last, in multiples of the reaction time plus the allowed wait.
+const HORIZON: f64 = 2.0;
+/// The time in which a new size works off the backlog at a steady load, in the same unit. A backlog that stays
+/// saves nothing.
+const DRAIN_HORIZON: f64 = 3.0;
+/// The part of a worker by which that size may be too small.
+const DRAIN_TOLERANCE: f64 = 0.2;
+/// The first estimates are the least reliable, so the planned wait is divided by one plus a doubt. The doubt is
+/// the square of this many reaction times divided by the length of the history, up to a limit.
+const CAUTIOUS_START: f64 = 0.6;
+const MAX_DOUBT: f64 = 0.5;
+/// The margin for arrivals above the forecast, in standard deviations.
+const ARRIVAL_MARGIN: f64 = 2.5;
+/// The part of a recent rise of the arrival rate that is expected to last.
+const RISE_SHARE: f64 = 0.15;
+/// The time that new workers get for jobs that are already late, as a fraction of their start-up time.
+const CATCH_UP: f64 = 0.5;
+/// The spare workers for the load that cannot wait for new ones are the largest of these: a number, a fraction
+/// of that load, and a multiple of its square root. The last applies in full to jobs that run longer than they
+/// may wait.
+const SPARE_WORKERS: f64 = 1.2;
+const SPARE_FRACTION: f64 = 0.1;
+const SPARE_FOR_LONG_JOBS: f64 = 5.5;
+/// The utilization at full quality below which the brake is released.
+const RELEASE_UTILIZATION: f64 = 0.9;
+
+/// What the controller knows besides its own state. Times are in seconds.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Setting<'a> {
+    pub(super) now: f64,
+    pub(super) wait: f64,
+    pub(super) startup: f64,
+    /// The number of jobs that a busy worker runs at once.
+    pub(super) concurrency: f64,
+    pub(super) pool: &'a Pool,
+    pub(super) is_braked: bool,
+}
+
+/// Predicts when jobs will start, for one value of the backlog.
+#[derive(Clone, Copy)]
+pub(super) struct Forecast<'a> {
+    pub(super) demand: &'a Demand,
+    pub(super) setting: Setting<'a>,
+    pub(super) backlog: f64,
+}
+
+impl Forecast<'_> {
+    pub(super) fn reaction_time(&self) -> f64 {
+        self.demand.reaction_time(self.setting.startup)
+    }
+
+    /// Returns the number of workers that the arriving jobs keep busy at full quality.
+    pub(super) fn load(&self, rate: f64) -> f64 {
+        rate * self.demand.duration() / self.setting.concurrency
+    }
+
+    /// Returns the part of a recent rise of the arrival rate that is expected to last.
+    pub(super) fn lasting_rise(&self) -> f64 {
+        RISE_SHARE * (self.demand.fast_rate - self.demand.slow_rate).max(0.0)
+    }
+
+    /// Returns an arrival rate that follows a fall quickly and a rise slowly.
+    pub(super) fn lasting_rate(&self) -> f64 {
+        self.demand.slow_rate.min(self.demand.fast_rate) + self.lasting_rise()
+    }
+
+    /// Returns the size below which a job's start is at risk.
+    pub(super) fn smallest_safe_size(&self) -> f64 {
+        let workers =
+            self.workers_for(RISK_WAIT, 0.0, self.lasting_rate(), 0.0).max(self.with_spare_workers());
+        round_up(workers).max(if self.backlog > 0.0 { 1.0 } else { 0.0 })
+    }
+
+    /// Returns a size that will be safe for some time if jobs arrive at `rate`.
+    pub(super) fn sufficient_size(&self, rate: f64) -> f64 {
+        let time = DRAIN_HORIZON * (self.reaction_time() + self.setting.wait);
+        // The lulls of irregular arrivals work off a backlog by themselves.
+        let lulls = ARRIVAL_MARGIN * (self.demand.variance * time).sqrt();
+        let for_backlog =
+            self.load((self.backlog - lulls) / time).min(self.backlog / self.setting.concurrency);
+        let draining = self.load(self.lasting_rate()) + for_backlog - DRAIN_TOLERANCE;
+        let workers = self.workers_for(PLANNED_WAIT, HORIZON, rate, ARRIVAL_MARGIN).max(draining);
+        round_up(workers).max(self.smallest_safe_size())
+    }
+
+    /// Returns the size at which each waiting job, and each job that arrives at `rate` within the horizon,
+    /// starts within `share` of the allowed wait (ANA-G3).
+    fn workers_for(&self, share: f64, horizon: f64, rate: f64, margin: f64) -> f64 {
+        let (Setting { now, wait, startup, .. }, demand) = (self.setting, self.demand);
+        let doubt = CAUTIOUS_START * self.reaction_time() / demand.measured.max(1.0);
+        let (allowed, soonest) = (
+            wait * share / (1.0 + (doubt * doubt).min(MAX_DOUBT)),
+            PLAN_DELAY + startup + CATCH_UP * startup.max(demand.interval),
+        );
+        // With the brake on, the waiting jobs are cheaper than those at full quality.
+        let discount = demand.current_duration() / demand.duration();
+        let (mut ahead, mut workers) = (self.backlog, 0.0_f64);
+        for cohort in demand.cohorts.iter().rev() {
+            let deadline = cohort.from.midpoint(cohort.until) + allowed - now;
+            workers = workers.max(self.workers_to_start(ahead * discount, deadline.max(soonest)));
+            ahead = (ahead - cohort.jobs).max(0.0);
+        }
+        let last = (horizon * (self.reaction_time() + wait)).max(soonest).max(allowed);
+        let deviation = (demand.variance * (last - allowed).min(self.reaction_time())).sqrt();
+        let jobs = self.backlog * discount + rate * (last - allowed) + margin * deviation;
+        workers.max(self.workers_to_start(ahead * discount, soonest)).max(self.workers_to_start(jobs, last))
+    }
+
+    /// Returns the size at which this many jobs start within the given time. A busy worker starts a job whenever
+    /// it finishes one, and any other worker starts one as soon as it is ready.
+    fn workers_to_start(&self, jobs: f64, within: f64) -> f64 {
+        let (Setting { now, startup, concurrency, pool, .. }, duration) =
+            (self.setting, self.demand.duration());
+        let busy = (self.demand.running / concurrency).min(pool.ready());
+        let finishing = busy * concurrency * within / duration;
+        // Fewer jobs than expected may finish, by about the square root of their number.
+        let mut left = jobs + finishing.sqrt().min(finishing).min(jobs);
+        let starting =
+            pool.starting.iter().map(|it| (it.workers, within - (it.at + startup - now) + duration));
+        let groups = [(busy, within), (pool.ready() - busy, within + duration)].into_iter().chain(starting);
+        let starts = |time: f64| (concurrency * time / duration).max(1e-9);
+        let mut workers = 0.0;
+        for (count, time) in groups {
+            if left <= count * starts(time) {
+                return workers + left / starts(time);
+            }
+            (left, workers) = (left - count * starts(time), workers + count);
+        }
+        workers + left / starts(within - PLAN_DELAY - startup + duration)
+    }
+
+    /// Returns the size that covers the jobs which cannot wait for new workers, and spare workers for
+    /// them (ANA-G4).
+    fn with_spare_workers(&self) -> f64 {
+        let (Setting { wait, is_braked, .. }, demand) = (self.setting, self.demand);
+        let load =
+            self.load(demand.slow_rate.max(demand.fast_rate)) * (1.0 - wait / self.reaction_time()).max(0.0);
+        let for_long_jobs = SPARE_FOR_LONG_JOBS * (demand.duration() / wait).min(1.0);
+        let spare = (for_long_jobs * (load / self.setting.concurrency).sqrt())
+            .max(SPARE_FRACTION * load)
+            .max(SPARE_WORKERS.min(load));
+        let to_release =
+            if is_braked { self.load(demand.fast_rate) / RELEASE_UTILIZATION + 0.02 } else { 0.0 };
+        (load + spare).max(to_release)
+    }
+
+    /// Returns the wait of a job that arrives just before the next decision takes effect.
+    pub(super) fn expected_wait(&self) -> f64 {
+        let (ready, time) = (self.setting.pool.ready().max(1e-3), self.demand.interval + PLAN_DELAY);
+        let work = self.load(self.backlog) + (self.load(self.demand.fast_rate) - ready).max(0.0) * time;
+        work / ready
+    }
+
+    pub(super) fn must_brake(&self) -> bool {
+        self.expected_wait() > self.setting.wait
+    }
+
+    pub(super) fn may_release(&self) -> bool {
+        let is_enough = self.load(self.demand.fast_rate) <= RELEASE_UTILIZATION * self.setting.pool.ready();
+        is_enough && self.demand.measured > 0.0 && self.expected_wait() <= self.setting.wait / 2.0
+    }
+}
+
+/// Rounds up to whole workers. The tolerance keeps the tail of a decaying rate from costing one.
+fn round_up(workers: f64) -> f64 {
+    (workers - 0.01).ceil().max(0.0)
+}

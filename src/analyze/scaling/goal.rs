@@ -1,0 +1,95 @@
+//! The controller for a goal: decides the pool's size and the brake together (rules ANA-G5 and ANA-G6).
+//!
+//! Waiting jobs are a buffer. The size stays as it is while every job can still start in time and no worker
+//! is idle for long, which keeps both the cost and the number of changes low.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use std::collections::VecDeque;
+
+use super::{
+    demand::{Demand, Samples},
+    forecast::{Forecast, Setting},
+};
+
+/// The time for which a size must have been too large, in start-up times. It grows with the fourth power of the
+/// number of recent changes, and has doubled at [`CHANGES_THAT_DOUBLE_KEEP`].
+const KEEP: f64 = 1.1;
+const CHANGES_THAT_DOUBLE_KEEP: f64 = 16.0;
+/// The longest time for which a size that is too large is kept, in seconds.
+const MAX_KEEP: f64 = 1800.0;
+/// The smallest decrease just after a change, as a fraction of the size. It has halved after [`BAND_MEMORY`]
+/// times the allowed wait.
+const BAND: f64 = 0.3;
+const BAND_MEMORY: f64 = 4.0;
+const MAX_KEPT_SIZES: usize = 32;
+
+#[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
+pub(super) struct Decision {
+    pub(super) size: f64,
+    pub(super) brakes: bool,
+    /// The wait that jobs can expect at full quality with the workers that are ready.
+    pub(super) expected_wait: f64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
+pub(super) struct GoalController {
+    pub(super) demand: Demand,
+    /// The times and values of the recent sizes that would have been enough, without those that a later and
+    /// larger one makes irrelevant.
+    sufficient: VecDeque<(f64, f64)>,
+}
+
+impl GoalController {
+    pub(super) fn observe(&mut self, samples: Samples, setting: Setting<'_>) {
+        self.demand.observe(samples, setting.wait, setting.pool.ready() * setting.concurrency);
+    }
+
+    /// Decides for a backlog between two bounds. Workers are added for the lower one and removed for the upper
+    /// one, and none are removed if there is no upper one.
+    pub(super) fn decide(&mut self, setting: Setting<'_>, least: f64, most: Option<f64>) -> Decision {
+        let (demand, size) = (&self.demand, setting.pool.size);
+        let low = Forecast { demand, setting, backlog: least };
+        let high = Forecast { backlog: most.unwrap_or(least), ..low };
+        // Without a job for a long time, the margin for the variance would keep a worker for hours.
+        let is_unused = high.load(demand.fast_rate) < 1e-6 && high.backlog == 0.0 && demand.running < 0.5;
+        let mut sufficient = if is_unused { 0.0 } else { high.sufficient_size(high.lasting_rate()) };
+        if demand.duration() > high.reaction_time() {
+            // Removing a worker with a long job would save nothing, or would kill the job.
+            sufficient = sufficient.max((demand.running / setting.concurrency).ceil());
+        }
+        let is_idle = demand.fast_rate == 0.0 && high.backlog == 0.0;
+        if most.is_none() || demand.measured < setting.startup || !demand.has_duration() && !is_idle {
+            sufficient = sufficient.max(size);
+        }
+        let (brakes, expected_wait) = (
+            if setting.is_braked { most.is_none() || !high.may_release() } else { low.must_brake() },
+            low.expected_wait(),
+        );
+        let is_short = low.smallest_safe_size() > size;
+        let grown = low.sufficient_size(demand.slow_rate + low.lasting_rise());
+        let kept = self.keep(setting, sufficient);
+        let band = BAND / (1.0 + (setting.now - setting.pool.changed_at) / (BAND_MEMORY * setting.wait));
+        let size = if is_short {
+            grown
+        } else if kept < size * (1.0 - band) {
+            kept
+        } else {
+            size
+        };
+        Decision { size, brakes, expected_wait }
+    }
+
+    /// Records a sufficient size, and returns the largest one that is recent enough to count (ANA-G5).
+    fn keep(&mut self, Setting { now, startup, pool, .. }: Setting<'_>, size: f64) -> f64 {
+        let churn = pool.recent_changes / CHANGES_THAT_DOUBLE_KEEP;
+        let period =
+            (KEEP * startup.max(self.demand.interval) * (1.0 + churn * churn * churn * churn)).min(MAX_KEEP);
+        self.sufficient.retain(|(at, earlier)| *earlier > size && at + period >= now);
+        let is_full = self.sufficient.len() >= MAX_KEPT_SIZES;
+        match self.sufficient.back_mut().filter(|_| is_full) {
+            Some((at, _)) => *at = now,
+            None => self.sufficient.push_back((now, size)),
+        }
+        self.sufficient.front().map_or(size, |(_, largest)| *largest)
+    }
+}
