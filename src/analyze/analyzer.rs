@@ -15,8 +15,9 @@ use crate::{
     capacity::{CapacityDetector, WorkloadReadings as CapacitySide},
     conservation::{BalanceSettings, ConservationDetector},
     detection::AnomalyDetector,
-    detector_io::{DetectedSymptom, DetectorInput, WindowContext},
+    detector_io::{DetectedSymptom, DetectorInput, TargetStates, WindowContext},
     expression::ExpressionDetector,
+    scaling::{GainVerdict, LearnedScaling, Scaler},
     series::DetectorNotReady,
     threshold::ThresholdDetector,
 };
@@ -28,7 +29,7 @@ use quorate_documents::{
     rules::Rules,
 };
 use quorate_knowledge::{log::change::MergedWindow, windows::snapshot::Finality};
-use quorate_types::{Millis, UnixMillis, WindowIndex};
+use quorate_types::{Millis, TargetId, UnixMillis, WindowIndex};
 
 /// The state of all policies' detectors. It is part of the replicated state, so replicas that processed the
 /// same closed windows have the same canonical bytes.
@@ -93,6 +94,8 @@ enum ConditionDetector {
     Capacity(CapacityDetector),
     Detection(Box<AnomalyDetector>),
     Expression(Box<ExpressionDetector>),
+    Scaling(Box<Scaler>),
+    Brake { engages: bool },
 }
 
 impl ConditionDetector {
@@ -103,8 +106,18 @@ impl ConditionDetector {
                 new.copy_state_from(old);
                 self
             }
+            (Self::Scaling(new), Self::Scaling(old)) => {
+                new.copy_state_from(old);
+                self
+            }
+            // The policy has gained or lost its action.
+            (Self::Scaling(_), _) | (_, Self::Scaling(_)) => self,
             _ => before.clone(),
         }
+    }
+
+    const fn scaler(&self) -> Option<&Scaler> {
+        if let Self::Scaling(scaler) = self { Some(scaler) } else { None }
     }
 
     fn progress(&self, window: Millis) -> Option<SymptomProgress> {
@@ -113,7 +126,7 @@ impl ConditionDetector {
             Self::Expression(expression) => expression.progress(window),
             Self::Absence(absence) => absence.progress(),
             Self::Detection(detection) => detection.progress(),
-            Self::Conservation(_) | Self::Capacity(_) => None,
+            Self::Conservation(_) | Self::Capacity(_) | Self::Scaling(_) | Self::Brake { .. } => None,
         }
     }
 
@@ -124,6 +137,8 @@ impl ConditionDetector {
             | Self::Absence(_)
             | Self::Conservation(_)
             | Self::Capacity(_)
+            | Self::Scaling(_)
+            | Self::Brake { .. }
             | Self::Detection(_) => false,
             Self::Expression(_) => true,
         }
@@ -200,7 +215,9 @@ impl Analyzer {
             ConditionDetector::Capacity(capacity) => {
                 Some((watch.policy.as_str(), capacity.not_ready_reason()?))
             }
+            ConditionDetector::Scaling(scaler) => Some((watch.policy.as_str(), scaler.not_ready_reason()?)),
             ConditionDetector::Threshold(_)
+            | ConditionDetector::Brake { .. }
             | ConditionDetector::Absence(_)
             | ConditionDetector::Conservation(_)
             | ConditionDetector::Expression(_) => None,
@@ -222,13 +239,52 @@ impl Analyzer {
         self.policies.iter().filter(is_reported).map(|it| it.policy.as_str())
     }
 
+    /// Returns what the policy at `index` has learned about its pool, if it sizes one.
+    #[must_use]
+    pub fn learned_scaling(&self, index: usize) -> Option<LearnedScaling> {
+        Some(self.policies.get(index)?.detector.scaler()?.learned(self.window))
+    }
+
+    /// Returns the size that the load needs, if the policy at `index` sizes a pool and knows that (ANA-C11).
+    #[must_use]
+    pub fn capacity_floor(&self, index: usize, now: UnixMillis) -> Option<u32> {
+        self.policies.get(index)?.detector.scaler()?.floor(now)
+    }
+
+    /// Returns the verdicts on added workers that the newest window produced (ANA-L3).
+    pub fn gain_verdicts(&self) -> impl Iterator<Item = GainVerdict> {
+        self.policies.iter().filter_map(|it| it.detector.scaler()?.verdict())
+    }
+
+    /// Discards what has been learned about the workers of these pools (ANA-L6).
+    pub fn relearn(&mut self, targets: &BTreeSet<TargetId>) {
+        for policy in &mut self.policies {
+            if let ConditionDetector::Scaling(scaler) = &mut policy.detector
+                && targets.contains(scaler.target())
+            {
+                scaler.relearn();
+            }
+        }
+    }
+
+    /// Like [`Self::advance_with_targets`], for a caller that does not know the targets' states. Under rules 3,
+    /// policies that scale a pool then have no findings.
+    pub fn advance(&mut self, closed: &MergedWindow, now: UnixMillis) -> Vec<Finding> {
+        self.advance_with_targets(closed, now, &|_| None)
+    }
+
     /// Processes the next closed window at agreed time `now` and returns its findings.
     ///
     /// At most one finding is about the control loop itself, and it comes first. The others follow in policy
     /// order, at most one per policy.
-    pub fn advance(&mut self, closed: &MergedWindow, now: UnixMillis) -> Vec<Finding> {
+    pub fn advance_with_targets(
+        &mut self,
+        closed: &MergedWindow,
+        now: UnixMillis,
+        targets: TargetStates<'_>,
+    ) -> Vec<Finding> {
         let moment = WindowContext { rules: self.rules, window: closed.window, length: self.window, now };
-        let (mut found, mut undecided) = (BTreeMap::new(), BTreeSet::new());
+        let (mut found, mut undecided, mut brake) = (BTreeMap::new(), BTreeSet::new(), None);
         for (index, further) in self.evaluation_order() {
             let sight = DetectorInput {
                 own: closed.readings.get(index).copied().unwrap_or(IndicatorReading::Unknown), // ANA-W4
@@ -237,6 +293,8 @@ impl Analyzer {
                 by_report: closed.by_report.get(&index),
                 findings: &found,
                 undecided: &undecided,
+                targets,
+                brake,
             };
             let watch = &mut self.policies[index];
             let finding = match closed.finality {
@@ -247,6 +305,11 @@ impl Analyzer {
             };
             if finding.is_none() && !watch.detector.is_conclusive(moment, sight) {
                 undecided.insert(watch.policy.clone());
+            }
+            if let Some(scaler) = watch.detector.scaler() {
+                brake = scaler
+                    .brake_change()
+                    .filter(|_| finding.as_ref().is_some_and(|it| it.symptom == Symptom::Capacity));
             }
             found.extend(finding.map(|finding| (watch.policy.clone(), finding)));
         }
@@ -295,7 +358,8 @@ impl Analyzer {
 
 /// Returns whether a detector's state for the `old` condition is also valid for the `new` one (ANA-W7).
 fn can_keep_state(rules: Rules, old: &Condition, new: &Condition) -> bool {
-    let is_capacity = |condition: &Condition| matches!(condition, Condition::Capacity(_));
+    let is_capacity =
+        |condition: &Condition| matches!(condition, Condition::Capacity(_) | Condition::Goal(_));
     old == new
         || rules.keeps_retuned_capacity_models()
             && is_capacity(old)
@@ -331,7 +395,13 @@ impl PolicyAnalyzer {
                     over: *over,
                 })))
             }
-            Condition::Capacity(model) => ConditionDetector::Capacity(CapacityDetector::new(model)),
+            Condition::Capacity(model) if policy.action.is_none() || !rules.learns_scaling() => {
+                ConditionDetector::Capacity(CapacityDetector::new(model))
+            }
+            Condition::Capacity(_) | Condition::Goal(_) => ConditionDetector::Scaling(Box::new(
+                Scaler::new(policy).expect("genesis validation rejects a goal without an action"),
+            )),
+            Condition::Brake { engages } => ConditionDetector::Brake { engages: *engages },
             Condition::Detection { detection, hold } => {
                 ConditionDetector::Detection(Box::new(AnomalyDetector::new(rules, detection, *hold)))
             }
@@ -350,6 +420,8 @@ impl PolicyAnalyzer {
                 Statistic::Increase,
                 Condition::Conservation { .. }
                 | Condition::Capacity(_)
+                | Condition::Goal(_)
+                | Condition::Brake { .. }
                 | Condition::Detection { .. }
                 | Condition::Expression { .. },
             )
@@ -509,6 +581,15 @@ impl ConditionDetector {
                 let [work, completions, backlog] = [1, 2, 3].map(|index| sight.reading(index));
                 capacity.observe(moment, sight.own, CapacitySide { work, completions, backlog })
             }
+            Self::Scaling(scaler) => scaler.observe(moment, sight),
+            Self::Brake { engages } => {
+                sight.brake.filter(|it| it.engages == *engages).map(|it| DetectedSymptom {
+                    symptom: Symptom::Capacity,
+                    since: moment.now,
+                    observed: Some(Interval::point(it.waits.0)),
+                    against: it.waits.1,
+                })
+            }
             Self::Detection(detection) => detection.observe(moment, sight.own, sight.reading(1), budget),
             Self::Expression(expression) => expression.observe(moment, sight),
         }
@@ -520,7 +601,9 @@ impl ConditionDetector {
         let is_missing =
             |index: usize| matches!(sight.reading(index), IndicatorReading::NoSamples { since: Some(_), .. });
         match self {
-            Self::Threshold(_) | Self::Capacity(_) => (0..=further).any(is_missing),
+            Self::Threshold(_) | Self::Capacity(_) | Self::Scaling(_) | Self::Brake { .. } => {
+                (0..=further).any(is_missing)
+            }
             // Having no samples is normal for the event count, so check only the other series.
             Self::Detection(detection) if detection.counts_events() => (1..=further).any(is_missing),
             Self::Detection(_) => (0..=further).any(is_missing),
@@ -543,7 +626,7 @@ impl ConditionDetector {
             Self::Detection(_) => !value.is_some_and(Interval::is_unbounded),
             Self::Expression(expression) => expression.is_conclusive(moment, sight),
             Self::Absence(absence) => absence.is_conclusive(moment, sight.own),
-            Self::Conservation(_) | Self::Capacity(_) => true,
+            Self::Conservation(_) | Self::Capacity(_) | Self::Scaling(_) | Self::Brake { .. } => true,
         }
     }
 
@@ -551,6 +634,8 @@ impl ConditionDetector {
         match self {
             Self::Threshold(threshold) => threshold.reset(),
             Self::Capacity(capacity) => capacity.reset(),
+            Self::Scaling(scaler) => scaler.reset(),
+            Self::Brake { .. } => {}
             Self::Expression(expression) => expression.reset(),
             Self::Absence(absence) => absence.reset(),
             Self::Conservation(conservation) => conservation.reset(),
@@ -567,6 +652,8 @@ impl ConditionDetector {
             | Self::Absence(_)
             | Self::Conservation(_)
             | Self::Capacity(_)
+            | Self::Scaling(_)
+            | Self::Brake { .. }
             | Self::Expression(_) => true,
         }
     }
@@ -575,9 +662,10 @@ impl ConditionDetector {
         match self {
             Self::Threshold(threshold) => threshold.handle_gap(),
             Self::Capacity(capacity) => capacity.handle_gap(),
+            Self::Scaling(scaler) => scaler.handle_gap(),
             Self::Expression(expression) => expression.handle_gap(),
             // An absence stays active, and the reading itself tracks the length of the silence.
-            Self::Absence(_) => {}
+            Self::Absence(_) | Self::Brake { .. } => {}
             // The missed windows may have contained flows.
             Self::Conservation(conservation) => conservation.reset(),
             Self::Detection(detection) => detection.handle_gap(),

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_documents::{
     finding::{Finding, Interval, Symptom},
     observation::SeriesKey,
+    plan::DesiredState,
     policy::{
         Statistic,
         expression::{Truth, ValueRange as Values},
@@ -17,13 +18,24 @@ use quorate_documents::{
     rules::Rules,
 };
 use quorate_knowledge::windows::merge::PerReportValues;
-use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
+use quorate_types::{Millis, Quantity, TargetId, UnixMillis, WindowIndex};
 
 /// Every series of a closed window, with each statistic merged separately.
 pub(crate) type MergedWindowSeries = BTreeMap<SeriesKey, BTreeMap<Statistic, Interval>>;
 
+/// A function that returns a target's last known state.
+pub type TargetStates<'a> = &'a dyn Fn(&TargetId) -> Option<DesiredState>;
+
+/// A goal's wish to change its brake.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub(crate) struct BrakeChange {
+    pub(crate) engages: bool,
+    /// The wait that jobs can expect at full quality and the allowed wait, in seconds.
+    pub(crate) waits: (Quantity, Quantity),
+}
+
 /// The input of one policy's detector for one window.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub(crate) struct DetectorInput<'a> {
     pub(crate) own: IndicatorReading,
     /// The readings that the detector needs besides that of the policy's main series. Empty if the window
@@ -37,6 +49,9 @@ pub(crate) struct DetectorInput<'a> {
     pub(crate) findings: &'a BTreeMap<String, Finding>,
     /// The policies whose condition could not be decided in this window.
     pub(crate) undecided: &'a BTreeSet<String>,
+    pub(crate) targets: TargetStates<'a>,
+    /// How the last goal that has run on this window wants to change its brake.
+    pub(crate) brake: Option<BrakeChange>,
 }
 
 impl DetectorInput<'_> {

@@ -1,7 +1,8 @@
 //! Analysis: evaluates each policy's condition against the closed windows and produces findings.
 //!
 //! Analysis is a pure, replicated computation. Every replica feeds it the same closed windows in the same
-//! order and holds the same state. It proposes no changes and has no access to targets; planning does that.
+//! order and holds the same state. It proposes no changes; planning does that. It reads only the states of
+//! the pools that it sizes and of their brakes.
 //! Invariant: a [`Threshold`] or [`Absence`] finding holds for every value in the merged interval, so f
 //! replicas alone can neither fabricate a finding nor hide one that all other replicas observe.
 //!
@@ -124,6 +125,42 @@
 //!   period without samples of both arrivals and backlog counts as such a gap. A rate from before a gap adds
 //!   no slots while no job arrives or waits. There is also no upper bound if the first rate was measured over
 //!   more than both 90 s and nine windows.
+//! - **ANA-C11** Under rules 3, the upper bound of the newest recommendation of a capacity model or a goal is the
+//!   pool's floor for five minutes (PLAN-41).
+//!
+//! A goal (rules 3) reads the same series as a capacity model, and also the states of its pool and its brake:
+//!
+//! - **ANA-G1** The arrival rate has a slow and a fast mean, and a variance. Jobs are assumed to start in the order
+//!   of their arrival, so the recent arrivals and the backlog give the deadline of every waiting job.
+//! - **ANA-G2** The job duration is learned separately with the brake off and on. The pool is sized for the longer
+//!   one. Until a job has finished, the duration is the time for which the first jobs have run.
+//! - **ANA-G3** Workers are added if a waiting job would otherwise start late, counting the workers that are still
+//!   starting. The new size also covers the expected arrivals and a margin for their variance.
+//! - **ANA-G4** If jobs may wait for less than the export interval plus the start-up time, the pool also keeps
+//!   workers for the load that arrives in the difference, and spare ones.
+//! - **ANA-G5** Workers are removed once a clearly smaller size has been sufficient for longer than the start-up
+//!   time. That time grows with the number of recent changes. Workers are added for the lower bound of the backlog
+//!   and removed for its upper bound. None are removed while the arrivals or the backlog have no upper bound.
+//! - **ANA-G6** The brake is engaged if jobs would wait too long at full quality with the workers that are ready.
+//!   It is released once those can serve the load at full quality.
+//! - **ANA-G7** If the counters have only baselines and no job duration is known, the pool grows once: to a worker
+//!   for each waiting job, but at most fourfold.
+//!
+//! Under rules 3, a capacity model with an action and a goal both learn about their pool:
+//!
+//! - **ANA-L1** The start-up time is derived from the time at which the finished work rose after an increase.
+//! - **ANA-L2** Throughput is measured only while jobs wait, over at least 30 s, 30 jobs and three job durations.
+//!   Missing samples restart a measurement.
+//! - **ANA-L3** Once a fifth more workers are busy, they helped if the throughput gained at least a third of what
+//!   linear scaling would give. They did not help if it gained less, and the shortfall is too large for chance.
+//!   Workers that have not begun to work after three start-up times, and at least ten minutes, are judged too.
+//!   Further increases never wait for a verdict.
+//! - **ANA-L4** If they did not help, the recommendation is limited to the size that would give the measured
+//!   throughput with linear scaling. The finding's `against` is then the size that the load would need. The limit
+//!   is lifted if the throughput falls with the step back.
+//! - **ANA-L5** After three start-up times, and at least three minutes, the limit is raised by 40%. So it is as soon
+//!   as added workers help or the throughput rises. It ends when the load no longer needs more.
+//! - **ANA-L6** An operator's request, a new target, or a new assumption about the workers resets all of this.
 //!
 //! For the series detectors, which learn what is normal:
 //!
@@ -203,7 +240,10 @@ mod conservation;
 mod detection;
 mod detector_io;
 mod expression;
+mod scaling;
 pub mod series;
 mod threshold;
 
 pub use analyzer::Analyzer;
+pub use detector_io::TargetStates;
+pub use scaling::{GainVerdict, LearnedScaling, ScalingLimit};

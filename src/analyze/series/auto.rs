@@ -121,7 +121,7 @@ impl JumpDetector {
             return DetectorVerdict::QUIET; // AUTO-5
         }
         self.samples += 1;
-        let forecast = previous + self.trend;
+        let forecast = previous + self.trend; // AUTO-1
         // The floor keeps the rounding errors of a perfectly regular series from becoming its scale.
         let verdict = if self.samples >= WARM_UP_SAMPLES && self.scale > 1e-9 * (value.abs() + 1.0) {
             let spikiness = (self.scale / (SPIKY_RATIO * self.mean_error).max(1e-12)).max(1.0);

@@ -99,6 +99,8 @@ pub enum DetectorNotReady {
     /// The capacity model needs a finished job to estimate the job duration.
     #[strum(serialize = "learning")]
     NoFinishedJob,
+    /// The pool is kept below the size that its load needs, because more workers did not help.
+    Bottleneck,
 }
 
 impl DetectorNotReady {
@@ -116,6 +118,9 @@ impl fmt::Display for DetectorNotReady {
                 write!(f, "the detector is warming up ({samples} of {of} samples)")
             }
             Self::NoFinishedJob => f.write_str("no job has finished yet, so the job duration is unknown"),
+            Self::Bottleneck => f.write_str(
+                "more workers did not raise the pool's throughput, so the bottleneck is elsewhere",
+            ),
             Self::Constant => {
                 f.write_str("the series has never changed, so the detector cannot learn its normal variation")
             }
