@@ -18,6 +18,7 @@ pub mod health;
 mod journal_mark;
 mod reporting;
 mod reports;
+mod scaling;
 mod signing_records;
 mod snapshot;
 mod submissions;
@@ -57,6 +58,7 @@ use quorate_knowledge::{
         change::{FoldChange, MergedWindow},
         command::{ControlCommand, EncodedCommand, SharedBody},
     },
+    operator_request::OperatorAction,
 };
 use quorate_monitor::UnseenSources;
 use quorate_plan::{PlanningReport, plan};
@@ -531,7 +533,10 @@ impl Cycle {
         match change {
             FoldChange::WindowClosed(closed) => {
                 let now = self.state.now().unwrap_or(closed.closed_at);
-                let found = self.analyzer.advance(closed, now);
+                let state = &self.state;
+                let targets = |id: &_| Some(state.target(state.genesis().target_index(id)?)?.state);
+                let found = self.analyzer.advance_with_targets(closed, now, &targets);
+                self.record_gains(changes);
                 let cycle = closed.cycle;
                 changes.extend(found.iter().cloned().map(|finding| FoldChange::Found { cycle, finding }));
                 found
@@ -569,6 +574,12 @@ impl Cycle {
                 findings.push(finding.clone());
                 findings
             }
+            FoldChange::OperatorRequestLogged { request, .. } => {
+                if let OperatorAction::Relearn { targets } = &request.request().request {
+                    self.analyzer.relearn(targets);
+                }
+                findings
+            }
             FoldChange::TimeMoved(_)
             | FoldChange::PlanLogged(_)
             | FoldChange::PlanRefused { .. }
@@ -577,7 +588,6 @@ impl Cycle {
             | FoldChange::ReportRefused { .. }
             | FoldChange::EffectSettled { .. }
             | FoldChange::AdviceScored { .. }
-            | FoldChange::OperatorRequestLogged { .. }
             | FoldChange::OperatorRequestRefused { .. }
             | FoldChange::EvidenceRefused { .. }
             | FoldChange::Conduct(_)
@@ -598,7 +608,9 @@ impl Cycle {
         self.state.record_findings(&findings);
         let earlier = self.analyzer.remembered_findings().filter(|finding| finding.window != closed.window);
         let known: Vec<Finding> = findings.iter().chain(earlier).cloned().collect();
-        let planned = plan(&self.state.snapshot(closed), &known);
+        let mut snapshot = self.state.snapshot(closed);
+        snapshot.restraints.floors = self.capacity_floors(snapshot.now);
+        let planned = plan(&snapshot, &known);
         self.planned_count = planned.plans.len();
         let mut plans = Vec::with_capacity(planned.plans.len());
         for plan in planned.plans {

@@ -14,6 +14,7 @@ mod policies;
 mod proposals;
 mod retries;
 mod rollbacks;
+mod scaling;
 #[path = "../../tests/support/transcript.rs"]
 mod transcript;
 

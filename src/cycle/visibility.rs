@@ -131,7 +131,11 @@ fn undecided_reason(policy: &Policy, reading: IndicatorReading) -> Option<Undeci
         Condition::Threshold { enter, .. } => {
             policy.over.is_none() && value.low < *enter && *enter < value.high
         }
-        Condition::Capacity(_) | Condition::Detection { .. } | Condition::Expression { .. } => {
+        Condition::Capacity(_)
+        | Condition::Goal(_)
+        | Condition::Brake { .. }
+        | Condition::Detection { .. }
+        | Condition::Expression { .. } => {
             value.is_unbounded() && policy.indicator.statistic.quantile().is_none()
         }
         Condition::Absence { .. } | Condition::Inactivity { .. } | Condition::Conservation { .. } => false,

@@ -185,6 +185,11 @@ pub enum OperatorAction {
         /// What to do.
         action: ProposalAction,
     },
+    /// Discard what has been learned about the workers of these pools (since rules version 3).
+    Relearn {
+        /// The pools.
+        targets: BTreeSet<TargetId>,
+    },
 }
 
 impl OperatorAction {
@@ -196,6 +201,7 @@ impl OperatorAction {
             Self::Stop { .. } | Self::StopWithDetails { .. } => "stop",
             Self::Proposal { .. } => "proposal",
             Self::Resume { .. } => "resume",
+            Self::Relearn { .. } => "relearn",
             Self::BindAgent { .. } => "bind_agent",
             Self::UnbindAgent { .. } => "unbind_agent",
             Self::ChangeAgents { .. } => "change_agents",
@@ -545,6 +551,7 @@ fn parse(body: &[u8]) -> Result<OperatorRequest, OperatorRequestError> {
         OperatorAction::Stop { targets: TargetSelection::These(names), .. }
         | OperatorAction::StopWithDetails { targets: TargetSelection::These(names), .. }
         | OperatorAction::Resume { targets: TargetSelection::These(names), .. }
+        | OperatorAction::Relearn { targets: names }
         | OperatorAction::ChangeAgents { targets: names, .. }
             if names.is_empty() =>
         {
@@ -579,6 +586,7 @@ fn parse(body: &[u8]) -> Result<OperatorRequest, OperatorRequestError> {
         | OperatorAction::Approve { .. }
         | OperatorAction::Reject { .. }
         | OperatorAction::Conduct { .. }
+        | OperatorAction::Relearn { .. }
         | OperatorAction::Suspend { .. } => Ok(request),
     }
 }
@@ -626,6 +634,9 @@ impl fmt::Display for OperatorAction {
                 if times.is_some() { f.write_str("; change the timing parameters") } else { Ok(()) }
             }
             Self::Conduct { motion } => motion.fmt(f),
+            Self::Relearn { targets } => {
+                write!(f, "reset what was learned about {}", format_truncated_names(targets))
+            }
             Self::Suspend { keyid } => write!(f, "suspend the operator key with keyid {keyid}"),
             Self::WithdrawPolicies {} => f.write_str("withdraw the signature from the pending policy change"),
             Self::Approve { target, plan } => write!(f, "approve plan {plan} for {target}"),

@@ -78,6 +78,8 @@
 //! - **I37** Except for a rollback, the plan's policy is within its schedule until the plan expires. Except for a
 //!   rollback or a notification, the target is not frozen before then. Such an expiry may cut the approval period
 //!   of I30 short.
+//! - **I38** A policy that does not scale the pool removes no slots that the pool's capacity model or goal
+//!   recommends, except with a rollback or a fallback.
 
 mod proposals;
 
@@ -247,6 +249,9 @@ pub enum PlanViolation {
     /// I37: the plan could be applied during a freeze, or outside its policy's schedule.
     #[error("I37: the plan could be applied during a freeze, or outside its policy's schedule")]
     Calendar,
+    /// I38: the plan removes slots that the load needs.
+    #[error("I38: the plan removes slots that the load needs")]
+    NeededByLoad,
 }
 
 /// Checks a plan against every invariant.
@@ -423,6 +428,7 @@ pub fn check_with_context(plan: &Plan, facts: &CheckContext<'_>) -> Result<(), V
         ),
         (PlanViolation::Held, proposals::is_not_held(plan, snapshot)),
         (PlanViolation::Calendar, takes_back || proposals::calendars_allow(plan, named, snapshot)),
+        (PlanViolation::NeededByLoad, named.is_none_or(|policy| leaves_needed_slots(plan, policy, snapshot))),
     ];
     let broken: Vec<PlanViolation> =
         rows.into_iter().filter(|(_, holds)| !holds).map(|(violation, _)| violation).collect();
@@ -711,7 +717,7 @@ fn has_no_planning_blockers(
     target: &Target,
     snapshot: &Snapshot<'_>,
 ) -> bool {
-    let PlanningBlockers { targets, halts, answered, proposals: _ } = &snapshot.restraints;
+    let PlanningBlockers { targets, halts, answered, proposals: _, floors: _ } = &snapshot.restraints;
     let is_halted = policy
         .and_then(|it| it.name.split_once('@'))
         .is_some_and(|(template, _)| halts.contains_key(template));
@@ -878,6 +884,15 @@ fn may_fall_back(plan: &Plan, policy: &Policy, state: &TargetState, snapshot: &S
             && snapshot.now.since(logged.at) < Millis::from_secs(3600)
     });
     is_nearer && !was_there
+}
+
+fn leaves_needed_slots(plan: &Plan, policy: &Policy, snapshot: &Snapshot<'_>) -> bool {
+    let (_, taken) = amounts_added_and_removed(plan.preconditions.state, plan.desired);
+    let needed = snapshot.restraints.floors.get(&plan.target).map(|floor| floor.slots);
+    taken == 0
+        || matches!(plan.reason, PlanReason::Rollback | PlanReason::Fallback)
+        || policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Scale)
+        || plan.desired.numeric_value() >= needed
 }
 
 fn is_within_policy_step(plan: &Plan, controls: &PolicyControls) -> bool {

@@ -13,7 +13,10 @@ use quorate_documents::{
     plan::{DesiredState, PlanReason},
     policy::{ActionKind, DirectionLimits, DirectionState, PolicyAction, TargetKind, notification_name},
 };
-use quorate_knowledge::windows::snapshot::{RecentPlan, TargetState};
+use quorate_knowledge::windows::{
+    restraints::CapacityFloor,
+    snapshot::{RecentPlan, TargetState},
+};
 use quorate_types::{Quantity, UnixMillis};
 
 /// The inputs from which a policy's change is computed.
@@ -24,6 +27,8 @@ pub(crate) struct ChangeContext<'a> {
     pub(crate) target: &'a TargetState,
     /// The finding that the policy acts on.
     pub(crate) finding: &'a Finding,
+    /// The size below which this policy may not take the pool (PLAN-41).
+    pub(crate) floor: Option<&'a CapacityFloor>,
 }
 
 /// Returns the state to which a policy would change its target, and the limit that reduced the change, if
@@ -217,7 +222,13 @@ fn step_toward_requested(
     if !(min..=max).contains(&amount) {
         return Err(HoldReason::OutOfBounds); // PLAN-5
     }
-    let wanted = requested_amount(action.change, amount, start.finding.observed);
+    let requested = requested_amount(action.change, amount, start.finding.observed);
+    let wanted = requested.max(start.floor.map_or(i64::MIN, |floor| floor.slots.min(amount).into()));
+    if let Some(CapacityFloor { policy, .. }) =
+        start.floor.filter(|_| requested < wanted && wanted == i64::from(amount))
+    {
+        return Err(HoldReason::NeededByLoad { by: policy.clone() }); // PLAN-41
+    }
     let (course, direction) = match wanted.cmp(&i64::from(amount)) {
         std::cmp::Ordering::Greater => (ChangeDirection::Up, &controls.up),
         std::cmp::Ordering::Less => (ChangeDirection::Down, &controls.down),
@@ -240,6 +251,8 @@ fn step_toward_requested(
     check_direction(course, direction, start)?;
     let limit = if to == min || to == max {
         ChangeLimit::Bounds
+    } else if reached == wanted {
+        ChangeLimit::Load
     } else if left < own {
         ChangeLimit::SlotsPerHour
     } else if own < max_step {
@@ -247,7 +260,7 @@ fn step_toward_requested(
     } else {
         ChangeLimit::TargetStep
     };
-    Ok((to, (reached != wanted).then_some(limit)))
+    Ok((to, (reached != requested).then_some(limit)))
 }
 
 /// Returns how many slots remain in the policy's hourly budget for this direction (PLAN-19).

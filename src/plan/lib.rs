@@ -113,6 +113,8 @@
 //!   lasts, or while the earlier state is being restored.
 //! - **PLAN-40** The plan that restores the earlier state is a rollback, so only a stop delays it, or metrics
 //!   that contradict the target's state.
+//! - **PLAN-41** Under rules 3, a policy that does not scale a pool takes it no lower than the size that the pool's
+//!   capacity model or goal recommends, if that one may act. Rollbacks, fallbacks and proposals are exempt.
 //!
 //! The report has one line for each policy, in genesis order, whether or not the policy acted.
 

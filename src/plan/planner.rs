@@ -1,4 +1,4 @@
-//! The planner, which turns findings into plans (rules PLAN-1 to PLAN-40).
+//! The planner, which turns findings into plans (rules PLAN-1 to PLAN-41).
 //!
 //! It does not have the final say on whether a plan is allowed: the checker verifies every limit again from
 //! the plan's own fields. Invariant: there is at most one plan per target.
@@ -297,7 +297,9 @@ impl<'a> CyclePlanner<'a> {
         let now = self.snapshot.now;
         check_cooldowns(self.snapshot, policy, action, target, state)?;
         self.check_blast_radius(policy, action)?;
-        let start = ChangeContext { now, policy: &policy.name, target: state, finding };
+        let is_exempt = action.change == ActionKind::Scale || reason == PlanReason::Fallback;
+        let floor = self.snapshot.restraints.floors.get(&target.id).filter(|_| !is_exempt);
+        let start = ChangeContext { now, policy: &policy.name, target: state, finding, floor };
         let (desired, limited_by) = match reason {
             PlanReason::Fallback => fallback_state(action, &target.kind, start)?,
             PlanReason::Threshold
@@ -627,6 +629,8 @@ fn build_plan_verification(
             Condition::Absence { .. }
             | Condition::Inactivity { .. }
             | Condition::Capacity(_)
+            | Condition::Goal(_)
+            | Condition::Brake { .. }
             | Condition::Detection { .. },
         ) => (VerifyOp::Present, Quantity::ZERO),
         (_, Condition::Expression { .. }) => (VerifyOp::Ended, Quantity::ZERO),

@@ -113,6 +113,8 @@ pub enum ChangeLimit {
     PolicyStep,
     /// The remainder of the policy's hourly slot budget in this direction.
     SlotsPerHour,
+    /// The size that the pool's capacity model or goal recommends.
+    Load,
 }
 
 /// The reason why a policy runs in shadow mode, in which its plans are reported but never applied.
@@ -320,6 +322,11 @@ pub enum HoldReason {
     /// The policy's event count reaches its threshold only by including events that a plan or a manual change
     /// has already responded to.
     Answered,
+    /// The slots that the policy would remove are needed for the load.
+    NeededByLoad {
+        /// The policy whose capacity model or goal needs them.
+        by: String,
+    },
     /// A proposal holds the target, or is changing it.
     Proposal {
         /// A description of the proposal and its state.
@@ -389,6 +396,7 @@ const fn limit_suffix(limited_by: Option<ChangeLimit>) -> &'static str {
         Some(ChangeLimit::Bounds) => ", limited by the target's bounds",
         Some(ChangeLimit::TargetStep) => ", limited by the target's maximum step",
         Some(ChangeLimit::PolicyStep) => ", limited by the policy's maximum step",
+        Some(ChangeLimit::Load) => ", limited by the slots that the load needs",
         Some(ChangeLimit::SlotsPerHour) => ", limited by the policy's `up_per_hour` or `down_per_hour`",
     }
 }
@@ -577,6 +585,9 @@ impl fmt::Display for HoldReason {
                 "the events counted since the target's last change are too few to reach the policy's \
                      threshold again",
             ),
+            Self::NeededByLoad { by } => {
+                write!(f, "according to policy {by}, the load may need all of the slots")
+            }
             Self::Proposal { proposal } => f.write_str(proposal),
             Self::Frozen { calendar, .. } => write!(f, "calendar {calendar} freezes the target"),
             Self::NotScheduled { calendar, during, .. } => {

@@ -13,6 +13,7 @@ use quorate_documents::{
     fixtures::{agent_key, operator_keys, target},
     genesis::Genesis,
     head::Mode,
+    observation::WindowSummary,
     plan::{DesiredState, Plan, PlanReason},
     receipt::ReceiptOutcome,
     rules::Rules,
@@ -27,7 +28,7 @@ use quorate_knowledge::{
 };
 use quorate_types::{Digest, Millis, SecretKey, UnixMillis};
 
-const ANA: usize = 0;
+pub(super) const ANA: usize = 0;
 const BEA: usize = 1;
 const BOB: usize = 2;
 const BOT: usize = 3;
@@ -71,8 +72,8 @@ fn change(from: u32, to: u32, hold_s: Option<u64>) -> ProposedChange {
 }
 
 /// A cluster with one pool, whose agent applies every plan unless `outcome` says otherwise.
-struct PoolFixture {
-    cluster: CycleTestCluster,
+pub(super) struct PoolFixture {
+    pub(super) cluster: CycleTestCluster,
     genesis: Genesis,
     window: u64,
     counter: u64,
@@ -81,7 +82,7 @@ struct PoolFixture {
 
 impl PoolFixture {
     /// Starts a cluster whose policy file is [`POOL`] followed by `more`.
-    fn new(more: &str) -> Self {
+    pub(super) fn new(more: &str) -> Self {
         let genesis = parse_genesis(more);
         let (cluster, outcome) = (CycleTestCluster::from_genesis(&genesis), Some(ReceiptOutcome::Applied {}));
         let mut pool = Self { cluster, genesis, window: FIRST_WINDOW, counter: 0, outcome };
@@ -89,25 +90,26 @@ impl PoolFixture {
         pool
     }
 
-    /// Runs some windows, and returns their plans. One replica restarts from a snapshot before each.
+    /// Runs some windows, and returns their plans.
     fn run(&mut self, windows: u64, backlog: i64) -> Vec<Plan> {
-        let mut plans = Vec::new();
-        for _ in 0..windows {
-            let mut restored = cycle_for_genesis(&self.genesis, &Arc::clone(&self.cluster.committee), 3);
-            restored.install(&self.cluster.cycles[0].snapshot()).expect("the snapshot is this cluster's");
-            self.cluster.cycles[3] = restored;
-            let plan = self.cluster.run_window(self.window, &summary_with_backlog(backlog));
-            (self.window, self.counter) = (self.window + 1, self.counter + 1);
-            if let Some((plan, outcome)) = plan.as_ref().zip(self.outcome.clone()) {
-                self.cluster.commit_receipt(plan, self.counter, outcome);
-            }
-            plans.extend(plan);
+        (0..windows).filter_map(|_| self.run_window(&summary_with_backlog(backlog))).collect()
+    }
+
+    /// Restarts one replica from a snapshot, runs a window, and returns its plan.
+    pub(super) fn run_window(&mut self, summary: &WindowSummary) -> Option<Plan> {
+        let mut restored = cycle_for_genesis(&self.genesis, &Arc::clone(&self.cluster.committee), 3);
+        restored.install(&self.cluster.cycles[0].snapshot()).expect("the snapshot is this cluster's");
+        self.cluster.cycles[3] = restored;
+        let plan = self.cluster.run_window(self.window, summary);
+        (self.window, self.counter) = (self.window + 1, self.counter + 1);
+        if let Some((plan, outcome)) = plan.as_ref().zip(self.outcome.clone()) {
+            self.cluster.commit_receipt(plan, self.counter, outcome);
         }
         assert_eq!(
             self.cluster.cycles[3].snapshot_root_digest(),
             self.cluster.cycles[0].snapshot_root_digest()
         );
-        plans
+        plan
     }
 
     /// Like [`Self::run`], but returns only each plan's reason and number of slots.
@@ -117,7 +119,7 @@ impl PoolFixture {
     }
 
     /// Commits a request, and returns its digest or the reason for its refusal.
-    fn request(&mut self, signer: usize, request: OperatorAction) -> Result<Digest, String> {
+    pub(super) fn request(&mut self, signer: usize, request: OperatorAction) -> Result<Digest, String> {
         self.counter += 1;
         let (committee, expires_at) =
             (&self.cluster.committee, UnixMillis::new(self.window * 10_000).plus(REQUEST_LIFETIME));

@@ -173,8 +173,8 @@ pub(super) fn compare_symptom(
         | (Condition::Expression { .. }, None)
         // A conservation check has no action.
         | (Condition::Conservation { .. }, _)
-        // A capacity model has no threshold to return to. Its next recommendation serves as the judgement.
-        | (Condition::Capacity(_), _)
+        // A recommendation has no threshold to return to. Added workers are judged by their gain (FOLD-E12).
+        | (Condition::Capacity(_) | Condition::Goal(_) | Condition::Brake { .. }, _)
         // A detector's baseline adapts to the observed values, so there is no fixed reference.
         | (Condition::Detection { .. }, _) => PlanEffect::Inconclusive,
     }

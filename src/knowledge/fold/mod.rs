@@ -290,6 +290,8 @@
 //!   five minutes before the request's expiry if that is later.
 //! - **FOLD-O27** When a window closes, each stop whose end has passed is removed. Other operators' stops stay.
 //!   Unlike a resume, this clears no failures.
+//! - **FOLD-O28** A request to relearn needs the right to resume its targets, and a policy must scale each of them.
+//!   Analysis applies it (ANA-L6).
 //!
 //! # Proposals (rules 3)
 //!
@@ -468,6 +470,9 @@
 //!   have taken effect before its agent reported it.
 //! - **FOLD-E11** Under rules 3, a pause by a policy that counts events is never evaluated as worse, because
 //!   work that was already running may still fail.
+//! - **FOLD-E12** Under rules 3, an applied plan of a capacity model or a goal that added workers gets the verdict
+//!   of analysis (ANA-L3) as its effect. It is inconclusive if another plan follows first, or after 30 minutes. It
+//!   is never rolled back, and causes no backoff.
 //!
 //! # Evidence
 //!
@@ -504,6 +509,7 @@ mod claim;
 pub mod conduct;
 mod effect;
 mod epoch_context;
+mod gain;
 mod next_root;
 mod offences;
 mod operations;

@@ -28,6 +28,7 @@ use crate::{
 };
 use quorate_documents::{
     genesis::Genesis,
+    policy::ActionKind,
     policy::Target,
     root::{Operator, Operators},
     rules::Rules,
@@ -82,6 +83,7 @@ pub(super) fn check_supported_by_rules(
     let action = &request.request().request;
     if matches!(action, OperatorAction::ChangeAgents { .. }) && !rules.changes_agents_in_bulk()
         || matches!(action, OperatorAction::Conduct { .. }) && !rules.tracks_conduct()
+        || matches!(action, OperatorAction::Relearn { .. }) && !rules.learns_scaling()
         || matches!(action, OperatorAction::Suspend { .. }) && !rules.authenticates_by_key()
         || matches!(action, OperatorAction::StopWithDetails { .. } | OperatorAction::Proposal { .. })
             && !rules.accepts_proposals()
@@ -237,6 +239,7 @@ impl OperatorState {
             OperatorAction::Conduct { .. }
             | OperatorAction::Suspend { .. }
             | OperatorAction::Proposal { .. } => Ok(()),
+            OperatorAction::Relearn { targets } => check_pools_are_scaled(targets, parties.genesis),
             OperatorAction::WithdrawPolicies {} => self.policies.check_can_withdraw(operator.key.id()),
             OperatorAction::Approve { target, plan } => {
                 self.check_approval(target, *plan, operator, parties, None).map(drop)
@@ -349,6 +352,9 @@ impl OperatorState {
             }
             OperatorAction::Conduct { .. } | OperatorAction::Proposal { .. } => {
                 verdict.map(|()| RequestEffects::default())
+            }
+            OperatorAction::Relearn { targets } => {
+                check_pools_are_scaled(targets, parties.genesis).map(|()| RequestEffects::default())
             }
             OperatorAction::Suspend { keyid } => {
                 self.suspended.insert(*keyid);
@@ -698,6 +704,18 @@ fn target_indexes(
                 genesis.target_index(name).ok_or_else(|| OperatorRefusal::UnknownTarget(name.clone()))
             })
             .collect(),
+    }
+}
+
+/// Checks that a policy sizes each of these targets, because only such a policy learns (FOLD-O28).
+fn check_pools_are_scaled(targets: &BTreeSet<TargetId>, genesis: &Genesis) -> Result<(), OperatorRefusal> {
+    let actions = genesis.policies.iter().filter_map(|policy| policy.action.as_ref());
+    let scaled: BTreeSet<&TargetId> =
+        actions.filter(|it| it.change == ActionKind::Scale).map(|it| &it.target).collect();
+    match targets.iter().find(|target| !scaled.contains(target)).cloned() {
+        Some(target) if genesis.target(&target).is_none() => Err(OperatorRefusal::UnknownTarget(target)),
+        Some(target) => Err(OperatorRefusal::NotScaled(target)),
+        None => Ok(()),
     }
 }
 

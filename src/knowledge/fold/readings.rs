@@ -42,7 +42,7 @@ pub(super) fn increase_modes(policies: &[Policy]) -> impl Iterator<Item = Increa
         Condition::Threshold { .. } | Condition::Expression { .. } if policy.over.is_none() => {
             IncreaseMode::Newest
         }
-        Condition::Capacity(_) => IncreaseMode::Rate,
+        Condition::Capacity(_) | Condition::Goal(_) | Condition::Brake { .. } => IncreaseMode::Rate,
         Condition::Threshold { .. }
         | Condition::Expression { .. }
         | Condition::Absence { .. }

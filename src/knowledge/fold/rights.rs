@@ -51,6 +51,7 @@ pub(super) fn check_rights(
             (RequestKind::Stop, named_targets(targets))
         }
         OperatorAction::Resume { targets, .. } => (RequestKind::Resume, named_targets(targets)),
+        OperatorAction::Relearn { targets } => (RequestKind::Resume, targets.iter().collect()),
         OperatorAction::Approve { target, .. } => (RequestKind::Approve, vec![target]),
         OperatorAction::Reject { target, .. } => (RequestKind::Reject, vec![target]),
         OperatorAction::BindAgent { target, .. } | OperatorAction::UnbindAgent { target, .. } => {

@@ -37,6 +37,7 @@ use super::{
     windows::OpenWindows,
 };
 use crate::{
+    log::change::{PlanEffect, TargetUpdate},
     log::{
         change::{FoldChange, MergedWindow},
         command::{ControlCommand, SharedBody},
@@ -258,6 +259,19 @@ impl ReplicatedState {
         let indicator = self.genesis.policy_index(policy)?;
         let seen = recent_values_lookup(&self.histories)(indicator); // FOLD-E3
         self.targets.record_shadow_plan(index, policy, advice, seen)
+    }
+
+    /// Records whether the workers that were last added to a pool raised its throughput. `limit` is the best
+    /// known size if they did not (FOLD-E12).
+    pub fn record_gain(&mut self, target: &TargetId, limit: Option<u32>, changes: &mut Vec<FoldChange>) {
+        let effect = if limit.is_some() { PlanEffect::Worse } else { PlanEffect::Better };
+        let index = self.genesis.target_index(target);
+        changes.extend(index.and_then(|index| self.targets.record_gain(index, effect, &self.genesis)));
+        let report = |size| FoldChange::Target {
+            target: target.clone(),
+            fact: Box::new(TargetUpdate::Bottleneck(size)),
+        };
+        changes.extend(limit.map(report));
     }
 
     /// Returns the state of the target at this index in the genesis.
@@ -490,6 +504,7 @@ impl ReplicatedState {
                     | OperatorAction::UnbindAgent { .. }
                     | OperatorAction::ChangeAgents { .. }
                     | OperatorAction::Reject { .. }
+                    | OperatorAction::Relearn { .. }
                     | OperatorAction::ChangePolicies { .. }
                     | OperatorAction::WithdrawPolicies {} => {}
                 }

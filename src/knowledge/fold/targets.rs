@@ -391,6 +391,7 @@ impl TargetTable {
             record.record_effect(&pending, PlanEffect::Inconclusive, genesis); // FOLD-E4
             build_plan_effect_change(&plan.target, &pending, PlanEffect::Inconclusive)
         });
+        let superseded = superseded.or_else(|| record.settle_gain(PlanEffect::Inconclusive, genesis));
         record.state.failed = None; // FOLD-E5
         if plan.reason != PlanReason::Rollback {
             record.unapplied_rollbacks = 0;
@@ -547,6 +548,11 @@ impl TargetTable {
         for (index, (record, target)) in self.records.iter_mut().zip(&genesis.targets).enumerate() {
             let permit = operations.target(index);
             let is_due = record.evaluation_due_at(permit).is_some_and(|due| end >= due);
+            if is_due {
+                record.await_gain(end, genesis);
+            } else if record.tracking.awaits_gain_until.is_some_and(|until| end >= until) {
+                changes.extend(record.settle_gain(PlanEffect::Inconclusive, genesis));
+            }
             let Some(pending) = record.pending.take_if(|_| is_due) else { continue };
             let plan = record
                 .newest
@@ -571,6 +577,19 @@ impl TargetTable {
             changes.push(build_plan_effect_change(&target.id, &pending, effect));
         }
         changes
+    }
+
+    /// Settles the effect of a target's newest plan, if that plan added workers (FOLD-E12).
+    pub(super) fn record_gain(
+        &mut self,
+        index: usize,
+        effect: PlanEffect,
+        genesis: &Genesis,
+    ) -> Option<FoldChange> {
+        let record = self.records.get_mut(index)?;
+        record.await_gain(UnixMillis::ZERO, genesis);
+        self.changing = None;
+        record.settle_gain(effect, genesis)
     }
 
     /// Updates the target records after a policy change (FOLD-F3 and FOLD-F4). Returns an inconclusive effect

@@ -36,6 +36,8 @@ pub(super) struct TargetTrackingState {
     /// The time of the newest plan that a manual change undid. It is stored so that a plan that is reverted
     /// in several steps counts as undone only once.
     pub(super) undone: Option<UnixMillis>,
+    /// The time until which the newest plan waits for the measurement of its gain (FOLD-E12).
+    pub(super) awaits_gain_until: Option<UnixMillis>,
 }
 
 /// A record that a target's newest plan was withdrawn because it had no receipt. An agent may still have

@@ -194,6 +194,8 @@ pub enum TargetUpdate {
     PlanFrozen(CycleNumber, String),
     /// A proposal was accepted, or has reached another state.
     Proposal(Box<Proposal>),
+    /// More workers did not raise the pool's throughput, so its size is limited to this number until the next probe.
+    Bottleneck(u32),
 }
 
 /// One state change caused by a committed command.

@@ -302,6 +302,9 @@ pub enum OperatorRefusal {
         /// That operator's owner.
         owner: String,
     },
+    /// The target is not a pool that a goal or a capacity model sizes.
+    #[error("nothing is learned about {0}, because no goal or capacity model scales it")]
+    NotScaled(TargetId),
 }
 
 impl OperatorRefusal {

@@ -24,6 +24,17 @@ pub struct PlanningBlockers {
     pub answered: BTreeSet<String>,
     /// The proposals that take precedence over policies.
     pub proposals: ProposalInputs,
+    /// The sizes below which policies may not take pools (PLAN-41).
+    pub floors: BTreeMap<TargetId, CapacityFloor>,
+}
+
+/// The size that a pool's load needs.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct CapacityFloor {
+    /// The policy whose capacity model or goal recommends the size.
+    pub policy: String,
+    /// The size.
+    pub slots: u32,
 }
 
 /// What the planner needs to know about proposals.

@@ -209,6 +209,8 @@ impl ReplicatedState {
             | Condition::Inactivity { .. }
             | Condition::Conservation { .. }
             | Condition::Capacity(_)
+            | Condition::Goal(_)
+            | Condition::Brake { .. }
             | Condition::Detection { .. } => None,
         });
         compared.collect()

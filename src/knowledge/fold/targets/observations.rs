@@ -187,6 +187,7 @@ impl TargetTable {
             targets: tracked.collect(),
             halts: self.setbacks.halts.clone(),
             proposals: ProposalInputs::default(),
+            floors: BTreeMap::new(),
             answered: spans.policies_with_handled_events(genesis, answered_until).collect(),
         }
     }

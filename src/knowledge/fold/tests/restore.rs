@@ -219,7 +219,7 @@ fn a_fully_populated_state_round_trips() {
 fn each_state_format_has_a_distinct_version() {
     let pinned = [
         (Rules::Two, 17, "8f93f6624209a71ea7a048eb0d57b277e3830e07113700170d8ca44bbe33f785"),
-        (Rules::Three, 21, "ac8adddf6c8ef2f4e8bbf30d488cffd7892d98cd860ad7fd7e79697848cfb32c"),
+        (Rules::Three, 21, "536adde40369a515496c301af57dc4de44ffc96b38d894fb915bbe7807baa987"),
     ];
     for (rules, version, digest) in pinned {
         let advice = "the state encoding changed: increase its version (unless only the sample state changed), then \

@@ -356,3 +356,23 @@ fn a_finding_from_an_earlier_window_does_not_change_a_pool() {
     assert_eq!(plan(&snapshot, &[own("backlog"), finding("backlog", Symptom::Threshold)]), alone);
     assert_eq!(alone.plans.len(), 1);
 }
+
+#[test]
+fn a_rule_removes_no_slots_that_the_load_needs() {
+    use quorate_knowledge::windows::restraints::CapacityFloor;
+    let genesis = genesis(vec![target("pool", POOL)], vec![policy("idle", "pool", ActionKind::AddSlots(-3))]);
+    let (mut snapshot, findings) = (snapshot(&genesis), [finding("idle", Symptom::Threshold)]);
+    with_targets_in_state(slots_state(8))(&mut snapshot);
+    let unlimited = plan(&snapshot, &findings).plans.remove(0);
+    for (slots, expected) in [
+        (5, fired_decision(slots_state(8), slots_state(5), None)),
+        (7, fired_decision(slots_state(8), slots_state(7), Some(ChangeLimit::Load))),
+        (9, held_decision(HoldReason::NeededByLoad { by: "load".to_owned() })),
+    ] {
+        snapshot.restraints.floors =
+            [(unlimited.target.clone(), CapacityFloor { policy: "load".to_owned(), slots })].into();
+        assert_eq!(decisions(plan(&snapshot, &findings)), [expected]);
+        let refused = check(&unlimited, &snapshot, &findings).err();
+        assert_eq!(refused, (slots > 5).then(|| vec![PlanViolation::NeededByLoad]));
+    }
+}

@@ -1,0 +1,54 @@
+//! Passes what analysis has learned about pools to the fold, the planner and observers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::Cycle;
+use quorate_analyze::LearnedScaling;
+use quorate_documents::policy::{ActionKind, Policy, PolicyMode};
+use quorate_knowledge::{log::change::FoldChange, windows::restraints::CapacityFloor};
+use quorate_types::{TargetId, UnixMillis};
+
+impl Cycle {
+    /// Returns what the policy at `index` has learned about its pool, if it sizes one.
+    #[must_use]
+    pub fn learned_scaling(&self, index: usize) -> Option<LearnedScaling> {
+        self.analyzer.learned_scaling(index)
+    }
+
+    /// Records the verdicts on added workers that the newest window produced (FOLD-E12).
+    pub(crate) fn record_gains(&mut self, changes: &mut Vec<FoldChange>) {
+        for verdict in self.analyzer.gain_verdicts() {
+            self.state.record_gain(&verdict.target, verdict.limit, changes);
+        }
+    }
+
+    /// Returns the size that each pool's load needs, for the pools that another policy can shrink (PLAN-41). A
+    /// model that may not act now has no say.
+    pub(crate) fn capacity_floors(&self, now: UnixMillis) -> BTreeMap<TargetId, CapacityFloor> {
+        let genesis = self.state.genesis();
+        let actions = genesis.policies.iter().filter_map(|policy| policy.action.as_ref());
+        let shrunk: BTreeSet<&TargetId> = actions
+            .filter(|it| matches!(it.change, ActionKind::AddSlots(..0) | ActionKind::SetSlots(_)))
+            .map(|it| &it.target)
+            .collect();
+        let is_scheduled = |policy: &Policy| {
+            genesis.governance.schedule_for(&policy.name).is_none_or(|schedule| {
+                let calendar = genesis.governance.calendars.get(&schedule.calendar);
+                calendar.and_then(|it| it.contains(now)) == Some(schedule.is_during)
+            })
+        };
+        let mut floors = BTreeMap::<TargetId, CapacityFloor>::new();
+        for (index, policy) in genesis.policies.iter().enumerate() {
+            if let Some(action) = &policy.action
+                && let Some(slots) = self.analyzer.capacity_floor(index, now)
+                && action.controls.mode == PolicyMode::Act
+                && shrunk.contains(&action.target)
+                && is_scheduled(policy)
+                && floors.get(&action.target).is_none_or(|other| other.slots < slots)
+            {
+                floors.insert(action.target.clone(), CapacityFloor { policy: policy.name.clone(), slots });
+            }
+        }
+        floors
+    }
+}
