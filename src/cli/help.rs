@@ -14,7 +14,7 @@ const COMMAND_GROUPS: [(&str, &[&str]); 6] = [
         "Everyday commands",
         &[
             "status", "why", "history", "review", "propose", "proposal", "proposer", "plan", "policy",
-            "stop", "resume", "targets",
+            "stop", "resume", "relearn", "targets",
         ],
     ),
     ("Try it out", &["dev", "backtest", "hazards", "analyze", "replay-otlp", "inspect-otlp"]),

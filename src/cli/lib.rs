@@ -84,6 +84,7 @@ enum CliCommand {
     Proposer(Box<operate::proposal::ProposerArgs>),
     Stop(Box<stop::StopArgs>),
     Resume(Box<resume::ResumeArgs>),
+    Relearn(Box<operate::relearn::RelearnArgs>),
     #[command(hide = true)]
     Plans(plans::PlanListArgs),
     Plan(plan::PlanArgs),
@@ -156,6 +157,7 @@ fn dispatch(command: CliCommand, output: CliOutput) -> Result<ExitCode, Failure>
         CliCommand::Propose(arguments) => run_async(operate::propose::run(*arguments, output)),
         CliCommand::Proposal(arguments) => run_async(operate::proposal::run(*arguments, output)),
         CliCommand::Proposer(arguments) => run_async(operate::proposal::run_proposer(*arguments, output)),
+        CliCommand::Relearn(arguments) => run_async(operate::relearn::run(*arguments, output)),
         CliCommand::Stop(arguments) => run_async(stop::run(*arguments, output)),
         CliCommand::Resume(arguments) => run_async(resume::run(*arguments, output)),
         CliCommand::Plans(arguments) => run_async(plans::run(arguments, output)),

@@ -239,6 +239,23 @@ impl ChainWalk<'_> {
     }
 
     fn explain_hold(&mut self, why: &HoldReason, action: &PolicyAction) -> Box<Obstacle> {
+        if let Some(limit) = self
+            .cycle
+            .learned_scaling(self.index)
+            .and_then(|it| it.limit)
+            .filter(|_| *why == HoldReason::Noop)
+        {
+            let detail = format!(
+                "more than {} workers did not raise the throughput; a few more are tried at {}",
+                limit.size,
+                crate::text::format_time(limit.probe_at)
+            );
+            return Obstacle::new((Link::Learned, StepState::Blocked), "bottleneck", "the bottleneck is elsewhere", detail)
+                .next(format!(
+                    "check what the workers share, such as a database; `quorate relearn --target {}` lifts the limit now",
+                    action.target
+                ));
+        }
         let mut obstacle = holds::obstacle(why, self.policy, action);
         self.pass_limits(holds::passed_limit_checks(why), obstacle.step.link);
         let is_after_plan = matches!(obstacle.step.link, Link::Cooldown | Link::Effect | Link::Approval)

@@ -47,6 +47,8 @@ impl Evaluation {
             .filter_map(|finding| Some((genesis.policy_index(finding.policy.as_deref()?)?, finding.clone())));
         let unready = cycle
             .unready_detectors()
+            // The chain reports a bottleneck after the finding.
+            .filter(|(_, by, _)| *by != "bottleneck")
             .filter_map(|(policy, _, why)| Some((genesis.policy_index(policy)?, why)));
         let mut this = Self {
             window: window.without_series(),

@@ -82,6 +82,8 @@ pub enum Link {
     Series,
     /// The replicas' values are precise enough to decide the condition.
     Reading,
+    /// What the policy has learned about its pool's workers allows the size that the load needs.
+    Learned,
     /// The condition holds, and has held for long enough.
     Condition,
     /// The policy's witnesses confirm the symptom.

@@ -28,6 +28,7 @@ pub(crate) fn passed_limit_checks(why: &Hold) -> usize {
     } else if matches!(
         why,
         Hold::Noop
+            | Hold::NeededByLoad { .. }
             | Hold::Told
             | Hold::DeadBand { .. }
             | Hold::UpPaused
@@ -158,6 +159,8 @@ pub(crate) fn obstacle(why: &Hold, policy: &Policy, action: &PolicyAction) -> Bo
             };
             Obstacle::new((Link::Change, Quiet), "no_change", "there is nothing to change", detail)
         }
+        Hold::NeededByLoad { by } => new(Link::Change, Quiet, "needed_by_load", "the load needs the slots")
+            .next(format!("see `quorate why {by}`")),
         Hold::Proposal { .. } => new(Link::Target, Waiting, "proposal", "a proposal holds its target")
             .next(format!("see `quorate proposal list --target {target}`")),
         Hold::Frozen { until, .. } => {

@@ -11,7 +11,7 @@ use quorate_documents::{
     },
     reading::IndicatorReading,
 };
-use quorate_types::{Millis, UnixMillis, Utc};
+use quorate_types::{Millis, Quantity, UnixMillis, Utc};
 
 /// Escapes every character that could control a terminal, start a new line or reorder the text around it.
 #[must_use]
@@ -121,11 +121,17 @@ pub fn describe_symptom(policy: &Policy, finding: &Finding) -> String {
     if let Some(schedule) = policy.calendar_condition().filter(|_| finding.symptom == Symptom::Threshold) {
         return format!("it is {schedule}");
     }
-    let since = format_time(finding.since);
-
+    let (since, against) = (format_time(finding.since), finding.against.unwrap_or(Quantity::ZERO));
     match (&policy.condition, finding.symptom, finding.observed) {
         (_, Symptom::Blind, _) => format!("no usable reading since {since}, so the fallback is due"),
         (_, Symptom::Absence, _) => format!("no activity since {since}"),
+        (Condition::Brake { engages }, Symptom::Capacity, Some(wait)) => format!(
+            "at full quality, jobs would wait {wait} s, which is {} the goal of {against} s",
+            if *engages { "above" } else { "well within" }
+        ),
+        (_, Symptom::Capacity, Some(slots)) if against > Quantity::ZERO => {
+            format!("the load needs {against} slots, but more than {slots} are not known to help")
+        }
         (_, Symptom::Capacity, Some(slots)) => format!("the load needs {slots} slots"),
         (Condition::Threshold { side, enter, leave, .. }, Symptom::Threshold, Some(value)) => match side {
             ThresholdSide::Above if value.low >= *enter => format!("{value} >= {enter}"),
@@ -199,6 +205,15 @@ pub fn describe_condition(condition: &Condition) -> String {
                 "enough slots for the load at a utilization of {whole}.{thousandths:03}, and enough to \
                      drain the backlog within {drain}"
             )
+        }
+        Condition::Goal(goal) => {
+            format!("enough slots for every job to start within {}", format_duration(goal.wait))
+        }
+        Condition::Brake { engages: true } => {
+            "jobs would wait longer than the goal allows, and the brake is off".to_owned()
+        }
+        Condition::Brake { engages: false } => {
+            "the brake is on, and the ready workers can serve the load at full quality".to_owned()
         }
         Condition::Detection { detection, hold } => {
             let hold = if *hold == Millis::ZERO {

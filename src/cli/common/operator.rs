@@ -314,6 +314,7 @@ impl OperatorSession {
             | OperatorAction::ChangePolicies { .. }
             | OperatorAction::Conduct { .. }
             | OperatorAction::Suspend { .. }
+            | OperatorAction::Relearn { .. }
             | OperatorAction::Proposal { .. }
             | OperatorAction::WithdrawPolicies {} => Vec::new(),
         };

@@ -5,6 +5,7 @@ pub(super) mod operator;
 pub mod policy;
 pub(super) mod proposal;
 pub(crate) mod propose;
+pub mod relearn;
 pub(crate) mod replica;
 pub mod resume;
 pub(super) mod review;

@@ -46,6 +46,9 @@ impl ChainWalk<'_> {
             self.check_readings_exist()?;
         }
         self.pass_readings();
+        if let Some(learned) = self.cycle.learned_scaling(self.index) {
+            self.pass(Link::Learned, learned.to_string());
+        }
         match (decision, finding) {
             (PolicyDecision::Held { why: HoldReason::Disputed | HoldReason::Unconfirmed }, _) => {
                 Err(self.undecided())
@@ -215,8 +218,8 @@ impl ChainWalk<'_> {
             return learning(why.to_owned());
         }
         let (condition, reading) = (&self.policy.condition, self.reading());
-        if matches!(condition, Condition::Capacity(_)) {
-            let detail = "a capacity model decides only in a window with new samples of all its series";
+        if matches!(condition, Condition::Capacity(_) | Condition::Goal(_)) {
+            let detail = "the pool is sized only in a window with new samples of all its series";
             return Obstacle::new(
                 (Link::Condition, StepState::Waiting),
                 "awaits_samples",

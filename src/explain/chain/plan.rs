@@ -142,6 +142,8 @@ impl<'a> ChainWalk<'a> {
             self.pass(Link::Agent, "applied");
             let detail = if self.policy.evaluates_plan_effects() {
                 "not evaluated yet"
+            } else if self.cycle.learned_scaling(self.index).is_some() {
+                "added workers are judged by the throughput that they gain while jobs wait"
             } else {
                 "this policy's plans are not evaluated"
             };

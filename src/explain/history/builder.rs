@@ -114,7 +114,14 @@ impl HistoryBuilder<'_> {
         } else if let FoldChange::ReceiptLogged { receipt, .. } = change {
             self.add_receipt(receipt);
         } else if let FoldChange::EffectSettled { target, seq, plan, effect } = change {
+            let policy =
+                self.policy_of_plan(target, *plan).and_then(|name| self.state.genesis().policy(&name));
+            let is_scaling = policy.is_some_and(Policy::recommends);
             let (verdict, why) = match effect {
+                PlanEffect::Better if is_scaling => ("helped", "the added workers raised the throughput"),
+                PlanEffect::Worse if is_scaling => {
+                    ("did not help", "the added workers did not raise the throughput")
+                }
                 PlanEffect::Better => ("helped", "the symptom ended"),
                 PlanEffect::Worse => ("did not help", "the symptom is as bad as before, or worse"),
                 PlanEffect::Inconclusive => (
@@ -251,7 +258,7 @@ impl HistoryBuilder<'_> {
             OperatorAction::BindAgent { target, .. } | OperatorAction::UnbindAgent { target, .. } => {
                 (HistoryKind::Request, vec![target.to_string()])
             }
-            OperatorAction::ChangeAgents { targets, .. } => {
+            OperatorAction::ChangeAgents { targets, .. } | OperatorAction::Relearn { targets } => {
                 (HistoryKind::Request, targets.iter().map(ToString::to_string).collect())
             }
             OperatorAction::Suspend { keyid } => {
@@ -269,6 +276,7 @@ impl HistoryBuilder<'_> {
         (entry.targets, entry.why) = (targets, Some(why).filter(|why| !why.is_empty()));
     }
 
+    #[expect(clippy::too_many_lines, reason = "one arm for each kind of update")]
     fn add_target_update(&mut self, target: &TargetId, update: &TargetUpdate) {
         let entry = match update {
             TargetUpdate::Observed(_) => return,
@@ -309,6 +317,18 @@ impl HistoryBuilder<'_> {
                 );
                 (entry.plan, entry.outcome) = (Some(*seq), Some("withdrawn".to_owned()));
                 entry.why = Some(format!("calendar {calendar} does not allow it now"));
+                entry
+            }
+            TargetUpdate::Bottleneck(size) => {
+                let entry = self.add(
+                    HistoryKind::Target,
+                    "the replicas",
+                    &format!("limited {target} to {size} slots"),
+                );
+                entry.outcome = Some("bottleneck".to_owned());
+                entry.why = Some(
+                    "more workers did not raise the throughput, so the bottleneck is elsewhere".to_owned(),
+                );
                 entry
             }
             TargetUpdate::Proposal(proposal) => {

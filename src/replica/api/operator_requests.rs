@@ -260,6 +260,7 @@ fn rejection_error(why: &OperatorRefusal) -> ApiError {
         | OperatorRefusal::OldCounter { .. }
         | OperatorRefusal::CounterAhead { .. }
         | OperatorRefusal::NotStopped(_)
+        | OperatorRefusal::NotScaled(_)
         | OperatorRefusal::StoppedLater { .. }
         | OperatorRefusal::NothingToResume(_)
         | OperatorRefusal::KeyTaken

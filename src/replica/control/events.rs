@@ -299,6 +299,9 @@ fn log_target_change(target: &quorate_types::TargetId, fact: &TargetUpdate) {
         TargetUpdate::PlanFrozen(seq, calendar) => {
             tracing::warn!(target: LOG_TARGET, %target, %seq, calendar, "a plan is on hold, because a calendar does not allow it");
         }
+        TargetUpdate::Bottleneck(size) => {
+            tracing::warn!(target: LOG_TARGET, %target, size, "more workers did not raise the throughput, so the pool's size is limited; the bottleneck is elsewhere");
+        }
         TargetUpdate::Proposal(proposal) => {
             tracing::info!(target: LOG_TARGET, %target, %proposal, "a proposal has a new state");
         }

@@ -114,6 +114,7 @@ impl OperatorSession {
             | OperatorAction::Approve { .. }
             | OperatorAction::Reject { .. }
             | OperatorAction::Suspend { .. }
+            | OperatorAction::Relearn { .. }
             | OperatorAction::StopWithDetails { .. }
             | OperatorAction::Proposal { .. }
             | OperatorAction::WithdrawPolicies {} => REQUEST_LIFETIME,

@@ -307,7 +307,7 @@ fn describe_inputs(policy: &Policy, say: impl Fn(usize, &Indicator) -> String) -
             return "the findings of other policies".to_owned();
         }
         Condition::Expression { expression, .. } => expression.names().iter().map(String::as_str).collect(),
-        Condition::Capacity(_) => vec!["arrivals", "work", "completions", "backlog"],
+        Condition::Capacity(_) | Condition::Goal(_) => vec!["arrivals", "work", "completions", "backlog"],
         Condition::Detection { detection, .. } => match **detection {
             DetectorSpec::BurnRate { .. } => vec!["errors", "of"],
             DetectorSpec::Stall { .. } => vec!["completions", "backlog"],
@@ -322,6 +322,7 @@ fn describe_inputs(policy: &Policy, say: impl Fn(usize, &Indicator) -> String) -
             | DetectorSpec::Tuned { .. } => return say(0, &policy.indicator),
         },
         Condition::Threshold { .. }
+        | Condition::Brake { .. }
         | Condition::Absence { .. }
         | Condition::Inactivity { .. }
         | Condition::Conservation { .. } => {

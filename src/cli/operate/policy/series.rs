@@ -340,6 +340,8 @@ fn sample_interval_warning(what: &str, policy: &Policy, known: &ReportedSeriesIn
         | Condition::Inactivity { .. }
         | Condition::Conservation { .. }
         | Condition::Capacity(_)
+        | Condition::Goal(_)
+        | Condition::Brake { .. }
         | Condition::Detection { .. }
         | Condition::Expression { .. } => None,
     }
