@@ -237,7 +237,14 @@ detectors-on-nab directory scorer *flags:
     cargo build --locked --release
     scripts/nab {{quote(join(invocation_directory(), directory))}} {{quote(join(invocation_directory(), scorer))}} {{flags}}
 
-# To get the traces, see docs/backtest.md.
+# Print the tables in docs/scaling.md that use generated loads (about 10 minutes)
+bench-scaling seed="2":
+    cargo build --locked --release
+    scripts/bench_scaling.py target/release/quorate days {{seed}}
+    scripts/bench_scaling.py target/release/quorate service
+    scripts/bench_scaling.py target/release/quorate database
+
+# To get the traces, see docs/scaling.md.
 # Compare the shipped scaling policy with other scaling rules on the Azure LLM inference traces
 scaling-on-traces directory:
     #!/usr/bin/env bash
@@ -246,7 +253,7 @@ scaling-on-traces directory:
     for trace in code conv; do
         cargo run --locked --release --quiet -- backtest --policy examples/policies/scaling.toml --plant queue \
             --arrivals "$QUORATE_TRACES/AzureLLMInferenceTrace_$trace.csv" \
-            --job-time ContextTokens=0.5 --job-time GeneratedTokens=30 --compare --tracking-target 50,70,80,90
+            --job-time ContextTokens=0.5 --job-time GeneratedTokens=30 --compare --tracking-target 50,70
     done
     cargo test --locked --test integration -- --ignored on_real_traces
 

@@ -92,10 +92,50 @@ fn a_dag_that_keeps_failing_is_paused_and_a_silent_engine_is_reported_once() {
     assert_planned_states("silent-engine", &["scheduler-silent"]);
 }
 
+/// Runs a policy file against a plant of `pools.py`. Returns the plans, the end record and the number of times
+/// that a bottleneck was reported.
+fn run_pool(policy: &str, plant: &str) -> (Vec<Value>, Value, usize) {
+    let run = backtest(policy, &format!("python3 examples/plants/pools.py {plant}"), &[]);
+    assert_eq!(run.status.code(), Some(0), "{}", stderr_text(&run));
+    let mut lines = stdout_json_lines(&run);
+    let end = lines.pop().expect("the backtest prints a summary");
+    let (plans, others): (Vec<_>, Vec<_>) = lines.into_iter().partition(|line| line["event"] == "plan");
+    (plans, end, others.iter().filter(|line| line["event"] == "bottleneck").count())
+}
+
+fn worker_hours(end: &Value) -> f64 {
+    end["account"]["worker_ms"].as_f64().expect("the plant counts its cost") / 3_600_000.0
+}
+
 #[test]
-fn a_service_scales_up_immediately_and_scales_down_after_a_quiet_period() {
-    let back = ["25", "23", "21", "19", "17", "15", "13", "11", "9", "7"];
-    assert_planned_states("service", &[&["7", "27", "short", "full"], &back[..]].concat());
+fn a_pool_stops_growing_when_its_database_is_the_bottleneck() {
+    for policy in ["examples/policies/scaling.toml", "tests/data/policies/capacity.toml"] {
+        let (_, end, bottlenecks) = run_pool(policy, "database 30");
+        let violations = end["account"]["violation_minutes"].as_u64();
+        assert!(bottlenecks > 0 && violations <= Some(15) && worker_hours(&end) <= 50.0, "{policy}: {end}");
+    }
+}
+
+#[test]
+fn a_service_brakes_once_in_a_flash_crowd_until_its_workers_are_ready() {
+    let (plans, end, _) = run_pool("examples/policies/service.toml", "flash 60");
+    let choices = Vec::from_iter(plans.iter().filter_map(|plan| plan["to"]["choice"].as_str()));
+    assert_eq!(choices, ["short", "full"], "{plans:?}");
+    let violations = end["account"]["violation_minutes"].as_u64();
+    assert!(violations <= Some(3) && worker_hours(&end) < 17.5, "{end}");
+}
+
+#[test]
+fn an_idle_rule_does_not_undercut_a_capacity_model() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let policy = directory.path().join("policy.toml");
+    let eager = include_str!("../data/policies/rival-rules.toml")
+        .replace("below = 0.4, until = 0.5", "below = 0.7, until = 1.1");
+    std::fs::write(&policy, eager).expect("the directory is writable");
+    let (plans, ..) = run_pool(policy.to_str().expect("it is UTF-8"), "flash 60");
+    let sizes = Vec::from_iter(plans.iter().filter_map(|plan| plan["to"]["slots"].as_u64()));
+    // A load of 4 workers needs 7 at the model's utilization of 60%.
+    assert_eq!((sizes.iter().min(), sizes.last()), (Some(&7), Some(&7)), "{sizes:?}");
 }
 
 /// Each test case has a Python statement that replaces the fourth response of the plant (the simulated

@@ -196,7 +196,7 @@ fn policies_are_replayed_on_a_real_prometheus_within_its_limits() {
         format!("{second} {} {} {}", it["side"], it["kind"], it["policy"]).replace('"', "")
     };
     let timeline = records(&output, "timeline");
-        let second_plan = second_after_cooldown(&timeline[2]);
+    let second_plan = second_after_cooldown(&timeline[2]);
     let expected = [
         "1810 both fired backlog",
         "1810 both plan backlog",

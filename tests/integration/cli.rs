@@ -140,10 +140,7 @@ fn a_recorded_series_is_scored_row_by_row() {
     let found: Vec<&&str> = lines.iter().skip(1).filter(|line| !line.ends_with(',')).collect();
     assert_eq!(found.len(), 1, "{found:?}");
     assert!(found[0].starts_with("1700210000,0."), "{found:?}");
-    assert!(
-        found[0].contains("value 500 where ")
-            && found[0].ends_with("since 2023-11-17 08:33:20.000 UTC")
-    );
+    assert!(found[0].contains("value 500 where ") && found[0].ends_with("since 2023-11-17 08:33:20.000 UTC"));
 }
 
 #[test]

@@ -68,10 +68,16 @@ fn measure_shipped_policy(world: &BaselineScenario, replicas: usize) -> Baseline
     }
 }
 
-fn assert_beats_target_tracking(trace: &str, table: &[u8]) {
+fn assert_beats_other_rules(trace: &str, table: &[u8]) {
     let world = scenario_with_jobs(parse_arrivals(table));
     let own = measure_shipped_policy(&world, 1);
     assert_eq!(own.account.violation_minutes, 0, "{trace}");
+    let (_, tuned) = world.tune_queue_length_rule(INITIAL_SLOTS, SLOT_BOUNDS);
+    assert_eq!(tuned.account.violation_minutes, 0, "{trace}");
+    assert!(
+        own.account.worker_ms * 100 < tuned.account.worker_ms * 110 && own.totals.changes <= 40,
+        "{trace}: {own:?} {tuned:?}"
+    );
     for percent in [70, 80, 90] {
         let mut rule = TargetTrackingAutoscaler::new(percent, INITIAL_SLOTS, SLOT_BOUNDS);
         let other = world.measure(INITIAL_SLOTS, &mut rule);
@@ -83,19 +89,19 @@ fn assert_beats_target_tracking(trace: &str, table: &[u8]) {
 }
 
 #[test]
-fn the_shipped_policy_beats_target_tracking_on_generated_traces() {
-    assert_beats_target_tracking("bursts.csv", BURSTY_TRACE_CSV);
-    assert_beats_target_tracking("steady.csv", STEADY_TRACE_CSV);
+fn the_shipped_policy_beats_other_rules_on_generated_traces() {
+    assert_beats_other_rules("bursts.csv", BURSTY_TRACE_CSV);
+    assert_beats_other_rules("steady.csv", STEADY_TRACE_CSV);
 }
 
 #[test]
 #[ignore = "needs a public data set: `just scaling-on-traces DIRECTORY`"]
-fn the_shipped_policy_beats_target_tracking_on_real_traces() {
+fn the_shipped_policy_beats_other_rules_on_real_traces() {
     let directory = env::var_os("QUORATE_TRACES").expect("QUORATE_TRACES names the data set's directory");
     for trace in ["AzureLLMInferenceTrace_code.csv", "AzureLLMInferenceTrace_conv.csv"] {
         let path = Path::new(&directory).join(trace);
         let table = fs::read(&path).unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()));
-        assert_beats_target_tracking(trace, &table);
+        assert_beats_other_rules(trace, &table);
     }
 }
 

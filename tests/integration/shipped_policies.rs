@@ -108,7 +108,6 @@ fn check_expected_reaction(
             )?;
             check_plan(history, ScenarioPhase::Recovery, goal)
         }
-        Some(ExpectedReaction::ScaleUp) => check_plan(history, ScenarioPhase::Incident, Goal::More),
         Some(ExpectedReaction::ScaleUpAndDown) => {
             check_plan(history, ScenarioPhase::Incident, Goal::More)?;
             check_plan(history, ScenarioPhase::Recovery, Goal::Fewer)

@@ -329,9 +329,9 @@ pub(super) fn rate_limited_requests(at: ScenarioWindow) -> Vec<EngineRequest> {
 pub(super) fn job_queue_requests(at: ScenarioWindow) -> Vec<EngineRequest> {
     application_export(vec![
         counter(at, "queue.arrivals", &[], 10, 30),
-        counter(at, "queue.completions", &[], 10, 30),
-        counter(at, "queue.work_seconds", &[], 45, 135),
-        ExportTimes::new(at).gauge("queue.depth", &[], at.value_for_phase(0, 10)),
+        counter(at, "queue.completions", &[], 10, 11),
+        counter(at, "queue.work_seconds", &[], 45, 50),
+        ExportTimes::new(at).gauge("queue.depth", &[], at.value_for_phase(0, 200)),
     ])
 }
 

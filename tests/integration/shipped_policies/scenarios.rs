@@ -41,10 +41,8 @@ pub(super) enum ExpectedReaction {
     /// The policy makes no plan until the incident is over, and then one that undoes the response to the
     /// incident. Its condition also holds while the system is healthy.
     Restore(Goal),
-    /// The policy is a capacity model, which has a finding in every window, and it adds slots during the
-    /// incident.
-    ScaleUp,
-    /// A capacity model adds slots in the incident and removes slots afterwards.
+    /// The policy has a goal, so it has a finding in every window. It adds slots in the incident and removes
+    /// slots afterwards.
     ScaleUpAndDown,
 }
 
@@ -385,10 +383,9 @@ pub(super) const SCENARIOS: &[PolicyScenario] = &[
         minutes: [2, 3, 16],
         engine: service_requests,
         expected: &[
-            ("workers-by-load", ExpectedReaction::ScaleUp),
-            ("requests-wait", ExpectedReaction::Plan(Goal::State("short"))),
-            ("calm", ExpectedReaction::Restore(Goal::State("full"))),
-            ("workers-idle", ExpectedReaction::Restore(Goal::Fewer)),
+            ("workers-by-load", ExpectedReaction::ScaleUpAndDown),
+            ("workers-by-load+brake", ExpectedReaction::Plan(Goal::State("short"))),
+            ("workers-by-load+release", ExpectedReaction::Restore(Goal::State("full"))),
         ],
     },
 ];
