@@ -57,6 +57,7 @@ impl PolicyVotes {
             | OperatorAction::Approve { .. }
             | OperatorAction::Conduct { .. }
             | OperatorAction::Suspend { .. }
+            | OperatorAction::Relearn { .. }
             | OperatorAction::Reject { .. } => true,
         }
     }
@@ -94,6 +95,7 @@ impl PolicyVotes {
             | OperatorAction::Approve { .. }
             | OperatorAction::Conduct { .. }
             | OperatorAction::Suspend { .. }
+            | OperatorAction::Relearn { .. }
             | OperatorAction::Reject { .. } => {}
         }
     }

@@ -411,6 +411,7 @@ impl ControlModel {
         let may = match &signed.request {
             OperatorAction::Stop { .. } => true,
             OperatorAction::Suspend { .. }
+            | OperatorAction::Relearn { .. }
             | OperatorAction::StopWithDetails { .. }
             | OperatorAction::Proposal { .. } => {
                 unreachable!("this model's operators do not send {signed:?}")
@@ -553,6 +554,7 @@ impl ControlModel {
                 | OperatorAction::Reject { .. }
                 | OperatorAction::Conduct { .. }
                 | OperatorAction::Suspend { .. }
+                | OperatorAction::Relearn { .. }
                 | OperatorAction::ChangePolicies { .. }
                 | OperatorAction::WithdrawPolicies {} => {}
             }

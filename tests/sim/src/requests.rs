@@ -365,6 +365,7 @@ impl CommandSigner {
             | OperatorAction::ChangeAgents { .. }
             | OperatorAction::Conduct { .. }
             | OperatorAction::Suspend { .. }
+            | OperatorAction::Relearn { .. }
             | OperatorAction::WithdrawPolicies {} => {}
         }
         let request = OperatorRequest { v: 1, cluster, epoch, counter, expires_at, request };

@@ -57,8 +57,10 @@ impl RecentCauses {
                 Some(Link::Cooldown | Link::Budget | Link::BlastRadius | Link::Effect | Link::Change) => {
                     unserved || contested || stopped || hidden
                 }
-                // No policy in these runs has witnesses or a calendar, needs approval or is in shadow mode.
-                Some(Link::Witness | Link::Mode | Link::Calendar | Link::Approval) | None => false,
+                // No policy in these runs has witnesses, a calendar or a goal, needs approval or is in shadow mode.
+                Some(Link::Witness | Link::Mode | Link::Calendar | Link::Approval | Link::Learned) | None => {
+                    false
+                }
             };
             if !is_true {
                 return Err(format!(
