@@ -253,7 +253,7 @@ impl Analyzer {
 
     /// Returns the verdicts on added workers that the newest window produced (ANA-L3).
     pub fn gain_verdicts(&self) -> impl Iterator<Item = GainVerdict> {
-        self.policies.iter().filter_map(|it| it.detector.scaler()?.verdict())
+        self.policies.iter().enumerate().filter_map(|(index, it)| it.detector.scaler()?.verdict(index))
     }
 
     /// Discards what has been learned about the workers of these pools (ANA-L6).

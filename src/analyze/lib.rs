@@ -132,8 +132,10 @@
 //!
 //! - **ANA-G1** The arrival rate has a slow and a fast mean, and a variance. Jobs are assumed to start in the order
 //!   of their arrival, so the recent arrivals and the backlog give the deadline of every waiting job.
-//! - **ANA-G2** The job duration is learned separately with the brake off and on. The pool is sized for the longer
-//!   one. Until a job has finished, the duration is the time for which the first jobs have run.
+//! - **ANA-G2** The pool is sized for the job duration at full quality. With the brake on, that is the measured
+//!   duration divided by the fraction that remained when the brake was engaged. Until a job has finished, the
+//!   duration is the time for which the first jobs have run. A silent arrival counter counts as no arrivals only
+//!   while the backlog has new samples and no job finishes.
 //! - **ANA-G3** Workers are added if a waiting job would otherwise start late, counting the workers that are still
 //!   starting. The new size also covers the expected arrivals and a margin for their variance.
 //! - **ANA-G4** If jobs may wait for less than the export interval plus the start-up time, the pool also keeps

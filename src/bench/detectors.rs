@@ -58,7 +58,13 @@ pub fn measure(kind: CleanSeries) -> DetectorBenchResults {
         let samples: Vec<SeriesSample> = CleanSamples::new(kind, seed).take(length).collect();
         let mut detector = AutoDetector::default();
         let clock = Stopwatch::start();
-        alarms += samples.iter().filter(|sample| detector.observe(**sample).finding.is_some()).count();
+        // Consecutive findings are one alarm.
+        let mut was_found = false;
+        for sample in &samples {
+            let is_found = detector.observe(*sample).finding.is_some();
+            alarms += usize::from(is_found && !was_found);
+            was_found = is_found;
+        }
         elapsed_ms += clock.elapsed().as_millis();
         largest = largest.max(borsh::to_vec(&detector).expect("the state contains no NaN").len());
     }

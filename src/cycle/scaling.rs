@@ -4,8 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Cycle;
 use quorate_analyze::LearnedScaling;
-use quorate_documents::policy::{ActionKind, Policy, PolicyMode};
+use quorate_documents::{
+    genesis::Genesis,
+    policy::{ActionKind, Policy, PolicyMode},
+};
 use quorate_knowledge::{log::change::FoldChange, windows::restraints::CapacityFloor};
+use quorate_plan::check_witness_independence;
 use quorate_types::{TargetId, UnixMillis};
 
 impl Cycle {
@@ -18,7 +22,10 @@ impl Cycle {
     /// Records the verdicts on added workers that the newest window produced (FOLD-E12).
     pub(crate) fn record_gains(&mut self, changes: &mut Vec<FoldChange>) {
         for verdict in self.analyzer.gain_verdicts() {
-            self.state.record_gain(&verdict.target, verdict.limit, changes);
+            let genesis = self.state.genesis();
+            if let Some(target) = acting_target(&genesis.policies[verdict.policy], genesis).cloned() {
+                self.state.record_gain(&target, verdict.limit, changes);
+            }
         }
     }
 
@@ -41,8 +48,8 @@ impl Cycle {
         for (index, policy) in genesis.policies.iter().enumerate() {
             if let Some(action) = &policy.action
                 && let Some(slots) = self.analyzer.capacity_floor(index, now)
-                && action.controls.mode == PolicyMode::Act
                 && shrunk.contains(&action.target)
+                && acting_target(policy, genesis).is_some()
                 && is_scheduled(policy)
                 && floors.get(&action.target).is_none_or(|other| other.slots < slots)
             {
@@ -51,4 +58,12 @@ impl Cycle {
         }
         floors
     }
+}
+
+/// Returns a policy's target, unless the policy is in shadow mode for any reason (PLAN-12, PLAN-28).
+fn acting_target<'a>(policy: &'a Policy, genesis: &Genesis) -> Option<&'a TargetId> {
+    let action = policy.action.as_ref()?;
+    let modes = [action.controls.mode, genesis.target(&action.target)?.mode];
+    (modes == [PolicyMode::Act; 2] && check_witness_independence(policy, action, genesis).is_ok())
+        .then_some(&action.target)
 }

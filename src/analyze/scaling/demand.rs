@@ -14,6 +14,13 @@ const VARIANCE_MEMORY: f64 = 1800.0;
 const DURATION_MEMORY: f64 = 200.0;
 /// The smallest number of jobs that the job duration's average covers.
 const DURATION_JOBS: f64 = 30.0;
+/// The smallest fraction of a job's duration that is believed to remain with the brake on.
+const MIN_BRAKED_SHARE: f64 = 0.1;
+/// The seconds after which that fraction is assumed to be at least [`DOUBTED_SHARE`].
+const SHARE_LIFETIME: f64 = 1800.0;
+const DOUBTED_SHARE: f64 = 0.5;
+/// The longest time between samples that counts as the export interval rather than as a pause, in seconds.
+const MAX_INTERVAL: f64 = 300.0;
 /// The period that the very first samples are assumed to cover if jobs are waiting, in seconds. Few engines
 /// export less often.
 const FIRST_INTERVAL: f64 = 60.0;
@@ -76,8 +83,12 @@ pub(super) struct Demand {
     pub(super) cohorts: VecDeque<Cohort>,
     pub(super) backlog: f64,
     pub(super) running: f64,
-    full_duration: MeanDuration,
-    braked_duration: MeanDuration,
+    /// The duration of the jobs since the brake last changed.
+    mean_duration: MeanDuration,
+    /// The duration at full quality from before that change, until enough jobs have finished since.
+    earlier_duration: Option<f64>,
+    /// The duration with the brake on as a fraction of that at full quality, and how long ago it was measured.
+    braked_share: Option<(f64, f64)>,
     /// For how long jobs have run before the first one finished.
     unfinished_for: f64,
     is_braked: bool,
@@ -92,23 +103,43 @@ impl Demand {
     }
 
     pub(super) fn has_duration(&self) -> bool {
-        self.full_duration.get().or(self.braked_duration.get()).is_some()
+        self.earlier_duration.or(self.mean_duration.get()).is_some()
     }
 
-    /// Returns the duration of a job at full quality. Until a job has finished, it is a multiple of the time
-    /// for which the first jobs have run.
+    /// Returns the duration of a job at full quality. Until a job has finished, it is the time for which the
+    /// first jobs have run.
     pub(super) fn duration(&self) -> f64 {
-        let known = [self.full_duration, self.braked_duration].into_iter().filter_map(MeanDuration::get);
-        known.reduce(f64::max).unwrap_or(self.unfinished_for).max(0.001)
+        let current = self.mean_duration.get().map(|duration| duration / self.cost_share());
+        self.earlier_duration.or(current).unwrap_or(self.unfinished_for).max(0.001)
     }
 
-    /// Returns the duration of a job with the brake as it is now.
-    pub(super) fn current_duration(&self) -> f64 {
-        self.braked_duration.get().filter(|_| self.is_braked).unwrap_or(self.duration()).max(0.001)
+    /// Returns the duration of a job with the brake as it is now, as a fraction of that at full quality.
+    pub(super) fn cost_share(&self) -> f64 {
+        match self.braked_share.filter(|_| self.is_braked) {
+            // A wrong fraction could keep the brake on forever, and only a release can correct it.
+            Some((share, age)) if age > SHARE_LIFETIME => share.max(DOUBTED_SHARE),
+            Some((share, _)) => share,
+            None => 1.0,
+        }
     }
 
     pub(super) fn set_braked(&mut self, is_braked: bool) {
-        self.is_mixed |= std::mem::replace(&mut self.is_braked, is_braked) != is_braked;
+        if self.is_braked != is_braked {
+            self.earlier_duration = self.has_duration().then(|| self.duration());
+            (self.mean_duration, self.is_braked, self.is_mixed) = (MeanDuration::default(), is_braked, true);
+        }
+    }
+
+    fn add_finished(&mut self, finished: (f64, f64)) {
+        self.mean_duration.add(self.interval, finished);
+        self.braked_share.iter_mut().for_each(|(_, age)| *age += self.interval);
+        let is_known = self.mean_duration.jobs >= DURATION_JOBS / 2.0;
+        if let Some((full, current)) =
+            self.earlier_duration.take_if(|_| is_known).zip(self.mean_duration.get())
+            && self.is_braked
+        {
+            self.braked_share = Some(((current / full).clamp(MIN_BRAKED_SHARE, 1.0), 0.0));
+        }
     }
 
     /// Makes the next arrival samples only start a measurement, because the period that they cover is unknown.
@@ -120,12 +151,11 @@ impl Demand {
     pub(super) fn observe(&mut self, samples: Samples, wait: f64, ready: f64) {
         let Samples { now, arrivals, is_partial, finished, backlog } = samples;
         let passed = arrivals.and_then(|_| self.sampled_at.replace(now)).map(|before| now - before);
-        self.interval = passed.filter(|it| *it > 0.0).unwrap_or(self.interval);
+        self.interval = passed.filter(|it| *it > 0.0).unwrap_or(self.interval).min(MAX_INTERVAL);
         if let Some(finished) = finished
             && !(std::mem::take(&mut self.is_mixed) && self.has_duration())
         {
-            let mean = if self.is_braked { &mut self.braked_duration } else { &mut self.full_duration };
-            mean.add(self.interval, finished);
+            self.add_finished(finished);
         }
         if !self.has_duration() && self.running > 0.0 && finished.is_some() {
             self.unfinished_for += passed.unwrap_or(0.0);

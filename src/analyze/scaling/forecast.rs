@@ -105,7 +105,7 @@ impl Forecast<'_> {
             PLAN_DELAY + startup + CATCH_UP * startup.max(demand.interval),
         );
         // With the brake on, the waiting jobs are cheaper than those at full quality.
-        let discount = demand.current_duration() / demand.duration();
+        let discount = demand.cost_share();
         let (mut ahead, mut workers) = (self.backlog, 0.0_f64);
         for cohort in demand.cohorts.iter().rev() {
             let deadline = cohort.from.midpoint(cohort.until) + allowed - now;

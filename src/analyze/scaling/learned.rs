@@ -3,13 +3,13 @@
 use std::fmt;
 
 use super::{Model, ModelTime, Scaler, to_quantity};
-use quorate_types::{Millis, TargetId, UnixMillis, format_duration};
+use quorate_types::{Millis, UnixMillis, format_duration};
 
 /// Whether the workers that were last added to a pool raised its throughput (ANA-L3).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GainVerdict {
-    /// The pool.
-    pub target: TargetId,
+    /// The index of the policy that sizes the pool.
+    pub policy: usize,
     /// The best known size if they did not, or `None` if they did.
     pub limit: Option<u32>,
 }
@@ -42,9 +42,9 @@ pub struct LearnedScaling {
 }
 
 impl Scaler {
-    pub(crate) fn verdict(&self) -> Option<GainVerdict> {
+    pub(crate) fn verdict(&self, policy: usize) -> Option<GainVerdict> {
         let limit = if self.state.verdict? { None } else { Some(self.limit_size()?) };
-        Some(GainVerdict { target: self.target.clone(), limit })
+        Some(GainVerdict { policy, limit })
     }
 
     pub(super) fn limit_size(&self) -> Option<u32> {

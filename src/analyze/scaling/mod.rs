@@ -226,8 +226,9 @@ impl Scaler {
         let samples = read_samples(now, readings, time);
         let ScalerState { pool: Some(pool), learner, verdict, .. } = &mut self.state else { return None };
         *verdict = samples.and_then(|it| learner.observe(it, pool, assumed)).map(|it| it == Verdict::Helped);
-        if samples.is_none()
-            || readings[1..].iter().filter_map(IndicatorReading::value).any(Interval::is_unbounded)
+        if readings[1..]
+            .iter()
+            .any(|it| has_lost_samples(*it) || it.value().is_some_and(Interval::is_unbounded))
         {
             learner.interrupt();
         }
@@ -282,7 +283,9 @@ impl Scaler {
     ) -> Option<Recommendation> {
         let (time, Some((samples, waiting))) = (ModelTime::new(moment.length), samples.zip(backlog.value()))
         else {
-            self.handle_gap();
+            if has_lost_samples(backlog) || [work, completions].contains(&IndicatorReading::Unknown) {
+                self.handle_gap();
+            }
             return None;
         };
         let assumed = self.model.assumed(time);
@@ -352,26 +355,29 @@ impl Model {
 fn read_samples(now: f64, readings: [IndicatorReading; 4], time: ModelTime) -> Option<Samples> {
     let [arrivals, work, completions, backlog] = readings;
     let waiting = backlog.value().filter(|_| !readings.contains(&IndicatorReading::Unknown))?;
-    // Many engines export a counter only while it increases.
-    let increase = |reading| match reading {
-        IndicatorReading::Fresh(value) => Some(value),
-        IndicatorReading::NoSamples { since: Some(_), .. }
-            if matches!(backlog, IndicatorReading::Fresh(_)) =>
-        {
-            Some(Interval::point(Quantity::ZERO))
-        }
-        IndicatorReading::NoSamples { .. } | IndicatorReading::Held { .. } | IndicatorReading::Unknown => {
-            None
-        }
-    };
-    let exact = |reading| increase(reading).filter(|it| !it.is_unbounded()).map(|it| to_float(it.median));
+    let fresh = |reading| if let IndicatorReading::Fresh(value) = reading { Some(value) } else { None };
+    let exact = |reading| fresh(reading).filter(|it| !it.is_unbounded()).map(|it| to_float(it.median));
+    // Many engines export a counter only while it increases. But if jobs still finish, its exporter may be down.
+    let is_silent = matches!(arrivals, IndicatorReading::NoSamples { since: Some(_), .. });
+    let is_idle = is_silent
+        && fresh(backlog).is_some()
+        && completions.value().is_none_or(|it| it.high <= Quantity::ZERO);
     Some(Samples {
         now,
-        arrivals: increase(arrivals).map(|it| to_float(it.median)),
-        is_partial: arrivals.value().is_some_and(Interval::is_unbounded),
+        arrivals: fresh(arrivals).map(|it| to_float(it.median)).or(is_idle.then_some(0.0)),
+        is_partial: arrivals.value().is_some_and(Interval::is_unbounded) || is_silent && !is_idle,
         finished: exact(completions).zip(exact(work).map(|seconds| seconds * time.speed())),
         backlog: to_float(waiting.median),
     })
+}
+
+/// Returns whether a reading shows that samples are missing. A series that is sampled less often than values are
+/// held has no learned interval, and has no samples most of the time.
+fn has_lost_samples(reading: IndicatorReading) -> bool {
+    matches!(
+        reading,
+        IndicatorReading::Unknown | IndicatorReading::NoSamples { learned_interval_ms: 1.., .. }
+    )
 }
 
 const fn is_never_seen(reading: IndicatorReading) -> bool {

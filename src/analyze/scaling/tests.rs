@@ -4,12 +4,18 @@
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{GoalController, Model, Scaler, ScalerState};
+use super::{
+    GoalController, Model, Scaler, ScalerState,
+    demand::{Demand, Samples},
+};
 use crate::detector_io::{DetectorInput, WindowContext};
 use quorate_documents::{finding::Interval, plan::DesiredState, reading::IndicatorReading, rules::Rules};
 use quorate_types::{Millis, Quantity, TargetId, UnixMillis, WindowIndex};
 
 const NEVER_SEEN: IndicatorReading = IndicatorReading::NoSamples { since: None, learned_interval_ms: 0 };
+
+const SILENT: IndicatorReading =
+    IndicatorReading::NoSamples { since: Some(UnixMillis::ZERO), learned_interval_ms: 10_000 };
 
 struct Pool {
     scaler: Scaler,
@@ -110,13 +116,58 @@ fn a_worker_that_runs_several_jobs_counts_several_times() {
     assert_eq!(several, (single + 15) / 16);
 }
 
+#[test]
+fn a_silent_counter_is_zero_only_if_the_pool_is_idle() {
+    let after_load = |readings| {
+        let mut pool = Pool::new(1);
+        pool.run(30, 10, [exact(20), exact(100), exact(20), exact(100)]);
+        (pool.run(200, 20, readings), pool.scaler.state.learner.bottleneck.is_some())
+    };
+    assert_eq!(after_load([SILENT, exact(100), exact(20), exact(0)]), (Some(20), false));
+    assert_eq!(after_load([SILENT, SILENT, SILENT, exact(0)]), (Some(0), false));
+    assert!(matches!(after_load([exact(20), SILENT, SILENT, exact(600)]), (Some(20..), false)));
+}
+
+#[test]
+fn a_pool_shrinks_although_exports_are_rarer_than_values_are_held() {
+    let (mut pool, between) =
+        (Pool::new(1), IndicatorReading::NoSamples { since: Some(UnixMillis::ZERO), learned_interval_ms: 0 });
+    let export = |_| {
+        pool.run(11, 60, [between; 4]);
+        pool.run(1, 60, [exact(60), exact(300), exact(60), exact(0)])
+    };
+    assert!((0..10).map(export).last().flatten().is_some_and(|size| size < 6));
+}
+
+#[test]
+fn a_slowdown_with_the_brake_on_or_off_is_forgotten() {
+    for (first, then) in [(true, false), (false, true)] {
+        let mut demand = Demand::default();
+        let mut now = 0.0;
+        let phases = [(false, 0.2, 30), (first, 2.4, 30), (then, if then { 0.1 } else { 0.2 }, 360)];
+        for (is_braked, duration, windows) in phases {
+            demand.set_braked(is_braked);
+            for _ in 0..windows {
+                now += 10.0;
+                let finished = Some((200.0, 200.0 * duration));
+                demand.observe(
+                    Samples { now, arrivals: Some(200.0), is_partial: false, finished, backlog: 0.0 },
+                    2.0,
+                    6.0,
+                );
+            }
+        }
+        assert!((demand.duration() - 0.2).abs() < 0.01, "{first}: {}", demand.duration());
+    }
+}
+
 fn any_reading() -> impl Strategy<Value = IndicatorReading> {
     let value = || prop_oneof![Just(0), 0..50_i64, 0..5000_i64, any::<i64>()];
     prop_oneof![
         20 => value().prop_map(exact),
         1 => value().prop_map(at_least),
         1 => Just(IndicatorReading::Unknown),
-        1 => Just(IndicatorReading::NoSamples { since: Some(UnixMillis::ZERO), learned_interval_ms: 10_000 }),
+        1 => Just(SILENT),
     ]
 }
 

@@ -70,7 +70,7 @@ impl AutoDetector {
     }
 
     pub(super) const fn handle_gap(&mut self) {
-        self.jumps.previous = None;
+        (self.jumps.previous, self.jumps.trend, self.jumps.jump) = (None, 0.0, None);
     }
 
     pub(super) fn is_valid(&self) -> bool {
@@ -117,7 +117,7 @@ impl JumpDetector {
         let interval = sample.at.since(at);
         let earlier = std::mem::replace(&mut self.interval, interval);
         if earlier > Millis::ZERO && interval > earlier.times(GAP_INTERVALS) {
-            self.trend = 0.0;
+            (self.trend, self.jump) = (0.0, None);
             return DetectorVerdict::QUIET; // AUTO-5
         }
         self.samples += 1;

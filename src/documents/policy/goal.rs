@@ -3,13 +3,16 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::{
-    ActionKind, Condition, DirectionLimits, Indicator, Policy, PolicyAction, PolicyControls, SuccessCriterion,
+    ActionKind, Condition, DirectionLimits, Indicator, Policy, PolicyAction, PolicyControls, Risk,
+    SuccessCriterion,
 };
 use quorate_types::{Millis, ShortName, TargetId};
 
 /// The suffixes of the names of a brake's policies. A name in a policy file cannot contain a `+`.
 const ENGAGE_SUFFIX: &str = "+brake";
 const RELEASE_SUFFIX: &str = "+release";
+/// The longest name of a policy, minus the longer suffix.
+const MAX_NAME_BYTES: usize = 56;
 const MAX_DURATION: Millis = Millis::from_secs(3600);
 const MAX_CONCURRENCY: u32 = 100_000;
 
@@ -62,6 +65,8 @@ impl Goal {
             Err("a brake's `on` and `off` must differ")
         } else if self.brake.is_some() && policy.for_each.is_some() {
             Err("a goal with `for_each` cannot have a brake; write one policy for each pool that has a brake")
+        } else if self.brake.is_some() && policy.name.len() > MAX_NAME_BYTES {
+            Err("the name of a goal with a brake may have at most 56 characters")
         } else {
             Ok(())
         }
@@ -94,7 +99,9 @@ impl Policy {
                 target: brake.target.clone(),
                 change: ActionKind::Choose(choice),
                 controls,
-                // Witnesses confirm an overload, which has ended when the brake is released.
+                // Witnesses confirm an overload, which has ended when the brake is released. Only a policy with
+                // low risk can act without them.
+                risk: if engages { action.risk } else { Risk::Low },
                 witnesses: if engages { action.witnesses.clone() } else { Vec::new() },
                 ..action.clone()
             }),
@@ -120,6 +127,12 @@ pub(crate) fn goal_of_engaging_policy(policy: &str) -> Option<&str> {
 /// Checks that the policy at `index` is followed by the policies of its brake, and that it is such a policy only
 /// if it follows its goal.
 pub(crate) fn check_brake_policies(policies: &[Policy], index: usize) -> Result<(), &'static str> {
+    let brake = |policy: &Policy| policy.brake_policies().pop().and_then(|it| Some(it.action?.target));
+    if brake(&policies[index])
+        .is_some_and(|own| policies[..index].iter().any(|it| brake(it).as_ref() == Some(&own)))
+    {
+        return Err("another goal has the same brake, and each would release what the other engages");
+    }
     let follows_goal =
         |distance| index >= distance && !policies[index - distance].brake_policies().is_empty();
     let is_placed = if let Condition::Brake { engages } = policies[index].condition {

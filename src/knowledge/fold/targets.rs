@@ -605,6 +605,9 @@ impl TargetTable {
         let digests: BTreeSet<Digest> = genesis.policies.iter().map(Digest::of_value).collect();
         let mut changes = Vec::new();
         for (record, target) in self.records.iter_mut().zip(&genesis.targets) {
+            if record.state.recent_plans.last().is_some_and(|plan| !stays(&plan.policy)) {
+                changes.extend(record.settle_gain(PlanEffect::Inconclusive, genesis)); // FOLD-F3
+            }
             if let Some(pending) = record.pending.take() {
                 match pending.policy.map(place_now) {
                     None => record.pending = Some(pending),

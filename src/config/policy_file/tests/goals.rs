@@ -34,6 +34,7 @@ fn a_brake_becomes_two_policies_that_follow_its_goal() {
 
 #[test]
 fn a_wrong_goal_is_refused_with_its_cause() {
+    let second_goal = &SERVICE[SERVICE.find("[[policy]]").expect("it has a policy")..];
     for (part, instead, words) in [
         ("wait = \"2s\"", "wait = \"0s\"", "`wait` must be more than 0"),
         ("wait = \"2s\"", "wait = \"2s\"\nstartup = \"2h\"", "at most 1h"),
@@ -42,6 +43,12 @@ fn a_wrong_goal_is_refused_with_its_cause() {
         ("target = \"api/detail\"", "target = \"api/workers\"", "of kind `choice`"),
         ("on = \"short\"", "on = \"brief\"", "must each be one of"),
         ("on = \"short\"", "on = \"full\"", "must differ"),
+        ("workers-by-load", &"long".repeat(15), "at most 56 characters"),
+        (
+            "[[policy]]",
+            &format!("{}[[policy]]", second_goal.replace("workers-by-load", "other")),
+            "the same brake",
+        ),
         ("scale = true", "add_slots = 1", "is `scale`"),
         (
             "statistic = \"increase\"",
@@ -65,4 +72,16 @@ fn a_rule_that_removes_slots_from_a_scaled_pool_gets_a_note() {
         rivals.iter().any(|it| it.starts_with("policy workers-idle can remove slots that workers-by-load"))
     );
     assert_eq!(notes(SERVICE), [""; 0]);
+}
+
+#[test]
+fn a_brake_that_needs_a_witness_can_be_released_without_one() {
+    let genesis = parse(&SERVICE.replace("risk = \"low\"", "risk = \"medium\""));
+    let may_act = |policy: &quorate_documents::policy::Policy| {
+        policy
+            .action
+            .as_ref()
+            .is_some_and(|it| quorate_plan::check_witness_independence(policy, it, &genesis).is_ok())
+    };
+    assert_eq!(Vec::from_iter(genesis.policies.iter().map(may_act)), [false, false, true]);
 }
