@@ -228,9 +228,10 @@ bench-fleet *flags:
 bench-history *flags:
     cargo run --locked --release -- bench history {{flags}}
 
-# Score the detectors on Microsoft's Cloud Monitoring Dataset (to get it, see docs/detectors.md)
+# Score the detectors on a directory of labelled series (to get them, see docs/detectors.md)
 detectors-on-services directory:
-    QUORATE_SERVICES={{quote(join(invocation_directory(), directory))}} cargo test --locked -p quorate-analyze --lib -- --ignored --nocapture accuracy_on_real_services_matches_the_docs
+    cargo build --locked --release
+    scripts/score_labelled.py target/release/quorate {{quote(join(invocation_directory(), directory))}}
 
 # Score the detectors on the Numenta Anomaly Benchmark (to get it, see docs/detectors.md)
 detectors-on-nab directory scorer *flags:
