@@ -3,7 +3,7 @@
 //! minutes.
 
 use quorate_analyze::series::{
-    DEFAULT_HORIZON, LevelShift, LimitForecast, Outlier, SeriesDetector, SeriesSample,
+    AutoDetector, DEFAULT_HORIZON, LevelShift, LimitForecast, SeriesDetector, SeriesSample,
     clean::{CleanSamples, CleanSeries},
 };
 use quorate_types::{Quantity, Sensitivity, UnixMillis};
@@ -12,8 +12,11 @@ const SEED_COUNT: u64 = 8;
 const SAMPLES_PER_SERIES: usize = 10_000;
 
 /// The known noisy combinations of detector and series, each with its higher alarm limit. These series have
-/// noise with frequent new extremes, or steps that last for hours.
-const HIGHER_ALARM_LIMITS: [(&str, CleanSeries, usize); 7] = [
+/// noise with frequent new extremes, a weekly pattern, or steps that last for hours.
+const HIGHER_ALARM_LIMITS: [(&str, CleanSeries, usize); 10] = [
+    ("auto", CleanSeries::Weekly, 5),
+    ("auto", CleanSeries::HeavyTailed, 13),
+    ("auto", CleanSeries::Skewed, 5),
     ("level-shift", CleanSeries::Steps, 10),
     ("incidents", CleanSeries::Remembering, 4),
     ("incidents", CleanSeries::HeavyTailed, 13),
@@ -65,20 +68,20 @@ fn clean_series_give_fewer_than_three_alarms_in_ten_thousand_samples() {
     }
 }
 
-/// Counts the outlier detector's false alarms over eight days, one day per seed, with a sample every ten
+/// Counts the default detector's false alarms over eight days, one day per seed, with a sample every ten
 /// seconds.
 #[test]
-fn outlier_false_alarms_per_day_match_the_docs() {
+fn default_false_alarms_per_day_match_the_docs() {
     const SAMPLES_A_DAY: u64 = 8640;
     let of_day = |sensitivity, kind, seed| {
         let samples = CleanSamples::new(kind, seed).zip(0..SAMPLES_A_DAY);
         let samples =
             samples.map(|(sample, index)| SeriesSample { at: UnixMillis::new(10_000 * index), ..sample });
-        count_alarms(SeriesDetector::Outlier(Box::new(Outlier::new(sensitivity))), samples)
+        count_alarms(SeriesDetector::Auto(Box::new(AutoDetector::new(sensitivity))), samples)
     };
     let found = [Sensitivity::Low, Sensitivity::Normal, Sensitivity::High].map(|sensitivity| {
         [CleanSeries::Noisy, CleanSeries::Daily, CleanSeries::HeavyTailed]
             .map(|kind| (100..100 + SEED_COUNT).map(|seed| of_day(sensitivity, kind, seed)).sum::<usize>())
     });
-    assert_eq!(found, [[0, 0, 5], [0, 0, 13], [14, 3, 17]]);
+    assert_eq!(found, [[0, 0, 9], [0, 0, 33], [14, 3, 67]]);
 }
