@@ -607,7 +607,7 @@ async fn a_policy_change_is_stored_with_its_operators_and_their_requests() {
         before: Vec::new(),
         after: Vec::new(),
         ran: Vec::new(),
-        digests: (Digest::ZERO, Digest::ZERO),
+        digests: (Digest::ZERO, quorate_documents::genesis::policies_digest(&[])),
         targets: Vec::new(),
         signed_by: signed_by.map(|(name, request)| (name.to_owned(), Digest::of(request))).into(),
     };
