@@ -14,8 +14,13 @@
 //!   within half the threshold of the forecast from before it. A later jump back towards that forecast is a
 //!   recovery, and is not reported.
 //! - **AUTO-5** A sample that follows more than [`GAP_INTERVALS`] times the previous interval has no forecast.
+//! - **AUTO-6** A jump whose new level lasts for [`MIN_STEP_DURATION`] is a step. A jump is not reported if similar
+//!   steps began at about the same time of day on [`STEPS_UNTIL_SCHEDULED`] recent days. Shorter incidents are
+//!   reported every time.
+//! - **AUTO-7** In a count of rare events (OUTLIER-7), a jump needs more than [`THRESHOLD`] events.
 
 use borsh::{BorshDeserialize, BorshSerialize};
+use std::collections::VecDeque;
 
 use super::{
     explanation::{Anomaly, Explanation},
@@ -39,6 +44,14 @@ const MAX_FINDING_SAMPLES: u32 = 10;
 /// The number of samples after a jump during which a jump back counts as its recovery.
 const MAX_RECOVERY_SAMPLES: u32 = 300;
 const GAP_INTERVALS: u64 = 3;
+const MIN_STEP_DURATION: Millis = Millis::from_secs(3000);
+const STEPS_UNTIL_SCHEDULED: u8 = 2;
+/// The largest difference in the time of day between two steps of one schedule.
+const SCHEDULE_TOLERANCE: Millis = Millis::from_secs(1800);
+const DAY: Millis = Millis::from_secs(86_400);
+/// The time for which a step is remembered. It covers a weekly schedule.
+const STEP_MEMORY: Millis = DAY.times(8);
+const MAX_STEPS: usize = 16;
 
 /// The default detector and its state.
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
@@ -56,7 +69,7 @@ impl AutoDetector {
 
     /// Scores the next sample.
     pub fn observe(&mut self, sample: SeriesSample) -> DetectorVerdict {
-        let jump = self.jumps.observe(sample, threshold_factor(self.outlier.sensitivity()));
+        let jump = self.jumps.observe(sample, &self.outlier);
         let outlier = self.outlier.observe(sample);
         if jump.score > outlier.score { jump } else { outlier }
     }
@@ -74,12 +87,15 @@ impl AutoDetector {
     }
 
     pub(super) fn is_valid(&self) -> bool {
-        let JumpDetector { previous, trend, samples, mean_error, peaks, block_peak, scale, jump, .. } =
-            &self.jumps;
+        let JumpDetector {
+            previous, trend, samples, mean_error, peaks, block_peak, scale, jump, steps, ..
+        } = &self.jumps;
         let values = [previous.map(|(_, value)| value), Some(*trend), jump.map(|it| it.expected)];
         self.outlier.is_valid()
             && *samples < MAX_COUNT
             && jump.is_none_or(|it| it.samples <= MAX_RECOVERY_SAMPLES)
+            && steps.len() <= MAX_STEPS
+            && steps.iter().chain(jump.iter().filter_map(|it| it.step.as_ref())).all(|it| it.size.is_finite())
             && values.into_iter().flatten().all(has_plausible_magnitude)
             && peaks.iter().chain([mean_error, block_peak, scale]).copied().all(is_plausible_non_negative)
     }
@@ -99,6 +115,8 @@ struct JumpDetector {
     scale: f64,
     /// The last jump, until the series has recovered from it.
     jump: Option<Jump>,
+    /// The recent steps, oldest first. Only the newest one of each schedule is kept.
+    steps: VecDeque<Step>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
@@ -106,10 +124,33 @@ struct Jump {
     expected: f64,
     since: UnixMillis,
     samples: u32,
+    is_scheduled: bool,
+    /// The step that the jump is if it lasts, until it has.
+    step: Option<Step>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
+struct Step {
+    at: UnixMillis,
+    size: f64,
+    /// The number of days on which it has occurred.
+    days: u8,
+}
+
+impl Step {
+    /// Returns whether this step has about the size and the time of day of one from an earlier day.
+    fn repeats(self, earlier: Self) -> bool {
+        let (age, tolerance) = (self.at.since(earlier.at), SCHEDULE_TOLERANCE.as_millis());
+        let is_on_time = (age.as_millis() + tolerance) % DAY.as_millis() <= 2 * tolerance;
+        is_on_time
+            && age > SCHEDULE_TOLERANCE
+            && age < STEP_MEMORY
+            && (0.5..=2.0).contains(&(self.size / earlier.size))
+    }
 }
 
 impl JumpDetector {
-    fn observe(&mut self, sample: SeriesSample, factor: f64) -> DetectorVerdict {
+    fn observe(&mut self, sample: SeriesSample, outlier: &Outlier) -> DetectorVerdict {
         let value = sample.value.to_f64();
         let Some((at, previous)) = self.previous.replace((sample.at, value)) else {
             return DetectorVerdict::QUIET;
@@ -125,7 +166,14 @@ impl JumpDetector {
         // The floor keeps the rounding errors of a perfectly regular series from becoming its scale.
         let verdict = if self.samples >= WARM_UP_SAMPLES && self.scale > 1e-9 * (value.abs() + 1.0) {
             let spikiness = (self.scale / (SPIKY_RATIO * self.mean_error).max(1e-12)).max(1.0);
-            self.judge(sample.at, value, forecast, factor * THRESHOLD * self.scale * spikiness)
+            let scale = self.scale * spikiness;
+            let scale = if scale < 1.0 && outlier.counts_rare_events() { 1.0 } else { scale }; // AUTO-7
+            self.judge(
+                sample.at,
+                value,
+                forecast,
+                threshold_factor(outlier.sensitivity()) * THRESHOLD * scale,
+            )
         } else {
             DetectorVerdict::QUIET
         };
@@ -133,29 +181,46 @@ impl JumpDetector {
         verdict
     }
 
-    /// Applies AUTO-3 and AUTO-4.
+    /// Applies AUTO-3, AUTO-4 and AUTO-6.
     fn judge(&mut self, at: UnixMillis, value: f64, forecast: f64, threshold: f64) -> DetectorVerdict {
         let usual = self.mean_error;
         let verdict = |predicted: f64, least: f64, since| {
             let seen = Anomaly::Surprise { value, predicted, usual };
             DetectorVerdict::new((value - predicted).abs() / least, Explanation { seen, since })
         };
-        if let Some(jump @ Jump { expected, since, samples }) = self.jump.take() {
+        if let Some(mut jump @ Jump { expected, since, samples, is_scheduled, .. }) = self.jump.take() {
             let lasting = verdict(expected, threshold / 2.0, since);
-            if lasting.finding.is_some() && samples < MAX_RECOVERY_SAMPLES {
-                self.jump = Some(Jump { samples: samples + 1, ..jump });
+            if lasting.finding.is_some() {
+                if let Some(step) = jump.step.take_if(|_| at.since(since) >= MIN_STEP_DURATION) {
+                    self.remember(step);
+                }
+                jump.samples = MAX_RECOVERY_SAMPLES.min(samples + 1);
+                self.jump = Some(jump).filter(|it| samples < MAX_RECOVERY_SAMPLES || it.step.is_some());
             }
-            if samples < MAX_FINDING_SAMPLES {
+            if samples < MAX_FINDING_SAMPLES && !is_scheduled {
                 return lasting;
             } else if (value - expected).abs() < (forecast - expected).abs() {
                 return DetectorVerdict::QUIET;
             }
         }
         let new = verdict(forecast, threshold, at);
-        if new.finding.is_some() {
-            self.jump = Some(Jump { expected: forecast, since: at, samples: 1 });
+        if new.finding.is_none() {
+            return new;
         }
-        new
+        let step = Step { at, size: value - forecast, days: 1 };
+        let days = self.steps.iter().filter(|it| step.repeats(**it)).map(|it| it.days).max().unwrap_or(0);
+        let (is_scheduled, step) =
+            (days >= STEPS_UNTIL_SCHEDULED, Step { days: days.saturating_add(1), ..step });
+        self.jump = Some(Jump { expected: forecast, since: at, samples: 1, is_scheduled, step: Some(step) });
+        if is_scheduled { DetectorVerdict::QUIET } else { new }
+    }
+
+    fn remember(&mut self, step: Step) {
+        self.steps.retain(|it| !step.repeats(*it) && step.at.since(it.at) < STEP_MEMORY);
+        if self.steps.len() == MAX_STEPS {
+            self.steps.pop_front();
+        }
+        self.steps.push_back(step);
     }
 
     fn learn(&mut self, error: f64, change: f64) {
@@ -164,6 +229,10 @@ impl JumpDetector {
         self.mean_error +=
             (limited - self.mean_error) * MEAN_ERROR_SMOOTHING.max(1.0 / count_to_f64(self.samples));
         self.trend += (change.clamp(-self.scale / 2.0, self.scale / 2.0) - self.trend) * TREND_SMOOTHING;
+        if self.trend.abs() < 1e-6 * self.scale {
+            // The remainder of a decayed trend would show up in the predictions for a constant series.
+            self.trend = 0.0;
+        }
         self.block_peak = self.block_peak.max(error);
         if self.samples.is_multiple_of(BLOCK_SAMPLES) {
             let blocks = usize::try_from(self.samples / BLOCK_SAMPLES).unwrap_or(usize::MAX);

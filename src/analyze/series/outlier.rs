@@ -250,7 +250,7 @@ impl Outlier {
     }
 
     /// Returns whether the series looks like a count of rare events (OUTLIER-7).
-    fn counts_rare_events(&self) -> bool {
+    pub(super) fn counts_rare_events(&self) -> bool {
         let days = || self.hourly_ranges.iter().flatten();
         (0.0..0.5).contains(&self.level)
             && days().all(|day| day.low.fract() == 0.0 && day.high.fract() == 0.0)

@@ -162,6 +162,34 @@ fn auto_finds_every_drop_within_the_daily_wave_and_not_the_recovery() {
 }
 
 #[test]
+fn auto_learns_a_nightly_plateau_and_still_finds_it_at_another_time() {
+    for hours in [1, 4, 8] {
+        let share = |minute| {
+            let start = if minute / 1440 == 9 { 900 } else { 120 };
+            if (start..start + 60 * hours).contains(&(minute % 1440)) { 0.5 } else { 1.0 }
+        };
+        let flat = daily_wave(10, |_| 0.0).zip(0..).map(|(sample, minute)| SeriesSample {
+            value: sample.value.plus(quantity(200.0 * share(minute))),
+            ..sample
+        });
+        let found = finding_indexes("auto", flat);
+        assert!(!found.iter().any(|it| (3 * 1440..9 * 1440).contains(it)), "{hours} h: {found:?}");
+        assert!(found.contains(&(9 * 1440 + 900)), "{hours} h: {found:?}");
+    }
+}
+
+#[test]
+fn auto_ignores_a_single_rare_event_but_not_a_burst() {
+    let events = |minute: u64| {
+        let is_event = Digest::of_value(&minute).as_bytes()[0] == 0;
+        if minute == 20_000 { 9.0 } else { f64::from(u8::from(is_event || minute == 10)) }
+    };
+    let samples = (0..20_010)
+        .map(|minute| SeriesSample { at: UnixMillis::new(60_000 * minute), value: quantity(events(minute)) });
+    assert_eq!(finding_indexes("auto", samples), [20_000]);
+}
+
+#[test]
 fn auto_states_the_expected_value_and_has_no_forecast_across_a_gap() {
     let mut detector = detector_by_name("auto");
     let samples = daily_wave(2, |minute| if minute == 2160 { 0.7 } else { 1.0 });

@@ -12,9 +12,8 @@ const SEED_COUNT: u64 = 8;
 const SAMPLES_PER_SERIES: usize = 10_000;
 
 /// The known noisy combinations of detector and series, each with its higher alarm limit. These series have
-/// noise with frequent new extremes, a weekly pattern, or steps that last for hours.
-const HIGHER_ALARM_LIMITS: [(&str, CleanSeries, usize); 10] = [
-    ("auto", CleanSeries::Weekly, 5),
+/// noise with frequent new extremes, or steps that last for hours.
+const HIGHER_ALARM_LIMITS: [(&str, CleanSeries, usize); 9] = [
     ("auto", CleanSeries::HeavyTailed, 13),
     ("auto", CleanSeries::Skewed, 5),
     ("level-shift", CleanSeries::Steps, 10),
