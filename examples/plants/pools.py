@@ -72,6 +72,19 @@ class Database:
         }
 
 
+class LongerJobs(Database):
+    """The load doubles at minute 20, and the jobs become three times as long while the new workers start.
+
+    Nothing is shared, so more workers always help.
+    """
+
+    def step(self, second: int, _: bool) -> bool:
+        pool, arrivals = self.pool, min(4, 1 + second / 100) * (2 if second >= 1200 else 1)
+        duration = 15 if second >= 1350 else 5
+        pool.serve(arrivals, pool.ready / duration, duration)
+        return pool.waiting > 120 * arrivals
+
+
 class Service:
     """Requests take 0.2 s, or half of that with the brake on. One that waits for more than 2 s is late."""
 
@@ -107,6 +120,7 @@ class Service:
 
 PLANTS: dict[str, Callable[[], Database | Service]] = {
     "database": Database,
+    "longer-jobs": LongerJobs,
     # The load triples at once, for half an hour.
     "flash": lambda: Service(lambda second: 60 if 1200 <= second < 3000 else 20),
     # The load rises fivefold within 50 minutes, and falls again.

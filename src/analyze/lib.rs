@@ -154,15 +154,17 @@
 //! - **ANA-L2** Throughput is measured only while jobs wait, over at least 30 s, 30 jobs and three job durations.
 //!   Missing samples restart a measurement.
 //! - **ANA-L3** Once a fifth more workers are busy, they helped if the throughput gained at least a third of what
-//!   linear scaling would give. They did not help if it gained less, and the shortfall is too large for chance.
+//!   linear scaling would give. If it gained less, and the shortfall is too large for chance, the pool stops growing.
+//!   They did not help if a second measurement, with the workers that were still starting, shows no such gain either.
 //!   Workers that have not begun to work after three start-up times, and at least ten minutes, are judged too.
-//!   Further increases never wait for a verdict.
 //! - **ANA-L4** If they did not help, the recommendation is limited to the size that would give the measured
 //!   throughput with linear scaling. The finding's `against` is then the size that the load would need. The limit
 //!   is lifted if the throughput falls with the step back.
-//! - **ANA-L5** After three start-up times, and at least three minutes, the limit is raised by 40%. So it is as soon
-//!   as added workers help or the throughput rises. It ends when the load no longer needs more.
-//! - **ANA-L6** An operator's request, a new target, or a new assumption about the workers resets all of this.
+//! - **ANA-L5** After three start-up times, and at least three minutes, a probe raises the limit by 40%. Failed probes
+//!   lengthen that time up to fourfold. The next probe follows at once if one helps or the throughput rises, and
+//!   doubles the limit after two have helped. The limit ends when the load no longer needs more.
+//! - **ANA-L6** An operator's request, a new target, or a new assumption about the workers resets all of this, except
+//!   for the last measurement of the throughput.
 //!
 //! For the series detectors, which learn what is normal:
 //!

@@ -71,6 +71,7 @@ use conduct::LocalConductCounts;
 pub use ending::{EpochEndProof, EpochEndProofError};
 pub use epoch_chain::{EpochChain, EpochProgress, EpochRole};
 pub use journal_mark::JournalPosition;
+pub use quorate_analyze::ScalingLimit;
 pub use reporting::ReportSchedule;
 use reports::DoubleReportDetector;
 pub use signing_records::SigningRecord;

@@ -245,16 +245,7 @@ impl ChainWalk<'_> {
             .and_then(|it| it.limit)
             .filter(|_| *why == HoldReason::Noop)
         {
-            let detail = format!(
-                "more than {} workers did not raise the throughput; a few more are tried at {}",
-                limit.size,
-                crate::text::format_time(limit.probe_at)
-            );
-            return Obstacle::new((Link::Learned, StepState::Blocked), "bottleneck", "the bottleneck is elsewhere", detail)
-                .next(format!(
-                    "check what the workers share, such as a database; `quorate relearn --target {}` lifts the limit now",
-                    action.target
-                ));
+            return holds::bottleneck(limit, action);
         }
         let mut obstacle = holds::obstacle(why, self.policy, action);
         self.pass_limits(holds::passed_limit_checks(why), obstacle.step.link);

@@ -178,3 +178,22 @@ pub(crate) fn obstacle(why: &Hold, policy: &Policy, action: &PolicyAction) -> Bo
         }
     }
 }
+
+/// Explains why a pool stays below the size that its load needs.
+pub(crate) fn bottleneck(limit: quorate_cycle::ScalingLimit, action: &PolicyAction) -> Box<Obstacle> {
+    let (best, size, target) = (limit.best, limit.size, &action.target);
+    let probe = if size > best {
+        format!("{size} are being tried now")
+    } else {
+        format!("a few more are tried at {}", format_time(limit.probe_at))
+    };
+    let (cause, check) = if limit.have_started {
+        ("did not raise the throughput", "check what the workers share, such as a database")
+    } else {
+        ("never began to work", "check the pool's nodes and quota, and the policy's `startup`")
+    };
+    let detail = format!("workers beyond {best} {cause}; {probe}");
+    Obstacle::new((Link::Learned, Blocked), "bottleneck", "the bottleneck is elsewhere", detail).next(format!(
+        "{check}; after the fix the pool grows step by step, or at once with `quorate relearn --target {target}`"
+    ))
+}

@@ -130,7 +130,9 @@ pub fn describe_symptom(policy: &Policy, finding: &Finding) -> String {
             if *engages { "above" } else { "well within" }
         ),
         (_, Symptom::Capacity, Some(slots)) if against > Quantity::ZERO => {
-            format!("the load needs {against} slots, but more than {slots} are not known to help")
+            format!(
+                "the load and its backlog need {against} slots, but only {slots} are allowed until more prove to help"
+            )
         }
         (_, Symptom::Capacity, Some(slots)) => format!("the load needs {slots} slots"),
         (Condition::Threshold { side, enter, leave, .. }, Symptom::Threshold, Some(value)) => match side {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::{Model, ModelTime, Scaler, to_quantity};
+use super::{Model, ModelTime, Scaler, gain::Bottleneck, to_quantity};
 use quorate_types::{Millis, UnixMillis, format_duration};
 
 /// Whether the workers that were last added to a pool raised its throughput (ANA-L3).
@@ -19,6 +19,10 @@ pub struct GainVerdict {
 pub struct ScalingLimit {
     /// The largest size that is recommended.
     pub size: u32,
+    /// The largest size that has helped. It is below `size` while more workers are being tried.
+    pub best: u32,
+    /// Whether the workers that did not help had begun to work.
+    pub have_started: bool,
     /// The time at which a larger size is tried.
     pub probe_at: UnixMillis,
 }
@@ -34,6 +38,10 @@ pub struct LearnedScaling {
     pub job_duration: Option<Millis>,
     /// The jobs per minute that each worker of the last judged increase added.
     pub gain_per_minute: Option<f64>,
+    /// The number of jobs that a busy worker runs at once, if that is far from the assumed number.
+    pub unexpected_concurrency: Option<f64>,
+    /// Whether the growth is paused until a second measurement shows whether the last workers helped.
+    pub is_checking: bool,
     /// The limit on the size, if it is below the size that the load needs.
     pub limit: Option<ScalingLimit>,
     /// The longest time from a job's arrival until a worker that is requested for it is ready, if that is
@@ -48,12 +56,18 @@ impl Scaler {
     }
 
     pub(super) fn limit_size(&self) -> Option<u32> {
-        u32::try_from(to_quantity(self.state.learner.bottleneck?.limit).to_i64()?).ok()
+        Some(to_size(self.state.learner.judge.bottleneck?.limit))
+    }
+
+    /// Returns the bottleneck, if it limits the newest recommendation.
+    pub(super) fn active_bottleneck(&self) -> Option<Bottleneck> {
+        self.state.newest?.unlimited.and(self.state.learner.judge.bottleneck)
     }
 
     pub(crate) fn learned(&self, window: Millis) -> LearnedScaling {
         let (time, learner) = (ModelTime::new(window), &self.state.learner);
-        let startup = learner.startup(self.model.assumed(time));
+        let assumed = self.model.assumed(time);
+        let startup = learner.startup(assumed);
         let whole_seconds = |seconds: f64| time.millis(seconds.round());
         let (job_duration, slow_reaction) = match &self.model {
             Model::Goal { controller, wait, .. } => (
@@ -62,20 +76,28 @@ impl Scaler {
             ),
             Model::Capacity { .. } => (None, None),
         };
-        let bottleneck =
-            learner.bottleneck.filter(|_| self.state.newest.is_some_and(|it| it.unlimited.is_some()));
         LearnedScaling {
             startup: whole_seconds(startup),
             startup_measurements: learner.startup.map_or(0, |(_, count)| count),
             job_duration,
-            gain_per_minute: learner.gain.map(|gain| 60.0 * gain * time.speed()),
-            limit: bottleneck.zip(self.limit_size()).map(|(it, size)| ScalingLimit {
-                size,
+            gain_per_minute: learner.judge.gain.map(|gain| 60.0 * gain * time.speed()),
+            unexpected_concurrency: learner
+                .concurrency
+                .filter(|it| !(1.0 / 1.5..1.5).contains(&(it / assumed.concurrency))),
+            is_checking: learner.judge.is_checking(),
+            limit: self.active_bottleneck().map(|it| ScalingLimit {
+                size: to_size(it.limit),
+                best: to_size(it.best),
+                have_started: it.have_started,
                 probe_at: UnixMillis::ZERO.plus(time.millis(it.probe_at)),
             }),
             slow_reaction,
         }
     }
+}
+
+fn to_size(workers: f64) -> u32 {
+    to_quantity(workers).to_i64().and_then(|it| u32::try_from(it).ok()).unwrap_or(u32::MAX)
 }
 
 impl fmt::Display for LearnedScaling {
@@ -94,8 +116,17 @@ impl fmt::Display for LearnedScaling {
             )?;
         }
         match self.gain_per_minute {
-            Some(gain) => write!(f, "; each worker that was last added gave {gain:+.2} jobs a minute")?,
+            Some(gain) if gain < 0.005 => f.write_str("; the last added workers finished no extra jobs")?,
+            Some(gain) => {
+                write!(f, "; each of the last added workers finished {gain:.2} extra jobs a minute")?
+            }
             None => f.write_str("; the gain per worker is not measured yet")?,
+        }
+        if let Some(jobs) = self.unexpected_concurrency {
+            write!(f, "; a busy worker runs about {jobs:.1} jobs at once, so check `concurrency`")?;
+        }
+        if self.is_checking {
+            f.write_str("; growth is paused until a second measurement shows whether more workers help")?;
         }
         self.slow_reaction.iter().try_for_each(|time| {
             write!(

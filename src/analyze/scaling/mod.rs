@@ -5,9 +5,11 @@
 
 mod demand;
 mod forecast;
+mod gain;
 mod goal;
 mod learned;
 mod learning;
+mod period;
 mod pool;
 #[cfg(test)]
 mod tests;
@@ -18,8 +20,9 @@ pub use self::learned::{GainVerdict, LearnedScaling, ScalingLimit};
 use self::{
     demand::Samples,
     forecast::Setting,
+    gain::Verdict,
     goal::GoalController,
-    learning::{Assumed, Learner, Verdict},
+    learning::{Assumed, Learner},
     pool::Pool,
 };
 use crate::{
@@ -149,7 +152,7 @@ impl Scaler {
 
     /// Forgets what the pool's workers have achieved, but not the load (ANA-L6).
     pub(crate) fn relearn(&mut self) {
-        self.state.learner = Learner::default();
+        self.state.learner.relearn();
         self.state.newest.take_if(|it| it.unlimited.is_some());
     }
 
@@ -186,9 +189,7 @@ impl Scaler {
     }
 
     pub(crate) fn not_ready_reason(&self) -> Option<DetectorNotReady> {
-        if self.state.learner.bottleneck.is_some()
-            && self.state.newest.is_some_and(|it| it.unlimited.is_some())
-        {
+        if self.active_bottleneck().is_some() {
             return Some(DetectorNotReady::Bottleneck);
         }
         match &self.model {
@@ -242,7 +243,8 @@ impl Scaler {
             self.pursue_goal(moment, samples, readings)?
         };
         let limit = self.state.learner.limit(now, new.size.low.to_f64(), assumed).map(to_quantity);
-        let unlimited = limit.map(|_| new.size.low);
+        // A pause for a second measurement is not reported as a bottleneck.
+        let unlimited = limit.and(self.state.learner.judge.bottleneck).map(|_| new.size.low);
         self.state.newest = Some(Recommendation { unlimited, ..new });
         let size = limit.map_or(new.size, Interval::point);
         Some(DetectedSymptom {

@@ -121,12 +121,12 @@ fn a_silent_counter_is_zero_only_if_the_pool_is_idle() {
     let after_load = |readings| {
         let mut pool = Pool::new(1);
         pool.run(30, 10, [exact(20), exact(100), exact(20), exact(100)]);
-        (pool.run(200, 20, readings), pool.scaler.state.learner.bottleneck.is_some())
+        // The waiting jobs vanish without finishing, so they count as running for about an hour.
+        (pool.run(400, 20, readings), pool.scaler.limit_size().is_some())
     };
     assert_eq!(after_load([SILENT, exact(100), exact(20), exact(0)]), (Some(20), false));
-    let idle = after_load([exact(0); 4]);
-    assert!(matches!(idle, (Some(..=1), false)), "{idle:?}");
-    assert_eq!(after_load([SILENT, SILENT, SILENT, exact(0)]), idle);
+    assert_eq!(after_load([exact(0); 4]), (Some(0), false));
+    assert_eq!(after_load([SILENT, SILENT, SILENT, exact(0)]), (Some(0), false));
     assert!(matches!(after_load([exact(20), SILENT, SILENT, exact(600)]), (Some(20..), false)));
 }
 

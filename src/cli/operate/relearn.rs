@@ -17,7 +17,8 @@ Example:
 
 A policy that scales a pool learns how long workers take to start, what each one adds, and whether more of them have \
 stopped helping. `quorate why TARGET` shows this. Reset it after you have changed the workers or removed a bottleneck. \
-The estimate of the load is kept. The operator's scope must allow `resume`.
+A limited pool then grows at once to the size that its backlog needs. If the bottleneck remains, the pool is limited again \
+after a few minutes at that size. The estimate of the load is kept. The operator's scope must allow `resume`.
 
 Exit codes: 0 done, 1 no replica accepted the request, 4 the key or the request was refused.";
 

@@ -125,7 +125,7 @@ fn a_bottleneck_ends_the_growth_and_is_probed_in_small_steps() {
     assert_eq!((record.worse, record.failures_in_a_row), (2, 0));
 
     workers.most = 1000;
-    assert_eq!(workers.run(50, 40)[..3], [5, 7, 10]);
+    assert_eq!(workers.run(50, 40)[..3], [5, 7, 11]);
 }
 
 #[test]

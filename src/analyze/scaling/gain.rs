@@ -1,0 +1,284 @@
+//! Judges whether more workers finish more jobs, and limits the pool if they do not (rules ANA-L3 to ANA-L5).
+//!
+//! One comparison cannot tell a bottleneck from jobs that became longer just as workers were added. So the first
+//! one only stops the growth, a second one decides, and the step back is checked as well.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+
+use super::{
+    period::Period,
+    pool::{PLAN_DELAY, Pool},
+};
+
+/// The factor by which the number of working workers must have grown before the gain is judged.
+pub(super) const JUDGED_GROWTH: f64 = 1.2;
+/// The fraction of the gain of linear scaling below which more workers do not help.
+const MIN_GAIN: f64 = 1.0 / 3.0;
+/// The fraction from which the pool counts as scaling linearly.
+const FULL_GAIN: f64 = 0.5;
+/// The number of standard deviations by which the throughput must be below that of linear scaling.
+const SIGNIFICANCE: f64 = 3.5;
+/// The same when a bottleneck is already known or suspected. Smaller differences also count as noise.
+const NOISE: f64 = 2.0;
+/// The same for a rise in the throughput at the limit. It only brings the next probe forward.
+const RISE_SIGNIFICANCE: f64 = 1.7;
+/// The longest period that the reference covers, in seconds.
+const MAX_REFERENCE_SECONDS: f64 = 300.0;
+/// The factor by which a probe raises the limit, and the factor after two probes in a row have helped.
+const PROBE_GROWTH: f64 = 1.4;
+const FAST_PROBE_GROWTH: f64 = 2.0;
+/// The time between probes, in start-up times, and at least in seconds.
+const PROBE_STARTUPS: f64 = 3.0;
+const MIN_PROBE_INTERVAL: f64 = 180.0;
+/// The largest multiple of that time after probes that failed.
+const MAX_PROBE_BACKOFF: u8 = 4;
+/// The time after which workers that never began to work are judged, in start-up times, and at least in
+/// seconds. It doubles each time, because they may only be slow to start.
+const PATIENCE_STARTUPS: f64 = 3.0;
+const MIN_PATIENCE: f64 = 600.0;
+/// The time for which removed workers still finish jobs, in job durations, and at most in seconds.
+const DRAIN_DURATIONS: f64 = 1.5;
+const MAX_DRAIN: f64 = 180.0;
+
+/// Whether added workers raised the throughput.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Helped,
+    DidNotHelp,
+}
+
+/// A limit on the size, because more workers did not help.
+#[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
+pub(super) struct Bottleneck {
+    /// The largest size that has helped.
+    pub(super) best: f64,
+    /// The largest size that is allowed. It exceeds `best` during a probe.
+    pub(super) limit: f64,
+    pub(super) probe_at: f64,
+    /// Whether the added workers had begun to work.
+    pub(super) have_started: bool,
+    /// The time at which the removed workers have finished their jobs.
+    drained_at: f64,
+    /// The measurement with too many workers, until a probe has confirmed it.
+    crowded: Option<Period>,
+    /// The number of probes in a row that have failed, or that have helped.
+    failures: u8,
+    successes: u8,
+}
+
+/// A first comparison in which more workers did not help.
+#[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
+struct Suspicion {
+    /// The size beyond which the pool does not grow until a second comparison.
+    size: f64,
+    /// The measurement from before the workers were added.
+    before: Period,
+    since: f64,
+}
+
+/// What a judgement needs to know besides the measurements. Times are in seconds.
+#[derive(Clone, Copy)]
+pub(super) struct Context<'a> {
+    pub(super) now: f64,
+    pub(super) pool: &'a Pool,
+    pub(super) startup: f64,
+    pub(super) concurrency: f64,
+}
+
+/// The result of judging a measurement.
+pub(super) enum Judgement {
+    /// A longer measurement may decide it.
+    Undecided,
+    Done(Option<Verdict>),
+}
+
+#[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
+pub(super) struct GainJudge {
+    /// The jobs per second that each worker of the last judged increase added.
+    pub(super) gain: Option<f64>,
+    pub(super) bottleneck: Option<Bottleneck>,
+    suspicion: Option<Suspicion>,
+    /// The measurement that a larger pool is compared with.
+    pub(super) reference: Option<Period>,
+    /// The time since which the pool has been large enough to be compared with the reference.
+    pub(super) larger_since: Option<f64>,
+    /// How often the time to wait for workers has doubled.
+    doublings: u8,
+}
+
+impl GainJudge {
+    /// Drops all measurements, because later ones cannot be compared with them.
+    pub(super) fn start_over(&mut self) {
+        (self.reference, self.larger_since, self.suspicion) = (None, None, None);
+    }
+
+    /// Returns whether the growth is paused until a second comparison.
+    pub(super) const fn is_checking(&self) -> bool {
+        self.suspicion.is_some()
+    }
+
+    /// Returns whether jobs that finished since this time may have run on workers that a limit has removed.
+    pub(super) fn is_draining(&self, since: f64) -> bool {
+        self.bottleneck.is_some_and(|it| since < it.drained_at)
+    }
+
+    /// Returns the largest size that is allowed now, if `wanted` exceeds it. Raises that limit when a probe is
+    /// due (ANA-L5).
+    pub(super) fn limit(&mut self, now: f64, wanted: f64, startup: f64) -> Option<f64> {
+        self.suspicion.take_if(|it| now - it.since >= patience(startup));
+        let is_due = |it: &Bottleneck| now >= it.probe_at && self.larger_since.is_none();
+        // A limit that has not been needed until its next probe says nothing about the present.
+        self.bottleneck.take_if(|it| is_due(it) && wanted <= it.limit);
+        if let Some(it) = self.bottleneck.as_mut().filter(|it| is_due(it)) {
+            let growth = if it.successes >= 2 { FAST_PROBE_GROWTH } else { PROBE_GROWTH };
+            (it.limit, it.probe_at) = ((it.limit * growth).ceil(), now + probe_interval(startup));
+        }
+        let limit = self.bottleneck.map(|it| it.limit).or(self.suspicion.map(|it| it.size));
+        limit.filter(|it| wanted > *it)
+    }
+
+    /// Compares a measurement with the reference. One that is not `saturated` can only show that workers helped.
+    pub(super) fn judge(&mut self, period: Period, saturated: bool, context: Context<'_>) -> Judgement {
+        let Context { now, pool, startup, concurrency } = context;
+        let Some(reference) = self.reference else {
+            self.reference = Some(period).filter(|_| saturated);
+            return Judgement::Done(None);
+        };
+        let (requested, growth) = (pool.size / reference.workers.max(1.0), reference.growth(period));
+        self.larger_since = (requested >= JUDGED_GROWTH).then(|| self.larger_since.unwrap_or(now));
+        let has_arrived = growth >= JUDGED_GROWTH && self.larger_since.is_some();
+        if has_arrived && reference.gain(period, growth) >= MIN_GAIN {
+            return Judgement::Done(self.accept(reference, period, growth, context));
+        } else if !saturated {
+            return Judgement::Done(None);
+        } else if let Some(Suspicion { before, .. }) = self.suspicion {
+            if period.workers * JUDGED_GROWTH < pool.size {
+                // The previous measurement may include jobs from before they became longer.
+                self.reference = Some(period);
+                return Judgement::Done(None);
+            }
+            let growth = before.growth(period).max(JUDGED_GROWTH);
+            return Judgement::Done(if before.gain(period, growth) >= MIN_GAIN {
+                self.accept(before, period, growth, context)
+            } else {
+                Some(self.reject(before, period, Some(growth), context))
+            });
+        }
+        let patience = patience(startup) * f64::from(1_u32 << self.doublings.min(3));
+        let is_overdue = !has_arrived && self.larger_since.is_some_and(|since| now - since >= patience);
+        if is_overdue && JUDGED_GROWTH * period.busy() > pool.size * concurrency {
+            // The workers are all busy, so the reference already included the added ones.
+            self.start_over();
+            return Judgement::Done(None);
+        } else if is_overdue {
+            return Judgement::Done(Some(self.reject(reference, period, None, context)));
+        } else if !has_arrived {
+            if period.is_reliable() {
+                self.follow(now, period, reference);
+            }
+            return Judgement::Done(None);
+        }
+        let significance = if self.bottleneck.is_some() { NOISE } else { SIGNIFICANCE };
+        if reference.deviation(period, growth) > -significance {
+            Judgement::Undecided
+        } else if self.bottleneck.is_some() || !period.is_reliable() {
+            Judgement::Done(Some(self.reject(reference, period, Some(growth), context)))
+        } else {
+            self.suspicion = Some(Suspicion { size: pool.size, before: reference, since: now });
+            self.reference = Some(period);
+            Judgement::Done(None)
+        }
+    }
+
+    /// Records that added workers helped. Returns no verdict if the newest ones were not part of the measurement.
+    fn accept(
+        &mut self,
+        before: Period,
+        period: Period,
+        growth: f64,
+        context: Context<'_>,
+    ) -> Option<Verdict> {
+        let (now, pool, workers) = (context.now, context.pool, before.workers.max(1.0));
+        self.start_over();
+        self.gain = Some(before.gain_per_worker(period));
+        // Just after workers start, the finished work understates their number, because short jobs finish first.
+        let workers = (workers * growth.max(period.throughput() / before.throughput())).min(pool.size);
+        self.reference = Some(Period { workers, ..period }).filter(|it| it.is_reliable());
+        if let Some(it) = &mut self.bottleneck {
+            (it.best, it.failures) = (it.limit.min(pool.size), 0);
+            // A partial gain shows that the pool is near its next bottleneck.
+            let gain = before.gain(period, growth.max(period.busy() / before.busy()));
+            (it.probe_at, it.successes) = if gain >= FULL_GAIN {
+                (now, it.successes.saturating_add(1))
+            } else {
+                (now + probe_interval(context.startup), 0)
+            };
+        }
+        pool.starting.is_empty().then_some(Verdict::Helped)
+    }
+
+    /// Limits the pool (ANA-L4). `growth` is `None` if the added workers never began to work.
+    fn reject(
+        &mut self,
+        before: Period,
+        period: Period,
+        growth: Option<f64>,
+        context: Context<'_>,
+    ) -> Verdict {
+        let Context { now, pool, startup, .. } = context;
+        let (workers, ratio) = (before.workers.max(1.0), period.throughput() / before.throughput());
+        self.start_over();
+        self.gain = Some(growth.map_or(0.0, |_| before.gain_per_worker(period)));
+        self.doublings = if growth.is_none() { self.doublings.saturating_add(1) } else { 0 };
+        // This many workers would reach the same throughput if they scaled linearly.
+        let limit = (workers * ratio.max(1.0)).round();
+        let failures = self.bottleneck.map_or(0, |it| it.failures.saturating_add(1));
+        self.bottleneck = Some(Bottleneck {
+            best: limit,
+            limit,
+            probe_at: now + probe_interval(startup) * f64::from(failures.clamp(1, MAX_PROBE_BACKOFF)),
+            have_started: growth.is_some(),
+            drained_at: now + PLAN_DELAY + (DRAIN_DURATIONS * period.duration()).min(MAX_DRAIN),
+            crowded: Some(period).filter(|_| growth.is_some() && self.bottleneck.is_none()),
+            failures,
+            successes: 0,
+        });
+        self.reference = Some(Period { workers: limit, ..before }).filter(|_| ratio < JUDGED_GROWTH);
+        Verdict::DidNotHelp
+    }
+
+    /// Handles a measurement without a noticeable number of new workers.
+    fn follow(&mut self, now: f64, period: Period, reference: Period) {
+        let deviation = reference.deviation(period, 1.0);
+        if reference.growth(period) > 1.05 && self.larger_since.is_some() {
+            return;
+        }
+        let is_alike = deviation.abs() < NOISE && period.workers >= 0.95 * reference.workers;
+        let weight = if is_alike { (MAX_REFERENCE_SECONDS / reference.seconds).min(1.0) } else { 0.0 };
+        let workers = period.workers.min(reference.workers);
+        if period.workers <= 1.05 * reference.workers || period.busy() <= 1.05 * reference.busy() {
+            self.reference = Some(Period { workers, ..period.with_earlier(reference, weight) });
+        }
+        let (Some(bottleneck), Some(present)) = (&mut self.bottleneck, self.reference) else { return };
+        let did_help = |crowded: Period| {
+            let growth = present.growth(crowded);
+            growth >= JUDGED_GROWTH
+                && present.gain(crowded, growth) >= FULL_GAIN
+                && present.deviation(crowded, 1.0) >= NOISE
+        };
+        if bottleneck.crowded.is_some_and(did_help) {
+            // The throughput fell with the step back, so the jobs had become longer for another reason.
+            self.bottleneck = None;
+        } else if deviation >= RISE_SIGNIFICANCE {
+            bottleneck.probe_at = now;
+        }
+    }
+}
+
+fn probe_interval(startup: f64) -> f64 {
+    (PROBE_STARTUPS * startup).max(MIN_PROBE_INTERVAL)
+}
+
+fn patience(startup: f64) -> f64 {
+    (PATIENCE_STARTUPS * startup).max(MIN_PATIENCE)
+}

@@ -1,0 +1,73 @@
+//! A measurement of a pool's throughput, and its comparison with another one (rules ANA-L2 and ANA-L3).
+
+use borsh::{BorshDeserialize, BorshSerialize};
+
+/// The least that one measurement covers: seconds, jobs, and multiples of the job duration.
+pub(super) const MIN_SECONDS: f64 = 30.0;
+pub(super) const MIN_JOBS: f64 = 30.0;
+const MIN_DURATIONS: f64 = 3.0;
+
+/// The totals of a period in which jobs were waiting.
+#[derive(Clone, Copy, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
+pub(super) struct Period {
+    pub(super) seconds: f64,
+    pub(super) jobs: f64,
+    pub(super) work: f64,
+    /// The mean number of workers that had had the time to start.
+    pub(super) workers: f64,
+}
+
+impl Period {
+    pub(super) fn throughput(self) -> f64 {
+        self.jobs / self.seconds
+    }
+
+    pub(super) fn duration(self) -> f64 {
+        self.work / self.jobs.max(1.0)
+    }
+
+    /// Returns the mean number of running jobs.
+    pub(super) fn busy(self) -> f64 {
+        self.work / self.seconds
+    }
+
+    pub(super) fn is_reliable(self) -> bool {
+        let is_long = self.seconds >= MIN_SECONDS.max(MIN_DURATIONS * self.duration());
+        is_long && self.jobs >= MIN_JOBS && self.work > 0.0
+    }
+
+    /// Returns the factor by which more workers were working in `later`. Both estimates must show it, because the
+    /// number of running jobs is noisy, and workers may take longer to start than is known.
+    pub(super) fn growth(self, later: Self) -> f64 {
+        (later.busy() / self.busy()).min(later.workers / self.workers.max(1.0))
+    }
+
+    /// Returns the relative gain in throughput from this period to `later`, as a fraction of the relative
+    /// growth in workers.
+    pub(super) fn gain(self, later: Self, growth: f64) -> f64 {
+        (later.throughput() / self.throughput() - 1.0) / (growth - 1.0)
+    }
+
+    /// Returns the jobs per second that each of the additional busy workers in `later` added.
+    pub(super) fn gain_per_worker(self, later: Self) -> f64 {
+        let added = self.workers.max(1.0) * (later.busy() / self.busy() - 1.0);
+        (later.throughput() - self.throughput()) / added.max(1.0)
+    }
+
+    /// Returns by how many standard deviations the throughput of `later` exceeds `factor` times this one.
+    pub(super) fn deviation(self, later: Self, factor: f64) -> f64 {
+        let expected = factor * self.throughput() * later.seconds;
+        (later.jobs / expected - 1.0) / (1.0 / expected + 1.0 / self.jobs).sqrt()
+    }
+
+    /// Returns this period extended by an earlier one, whose totals count with the given weight.
+    pub(super) fn with_earlier(self, earlier: Self, weight: f64) -> Self {
+        let seconds = self.seconds + weight * earlier.seconds;
+        Self {
+            seconds,
+            jobs: self.jobs + weight * earlier.jobs,
+            work: self.work + weight * earlier.work,
+            workers: earlier.workers + (self.workers - earlier.workers) * (self.seconds / seconds),
+        }
+    }
+}
