@@ -278,6 +278,7 @@ impl fmt::Display for Finding {
             Symptom::BurnRate => {
                 write!(f, " {seen} times the rate that the error budget allows (threshold: {against})")
             }
+            Symptom::Capacity if against == Quantity::ZERO => write!(f, " {seen}"),
             Symptom::Limit => write!(f, " reached in {seen} s (threshold: {against} s)"),
             Symptom::Stall => write!(f, " for {seen} s (usually at most {against} s)"),
             Symptom::Threshold

@@ -264,6 +264,8 @@ mod tests {
             ],
         };
         behind.hindered = BlockedPolicyStatus::list_without_data(&report).collect();
+        let (policy, by, detail) = ("goal".to_owned(), "bottleneck".to_owned(), "it is full".to_owned());
+        behind.hindered.push(BlockedPolicyStatus { policy, by, detail });
         behind.store.gap = Some(GapStatus { first: Height::new(1), last: Height::new(512) });
         behind
     }
@@ -295,6 +297,7 @@ mod tests {
             "target pool: its telemetry has contradicted the state that its agent reports since \
                  1970-01-01 00:00:01.000 UTC; planning is paused",
             "policy mistyped is idle: the policy has not read a value yet\n",
+            "policy goal is limited: it is full\n",
             "plans of backlog for pool: 3 helped, 1 did not, 2 inconclusive\n",
             "shadow-mode plans of backlog for pool: proposing 3 slots -> 6 slots since cycle 6; \
                  outcomes of unapplied plans: 4 regretted (needed, as the symptom persisted), 1 needless \
@@ -407,6 +410,19 @@ mod tests {
         assert!(text.lines().count() <= 24 && text.lines().all(|line| line.chars().count() <= 160), "{text}");
         assert!(text.lines().nth(1).is_some_and(|line| line.contains(r"a\u{1b}[2J\nall is well")), "{text}");
         assert!(text.contains("5000 targets have no live agent"), "{text}");
+    }
+
+    #[test]
+    fn a_bottleneck_is_a_problem_in_the_summary() {
+        let mut status = snapshot();
+        let (policy, by, detail) = ("goal".to_owned(), "bottleneck".to_owned(), "it is full".to_owned());
+        status.hindered.push(BlockedPolicyStatus { policy, by, detail });
+        let text =
+            super::StatusSummary { lines: &[status_result(Ok(status))], reasons: Vec::new() }.to_string();
+        assert!(
+            text.contains("! policy goal is limited: it is full\n    next: `quorate why goal`"),
+            "{text}"
+        );
     }
 
     #[test]

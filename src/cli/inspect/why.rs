@@ -190,7 +190,10 @@ impl fmt::Display for WhyLine<'_> {
         write!(f, "{policy} {}: {summary}", if has_acted { "made a plan" } else { "did not act" })?;
         if let Some(until) = *until_ms {
             let (now, when) = self.at_ms.map_or((wall_clock(), "from now"), |at| (at, "later"));
-            write!(f, ", until {} ({} {when})", format_time(until), format_elapsed(until.since(now)))?;
+            write!(f, ", until {}", format_time(until))?;
+            if until.since(now).as_millis() >= 1000 {
+                write!(f, " ({} {when})", format_elapsed(until.since(now)))?;
+            }
         }
         for Step { link, state, detail } in steps {
             write!(

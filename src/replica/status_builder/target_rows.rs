@@ -13,6 +13,7 @@ use quorate_api::status::{
 use quorate_cycle::health;
 use quorate_documents::{
     head::Mode,
+    policy::{ActionKind, Policy},
     policy::{Approvals, OwnersApproval},
 };
 use quorate_knowledge::{
@@ -62,7 +63,11 @@ impl TargetRowTracker {
             });
             self.target_indexes.push(index);
         }
-        for policy in genesis.policies.iter().filter(|policy| policy.evaluates_plan_effects()) {
+        let is_judged = |policy: &&Policy| {
+            let scales = policy.action.as_ref().is_some_and(|it| it.change == ActionKind::Scale);
+            policy.evaluates_plan_effects() || scales && genesis.rules.learns_scaling()
+        };
+        for policy in genesis.policies.iter().filter(is_judged) {
             if let Some(line) = policy.action.as_ref().and_then(|action| self.row_of(&action.target, state)) {
                 lines[line]
                     .records

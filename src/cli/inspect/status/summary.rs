@@ -274,10 +274,13 @@ fn lacks_data(policy: &BlockedPolicyStatus) -> bool {
 fn policy_problems(status: &StatusSnapshot) -> impl Iterator<Item = Problem> {
     let mut groups: BTreeMap<&str, Vec<&BlockedPolicyStatus>> = BTreeMap::new();
     for policy in &status.hindered {
-        let is_suspended = ["halted", "keeps_failing"].contains(&policy.by.as_str());
-        if let Some(what) = lacks_data(policy).then_some("blind").or(is_suspended.then_some("suspended")) {
-            groups.entry(what).or_default().push(policy);
-        }
+        let what = match policy.by.as_str() {
+            _ if lacks_data(policy) => "blind",
+            "halted" | "keeps_failing" => "suspended",
+            "bottleneck" => "limited",
+            _ => continue,
+        };
+        groups.entry(what).or_default().push(policy);
     }
     groups.into_iter().map(|(what, policies)| {
         let names = Vec::from_iter(policies.iter().map(|it| it.policy.as_str()));

@@ -327,8 +327,11 @@ fn write_policies(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> 
 fn write_blocked_policies(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     let Some(newest) = most_up_to_date_status(lines) else { return Ok(()) };
     for BlockedPolicyStatus { policy, detail, by } in newest.hindered.iter().take(MAX_SECTION_LINES) {
-        // Such a policy can still fire.
-        let state = if by == BlockedPolicyStatus::INSIDE_BUCKET { "imprecise" } else { "idle" };
+        let state = match by.as_str() {
+            BlockedPolicyStatus::INSIDE_BUCKET => "imprecise",
+            "bottleneck" => "limited",
+            _ => "idle",
+        };
         writeln!(f, "policy {policy} is {state}: {detail}")?;
     }
     if let more @ 1.. = newest.hindered.len().saturating_sub(MAX_SECTION_LINES) {
