@@ -176,6 +176,13 @@ impl PolicyFile {
         })
     }
 
+    /// Returns a warning for each policy that works against the policy that sizes the same pool.
+    #[must_use]
+    pub fn conflict_warnings(&self) -> Vec<String> {
+        let declared = self.outline.declared_policies();
+        declared.iter().filter_map(|policy| advice::conflict_warning(policy, &declared)).collect()
+    }
+
     /// Returns a warning for each policy whose source and whose witness's source pass through one relay.
     #[must_use]
     pub fn relay_warnings(&self) -> Vec<String> {

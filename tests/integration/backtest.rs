@@ -117,6 +117,24 @@ fn a_pool_stops_growing_when_its_database_is_the_bottleneck() {
 }
 
 #[test]
+fn jobs_that_become_longer_while_workers_start_are_no_bottleneck() {
+    let (_, end, bottlenecks) = run_pool("examples/policies/scaling.toml", "longer-jobs");
+    assert!(bottlenecks == 0 && end["account"]["violation_minutes"].as_u64() <= Some(5), "{end}");
+}
+
+#[test]
+fn a_pool_whose_series_is_misspelt_or_pauses_gets_a_warning() {
+    let plant = r#"python3 examples/plants/pools.py database | python3 -uc 'import sys
+for n, line in enumerate(sys.stdin):
+    line = line.replace("work_seconds", "work_second")
+    print(line.replace("queue.depth", "other") if n > 30 else line, end="")'"#;
+    let run = backtest("examples/policies/scaling.toml", plant, &["--max-time", "10m"]);
+    let warnings = stdout_json_lines(&run).pop().expect("it has an end record")["warnings"].to_string();
+    assert!(warnings.contains("never sent; did you mean queue.work_second?"), "{warnings}");
+    assert!(warnings.contains("while queue.depth had no samples for 570s"), "{warnings}");
+}
+
+#[test]
 fn a_service_brakes_once_in_a_flash_crowd_until_its_workers_are_ready() {
     let (plans, end, _) = run_pool("examples/policies/service.toml", "flash 60");
     let choices = Vec::from_iter(plans.iter().filter_map(|plan| plan["to"]["choice"].as_str()));

@@ -94,6 +94,7 @@ fn check_config_file(path: &Path) -> Result<ConfigCheckReport, Failure> {
     };
     let (targets, policies) = (policy.targets().count(), policy.placeholder_genesis().declarations().count());
     let mut warnings = CoverageReport::from_genesis(policy.placeholder_genesis(), None).warnings;
+    warnings.extend(policy.conflict_warnings());
     if targets == 0 && policies == 0 {
         warnings.push(
             "the file has no targets and no policies; `quorate config example` prints an example file"

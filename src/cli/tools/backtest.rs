@@ -11,6 +11,7 @@ mod prometheus;
 mod recorded;
 mod replays;
 mod report;
+mod scaling;
 
 use serde::Serialize;
 use std::{
@@ -20,6 +21,7 @@ use std::{
     sync::Arc,
 };
 
+use self::scaling::{BottleneckLine, SentSeries};
 use crate::{
     ExitCode, Failure,
     common::{cluster::parse_target, runtime::run_async, table_file},
@@ -36,16 +38,14 @@ use quorate_backtest::{
 use quorate_config::PolicyFile;
 use quorate_dev::plant::ProcessPlant;
 use quorate_documents::{
-    finding::{Finding, Symptom},
     genesis::Genesis,
     plan::{DesiredState, Plan},
-    policy::{ActionKind, Target, TargetKind},
+    policy::{Target, TargetKind},
     rules::Rules,
 };
-use quorate_explain::text::describe_symptom;
 use quorate_plan::{PolicyDecision, PolicyReport};
 use quorate_runtime::{config_file::parse_duration_text, lifecycle::wait_for_shutdown_request};
-use quorate_types::{Digest, Millis, Quantity, TargetId};
+use quorate_types::{Digest, Millis, TargetId};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -170,7 +170,7 @@ pub fn run(arguments: &BacktestArgs, output: CliOutput) -> Result<ExitCode, Fail
         return run_async(recorded::run(&arguments.policy, &arguments.recorded, output));
     };
     let file = PolicyFile::read(&arguments.policy).map_err(Failure::config_error)?;
-    file.policy_notes().into_iter().try_for_each(|note| output.human_line(note))?;
+    file.policy_notes().chain(file.conflict_warnings()).try_for_each(|note| output.human_line(note))?;
     let genesis = recorded::complete_genesis(&file, Rules::NEWEST)?;
     let settings = BacktestSettings {
         replicas: usize::from(arguments.replica_count),
@@ -208,6 +208,7 @@ struct BacktestOutcome {
     finished: BacktestResult,
     /// The policies that made no plan.
     idle: Vec<IdlePolicy>,
+    warnings: Vec<String>,
 }
 
 /// A policy that made no plan.
@@ -226,7 +227,7 @@ fn run_and_print_plans(
     plant: &mut impl quorate_backtest::BacktestPlant,
     output: CliOutput,
 ) -> Result<BacktestOutcome, Failure> {
-    let (mut reported, mut limited) = (Ok(()), BTreeSet::new());
+    let (mut reported, mut limited, mut sent) = (Ok(()), BTreeSet::new(), SentSeries::default());
     let mut decisions: BTreeMap<String, PolicyDecision> = BTreeMap::new();
     let mut planned: BTreeSet<String> = BTreeSet::new();
     let mut watch = |event: BacktestEvent<'_>| match event {
@@ -248,13 +249,14 @@ fn run_and_print_plans(
                 }
             }
         }
-        BacktestEvent::Logged(..) | BacktestEvent::Answered(..) => {}
+        BacktestEvent::Answered(_, answer) => sent.record(answer),
+        BacktestEvent::Logged(..) => {}
     };
     let finished = run_loop(genesis, settings, plant, &mut watch).map_err(Failure::config_error)?;
     reported?;
     let idle = decisions.into_iter().filter(|(policy, _)| !planned.contains(policy));
     let idle = idle.map(|(policy, decision)| IdlePolicy { policy, why: decision.to_string() }).collect();
-    Ok(BacktestOutcome { finished, idle })
+    Ok(BacktestOutcome { finished, idle, warnings: sent.warnings(genesis) })
 }
 
 fn report_outcome(followed: &BacktestOutcome, output: CliOutput) -> Result<ExitCode, Failure> {
@@ -393,43 +395,18 @@ impl fmt::Display for PlanLine {
     }
 }
 
-/// A pool that is kept below the size that its load needs, because more workers did not help.
-#[derive(Debug, Serialize)]
-#[serde(tag = "event", rename = "bottleneck")]
-struct BottleneckLine {
-    after_ms: u64,
-    policy: String,
-    text: String,
-}
-
-impl BottleneckLine {
-    /// Returns a line for each policy that is limited now and is not in `limited` yet, and updates that set.
-    fn find(
-        after: Millis,
-        findings: &[Finding],
-        genesis: &Genesis,
-        limited: &mut BTreeSet<String>,
-    ) -> Vec<Self> {
-        let line = |finding: &Finding| {
-            let policy = genesis
-                .policy(finding.policy.as_ref()?)
-                .filter(|it| it.action.as_ref().is_some_and(|it| it.change == ActionKind::Scale))?;
-            if finding.symptom == Symptom::Capacity && finding.against > Some(Quantity::ZERO) {
-                let (policy, text) = (policy.name.clone(), describe_symptom(policy, finding));
-                limited.insert(policy.clone()).then_some(Self { after_ms: after.as_millis(), policy, text })
-            } else {
-                limited.remove(&policy.name);
-                None
-            }
-        };
-        findings.iter().filter_map(line).collect()
-    }
-}
-
-impl fmt::Display for BottleneckLine {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { after_ms, policy, text } = self;
-        write!(f, "{:>8}.{:03} s  {policy} found a bottleneck: {text}", after_ms / 1000, after_ms % 1000)
+/// Writes a line for each of the first items, and counts the others.
+fn write_list<T>(
+    f: &mut fmt::Formatter<'_>,
+    noun: &str,
+    items: &[T],
+    line: impl Fn(&T) -> String,
+) -> fmt::Result {
+    const MAX_LINES: usize = 20;
+    items.iter().take(MAX_LINES).try_for_each(|item| write!(f, "\n  {}", line(item)))?;
+    match items.len().saturating_sub(MAX_LINES) {
+        0 => Ok(()),
+        more => write!(f, "\n  and {more} more {noun}; `-o jsonl` lists them"),
     }
 }
 
@@ -448,12 +425,14 @@ struct BacktestEndRecord<'a> {
     last: Option<&'a PlantAnswer>,
     #[serde(skip_serializing_if = "<[IdlePolicy]>::is_empty")]
     without_a_plan: &'a [IdlePolicy],
+    #[serde(skip_serializing_if = "<[String]>::is_empty")]
+    warnings: &'a [String],
     digest: Digest,
 }
 
 impl<'a> BacktestEndRecord<'a> {
     fn from_outcome(followed: &'a BacktestOutcome) -> Self {
-        let BacktestOutcome { finished, idle } = followed;
+        let BacktestOutcome { finished, idle, warnings } = followed;
         let (ended, why) = match &finished.ended {
             BacktestEndReason::Done => ("done", None),
             BacktestEndReason::TimeOver => ("time_over", None),
@@ -468,6 +447,7 @@ impl<'a> BacktestEndRecord<'a> {
             desired: &finished.desired,
             last: finished.last.as_ref(),
             without_a_plan: idle,
+            warnings,
             digest: finished.digest,
         }
     }
@@ -485,15 +465,13 @@ impl fmt::Display for BacktestEndRecord<'_> {
             let (minutes, hours) = (account.violation_minutes, compare::millis_to_hours(account.worker_ms));
             write!(f, "\n  {minutes} violation minutes, {hours:.2} worker-hours")?;
         }
-        for desired in self.desired {
-            write!(f, "\n  {}: {}", desired.target, desired.state)?;
-        }
-        for sample in self.last.iter().flat_map(|answer| &answer.samples) {
-            write!(f, "\n  {} = {}", sample.name, sample.value)?;
-        }
-        for IdlePolicy { policy, why } in self.without_a_plan {
-            write!(f, "\n  policy {policy} made no plan; {why}")?;
-        }
+        write_list(f, "targets", self.desired, |it| format!("{}: {}", it.target, it.state))?;
+        let samples = self.last.map_or(&[][..], |answer| &answer.samples);
+        write_list(f, "samples", samples, |it| format!("{} = {}", it.name, it.value))?;
+        write_list(f, "policies", self.without_a_plan, |it| {
+            format!("policy {} made no plan; {}", it.policy, it.why)
+        })?;
+        self.warnings.iter().try_for_each(|warning| write!(f, "\n  warning: {warning}"))?;
         write!(f, "\n  digest {}", self.digest)
     }
 }

@@ -12,21 +12,25 @@ use quorate_types::TargetId;
 /// Returns the most important note about a policy's action, if there is one.
 pub(super) fn policy_action_note(policy: &Policy, action: &PolicyAction, all: &[Policy]) -> Option<String> {
     never_acts_note(&policy.name, action)
-        .or_else(|| conflict_note(policy, action, all))
         .or_else(|| rollback_note(policy, action))
         .or_else(|| oscillation_note(policy, action, all))
         .or_else(|| unbounded_change_note(policy, action))
 }
 
-/// Warns about a policy that can remove slots from a pool that a capacity model or a goal sizes.
-fn conflict_note(policy: &Policy, action: &PolicyAction, all: &[Policy]) -> Option<String> {
-    let removes = matches!(action.change, ActionKind::AddSlots(..0) | ActionKind::SetSlots(_))
-        && action.controls.down.way == DirectionState::Open;
+/// Warns about a policy that can remove slots from a pool that another policy's capacity model or goal sizes.
+pub(super) fn conflict_warning(policy: &Policy, all: &[Policy]) -> Option<String> {
+    let action = policy.action.as_ref()?;
+    let is_goal = matches!(policy.condition, Condition::Goal(_));
+    let removes = (is_goal || matches!(action.change, ActionKind::AddSlots(..0) | ActionKind::SetSlots(_)))
+        && action.controls.down.way == DirectionState::Open
+        && action.controls.mode == PolicyMode::Act;
     let covers = |policy: &Policy, target: &TargetId| {
         policy.for_each.as_ref().is_some_and(|each| each.target_matcher()(target))
     };
     let sizes_the_pool = |other: &&Policy| {
-        other.action.as_ref().filter(|it| it.change == ActionKind::Scale).is_some_and(|it| {
+        let scales =
+            |it: &&PolicyAction| it.change == ActionKind::Scale && it.controls.mode == PolicyMode::Act;
+        other.action.as_ref().filter(scales).filter(|_| other.name != policy.name).is_some_and(|it| {
             match (policy.acts_on_each_target(), other.acts_on_each_target()) {
                 (false, false) => it.target == action.target,
                 (false, true) => covers(other, &action.target),
@@ -36,10 +40,16 @@ fn conflict_note(policy: &Policy, action: &PolicyAction, all: &[Policy]) -> Opti
         })
     };
     let (name, other) = (&policy.name, &all.iter().filter(|_| removes).find(sizes_the_pool)?.name);
-    Some(format!(
-        "policy {name} can remove slots that {other} asks for; under rules 3 it stops at the size that the load \
-         needs, and under earlier rules the two undo each other; use one `goal` for the pool instead"
-    ))
+    Some(if is_goal {
+        format!(
+            "policies {name} and {other} both size the same pool, and will undo each other; keep one of them"
+        )
+    } else {
+        format!(
+            "policy {name} can remove slots that {other} asks for; under rules 3 it stops at the size that the load \
+             needs, and under earlier rules the two undo each other; use one `goal` for the pool instead"
+        )
+    })
 }
 
 /// Returns whether two templates may cover the same target, judging by the text before their first `*`.

@@ -57,8 +57,8 @@ pub(super) fn check_goal(
     if rest.has_non_detector_condition() || rest.has_detector() || has_modifier {
         return Err(source.error(text.span(), "a goal takes no other keys in `when`"));
     }
-    let text = text.into_inner();
-    Ok(Condition::Goal(Box::new(Goal {
+    let (span, text) = (text.span(), text.into_inner());
+    let goal = Goal {
         wait: text.wait.0,
         startup: text.startup.map_or(Goal::DEFAULT_STARTUP, |startup| startup.0),
         concurrency: text.concurrency.unwrap_or(1),
@@ -70,7 +70,9 @@ pub(super) fn check_goal(
         work: sum(text.work, Statistic::Increase, source)?,
         completions: sum(text.completions, Statistic::Increase, source)?,
         backlog: sum(text.backlog, Statistic::Last, source)?,
-    })))
+    };
+    goal.check_settings().map_err(|message| source.error(span, message))?;
+    Ok(Condition::Goal(Box::new(goal)))
 }
 
 /// Checks that a brake names a choice target and two of its values.

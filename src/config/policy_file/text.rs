@@ -193,7 +193,7 @@ pub(super) struct TermText {
 }
 
 #[derive(Clone, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "a series, such as { name = \"queue.depth\" }")]
 pub(super) struct SeriesText {
     pub(super) name: Spanned<String>,
     pub(super) source: Option<SourceId>,
@@ -283,7 +283,7 @@ pub(super) struct CapacityText {
 }
 
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "a table with `wait`, `work`, `completions` and `backlog`")]
 pub(super) struct GoalText {
     pub(super) wait: DurationText,
     pub(super) work: SeriesText,
@@ -295,7 +295,7 @@ pub(super) struct GoalText {
 }
 
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "a table with `target`, `on` and `off`")]
 pub(super) struct BrakeText {
     pub(super) target: TargetId,
     pub(super) on: ShortName,

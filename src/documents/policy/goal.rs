@@ -51,12 +51,34 @@ impl Goal {
     /// The start-up time that is assumed if a policy states none.
     pub const DEFAULT_STARTUP: Millis = Millis::from_secs(60);
 
-    /// Validates the goal of `policy`.
-    pub(crate) fn check(&self, policy: &Policy) -> Result<(), &'static str> {
+    /// Validates what does not depend on the goal's policy.
+    ///
+    /// # Errors
+    /// Returns a message if a number is out of range, or if one series is used for two purposes.
+    pub fn check_settings(&self) -> Result<(), &'static str> {
+        let [work, completions, backlog] =
+            [&self.work, &self.completions, &self.backlog].map(|it| &it.selector);
         if self.wait == Millis::ZERO || self.wait.max(self.startup) > MAX_DURATION {
             Err("a goal's `wait` must be more than 0, and `wait` and `startup` must be at most 1h")
         } else if !(1..=MAX_CONCURRENCY).contains(&self.concurrency) {
             Err("a goal's `concurrency` must be 1 to 100000")
+        } else if work == completions || backlog == work || backlog == completions {
+            Err("a goal's `work`, `completions` and `backlog` must be three different series")
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Validates the goal of `policy`.
+    pub(crate) fn check(&self, policy: &Policy) -> Result<(), &'static str> {
+        self.check_settings()?;
+        if [&self.work, &self.completions, &self.backlog]
+            .iter()
+            .any(|it| it.selector == policy.indicator.selector)
+        {
+            Err(
+                "a goal's `series` must count arriving jobs, so it cannot also be `work`, `completions` or `backlog`",
+            )
         } else if policy.action.is_none() {
             Err(
                 "a goal needs a pool: add `then` with `scale = true`, and use `mode = \"shadow\"` to only watch",

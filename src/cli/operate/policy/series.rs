@@ -105,6 +105,7 @@ pub(super) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result
         notes: file.advisory_notes(),
         warnings: [
             file.relay_warnings(),
+            file.conflict_warnings(),
             time_zone_warnings(&genesis.governance, wall_clock()),
             coverage.warnings,
             warnings,

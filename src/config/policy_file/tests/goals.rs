@@ -49,6 +49,9 @@ fn a_wrong_goal_is_refused_with_its_cause() {
             &format!("{}[[policy]]", second_goal.replace("workers-by-load", "other")),
             "the same brake",
         ),
+        ("api.answers", "api.work_seconds", "three different series"),
+        ("api.answers", "api.requests", "must count arriving jobs"),
+        ("{ name = \"api.answers\" }", "\"api.answers\"", "a series, such as"),
         ("scale = true", "add_slots = 1", "is `scale`"),
         (
             "statistic = \"increase\"",
@@ -64,14 +67,20 @@ fn a_wrong_goal_is_refused_with_its_cause() {
 }
 
 #[test]
-fn a_rule_that_removes_slots_from_a_scaled_pool_gets_a_note() {
-    let notes =
-        |text| Vec::from_iter(PolicyFile::parse("policy.toml", text).expect("it is valid").policy_notes());
-    let rivals = notes(include_str!("../../../../tests/data/policies/rival-rules.toml"));
+fn a_second_policy_that_removes_slots_from_a_scaled_pool_gets_a_warning() {
+    let warnings =
+        |text: &str| PolicyFile::parse("policy.toml", text).expect("it is valid").conflict_warnings();
+    let rivals = warnings(include_str!("../../../../tests/data/policies/rival-rules.toml"));
     assert!(
         rivals.iter().any(|it| it.starts_with("policy workers-idle can remove slots that workers-by-load"))
     );
-    assert_eq!(notes(SERVICE), [""; 0]);
+    assert_eq!(warnings(SERVICE), [""; 0]);
+
+    let scaling = include_str!("../../../../examples/policies/scaling.toml");
+    let second =
+        scaling[scaling.find("[[policy]]").expect("it has one")..].replace("workers-by-load", "second");
+    assert!(warnings(&format!("{scaling}{second}"))[0].contains("workers-by-load and second both size"));
+    assert_eq!(warnings(&format!("{scaling}{}", second.replace("\"act\"", "\"shadow\""))), [""; 0]);
 }
 
 #[test]
