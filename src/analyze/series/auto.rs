@@ -11,8 +11,8 @@
 //!   threshold grows further if the scale exceeds [`SPIKY_RATIO`] times the mean error, because the spikes of
 //!   such a series vary more.
 //! - **AUTO-4** A jump is reported for at most [`MAX_FINDING_SAMPLES`] samples, and only until the value is back
-//!   within half the threshold of the forecast from before it. A later jump back towards that forecast is a
-//!   recovery, and is not reported.
+//!   within half the threshold of the forecast from before it, or later errors have undone most of the jump.
+//!   A jump back is a recovery, and is not reported.
 //! - **AUTO-5** A sample that follows more than [`GAP_INTERVALS`] times the previous interval has no forecast.
 //! - **AUTO-6** A jump whose new level lasts for [`MIN_STEP_DURATION`] is a step. A jump is not reported if similar
 //!   steps began at about the same time of day on [`STEPS_UNTIL_SCHEDULED`] recent days. Shorter incidents are
@@ -43,6 +43,8 @@ const SPIKY_RATIO: f64 = 6.0;
 const MAX_FINDING_SAMPLES: u32 = 10;
 /// The number of samples after a jump during which a jump back counts as its recovery.
 const MAX_RECOVERY_SAMPLES: u32 = 300;
+/// The part of a jump that may remain after a recovery.
+const RECOVERED_FRACTION: f64 = 0.25;
 const GAP_INTERVALS: u64 = 3;
 const MIN_STEP_DURATION: Millis = Millis::from_secs(3000);
 const STEPS_UNTIL_SCHEDULED: u8 = 2;
@@ -93,7 +95,8 @@ impl AutoDetector {
         let values = [previous.map(|(_, value)| value), Some(*trend), jump.map(|it| it.expected)];
         self.outlier.is_valid()
             && *samples < MAX_COUNT
-            && jump.is_none_or(|it| it.samples <= MAX_RECOVERY_SAMPLES)
+            && jump
+                .is_none_or(|it| it.samples <= MAX_RECOVERY_SAMPLES && (it.remaining / it.size).is_finite())
             && steps.len() <= MAX_STEPS
             && steps.iter().chain(jump.iter().filter_map(|it| it.step.as_ref())).all(|it| it.size.is_finite())
             && values.into_iter().flatten().all(has_plausible_magnitude)
@@ -124,6 +127,9 @@ struct Jump {
     expected: f64,
     since: UnixMillis,
     samples: u32,
+    /// The size of the jump, and how much of it later errors of the forecast have not undone.
+    size: f64,
+    remaining: f64,
     is_scheduled: bool,
     /// The step that the jump is if it lasts, until it has.
     step: Option<Step>,
@@ -188,18 +194,21 @@ impl JumpDetector {
             let seen = Anomaly::Surprise { value, predicted, usual };
             DetectorVerdict::new((value - predicted).abs() / least, Explanation { seen, since })
         };
-        if let Some(mut jump @ Jump { expected, since, samples, is_scheduled, .. }) = self.jump.take() {
+        if let Some(mut jump @ Jump { expected, since, samples, size, is_scheduled, .. }) = self.jump.take() {
             let lasting = verdict(expected, threshold / 2.0, since);
-            if lasting.finding.is_some() {
+            // On a wave, the series recovers to another level than the one from before the jump.
+            jump.remaining += value - forecast;
+            let has_recovered = jump.remaining / size < RECOVERED_FRACTION;
+            if lasting.finding.is_some() && !has_recovered {
                 if let Some(step) = jump.step.take_if(|_| at.since(since) >= MIN_STEP_DURATION) {
                     self.remember(step);
                 }
                 jump.samples = MAX_RECOVERY_SAMPLES.min(samples + 1);
                 self.jump = Some(jump).filter(|it| samples < MAX_RECOVERY_SAMPLES || it.step.is_some());
             }
-            if samples < MAX_FINDING_SAMPLES && !is_scheduled {
+            if samples < MAX_FINDING_SAMPLES && !is_scheduled && !has_recovered {
                 return lasting;
-            } else if (value - expected).abs() < (forecast - expected).abs() {
+            } else if (value - forecast) / size < 0.0 && jump.remaining / size > -1.0 {
                 return DetectorVerdict::QUIET;
             }
         }
@@ -211,7 +220,15 @@ impl JumpDetector {
         let days = self.steps.iter().filter(|it| step.repeats(**it)).map(|it| it.days).max().unwrap_or(0);
         let (is_scheduled, step) =
             (days >= STEPS_UNTIL_SCHEDULED, Step { days: days.saturating_add(1), ..step });
-        self.jump = Some(Jump { expected: forecast, since: at, samples: 1, is_scheduled, step: Some(step) });
+        self.jump = Some(Jump {
+            expected: forecast,
+            since: at,
+            samples: 1,
+            size: step.size,
+            remaining: step.size,
+            is_scheduled,
+            step: Some(step),
+        });
         if is_scheduled { DetectorVerdict::QUIET } else { new }
     }
 

@@ -162,6 +162,22 @@ fn auto_finds_every_drop_within_the_daily_wave_and_not_the_recovery() {
 }
 
 #[test]
+fn auto_finds_every_short_outage_on_the_steep_part_of_a_wave() {
+    for (first, minutes) in [(200, 20), (400, 30), (900, 45)] {
+        let starts = Vec::from_iter((1..9).flat_map(|day| [first, first + 250].map(|it| day * 1440 + it)));
+        let is_out = |minute| starts.iter().any(|start| (*start..start + minutes).contains(&minute));
+        let steep = daily_wave(9, |_| 4.0).zip(0..).map(|(sample, minute)| SeriesSample {
+            value: sample.value.minus(quantity(if is_out(minute) { 45.0 } else { 0.0 })),
+            ..sample
+        });
+        let found = finding_indexes("auto", steep);
+        let missed =
+            Vec::from_iter(starts.iter().filter(|it| !found.contains(&usize::try_from(**it).unwrap())));
+        assert!(missed.is_empty(), "{minutes} min: {missed:?}");
+    }
+}
+
+#[test]
 fn auto_learns_a_nightly_plateau_and_still_finds_it_at_another_time() {
     for hours in [1, 4, 8] {
         let share = |minute| {
