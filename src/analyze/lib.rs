@@ -162,7 +162,8 @@
 //!   is lifted if the throughput falls with the step back.
 //! - **ANA-L5** After three start-up times, and at least three minutes, a probe raises the limit by 40%. Failed probes
 //!   lengthen that time up to fourfold. The next probe follows at once if one helps or the throughput rises, and
-//!   doubles the limit after two have helped. The limit ends when the load no longer needs more.
+//!   doubles the limit after two have helped. The limit ends when the load no longer needs more, or the pool
+//!   cannot reach it. A pool that may not shrink is probed from the size that it has.
 //! - **ANA-L6** An operator's request, a new target, or a new assumption about the workers resets all of this, except
 //!   for the last measurement of the throughput.
 //!

@@ -134,7 +134,7 @@ pub fn describe_symptom(policy: &Policy, finding: &Finding) -> String {
                 "the load and its backlog need {against} slots, but only {slots} are allowed until more prove to help"
             )
         }
-        (_, Symptom::Capacity, Some(slots)) => format!("the load needs {slots} slots"),
+        (_, Symptom::Capacity, Some(slots)) => format!("{slots} slots are recommended for the load"),
         (Condition::Threshold { side, enter, leave, .. }, Symptom::Threshold, Some(value)) => match side {
             ThresholdSide::Above if value.low >= *enter => format!("{value} >= {enter}"),
             ThresholdSide::Below if value.high <= *enter => format!("{value} <= {enter}"),

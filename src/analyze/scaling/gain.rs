@@ -36,6 +36,8 @@ const MAX_PROBE_BACKOFF: u8 = 4;
 /// seconds. It doubles each time, because they may only be slow to start.
 const PATIENCE_STARTUPS: f64 = 3.0;
 const MIN_PATIENCE: f64 = 600.0;
+/// The further time for a second comparison, in job durations. Jobs become longer still as more workers start.
+const SUSPICION_DURATIONS: f64 = 20.0;
 /// The time for which removed workers still finish jobs, in job durations, and at most in seconds.
 const DRAIN_DURATIONS: f64 = 1.5;
 const MAX_DRAIN: f64 = 180.0;
@@ -50,13 +52,14 @@ pub(super) enum Verdict {
 /// A limit on the size, because more workers did not help.
 #[derive(Clone, Copy, Debug, PartialEq, BorshSerialize, BorshDeserialize)]
 pub(super) struct Bottleneck {
-    /// The largest size that has helped.
+    /// The size beyond which workers did not help.
     pub(super) best: f64,
     /// The largest size that is allowed. It exceeds `best` during a probe.
     pub(super) limit: f64,
     pub(super) probe_at: f64,
     /// Whether the added workers had begun to work.
     pub(super) have_started: bool,
+    rejected_at: f64,
     /// The time at which the removed workers have finished their jobs.
     drained_at: f64,
     /// The measurement with too many workers, until a probe has confirmed it.
@@ -73,7 +76,8 @@ struct Suspicion {
     size: f64,
     /// The measurement from before the workers were added.
     before: Period,
-    since: f64,
+    /// The time at which the pool may grow again if no second comparison was possible.
+    expires_at: f64,
 }
 
 /// What a judgement needs to know besides the measurements. Times are in seconds.
@@ -99,7 +103,7 @@ pub(super) struct GainJudge {
     pub(super) bottleneck: Option<Bottleneck>,
     suspicion: Option<Suspicion>,
     /// The measurement that a larger pool is compared with.
-    pub(super) reference: Option<Period>,
+    reference: Option<Period>,
     /// The time since which the pool has been large enough to be compared with the reference.
     pub(super) larger_since: Option<f64>,
     /// How often the time to wait for workers has doubled.
@@ -110,6 +114,17 @@ impl GainJudge {
     /// Drops all measurements, because later ones cannot be compared with them.
     pub(super) fn start_over(&mut self) {
         (self.reference, self.larger_since, self.suspicion) = (None, None, None);
+    }
+
+    /// Forgets all verdicts. The last measurement from before any crowding stays, because without it a pool that
+    /// returns to its largest size at once would never be judged.
+    pub(super) fn relearn(&mut self) {
+        *self = Self { reference: self.suspicion.map(|it| it.before).or(self.reference), ..Self::default() };
+    }
+
+    /// Returns the throughput that a measurement is compared with, or zero.
+    pub(super) fn reference_throughput(&self) -> f64 {
+        self.reference.map_or(0.0, Period::throughput)
     }
 
     /// Returns whether the growth is paused until a second comparison.
@@ -124,14 +139,17 @@ impl GainJudge {
 
     /// Returns the largest size that is allowed now, if `wanted` exceeds it. Raises that limit when a probe is
     /// due (ANA-L5).
-    pub(super) fn limit(&mut self, now: f64, wanted: f64, startup: f64) -> Option<f64> {
-        self.suspicion.take_if(|it| now - it.since >= patience(startup));
-        let is_due = |it: &Bottleneck| now >= it.probe_at && self.larger_since.is_none();
-        // A limit that has not been needed until its next probe says nothing about the present.
-        self.bottleneck.take_if(|it| is_due(it) && wanted <= it.limit);
-        if let Some(it) = self.bottleneck.as_mut().filter(|it| is_due(it)) {
+    pub(super) fn limit(&mut self, now: f64, wanted: f64, pool: &Pool, startup: f64) -> Option<f64> {
+        self.suspicion.take_if(|it| now >= it.expires_at);
+        let is_due = self.larger_since.is_none() && self.bottleneck.is_some_and(|it| now >= it.probe_at);
+        // A limit that the load does not need, or that the pool cannot reach, says nothing about the present.
+        self.bottleneck.take_if(|it| is_due && (wanted <= it.limit || pool.size < it.limit));
+        if let Some(it) = self.bottleneck.as_mut().filter(|_| is_due) {
             let growth = if it.successes >= 2 { FAST_PROBE_GROWTH } else { PROBE_GROWTH };
-            (it.limit, it.probe_at) = ((it.limit * growth).ceil(), now + probe_interval(startup));
+            // A pool that may not shrink is tried from the size that it has.
+            let from = if pool.changed_at < it.rejected_at { pool.size } else { it.limit };
+            (it.limit, it.probe_at) = ((from * growth).ceil(), now + probe_interval(startup));
+            self.larger_since = Some(now);
         }
         let limit = self.bottleneck.map(|it| it.limit).or(self.suspicion.map(|it| it.size));
         limit.filter(|it| wanted > *it)
@@ -140,8 +158,9 @@ impl GainJudge {
     /// Compares a measurement with the reference. One that is not `saturated` can only show that workers helped.
     pub(super) fn judge(&mut self, period: Period, saturated: bool, context: Context<'_>) -> Judgement {
         let Context { now, pool, startup, concurrency } = context;
-        let Some(reference) = self.reference else {
-            self.reference = Some(period).filter(|_| saturated);
+        let has_not_stepped_back = self.bottleneck.is_some_and(|it| pool.size >= JUDGED_GROWTH * it.limit);
+        let Some(reference) = self.reference.filter(|_| !has_not_stepped_back) else {
+            self.reference = Some(period).filter(|it| saturated && it.is_reliable());
             return Judgement::Done(None);
         };
         let (requested, growth) = (pool.size / reference.workers.max(1.0), reference.growth(period));
@@ -154,7 +173,7 @@ impl GainJudge {
         } else if let Some(Suspicion { before, .. }) = self.suspicion {
             if period.workers * JUDGED_GROWTH < pool.size {
                 // The previous measurement may include jobs from before they became longer.
-                self.reference = Some(period);
+                self.reference = Some(if period.is_reliable() { period } else { reference });
                 return Judgement::Done(None);
             }
             let growth = before.growth(period).max(JUDGED_GROWTH);
@@ -184,7 +203,8 @@ impl GainJudge {
         } else if self.bottleneck.is_some() || !period.is_reliable() {
             Judgement::Done(Some(self.reject(reference, period, Some(growth), context)))
         } else {
-            self.suspicion = Some(Suspicion { size: pool.size, before: reference, since: now });
+            let expires_at = now + patience + SUSPICION_DURATIONS * period.duration();
+            self.suspicion = Some(Suspicion { size: pool.size, before: reference, expires_at });
             self.reference = Some(period);
             Judgement::Done(None)
         }
@@ -205,7 +225,7 @@ impl GainJudge {
         let workers = (workers * growth.max(period.throughput() / before.throughput())).min(pool.size);
         self.reference = Some(Period { workers, ..period }).filter(|it| it.is_reliable());
         if let Some(it) = &mut self.bottleneck {
-            (it.best, it.failures) = (it.limit.min(pool.size), 0);
+            it.failures = 0;
             // A partial gain shows that the pool is near its next bottleneck.
             let gain = before.gain(period, growth.max(period.busy() / before.busy()));
             (it.probe_at, it.successes) = if gain >= FULL_GAIN {
@@ -225,7 +245,7 @@ impl GainJudge {
         growth: Option<f64>,
         context: Context<'_>,
     ) -> Verdict {
-        let Context { now, pool, startup, .. } = context;
+        let Context { now, startup, .. } = context;
         let (workers, ratio) = (before.workers.max(1.0), period.throughput() / before.throughput());
         self.start_over();
         self.gain = Some(growth.map_or(0.0, |_| before.gain_per_worker(period)));
@@ -238,6 +258,7 @@ impl GainJudge {
             limit,
             probe_at: now + probe_interval(startup) * f64::from(failures.clamp(1, MAX_PROBE_BACKOFF)),
             have_started: growth.is_some(),
+            rejected_at: now,
             drained_at: now + PLAN_DELAY + (DRAIN_DURATIONS * period.duration()).min(MAX_DRAIN),
             crowded: Some(period).filter(|_| growth.is_some() && self.bottleneck.is_none()),
             failures,

@@ -19,7 +19,7 @@ pub struct GainVerdict {
 pub struct ScalingLimit {
     /// The largest size that is recommended.
     pub size: u32,
-    /// The largest size that has helped. It is below `size` while more workers are being tried.
+    /// The size beyond which workers did not help. It is below `size` while more workers are being tried.
     pub best: u32,
     /// Whether the workers that did not help had begun to work.
     pub have_started: bool,

@@ -70,12 +70,15 @@ impl Learner {
         self.judge.start_over();
     }
 
-    /// Forgets what was learned. The last measurement stays, because without it a pool that returns to its
-    /// largest size at once would never be judged.
+    /// Handles windows that were missed. A second comparison that is in progress continues.
+    pub(super) fn handle_gap(&mut self) {
+        if self.judge.is_checking() { self.interrupt() } else { self.start_over() }
+    }
+
+    /// Forgets what was learned.
     pub(super) fn relearn(&mut self) {
-        let reference = self.judge.reference;
-        *self = Self { sampled: self.sampled, ..Self::default() };
-        self.judge.reference = reference;
+        self.judge.relearn();
+        *self = Self { sampled: self.sampled, judge: std::mem::take(&mut self.judge), ..Self::default() };
     }
 
     /// Records that the pool's size has just changed by `change`.
@@ -94,8 +97,8 @@ impl Learner {
     }
 
     /// Returns the largest size that is allowed now, if `wanted` exceeds it.
-    pub(super) fn limit(&mut self, now: f64, wanted: f64, assumed: Assumed) -> Option<f64> {
-        self.judge.limit(now, wanted, self.startup(assumed))
+    pub(super) fn limit(&mut self, now: f64, wanted: f64, pool: &Pool, assumed: Assumed) -> Option<f64> {
+        self.judge.limit(now, wanted, pool, self.startup(assumed))
     }
 
     /// Learns from a window, and returns a verdict if it completes the measurement of a larger pool.
@@ -119,9 +122,9 @@ impl Learner {
             return None;
         }
         self.period = last.with_earlier(self.period, 1.0);
-        let (period, reference) = (self.period, self.judge.reference);
+        let (period, usual) = (self.period, self.judge.reference_throughput());
         // A pool that has stalled never finishes enough jobs, but can still be compared with the reference.
-        let is_stalled = reference.is_some_and(|it| it.throughput() * period.seconds >= 10.0 * MIN_JOBS);
+        let is_stalled = usual * period.seconds >= 10.0 * MIN_JOBS;
         if !(period.is_reliable() || is_stalled && period.jobs < MIN_JOBS) {
             return None;
         }

@@ -177,7 +177,7 @@ impl Scaler {
     }
 
     pub(crate) fn handle_gap(&mut self) {
-        self.state.learner.start_over();
+        self.state.learner.handle_gap();
         self.state.verdict = None;
         match &mut self.model {
             Model::Capacity { detector, .. } => detector.handle_gap(),
@@ -242,7 +242,11 @@ impl Scaler {
         } else {
             self.pursue_goal(moment, samples, readings)?
         };
-        let limit = self.state.learner.limit(now, new.size.low.to_f64(), assumed).map(to_quantity);
+        let limit = self
+            .state
+            .learner
+            .limit(now, new.size.low.to_f64(), self.state.pool.as_ref()?, assumed)
+            .map(to_quantity);
         // A pause for a second measurement is not reported as a bottleneck.
         let unlimited = limit.and(self.state.learner.judge.bottleneck).map(|_| new.size.low);
         self.state.newest = Some(Recommendation { unlimited, ..new });

@@ -27,10 +27,14 @@ pub(super) fn conflict_warning(policy: &Policy, all: &[Policy]) -> Option<String
     let covers = |policy: &Policy, target: &TargetId| {
         policy.for_each.as_ref().is_some_and(|each| each.target_matcher()(target))
     };
+    // Two goals get one warning.
+    let is_rival = |other: &Policy| {
+        !(is_goal && matches!(other.condition, Condition::Goal(_)) && other.name <= policy.name)
+    };
     let sizes_the_pool = |other: &&Policy| {
         let scales =
             |it: &&PolicyAction| it.change == ActionKind::Scale && it.controls.mode == PolicyMode::Act;
-        other.action.as_ref().filter(scales).filter(|_| other.name != policy.name).is_some_and(|it| {
+        other.action.as_ref().filter(scales).filter(|_| is_rival(other)).is_some_and(|it| {
             match (policy.acts_on_each_target(), other.acts_on_each_target()) {
                 (false, false) => it.target == action.target,
                 (false, true) => covers(other, &action.target),
@@ -42,7 +46,7 @@ pub(super) fn conflict_warning(policy: &Policy, all: &[Policy]) -> Option<String
     let (name, other) = (&policy.name, &all.iter().filter(|_| removes).find(sizes_the_pool)?.name);
     Some(if is_goal {
         format!(
-            "policies {name} and {other} both size the same pool, and will undo each other; keep one of them"
+            "policies {name} and {other} both size the same pool; unless their schedules differ, they undo each other"
         )
     } else {
         format!(

@@ -129,6 +129,16 @@ fn a_bottleneck_ends_the_growth_and_is_probed_in_small_steps() {
 }
 
 #[test]
+fn a_pool_that_may_not_shrink_is_judged_once_and_grows_again() {
+    let mut workers = Workers::new(30);
+    workers.pool = PoolFixture::new(&GOAL.replace("scale = true", "scale = true, down = false"));
+    workers.run_until_limited();
+    let size = workers.sizes[3];
+    assert!(workers.run(25, 200).iter().any(|it| i64::from(*it) > size), "{size}");
+    assert_eq!(workers.verdicts().1.len(), 1);
+}
+
+#[test]
 fn an_operator_can_reset_what_was_learned() {
     let mut workers = Workers::new(30);
     workers.run_until_limited();

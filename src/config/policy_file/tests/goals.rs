@@ -79,7 +79,9 @@ fn a_second_policy_that_removes_slots_from_a_scaled_pool_gets_a_warning() {
     let scaling = include_str!("../../../../examples/policies/scaling.toml");
     let second =
         scaling[scaling.find("[[policy]]").expect("it has one")..].replace("workers-by-load", "second");
-    assert!(warnings(&format!("{scaling}{second}"))[0].contains("workers-by-load and second both size"));
+    assert!(
+        matches!(&warnings(&format!("{scaling}{second}"))[..], [one] if one.contains("second and workers-by-load both"))
+    );
     assert_eq!(warnings(&format!("{scaling}{}", second.replace("\"act\"", "\"shadow\""))), [""; 0]);
 }
 
