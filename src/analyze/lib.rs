@@ -156,7 +156,8 @@
 //! - **ANA-L3** Once a fifth more workers are busy, they helped if the throughput gained at least a third of what
 //!   linear scaling would give. If it gained less, and the shortfall is too large for chance, the pool stops growing.
 //!   They did not help if a second measurement, with the workers that were still starting, shows no such gain either.
-//!   Workers that have not begun to work after three start-up times, and at least ten minutes, are judged too.
+//!   Workers that have not begun to work after three start-up times, and at least ten minutes, are judged too. So is
+//!   a pool that stays at twice its last calm size or more, and clearly finishes fewer jobs than it did then.
 //! - **ANA-L4** If they did not help, the recommendation is limited to the size that would give the measured
 //!   throughput with linear scaling. The finding's `against` is then the size that the load would need. The limit
 //!   is lifted if the throughput falls with the step back.

@@ -11,7 +11,7 @@ use quorate_documents::{
 };
 use quorate_knowledge::fold::ReplicatedState;
 use quorate_monitor::{Catalog, MissingValueDiagnosis};
-use quorate_plan::{HoldReason, MAX_CONSECUTIVE_FAILURES, PlanningReport, PolicyReport};
+use quorate_plan::{HoldReason, MAX_CONSECUTIVE_FAILURES, PlanningReport, PolicyDecision, PolicyReport};
 
 /// The reason label ([`BlockedPolicy::by`]) for a policy that cannot act because its metric has never had a
 /// value.
@@ -67,7 +67,14 @@ pub fn list_blocked_policies(
     });
     let unseen = policies_without_data(report)
         .map(|status| explain_missing_series(status, genesis, visibility.readings(), catalog));
+    let at_maximum = report.policies.iter().enumerate().filter_map(|(index, line)| {
+        let is_held = line.decision == PolicyDecision::Held { why: HoldReason::Noop };
+        let (need, max) = is_held.then(|| cycle.need_beyond_maximum(index))??;
+        let detail = format!("the pool is at its `max` of {max}, but its load and backlog need {need} slots");
+        Some(BlockedPolicy { policy: line.policy.clone(), by: "at_maximum", detail })
+    });
     halted
+        .chain(at_maximum)
         .chain(unseen)
         .chain(undecided_policies(genesis, visibility, catalog))
         .chain(repeatedly_failing_policies(cycle.state()))

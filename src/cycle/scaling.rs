@@ -6,7 +6,7 @@ use crate::Cycle;
 use quorate_analyze::LearnedScaling;
 use quorate_documents::{
     genesis::Genesis,
-    policy::{ActionKind, Policy, PolicyMode},
+    policy::{ActionKind, Policy, PolicyMode, TargetKind},
 };
 use quorate_knowledge::{log::change::FoldChange, windows::restraints::CapacityFloor};
 use quorate_plan::check_witness_independence;
@@ -17,6 +17,15 @@ impl Cycle {
     #[must_use]
     pub fn learned_scaling(&self, index: usize) -> Option<LearnedScaling> {
         self.analyzer.learned_scaling(index)
+    }
+
+    /// Returns the size that the load needs and the pool's `max`, if the policy at `index` may act and needs more.
+    #[must_use]
+    pub fn need_beyond_maximum(&self, index: usize) -> Option<(u32, u32)> {
+        let (genesis, need) = (self.state.genesis(), self.analyzer.capacity_floor(index, self.state.now()?)?);
+        let target = genesis.target(acting_target(genesis.policies.get(index)?, genesis)?)?;
+        let TargetKind::Pool { max, .. } = target.kind else { return None };
+        (need > max).then_some((need, max))
     }
 
     /// Records the verdicts on added workers that the newest window produced (FOLD-E12).

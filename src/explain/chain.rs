@@ -246,6 +246,17 @@ impl ChainWalk<'_> {
             .filter(|_| *why == HoldReason::Noop)
         {
             return holds::bottleneck(limit, action);
+        } else if let Some((need, max)) =
+            self.cycle.need_beyond_maximum(self.index).filter(|_| *why == HoldReason::Noop)
+        {
+            let detail = format!("its load and backlog need {need} slots, but its `max` is {max}");
+            return Obstacle::new(
+                (Link::Change, StepState::Blocked),
+                "at_maximum",
+                "the pool is at its largest size",
+                detail,
+            )
+            .next("if the backlog does not fall, check what the workers share, or raise `max`");
         }
         let mut obstacle = holds::obstacle(why, self.policy, action);
         self.pass_limits(holds::passed_limit_checks(why), obstacle.step.link);

@@ -20,7 +20,7 @@ const FULL_GAIN: f64 = 0.5;
 const SIGNIFICANCE: f64 = 3.5;
 /// The same when a bottleneck is already known or suspected. Smaller differences also count as noise.
 const NOISE: f64 = 2.0;
-/// The same for a rise in the throughput at the limit. It only brings the next probe forward.
+/// The same for a rise in the throughput that only brings the next probe forward, or raises the limit slightly.
 const RISE_SIGNIFICANCE: f64 = 1.7;
 /// The longest period that the reference covers, in seconds.
 const MAX_REFERENCE_SECONDS: f64 = 300.0;
@@ -36,6 +36,10 @@ const MAX_PROBE_BACKOFF: u8 = 4;
 /// seconds. It doubles each time, because they may only be slow to start.
 const PATIENCE_STARTUPS: f64 = 3.0;
 const MIN_PATIENCE: f64 = 600.0;
+/// The factor by which a pool must exceed its calm size for a fall in the throughput to be judged by itself.
+const COLLAPSE_GROWTH: f64 = 2.0;
+/// How many times the jobs of the reference a probe's measurement covers at most. More would add little certainty.
+const MAX_PROBE_JOBS: f64 = 4.0;
 /// The further time for a second comparison, in job durations. Jobs become longer still as more workers start.
 const SUSPICION_DURATIONS: f64 = 20.0;
 /// The time for which removed workers still finish jobs, in job durations, and at most in seconds.
@@ -106,6 +110,10 @@ pub(super) struct GainJudge {
     reference: Option<Period>,
     /// The time since which the pool has been large enough to be compared with the reference.
     pub(super) larger_since: Option<f64>,
+    /// The last measurements while the pool had the workers that its load needed.
+    calm: Option<Period>,
+    /// Whether the pool had them when its size was last decided.
+    was_enough: bool,
     /// How often the time to wait for workers has doubled.
     doublings: u8,
 }
@@ -119,12 +127,35 @@ impl GainJudge {
     /// Forgets all verdicts. The last measurement from before any crowding stays, because without it a pool that
     /// returns to its largest size at once would never be judged.
     pub(super) fn relearn(&mut self) {
-        *self = Self { reference: self.suspicion.map(|it| it.before).or(self.reference), ..Self::default() };
+        let reference = self.suspicion.map(|it| it.before).or(self.reference);
+        *self = Self { reference, calm: self.calm, ..Self::default() };
     }
 
     /// Returns the throughput that a measurement is compared with, or zero.
     pub(super) fn reference_throughput(&self) -> f64 {
-        self.reference.map_or(0.0, Period::throughput)
+        self.reference.or(self.calm).map_or(0.0, Period::throughput)
+    }
+
+    /// Learns from the jobs that finished since the previous samples, whether or not others were waiting.
+    pub(super) fn observe_calm(&mut self, last: Period, pool: &Pool) {
+        if self.was_enough
+            && pool.starting.is_empty()
+            && self.bottleneck.is_none()
+            && self.suspicion.is_none()
+        {
+            let extend = |calm: Period| {
+                let memory = MAX_REFERENCE_SECONDS.max(10.0 * calm.duration());
+                last.with_earlier(calm, (memory / calm.seconds).min(1.0))
+            };
+            self.calm = Some(self.calm.map_or(last, extend));
+        }
+    }
+
+    /// Returns the calm measurement, if the pool has grown far beyond it and yet clearly finishes fewer jobs.
+    fn collapsed_from(&self, period: Period) -> Option<Period> {
+        let calm =
+            self.calm.filter(|it| it.is_reliable() && period.workers >= COLLAPSE_GROWTH * it.workers)?;
+        (calm.deviation(period, 1.0) <= -SIGNIFICANCE).then_some(calm)
     }
 
     /// Returns whether the growth is paused until a second comparison.
@@ -141,6 +172,7 @@ impl GainJudge {
     /// due (ANA-L5).
     pub(super) fn limit(&mut self, now: f64, wanted: f64, pool: &Pool, startup: f64) -> Option<f64> {
         self.suspicion.take_if(|it| now >= it.expires_at);
+        self.was_enough = wanted <= pool.size;
         let is_due = self.larger_since.is_none() && self.bottleneck.is_some_and(|it| now >= it.probe_at);
         // A limit that the load does not need, or that the pool cannot reach, says nothing about the present.
         self.bottleneck.take_if(|it| is_due && (wanted <= it.limit || pool.size < it.limit));
@@ -157,16 +189,44 @@ impl GainJudge {
 
     /// Compares a measurement with the reference. One that is not `saturated` can only show that workers helped.
     pub(super) fn judge(&mut self, period: Period, saturated: bool, context: Context<'_>) -> Judgement {
-        let Context { now, pool, startup, concurrency } = context;
+        let pool = context.pool;
+        // The pool may have reached its largest size before any measurement was complete.
+        let is_stuck = saturated
+            && !self.was_enough
+            && self.bottleneck.is_none()
+            && period.workers * JUDGED_GROWTH >= pool.size;
+        if let Some(calm) = self.collapsed_from(period).filter(|_| is_stuck) {
+            return Judgement::Done(Some(self.reject(calm, period, Some(COLLAPSE_GROWTH), context)));
+        }
         let has_not_stepped_back = self.bottleneck.is_some_and(|it| pool.size >= JUDGED_GROWTH * it.limit);
         let Some(reference) = self.reference.filter(|_| !has_not_stepped_back) else {
             self.reference = Some(period).filter(|it| saturated && it.is_reliable());
             return Judgement::Done(None);
         };
+        self.compare(reference, period, saturated, context)
+    }
+
+    fn compare(
+        &mut self,
+        reference: Period,
+        period: Period,
+        saturated: bool,
+        context: Context<'_>,
+    ) -> Judgement {
+        let Context { now, pool, startup, concurrency } = context;
         let (requested, growth) = (pool.size / reference.workers.max(1.0), reference.growth(period));
         self.larger_since = (requested >= JUDGED_GROWTH).then(|| self.larger_since.unwrap_or(now));
         let has_arrived = growth >= JUDGED_GROWTH && self.larger_since.is_some();
+        // Probes that seem to help by chance would raise the limit further and further.
+        let is_long_probe = self.bottleneck.is_some() && period.jobs >= MAX_PROBE_JOBS * reference.jobs;
         if has_arrived && reference.gain(period, growth) >= MIN_GAIN {
+            if saturated
+                && self.bottleneck.is_some()
+                && !is_long_probe
+                && reference.deviation(period, 1.0) < NOISE
+            {
+                return Judgement::Undecided;
+            }
             return Judgement::Done(self.accept(reference, period, growth, context));
         } else if !saturated {
             return Judgement::Done(None);
@@ -174,6 +234,11 @@ impl GainJudge {
             if period.workers * JUDGED_GROWTH < pool.size {
                 // The previous measurement may include jobs from before they became longer.
                 self.reference = Some(if period.is_reliable() { period } else { reference });
+                return Judgement::Done(None);
+            }
+            if self.was_enough {
+                // The pool keeps up with its load, so a step back could only do harm.
+                self.start_over();
                 return Judgement::Done(None);
             }
             let growth = before.growth(period).max(JUDGED_GROWTH);
@@ -198,7 +263,7 @@ impl GainJudge {
             return Judgement::Done(None);
         }
         let significance = if self.bottleneck.is_some() { NOISE } else { SIGNIFICANCE };
-        if reference.deviation(period, growth) > -significance {
+        if reference.deviation(period, growth) > -significance && !is_long_probe {
             Judgement::Undecided
         } else if self.bottleneck.is_some() || !period.is_reliable() {
             Judgement::Done(Some(self.reject(reference, period, Some(growth), context)))
@@ -246,20 +311,33 @@ impl GainJudge {
         context: Context<'_>,
     ) -> Verdict {
         let Context { now, startup, .. } = context;
-        let (workers, ratio) = (before.workers.max(1.0), period.throughput() / before.throughput());
+        // The reference may already have been crowded. A calm size that did better is the better one to return to.
+        let before = self
+            .collapsed_from(period)
+            .filter(|it| self.bottleneck.is_none() && it.workers < before.workers)
+            .unwrap_or(before);
+        let has_risen = before.deviation(period, 1.0) >= RISE_SIGNIFICANCE;
+        let (workers, ratio) = (
+            before.workers.max(1.0),
+            if has_risen { period.throughput() / before.throughput() } else { 1.0 },
+        );
         self.start_over();
         self.gain = Some(growth.map_or(0.0, |_| before.gain_per_worker(period)));
         self.doublings = if growth.is_none() { self.doublings.saturating_add(1) } else { 0 };
         // This many workers would reach the same throughput if they scaled linearly.
-        let limit = (workers * ratio.max(1.0)).round();
+        let limit = (workers * ratio).round();
         let failures = self.bottleneck.map_or(0, |it| it.failures.saturating_add(1));
+        let drained_at = now + PLAN_DELAY + (DRAIN_DURATIONS * period.duration()).min(MAX_DRAIN);
+        // A probe must be compared with a new measurement at the limit, so it leaves the time for one.
+        let measured_at = drained_at + (1.5 * period.seconds_to_measure(limit)).min(patience(startup));
         self.bottleneck = Some(Bottleneck {
             best: limit,
             limit,
-            probe_at: now + probe_interval(startup) * f64::from(failures.clamp(1, MAX_PROBE_BACKOFF)),
+            probe_at: measured_at
+                .max(now + probe_interval(startup) * f64::from(failures.clamp(1, MAX_PROBE_BACKOFF))),
             have_started: growth.is_some(),
             rejected_at: now,
-            drained_at: now + PLAN_DELAY + (DRAIN_DURATIONS * period.duration()).min(MAX_DRAIN),
+            drained_at,
             crowded: Some(period).filter(|_| growth.is_some() && self.bottleneck.is_none()),
             failures,
             successes: 0,
@@ -289,7 +367,7 @@ impl GainJudge {
         };
         if bottleneck.crowded.is_some_and(did_help) {
             // The throughput fell with the step back, so the jobs had become longer for another reason.
-            self.bottleneck = None;
+            (self.bottleneck, self.calm) = (None, None);
         } else if deviation >= RISE_SIGNIFICANCE {
             bottleneck.probe_at = now;
         }

@@ -118,7 +118,7 @@ impl fmt::Display for LearnedScaling {
         match self.gain_per_minute {
             Some(gain) if gain < 0.005 => f.write_str("; the last added workers finished no extra jobs")?,
             Some(gain) => {
-                write!(f, "; each of the last added workers finished {gain:.2} extra jobs a minute")?
+                write!(f, "; each of the last added workers finished {gain:.2} extra jobs a minute")?;
             }
             None => f.write_str("; the gain per worker is not measured yet")?,
         }

@@ -110,6 +110,7 @@ impl Learner {
         let last = Period { seconds: now - since, jobs, work, workers: ready.midpoint(pool.ready()) };
         let context =
             Context { now, pool, startup: self.startup(assumed), concurrency: self.concurrency(assumed) };
+        self.judge.observe_calm(last, pool);
         // With a short queue, the workers may have run out of jobs between the two samples.
         if backlog.min(earlier_backlog) < (jobs / 8.0).max(1.0) {
             let judgement = self.judge.judge(last, false, context);

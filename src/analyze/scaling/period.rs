@@ -36,6 +36,11 @@ impl Period {
         is_long && self.jobs >= MIN_JOBS && self.work > 0.0
     }
 
+    /// Returns the time that a reliable measurement takes if this many workers run jobs like this period's.
+    pub(super) fn seconds_to_measure(self, workers: f64) -> f64 {
+        self.duration() * MIN_DURATIONS.max(MIN_JOBS / workers)
+    }
+
     /// Returns the factor by which more workers were working in `later`. Both estimates must show it, because the
     /// number of running jobs is noisy, and workers may take longer to start than is known.
     pub(super) fn growth(self, later: Self) -> f64 {

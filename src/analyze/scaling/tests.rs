@@ -131,6 +131,13 @@ fn a_silent_counter_is_zero_only_if_the_pool_is_idle() {
 }
 
 #[test]
+fn a_pool_that_collapses_at_its_largest_size_returns_to_its_calm_size() {
+    let mut pool = Pool::new(1);
+    pool.run(30, 10, [exact(20), exact(95), exact(20), exact(0)]);
+    assert_eq!(pool.run(75, 200, [exact(20), exact(2000), exact(10), exact(2000)]), Some(10));
+}
+
+#[test]
 fn a_pool_shrinks_although_exports_are_rarer_than_values_are_held() {
     let (mut pool, between) =
         (Pool::new(1), IndicatorReading::NoSamples { since: Some(UnixMillis::ZERO), learned_interval_ms: 0 });

@@ -117,15 +117,16 @@ fn a_bottleneck_ends_the_growth_and_is_probed_in_small_steps() {
     let planned = workers.run_until_limited();
     assert_eq!(
         (planned.last(), workers.verdicts()),
-        (Some(&3), (vec![PlanEffect::Worse], vec![3])),
+        (Some(&4), (vec![PlanEffect::Worse], vec![4])),
         "{planned:?}"
     );
-    assert_eq!(workers.run_until_limited(), [5, 3]);
+    assert_eq!(workers.run_until_limited(), [6, 4]);
     let record = workers.pool.cluster.cycles[0].state().target(0).expect("it exists").records["goal"];
     assert_eq!((record.worse, record.failures_in_a_row), (2, 0));
 
     workers.most = 1000;
-    assert_eq!(workers.run(50, 40)[..3], [5, 7, 11]);
+    assert_eq!(workers.run(50, 40)[..2], [6, 9]);
+    assert_eq!((workers.verdicts().1.len(), workers.learned().limit), (2, None));
 }
 
 #[test]
@@ -134,8 +135,18 @@ fn a_pool_that_may_not_shrink_is_judged_once_and_grows_again() {
     workers.pool = PoolFixture::new(&GOAL.replace("scale = true", "scale = true, down = false"));
     workers.run_until_limited();
     let size = workers.sizes[3];
+    assert_eq!((workers.run(15, 40), workers.verdicts().1.len()), (Vec::new(), 1));
     assert!(workers.run(25, 200).iter().any(|it| i64::from(*it) > size), "{size}");
-    assert_eq!(workers.verdicts().1.len(), 1);
+}
+
+#[test]
+fn a_pool_that_needs_more_than_its_maximum_says_so() {
+    let mut workers = Workers::new(1000);
+    workers.run(5, 20);
+    assert_eq!(workers.pool.cluster.cycles[0].need_beyond_maximum(1), None);
+    workers.run(20, 500);
+    let need = workers.pool.cluster.cycles[0].need_beyond_maximum(1);
+    assert!(need.is_some_and(|(need, max)| need > 50 && i64::from(max) == workers.sizes[3]), "{need:?}");
 }
 
 #[test]
@@ -143,7 +154,7 @@ fn an_operator_can_reset_what_was_learned() {
     let mut workers = Workers::new(30);
     workers.run_until_limited();
     workers.run(12, 40);
-    assert_eq!(workers.learned().limit.map(|it| it.size), Some(3));
+    assert_eq!(workers.learned().limit.map(|it| it.size), Some(4));
     assert_eq!(
         Vec::from_iter(workers.pool.cluster.cycles[0].unready_detectors().map(|it| it.1)),
         ["bottleneck"]
@@ -151,7 +162,7 @@ fn an_operator_can_reset_what_was_learned() {
     let relearn = || OperatorAction::Relearn { targets: [target()].into() };
     workers.pool.request(ANA, relearn()).expect("Ana is an operator");
     assert_eq!((workers.learned().limit, workers.learned().startup_measurements), (None, 0));
-    assert!(workers.run(1, 40).first() > Some(&3));
+    assert!(workers.run(1, 40).first() > Some(&4));
 
     let refusal = PoolFixture::new("").request(ANA, relearn());
     assert!(refusal.is_err_and(|why| why.contains("no goal or capacity model scales it")));

@@ -329,7 +329,7 @@ fn write_blocked_policies(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResu
     for BlockedPolicyStatus { policy, detail, by } in newest.hindered.iter().take(MAX_SECTION_LINES) {
         let state = match by.as_str() {
             BlockedPolicyStatus::INSIDE_BUCKET => "imprecise",
-            "bottleneck" => "limited",
+            "bottleneck" | "at_maximum" => "limited",
             _ => "idle",
         };
         writeln!(f, "policy {policy} is {state}: {detail}")?;
