@@ -18,6 +18,8 @@
 //!   steps began at about the same time of day on [`STEPS_UNTIL_SCHEDULED`] recent days. Shorter incidents are
 //!   reported every time.
 //! - **AUTO-7** In a count of rare events (OUTLIER-7), a jump needs more than [`THRESHOLD`] events.
+//! - **AUTO-8** A fall to less than [`OUTAGE_FRACTION`] of a smooth series' forecast is a jump however often it
+//!   recurs, unless the series is that low for more than [`MAX_OUTAGE_SHARE`] of its samples.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::VecDeque;
@@ -45,6 +47,10 @@ const MAX_FINDING_SAMPLES: u32 = 10;
 const MAX_RECOVERY_SAMPLES: u32 = 300;
 /// The part of a jump that may remain after a recovery.
 const RECOVERED_FRACTION: f64 = 0.25;
+const OUTAGE_FRACTION: f64 = 0.1;
+const MAX_OUTAGE_SHARE: f64 = 0.1;
+/// The multiple of the mean error from which a forecast counts as smooth.
+const SMOOTH_RATIO: f64 = 10.0;
 const GAP_INTERVALS: u64 = 3;
 const MIN_STEP_DURATION: Millis = Millis::from_secs(3000);
 const STEPS_UNTIL_SCHEDULED: u8 = 2;
@@ -97,6 +103,7 @@ impl AutoDetector {
             && *samples < MAX_COUNT
             && jump
                 .is_none_or(|it| it.samples <= MAX_RECOVERY_SAMPLES && (it.remaining / it.size).is_finite())
+            && is_plausible_non_negative(self.jumps.outage_share)
             && steps.len() <= MAX_STEPS
             && steps.iter().chain(jump.iter().filter_map(|it| it.step.as_ref())).all(|it| it.size.is_finite())
             && values.into_iter().flatten().all(has_plausible_magnitude)
@@ -115,6 +122,8 @@ struct JumpDetector {
     /// The largest error of each recent block, indexed by the block's number modulo [`BLOCKS`].
     peaks: [f64; BLOCKS],
     block_peak: f64,
+    /// The recent share of samples that were far below the series' level.
+    outage_share: f64,
     scale: f64,
     /// The last jump, until the series has recovered from it.
     jump: Option<Jump>,
@@ -174,15 +183,23 @@ impl JumpDetector {
             let spikiness = (self.scale / (SPIKY_RATIO * self.mean_error).max(1e-12)).max(1.0);
             let scale = self.scale * spikiness;
             let scale = if scale < 1.0 && outlier.counts_rare_events() { 1.0 } else { scale }; // AUTO-7
+            let threshold = threshold_factor(outlier.sensitivity()) * THRESHOLD * scale;
+            let is_outage = value.abs() <= OUTAGE_FRACTION * forecast
+                && forecast > SMOOTH_RATIO * self.mean_error
+                && outlier.level() > SMOOTH_RATIO * self.mean_error
+                && self.outage_share < MAX_OUTAGE_SHARE;
             self.judge(
                 sample.at,
                 value,
                 forecast,
-                threshold_factor(outlier.sensitivity()) * THRESHOLD * scale,
+                if is_outage { threshold.min(0.8 * forecast) } else { threshold },
             )
         } else {
             DetectorVerdict::QUIET
         };
+        let is_low = f64::from(u8::from(value <= OUTAGE_FRACTION * outlier.level()));
+        self.outage_share +=
+            (is_low - self.outage_share) * MEAN_ERROR_SMOOTHING.max(1.0 / count_to_f64(self.samples));
         self.learn((value - forecast).abs(), value - previous);
         verdict
     }

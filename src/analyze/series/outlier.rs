@@ -133,6 +133,10 @@ impl Outlier {
         self.samples
     }
 
+    pub(super) const fn level(&self) -> f64 {
+        self.level
+    }
+
     pub(super) const fn sensitivity(&self) -> Sensitivity {
         self.sensitivity
     }

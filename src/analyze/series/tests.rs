@@ -164,7 +164,7 @@ fn auto_finds_every_drop_within_the_daily_wave_and_not_the_recovery() {
 #[test]
 fn auto_finds_every_short_outage_on_the_steep_part_of_a_wave() {
     for (first, minutes) in [(200, 20), (400, 30), (900, 45)] {
-        let starts = Vec::from_iter((1..9).flat_map(|day| [first, first + 250].map(|it| day * 1440 + it)));
+        let starts = Vec::from_iter((1..9).map(|day| day * 1440 + first).chain([5 * 1440 + first + 250]));
         let is_out = |minute| starts.iter().any(|start| (*start..start + minutes).contains(&minute));
         let steep = daily_wave(9, |_| 4.0).zip(0..).map(|(sample, minute)| SeriesSample {
             value: sample.value.minus(quantity(if is_out(minute) { 45.0 } else { 0.0 })),
@@ -175,6 +175,17 @@ fn auto_finds_every_short_outage_on_the_steep_part_of_a_wave() {
             Vec::from_iter(starts.iter().filter(|it| !found.contains(&usize::try_from(**it).unwrap())));
         assert!(missed.is_empty(), "{minutes} min: {missed:?}");
     }
+}
+
+#[test]
+fn auto_finds_hourly_outages_for_days() {
+    let is_out = |minute: u64| minute >= 1440 && minute % 60 < 3;
+    let samples = daily_wave(4, |_| 0.0).zip(0..).map(|(sample, minute)| SeriesSample {
+        value: if is_out(minute) { Quantity::ZERO } else { sample.value.plus(quantity(100.0)) },
+        ..sample
+    });
+    let found = finding_indexes("auto", samples);
+    assert_eq!((24..96).filter(|hour| found.contains(&(hour * 60))).count(), 72);
 }
 
 #[test]

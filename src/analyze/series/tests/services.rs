@@ -58,5 +58,5 @@ fn accuracy_on_generated_services_matches_the_docs() {
     let services = generated_services();
     let found = ["incidents", "outlier", "level-shift", "auto"]
         .map(|name| measure_accuracy(|| detector_by_name(name), &services));
-    assert_eq!(found, [[44, 26, 55, 19], [44, 26, 44, 10], [44, 1, 4, 3], [44, 30, 50, 11]]);
+    assert_eq!(found, [[44, 26, 55, 19], [44, 26, 44, 10], [44, 1, 4, 3], [44, 32, 52, 11]]);
 }
