@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use strum::IntoStaticStr;
 
 pub(crate) use self::builder::HistoryBuilder;
-use quorate_documents::policy::split_instance_name;
+use quorate_documents::{plan::DesiredState, policy::split_instance_name};
 use quorate_types::{CycleNumber, Digest, Height, UnixMillis};
 
 /// One event in the history of the control loop.
@@ -50,6 +50,9 @@ pub struct HistoryEntry {
     /// For a policy change, the differences, one per line.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub diff: Option<String>,
+    /// For a receipt or a manual change, the states in which the agent saw the target before and after.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub states: Option<(DesiredState, DesiredState)>,
 }
 
 impl HistoryEntry {
@@ -113,6 +116,8 @@ pub struct HistoryFilter {
     pub policy: Option<String>,
     /// Whether to select only entries about plans.
     pub only_plans: bool,
+    /// The sequence number of the plan that entries must be about.
+    pub plan: Option<CycleNumber>,
     /// The height and ordinal that entries must precede.
     pub before: Option<(Height, u32)>,
 }
@@ -129,5 +134,6 @@ impl HistoryFilter {
             && self.target.as_ref().is_none_or(has_target)
             && self.policy.as_ref().is_none_or(|wanted| entry.policy_names().any(|name| name == wanted))
             && (!self.only_plans || entry.plan.is_some())
+            && self.plan.is_none_or(|plan| entry.plan == Some(plan))
     }
 }

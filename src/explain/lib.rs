@@ -12,8 +12,10 @@ mod history;
 mod holds;
 mod recorder;
 pub mod text;
+mod thresholds;
 
 pub use chain::LocalFacts;
 pub use explanation::{Explanation, Link, Step, StepState};
 pub use history::{HistoryEntry, HistoryFilter, HistoryKind};
 pub use recorder::{BlockRecord, DecisionRecorder, DiffRenderer};
+pub use thresholds::PolicyThresholds;

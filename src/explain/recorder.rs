@@ -10,6 +10,7 @@ use crate::{
     evaluation::Evaluation,
     explanation::Explanation,
     history::{HistoryBuilder, HistoryEntry},
+    thresholds::PolicyThresholds,
 };
 use quorate_cycle::{Cycle, CycleResult, FoldedBlock};
 use quorate_documents::{
@@ -22,7 +23,7 @@ use quorate_knowledge::{
     windows::snapshot::Finality,
 };
 use quorate_plan::PolicyDecision;
-use quorate_types::TargetId;
+use quorate_types::{TargetId, UnixMillis};
 
 /// The number of cycles after which all reasons are recorded again, about an hour. It fills a database that
 /// missed the first complete record. The store skips reasons that it already has.
@@ -40,6 +41,9 @@ pub struct BlockRecord {
     pub reasons: Vec<Explanation>,
     /// Whether `reasons` has every policy in force, changed or not.
     pub is_complete: bool,
+    /// The thresholds of all policies in their order, if they may have changed, with the start of the first window
+    /// to which they apply.
+    pub thresholds: Option<(UnixMillis, Vec<PolicyThresholds>)>,
 }
 
 /// The kind of a policy's reading, whether its series never had a value, and whether its target is stopped.
@@ -63,6 +67,7 @@ pub struct DecisionRecorder {
     evaluation: Option<Evaluation>,
     /// The recorded reasons by policy index. Empty if the next record must be complete.
     recorded: Vec<RecordedReason>,
+    has_recorded_thresholds: bool,
     /// The policies whose symptom has started and not ended.
     firing: BTreeSet<String>,
 }
@@ -79,6 +84,7 @@ impl DecisionRecorder {
             genesis,
             evaluation: None,
             recorded: Vec::new(),
+            has_recorded_thresholds: false,
             firing,
         }
     }
@@ -86,6 +92,7 @@ impl DecisionRecorder {
     /// Makes the next record complete, because earlier records may not have been stored.
     pub fn repeat_all_reasons(&mut self) {
         self.recorded.clear();
+        self.has_recorded_thresholds = false;
     }
 
     /// Explains the policy at `index` of the policies in force.
@@ -110,12 +117,14 @@ impl DecisionRecorder {
         let last_change = folded.changes.iter().rposition(|it| matches!(it, FoldChange::PoliciesChanged(_)));
         let (mut request, mut touched, mut has_cycle, mut has_request) =
             (None, BTreeSet::new(), false, false);
+        let mut thresholds = None;
         for (position, change) in folded.changes.iter().enumerate() {
             history.add_change(change, self.evaluation.as_ref());
             if let FoldChange::WindowClosed(window) = change
                 && let Some(result) = results.iter().find(|result| result.cycle == window.cycle)
                 && last_change < Some(position)
             {
+                thresholds = thresholds.or_else(|| self.unrecorded_thresholds(window));
                 self.record_cycle(cycle, window, result, &mut history);
                 has_cycle = true;
             } else if let FoldChange::OperatorRequestLogged { request: logged, .. } = change {
@@ -130,13 +139,14 @@ impl DecisionRecorder {
                     let lasting: BTreeSet<&str> = cycle.policies_with_symptom().collect();
                     self.firing.retain(|policy| lasting.contains(policy.as_str()));
                 }
-                (self.evaluation, self.recorded) = (None, Vec::new());
+                self.evaluation = None;
+                self.repeat_all_reasons();
             }
             touched.extend(
                 changed_target(change).and_then(|target| self.by_target.get(target)).into_iter().flatten(),
             );
         }
-        let mut record = BlockRecord { entries: history.entries, ..BlockRecord::default() };
+        let mut record = BlockRecord { entries: history.entries, thresholds, ..BlockRecord::default() };
         // An unconfirmed window changes the reason of every policy, and the stored window already shows it.
         if self.evaluation.as_ref().is_some_and(|it| it.window.finality == Finality::Confirmed) {
             let count = self.genesis.policies.len();
@@ -149,6 +159,15 @@ impl DecisionRecorder {
                 touched.into_iter().filter_map(|index| self.reason_if_changed(cycle, index)).collect();
         }
         record
+    }
+
+    fn unrecorded_thresholds(
+        &mut self,
+        window: &MergedWindow,
+    ) -> Option<(UnixMillis, Vec<PolicyThresholds>)> {
+        let since = window.window.start(self.genesis.parameters.window);
+        (!std::mem::replace(&mut self.has_recorded_thresholds, true))
+            .then(|| (since, self.genesis.policies.iter().map(PolicyThresholds::from_policy).collect()))
     }
 
     fn record_cycle(

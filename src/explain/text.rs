@@ -104,6 +104,28 @@ pub fn describe_change(from: DesiredState, to: DesiredState, limits: Option<&Lim
     }
 }
 
+/// Describes the states that a target allows.
+#[must_use]
+pub fn describe_limits(limits: &Limits) -> String {
+    match limits {
+        Limits::Slots { min, max, max_step } => {
+            format!("{min} to {max} slots, changing by at most {max_step} per plan")
+        }
+        Limits::Switch {} => "none (the target is a switch)".to_owned(),
+        Limits::Tasks { most, within } => {
+            format!("at most {most} tasks that failed within {}", format_duration(*within))
+        }
+        Limits::Number { unit, min, max, max_step } => {
+            format!("{min} to {max} {unit}, changing by at most {max_step} per plan")
+        }
+        Limits::Choice { values } => {
+            let values: Vec<&str> = values.iter().map(quorate_types::ShortName::as_str).collect();
+            format!("one of {}", values.join(", "))
+        }
+        Limits::Notice {} => "none (the target only sends notifications)".to_owned(),
+    }
+}
+
 /// Describes the series that a selector matches, such as `queued{pool=a} of airflow`.
 #[must_use]
 pub fn describe_selector(selector: &Selector) -> String {

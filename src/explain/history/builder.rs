@@ -48,6 +48,7 @@ impl HistoryBuilder<'_> {
             outcome: None,
             in_force: None,
             diff: None,
+            states: None,
         })
     }
 
@@ -197,6 +198,7 @@ impl HistoryBuilder<'_> {
                     self.add_for_plan(HistoryKind::Receipt, "the agent", &what, (target, *seq, *plan));
                 (entry.why, entry.outcome) =
                     (Some("it was changed outside quorate".to_owned()), Some("overridden".to_owned()));
+                entry.states = Some((*before, *after));
                 return;
             }
             ReceiptOutcome::Partial {} => (
@@ -213,6 +215,8 @@ impl HistoryBuilder<'_> {
         };
         let entry = self.add_for_plan(HistoryKind::Receipt, "the agent", &what, (target, *seq, *plan));
         (entry.why, entry.outcome) = (why.map(str::to_owned), Some(outcome.as_str().to_owned()));
+        // A refusal need not have read the target.
+        entry.states = (!matches!(outcome, ReceiptOutcome::Refused { .. })).then_some((*before, *after));
     }
 
     fn add_request(&mut self, request: &VerifiedOperatorRequest) {
@@ -282,7 +286,9 @@ impl HistoryBuilder<'_> {
             TargetUpdate::Observed(_) => return,
             TargetUpdate::ChangedByHand { from, to } => {
                 let what = format!("changed {target}: {}", self.describe_change(target, *from, *to));
-                self.add(HistoryKind::ManualChange, "someone outside quorate", &what)
+                let entry = self.add(HistoryKind::ManualChange, "someone outside quorate", &what);
+                entry.states = Some((*from, *to));
+                entry
             }
             TargetUpdate::Unreadable => {
                 self.add(HistoryKind::Target, "the agent", &format!("cannot read {target}"))

@@ -1,14 +1,15 @@
-//! Stores history entries and the reasons of policies, in the transaction of their block.
+//! Stores history entries, and the reasons and thresholds of policies, in the transaction of their block.
 //!
 //! Invariant: a policy has at most one current reason, and no reason extends over blocks that were not recorded.
 
+use serde_json::json;
 use sqlx::PgConnection;
 
 use crate::{
     error::StatementError,
     values::{to_bigint_saturating, to_timestamp_ms},
 };
-use quorate_explain::{BlockRecord, Explanation, HistoryEntry};
+use quorate_explain::{BlockRecord, Explanation, HistoryEntry, PolicyThresholds};
 use quorate_types::{Height, UnixMillis};
 
 /// Marks the blocks from `first` to `last` as recorded. Call it before [`insert_record`] for those blocks.
@@ -23,6 +24,10 @@ pub(crate) async fn start_or_extend_period(
              WHERE last_height = $1::bigint - 1 RETURNING 1
          ), ended AS (
              UPDATE policy_reasons SET until = greatest(since, (SELECT max(until) FROM recorded_periods))
+             WHERE until IS NULL AND NOT EXISTS (TABLE extended)
+         ), ended_thresholds AS (
+             UPDATE policy_thresholds SET until = greatest(since, (
+                 SELECT max(start_at) FROM merged_windows WHERE height <= (SELECT max(last_height) FROM recorded_periods)))
              WHERE until IS NULL AND NOT EXISTS (TABLE extended)
          )
          INSERT INTO recorded_periods SELECT $1, $2, from_unix_ms($3), from_unix_ms($4)
@@ -46,6 +51,9 @@ pub(crate) async fn insert_record(
 ) -> Result<(), StatementError> {
     if !record.entries.is_empty() {
         insert_entries(connection, &record.entries).await?;
+    }
+    if let Some((since, thresholds)) = &record.thresholds {
+        replace_thresholds(connection, *since, thresholds).await?;
     }
     if record.reasons.is_empty() && !record.is_complete {
         return Ok(());
@@ -87,6 +95,45 @@ pub(crate) async fn insert_record(
     Ok(())
 }
 
+/// Ends the current thresholds that differ from these, and adds the missing ones.
+async fn replace_thresholds(
+    connection: &mut PgConnection,
+    since: UnixMillis,
+    thresholds: &[PolicyThresholds],
+) -> Result<(), StatementError> {
+    let row = |(it, position): (&PolicyThresholds, u32)| {
+        let (starts_at, ends_at) = it.bounds.map(|(starts, ends)| (starts.to_f64(), ends.to_f64())).unzip();
+        json!({"policy": it.policy, "position": position, "target": it.target, "indicator": it.indicator,
+               "condition": it.condition, "starts_at": starts_at, "ends_at": ends_at})
+    };
+    let rows = serde_json::Value::from_iter(thresholds.iter().zip(0..).map(row)).to_string();
+    sqlx::query!(
+        "UPDATE policy_thresholds SET until = greatest(since, from_unix_ms($1)) WHERE until IS NULL AND policy = ANY (ARRAY(
+             SELECT policy FROM (
+                 SELECT policy, position, target, indicator, condition, starts_at, ends_at
+                 FROM policy_thresholds WHERE until IS NULL
+                 EXCEPT SELECT policy, position, target, indicator, condition, starts_at, ends_at
+                 FROM json_populate_recordset(NULL::policy_thresholds, $2::text::json)) AS outdated))",
+        to_timestamp_ms(since),
+        rows,
+    )
+    .execute(&mut *connection)
+    .await
+    .map_err(StatementError::error_mapper_for_table("policy_thresholds"))?;
+    sqlx::query!(
+        "INSERT INTO policy_thresholds
+         SELECT policy, from_unix_ms($1), NULL, position, target, indicator, condition, starts_at, ends_at
+         FROM json_populate_recordset(NULL::policy_thresholds, $2::text::json)
+         ON CONFLICT (policy) WHERE until IS NULL DO NOTHING",
+        to_timestamp_ms(since),
+        rows,
+    )
+    .execute(connection)
+    .await
+    .map_err(StatementError::error_mapper_for_table("policy_thresholds"))?;
+    Ok(())
+}
+
 async fn insert_entries(
     connection: &mut PgConnection,
     entries: &[HistoryEntry],
@@ -114,8 +161,8 @@ async fn insert_entries(
     Ok(())
 }
 
-/// Deletes up to `most` findings and `most` reasons that ended before the oldest stored window, if that window
-/// starts before `oldest_day_ends`. Returns the larger of the two counts.
+/// Deletes up to `most` each of the findings, reasons and thresholds that ended before the oldest stored window, if
+/// that window starts before `oldest_day_ends`. Returns the largest of the counts.
 pub(crate) async fn remove_expired(
     connection: &mut PgConnection,
     oldest_day_ends: UnixMillis,
@@ -133,8 +180,13 @@ pub(crate) async fn remove_expired(
                DELETE FROM policy_reasons WHERE ctid = ANY (ARRAY(
                    SELECT ctid FROM policy_reasons WHERE until < (SELECT start_at FROM oldest) LIMIT $2))
                RETURNING 1
+           ), old_thresholds AS (
+               DELETE FROM policy_thresholds WHERE ctid = ANY (ARRAY(
+                   SELECT ctid FROM policy_thresholds WHERE until < (SELECT start_at FROM oldest) LIMIT $2))
+               RETURNING 1
            )
-           SELECT greatest((SELECT count(*) FROM old_entries), (SELECT count(*) FROM old_reasons)) AS "rows!""#,
+           SELECT greatest((SELECT count(*) FROM old_entries), (SELECT count(*) FROM old_reasons),
+                           (SELECT count(*) FROM old_thresholds)) AS "rows!""#,
         to_timestamp_ms(oldest_day_ends),
         most,
     )

@@ -19,7 +19,7 @@ use crate::{
     error::ConnectError,
 };
 use quorate_explain::{Explanation, HistoryEntry, HistoryFilter};
-use quorate_types::{CycleNumber, Digest, Height, TargetId, UnixMillis};
+use quorate_types::{CycleNumber, Digest, Height, Millis, TargetId, UnixMillis};
 
 /// The timeout for one database read. It is shorter than the 3 s that clients wait for a replica, so that
 /// they still receive the documents held in memory when the database is slow.
@@ -163,6 +163,23 @@ impl ArchiveReader {
     ) -> Result<Vec<u8>, ConnectError> {
         let query = ArchiveQuery::Windows { period: &period, metrics, statistics };
         Ok(self.read(query).await?.pop().unwrap_or_default())
+    }
+
+    /// Returns a policy's readings and thresholds in a period, as the JSON of the API's `ReadingsPage`.
+    ///
+    /// # Errors
+    /// Returns [`ConnectError`] if the database cannot be read in time.
+    pub async fn fetch_readings(
+        &self,
+        policy: &str,
+        period: Range<UnixMillis>,
+        step: Millis,
+    ) -> Result<Vec<u8>, ConnectError> {
+        Ok(self
+            .read(ArchiveQuery::Readings { policy, period: &period, step })
+            .await?
+            .pop()
+            .unwrap_or_default())
     }
 
     async fn read(&self, query: ArchiveQuery<'_>) -> Result<Vec<Vec<u8>>, ConnectError> {

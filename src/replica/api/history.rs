@@ -17,7 +17,7 @@ use quorate_api::{
 };
 use quorate_explain::{HistoryEntry, HistoryFilter, text::format_date};
 use quorate_store::{ArchiveReader, ConnectError};
-use quorate_types::{Millis, UnixMillis};
+use quorate_types::{CycleNumber, Millis, UnixMillis};
 
 /// How far the database may lag behind agreed time before the response mentions it.
 const TOLERATED_LAG: Millis = Millis::from_secs(60);
@@ -52,6 +52,8 @@ struct HistoryQuery {
     policy: Option<String>,
     /// Return only entries about plans.
     plans: Option<bool>,
+    /// Return only entries about plans with this sequence number.
+    plan: Option<CycleNumber>,
     /// The value of `next` from the previous page.
     before: Option<String>,
     /// The maximum number of entries, at most 500.
@@ -63,9 +65,10 @@ async fn get_history(
     sources: OnCallSources,
     query: Result<Query<HistoryQuery>, QueryRejection>,
 ) -> Result<Json<HistoryPage>, ApiError> {
-    let Query(HistoryQuery { since, until, target, policy, plans, before, limit }) = query?;
+    let Query(HistoryQuery { since, until, target, policy, plans, plan, before, limit }) = query?;
     let before = before.as_deref().map(parse_cursor).transpose()?;
-    let filter = HistoryFilter { since, until, target, policy, only_plans: plans.unwrap_or(false), before };
+    let filter =
+        HistoryFilter { since, until, target, policy, only_plans: plans.unwrap_or(false), plan, before };
     let limit = limit.unwrap_or(MAX_ITEMS_PER_PAGE).clamp(1, MAX_ITEMS_PER_PAGE);
     let now = sources.status.borrow().agreed_time_ms;
     let stored = match &sources.archive {

@@ -106,3 +106,45 @@ async fn heads_are_kept_as_long_as_windows_unless_they_exceed_their_budget() {
         );
     }
 }
+
+#[tokio::test]
+async fn readings_follow_their_policy_when_its_position_changes() {
+    use quorate_explain::{BlockRecord, PolicyThresholds};
+    let policy = |name: String| PolicyThresholds {
+        policy: name,
+        target: None,
+        indicator: String::new(),
+        condition: String::new(),
+        bounds: Some((Quantity::from_i64(20), Quantity::from_i64(5))),
+    };
+    for rules in [Rules::One, Rules::Two] {
+        let (mut writer, _, url) = fresh_store().await;
+        writer.set_budget(StorageBudget::new(rules, None));
+        for (height, position) in [(1, 469), (2, 470), (3, 470)] {
+            let start = MIDNIGHT.plus(WINDOW.times(height));
+            let mut window = large_window(start, height);
+            let value = |index| IndicatorReading::Fresh(Interval::point(Quantity::from_i64(index)));
+            window.readings = (0..1_100).map(value).collect();
+            window.readings[470] =
+                IndicatorReading::Fresh(Interval::point(Quantity::from_u64(height)).without_upper_bound());
+            let names =
+                (0..1_100).map(|it| if it == position { "moves".to_owned() } else { format!("p{it}") });
+            let record = BlockRecord {
+                thresholds: Some((start, names.map(policy).collect())),
+                ..BlockRecord::default()
+            };
+            let block = block(height, vec![FoldChange::WindowClosed(window)]);
+            writer
+                .apply_with_records(&[&block], &[&record], SIGNED_VIEW)
+                .await
+                .expect("the block has the next height");
+        }
+        let (reader, period) =
+            (quorate_store::ArchiveReader::new(&url), MIDNIGHT..MIDNIGHT.plus(WINDOW.times(9)));
+        let page = reader.fetch_readings("moves", period, WINDOW).await.expect("the server answers");
+        let page: quorate_api::charts::ReadingsPage = serde_json::from_slice(&page).expect("it is a page");
+        let points = Vec::from_iter(page.points.iter().map(|it| (it.median, it.high)));
+        assert_eq!(points, [(469.0, Some(469.0)), (2.0, None), (3.0, None)], "{rules:?}");
+        assert_eq!(Vec::from_iter(page.thresholds.iter().map(|it| it.starts_at)), [Some(20.0); 2]);
+    }
+}

@@ -20,21 +20,21 @@ use quorate_api::proposals::ProposalStatus;
 use quorate_documents::{
     finding::Finding,
     observation::MissedSamples,
-    plan::{Limits, Plan},
+    plan::Plan,
     policy::{
         Condition, DetectorSpec, Indicator, Policy,
         expression::{ExpressionStep, StepValue, Truth, ValueRange},
     },
     reading::IndicatorReading,
 };
-use quorate_explain::text::{describe_condition, describe_indicator, describe_reading, format_duration};
+use quorate_explain::text::{
+    describe_condition, describe_indicator, describe_limits, describe_reading, format_duration,
+};
 use quorate_knowledge::windows::snapshot::{AdviceRecord, Finality, Snapshot, TargetState, TrackRecord};
 use quorate_plan::{
     CheckContext, HoldReason, PlanningReport, PolicyDecision, PolicyReport, check_with_context,
 };
-use quorate_types::{
-    CycleNumber, Digest, ShortName, TargetId, UnixMillis, Utc, WindowIndex, from_strict_json,
-};
+use quorate_types::{CycleNumber, Digest, TargetId, UnixMillis, Utc, WindowIndex, from_strict_json};
 
 pub(super) fn run(
     gathered: &LoadedBundle,
@@ -397,26 +397,6 @@ fn describe_finding(finding: &Finding, window: WindowIndex) -> String {
         words += &format!(", carried over from window {}", finding.window);
     }
     words
-}
-
-fn describe_limits(limits: &Limits) -> String {
-    match limits {
-        Limits::Slots { min, max, max_step } => {
-            format!("{min} to {max} slots, changing by at most {max_step} per plan")
-        }
-        Limits::Switch {} => "none (the target is a switch)".to_owned(),
-        Limits::Tasks { most, within } => {
-            format!("at most {most} tasks that failed within {}", format_duration(*within))
-        }
-        Limits::Number { unit, min, max, max_step } => {
-            format!("{min} to {max} {unit}, changing by at most {max_step} per plan")
-        }
-        Limits::Choice { values } => {
-            let values: Vec<&str> = values.iter().map(ShortName::as_str).collect();
-            format!("one of {}", values.join(", "))
-        }
-        Limits::Notice {} => "none (the target only sends notifications)".to_owned(),
-    }
 }
 
 fn describe_plan_history(state: &TargetState) -> String {

@@ -8,7 +8,7 @@ use crate::{
     values::{sanitize_text, to_bigint_saturating, to_timestamp_ms},
 };
 use quorate_explain::HistoryFilter;
-use quorate_types::{CycleNumber, Digest, Height, TargetId, UnixMillis};
+use quorate_types::{CycleNumber, Digest, Height, Millis, TargetId, UnixMillis};
 
 /// A kind of signed document in the audit trail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +31,7 @@ pub(super) enum ArchiveQuery<'a> {
     Periods { at: UnixMillis },
     Documents { kind: AuditDocuments, from: Height, skip: u32, limit: usize },
     Windows { period: &'a Range<UnixMillis>, metrics: &'a [String], statistics: &'a [String] },
+    Readings { policy: &'a str, period: &'a Range<UnixMillis>, step: Millis },
 }
 
 impl ArchiveQuery<'_> {
@@ -69,6 +70,7 @@ impl ArchiveQuery<'_> {
                    WHERE (height, ordinal) < ($1, $2) AND agreed_time BETWEEN from_unix_ms($3) AND from_unix_ms($4)
                        AND ($5::text IS NULL OR targets && ARRAY[$5, '*'])
                        AND ($6::text IS NULL OR policies && ARRAY[$6]) AND (NOT $7 OR plan IS NOT NULL)
+                       AND ($9::bigint IS NULL OR plan = $9)
                    ORDER BY height DESC, ordinal DESC LIMIT $8"#,
                 filter.before.map_or(i64::MAX, |(height, _)| to_bigint_saturating(height.number())),
                 filter.before.and_then(|(_, ordinal)| i32::try_from(ordinal).ok()).unwrap_or(i32::MAX),
@@ -78,6 +80,7 @@ impl ArchiveQuery<'_> {
                 filter.policy.as_deref().map(sanitize_text),
                 filter.only_plans,
                 to_limit(limit),
+                filter.plan.map(|seq| to_bigint_saturating(seq.number())),
             )
             .persistent(false)
             .fetch_all(connection)
@@ -114,6 +117,7 @@ impl ArchiveQuery<'_> {
             .await
             .map_err(StatementError::error_mapper_for_table("recorded_periods")),
             Self::Windows { period, metrics, statistics } => fetch_windows(connection, period, metrics, statistics).await,
+            Self::Readings { policy, period, step } => fetch_readings(connection, policy, period, step).await,
             Self::Documents { kind, from, skip, limit } => {
                 fetch_documents(connection, kind, (to_bigint_saturating(from.number()), skip.into()), to_limit(limit)).await
             }
@@ -212,4 +216,39 @@ async fn fetch_windows(
 
 fn to_limit(limit: usize) -> i64 {
     i64::try_from(limit).unwrap_or(i64::MAX)
+}
+
+/// Returns a policy's readings, one for each step, and its thresholds, as one JSON object.
+async fn fetch_readings(
+    connection: &mut PgConnection,
+    policy: &str,
+    period: &Range<UnixMillis>,
+    step: Millis,
+) -> Result<Vec<Vec<u8>>, StatementError> {
+    // The mean is taken of exact decimals, so that it is the same at every replica.
+    sqlx::query_scalar!(
+        r#"SELECT convert_to(json_build_object(
+               'points', (SELECT coalesce(json_agg(point ORDER BY at_ms), '[]') FROM (
+                   SELECT to_unix_ms(time) / $4 * $4 AS at_ms,
+                          CASE WHEN every(low IS NOT NULL) THEN min(low) END AS low,
+                          avg(median::numeric)::double precision AS median,
+                          CASE WHEN every(high IS NOT NULL) THEN max(high) END AS high
+                   FROM policy_readings
+                   WHERE policy = $1 AND time >= from_unix_ms($2) AND time < from_unix_ms($3) AND median IS NOT NULL
+                   GROUP BY 1) AS point),
+               'thresholds', (SELECT coalesce(json_agg(span ORDER BY since_ms), '[]') FROM (
+                   SELECT to_unix_ms(since) AS since_ms, to_unix_ms(until) AS until_ms, indicator, condition,
+                          starts_at, ends_at
+                   FROM policy_thresholds
+                   WHERE policy = $1 AND since < from_unix_ms($3) AND coalesce(until, 'infinity') > from_unix_ms($2)
+                   ORDER BY since DESC LIMIT 100) AS span))::text, 'UTF8') AS "page!""#,
+        sanitize_text(policy),
+        to_timestamp_ms(period.start),
+        to_timestamp_ms(period.end),
+        to_bigint_saturating(step.as_millis()),
+    )
+    .persistent(false)
+    .fetch_all(connection)
+    .await
+    .map_err(StatementError::error_mapper_for_table("policy_readings"))
 }

@@ -1,0 +1,43 @@
+//! What a policy reads and compares its reading with, in a form that can be stored and drawn.
+
+use quorate_documents::policy::{Condition, Policy};
+use quorate_types::{Quantity, TargetId};
+
+use crate::text::{describe_condition, describe_indicator, escape_line};
+
+/// A policy's main indicator and its condition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PolicyThresholds {
+    /// The policy's name.
+    pub policy: String,
+    /// The target that the policy acts on.
+    pub target: Option<TargetId>,
+    /// A description of what it reads.
+    pub indicator: String,
+    /// A description of its condition.
+    pub condition: String,
+    /// The values at which the symptom starts and ends, if the condition is a threshold.
+    pub bounds: Option<(Quantity, Quantity)>,
+}
+
+impl PolicyThresholds {
+    /// Describes a policy.
+    #[must_use]
+    pub fn from_policy(policy: &Policy) -> Self {
+        let calendar = policy.calendar_condition();
+        let bounds = if let Condition::Threshold { enter, leave, .. } = policy.condition {
+            Some((enter, leave)).filter(|_| calendar.is_none())
+        } else {
+            None
+        };
+        let over = policy.over.map(|over| format!(", over the last {}", crate::text::format_duration(over)));
+        let condition = calendar.map_or_else(|| describe_condition(&policy.condition), |it| it.to_string());
+        Self {
+            policy: policy.name.clone(),
+            target: policy.action.as_ref().map(|action| action.target.clone()),
+            indicator: describe_indicator(&policy.indicator) + &over.unwrap_or_default(),
+            condition: escape_line(&condition).into_owned(),
+            bounds,
+        }
+    }
+}
