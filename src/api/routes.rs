@@ -31,6 +31,8 @@ routes! {
     ADVICE = "/v1/advice", READER_SCOPES;
     AUDIT = "/v1/audit/{kind}", READER_SCOPES;
     KEDA = "/v1/keda", READER_SCOPES;
+    HAZARDS = "/v1/hazards", READER_SCOPES;
+    READINGS = "/v1/readings", READER_SCOPES;
     HISTORY = "/v1/history", READER_SCOPES;
     REVIEW = "/v1/review", READER_SCOPES;
     REVIEW_CHANGE = "/v1/review/changes/{digest}", READER_SCOPES;

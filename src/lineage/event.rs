@@ -154,7 +154,18 @@ pub(crate) struct AirflowTask {
 }
 
 /// A table, a file, a pool, or a program's resource.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize, Serialize)]
+#[derive(
+    Clone,
+    Debug,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    BorshSerialize,
+    BorshDeserialize,
+    Serialize,
+    serde::Deserialize,
+)]
 pub struct Dataset {
     /// The system that stores the data set.
     pub namespace: String,

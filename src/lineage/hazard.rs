@@ -1,7 +1,7 @@
 //! A detected hazard with an example trace, as text and as JSON. Invariant: it holds names and times, never
 //! SQL or table values.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::fmt;
 use strum::IntoStaticStr;
 
@@ -9,7 +9,7 @@ use crate::event::{Dataset, RunName};
 use quorate_types::{UnixMillis, Utc};
 
 /// The kind of race or deadlock.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, IntoStaticStr)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, IntoStaticStr)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum HazardKind {
@@ -30,8 +30,16 @@ pub enum HazardKind {
     NonAtomicAccess,
 }
 
+impl HazardKind {
+    /// Returns the name for people, such as `lost update`.
+    #[must_use]
+    pub fn describe(self) -> String {
+        if self == Self::WaitingCircle { "deadlock" } else { self.into() }.replace('_', " ")
+    }
+}
+
 /// The level of confidence in a hazard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, IntoStaticStr)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, IntoStaticStr)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum Confidence {
@@ -45,7 +53,7 @@ pub enum Confidence {
 }
 
 /// A run involved in a hazard.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HazardRun {
     /// The name of the run's job.
     pub job: String,
@@ -60,7 +68,7 @@ impl From<&RunName> for HazardRun {
 }
 
 /// An entry in a hazard's timeline.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimelineEntry {
     /// The time of the action.
     pub at_ms: UnixMillis,
@@ -71,7 +79,7 @@ pub struct TimelineEntry {
 }
 
 /// A detected race or deadlock.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hazard {
     /// The kind of race or deadlock.
     pub kind: HazardKind,
@@ -127,14 +135,15 @@ impl Hazard {
     }
 }
 
-fn run_letter(index: usize) -> String {
+/// Returns the letter that labels the run at this index of a hazard's `runs`.
+#[must_use]
+pub fn run_letter(index: usize) -> String {
     ('A'..='Z').nth(index).map_or_else(|| (index + 1).to_string(), String::from)
 }
 
 impl fmt::Display for Hazard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let is_deadlock = self.kind == HazardKind::WaitingCircle;
-        let kind = if is_deadlock { "deadlock" } else { self.kind.into() }.replace('_', " ");
+        let kind = self.kind.describe();
         let confidence = <&str>::from(self.confidence);
         writeln!(f, "{kind}, {confidence}: {}", self.dataset)?;
         for (index, HazardRun { job, run_id }) in self.runs.iter().enumerate() {

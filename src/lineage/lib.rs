@@ -48,7 +48,7 @@ mod unknown;
 pub use decode::{BadBody, BadEvent, Rejection, RejectionCause, decode, decode_with_version};
 pub use event::{Dataset, LineageEvent};
 pub use flaws::{Flaw, FlawCount, Flaws};
-pub use hazard::{Confidence, Hazard, HazardKind, HazardRun, TimelineEntry};
+pub use hazard::{Confidence, Hazard, HazardKind, HazardRun, TimelineEntry, run_letter};
 pub use inbox::{EventInbox, EventTimeError, SeenEvents};
 pub use live::{Gauge, LineageMeasurement, PROCESSING_DELAY, Tracker, TrackerHistory, UNKNOWN_METRIC};
 pub use lost::LossSummary;

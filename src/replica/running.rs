@@ -241,8 +241,12 @@ impl ReplicaTasks {
             &lasting.metrics,
             sources,
         );
-        let (on_call, questions) =
-            OnCallSources::new(lasting.recent.clone(), lasting.status.subscribe(), config);
+        let (on_call, questions) = OnCallSources::new(
+            lasting.recent.clone(),
+            lasting.lineage.lineage.clone(),
+            lasting.status.subscribe(),
+            config,
+        );
         router = router.layer(Extension(on_call));
         if let Some(url) = &config.database {
             router = router.layer(Extension(Arc::new(ArchiveReader::new(url.reveal()))));

@@ -9,7 +9,7 @@
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{
     cmp::Reverse,
-    collections::BTreeSet,
+    collections::{BTreeSet, VecDeque},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
@@ -25,7 +25,7 @@ use quorate_documents::{
     rules::Rules,
 };
 use quorate_lineage::{
-    BadEvent, EventInbox, EventTimeError, Flaws, Gauge, LineageEvent, LossSummary, PROCESSING_DELAY,
+    BadEvent, EventInbox, EventTimeError, Flaws, Gauge, Hazard, LineageEvent, LossSummary, PROCESSING_DELAY,
     Rejection, RejectionCause, RulesVersion, Tracker, UNKNOWN_METRIC, copy_gauges_to_alternate_names,
 };
 use quorate_monitor::{
@@ -35,6 +35,11 @@ use quorate_monitor::{
 use quorate_types::{Digest, Quantity, SourceId, UnixMillis, WindowIndex};
 
 const LOG_TARGET: &str = "quorate::monitor::lineage";
+
+/// The number of hazards that are kept for the API, and the size above which one loses its timeline. Together they
+/// bound the response to a few megabytes.
+const MAX_RECENT_HAZARDS: usize = 100;
+const MAX_HAZARD_BYTES: usize = 32 * 1024;
 
 /// The prefix of a saved state. It is followed by a digest of the remaining bytes.
 const MAGIC: &[u8] = b"quorate lineage 1\n";
@@ -130,6 +135,8 @@ impl EventsOutcome {
 pub struct SharedLineageState {
     arrivals: Arc<Mutex<IncomingEvents>>,
     analysis: Arc<Mutex<AnalysisState>>,
+    /// The newest hazards, newest first. They are not saved.
+    hazards: Arc<Mutex<VecDeque<Hazard>>>,
 }
 
 #[derive(Debug, Default, BorshSerialize, BorshDeserialize)]
@@ -172,6 +179,22 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl SharedLineageState {
+    /// Returns the newest hazards that were found since the replica started, newest first.
+    #[must_use]
+    pub fn recent_hazards(&self) -> Vec<Hazard> {
+        lock(&self.hazards).iter().cloned().collect()
+    }
+
+    fn remember_hazard(&self, mut hazard: Hazard, text_bytes: usize) {
+        if text_bytes > MAX_HAZARD_BYTES {
+            (hazard.runs, hazard.timeline) = (Vec::new(), Vec::new());
+            hazard.notes = vec!["the timeline is too long to keep; the replica's log has it".to_owned()];
+        }
+        let mut hazards = lock(&self.hazards);
+        hazards.truncate(MAX_RECENT_HAZARDS - 1);
+        hazards.push_front(hazard);
+    }
+
     /// Restores the state from the output of [`Self::save`]. Returns `None` if the bytes are corrupt or from
     /// another version.
     #[must_use]
@@ -187,7 +210,11 @@ impl SharedLineageState {
             IngestStateAtSave::Running => analysis.tracker.record_missed_events(now),
             IngestStateAtSave::Stopped => arrivals.last_unavailable_at = Some(now),
         }
-        Some(Self { arrivals: Arc::new(arrivals.into()), analysis: Arc::new(analysis.into()) })
+        Some(Self {
+            arrivals: Arc::new(arrivals.into()),
+            analysis: Arc::new(analysis.into()),
+            hazards: Arc::default(),
+        })
     }
 
     /// Serializes the lineage state. Returns `None` if no event has been received yet.
@@ -313,9 +340,10 @@ impl SharedLineageState {
                 monitor.mark_as_lower_bound(gauge_series_key(gauge.name, gauge.attributes.clone()));
             }
         }
-        for hazard in &measured.witnesses {
+        for hazard in std::mem::take(&mut measured.witnesses) {
             let witness = hazard.to_string().replace("\n  ", "; ");
             tracing::warn!(target: LOG_TARGET, witness, is_partial, "lineage analysis found a hazard");
+            self.remember_hazard(hazard, witness.len());
         }
         measured.gauges.push(Gauge {
             name: "lineage.partial",

@@ -8,6 +8,7 @@ mod advice;
 mod agent_activity;
 mod audit;
 mod bundles;
+mod charts;
 mod conduct;
 mod heads;
 mod history;
@@ -137,6 +138,7 @@ pub fn router(api: AgentApi) -> Router {
         .merge(why::router())
         .merge(history::router())
         .merge(windows::router())
+        .merge(charts::router())
         .merge(review::router())
         .merge(proposals::router())
         .merge(audit::router())

@@ -1,4 +1,4 @@
-//! What the routes `why`, `history`, `review`, `proposals`, `audit` and `windows` share.
+//! What the routes `why`, `history`, `review`, `proposals`, `audit`, `windows`, `readings` and `hazards` share.
 
 use axum::{Extension, extract::FromRequestParts, http::request::Parts};
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use crate::recent_history::RecentHistory;
 use quorate_api::status::StatusSnapshot;
 use quorate_config::ReplicaConfig;
 use quorate_explain::Explanation;
+use quorate_ingest::lineage::SharedLineageState;
 use quorate_knowledge::fold::ReplicatedState;
 use quorate_runtime::causes::error_chain;
 use quorate_store::{ArchiveReader, ConnectError};
@@ -33,6 +34,7 @@ pub(crate) struct OnCallSources {
     pub(super) questions: mpsc::Sender<Question>,
     read_permits: Arc<Semaphore>,
     pub(super) recent: RecentHistory,
+    pub(super) lineage: SharedLineageState,
     pub(super) status: watch::Receiver<StatusSnapshot>,
     /// A separate connection, so that a slow query here cannot keep plans from agents.
     pub(super) archive: Option<Arc<ArchiveReader>>,
@@ -41,6 +43,7 @@ pub(crate) struct OnCallSources {
 impl OnCallSources {
     pub(crate) fn new(
         recent: RecentHistory,
+        lineage: SharedLineageState,
         status: watch::Receiver<StatusSnapshot>,
         config: &ReplicaConfig,
     ) -> (Self, mpsc::Receiver<Question>) {
@@ -51,6 +54,7 @@ impl OnCallSources {
                 questions,
                 read_permits: Arc::new(Semaphore::new(MAX_QUEUED_READS)),
                 recent,
+                lineage,
                 status,
                 archive,
             },

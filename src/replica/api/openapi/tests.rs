@@ -35,6 +35,7 @@ fn generate_document() -> Value {
         api::audit::describe,
         api::history::describe,
         api::windows::describe,
+        api::charts::describe,
         api::review::describe,
         api::proposals::describe,
         api::why::describe,
