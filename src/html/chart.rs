@@ -1,0 +1,185 @@
+//! Charts of readings and of a target's state, with events marked on one time axis.
+//!
+//! Horizontal positions are percentages, so a chart fills any width without scaling its text. Invariant: a period
+//! without a value is a gap, never a line.
+
+#![expect(clippy::cast_precision_loss, reason = "times are below 2^53 ms")]
+
+mod axes;
+mod readings;
+mod series;
+mod states;
+#[cfg(test)]
+mod tests;
+
+use maud::{Markup, html};
+use std::{collections::BTreeSet, ops::Range};
+
+use self::axes::TimeAxis;
+pub use self::series::{Point, Series};
+use quorate_documents::plan::DesiredState;
+use quorate_explain::text::format_date;
+use quorate_types::UnixMillis;
+
+/// The number of positions on the time axis at which marks of one kind can be told apart.
+const MARK_POSITIONS: u64 = 120;
+
+/// Panels that share a time axis.
+#[derive(Clone, Debug)]
+pub struct Chart {
+    /// The period that the time axis covers.
+    pub period: Range<UnixMillis>,
+    /// The panels, from top to bottom.
+    pub panels: Vec<Panel>,
+    /// The events.
+    pub marks: Vec<Mark>,
+}
+
+/// One plot of a chart.
+#[derive(Clone, Debug)]
+pub struct Panel {
+    /// The line above the plot.
+    pub caption: Markup,
+    /// What is drawn.
+    pub plot: Plot,
+}
+
+/// The data of a panel.
+#[derive(Clone, Debug)]
+pub enum Plot {
+    /// A reading with its interval, and the thresholds that applied.
+    Readings(Vec<Point>, Vec<Threshold>),
+    /// A target's states, oldest first. Each lasts until the next.
+    States(Vec<(UnixMillis, DesiredState)>),
+}
+
+/// The bounds of a threshold condition while they applied.
+#[derive(Clone, Debug)]
+pub struct Threshold {
+    /// When they applied.
+    pub period: Range<UnixMillis>,
+    /// The value at which the symptom starts.
+    pub starts_at: f64,
+    /// The value at which the symptom ends.
+    pub ends_at: f64,
+}
+
+/// An event on the time axis.
+#[derive(Clone, Debug)]
+pub struct Mark {
+    /// When it happened.
+    pub at: UnixMillis,
+    /// Its kind, which selects its symbol.
+    pub kind: MarkKind,
+    /// A description, for the tooltip.
+    pub text: String,
+    /// The relative address of a page about it.
+    pub link: Option<String>,
+}
+
+/// The kind of an event. Each has its own symbol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum MarkKind {
+    /// A symptom started.
+    Finding,
+    /// A plan was logged.
+    Plan,
+    /// Something other than a plan changed the target.
+    ManualChange,
+    /// A policy was changed.
+    PolicyChange,
+    /// An operator stopped the target.
+    Stop,
+    /// A stop was lifted.
+    Resume,
+}
+
+impl MarkKind {
+    /// Returns the symbol, the CSS class and the name.
+    const fn appearance(self) -> (&'static str, &'static str, &'static str) {
+        match self {
+            Self::Finding => ("●", "warning", "finding"),
+            Self::Plan => ("▲", "active", "plan"),
+            Self::ManualChange => ("◆", "warning", "manual change"),
+            Self::PolicyChange => ("★", "active", "policy change"),
+            Self::Stop => ("■", "bad", "stop"),
+            Self::Resume => ("►", "good", "resume"),
+        }
+    }
+}
+
+impl Chart {
+    /// Returns the chart as a `figure` element.
+    #[must_use]
+    pub fn render(&self) -> Markup {
+        let axis = TimeAxis::new(self.period.clone());
+        let mut taken = BTreeSet::new();
+        let is_shown = |mark: &&Mark| {
+            (self.period.start..=self.period.end).contains(&mark.at)
+                && taken.insert((mark.kind, axis.slot(mark.at, MARK_POSITIONS)))
+        };
+        let marks = Vec::from_iter(self.marks.iter().filter(is_shown));
+        // Many lines across the plots would hide the data.
+        let rules = html! {
+            @for mark in marks.iter().filter(|_| marks.len() <= 24) {
+                line.rule x1=(axis.percent(mark.at)) x2=(axis.percent(mark.at)) y1="0" y2="100%" {}
+            }
+        };
+        html! {
+            figure.chart {
+                @for Panel { caption, plot } in &self.panels {
+                    div.caption { (caption) }
+                    @match plot {
+                        Plot::Readings(points, thresholds) => (readings::render(points, thresholds, &axis, &rules)),
+                        Plot::States(states) => (states::render(states, &axis, &rules)),
+                    }
+                }
+                (render_marks(&marks, &axis))
+                (axis.render())
+                (self.legend(&marks))
+            }
+        }
+    }
+
+    fn legend(&self, marks: &[&Mark]) -> Markup {
+        let readings = || {
+            self.panels.iter().filter_map(|panel| match &panel.plot {
+                Plot::Readings(points, thresholds) => Some((points, thresholds)),
+                Plot::States(_) => None,
+            })
+        };
+        let has_interval =
+            readings().flat_map(|(points, _)| points).any(|it| it.low < it.high && it.is_bounded());
+        let has_unbounded = readings().flat_map(|(points, _)| points).any(|it| !it.is_bounded());
+        html! {
+            figcaption.legend {
+                @if readings().next().is_some() { span { i.key.reading {} "reading" } }
+                @if has_interval { span { i.key.interval {} "range" } }
+                @if has_unbounded { span { b { "?" } " incomplete data" } }
+                @if readings().any(|(_, thresholds)| !thresholds.is_empty()) { span { i.key.threshold {} "threshold" } }
+                @for kind in BTreeSet::from_iter(marks.iter().map(|mark| mark.kind)) {
+                    @let (symbol, class, name) = kind.appearance();
+                    span { b.(class) aria-hidden="true" { (symbol) } " " (name) }
+                }
+                span.muted { (format_date(self.period.start)) " to " (format_date(self.period.end)) }
+            }
+        }
+    }
+}
+
+/// Draws the marks, with findings in a row of their own because a plan usually follows at once.
+fn render_marks(marks: &[&Mark], axis: &TimeAxis) -> Markup {
+    let is_finding = |mark: &&&Mark| mark.kind == MarkKind::Finding;
+    let rows =
+        [true, false].map(|findings| Vec::from_iter(marks.iter().filter(|it| is_finding(it) == findings)));
+    html! {
+        @for row in rows.iter().filter(|row| !row.is_empty()) {
+            svg.marks height="18" { @for mark in row {
+                @let (symbol, class, _) = mark.kind.appearance();
+                @let text = format!("{}: {}", format_date(mark.at), mark.text);
+                @let shape = html! { text.(class) x=(axis.percent(mark.at)) y="14" { title { (text) } (symbol) } };
+                @if let Some(link) = &mark.link { a href=(link) aria-label=(text) { (shape) } } @else { (shape) }
+            } }
+        }
+    }
+}

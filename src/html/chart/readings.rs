@@ -1,0 +1,116 @@
+//! Draws a reading as a line within its interval, with its thresholds.
+
+use maud::{Markup, html};
+use std::fmt::Write as _;
+
+use super::{
+    Point, Threshold,
+    axes::{TimeAxis, ValueAxis, format_value},
+};
+use quorate_explain::text::format_date;
+
+const HEIGHT: f64 = 150.0;
+/// The number of strips that each show a tooltip.
+const TOOLTIPS: u64 = 100;
+/// The pixels that a threshold's label needs.
+const LABEL_HEIGHT: f64 = 14.0;
+
+pub(super) fn render(points: &[Point], thresholds: &[Threshold], time: &TimeAxis, rules: &Markup) -> Markup {
+    let Some(last) = points.last() else {
+        return html! { p.empty { "No readings in this period." } };
+    };
+    let values = points.iter().flat_map(|it| [it.low, it.median, it.high]);
+    let axis = ValueAxis::new(
+        values.chain(thresholds.iter().flat_map(|it| [it.starts_at, it.ends_at])),
+        HEIGHT,
+        0.0,
+    );
+    let (mut line, mut band) = (String::new(), String::new());
+    for run in runs(points) {
+        let trace = |path: &mut String, points: &mut dyn Iterator<Item = (&Point, f64)>| {
+            for (index, (point, value)) in points.enumerate() {
+                let command = if index == 0 { 'M' } else { 'L' };
+                let _ = write!(path, "{command}{:.1} {:.1}", time.x(point.at), axis.y(value));
+            }
+        };
+        trace(&mut line, &mut run.iter().map(|it| (it, it.median)));
+        // A line without length is drawn as a dot.
+        line.push_str("h0");
+        if run.iter().any(|it| it.low < it.high) {
+            trace(
+                &mut band,
+                &mut run
+                    .iter()
+                    .map(|it| edge(it, it.high))
+                    .chain(run.iter().rev().map(|it| edge(it, it.low))),
+            );
+            band.push('z');
+        }
+    }
+    let paths = html! { path.interval d=(band) {} path.reading d=(line) {} };
+    let overlay = html! {
+        (rules)
+        @for (index, threshold) in thresholds.iter().enumerate() {
+            (render_threshold(threshold, index + 1 == thresholds.len() || time.width(&threshold.period) >= 20.0, time, &axis))
+        }
+        @for strip in points.chunk_by(|one, next| time.slot(one.at, TOOLTIPS) == time.slot(next.at, TOOLTIPS)) {
+            @let point = strip.iter().max_by(|one, other| one.median.total_cmp(&other.median)).unwrap_or(last);
+            @if let Some(open) = strip.iter().find(|it| !it.is_bounded()) {
+                text.unbounded x=(time.percent(open.at)) y=(format!("{:.1}", axis.y(open.median) - 5.0)) { "?" }
+            }
+            rect.strip x={ (time.slot(point.at, TOOLTIPS).min(TOOLTIPS - 1)) "%" } width="1%" height="100%" {
+                title { (describe_point(point)) }
+            }
+        }
+    };
+    let highest = points.iter().map(|it| it.median).fold(f64::MIN, f64::max);
+    axis.render(
+        &format!("The reading peaks at {}, and was last {}", format_value(highest), describe_point(last)),
+        &paths,
+        &overlay,
+    )
+}
+
+/// A missing bound gets a mark instead of a band, which would look like a spike.
+fn edge(point: &Point, bound: f64) -> (&Point, f64) {
+    (point, if bound.is_finite() { bound } else { point.median })
+}
+
+/// Splits the points wherever they are much further apart than usual.
+fn runs(points: &[Point]) -> impl Iterator<Item = &[Point]> {
+    let mut distances =
+        Vec::from_iter(points.windows(2).map(|pair| pair[1].at.since(pair[0].at).as_millis()));
+    distances.sort_unstable();
+    let usual = distances.get(distances.len() / 4).copied().unwrap_or(0);
+    points.chunk_by(move |one, next| next.at.since(one.at).as_millis() <= usual.saturating_add(usual / 2))
+}
+
+fn render_threshold(threshold: &Threshold, has_labels: bool, time: &TimeAxis, axis: &ValueAxis) -> Markup {
+    let Threshold { period, starts_at, ends_at } = threshold;
+    let (starts_y, ends_y) = (axis.y(*starts_at), axis.y(*ends_at));
+    let lines = [
+        (starts_at, starts_y, "starts", true),
+        (ends_at, ends_y, "ends", (starts_y - ends_y).abs() >= LABEL_HEIGHT),
+    ];
+    html! {
+        @for (value, y, class, has_space) in lines.into_iter().take(if (starts_y - ends_y).abs() < 1.0 { 1 } else { 2 }) {
+            @let position = format!("{y:.1}");
+            line.threshold.(class) x1=(time.percent(period.start)) x2=(time.percent(period.end)) y1=(position) y2=(position) {}
+            @if has_labels && has_space {
+                @let is_late = time.width(&(period.start..time.period.end)) < 20.0;
+                text.limit.late[is_late] x=(if is_late { "100%".to_owned() } else { time.percent(period.start) }) dx=(if is_late { 0 } else { 12 }) y=(format!("{:.1}", y - 4.0)) { (class) " at " (format_value(*value)) }
+            }
+        }
+    }
+}
+
+fn describe_point(Point { at, low, median, high }: &Point) -> String {
+    let range = match (low.is_finite(), high.is_finite()) {
+        _ if low >= high => String::new(),
+        (true, true) => format!(" ({} to {})", format_value(*low), format_value(*high)),
+        (true, false) => format!(" (at least {})", format_value(*low)),
+        (false, true) => format!(" (at most {})", format_value(*high)),
+        (false, false) => " (no known bounds)".to_owned(),
+    };
+    format!("{}{range} at {}", format_value(*median), format_date(*at))
+}

@@ -1,0 +1,52 @@
+//! Draws a target's states: numbers as steps, and other states as labelled bands.
+
+use maud::{Markup, html};
+use std::ops::Range;
+
+use super::axes::{TimeAxis, ValueAxis};
+use quorate_documents::plan::DesiredState;
+use quorate_explain::text::format_date;
+use quorate_types::UnixMillis;
+
+const HEIGHT: f64 = 90.0;
+
+pub(super) fn render(states: &[(UnixMillis, DesiredState)], time: &TimeAxis, rules: &Markup) -> Markup {
+    let mut states = states.to_vec();
+    states.dedup_by_key(|(_, state)| *state);
+    let ends = states.iter().skip(1).map(|(at, _)| *at).chain([time.period.end]);
+    let spans: Vec<(Range<UnixMillis>, DesiredState)> =
+        states.iter().zip(ends).map(|((at, state), end)| (*at..end, *state)).collect();
+    let Some((_, last)) = spans.last() else {
+        return html! { p.empty { "No agent has reported the target's state." } };
+    };
+    let (description, tooltip) =
+        (format!("The state was last {last}"), |at, state| format!("{state} from {}", format_date(at)));
+    let width = |span: &Range<UnixMillis>| format!("{:.2}%", time.width(span));
+    let visible = || spans.iter().enumerate().filter(|(_, (span, _))| time.width(span) >= 0.1);
+    let numbers: Option<Vec<f64>> =
+        spans.iter().map(|(_, state)| state.numeric_value().map(f64::from)).collect();
+    let Some(numbers) = numbers else {
+        return html! {
+            svg.plot height="26" role="img" aria-label=(description) {
+                @for (index, (span, state)) in visible() {
+                    svg x=(time.percent(span.start)) width=(width(span)) height="26" {
+                        rect.band.odd[index % 2 == 1] width="100%" height="100%" { title { (tooltip(span.start, state)) } }
+                        text x="6" y="17" { (state) }
+                    }
+                }
+            }
+        };
+    };
+    let axis = ValueAxis::new(numbers.iter().copied(), HEIGHT, 1.0);
+    let step = |((span, _), value): (&(Range<UnixMillis>, _), &f64)| {
+        format!("{:.1} {:.1}H{:.1}", time.x(span.start), axis.y(*value), time.x(span.end))
+    };
+    let path = format!("M{}", Vec::from_iter(spans.iter().zip(&numbers).map(step)).join("L"));
+    let overlay = html! {
+        (rules)
+        @for (_, (span, state)) in visible() {
+            rect.strip x=(time.percent(span.start)) width=(width(span)) height="100%" { title { (tooltip(span.start, state)) } }
+        }
+    };
+    axis.render(&description, &html! { path.state d=(path) {} }, &overlay)
+}
