@@ -42,7 +42,7 @@ pub mod recorded;
 pub use keys::{OWNER_NAME, agent_key};
 pub use run::{
     BacktestEndReason, BacktestEvent, BacktestPlant, BacktestResult, BacktestSettings, PlantFailure,
-    SettingsError, run,
+    SettingsError, run, run_with_changes,
 };
 
 #[cfg(test)]

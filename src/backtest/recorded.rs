@@ -152,10 +152,15 @@ impl Replay {
 
     /// Runs the loop to the end of `step`. Steps must be passed in order.
     pub fn feed(&mut self, step: &RecordedStep) {
+        self.feed_with_changes(step, &mut |_| {});
+    }
+
+    /// Like [`Self::feed`], and also passes every change of the replicated state to `on_change`.
+    pub fn feed_with_changes(&mut self, step: &RecordedStep, on_change: &mut dyn FnMut(&FoldChange)) {
         self.end = step.end;
         self.fed.insert(step.end);
         let now = step.end.minus(Millis::new(1));
-        self.run_until(now);
+        self.run_until(now, on_change);
         let ingested = self.committee.ingest(&step.batch, now);
         if self.outcome.refused.is_none() {
             self.outcome.refused = ingested.describe_refused_points();
@@ -167,18 +172,27 @@ impl Replay {
 
     /// Evaluates the last windows and returns the result.
     #[must_use]
-    pub fn finish(mut self) -> ReplayOutcome {
-        self.run_until(self.end.plus(self.genesis.parameters.deadline));
+    pub fn finish(self) -> ReplayOutcome {
+        self.finish_with_changes(&mut |_| {})
+    }
+
+    /// Like [`Self::finish`], and also passes every change of the replicated state to `on_change`.
+    #[must_use]
+    pub fn finish_with_changes(mut self, on_change: &mut dyn FnMut(&FoldChange)) -> ReplayOutcome {
+        self.run_until(self.end.plus(self.genesis.parameters.deadline), on_change);
         self.outcome
     }
 
-    fn run_until(&mut self, until: UnixMillis) {
+    fn run_until(&mut self, until: UnixMillis, on_change: &mut dyn FnMut(&FoldChange)) {
         while self.committee.next_event_at() <= until {
             let now = self.committee.next_event_at();
             for notification in self.committee.advance() {
                 match notification {
                     CommitteeNotification::Decided(result) => self.record_cycle(&result),
-                    CommitteeNotification::Changed(change) => self.apply_if_plan(*change, now),
+                    CommitteeNotification::Changed(change) => {
+                        on_change(&change);
+                        self.apply_if_plan(*change, now);
+                    }
                     CommitteeNotification::Head(_) => {}
                 }
             }

@@ -135,6 +135,20 @@ pub fn run(
     plant: &mut impl BacktestPlant,
     watch: &mut dyn FnMut(BacktestEvent<'_>),
 ) -> Result<BacktestResult, SettingsError> {
+    run_with_changes(genesis, settings, plant, watch, &mut |_| {})
+}
+
+/// Like [`run`], and also passes every change of the replicated state to `on_change`.
+///
+/// # Errors
+/// Fails like [`run`].
+pub fn run_with_changes(
+    genesis: &Genesis,
+    settings: BacktestSettings,
+    plant: &mut impl BacktestPlant,
+    watch: &mut dyn FnMut(BacktestEvent<'_>),
+    on_change: &mut dyn FnMut(&FoldChange),
+) -> Result<BacktestResult, SettingsError> {
     let window = genesis.parameters.window;
     let step = settings.step;
     if step == Millis::ZERO || !window.as_millis().is_multiple_of(step.as_millis()) {
@@ -149,7 +163,7 @@ pub fn run(
     let (mut last, mut account): (Option<PlantAnswer>, Option<CostAndViolations>) = (None, None);
     while span.now.since(begin).plus(step) <= settings.at_most {
         span = StepRange { from: span.now, now: span.now.plus(step) };
-        world.advance(span.now, watch);
+        world.advance(span.now, watch, on_change);
         let order = PlantOrder { v: VERSION, now_ms: span.now, desired: world.desired_states() };
         let answer = match plant.step(&order, span) {
             Ok(answer) => answer,
@@ -224,7 +238,12 @@ impl BacktestCluster {
     }
 
     /// Runs all events that are due up to `until`, in time order.
-    fn advance(&mut self, until: UnixMillis, watch: &mut dyn FnMut(BacktestEvent<'_>)) {
+    fn advance(
+        &mut self,
+        until: UnixMillis,
+        watch: &mut dyn FnMut(BacktestEvent<'_>),
+        on_change: &mut dyn FnMut(&FoldChange),
+    ) {
         loop {
             let event = self.committee.next_event_at();
             let pull = self.pulls.first_key_value().map(|((at, shard), ())| (*at, *shard));
@@ -235,6 +254,9 @@ impl BacktestCluster {
                 }
                 Some(_) | None if event <= until => {
                     for news in self.committee.advance() {
+                        if let CommitteeNotification::Changed(change) = &news {
+                            on_change(change);
+                        }
                         self.handle_notification(&news, event, watch);
                     }
                 }

@@ -49,13 +49,17 @@ pub enum OutputError {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CliOutput {
     format: OutputFormat,
+    is_silent: bool,
 }
 
 impl CliOutput {
+    /// A handle that drops human-readable lines, for steps of a command that run within the console.
+    pub(crate) const SILENT: Self = Self { format: OutputFormat::Human, is_silent: true };
+
     /// Creates a handle that writes in `format`.
     #[must_use]
     pub const fn new(format: OutputFormat) -> Self {
-        Self { format }
+        Self { format, is_silent: false }
     }
 
     /// Returns the format, for commands whose human-readable and JSON output differ in structure.
@@ -70,7 +74,7 @@ impl CliOutput {
     /// Returns [`OutputError`] if the write fails.
     pub fn event<T: Display + Serialize>(self, event: &T) -> Result<(), OutputError> {
         match self.format {
-            OutputFormat::Human => write_line(&mut io::stdout().lock(), event),
+            OutputFormat::Human => self.human_line(event),
             OutputFormat::Jsonl => write_json_line(&mut io::stdout().lock(), event),
         }
     }
@@ -92,8 +96,8 @@ impl CliOutput {
     /// Returns [`OutputError`] if the write fails.
     pub fn human_line(self, text: impl Display) -> Result<(), OutputError> {
         match self.format {
-            OutputFormat::Human => write_line(&mut io::stdout().lock(), &text),
-            OutputFormat::Jsonl => Ok(()),
+            OutputFormat::Human if !self.is_silent => write_line(&mut io::stdout().lock(), &text),
+            OutputFormat::Human | OutputFormat::Jsonl => Ok(()),
         }
     }
 
@@ -104,7 +108,7 @@ impl CliOutput {
     /// Returns [`OutputError`] if the write fails.
     pub fn warn(self, text: impl Display) -> Result<(), OutputError> {
         match self.format {
-            OutputFormat::Human => write_line(&mut io::stdout().lock(), &format_args!("warning: {text}")),
+            OutputFormat::Human => self.human_line(format_args!("warning: {text}")),
             OutputFormat::Jsonl => write_line(&mut io::stderr().lock(), &format_args!("warning: {text}")),
         }
     }

@@ -10,6 +10,7 @@ pub(super) mod profile;
 pub(super) mod proposals;
 pub(super) mod protocol;
 pub(super) mod replicas;
+pub(crate) mod report;
 pub(super) mod roots;
 pub(super) mod runtime;
 mod session;

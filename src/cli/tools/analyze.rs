@@ -4,6 +4,7 @@
 //! recording.
 
 mod batch;
+mod chart;
 mod scoring;
 mod series_table;
 mod suggest;
@@ -16,6 +17,7 @@ pub use self::scoring::AnalyzeArgs;
 use self::scoring::{build_detector, score_to_csv};
 use crate::{
     ExitCode, Failure,
+    common::report::{file_name, write_report},
     output::{CliOutput, is_stdout},
 };
 
@@ -24,19 +26,40 @@ use crate::{
 /// # Errors
 /// Returns a [`Failure`] if the recording is invalid, or a file cannot be read or written.
 pub fn run(arguments: &AnalyzeArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    let Some(out) = &arguments.out else { return suggest::run(arguments, output) };
-    let input = &arguments.input;
+    if arguments.suggest {
+        return suggest::run(arguments, output);
+    }
+    let (input, out) = (&arguments.input, arguments.out.as_ref());
     let detector = build_detector(arguments)?;
     if input.is_dir() {
-        return batch::run(arguments, &detector, out, output);
+        let one_only =
+            || Failure::usage_error(anyhow::anyhow!("--report draws one recording, but --in is a directory"));
+        return batch::run(
+            arguments,
+            &detector,
+            out.filter(|_| arguments.report.is_none()).ok_or_else(one_only)?,
+            output,
+        );
     }
-    if let (Ok(input), Ok(out)) = (input.canonicalize(), out.canonicalize())
-        && input == out
-    {
-        let what = "--in and --out are the same file: the result would overwrite the recording";
-        return Err(Failure::usage_error(anyhow::anyhow!(what)));
+    for (flag, path) in [("--out", out), ("--report", arguments.report.as_ref())] {
+        if path
+            .and_then(|it| it.canonicalize().ok())
+            .is_some_and(|it| input.canonicalize().is_ok_and(|input| input == it))
+        {
+            let what = format!("--in and {flag} are the same file: the result would overwrite the recording");
+            return Err(Failure::usage_error(anyhow::anyhow!(what)));
+        }
     }
-    let (table, done) = score_to_csv(arguments, detector, input).map_err(Failure::operation_error)?;
+    let mut chart = arguments.report.as_ref().map(|path| (path, chart::RecordingChart::new()));
+    let on_sample =
+        |sample, verdict: &_| chart.iter_mut().for_each(|(_, chart)| chart.record(sample, verdict));
+    let (table, done) =
+        score_to_csv(arguments, detector, input, on_sample).map_err(Failure::operation_error)?;
+    if let Some((path, chart)) = chart {
+        let summary = done.to_string().replacen(&input.display().to_string(), &file_name(input), 1);
+        write_report(path, &format!("Findings in {}", file_name(input)), &chart.render(&summary))?;
+    }
+    let Some(out) = out else { return Ok(output.event(&done).map(|()| ExitCode::Done)?) };
     if is_stdout(out) {
         output.document(&table)?;
         return Ok(ExitCode::Done);

@@ -5,6 +5,7 @@
 //! The loop is in [`quorate_backtest`]. This module handles flags, files and output. Invariant: the plant's
 //! final state is always reported, however the run ends.
 
+mod charts;
 mod compare;
 mod history;
 mod prometheus;
@@ -21,10 +22,13 @@ use std::{
     sync::Arc,
 };
 
-use self::scaling::{BottleneckLine, SentSeries};
+use self::{
+    charts::BacktestCharts,
+    scaling::{BottleneckLine, SentSeries},
+};
 use crate::{
     ExitCode, Failure,
-    common::{cluster::parse_target, runtime::run_async, table_file},
+    common::{cluster::parse_target, report::parse_report_path, runtime::run_async, table_file},
     output::CliOutput,
 };
 use quorate_backtest::{
@@ -33,7 +37,7 @@ use quorate_backtest::{
     baseline::BaselineScenario,
     protocol::{CostAndViolations, OrderedTargetState, PlantAnswer},
     queue::{QueuePlant, QueueSettings},
-    run as run_loop,
+    run_with_changes,
 };
 use quorate_config::PolicyFile;
 use quorate_dev::plant::ProcessPlant;
@@ -93,6 +97,9 @@ pub struct BacktestArgs {
     /// Timeout for each response from the simulated system
     #[arg(long = "timeout", alias = "time-out", value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
     time_out: Millis,
+    /// Also write charts of the readings, states and plans to a self-contained page
+    #[arg(long, value_name = "FILE.html", value_parser = parse_report_path)]
+    report: Option<PathBuf>,
     #[command(flatten)]
     queue: QueueFlags,
     #[command(flatten)]
@@ -167,7 +174,12 @@ fn parse_job_time(text: &str) -> Result<JobTime, String> {
 /// Returns a [`Failure`] if a file is invalid, the settings are inconsistent, or the plant fails.
 pub fn run(arguments: &BacktestArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let Some(plant) = &arguments.plant else {
-        return run_async(recorded::run(&arguments.policy, &arguments.recorded, output));
+        return run_async(recorded::run(
+            &arguments.policy,
+            &arguments.recorded,
+            arguments.report.as_deref(),
+            output,
+        ));
     };
     let file = PolicyFile::read(&arguments.policy).map_err(Failure::config_error)?;
     file.policy_notes().chain(file.conflict_warnings()).try_for_each(|note| output.human_line(note))?;
@@ -199,7 +211,7 @@ pub fn run(arguments: &BacktestArgs, output: CliOutput) -> Result<ExitCode, Fail
             std::future::pending::<Result<(), Failure>>().await
         })
     });
-    let followed = run_and_print_plans(&genesis, settings, &mut plant, output)?;
+    let followed = run_and_print_plans(arguments, &genesis, settings, &mut plant, output)?;
     report_outcome(&followed, output)
 }
 
@@ -222,6 +234,7 @@ struct IdlePolicy {
 
 /// Runs the control loop and prints each plan when it is logged.
 fn run_and_print_plans(
+    arguments: &BacktestArgs,
     genesis: &Genesis,
     settings: BacktestSettings,
     plant: &mut impl quorate_backtest::BacktestPlant,
@@ -252,11 +265,25 @@ fn run_and_print_plans(
         BacktestEvent::Answered(_, answer) => sent.record(answer),
         BacktestEvent::Logged(..) => {}
     };
-    let finished = run_loop(genesis, settings, plant, &mut watch).map_err(Failure::config_error)?;
+    let mut charts = arguments.report.as_ref().map(|path| (path, BacktestCharts::new(genesis)));
+    let mut on_change = |change: &_| charts.iter_mut().for_each(|(_, charts)| charts.record(change));
+    let finished = run_with_changes(genesis, settings, plant, &mut watch, &mut on_change)
+        .map_err(Failure::config_error)?;
     reported?;
     let idle = decisions.into_iter().filter(|(policy, _)| !planned.contains(policy));
     let idle = idle.map(|(policy, decision)| IdlePolicy { policy, why: decision.to_string() }).collect();
-    Ok(BacktestOutcome { finished, idle, warnings: sent.warnings(genesis) })
+    let outcome = BacktestOutcome { finished, idle, warnings: sent.warnings(genesis) };
+    if let Some((path, charts)) = charts {
+        let summary = maud::html! {
+            "The times are those of the simulation."
+            pre { (BacktestEndRecord::from_outcome(&outcome)) }
+        };
+        if let Err(failure) = charts.write(path, &arguments.policy, &summary) {
+            report_outcome(&outcome, output)?;
+            return Err(failure);
+        }
+    }
+    Ok(outcome)
 }
 
 fn report_outcome(followed: &BacktestOutcome, output: CliOutput) -> Result<ExitCode, Failure> {
@@ -284,7 +311,7 @@ fn run_queue(
     let queue = QueueSettings { start_up: flags.start_up, wait_bound: flags.wait_bound };
     let fresh = QueuePlant::new(queue, pool.target.clone(), Arc::clone(&jobs), pool.initial);
     let mut plant = fresh.clone().with_export_interval(flags.export_every.unwrap_or(Millis::ZERO));
-    let followed = run_and_print_plans(genesis, settings, &mut plant, output)?;
+    let followed = run_and_print_plans(arguments, genesis, settings, &mut plant, output)?;
     let ended = report_outcome(&followed, output);
     if !flags.compare || ended.is_err() {
         return ended;

@@ -5,6 +5,7 @@
 
 use anyhow::{Context as _, anyhow};
 use flate2::bufread::MultiGzDecoder;
+use maud::html;
 use serde_json::{json, value::RawValue};
 use std::{
     collections::BTreeSet,
@@ -16,8 +17,10 @@ use std::{
 
 use crate::{
     ExitCode, Failure,
+    common::report::{parse_report_path, write_report},
     output::{CliOutput, STDIO_PATH},
 };
+use quorate_html::hazard::hazard_card;
 use quorate_lineage::{Confidence, Flaw, Flaws, LineageEvent, RecordingAnalysis};
 use quorate_runtime::text_file;
 
@@ -31,6 +34,9 @@ Examples:
 A hazard is `proven` if both runs started from the same version of a table and wrote to it, `observed` if they performed \
 conflicting operations at the same time, and `possible` otherwise. docs/hazards.md explains how to record events and \
 which operations conflict.";
+
+/// The number of hazards in a report, which keeps it small enough for a browser.
+const MAX_REPORTED_HAZARDS: usize = 1000;
 
 /// The maximum size of one line, or of a file that is a single pretty-printed document.
 const MAX_DOCUMENT_BYTES: u64 = 256 * 1024 * 1024;
@@ -54,6 +60,9 @@ pub struct HazardsArgs {
     /// Exit with code 3 if a hazard is shown, or if some events or runs had to be left out of the analysis.
     #[arg(long)]
     check: bool,
+    /// Also write the hazards and their timelines to a self-contained page.
+    #[arg(long, value_name = "FILE.html", value_parser = parse_report_path)]
+    report: Option<PathBuf>,
 }
 
 /// Runs `quorate hazards`.
@@ -79,19 +88,26 @@ pub fn run(arguments: &HazardsArgs, output: CliOutput) -> Result<ExitCode, Failu
         (events.len(), if arguments.all { Confidence::Possible } else { Confidence::Observed });
     let RecordingAnalysis { runs, datasets, hazards, flaws } =
         quorate_lineage::analyze_recording(events, least);
+    let (flaws, found): (Vec<_>, _) = (skipped.iter().chain(flaws.iter()).collect(), hazards.len());
+    let hint = if arguments.all { "" } else { "; --all also shows possible hazards" };
+    let summary =
+        format!("events: {count}, runs: {runs}, data sets written: {datasets}, hazards: {found}{hint}");
+    if let Some(path) = &arguments.report {
+        let content = html! {
+            section.card { (summary) @for flaw in &flaws { p.muted { (flaw) } } }
+            @for hazard in hazards.iter().take(MAX_REPORTED_HAZARDS) { (hazard_card(hazard, &html! {})) }
+            @if found > MAX_REPORTED_HAZARDS { p.muted { "Only the first " (MAX_REPORTED_HAZARDS) " hazards are shown." } }
+        };
+        write_report(path, "Races and deadlocks", &content)?;
+    }
     for hazard in &hazards {
         output.event(hazard)?;
         output.human_line("")?;
     }
-    let flaws: Vec<_> = skipped.iter().chain(flaws.iter()).collect();
     for flawed in &flaws {
         output.human_line(flawed)?;
     }
-    let found = hazards.len();
-    let hint = if arguments.all { "" } else { "; --all also shows possible hazards" };
-    output.human_line(format_args!(
-        "events: {count}, runs: {runs}, data sets written: {datasets}, hazards: {found}{hint}"
-    ))?;
+    output.human_line(summary)?;
     output.record(&json!({"summary": {"events": count, "runs": runs, "datasets": datasets, "hazards": found, "flaws": flaws}}))?;
     let is_incomplete = flaws.iter().any(|flawed| HAZARD_HIDING_FLAWS.contains(&flawed.flaw));
     if arguments.check && is_incomplete {

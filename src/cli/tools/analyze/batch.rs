@@ -83,7 +83,7 @@ fn score_recording(
     detector: SeriesDetector,
     job: &ScoringJob,
 ) -> anyhow::Result<ScoringSummary> {
-    let (table, done) = score_to_csv(arguments, detector, &job.input)?;
+    let (table, done) = score_to_csv(arguments, detector, &job.input, |_, _| {})?;
     fs::write(&job.out, table).with_context(|| format!("cannot write {}", job.out.display()))?;
     Ok(done)
 }

@@ -13,10 +13,13 @@ use anyhow::Context as _;
 use serde::Serialize;
 
 use super::series_table;
-use crate::{Failure, common::table_file};
+use crate::{
+    Failure,
+    common::{report::parse_report_path, table_file},
+};
 use quorate_analyze::series::{
     AutoDetector, BurnRate, DEFAULT_HORIZON, DetectionMethod, DetectorVerdict, IncidentDetector, LevelShift,
-    LimitForecast, Outlier, SeriesDetector, Stall,
+    LimitForecast, Outlier, SeriesDetector, SeriesSample, Stall,
 };
 use quorate_types::{Quantity, Sensitivity, Utc};
 
@@ -50,8 +53,11 @@ pub struct AnalyzeArgs {
     #[arg(long = "in", value_name = "FILE.csv")]
     pub(super) input: PathBuf,
     /// The output CSV file or directory; existing files are overwritten
-    #[arg(long, value_name = "FILE.csv", required_unless_present = "suggest")]
+    #[arg(long, value_name = "FILE.csv", required_unless_present_any = ["suggest", "report"])]
     pub(super) out: Option<PathBuf>,
+    /// Write a chart of the recording with its findings to a self-contained page
+    #[arg(long, value_name = "FILE.html", value_parser = parse_report_path, conflicts_with = "suggest")]
+    pub(super) report: Option<PathBuf>,
     /// Show what each detector would have found at each sensitivity, instead of writing scores
     #[arg(long, conflicts_with = "out")]
     pub(super) suggest: bool,
@@ -116,11 +122,12 @@ impl fmt::Display for ScoringSummary {
     }
 }
 
-/// Scores a recording, and returns the CSV table of scores with a summary.
+/// Scores a recording, and returns the CSV table of scores with a summary. `on_sample` receives each sample.
 pub(super) fn score_to_csv(
     arguments: &AnalyzeArgs,
     mut detector: SeriesDetector,
     input: &Path,
+    mut on_sample: impl FnMut(SeriesSample, &DetectorVerdict),
 ) -> anyhow::Result<(Vec<u8>, ScoringSummary)> {
     let bytes = table_file::read(input)?;
     let (mut table, mut findings) = (csv::Writer::from_writer(Vec::new()), 0);
@@ -128,6 +135,7 @@ pub(super) fn score_to_csv(
     write(["timestamp", "anomaly_score", "finding"]);
     let counted = series_table::parse_csv_samples(&bytes, |written, sample| {
         let verdict = sample.map_or(DetectorVerdict::QUIET, |sample| detector.observe(sample));
+        sample.into_iter().for_each(|sample| on_sample(sample, &verdict));
         findings += usize::from(verdict.finding.is_some());
         let finding = verdict.finding.map(|finding| format!("{finding}; since {}", Utc(finding.since)));
         write([written, &verdict.score.to_string(), &finding.unwrap_or_default()]);

@@ -67,7 +67,12 @@ pub(super) struct RecordedFlags {
     replicas: ClusterFlags,
 }
 
-pub(super) async fn run(path: &Path, flags: &RecordedFlags, output: CliOutput) -> Result<ExitCode, Failure> {
+pub(super) async fn run(
+    path: &Path,
+    flags: &RecordedFlags,
+    report_path: Option<&Path>,
+    output: CliOutput,
+) -> Result<ExitCode, Failure> {
     let requested = requested_period(flags, output)?;
     let file = PolicyFile::read(path).map_err(Failure::config_error)?;
     let other = flags.compare_with.as_deref().filter(|path| *path != Path::new(CLUSTER));
@@ -85,6 +90,7 @@ pub(super) async fn run(path: &Path, flags: &RecordedFlags, output: CliOutput) -
     let baseline = other_file.map(|file| build_genesis(&file, in_force.as_ref())).transpose()?;
     let (file, baseline) = (build_genesis(&file, in_force.as_ref())?, baseline.or_else(|| in_force.clone()));
     let mut replays = Replays::new(file, baseline, requested);
+    replays.charts = report_path.map(|_| super::charts::BacktestCharts::new(&replays.file));
     if replays.file.policies.is_empty() {
         let error = anyhow::anyhow!("{} has no policies to test", path.display());
         return Err(Failure::config_error(error).with_hint(
@@ -107,6 +113,9 @@ pub(super) async fn run(path: &Path, flags: &RecordedFlags, output: CliOutput) -
     }
     warn_about_witnesses(&mut replays);
     let outcomes = replays.finish();
+    if let Some((report_path, charts)) = report_path.zip(replays.charts.as_ref()) {
+        charts.write(report_path, path, &report::html_summary(&replays, outcomes.first()))?;
+    }
     let baseline = other.map_or("the policies in force".to_owned(), |path| path.display().to_string());
     report::print(
         &replays,

@@ -26,6 +26,8 @@ pub(super) struct Replays {
     /// The period that was replayed so far.
     pub(super) replayed: Option<Range<UnixMillis>>,
     pub(super) warnings: Vec<String>,
+    /// The charts of the policy file, if a report was asked for.
+    pub(super) charts: Option<super::charts::BacktestCharts>,
     running: Vec<Replay>,
     last_progress: Instant,
 }
@@ -40,6 +42,7 @@ impl Replays {
             requested,
             replayed: None,
             warnings: Vec::new(),
+            charts: None,
             running: Vec::new(),
             last_progress: Instant::now(),
         }
@@ -47,7 +50,12 @@ impl Replays {
 
     /// Ends the replays. Returns the outcome of the policy file, and then that of the baseline, if any.
     pub(super) fn finish(&mut self) -> Vec<ReplayOutcome> {
-        self.running.drain(..).map(Replay::finish).collect()
+        let mut charts = self.charts.as_mut();
+        let finish = |replay: Replay| {
+            let mut charts = charts.take();
+            replay.finish_with_changes(&mut |change| charts.iter_mut().for_each(|it| it.record(change)))
+        };
+        self.running.drain(..).map(finish).collect()
     }
 
     /// Returns the policy file and the baseline.
@@ -63,7 +71,12 @@ impl Replays {
             let running: Result<_, _> = self.geneses().into_iter().map(create).collect();
             self.running = running.map_err(Failure::config_error)?;
         }
-        self.running.iter_mut().for_each(|replay| replay.feed(step));
+        // The first replay is that of the policy file.
+        let mut charts = self.charts.as_mut();
+        for replay in &mut self.running {
+            let mut charts = charts.take();
+            replay.feed_with_changes(step, &mut |change| charts.iter_mut().for_each(|it| it.record(change)));
+        }
         self.replayed = Some(start..step.end);
         self.show_progress(step.end);
         Ok(())

@@ -77,6 +77,18 @@ pub(super) fn print(
     })
 }
 
+/// Returns the totals of the policy file and the warnings, for the top of an HTML report.
+pub(super) fn html_summary(replays: &Replays, outcome: Option<&ReplayOutcome>) -> maud::Markup {
+    let coverage = report_coverage(replays, CliOutput::SILENT).unwrap_or_default();
+    maud::html! {
+        (NO_REACTION)
+        pre { @for (policy, totals) in outcome.iter().flat_map(|it| &it.totals) {
+            span { (TotalsLine { policy, file: Some(totals), baseline: None, is_compared: false }) }
+        } }
+        @for warning in coverage.iter().chain(&replays.warnings) { p { (quorate_html::badge(quorate_html::Tone::Warning, "warning")) " " (warning) } }
+    }
+}
+
 fn print_timeline(
     timeline: &[(Side, ReplayEvent)],
     is_compared: bool,

@@ -1,0 +1,69 @@
+//! The report of `quorate analyze`: the recording as a chart, with its findings.
+
+use maud::{Markup, html};
+
+use quorate_analyze::series::{DetectorVerdict, SeriesSample};
+use quorate_documents::finding::Interval;
+use quorate_html::{
+    chart::{Chart, Mark, MarkKind, Panel, Plot, Series},
+    date, table,
+};
+use quorate_types::UnixMillis;
+
+const MAX_POINTS: usize = 2000;
+/// The number of incidents that are marked and listed.
+const MAX_INCIDENTS: usize = 1000;
+
+pub(super) struct RecordingChart {
+    series: Series,
+    /// The first finding of each run of findings, with the run's number of samples.
+    incidents: Vec<(Mark, usize)>,
+    omitted: usize,
+    is_in_incident: bool,
+    end: UnixMillis,
+}
+
+impl RecordingChart {
+    pub(super) const fn new() -> Self {
+        Self {
+            series: Series::new(MAX_POINTS),
+            incidents: Vec::new(),
+            omitted: 0,
+            is_in_incident: false,
+            end: UnixMillis::ZERO,
+        }
+    }
+
+    pub(super) fn record(&mut self, sample: SeriesSample, verdict: &DetectorVerdict) {
+        self.series.push(sample.at, Interval::point(sample.value));
+        self.end = sample.at;
+        let was_in_incident = std::mem::replace(&mut self.is_in_incident, verdict.finding.is_some());
+        let Some(finding) = verdict.finding else { return };
+        let is_full = self.incidents.len() == MAX_INCIDENTS;
+        match self.incidents.last_mut() {
+            Some((_, samples)) if was_in_incident => *samples += usize::from(self.omitted == 0),
+            _ if is_full => self.omitted += 1,
+            _ => self.incidents.push((
+                Mark { at: sample.at, kind: MarkKind::Finding, text: finding.to_string(), link: None },
+                1,
+            )),
+        }
+    }
+
+    pub(super) fn render(&self, summary: &str) -> Markup {
+        let points = self.series.points();
+        let period = points.first().map_or(self.end, |first| first.at)..self.end;
+        let panels = vec![Panel { caption: html! { (summary) }, plot: Plot::Readings(points, Vec::new()) }];
+        let marks = self.incidents.iter().map(|(mark, _)| mark.clone()).collect();
+        let rows = html! { @for (mark, samples) in &self.incidents { tr {
+            td.fit { (date(mark.at)) } td.number { (samples) } td.wide { (mark.text) }
+        } } };
+        html! {
+            section.card { (Chart { period, panels, marks }.render()) }
+            section.card {
+                @if self.incidents.is_empty() { p.empty { "No findings." } } @else { (table(&["From", "Samples", "First finding"], &rows)) }
+                @if self.omitted > 0 { p.muted { (self.omitted) " later incidents are left out." } }
+            }
+        }
+    }
+}

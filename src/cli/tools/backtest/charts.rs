@@ -1,0 +1,123 @@
+//! The report of `quorate backtest`: for each target, its policies' readings, its state and its plans.
+//!
+//! Invariant: the memory for readings is bounded, whatever the length of the run.
+
+use maud::{Markup, html};
+use std::{collections::BTreeMap, ops::Range, path::Path};
+
+use crate::{
+    Failure,
+    common::report::{file_name, write_report},
+};
+use quorate_documents::{genesis::Genesis, plan::DesiredState};
+use quorate_explain::{
+    PolicyThresholds,
+    text::{describe_change, format_count},
+};
+use quorate_html::chart::{Chart, Mark, MarkKind, Panel, Plot, Series, Threshold};
+use quorate_knowledge::log::change::FoldChange;
+use quorate_types::{TargetId, UnixMillis};
+
+/// The number of points of one reading, and of all readings together.
+const MAX_POINTS: usize = 1000;
+const MAX_TOTAL_POINTS: usize = 1_000_000;
+/// The number of charts in a report, and of readings in a chart.
+const MAX_CHARTS: usize = 20;
+const MAX_READINGS: usize = 6;
+
+pub(super) struct BacktestCharts {
+    genesis: Genesis,
+    period: Option<Range<UnixMillis>>,
+    /// The main reading of each policy.
+    readings: Vec<Series>,
+    /// The time of each plan, with the states before and after it.
+    plans: BTreeMap<TargetId, Vec<(UnixMillis, DesiredState, DesiredState)>>,
+}
+
+impl BacktestCharts {
+    pub(super) fn new(genesis: &Genesis) -> Self {
+        let series = Series::new(MAX_POINTS.min(MAX_TOTAL_POINTS / genesis.policies.len().max(1)));
+        Self {
+            genesis: genesis.clone(),
+            period: None,
+            readings: vec![series; genesis.policies.len()],
+            plans: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn record(&mut self, change: &FoldChange) {
+        if let FoldChange::WindowClosed(window) = change {
+            let start = window.window.start(self.genesis.parameters.window);
+            self.period.get_or_insert(start..start).end = window.closed_at;
+            for (series, reading) in self.readings.iter_mut().zip(&window.readings) {
+                reading.value().into_iter().for_each(|value| series.push(start, value));
+            }
+        } else if let FoldChange::PlanLogged(certified) = change {
+            let plan = certified.document();
+            self.plans.entry(plan.target.clone()).or_default().push((
+                plan.issued_at,
+                plan.preconditions.state,
+                plan.desired,
+            ));
+        }
+    }
+
+    /// Writes the report for the policy file at `policy`. `summary` is shown above the charts.
+    pub(super) fn write(&self, path: &Path, policy: &Path, summary: &Markup) -> Result<(), Failure> {
+        let mut groups: BTreeMap<(Option<&TargetId>, &str), Vec<usize>> = BTreeMap::new();
+        for (index, policy) in self.genesis.policies.iter().enumerate() {
+            let target = policy.action.as_ref().map(|action| &action.target);
+            groups
+                .entry((target, target.map_or(policy.name.as_str(), TargetId::as_str)))
+                .or_default()
+                .push(index);
+        }
+        let plans = |target: Option<&TargetId>| {
+            target.and_then(|it| self.plans.get(it)).map_or(&[][..], Vec::as_slice)
+        };
+        let mut groups = Vec::from_iter(groups);
+        groups.sort_by_key(|((target, _), _)| std::cmp::Reverse(plans(*target).len()));
+        let content = html! {
+            section.card { (summary) }
+            @for ((target, name), policies) in groups.iter().take(MAX_CHARTS) { section.card {
+                header { h2 { (name) } @if target.is_some() { span.muted { (format_count(plans(*target).len(), "plan")) } } }
+                (self.chart(*target, policies, plans(*target)).render())
+            } }
+            @if groups.len() > MAX_CHARTS { p.muted { "Only the " (MAX_CHARTS) " targets with the most plans are shown." } }
+        };
+        write_report(path, &format!("Backtest of {}", file_name(policy)), &content)
+    }
+
+    fn chart(
+        &self,
+        target: Option<&TargetId>,
+        policies: &[usize],
+        plans: &[(UnixMillis, DesiredState, DesiredState)],
+    ) -> Chart {
+        let period = self.period.clone().unwrap_or_default();
+        let reading = |index: &usize| {
+            let PolicyThresholds { policy, indicator, condition, bounds, .. } =
+                PolicyThresholds::from_policy(&self.genesis.policies[*index]);
+            let threshold = bounds.map(|(starts, ends)| Threshold {
+                period: period.clone(),
+                starts_at: starts.to_f64(),
+                ends_at: ends.to_f64(),
+            });
+            let caption = html! { (policy) span.muted { " " (indicator) } small { (condition) } };
+            Panel { caption, plot: Plot::Readings(self.readings[*index].points(), Vec::from_iter(threshold)) }
+        };
+        let mut panels = Vec::from_iter(policies.iter().take(MAX_READINGS).map(reading));
+        if let Some(target) = target.and_then(|it| self.genesis.target(it)) {
+            let states = std::iter::once((period.start, target.kind.initial_state()))
+                .chain(plans.iter().map(|(at, _, to)| (*at, *to)));
+            panels.push(Panel { caption: html! { "Planned state" }, plot: Plot::States(states.collect()) });
+        }
+        let mark = |(at, from, to): &(UnixMillis, DesiredState, DesiredState)| Mark {
+            at: *at,
+            kind: MarkKind::Plan,
+            text: describe_change(*from, *to, None),
+            link: None,
+        };
+        Chart { period, panels, marks: plans.iter().map(mark).collect() }
+    }
+}
