@@ -105,6 +105,12 @@ impl ReplicaQueryArgs {
 }
 
 impl ClusterConnection {
+    /// Creates a connection that prints nothing, for roots that were already verified against the pinned one.
+    pub(crate) fn with_roots(client: OperatorClient, roots: Roots) -> Self {
+        let root = VerifiedRoot::clone(roots.newest_root());
+        Self { client, root, roots, served_by: None, signer: None, output: CliOutput::SILENT }
+    }
+
     /// Creates the client and reads the pinned root, or fetches the root from the replicas if none is pinned.
     ///
     /// # Errors
@@ -184,6 +190,10 @@ pub(crate) struct OperatorSession {
 }
 
 impl OperatorSession {
+    pub(crate) const fn new(replicas: ClusterConnection, key: Signer) -> Self {
+        Self { output: replicas.output, replicas, key, counter: None }
+    }
+
     /// Reads the operator's key, and reads or fetches the root.
     ///
     /// # Errors
@@ -291,6 +301,13 @@ impl OperatorSession {
     /// Returns [`Failure`] with code 4 if the request is refused, and 1 if no replica accepted it or the
     /// result did not arrive in time.
     pub(crate) async fn submit_and_report(&self, request: OperatorAction) -> Result<ExitCode, Failure> {
+        let event = self.submit(request).await?;
+        self.output.event(&event)?;
+        Ok(if event.is_undone_stop() { ExitCode::Degraded } else { ExitCode::Done })
+    }
+
+    /// Like [`Self::submit_and_report`], but returns the result.
+    pub(crate) async fn submit(&self, request: OperatorAction) -> Result<RequestCommittedEvent, Failure> {
         let (signed, committed) = self.commit(request).await?;
         let Self { replicas: ClusterConnection { client, root, served_by, .. }, output, .. } = self;
         let targets = match &signed.request {
@@ -325,9 +342,7 @@ impl OperatorSession {
         {
             output.warn(format_args!("only the targets in your scope were stopped: {scope}"))?;
         }
-        let is_stop = signed.request.stopped_targets().is_some();
-        let undone = is_stop && targets.iter().any(|line| line.mode == Mode::Act);
-        output.event(&RequestCommittedEvent {
+        Ok(RequestCommittedEvent {
             request: signed.request,
             digest: committed.outcome.digest,
             operator: committed.outcome.operator,
@@ -337,8 +352,7 @@ impl OperatorSession {
             root_pinned: served_by.is_none(),
             root_served_by: *served_by,
             targets,
-        })?;
-        Ok(if undone { ExitCode::Degraded } else { ExitCode::Done })
+        })
     }
 }
 
@@ -439,7 +453,7 @@ impl fmt::Display for ActiveStopsEvent<'_> {
 
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "ordered")]
-struct RequestCommittedEvent {
+pub(crate) struct RequestCommittedEvent {
     request: OperatorAction,
     digest: Digest,
     operator: String,
@@ -461,6 +475,13 @@ struct TargetModeLine {
     head: HeadNumber,
     time_ms: UnixMillis,
     signers: usize,
+}
+
+impl RequestCommittedEvent {
+    /// Returns whether the request is a stop, and one of its targets was resumed before the next head.
+    pub(crate) fn is_undone_stop(&self) -> bool {
+        self.request.stopped_targets().is_some() && self.targets.iter().any(|line| line.mode == Mode::Act)
+    }
 }
 
 impl fmt::Display for RequestCommittedEvent {

@@ -32,6 +32,25 @@ pub(crate) struct PlanDescriber {
 type ContextsByPolicy = Vec<(Digest, PlanContext)>;
 
 impl PlanDescriber {
+    /// Makes the next call ask again for a bundle that no replica served.
+    pub(crate) fn forget_missing_bundle(&mut self) {
+        self.bundle.take_if(|(_, contexts)| contexts.is_none());
+    }
+
+    /// Returns what a plan's policy read and found, if a replica still has the plan's evidence bundle.
+    pub(crate) async fn context(&mut self, cluster: &ClusterConnection, plan: &Plan) -> Option<PlanContext> {
+        if self.bundle.as_ref().is_none_or(|(digest, _)| *digest != plan.evidence) {
+            let verify = |bytes: &[u8]| {
+                EvidenceBundle::from_bytes(bytes).ok().filter(|_| Digest::of(bytes) == plan.evidence)
+            };
+            let bundle =
+                cluster.client.fetch_verified(&format!("/v1/bundles/{}", plan.evidence), verify).await;
+            self.bundle = Some((plan.evidence, bundle.as_ref().map(contexts_by_policy)));
+        }
+        let mut contexts = self.bundle.iter().filter_map(|(_, contexts)| contexts.as_ref()).flatten();
+        contexts.find(|(policy, _)| *policy == plan.policy).map(|(_, context)| context.clone())
+    }
+
     /// Fetches and verifies a plan that waits for approval. `me` is the operator who is about to decide.
     ///
     /// # Errors
@@ -48,16 +67,7 @@ impl PlanDescriber {
             .await
             .map_err(operator_client_failure)?;
         let (plan, awaits) = (certified.document().clone(), awaiting.awaits.clone());
-        if self.bundle.as_ref().is_none_or(|(digest, _)| *digest != plan.evidence) {
-            let verify = |bytes: &[u8]| {
-                EvidenceBundle::from_bytes(bytes).ok().filter(|_| Digest::of(bytes) == plan.evidence)
-            };
-            let bundle =
-                cluster.client.fetch_verified(&format!("/v1/bundles/{}", plan.evidence), verify).await;
-            self.bundle = Some((plan.evidence, bundle.as_ref().map(contexts_by_policy)));
-        }
-        let mut contexts = self.bundle.iter().filter_map(|(_, contexts)| contexts.as_ref()).flatten();
-        let context = contexts.find(|(policy, _)| *policy == plan.policy).map(|(_, context)| context.clone());
+        let context = self.context(cluster, &plan).await;
         let has_approved = |owner: &str| awaits.approved_by.iter().any(|given| given.owner == owner);
         let owners = cluster.root.operators().iter().map(|(_, operator)| &operator.owner);
         let others = owners
@@ -74,12 +84,12 @@ impl PlanDescriber {
 
 /// What a policy read and found in the cycle that made a plan.
 #[derive(Clone, Debug, Serialize)]
-struct PlanContext {
-    policy: String,
-    indicator: String,
-    reading: String,
-    condition: String,
-    finding: String,
+pub(crate) struct PlanContext {
+    pub(crate) policy: String,
+    pub(crate) indicator: String,
+    pub(crate) reading: String,
+    pub(crate) condition: String,
+    pub(crate) finding: String,
 }
 
 /// Returns the context of each policy that has a finding, with the policy's digest.

@@ -18,7 +18,7 @@ use super::{
 use crate::Failure;
 use quorate_api::client::{ReplicaClient, ReplicaClientError};
 use quorate_explain::text::{escape_line, escape_lines};
-use quorate_runtime::causes::error_chain;
+use quorate_runtime::{causes::error_chain, http::client::HttpClient};
 
 /// The size limit of one page. The largest is a page of requests that change thousands of targets.
 const MAX_PAGE_BYTES: usize = 64 * 1024 * 1024;
@@ -66,22 +66,66 @@ impl ClusterFlags {
             (None, Some(path)) => read_root(path)?.committee().size().weak_quorum(),
             (None, None) => urls.len().div_ceil(3),
         };
+        let urls = urls.into_iter().map(str::to_owned).collect();
+        Replicas { client, urls, needed, straggler_wait: STRAGGLER_WAIT, timeout: TIMEOUT }
+            .ask_all(ask, is_empty)
+            .await
+    }
+}
+
+/// The replicas that a question goes to.
+#[derive(Clone)]
+pub(crate) struct Replicas {
+    pub(crate) client: HttpClient,
+    pub(crate) urls: BTreeSet<String>,
+    /// The number of equal answers that include an honest one.
+    pub(crate) needed: usize,
+    pub(crate) straggler_wait: Duration,
+    pub(crate) timeout: Duration,
+}
+
+impl Replicas {
+    /// Runs `ask` for every replica at once. Returns the results that arrived in time, sorted by URL.
+    pub(crate) async fn gather<T, F>(
+        &self,
+        ask: impl Fn(ReplicaClient) -> F,
+    ) -> Vec<(String, Result<T, NoAnswer>)>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, NoAnswer>> + Send + 'static,
+    {
         let mut tasks = JoinSet::new();
-        for url in &urls {
-            let (answer, url) = (ask(ReplicaClient::new(client.clone(), url)), (*url).to_owned());
+        for url in &self.urls {
+            let (answer, url) = (ask(ReplicaClient::new(self.client.clone(), url)), url.clone());
             tasks.spawn(async move { (url, answer.await) });
         }
-        let (mut results, mut deadline) = (Vec::new(), Instant::now() + TIMEOUT);
+        let (mut results, mut deadline) = (Vec::new(), Instant::now() + self.timeout);
         while let Ok(Some(Ok(result))) = timeout_at(deadline, tasks.join_next()).await {
             results.push(result);
-            if results.len() + needed > urls.len() && results.iter().any(|(_, result)| result.is_ok()) {
-                deadline = deadline.min(Instant::now() + STRAGGLER_WAIT);
+            if results.len() + self.needed > self.urls.len()
+                && results.iter().any(|(_, result)| result.is_ok())
+            {
+                deadline = deadline.min(Instant::now() + self.straggler_wait);
             }
         }
+        results.sort_by(|one, other| one.0.cmp(&other.0));
+        results
+    }
+
+    /// Like [`ClusterFlags::ask_all`], for these replicas.
+    pub(crate) async fn ask_all<T, F>(
+        &self,
+        ask: impl Fn(ReplicaClient) -> F,
+        is_empty: impl Fn(&T) -> bool,
+    ) -> Result<Answers<T>, Failure>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, NoAnswer>> + Send + 'static,
+    {
+        let (results, urls, needed) = (self.gather(ask).await, &self.urls, self.needed);
         if results.is_empty() {
             return Err(Failure::operation_error(anyhow::anyhow!("no replica has answered in time")));
         }
-        results.sort_by(|one, other| one.0.cmp(&other.0));
         let errors = results.iter().filter_map(|(_, result)| result.as_ref().err());
         let is_denied = errors.clone().filter(|error| error.is_definite).count() >= needed;
         let clearest = errors.min_by_key(|error| !error.is_definite).cloned();
@@ -108,7 +152,16 @@ pub(crate) async fn fetch_page<T: DeserializeOwned>(
     path: &str,
     query: &[(&str, Option<String>)],
 ) -> Result<T, NoAnswer> {
-    let body = fetch_raw_page(replica, path, query).await?;
+    fetch_page_up_to(replica, &with_query(path, query), MAX_PAGE_BYTES).await
+}
+
+/// Like [`fetch_page`], for a path with its query whose honest response has at most this many bytes.
+pub(crate) async fn fetch_page_up_to<T: DeserializeOwned>(
+    replica: &ReplicaClient,
+    path: &str,
+    bytes: usize,
+) -> Result<T, NoAnswer> {
+    let body = replica.get(path, bytes).await.map_err(|error| describe_failure(replica, &error))?;
     let parsed = serde_json::from_slice(&body).and_then(|mut value| {
         escape_strings(&mut value);
         serde_json::from_value(value)

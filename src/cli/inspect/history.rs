@@ -115,7 +115,11 @@ pub(crate) async fn fetch_newest(
 }
 
 /// Merges the replicas' entries, oldest first. Also returns whether older entries were left out.
-fn merge<'a>(pages: &[&'a HistoryPage], needed: usize, limit: usize) -> (Vec<HistoryLine<'a>>, bool) {
+pub(crate) fn merge<'a>(
+    pages: &[&'a HistoryPage],
+    needed: usize,
+    limit: usize,
+) -> (Vec<HistoryLine<'a>>, bool) {
     let mut versions: BTreeMap<_, Vec<&HistoryEntry>> = BTreeMap::new();
     for page in pages {
         // A block can have equal entries. Numbering them gives each replica one vote for each.
@@ -139,16 +143,17 @@ fn merge<'a>(pages: &[&'a HistoryPage], needed: usize, limit: usize) -> (Vec<His
     let counted: Vec<usize> =
         lines.iter().enumerate().filter(|(_, line)| counts(line)).map(|(index, _)| index).collect();
     let first = counted.len().checked_sub(limit).filter(|nth| *nth > 0).map_or(0, |nth| counted[nth]);
-    (lines.split_off(first), first > 0 || pages.iter().any(|page| page.next.is_some()))
+    let with_more = pages.iter().filter(|page| page.next.is_some()).count();
+    (lines.split_off(first), first > 0 || with_more >= needed.min(pages.len()).max(1))
 }
 
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "history")]
-struct HistoryLine<'a> {
+pub(crate) struct HistoryLine<'a> {
     #[serde(flatten)]
-    entry: &'a HistoryEntry,
+    pub(crate) entry: &'a HistoryEntry,
     confirmed: bool,
-    confirmed_by: usize,
+    pub(crate) confirmed_by: usize,
 }
 
 impl fmt::Display for HistoryLine<'_> {

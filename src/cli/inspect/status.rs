@@ -4,8 +4,8 @@
 //! that does not respond gets its own line.
 
 mod dependencies;
-mod responses;
-mod summary;
+pub(crate) mod responses;
+pub(crate) mod summary;
 mod table;
 
 use std::time::Duration;

@@ -10,7 +10,7 @@ use crate::{
     ExitCode, Failure,
     common::{
         proposals::ProposalEvent,
-        replicas::{NoAnswer, fetch_page, most_frequent},
+        replicas::{Answers, NoAnswer, fetch_page, most_frequent},
         time::{TypedTime, parse_time},
     },
     output::CliOutput,
@@ -69,6 +69,26 @@ pub(crate) async fn run(arguments: WhyArgs, output: CliOutput) -> Result<ExitCod
         .replicas
         .ask_all(|replica| fetch_all(replica, name.clone(), at), BTreeMap::is_empty)
         .await?;
+    let lines = merge(&answers, at);
+    if at.is_none() && TargetId::new(name).is_ok() {
+        show_target(&arguments.replicas, name, output).await?;
+    }
+    if lines.is_empty() {
+        output.human_line(format_args!("no policy acts on {name}"))?;
+    } else if lines.len() > MAX_SHOWN_IN_FULL {
+        output.human_line(ReasonGroups(&lines))?;
+        lines.iter().try_for_each(|line| output.record(line))?;
+    } else {
+        lines.iter().try_for_each(|line| output.event(line))?;
+    }
+    Ok(ExitCode::Done)
+}
+
+/// Returns the most widely shared explanation of each policy, the most blocked first.
+pub(crate) fn merge(
+    answers: &Answers<BTreeMap<String, Explanation>>,
+    at: Option<UnixMillis>,
+) -> Vec<WhyLine<'_>> {
     let mut by_policy: BTreeMap<&str, Vec<&Explanation>> = BTreeMap::new();
     for (_, explanations) in &answers.by_url {
         for (policy, explanation) in explanations {
@@ -91,18 +111,7 @@ pub(crate) async fn run(arguments: WhyArgs, output: CliOutput) -> Result<ExitCod
         ));
     }
     lines.sort_by_key(|line| line.explanation.state());
-    if at.is_none() && TargetId::new(name).is_ok() {
-        show_target(&arguments.replicas, name, output).await?;
-    }
-    if lines.is_empty() {
-        output.human_line(format_args!("no policy acts on {name}"))?;
-    } else if lines.len() > MAX_SHOWN_IN_FULL {
-        output.human_line(ReasonGroups(&lines))?;
-        lines.iter().try_for_each(|line| output.record(line))?;
-    } else {
-        lines.iter().try_for_each(|line| output.event(line))?;
-    }
-    Ok(ExitCode::Done)
+    lines
 }
 
 /// Shows the proposals that hold a target or wait to change it, if enough replicas agree on them.
@@ -172,13 +181,13 @@ impl fmt::Display for TargetEvent<'_> {
 
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "why")]
-struct WhyLine<'a> {
+pub(crate) struct WhyLine<'a> {
     #[serde(flatten)]
-    explanation: &'a Explanation,
+    pub(crate) explanation: &'a Explanation,
     #[serde(skip_serializing_if = "Option::is_none")]
     at_ms: Option<UnixMillis>,
     confirmed: bool,
-    confirmed_by: usize,
+    pub(crate) confirmed_by: usize,
     asked: usize,
 }
 

@@ -3,7 +3,7 @@
 //! A change takes effect only after operators of enough owners have signed the same policies. Invariant: the
 //! operator signs exactly the diff that was printed, against active policies confirmed by f+1 replicas.
 
-pub(super) mod pending;
+pub(crate) mod pending;
 pub(crate) mod series;
 mod zones;
 

@@ -10,7 +10,9 @@ use crate::{
     common::operator::{OperatorArguments, OperatorSession, TargetArguments},
     output::CliOutput,
 };
-use quorate_knowledge::operator_request::OperatorAction;
+use quorate_api::client::ActiveStops;
+use quorate_knowledge::operator_request::{OperatorAction, TargetSelection};
+use quorate_types::KeyId;
 
 const HELP_EXAMPLES: &str = "\
 Examples:
@@ -46,15 +48,21 @@ pub struct ResumeArgs {
 pub async fn run(arguments: ResumeArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let session = OperatorSession::open(arguments.operator, output).await?;
     let targets = arguments.targets.selection();
+    let stops = session.show_active_stops(&targets).await?;
+    session.submit_and_report(resume_request(targets, &stops, session.key_id())).await
+}
+
+/// Returns the request with which the operator with this key lifts exactly these stops.
+pub(crate) fn resume_request(targets: TargetSelection, active: &ActiveStops, key: KeyId) -> OperatorAction {
     let mut seen = BTreeMap::new();
-    for stop in session.show_active_stops(&targets).await?.stops.into_values().flatten() {
+    for stop in active.stops.values().flatten() {
         let newest = seen.entry(stop.keyid).or_insert(stop.counter);
         *newest = stop.counter.max(*newest);
     }
     if seen.is_empty() {
         // A request must list at least one operator's stops. No stop has counter 0, so this clears only a
         // halt, a backoff or a conflict.
-        seen.insert(session.key_id(), 0);
+        seen.insert(key, 0);
     }
-    session.submit_and_report(OperatorAction::Resume { targets, seen }).await
+    OperatorAction::Resume { targets, seen }
 }

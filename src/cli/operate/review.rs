@@ -136,7 +136,7 @@ pub(crate) async fn run(
 }
 
 /// Returns whether an operator of `owner` has signed the item.
-fn has_signed(item: &ReviewItem, owner: &str) -> bool {
+pub(crate) fn has_signed(item: &ReviewItem, owner: &str) -> bool {
     match item {
         ReviewItem::Motion { open } => open.signed_for.contains(owner),
         ReviewItem::PolicyChange { signatures, .. } => signatures.iter().any(|it| it.owner == owner),

@@ -88,9 +88,9 @@ pub(super) async fn fetch_service_dependencies(
     ReplicaClient::new(client.clone(), url).fetch_status_as().await.map_err(|error| error_chain(&error))
 }
 
-pub(super) struct ReplicaStatusResult {
-    pub(super) url: String,
-    pub(super) response: Result<StatusSnapshot, String>,
+pub(crate) struct ReplicaStatusResult {
+    pub(crate) url: String,
+    pub(crate) response: Result<StatusSnapshot, String>,
 }
 
 impl ReplicaStatusResult {
@@ -134,7 +134,7 @@ pub(super) fn exit_code(lines: &[ReplicaStatusResult]) -> ExitCode {
 }
 
 /// Returns the overall health according to these replicas, and the components that are unavailable.
-pub(super) fn overall_health(lines: &[ReplicaStatusResult]) -> (ServiceLevel, BTreeSet<String>) {
+pub(crate) fn overall_health(lines: &[ReplicaStatusResult]) -> (ServiceLevel, BTreeSet<String>) {
     let status: Vec<_> = lines.iter().filter_map(|line| line.response.as_ref().ok()).collect();
     let silent = lines.iter().filter(|line| line.response.is_err());
     let mut without: BTreeSet<String> = silent.map(|line| format!("the replica at {}", line.url)).collect();

@@ -36,14 +36,25 @@ const MAX_LINE_CHARS: usize = 160;
 
 const SEE_DETAILS: &str = "`quorate status --details`";
 
-pub(super) struct StatusSummary<'a> {
-    pub(super) lines: &'a [ReplicaStatusResult],
+pub(crate) struct StatusSummary<'a> {
+    pub(crate) lines: &'a [ReplicaStatusResult],
     /// For some of the firing policies, why they do not act or how far their plan has come.
-    pub(super) reasons: Vec<String>,
+    pub(crate) reasons: Vec<String>,
 }
 
 /// A problem with its next step.
-struct Problem(String, String);
+pub(crate) struct Problem {
+    pub(crate) text: String,
+    pub(crate) next: String,
+    /// The number of replicas that report it, if it is about those replicas themselves.
+    pub(crate) reporters: Option<usize>,
+}
+
+impl Problem {
+    pub(crate) const fn new(text: String, next: String) -> Self {
+        Self { text, next, reporters: None }
+    }
+}
 
 impl<'a> StatusSummary<'a> {
     pub(super) async fn fetch(lines: &'a [ReplicaStatusResult], client: &HttpClient) -> Self {
@@ -69,7 +80,7 @@ impl<'a> StatusSummary<'a> {
 
     /// Returns the replica with the median progress, and its address. Neither lagging nor claiming to be ahead
     /// makes a replica the source of the summary.
-    fn median(&self) -> Option<(&'a str, &'a StatusSnapshot)> {
+    pub(crate) fn median(&self) -> Option<(&'a str, &'a StatusSnapshot)> {
         let answered =
             self.lines.iter().filter_map(|line| Some((line.url.as_str(), line.response.as_ref().ok()?)));
         let mut answered = Vec::from_iter(answered);
@@ -81,26 +92,43 @@ impl<'a> StatusSummary<'a> {
     fn grouped(&self, next: &str, texts: impl Fn(&StatusSnapshot) -> Vec<String>) -> Vec<Problem> {
         let mut replicas: BTreeMap<String, Vec<&str>> = BTreeMap::new();
         for status in self.statuses() {
-            texts(status)
+            BTreeSet::from_iter(texts(status))
                 .into_iter()
                 .for_each(|text| replicas.entry(text).or_default().push(&status.replica));
         }
-        let problem = |(text, replicas): (String, Vec<&str>)| {
-            Problem(format!("{}: {text}", shorten(&replicas)), next.to_owned())
+        let problem = |(text, replicas): (String, Vec<&str>)| Problem {
+            text: format!("{}: {text}", shorten(&replicas)),
+            next: next.to_owned(),
+            reporters: Some(replicas.len()),
         };
         // A few lines of each kind, the most widely reported first, so that one replica cannot fill the screen.
         let mut replicas = Vec::from_iter(replicas);
         replicas.sort_by_key(|(_, replicas)| std::cmp::Reverse(replicas.len()));
         let omitted = replicas.len().saturating_sub(MAX_PER_KIND);
         let mut problems = Vec::from_iter(replicas.into_iter().take(MAX_PER_KIND).map(problem));
-        if let Some(Problem(_, next)) = problems.last_mut().filter(|_| omitted > 0) {
+        if let Some(Problem { next, .. }) = problems.last_mut().filter(|_| omitted > 0) {
             *next += &format!("; --details lists {omitted} more of this kind");
         }
         problems
     }
 
+    /// Returns the overall health in one line.
+    pub(crate) fn headline(&self, median: &StatusSnapshot, problems: &[Problem]) -> String {
+        let blind = median.hindered.iter().filter(|it| lacks_data(it)).count();
+        match overall_health(self.lines).0 {
+            ServiceLevel::Holding => "holding: no new plans are certified".to_owned(),
+            ServiceLevel::Blind => "blind: telemetry is missing".to_owned(),
+            ServiceLevel::Degraded => "degraded: the loop runs, but something is unavailable".to_owned(),
+            ServiceLevel::Full if blind > 0 => {
+                format!("running, but without data for {}", format_count(blind, "policy"))
+            }
+            ServiceLevel::Full if problems.is_empty() => "full: everything works".to_owned(),
+            ServiceLevel::Full => "running, but something needs attention".to_owned(),
+        }
+    }
+
     /// Returns the problems, the most urgent first.
-    fn problems(&self, median: &StatusSnapshot) -> Vec<Problem> {
+    pub(crate) fn problems(&self, median: &StatusSnapshot) -> Vec<Problem> {
         let not_ready = |is_quorum: bool| {
             move |status: &StatusSnapshot| {
                 let reasons =
@@ -128,7 +156,10 @@ impl<'a> StatusSummary<'a> {
         }));
         let silent = self.lines.iter().filter_map(|line| Some((&line.url, line.response.as_ref().err()?)));
         problems.extend(silent.map(|(url, error)| {
-            Problem(format!("{url}: {error}"), "check that this replica runs and is reachable".to_owned())
+            Problem::new(
+                format!("{url}: {error}"),
+                "check that this replica runs and is reachable".to_owned(),
+            )
         }));
         problems.extend(self.grouped("docs/runbooks.md has the steps for each cause", not_ready(false)));
         // Targets, policies and replicas that are not ready have their own, more specific lines.
@@ -190,7 +221,7 @@ fn conduct_problems(status: &StatusSnapshot) -> Vec<String> {
     problems
 }
 
-fn firing_policies(status: &StatusSnapshot) -> impl Iterator<Item = &str> {
+pub(crate) fn firing_policies(status: &StatusSnapshot) -> impl Iterator<Item = &str> {
     let findings = status
         .findings
         .iter()
@@ -259,7 +290,7 @@ fn target_problems(status: &StatusSnapshot) -> impl Iterator<Item = Problem> {
             })
             .collect();
         let details: String = details.into_iter().take(3).collect();
-        Some(Problem(
+        Some(Problem::new(
             format!("{} {text}: {}{details}", format_count(names.len(), "target"), shorten(&names)),
             next,
         ))
@@ -267,7 +298,7 @@ fn target_problems(status: &StatusSnapshot) -> impl Iterator<Item = Problem> {
 }
 
 /// Returns whether a policy cannot see its symptom, because it has no usable reading.
-fn lacks_data(policy: &BlockedPolicyStatus) -> bool {
+pub(crate) fn lacks_data(policy: &BlockedPolicyStatus) -> bool {
     policy.prevents_detection() || ["never_seen", "no_samples"].contains(&policy.by.as_str())
 }
 
@@ -277,7 +308,7 @@ fn policy_problems(status: &StatusSnapshot) -> impl Iterator<Item = Problem> {
         let what = match policy.by.as_str() {
             _ if lacks_data(policy) => "blind",
             "halted" | "keeps_failing" => "suspended",
-            "bottleneck" => "limited",
+            "bottleneck" | "at_maximum" => "limited",
             _ => continue,
         };
         groups.entry(what).or_default().push(policy);
@@ -288,11 +319,11 @@ fn policy_problems(status: &StatusSnapshot) -> impl Iterator<Item = Problem> {
             [one] => format!("policy {} is {what}: {}", one.policy, one.detail),
             _ => format!("{} policies are {what}: {}", names.len(), shorten(&names)),
         };
-        Problem(text, format!("`quorate why {}`", names[0]))
+        Problem::new(text, format!("`quorate why {}`", names[0]))
     })
 }
 
-fn review_problem(status: &StatusSnapshot) -> Option<Problem> {
+pub(crate) fn review_problem(status: &StatusSnapshot) -> Option<Problem> {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for item in review_items(status).values() {
         let noun = match item {
@@ -305,7 +336,10 @@ fn review_problem(status: &StatusSnapshot) -> Option<Problem> {
     counts.extend((status.waiting_proposals > 0).then_some(("proposal", status.waiting_proposals)));
     let counts = Vec::from_iter(counts.into_iter().map(|(noun, count)| format_count(count, noun))).join(", ");
     (!counts.is_empty()).then(|| {
-        Problem(format!("waiting for operators: {counts}"), "`quorate review --operator-key FILE`".to_owned())
+        Problem::new(
+            format!("waiting for operators: {counts}"),
+            "`quorate review --operator-key FILE`".to_owned(),
+        )
     })
 }
 
@@ -323,20 +357,9 @@ impl fmt::Display for StatusSummary<'_> {
             errors.take(2 * MAX_PROBLEMS).try_for_each(|line| writeln!(f, "{line}"))?;
             return f.write_str("no replica answers");
         };
-        let (problems, blind) =
-            (self.problems(median), median.hindered.iter().filter(|it| lacks_data(it)).count());
-        let headline = match overall_health(self.lines).0 {
-            ServiceLevel::Holding => "holding: no new plans are certified".to_owned(),
-            ServiceLevel::Blind => "blind: telemetry is missing".to_owned(),
-            ServiceLevel::Degraded => "degraded: the loop runs, but something is unavailable".to_owned(),
-            ServiceLevel::Full if blind > 0 => {
-                format!("running, but without data for {}", format_count(blind, "policy"))
-            }
-            ServiceLevel::Full if problems.is_empty() => "full: everything works".to_owned(),
-            ServiceLevel::Full => "running, but something needs attention".to_owned(),
-        };
-        write(headline)?;
-        for Problem(text, next) in problems.iter().take(MAX_PROBLEMS) {
+        let problems = self.problems(median);
+        write(self.headline(median, &problems))?;
+        for Problem { text, next, .. } in problems.iter().take(MAX_PROBLEMS) {
             write(format!("! {text}"))?;
             write(format!("    next: {next}"))?;
         }

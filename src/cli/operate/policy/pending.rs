@@ -55,6 +55,17 @@ impl PendingPolicyChange {
         PolicyProgress::new(&self.wanted, &self.served, root)
     }
 
+    /// Returns the differences from the policies in force, and what the change would cover.
+    pub(crate) fn diff(&self) -> String {
+        let coverage = self.wanted.coverage_report().map(|report| format!("\n\n{report}"));
+        format!("{}{}", self.wanted.diff, coverage.unwrap_or_default())
+    }
+
+    /// Returns the request that signs this change.
+    pub(crate) fn request(&self) -> OperatorAction {
+        self.wanted.build_request()
+    }
+
     /// Returns whether a signature for `owner` would count towards the change.
     pub(crate) fn needs_owner(&self, owner: &str) -> bool {
         let (must_sign, needed) = self.wanted.required_owners(self.served.status.owners_needed);
