@@ -1,0 +1,152 @@
+//! Combines the replicas' unsigned status responses into what enough of them confirm.
+//!
+//! Invariant: f replicas cannot add anything if f + 1 answer, and cannot hide or change anything if 2f + 1 answer.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{
+    common::replicas::most_frequent,
+    inspect::status::{responses::ReplicaStatusResult, summary::StatusSummary},
+};
+use quorate_api::status::{BlockedPolicyStatus, StatusSnapshot, TargetStatus};
+use quorate_types::{Digest, Epoch, TargetId, UnixMillis};
+
+/// The epoch, the policies in force and the time of the last change, which together identify a configuration.
+pub(super) type ConfigurationKey = (Epoch, Digest, Option<UnixMillis>);
+
+/// What the replicas agree on.
+pub(super) struct Agreement {
+    /// A status whose targets, findings, blocked policies, policy signatures, conduct and evidence are the most
+    /// widely shared ones. Its other fields are the claims of the replica with the median progress.
+    pub(super) status: StatusSnapshot,
+    /// For each target, its index in `status.targets` and the number of replicas that share that row.
+    rows: BTreeMap<TargetId, (usize, usize)>,
+    /// The number of replicas that answered.
+    pub(super) answered: usize,
+    /// The number of replicas that share `status.policies`, `status.conduct` and `status.margin`.
+    pub(super) policies_shared_by: usize,
+    pub(super) conduct_shared_by: usize,
+    pub(super) margin_shared_by: usize,
+    pub(super) configuration: Option<ConfigurationKey>,
+}
+
+impl Agreement {
+    /// Returns `None` if no replica answered.
+    pub(super) fn new(lines: &[ReplicaStatusResult], needed: usize) -> Option<Self> {
+        let all = Vec::from_iter(lines.iter().filter_map(|line| line.response.as_ref().ok()));
+        // With fewer answers, nothing can be confirmed, and the pages say that they show claims.
+        let least = needed.min(all.len());
+        let mut status = StatusSummary { lines, reasons: Vec::new() }.median()?.1.summary();
+        let mut rows = BTreeMap::new();
+        for versions in group(&all, |it| &it.targets, |row| &row.target).filter(|it| it.len() >= least) {
+            let (row, count) = most_frequent(&versions, |row| shared_part(row))?;
+            rows.insert(row.target.clone(), (status.targets.len(), count));
+            status.targets.push(TargetStatus::clone(row));
+        }
+        status.findings = confirmed(&all, least, |it| &it.findings, |it| (&it.policy, &it.symptom));
+        let blocked =
+            group(&all, |it| &it.hindered, |it| (&it.policy, &it.by)).filter(|it| it.len() >= least);
+        for versions in blocked {
+            let (policy, count) = most_frequent(&versions, |it| *it)?;
+            let detail = if count >= least { &policy.detail } else { "the replicas give different details" };
+            status.hindered.push(BlockedPolicyStatus {
+                detail: detail.to_owned(),
+                ..BlockedPolicyStatus::clone(policy)
+            });
+        }
+        status.evidence =
+            confirmed(&all, least, |it| &it.evidence, |it| (it.digest, &it.replica, &it.about, it.kind));
+        let (with_policies, policies_shared_by) = most_frequent(&all, |it| &it.policies)?;
+        status.policies = with_policies.policies.clone();
+        status.waiting_proposals = most_frequent(&all, |it| it.waiting_proposals)?.0.waiting_proposals;
+        let (with_conduct, conduct_shared_by) = most_frequent(&all, |it| &it.conduct)?;
+        let (with_margin, margin_shared_by) = most_frequent(&all, |it| &it.margin)?;
+        (status.conduct, status.margin) = (with_conduct.conduct.clone(), with_margin.margin.clone());
+        let mut times = Vec::from_iter(all.iter().map(|it| it.agreed_time_ms));
+        times.sort_unstable();
+        status.agreed_time_ms = times[times.len() - least];
+        let key = |it: &&StatusSnapshot| (it.epoch, it.policies.in_force, it.policies.since_ms);
+        let configuration =
+            most_frequent(&all, key).filter(|(_, count)| *count >= needed).map(|(it, _)| key(it));
+        Some(Self {
+            status,
+            rows,
+            answered: all.len(),
+            policies_shared_by,
+            conduct_shared_by,
+            margin_shared_by,
+            configuration,
+        })
+    }
+
+    /// Returns a target's row, and the number of replicas that share it.
+    pub(super) fn target(&self, target: &TargetId) -> Option<(&TargetStatus, usize)> {
+        self.rows.get(target).map(|(index, count)| (&self.status.targets[*index], *count))
+    }
+}
+
+/// Returns the parts of a row that the console shows. Times that each replica measures itself count only as present
+/// or absent.
+fn shared_part(row: &TargetStatus) -> impl PartialEq + '_ {
+    (
+        (row.seq, row.plan, row.mode, &row.owner, &row.stopped_by, &row.awaits, row.state, &row.records),
+        (row.contested, row.backoff_until_ms, row.unreadable_since_ms, row.contradicted_since_ms),
+        (row.agent_silent_since_ms.is_some(), row.unapplied_since_ms.is_some()),
+    )
+}
+
+/// Groups the items of all replicas by key. A replica counts once for each key.
+fn group<'a, T: 'a, K: Ord + Clone>(
+    all: &[&'a StatusSnapshot],
+    items: impl Fn(&'a StatusSnapshot) -> &'a Vec<T>,
+    key: impl Fn(&'a T) -> K,
+) -> impl Iterator<Item = Vec<&'a T>> {
+    let mut groups: BTreeMap<K, Vec<&T>> = BTreeMap::new();
+    for status in all {
+        let mut seen = BTreeSet::new();
+        for item in items(status).iter().filter(|item| seen.insert(key(item))) {
+            groups.entry(key(item)).or_default().push(item);
+        }
+    }
+    groups.into_values()
+}
+
+/// Returns the most frequent version of each item that at least `least` replicas have.
+fn confirmed<'a, T: Clone + PartialEq + 'a, K: Ord + Clone>(
+    all: &[&'a StatusSnapshot],
+    least: usize,
+    items: impl Fn(&'a StatusSnapshot) -> &'a Vec<T>,
+    key: impl Fn(&'a T) -> K,
+) -> Vec<T> {
+    let shared = group(all, items, key).filter(|versions| versions.len() >= least);
+    shared.filter_map(|versions| Some(T::clone(most_frequent(&versions, |it| *it)?.0))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Agreement, ReplicaStatusResult, StatusSnapshot, TargetId, TargetStatus};
+    use quorate_api::{status::BlockedPolicyStatus, testing::snapshot};
+    use quorate_documents::head::Mode;
+
+    #[test]
+    fn one_replica_in_any_position_changes_nothing_even_by_repeating_itself() {
+        let (honest, mut liar) = (snapshot(), snapshot());
+        let row = honest.targets[0].clone();
+        let invented = TargetStatus { target: TargetId::new("invented").unwrap(), ..row.clone() };
+        let altered = TargetStatus { mode: Mode::Revoked, ..row.clone() };
+        liar.targets = [vec![invented; 5], vec![altered; 5]].concat();
+        let (policy, by, detail) = ("a".to_owned(), "halted".to_owned(), String::new());
+        liar.hindered = vec![BlockedPolicyStatus { policy, by, detail }; 5];
+        liar.waiting_proposals = 9;
+        for position in 0..4 {
+            let line = |index| ReplicaStatusResult {
+                url: String::new(),
+                response: Ok(StatusSnapshot::clone(if index == position { &liar } else { &honest })),
+            };
+            let agreement = Agreement::new(&[0, 1, 2, 3].map(line), 2).unwrap();
+            assert_eq!(agreement.target(&row.target), Some((&row, 3)));
+            let StatusSnapshot { targets, hindered, waiting_proposals, .. } = agreement.status;
+            assert_eq!((targets.len(), hindered.len(), waiting_proposals), (1, 0, 0));
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! The history as the replicas agree on it, and its table.
+
+use maud::{Markup, html};
+
+use super::{
+    context::Context,
+    parts::{Trust, address, empty, plan_address, prose},
+};
+use crate::{
+    Failure,
+    inspect::history::{fetch_newest, merge},
+};
+use quorate_explain::{HistoryEntry, HistoryKind};
+use quorate_html::{Tone, badge, date, table};
+
+/// History entries that were merged from the replicas.
+pub(super) struct History {
+    /// The entries, oldest first.
+    pub(super) entries: Vec<(HistoryEntry, Trust)>,
+    pub(super) has_more: bool,
+    /// What too many replicas lack.
+    missing: Vec<String>,
+    is_confirmable: bool,
+}
+
+impl History {
+    pub(super) async fn fetch(
+        context: &Context,
+        query: &[(&'static str, String)],
+        limit: usize,
+    ) -> Result<Self, Failure> {
+        let query = Vec::from_iter(query.iter().map(|(key, value)| (*key, Some(value.clone()))));
+        let ask = |replica| fetch_newest(replica, query.clone(), limit);
+        let answers = context.responding().replicas.ask_all(ask, |page| page.entries.is_empty()).await?;
+        let mut pages = Vec::from_iter(answers.by_url.iter().map(|(_, page)| page));
+        let (lines, has_more) = merge(&pages, answers.needed, limit);
+        let entries =
+            lines.iter().map(|line| (line.entry.clone(), context.trust(line.confirmed_by))).collect();
+        pages.sort_by_key(|page| page.missing.len());
+        let missing = pages.get(answers.needed - 1).or(pages.last()).map(|page| page.missing.clone());
+        Ok(Self {
+            entries,
+            has_more,
+            missing: missing.unwrap_or_default(),
+            is_confirmable: pages.len() >= answers.needed,
+        })
+    }
+
+    /// Returns whether no entry other than an expired finding is missing, and enough replicas answered to confirm them.
+    pub(super) fn is_complete(&self) -> bool {
+        !self.has_more
+            && self.missing.iter().all(|it| it.starts_with("findings before"))
+            && self.is_confirmable
+    }
+
+    /// Returns the entries that enough replicas confirm, oldest first.
+    pub(super) fn confirmed(&self) -> impl Iterator<Item = &HistoryEntry> {
+        self.entries.iter().filter(|(_, trust)| !trust.is_claim()).map(|(entry, _)| entry)
+    }
+
+    /// Returns the newest `limit` confirmed entries as a table, with a few of the claims among them.
+    pub(super) fn table(&self, limit: usize, if_empty: &str) -> Markup {
+        const MAX_CLAIMS: usize = 5;
+        let most_claims = if self.confirmed().next().is_some() { MAX_CLAIMS } else { limit };
+        let (mut claims, mut confirmed) = (0, 0);
+        let shown = self.entries.iter().rev().filter(|(_, trust)| {
+            let (count, most) =
+                if trust.is_claim() { (&mut claims, most_claims) } else { (&mut confirmed, limit) };
+            *count += 1;
+            *count <= most
+        });
+        let rows = html! { @for (entry, trust) in shown { (history_row(entry, *trust)) } };
+        html! {
+            @if self.entries.is_empty() { (empty(if_empty)) } @else { (table(&["Time", "Event", "What happened", "Source"], &rows)) }
+            @for missing in self.missing.iter().take(3) { p.muted { "The history lacks " (missing) "." } }
+            @if self.has_more || self.entries.len() > limit { p.muted { (prose("`quorate history` shows older entries.")) } }
+        }
+    }
+}
+
+fn history_row(entry: &HistoryEntry, trust: Trust) -> Markup {
+    let tone = match (entry.kind, entry.outcome.as_deref()) {
+        (HistoryKind::Stop, _) | (_, Some("worse" | "refused")) => Tone::Bad,
+        (HistoryKind::ManualChange, _) | (_, Some("started" | "overridden" | "withdrawn" | "bottleneck")) => {
+            Tone::Warning
+        }
+        (HistoryKind::Resume, _) | (_, Some("better" | "applied" | "ended" | "approved")) => Tone::Good,
+        (HistoryKind::Plan | HistoryKind::Proposal | HistoryKind::PolicyChange | HistoryKind::Epoch, _) => {
+            Tone::Active
+        }
+        _ => Tone::Quiet,
+    };
+    let link = match (&entry.targets[..], entry.plan, &entry.policies[..]) {
+        ([target], Some(seq), _) => Some(plan_address(target, seq)),
+        (_, _, [policy]) => Some(address("policy", &[("name", policy)])),
+        ([target], ..) if target != HistoryEntry::ALL_TARGETS => Some(address("target", &[("name", target)])),
+        _ => None,
+    };
+    html! { tr {
+        td.fit.muted { (date(entry.time_ms)) }
+        td.fit { (badge(tone, &<&str>::from(entry.kind).replace('_', " "))) }
+        td.wide {
+            (entry.who) ": "
+            @if let Some(link) = link { a href=(link) { (entry.what) } } @else { (entry.what) }
+            @if let Some(why) = &entry.why { small { (why) } }
+        }
+        td.fit { (trust) }
+    } }
+}

@@ -1,0 +1,333 @@
+//! Fetches the state of the cluster in the background, so that a page need not wait for the status of a large fleet.
+//!
+//! Invariant: a view records when it was fetched, so an outdated one is never shown as current.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use tokio::{
+    sync::{Notify, watch},
+    time::{Instant, timeout},
+};
+
+use super::agreement::{Agreement, ConfigurationKey};
+use crate::{
+    Failure,
+    common::{
+        cluster::read_root,
+        connection::{ClusterFlags, Connection},
+        operator::ClusterConnection,
+        replicas::{NoAnswer, Replicas},
+    },
+    inspect::status::responses::ReplicaStatusResult,
+    operate::policy::series::served_genesis,
+};
+use quorate_api::{
+    client::{OperatorClient, ReplicaClient},
+    proposals::ProposalStatus,
+};
+use quorate_config::signer::Signer;
+use quorate_documents::{
+    certified::Certified,
+    genesis::Genesis,
+    head::{Head, HeadEntry},
+    root::{Operator, Roots},
+};
+use quorate_runtime::{causes::error_chain, clock::wall_clock};
+use quorate_types::{Shard, TargetId, UnixMillis};
+
+/// The time limit of one question to the replicas.
+pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(8);
+/// How long to wait for the last f replicas.
+const STRAGGLER_WAIT: Duration = Duration::from_secs(1);
+/// The shortest pause between two fetches. It grows with the time that a fetch takes, up to the longest.
+const MIN_PAUSE: Duration = Duration::from_secs(1);
+const MAX_PAUSE: Duration = Duration::from_secs(3);
+/// The age from which a page waits for a newer view, and how long it waits.
+const MAX_AGE: Duration = Duration::from_secs(10);
+const FRESH_VIEW_WAIT: Duration = Duration::from_secs(3);
+/// How often the console connects again, which renews its session. It does so sooner if the epoch may have changed.
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(600);
+const MIN_RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a request that is about to be signed waits for news of a later epoch.
+const EPOCH_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The verified roots, and the means to reach their replicas.
+#[derive(Clone)]
+pub(super) struct Link {
+    pub(super) replicas: Replicas,
+    pub(super) roots: Roots,
+    pub(super) signer: Option<Signer>,
+    opened_at: Instant,
+}
+
+/// The state of the cluster at one time.
+pub(super) struct View {
+    pub(super) link: Arc<Link>,
+    pub(super) fetched_ms: UnixMillis,
+    fetched_at: Instant,
+    /// What each replica claims, or why it gave no answer.
+    pub(super) statuses: Vec<ReplicaStatusResult>,
+    pub(super) agreement: Option<Agreement>,
+    /// The targets and policies that enough replicas confirmed most recently.
+    pub(super) configuration: Option<(ConfigurationKey, Arc<Genesis>)>,
+    pub(super) heads: Option<VerifiedHeads>,
+    /// The proposals that are open or hold a target. `None` if too few replicas agree on them.
+    pub(super) proposals: Option<Vec<ProposalStatus>>,
+}
+
+/// The newest certified head of each shard.
+pub(super) struct VerifiedHeads {
+    /// The time of the oldest of them, and its number of signatures.
+    pub(super) time: UnixMillis,
+    pub(super) signers: usize,
+    pub(super) entries: BTreeMap<TargetId, HeadEntry>,
+}
+
+/// The handle to the background task.
+pub(super) struct Source {
+    latest: watch::Receiver<(Arc<Link>, Option<Arc<View>>)>,
+    demand: Arc<Notify>,
+    flags: ClusterFlags,
+    /// The time of the last request that this console got committed.
+    acted_at: watch::Sender<Instant>,
+}
+
+impl Link {
+    /// Connects, and follows the roots from the pinned one, or from the newest one that is `known`.
+    pub(super) async fn open(flags: &ClusterFlags, known: Option<&Roots>) -> Result<Self, Failure> {
+        let Some(pinned) = &flags.access.root else {
+            let error = anyhow::anyhow!("the console verifies what it shows, so it needs the cluster's root");
+            return Err(Failure::usage_error(error).with_hint(
+                "pass --root FILE or use a profile; `quorate dev` prints the address of its own console",
+            ));
+        };
+        let Connection { client, urls, roots, signer } = flags.connect().await?;
+        let roots = match roots {
+            Some(roots) => roots,
+            None => {
+                OperatorClient::new(client.clone(), &urls, QUERY_TIMEOUT)
+                    .fetch_root_chain(read_root(pinned)?)
+                    .await
+            }
+        };
+        let epoch = |roots: &Roots| roots.newest_root().committee().epoch();
+        let roots = known.filter(|known| epoch(known) > epoch(&roots)).cloned().unwrap_or(roots);
+        let replicas = Replicas {
+            client,
+            urls: urls.iter().map(|url| url.trim_end_matches('/').to_owned()).collect(),
+            needed: roots.newest_root().committee().size().weak_quorum(),
+            straggler_wait: STRAGGLER_WAIT,
+            timeout: QUERY_TIMEOUT,
+        };
+        Ok(Self { replicas, roots, signer, opened_at: Instant::now() })
+    }
+
+    /// Checks that the console knows enough replicas for one of them to be honest.
+    pub(super) fn check_replica_count(&self) -> Result<(), Failure> {
+        let Replicas { urls, needed, .. } = &self.replicas;
+        (urls.len() >= *needed).then_some(()).ok_or_else(|| {
+            Failure::usage_error(anyhow::anyhow!(
+                "the console needs at least {needed} replicas to confirm anything, but knows {}",
+                urls.len()
+            ))
+            .with_hint("pass --replica for every replica")
+        })
+    }
+
+    /// Returns the operator whose key the console has.
+    pub(super) fn operator(&self) -> Option<&Operator> {
+        self.roots.newest_root().operators().find_by_key(self.signer.as_ref()?.public().id())
+    }
+
+    /// Returns a client for all replicas, whose calls share one deadline.
+    pub(super) fn cluster(&self, patience: Duration) -> ClusterConnection {
+        let urls = Vec::from_iter(self.replicas.urls.iter().cloned());
+        ClusterConnection::with_roots(
+            OperatorClient::new(self.replicas.client.clone(), &urls, patience),
+            self.roots.clone(),
+        )
+    }
+
+    async fn fetch_statuses(&self) -> Vec<ReplicaStatusResult> {
+        let cluster = self.roots.newest_root().committee().cluster();
+        let ask = |replica: ReplicaClient| async move {
+            let status = replica.status().await.map_err(|error| NoAnswer::new(error_chain(&error)))?;
+            (status.cluster == cluster)
+                .then_some(status)
+                .ok_or_else(|| NoAnswer::new("it belongs to another cluster than the pinned root"))
+        };
+        // The status of a large fleet takes longer than other answers.
+        let patient = Replicas { straggler_wait: 2 * STRAGGLER_WAIT, ..self.replicas.clone() };
+        let mut results = BTreeMap::from_iter(patient.gather(ask).await);
+        let line = |url: &String| ReplicaStatusResult {
+            url: url.clone(),
+            response: results
+                .remove(url)
+                .map_or_else(|| Err("no response in time".to_owned()), |it| it.map_err(|why| why.message)),
+        };
+        self.replicas.urls.iter().map(line).collect()
+    }
+}
+
+impl View {
+    async fn fetch(link: Arc<Link>, before: Option<&Self>) -> Self {
+        let (fetched_ms, fetched_at) = (wall_clock(), Instant::now());
+        let statuses = link.fetch_statuses().await;
+        let agreement = Agreement::new(&statuses, link.replicas.needed);
+        let configuration = before.and_then(|it| it.configuration.clone());
+        let mut view = Self {
+            link,
+            fetched_ms,
+            fetched_at,
+            statuses,
+            agreement,
+            configuration,
+            heads: None,
+            proposals: None,
+        };
+        let responding = view.responding();
+        view.heads = responding.fetch_heads().await;
+        if responding.replicas.urls.len() < responding.replicas.needed {
+            return view;
+        }
+        let (cluster, key) =
+            (responding.cluster(QUERY_TIMEOUT), view.agreement.as_ref().and_then(|it| it.configuration));
+        if let Some(key) = key.filter(|key| view.configuration.as_ref().is_none_or(|(known, _)| known != key))
+            && let Ok(served) =
+                cluster.await_policies(|it| (it.status.in_force, it.status.since_ms) == (key.1, key.2)).await
+            && let Ok(genesis) = served_genesis(&served)
+        {
+            view.configuration = Some((key, Arc::new(genesis)));
+        }
+        view.proposals = cluster.fetch_proposals().await.ok().map(|page| {
+            page.proposals
+                .into_iter()
+                .filter(|it| it.proposal.is_open() || it.proposal.holds_target())
+                .collect()
+        });
+        view
+    }
+
+    /// Returns a link to the replicas that sent their status, so that a page does not wait for one that is down.
+    pub(super) fn responding(&self) -> Link {
+        let mut link = Link::clone(&self.link);
+        link.replicas.urls =
+            self.statuses.iter().filter(|it| it.response.is_ok()).map(|it| it.url.clone()).collect();
+        link
+    }
+
+    pub(super) fn genesis(&self) -> Option<&Genesis> {
+        self.configuration.as_ref().map(|(_, genesis)| &**genesis)
+    }
+
+    /// Returns whether the replicas that agree most widely count fewer working replicas than a quorum.
+    pub(super) fn lacks_quorum(&self) -> bool {
+        self.agreement
+            .as_ref()
+            .is_some_and(|it| it.status.margin.as_ref().is_some_and(|margin| margin.failures < 0))
+    }
+
+    pub(super) fn is_outdated(&self) -> bool {
+        self.fetched_at.elapsed() > 2 * MAX_AGE
+    }
+
+    fn needs_new_link(&self) -> bool {
+        let epoch = self.link.roots.newest_root().committee().epoch();
+        let mut epochs = self.statuses.iter().filter_map(|it| Some(it.response.as_ref().ok()?.epoch));
+        let may_have_changed =
+            epochs.clone().count() < self.link.replicas.needed || epochs.any(|it| it > epoch);
+        self.link.opened_at.elapsed()
+            >= if may_have_changed { MIN_RECONNECT_INTERVAL } else { RECONNECT_INTERVAL }
+    }
+}
+
+impl Link {
+    async fn fetch_heads(&self) -> Option<VerifiedHeads> {
+        let ask = |replica: ReplicaClient| async move { replica.fetch_heads().await.map_err(NoAnswer::new) };
+        let answers = self.replicas.gather(ask).await;
+        let mut envelopes = Vec::from_iter(answers.into_iter().filter_map(|(_, heads)| heads.ok()).flatten());
+        let mut newest: BTreeMap<Shard, Certified<Head>> = BTreeMap::new();
+        while let Some(envelope) = envelopes.pop() {
+            let is_known =
+                newest.values().any(|it| it.envelope().unverified_body() == envelope.unverified_body());
+            if !is_known
+                && let Ok(head) =
+                    Certified::<Head>::verify_envelope(envelope, self.roots.newest_root().committee())
+                && newest
+                    .get(&head.document().shard)
+                    .is_none_or(|it| it.document().number < head.document().number)
+            {
+                newest.insert(head.document().shard, head);
+            }
+        }
+        let oldest = newest.values().min_by_key(|head| head.document().time)?;
+        let entries = newest.values().flat_map(|head| &head.document().targets);
+        Some(VerifiedHeads {
+            time: oldest.document().time,
+            signers: oldest.signers().len(),
+            entries: entries.map(|entry| (entry.target.clone(), entry.clone())).collect(),
+        })
+    }
+}
+
+impl Source {
+    pub(super) fn start(flags: ClusterFlags, link: Link) -> Self {
+        let (mut link, demand) = (Arc::new(link), Arc::new(Notify::new()));
+        let (sender, latest) = watch::channel((Arc::clone(&link), None));
+        let (acted_at, mut actions) = watch::channel(Instant::now());
+        let this = Self { acted_at, latest, demand: Arc::clone(&demand), flags: flags.clone() };
+        tokio::spawn(async move {
+            let mut view: Option<Arc<View>> = None;
+            while !sender.is_closed() {
+                demand.notified().await;
+                let started = Instant::now();
+                let mut fetched = View::fetch(Arc::clone(&link), view.as_deref()).await;
+                if fetched.needs_new_link() {
+                    let reopened = Link::open(&flags, Some(&link.roots)).await;
+                    link = Arc::new(
+                        reopened.unwrap_or_else(|_| Link { opened_at: Instant::now(), ..Link::clone(&link) }),
+                    );
+                    if link.roots.newest_root() != fetched.link.roots.newest_root() {
+                        fetched = View::fetch(Arc::clone(&link), Some(&fetched)).await;
+                    }
+                }
+                view = Some(Arc::new(fetched));
+                sender.send_replace((Arc::clone(&link), view.clone()));
+                drop(timeout((4 * started.elapsed()).clamp(MIN_PAUSE, MAX_PAUSE), actions.changed()).await);
+            }
+        });
+        this
+    }
+
+    /// Returns the newest link and view at once, and starts fetching the next view.
+    pub(super) fn latest(&self) -> (Arc<Link>, Option<Arc<View>>) {
+        self.demand.notify_one();
+        self.latest.borrow().clone()
+    }
+
+    /// Returns the link to sign with. The newest view may be from before an epoch change.
+    pub(super) async fn link_for_signing(&self) -> Arc<Link> {
+        let link = self.latest().0;
+        let cluster = link.cluster(EPOCH_CHECK_TIMEOUT);
+        if cluster.client.fetch_root_chain(cluster.root.clone()).await.earlier_roots().is_empty() {
+            return link;
+        }
+        Link::open(&self.flags, Some(&link.roots)).await.map_or(link, Arc::new)
+    }
+
+    /// Makes the next pages wait for a view that shows the effect of a request.
+    pub(super) fn record_action(&self) {
+        self.acted_at.send_replace(Instant::now());
+        self.demand.notify_one();
+    }
+
+    /// Like [`Self::latest`], but first waits briefly if the view is missing, old, or from before the last action.
+    pub(super) async fn fresh(&self) -> (Arc<Link>, Option<Arc<View>>) {
+        let (mut changes, acted_at) = (self.latest.clone(), *self.acted_at.borrow());
+        let is_fresh = |view: &Arc<View>| view.fetched_at >= acted_at && view.fetched_at.elapsed() <= MAX_AGE;
+        self.demand.notify_one();
+        let _ = timeout(FRESH_VIEW_WAIT, changes.wait_for(|(_, view)| view.as_ref().is_some_and(is_fresh)))
+            .await
+            .is_ok();
+        self.latest()
+    }
+}
