@@ -1,0 +1,130 @@
+//! The committee: replicas, owners, the fault margin, links, standing, evidence and epochs.
+
+use axum::response::Response;
+use maud::{Markup, html};
+
+use crate::console::{
+    agreement::Agreement,
+    context::{Context, Page},
+    parts::{Trust, card, empty, prose},
+    source::View,
+};
+use quorate_api::status::StatusSnapshot;
+use quorate_html::{Tone, badge, date, table};
+use quorate_knowledge::conduct::comma_separated;
+
+pub(crate) async fn show(context: Context) -> Response {
+    let build = || {
+        let view = context.view()?;
+        let agreement = view.agreement.as_ref();
+        let content = html! {
+            h1 { "Committee" }
+            @if let Some((agreement, margin)) = agreement.and_then(|it| Some((it, it.status.margin.as_ref()?))) {
+                @let tone = match margin.failures.min(margin.liars) { ..0 => Tone::Bad, 0 => Tone::Warning, 1.. => Tone::Good };
+                p.notice.(tone.class()) { "Margin: " (margin) " " (context.trust(agreement.margin_shared_by)) }
+            }
+            (members(&context, agreement))
+            (card("What each replica reports", &html! { span.trust.claimed { "each row is one replica's claim" } }, &claims(view)))
+            div.columns { (evidence(agreement)) (epochs(&context)) }
+        };
+        Ok(Page::new("Committee", content))
+    };
+    context.respond("committee", build())
+}
+
+fn members(context: &Context, agreement: Option<&Agreement>) -> Markup {
+    let root = context.link.roots.newest_root();
+    let conduct = agreement.and_then(|it| it.status.conduct.as_ref());
+    let rows = html! { @for (index, replica) in root.committee().size().indices().zip(&root.root().replicas) { tr {
+        td { strong { (index) } }
+        td.fit { (replica.owner) }
+        td.fit { code { (format!("{:.12}", replica.keyid.to_string())) } }
+        @match conduct.and_then(|it| Some((it.replicas.iter().find(|it| it.replica == index)?, it.settings.respond))) {
+            Some((summary, respond)) => {
+                td.number { (summary.standing) }
+                td.wide {
+                    @if summary.patterns.is_empty() && summary.responses.is_empty() { (badge(Tone::Good, "no faults seen")) }
+                    @if !summary.patterns.is_empty() { (badge(Tone::Warning, &comma_separated(summary.patterns.iter().map(|it| it.pattern)))) " " }
+                    @if !summary.responses.is_empty() { (summary.format_responses(respond)) }
+                }
+            },
+            None => td.muted colspan="2" { "not known" },
+        }
+    } } };
+    let marks = html! {
+        (Trust::Verified)
+        @if let Some((agreement, conduct)) = agreement.zip(conduct) {
+            span.muted { "Threat level " (conduct.threat.level) ". Standing and conduct:" } (context.trust(agreement.conduct_shared_by))
+        }
+    };
+    let operators = root.operators().iter().map(|(_, it)| format!("{} ({})", it.name, it.owner));
+    let content = html! {
+        (table(&["Replica", "Owner", "Key", "Standing", "Conduct"], &rows))
+        p.muted {
+            "A plan needs " (root.committee().size().quorum()) " replicas, and a new root " (root.root().owner_threshold) " of "
+            (root.root().owners.len()) " owners. Operators: " (comma_separated(std::collections::BTreeSet::from_iter(operators))) "."
+        }
+    };
+    card("Replicas", &marks, &content)
+}
+
+fn claims(view: &View) -> Markup {
+    let links = |status: &StatusSnapshot| {
+        html! { @for peer in status.peers.iter().take(16) {
+            @match (peer.connected, peer.not_voting) {
+                (false, _) => (badge(Tone::Bad, &format!("{} down", peer.replica))),
+                (true, true) => (badge(Tone::Warning, &format!("{} not voting", peer.replica))),
+                (true, false) => (badge(Tone::Good, &peer.replica)),
+            }
+            " "
+        } }
+    };
+    let rows = html! { @for line in &view.statuses { tr {
+        td.fit { (line.url) }
+        @match &line.response {
+            Ok(status) => {
+                td { (status.replica) }
+                td {
+                    @if status.is_ready() { (badge(Tone::Good, "ready")) } @else { (badge(Tone::Bad, "not ready")) }
+                    @for reason in status.not_ready.iter().take(3) { small { (reason.detail) } }
+                }
+                td.number { (status.height) }
+                td.wide { (links(status)) }
+                td.fit { (status.store.state.as_str()) }
+                td.fit { (status.version) }
+            },
+            Err(why) => { td {} td colspan="5" { (badge(Tone::Bad, "no answer")) small { (why) } } },
+        }
+    } } };
+    table(&["Address", "Name", "Status", "Height", "Links", "Database", "Version"], &rows)
+}
+
+fn evidence(agreement: Option<&Agreement>) -> Markup {
+    let content = match agreement.map(|it| &it.status.evidence[..]) {
+        None => empty("No replica answers."),
+        Some([]) => empty("No replica has been proven to break a rule."),
+        Some(proofs) => html! {
+            ul.list { @for proof in proofs { li {
+                (badge(Tone::Bad, &proof.replica)) " " (proof.kind.as_str()) ": " (proof.about)
+                small { code { (proof.digest) } }
+            } } }
+            p.muted { (prose("The replicas list these proofs. `quorate evidence` verifies them.")) }
+        },
+    };
+    card("Evidence", &html! {}, &content)
+}
+
+fn epochs(context: &Context) -> Markup {
+    let roots = Vec::from_iter(context.link.roots.iter());
+    let rows = html! { @for root in roots.iter().rev().take(20) { tr {
+        td.number { (root.root().epoch) }
+        td.number { (root.root().replicas.len()) }
+        td.fit { (root.root().protocol.name()) @if root.root().recovery.is_some() { ", recovered" } }
+        td { @if root.root().not_after.as_millis() < 1 << 47 { (date(root.root().not_after)) } @else { "never" } }
+    } } };
+    card(
+        "Epochs",
+        &html! { (Trust::Verified) },
+        &table(&["Epoch", "Replicas", "Protocol", "Root expires"], &rows),
+    )
+}

@@ -1,0 +1,213 @@
+//! The pages of one target and of one policy: the chart, `why` and the history.
+
+use axum::{
+    extract::{Query, rejection::QueryRejection},
+    response::Response,
+};
+use maud::{Markup, html};
+use serde::Deserialize;
+
+use super::{
+    lists::{PolicyStates, target_state, target_trust},
+    missing, parameters,
+    timeline::{Span, timeline},
+};
+use crate::{
+    Failure,
+    common::text::mode_name,
+    console::{
+        context::{Context, Loaded, Page},
+        history::History,
+        parts::{Trust, address, card, empty, named_link, notice, or_failure, plan_address, prose},
+    },
+    inspect::why::{WhyLine, fetch_all, merge},
+};
+use quorate_api::status::TargetStatus;
+use quorate_documents::policy::{Policy, Target};
+use quorate_explain::{
+    Explanation, PolicyThresholds, Step, StepState,
+    text::{describe_limits, describe_stop_details, format_date, format_duration},
+};
+use quorate_html::{Tone, badge, date};
+use quorate_types::{CycleNumber, TargetId};
+
+const MAX_ENTRIES: usize = 30;
+const MAX_REASONS: usize = 20;
+
+#[derive(Deserialize)]
+pub(crate) struct DetailQuery {
+    name: String,
+    #[serde(default)]
+    span: Span,
+}
+
+type Parameters = Result<Query<DetailQuery>, QueryRejection>;
+
+pub(crate) async fn target(context: Context, query: Parameters) -> Response {
+    context.respond("targets", build_target(&context, query).await)
+}
+
+pub(crate) async fn policy(context: Context, query: Parameters) -> Response {
+    context.respond("policies", build_policy(&context, query).await)
+}
+
+async fn build_target(context: &Context, query: Parameters) -> Result<Page, Box<Page>> {
+    let (query, loaded) = (parameters(query)?, context.loaded()?);
+    let id = TargetId::new(&query.name).ok();
+    let found = id.and_then(|id| loaded.genesis.target(&id).zip(loaded.agreement.target(&id)));
+    let (target, (row, _)) =
+        found.ok_or_else(|| missing(&format!("No target is named {:?}.", query.name)))?;
+    let acts_on_it =
+        |policy: &&Policy| policy.action.as_ref().is_some_and(|action| action.target == target.id);
+    let policies = Vec::from_iter(loaded.genesis.policies.iter().filter(acts_on_it));
+    let (tone, state) = target_state(row);
+    let content = html! {
+        div.heading { h1 { (target.id) } (badge(tone, state)) (target_trust(context, loaded, row)) (buttons(context, row)) }
+        (restrictions(loaded, row))
+        (sections(context, ("target", &query), &policies, Some(row), &target_facts(loaded, target, row)).await)
+    };
+    Ok(Page::new(&query.name, content))
+}
+
+async fn build_policy(context: &Context, query: Parameters) -> Result<Page, Box<Page>> {
+    let (query, loaded) = (parameters(query)?, context.loaded()?);
+    let Some(policy) = loaded.genesis.policy(&query.name) else {
+        if loaded.genesis.declarations().all(|(declared, _)| declared.name != query.name) {
+            return Err(missing(&format!("No policy is named {:?}. It may have been removed.", query.name)));
+        }
+        let instances = address("policies", &[("q", &format!("{}@", query.name))]);
+        let content = html! { h1 { (query.name) } p { "This policy has " a href=(instances) { "one instance for each of its targets" } "." } };
+        return Ok(Page::new(&query.name, content));
+    };
+    let row =
+        policy.action.as_ref().and_then(|action| loaded.agreement.target(&action.target)).map(|(row, _)| row);
+    let (states, described) = (PolicyStates::new(loaded), PolicyThresholds::from_policy(policy));
+    let (tone, state) = states.state(policy);
+    let facts = html! { dl.facts {
+        dt { "Reads" } dd { (described.indicator) }
+        dt { "Condition" } dd { (described.condition) }
+        dt { "Mode" } dd { (states.mode(policy)) }
+        @if let Some(action) = &policy.action {
+            dt { "Target" } dd { (named_link("target", action.target.as_str())) }
+            dt { "Cooldown" } dd { (format_duration(action.cooldown)) }
+        }
+        @if let Some(record) = row.and_then(|row| row.records.iter().find(|it| it.policy == policy.name)) {
+            dt { "Effects" } dd { (record.better) " better, " (record.worse) " worse, " (record.inconclusive) " inconclusive" }
+        }
+    } };
+    let content = html! {
+        div.heading { h1 { (policy.name) } (badge(tone, state)) @if let Some(row) = row { (buttons(context, row)) } }
+        @if let Some(row) = row { (restrictions(loaded, row)) }
+        (sections(context, ("policy", &query), &[policy], row, &facts).await)
+    };
+    Ok(Page::new(&query.name, content))
+}
+
+/// Returns the sections that both pages have. `kind` is `target` or `policy`.
+async fn sections(
+    context: &Context,
+    (kind, DetailQuery { name, span }): (&'static str, &DetailQuery),
+    policies: &[&Policy],
+    row: Option<&TargetStatus>,
+    facts: &Markup,
+) -> Markup {
+    let filter = [(kind, name.clone())];
+    let (chart, reasons, history) = tokio::join!(
+        timeline(context, policies, row, *span),
+        reasons(context, name, policies),
+        History::fetch(context, &filter, MAX_ENTRIES)
+    );
+    let spans = html! { div.actions { @for it in Span::ALL {
+        a.button.small href=(address(kind, &[("name", name), ("span", it.name())])) aria-current=[(it == *span).then_some("true")] { (it.name()) }
+    } } };
+    html! {
+        (card("Timeline", &spans, &chart))
+        div.columns {
+            (card("Why", &html! {}, &or_failure(reasons.as_ref().map(Markup::clone))))
+            (card("Details", &html! {}, facts))
+        }
+        (card("History", &html! {}, &or_failure(history.as_ref().map(|it| it.table(MAX_ENTRIES, "Nothing has happened yet.")))))
+    }
+}
+
+pub(super) fn buttons(context: &Context, row: &TargetStatus) -> Markup {
+    let link = |action: &str| address("confirm", &[("action", action), ("target", row.target.as_str())]);
+    let may_resume = !row.stopped_by.is_empty() || row.contested.is_some() || row.backoff_until_ms.is_some();
+    html! { @if context.operator().is_some() { div.actions {
+        @if row.awaits.is_some() { a.button href={ (link("plan")) "&digest=" (row.plan) } { "Review plan " (row.seq) } }
+        @if may_resume { a.button href=(link("resume")) { "Resume" } }
+        a.button.bad href=(link("stop")) { "Stop target" }
+    } } }
+}
+
+/// Returns a notice for each stop and proposal of a target.
+fn restrictions(loaded: Loaded<'_>, row: &TargetStatus) -> Markup {
+    let proposals = loaded
+        .view
+        .proposals
+        .iter()
+        .flatten()
+        .map(|it| &it.proposal)
+        .filter(|it| it.change.target == row.target);
+    html! {
+        @for stop in &row.stopped_by {
+            (notice(Tone::Bad, &html! {
+                "Stopped by " (stop.operator)
+                @if let Some(since) = stop.since_ms { " since " (date(since)) }
+                (describe_stop_details(stop.until_ms, stop.reason.as_deref()))
+            }))
+        }
+        @for proposal in proposals { (notice(Tone::Active, &html! { (proposal) " (" (proposal.change) ")" })) }
+    }
+}
+
+fn target_facts(loaded: Loaded<'_>, target: &Target, row: &TargetStatus) -> Markup {
+    let heads = loaded.view.heads.as_ref();
+    html! { dl.facts {
+        dt { "State" } dd { @if let Some(state) = row.state { (state) } @else { "not reported by an agent" } }
+        dt { "Limits" } dd { (describe_limits(&target.kind.limits())) }
+        dt { "Pace" } dd { "at most " (target.plans_per_hour) " plans an hour, at least " (format_duration(target.cooldown)) " apart" }
+        dt { "Owner" } dd { (target.owner) }
+        dt { "Newest plan" } dd {
+            @if row.seq == CycleNumber::ZERO { "none" } @else { a href=(plan_address(target.id.as_str(), row.seq)) { "plan " (row.seq) } }
+        }
+        @if let Some((heads, entry)) = heads.and_then(|heads| Some((heads, heads.entries.get(&target.id)?))) {
+            dt { "Plan's mode" } dd { (mode_name(entry.mode)) " " (Trust::Verified) small { "in the head of " (date(heads.time)) } }
+        }
+    } }
+}
+
+async fn reasons(context: &Context, name: &str, policies: &[&Policy]) -> Result<Markup, Failure> {
+    let ask = |replica| fetch_all(replica, name.to_owned(), None);
+    let answers = context.responding().replicas.ask_all(ask, std::collections::BTreeMap::is_empty).await?;
+    let mut lines = merge(&answers, None);
+    // A replica could invent policies, and a policy may have the name of a target.
+    lines.retain(|line| policies.iter().any(|policy| policy.name == line.explanation.policy));
+    Ok(html! {
+        @if lines.is_empty() { (empty("No policy acts on this target.")) }
+        @for (index, line) in lines.iter().take(MAX_REASONS).enumerate() { (reason(context, line, index == 0 || lines.len() <= 2)) }
+        @if lines.len() > MAX_REASONS { p.muted { (prose("`quorate why` lists the others.")) } }
+    })
+}
+
+fn reason(context: &Context, line: &WhyLine<'_>, has_steps: bool) -> Markup {
+    let Explanation { policy, summary, until_ms, next, steps, .. } = line.explanation;
+    let tone = |state: StepState| match state {
+        StepState::Blocked => Tone::Bad,
+        StepState::Waiting => Tone::Active,
+        StepState::Quiet => Tone::Quiet,
+        StepState::Ok => Tone::Good,
+    };
+    html! { div.reason {
+        header {
+            h3 { (named_link("policy", policy)) ": " (summary) @if let Some(until) = until_ms { ", until " (format_date(*until)) } }
+            (context.trust(line.confirmed_by))
+        }
+        @if has_steps { table.steps { @for Step { link, state, detail } in steps { tr {
+            td.fit { (badge(tone(*state), state.into())) }
+            td.fit.muted { (<&str>::from(link).replace('_', " ")) }
+            td { (detail) }
+        } } } }
+        @if let Some(next) = next { p { "Next: " (prose(next)) } }
+    } }
+}

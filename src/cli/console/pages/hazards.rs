@@ -1,0 +1,46 @@
+//! The newest races and deadlocks, each as a timeline of its runs.
+
+use axum::response::Response;
+use maud::html;
+
+use crate::{
+    common::replicas::fetch_page_up_to,
+    console::{
+        context::{Context, Page},
+        parts::{empty, or_failure},
+    },
+};
+use quorate_api::{charts::HazardsPage, client::ReplicaClient, routes};
+use quorate_html::hazard::hazard_card;
+use quorate_lineage::Hazard;
+
+/// The number of hazards that are taken from each replica, and that are shown.
+const MAX_HAZARDS: usize = 100;
+const MAX_PAGE_BYTES: usize = 8 * 1024 * 1024;
+/// The longest timeline that is shown. An honest replica's are shorter.
+const MAX_TIMELINE_ENTRIES: usize = 1000;
+
+pub(crate) async fn show(context: Context) -> Response {
+    let ask = |replica: ReplicaClient| async move {
+        fetch_page_up_to::<HazardsPage>(&replica, routes::HAZARDS, MAX_PAGE_BYTES).await
+    };
+    let answers = context.responding().replicas.ask_all(ask, |page| page.hazards.is_empty()).await;
+    let list = answers.as_ref().map(|answers| {
+        let pages = Vec::from_iter(answers.by_url.iter().map(|(_, page)| &page.hazards[..page.hazards.len().min(MAX_HAZARDS)]));
+        let mut hazards: Vec<(&Hazard, usize)> = Vec::new();
+        for hazard in pages.iter().copied().flatten().filter(|it| it.timeline.len() <= MAX_TIMELINE_ENTRIES) {
+            if hazards.iter().all(|(known, _)| *known != hazard) {
+                hazards.push((hazard, pages.iter().filter(|page| page.contains(hazard)).count()));
+            }
+        }
+        // Claims come last, so that one replica cannot push confirmed hazards out of view.
+        hazards.sort_by_key(|(it, count)| (*count < answers.needed, std::cmp::Reverse(it.timeline.last().map(|last| last.at_ms))));
+        html! {
+            @if hazards.is_empty() { section.card {
+                (empty("No races or deadlocks since the replicas started. They are found in OpenLineage events, which docs/hazards.md shows how to send."))
+            } }
+            @for (hazard, count) in hazards.iter().take(MAX_HAZARDS) { (hazard_card(hazard, &html! { (context.trust(*count)) })) }
+        }
+    });
+    context.respond("hazards", Ok(Page::new("Hazards", html! { h1 { "Hazards" } (or_failure(list)) })))
+}

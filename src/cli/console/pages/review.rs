@@ -1,0 +1,42 @@
+//! The page of everything that waits for operators.
+
+use axum::{
+    extract::{Query, rejection::QueryRejection},
+    response::Response,
+};
+use maud::html;
+use serde::Deserialize;
+
+use super::parameters;
+use crate::console::{
+    context::{Context, Page},
+    parts::{card, empty, notice, paged},
+    waiting::{Waiting, all_items, review_table},
+};
+use quorate_html::Tone;
+
+#[derive(Deserialize)]
+pub(crate) struct ReviewQuery {
+    #[serde(default)]
+    page: usize,
+}
+
+pub(crate) async fn show(context: Context, query: Result<Query<ReviewQuery>, QueryRejection>) -> Response {
+    let build = || {
+        let (query, loaded) = (parameters(query)?, context.loaded()?);
+        let (mine, others): (Vec<_>, Vec<_>) =
+            all_items(loaded, context.operator()).into_iter().partition(|it| it.needs_me);
+        let list = |items: &[Waiting]| {
+            let (shown, links) = paged(items, query.page, "review", &[]);
+            html! { @if items.is_empty() { (empty("Nothing needs a signature.")) } @else { (review_table(&context, shown)) (links) } }
+        };
+        let content = html! {
+            h1 { "Review" }
+            @if loaded.view.proposals.is_none() { (notice(Tone::Warning, &html! { "Too few replicas agree on the proposals, so none are listed." })) }
+            (card(if context.operator().is_some() { "Waiting for you" } else { "Waiting for operators" }, &html! {}, &list(&mine)))
+            @if !others.is_empty() { (card("Waiting for others", &html! {}, &list(&others))) }
+        };
+        Ok(Page::new("Review", content))
+    };
+    context.respond("review", build())
+}

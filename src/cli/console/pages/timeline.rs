@@ -1,0 +1,284 @@
+//! The chart of a target or a policy: readings against their thresholds, the target's state, and events.
+//!
+//! Invariant: if enough replicas answer, only what enough of them agree on is drawn.
+
+use maud::{Markup, html};
+use serde::Deserialize;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
+
+use crate::{
+    Failure,
+    common::replicas::{fetch_page_up_to, most_frequent, with_query},
+    console::{
+        context::Context,
+        history::History,
+        parts::{Trust, named_link, or_failure, plan_address},
+    },
+};
+use quorate_api::{
+    charts::{ReadingPoint, ReadingsPage, ThresholdPeriod},
+    client::ReplicaClient,
+    on_call::MAX_ITEMS_PER_PAGE,
+    routes,
+    status::TargetStatus,
+};
+use quorate_documents::{plan::DesiredState, policy::Policy};
+use quorate_explain::{HistoryEntry, HistoryKind, PolicyThresholds};
+use quorate_html::chart::{Chart, Mark, MarkKind, Panel, Plot, Point, Threshold};
+use quorate_types::{Millis, UnixMillis};
+
+/// The number of points that a chart aims for.
+const POINTS: u64 = 900;
+const MAX_PAGE_BYTES: usize = 1024 * 1024;
+/// The number of versions of a condition that an honest replica returns at most.
+const MAX_THRESHOLDS: usize = 100;
+/// The number of a target's policies whose readings are drawn.
+const MAX_POLICIES: usize = 4;
+
+/// The length of the period that a chart shows.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+pub(super) enum Span {
+    #[serde(rename = "15m")]
+    Minutes,
+    #[default]
+    #[serde(rename = "1h")]
+    Hour,
+    #[serde(rename = "6h")]
+    Hours,
+    #[serde(rename = "24h")]
+    Day,
+}
+
+impl Span {
+    pub(super) const ALL: [Self; 4] = [Self::Minutes, Self::Hour, Self::Hours, Self::Day];
+
+    pub(super) const fn name(self) -> &'static str {
+        ["15m", "1h", "6h", "24h"][self as usize]
+    }
+
+    const fn length(self) -> Millis {
+        Millis::from_secs([900, 3600, 21_600, 86_400][self as usize])
+    }
+}
+
+/// Returns the chart of these policies and of their target.
+pub(super) async fn timeline(
+    context: &Context,
+    policies: &[&Policy],
+    row: Option<&TargetStatus>,
+    span: Span,
+) -> Markup {
+    let Ok(loaded) = context.loaded() else { return html! {} };
+    let window = loaded.genesis.parameters.window.as_millis();
+    let step = (span.length().as_millis() / POINTS).div_ceil(window).max(1) * window;
+    let end = loaded.view.fetched_ms.max(quorate_runtime::clock::wall_clock());
+    // Whole steps give the same points in every request.
+    let period = UnixMillis::new(end.minus(span.length()).as_millis() / step * step)..end;
+    let subject = row.map_or_else(
+        || ("policy", policies.first().map(|it| it.name.clone()).unwrap_or_default()),
+        |row| ("target", row.target.to_string()),
+    );
+    let filter = [subject, ("since", period.start.as_millis().to_string())];
+    let readings = async {
+        let mut panels = Vec::new();
+        for policy in policies.iter().take(MAX_POLICIES) {
+            panels.push(reading_panel(context, policy, &period, step).await);
+        }
+        panels
+    };
+    let (panels, history) = tokio::join!(readings, History::fetch(context, &filter, MAX_ITEMS_PER_PAGE - 1));
+    let failure = panels
+        .iter()
+        .find_map(|it| it.as_ref().err())
+        .or(history.as_ref().err())
+        .map(|it| or_failure(Err(it)));
+    let mut panels = Vec::from_iter(panels.into_iter().flatten());
+    let entries = Vec::from_iter(history.iter().flat_map(History::confirmed));
+    let start = fit_start(&panels, entries.first().map(|it| it.time_ms), &period, step);
+    let has_more = history.as_ref().is_ok_and(|it| it.has_more);
+    if let Some(row) = row {
+        let is_known_from_start = history.as_ref().is_ok_and(History::is_complete);
+        let caption = html! { "State of " (named_link("target", row.target.as_str())) span.muted { " as its agent reported it" } };
+        panels.push(Panel {
+            caption,
+            plot: Plot::States(states(&entries, row, is_known_from_start.then_some(start), end)),
+        });
+    }
+    let is_shown = |entry: &&&HistoryEntry| {
+        entry.kind != HistoryKind::Finding
+            || policies.iter().any(|policy| entry.policies.contains(&policy.name))
+    };
+    let marks = entries.iter().filter(is_shown).filter_map(|entry| mark(entry)).collect();
+    html! {
+        @if let Some(failure) = failure { (failure) }
+        (Chart { period: start..end, panels, marks }.render())
+        @if has_more { p.muted { "Only the newest events of this period are marked." } }
+        @if policies.len() > MAX_POLICIES { p.muted { "The other policies of this target have charts on their own pages." } }
+    }
+}
+
+/// Returns where the time axis starts. A young cluster has less to show than the whole period.
+fn fit_start(
+    panels: &[Panel],
+    first_event: Option<UnixMillis>,
+    period: &Range<UnixMillis>,
+    step: u64,
+) -> UnixMillis {
+    let first_point = |panel: &Panel| match &panel.plot {
+        Plot::Readings(points, _) => points.first().map(|it| it.at),
+        Plot::States(_) => None,
+    };
+    let start = panels.iter().filter_map(first_point).chain(first_event).min().unwrap_or(period.start);
+    start.min(period.end.minus(Millis::new(12 * step)))
+}
+
+async fn reading_panel(
+    context: &Context,
+    policy: &Policy,
+    period: &Range<UnixMillis>,
+    step: u64,
+) -> Result<Panel, Failure> {
+    let times = [("since", period.start.as_millis()), ("until", period.end.as_millis()), ("step", step)];
+    let query = times.map(|(key, value)| (key, Some(value.to_string())));
+    let path = with_query(routes::READINGS, &[&query[..], &[("policy", Some(policy.name.clone()))]].concat());
+    let ask = |replica: ReplicaClient| {
+        let path = path.clone();
+        async move { fetch_page_up_to::<ReadingsPage>(&replica, &path, MAX_PAGE_BYTES).await }
+    };
+    let answers = context.responding().replicas.ask_all(ask, |page| page.points.is_empty()).await?;
+    let (pages, least) = (
+        Vec::from_iter(answers.by_url.iter().map(|(_, page)| page)),
+        answers.needed.min(answers.by_url.len()),
+    );
+    let (points, shared_by) = agreed_points(&pages, least);
+    let thresholds = agreed_thresholds(&pages, least, period.end);
+    let trust: Trust = context.trust(shared_by);
+    let point = |it: &ReadingPoint| Point {
+        at: it.at_ms,
+        low: it.low.unwrap_or(f64::NEG_INFINITY),
+        median: it.median,
+        high: it.high.unwrap_or(f64::INFINITY),
+    };
+    let threshold = |(period, it): (Range<UnixMillis>, &ThresholdPeriod)| {
+        Some(Threshold { period, starts_at: it.starts_at?, ends_at: it.ends_at? })
+    };
+    let indicator = PolicyThresholds::from_policy(policy).indicator;
+    let has_changed = thresholds.iter().any(|(_, it)| it.indicator != indicator);
+    let caption = html! {
+        (named_link("policy", &policy.name)) span.muted { " " (indicator) @if has_changed { " (it read something else earlier in this period)" } }
+        @if !points.is_empty() { " " (trust) }
+    };
+    let plot = Plot::Readings(
+        points.into_iter().map(point).collect(),
+        thresholds.into_iter().filter_map(threshold).collect(),
+    );
+    Ok(Panel { caption, plot })
+}
+
+/// Returns the points that at least `least` replicas have, and the number that share the least shared one.
+fn agreed_points<'a>(pages: &[&'a ReadingsPage], least: usize) -> (Vec<&'a ReadingPoint>, usize) {
+    let mut by_time = BTreeMap::<_, Vec<&ReadingPoint>>::new();
+    for page in pages {
+        for (at, point) in BTreeMap::from_iter(page.points.iter().map(|it| (it.at_ms, it))) {
+            by_time.entry(at).or_default().push(point);
+        }
+    }
+    let chosen = by_time.values().filter_map(|versions| most_frequent(versions, |it| *it));
+    let (points, counts): (Vec<_>, Vec<_>) =
+        chosen.filter(|(_, count)| *count >= least).map(|(it, count)| (*it, count)).unzip();
+    (points, counts.into_iter().min().unwrap_or(0))
+}
+
+/// Returns the conditions that at least `least` replicas have for each time. The ends of their own periods differ,
+/// because each replica starts recording at another time.
+fn agreed_thresholds<'a>(
+    pages: &[&'a ReadingsPage],
+    least: usize,
+    end: UnixMillis,
+) -> Vec<(Range<UnixMillis>, &'a ThresholdPeriod)> {
+    let periods = |page: &&'a ReadingsPage| page.thresholds.iter().take(MAX_THRESHOLDS);
+    let content = |it: &'a ThresholdPeriod| (&it.indicator, it.starts_at, it.ends_at);
+    let times = pages.iter().flat_map(periods).flat_map(|it| [it.since_ms, it.until_ms.unwrap_or(end)]);
+    let mut agreed: Vec<(Range<UnixMillis>, &ThresholdPeriod)> = Vec::new();
+    for pair in Vec::from_iter(BTreeSet::from_iter(times.map(|at| at.min(end)))).windows(2) {
+        let covers = |it: &&ThresholdPeriod| (it.since_ms..it.until_ms.unwrap_or(end)).contains(&pair[0]);
+        let versions = Vec::from_iter(pages.iter().filter_map(|page| periods(page).find(covers)));
+        let Some((chosen, _)) =
+            most_frequent(&versions, |it| content(it)).filter(|(_, count)| *count >= least)
+        else {
+            continue;
+        };
+        match agreed
+            .last_mut()
+            .filter(|(period, last)| period.end == pair[0] && content(last) == content(chosen))
+        {
+            Some((period, _)) => period.end = pair[1],
+            None => agreed.push((pair[0]..pair[1], chosen)),
+        }
+    }
+    agreed
+}
+
+/// Returns the states that an agent reported. The time before the first report is drawn only from `known_from`.
+fn states(
+    entries: &[&HistoryEntry],
+    row: &TargetStatus,
+    known_from: Option<UnixMillis>,
+    end: UnixMillis,
+) -> Vec<(UnixMillis, DesiredState)> {
+    // An entry without states is from an earlier release, so nothing is known about the time before it.
+    let may_change = |entry: &&&HistoryEntry| {
+        matches!(entry.kind, HistoryKind::Receipt | HistoryKind::ManualChange)
+            && (entry.states.is_some() || entry.outcome.as_deref() != Some("refused"))
+    };
+    let changes = Vec::from_iter(entries.iter().filter(may_change));
+    let first = changes.first().map_or(row.state, |entry| entry.states.map(|(before, _)| before));
+    let later = changes.iter().filter_map(|entry| Some((entry.time_ms, entry.states?.1)));
+    known_from
+        .zip(first)
+        .into_iter()
+        .chain(later)
+        .chain(row.state.filter(|_| changes.is_empty()).map(|state| (end, state)))
+        .collect()
+}
+
+fn mark(entry: &HistoryEntry) -> Option<Mark> {
+    let kind = match (entry.kind, entry.outcome.as_deref()) {
+        (HistoryKind::Finding, Some("started")) => MarkKind::Finding,
+        (HistoryKind::Plan, _) => MarkKind::Plan,
+        (HistoryKind::ManualChange, _) | (HistoryKind::Receipt, Some("overridden")) => MarkKind::ManualChange,
+        (HistoryKind::PolicyChange, _) => MarkKind::PolicyChange,
+        (HistoryKind::Stop, _) => MarkKind::Stop,
+        (HistoryKind::Resume, _) => MarkKind::Resume,
+        _ => return None,
+    };
+    let link = entry.targets.first().zip(entry.plan).map(|(target, seq)| plan_address(target, seq));
+    Some(Mark { at: entry.time_ms, kind, text: format!("{}: {}", entry.who, entry.what), link })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ReadingsPage, ThresholdPeriod, UnixMillis, agreed_thresholds};
+
+    #[test]
+    fn a_threshold_is_drawn_from_the_time_at_which_enough_replicas_have_it() {
+        let page = |(since, value): (u64, f64)| {
+            let (since_ms, indicator, condition) = (UnixMillis::new(since), String::new(), String::new());
+            let period = ThresholdPeriod {
+                since_ms,
+                until_ms: None,
+                indicator,
+                condition,
+                starts_at: Some(value),
+                ends_at: None,
+            };
+            ReadingsPage { points: Vec::new(), thresholds: vec![period; 3] }
+        };
+        let pages = [(10, 20.0), (20, 20.0), (30, 20.0), (0, 777.0)].map(page);
+        let agreed = agreed_thresholds(&pages.each_ref(), 2, UnixMillis::new(50));
+        assert_eq!(agreed, [(UnixMillis::new(20)..UnixMillis::new(50), &pages[1].thresholds[0])]);
+    }
+}
