@@ -1,0 +1,227 @@
+//! The confirmation page, and the signing that follows it.
+//!
+//! The form carries a digest of what the page showed and of the requests that it offered. Signing builds the page again
+//! from what the replicas confirm now. Invariant: if that digest differs, nothing is signed.
+
+mod offers;
+
+use axum::{
+    Form,
+    extract::{
+        Query,
+        rejection::{FormRejection, QueryRejection},
+    },
+    http::StatusCode,
+    response::Response,
+};
+use maud::{Markup, html};
+use serde::Deserialize;
+use std::time::Duration;
+
+use self::offers::{Offer, Subject};
+use super::{
+    context::{Context, Page},
+    pages::parameters,
+    parts::{notice, prose},
+};
+use crate::{
+    ExitCode, Failure,
+    common::{
+        operator::{OperatorSession, RequestCommittedEvent, is_unknown_request},
+        text::parse_reason,
+        time::parse_duration,
+    },
+};
+use quorate_html::Tone;
+use quorate_knowledge::operator_request::{OperatorAction, StopMode};
+use quorate_types::Digest;
+
+/// The time limit for a signed request to be committed, and for the whole answer. The server ends a request after 20 s.
+const SIGNING_TIMEOUT: Duration = Duration::from_secs(12);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(18);
+const UNKNOWN_OUTCOME: &str = "Do not rely on this request. It needs a quorum of replicas, and may or may not be committed \
+    later. Check the committee and the history before you try again.";
+/// The number of lines of a result that are shown.
+const MAX_RESULT_LINES: usize = 12;
+
+/// What the operator entered and chose.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Confirmation {
+    shown: Option<Digest>,
+    choice: String,
+    reason: String,
+    lasts: String,
+    revoke: bool,
+}
+
+pub(super) async fn show(context: Context, subject: Result<Query<Subject>, QueryRejection>) -> Response {
+    let build = async {
+        let offer = Offer::build(&context, &parameters(subject)?).await.map_err(|it| cannot_show(&it))?;
+        Ok(form(&context, &offer, &Confirmation::default(), &html! {}))
+    };
+    respond(&context, build.await)
+}
+
+pub(super) async fn sign(
+    mut context: Context,
+    subject: Result<Query<Subject>, QueryRejection>,
+    entered: Result<Form<Confirmation>, FormRejection>,
+) -> Response {
+    let unknown = |_| {
+        Err(Box::new(Page::error(
+            StatusCode::GATEWAY_TIMEOUT,
+            "The outcome is not known yet",
+            UNKNOWN_OUTCOME,
+        )))
+    };
+    let signing = async {
+        context.link = context.console.source.link_for_signing().await;
+        check_and_sign(&context, subject, entered).await
+    };
+    let page = tokio::time::timeout(ANSWER_TIMEOUT, signing).await;
+    respond(&context, page.unwrap_or_else(unknown))
+}
+
+/// These pages are never refreshed, so what is confirmed cannot change while it is read.
+fn respond(context: &Context, page: Result<Page, Box<Page>>) -> Response {
+    context.respond("", Ok(Page { is_live: false, ..page.unwrap_or_else(|page| *page) }))
+}
+
+fn cannot_show(failure: &Failure) -> Box<Page> {
+    let status =
+        if failure.code() == ExitCode::Refused { StatusCode::GONE } else { StatusCode::SERVICE_UNAVAILABLE };
+    Box::new(Page::error(status, "Nothing was signed", &failure.to_string()))
+}
+
+async fn check_and_sign(
+    context: &Context,
+    subject: Result<Query<Subject>, QueryRejection>,
+    entered: Result<Form<Confirmation>, FormRejection>,
+) -> Result<Page, Box<Page>> {
+    let refuse = |status, message: &str| Box::new(Page::error(status, "Nothing was signed", message));
+    let signer = context.link.signer.clone().filter(|_| context.operator().is_some());
+    let signer = signer.ok_or_else(|| refuse(StatusCode::FORBIDDEN, "This console is read-only."))?;
+    let Form(entered) = entered.map_err(|error| refuse(StatusCode::BAD_REQUEST, &error.body_text()))?;
+    let offer = Offer::build(context, &parameters(subject)?).await.map_err(|it| cannot_show(&it))?;
+    let again = |status, message: &str| {
+        Box::new(Page { status, ..form(context, &offer, &entered, &notice(Tone::Warning, &prose(message))) })
+    };
+    let choice = offer
+        .choices
+        .iter()
+        .find(|it| it.label == entered.choice)
+        .filter(|_| entered.shown == Some(offer.digest(context)));
+    let choice = choice.ok_or_else(|| {
+        again(
+            StatusCode::CONFLICT,
+            "Nothing was signed, because this has changed since it was shown. Read it again.",
+        )
+    })?;
+    let request = with_stop_details(choice.request.clone(), &entered)
+        .map_err(|why| again(StatusCode::BAD_REQUEST, &format!("Nothing was signed: {why}")))?;
+    let (session, output) =
+        (OperatorSession::new(context.link.cluster(SIGNING_TIMEOUT), signer), context.console.output);
+    // The request is seen through, and reported on the terminal, even if the browser has gone.
+    let submitted = tokio::spawn(async move {
+        let result = submit(&session, request).await;
+        drop(match &result {
+            Ok((event, _)) => output.timestamped_event(event),
+            Err(failure) => output.warn(format_args!("a request from the console failed: {failure}")),
+        });
+        result
+    });
+    match submitted.await.map_err(Failure::operation_error).flatten() {
+        Ok((event, caveat)) => {
+            context.console.source.record_action();
+            Ok(result_page(&offer, choice.done, &event, caveat))
+        }
+        Err(failure) if failure.code() == ExitCode::Refused => {
+            Err(Box::new(Page::error(StatusCode::FORBIDDEN, "The request was refused", &failure.to_string())))
+        }
+        Err(failure) => Err(Box::new(Page::error(
+            StatusCode::BAD_GATEWAY,
+            "The request is not confirmed",
+            &format!("{UNKNOWN_OUTCOME}\n\n{failure}"),
+        ))),
+    }
+}
+
+/// Adds what the operator entered to a stop. Other requests have no input.
+fn with_stop_details(request: OperatorAction, entered: &Confirmation) -> Result<OperatorAction, String> {
+    let OperatorAction::Stop { targets, .. } = request else { return Ok(request) };
+    let mode = if entered.revoke { StopMode::Revoked } else { StopMode::Hold };
+    let reason = Some(entered.reason.trim()).filter(|it| !it.is_empty()).map(parse_reason).transpose()?;
+    let lasts = Some(entered.lasts.trim()).filter(|it| !it.is_empty()).map(parse_duration).transpose()?;
+    Ok(if reason.is_none() && lasts.is_none() {
+        OperatorAction::Stop { targets, mode }
+    } else {
+        OperatorAction::StopWithDetails { targets, mode, reason, lasts }
+    })
+}
+
+/// Submits a request. Returns its result, and what differs from what was asked for.
+async fn submit(
+    session: &OperatorSession,
+    request: OperatorAction,
+) -> Result<(RequestCommittedEvent, Option<&'static str>), Failure> {
+    match (session.submit(request.clone()).await, request) {
+        (Err(failure), OperatorAction::StopWithDetails { targets, mode, .. })
+            if is_unknown_request(&failure.to_string()) =>
+        {
+            let caveat = "The reason and the end were not recorded, because that needs rules 3. The stop lasts until it is lifted.";
+            Ok((session.submit(OperatorAction::Stop { targets, mode }).await?, Some(caveat)))
+        }
+        (result, _) => result.map(|event| {
+            let caveat = event.is_undone_stop().then_some("A target was resumed again in the meantime.");
+            (event, caveat)
+        }),
+    }
+}
+
+fn form(context: &Context, offer: &Offer, entered: &Confirmation, problem: &Markup) -> Page {
+    let is_stop = offer.choices.iter().any(|it| matches!(it.request, OperatorAction::Stop { .. }));
+    let has_stop_details =
+        !context.loaded().is_ok_and(|it| it.genesis.rules < quorate_documents::rules::Rules::Three);
+    let content = html! { div.narrow {
+        h1 { (offer.title) }
+        (context.quorum_warning())
+        (problem)
+        (offer.content)
+        form.card method="post" {
+            input type="hidden" name="shown" value=(offer.digest(context));
+            @match context.operator() {
+                Some(me) if !offer.choices.is_empty() => { "You sign as " strong { (me.name) } " for " (me.owner) "." },
+                Some(_) => "There is nothing here for you to sign.",
+                None => (prose("This console is read-only. To sign, start it with an operator's `--operator-key` and without `--read-only`.")),
+            }
+            @if is_stop && has_stop_details {
+                label { "Reason (optional)" input type="text" name="reason" value=(entered.reason) autofocus; }
+                label { "End the stop after (optional, such as 30m or 2h)" input type="text" name="lasts" value=(entered.lasts); }
+            }
+            @if is_stop {
+                label { input type="checkbox" name="revoke" value="true" checked[entered.revoke]; " Also revoke the newest plan" }
+            }
+            div.actions {
+                @for choice in &offer.choices { button.(choice.tone.class()) name="choice" value=(choice.label) { (choice.label) } }
+                a.button href=(offer.back) { @if offer.choices.is_empty() { "Back" } @else { "Cancel" } }
+            }
+        }
+    } };
+    Page::new(&offer.title, content)
+}
+
+fn result_page(offer: &Offer, title: &str, event: &RequestCommittedEvent, caveat: Option<&str>) -> Page {
+    let text = event.to_string();
+    let more = text.lines().count().saturating_sub(MAX_RESULT_LINES);
+    let content = html! { div.narrow {
+        h1.health.good { (title) }
+        @if let Some(caveat) = caveat { (notice(Tone::Warning, &prose(caveat))) }
+        section.card {
+            ul.list { @for line in text.lines().take(MAX_RESULT_LINES) { li { (prose(line.trim())) } } }
+            @if more > 0 { p.muted { "and " (more) " more targets" } }
+        }
+        a.button href=(offer.back) autofocus { "Continue" }
+    } };
+    Page::new(title, content)
+}

@@ -1,0 +1,350 @@
+//! What a confirmation page shows, and the requests that it offers to sign.
+//!
+//! Invariant: an offer is built from verified documents and from what f + 1 replicas confirm now, never from the
+//! console's last view or from the browser's input.
+
+use maud::{Markup, html};
+use serde::Deserialize;
+use std::{collections::BTreeMap, time::Duration};
+
+use crate::{
+    Failure,
+    common::{
+        operator::{ClusterConnection, operator_client_failure},
+        text::{ApprovalProgress, mode_name},
+    },
+    console::{
+        context::Context,
+        pages::plan::plan_cards,
+        parts::{address, card, empty, named_link},
+    },
+    operate::{policy::pending::PendingPolicyChange, resume::resume_request, review::has_signed},
+};
+use quorate_api::{client::AwaitingPlan, on_call::ReviewItem};
+use quorate_explain::text::{describe_stop_details, format_count};
+use quorate_html::{Tone, date};
+use quorate_knowledge::{
+    conduct::comma_separated,
+    operator_request::{AllTargets, OperatorAction, TargetSelection},
+    proposal::{Party, ProposalAction, ProposalState},
+};
+use quorate_types::{Digest, TargetId};
+
+/// The time limit for building an offer.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of a stop's targets that are named.
+const MAX_NAMED: usize = 10;
+
+/// What a confirmation page is about.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Subject {
+    action: Kind,
+    target: Option<TargetId>,
+    digest: Option<Digest>,
+}
+
+#[derive(Clone, Copy, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Kind {
+    Stop,
+    Resume,
+    Plan,
+    Proposal,
+    Policies,
+    Motion,
+}
+
+pub(super) struct Offer {
+    pub(super) title: String,
+    pub(super) content: Markup,
+    pub(super) choices: Vec<Choice>,
+    /// The address of the page to return to.
+    pub(super) back: String,
+}
+
+/// A button, and the request that it signs.
+pub(super) struct Choice {
+    pub(super) label: &'static str,
+    /// The title of the page after it is committed.
+    pub(super) done: &'static str,
+    pub(super) tone: Tone,
+    pub(super) request: OperatorAction,
+}
+
+impl Choice {
+    fn approve_or_reject(approve: OperatorAction, reject: OperatorAction) -> Vec<Self> {
+        vec![
+            Self {
+                label: "Approve",
+                done: "Your approval is committed",
+                tone: Tone::Active,
+                request: approve,
+            },
+            Self { label: "Reject", done: "Rejected", tone: Tone::Quiet, request: reject },
+        ]
+    }
+
+    const fn sign(request: OperatorAction) -> Self {
+        Self { label: "Sign", done: "Your signature is committed", tone: Tone::Active, request }
+    }
+}
+
+impl Offer {
+    pub(super) async fn build(
+        context: &Context,
+        Subject { action, target, digest }: &Subject,
+    ) -> Result<Self, Failure> {
+        let cluster = context.link.cluster(TIMEOUT);
+        if !matches!(action, Kind::Stop) {
+            context.link.check_replica_count()?;
+        }
+        let mut offer = match (action, target.clone(), *digest) {
+            (Kind::Stop, target, None) => stop(context, target),
+            (Kind::Resume, target, None) => resume(context, &cluster, target).await?,
+            (Kind::Plan, Some(target), Some(digest)) => plan(context, &cluster, target, digest).await?,
+            (Kind::Proposal, Some(target), Some(digest)) => {
+                proposal(context, &cluster, target, digest).await?
+            }
+            (Kind::Policies, None, Some(digest)) => policy_change(context, &cluster, digest).await?,
+            (Kind::Motion, None, Some(digest)) => motion(context, &cluster, digest).await?,
+            _ => return Err(Failure::refusal_error(anyhow::anyhow!("This address is not valid."))),
+        };
+        offer.choices.retain(|_| context.operator().is_some());
+        Ok(offer)
+    }
+
+    /// Returns the digest of what is shown, of the requests, and of who would sign them.
+    pub(super) fn digest(&self, context: &Context) -> Digest {
+        let requests = Vec::from_iter(self.choices.iter().map(|it| (it.label, &it.request)));
+        let requests = serde_json::to_string(&requests).expect("a request has a JSON form");
+        Digest::of_value(&(&self.title, &self.content.0, requests, context.operator().map(|it| &it.name)))
+    }
+}
+
+fn gone(what: &str) -> Failure {
+    Failure::refusal_error(anyhow::anyhow!(
+        "This {what} no longer waits for a signature. It was decided, replaced or has expired."
+    ))
+}
+
+/// Returns the selection, its name, and the address of its page.
+fn selection(target: Option<TargetId>) -> (TargetSelection, String, String) {
+    match target {
+        Some(target) => {
+            let (name, back) = (target.to_string(), address("target", &[("name", target.as_str())]));
+            (TargetSelection::These([target].into()), name, back)
+        }
+        None => (TargetSelection::All(AllTargets::All), "all targets".to_owned(), "targets".to_owned()),
+    }
+}
+
+/// A stop is urgent, so its page asks no replica.
+fn stop(context: &Context, target: Option<TargetId>) -> Offer {
+    let (targets, name, back) = selection(target);
+    let scope =
+        context.operator().map(|me| context.link.roots.newest_root().operators().scope_of(me.key.id()));
+    let content = html! { section.card {
+        "This stops " strong { (name) } ". Agents then apply no new plans until the stop is lifted. Earlier changes stay in place."
+        @if let Some(scope) = scope.filter(|it| it.targets.is_some()) { p { "Only the targets in your scope are stopped: " (scope) } }
+    } };
+    let request = OperatorAction::Stop { targets, mode: quorate_knowledge::operator_request::StopMode::Hold };
+    let choices = vec![Choice { label: "Stop", done: "Stopped", tone: Tone::Bad, request }];
+    Offer { title: format!("Stop {name}"), content, choices, back }
+}
+
+async fn resume(
+    context: &Context,
+    cluster: &ClusterConnection,
+    target: Option<TargetId>,
+) -> Result<Offer, Failure> {
+    let (targets, name, back) = selection(target);
+    let active = cluster
+        .client
+        .fetch_active_stops(&targets, &cluster.root, |_, _| {})
+        .await
+        .map_err(operator_client_failure)?;
+    let mut stops: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for (target, stop) in
+        active.stops.iter().flat_map(|(target, stops)| stops.iter().map(move |stop| (target, stop)))
+    {
+        let since = stop
+            .since_ms
+            .map(|since| format!(" since {}", quorate_explain::text::format_date(since)))
+            .unwrap_or_default();
+        let details = describe_stop_details(stop.until_ms, stop.reason.as_deref());
+        stops
+            .entry(format!("{} by {}{since}{details}", mode_name(stop.mode), stop.operator))
+            .or_default()
+            .push(target.as_str());
+    }
+    let list = html! {
+        @if stops.is_empty() { (empty("Nothing is stopped. Resuming only clears a backoff, a conflict or a halt.")) }
+        ul.list { @for (stop, targets) in &stops { li {
+            (stop)
+            small { (format_count(targets.len(), "target")) ": " (targets[..targets.len().min(MAX_NAMED)].join(", ")) @if targets.len() > MAX_NAMED { ", …" } }
+        } } }
+        p.muted { "You can lift your own stops, and all stops of your owner's targets. The next plan is then applied." }
+    };
+    let choice = |me: &quorate_documents::root::Operator| Choice {
+        label: "Resume",
+        done: "The resume is committed",
+        tone: Tone::Active,
+        request: resume_request(targets, &active, me.key.id()),
+    };
+    let (content, choices) =
+        (card("Active stops", &confirmed(), &list), Vec::from_iter(context.operator().map(choice)));
+    Ok(Offer { title: format!("Resume {name}"), content, choices, back })
+}
+
+/// Marks what f + 1 replicas agree on. How many more do varies between requests, so it is left out.
+fn confirmed() -> Markup {
+    html! { span.trust { "confirmed" } }
+}
+
+async fn find_item<T>(
+    cluster: &ClusterConnection,
+    find: impl Fn(ReviewItem) -> Option<T>,
+) -> Result<Option<T>, Failure> {
+    Ok(cluster
+        .client
+        .fetch_review_items(&cluster.root)
+        .await
+        .map_err(operator_client_failure)?
+        .into_iter()
+        .find_map(find))
+}
+
+async fn plan(
+    context: &Context,
+    cluster: &ClusterConnection,
+    target: TargetId,
+    digest: Digest,
+) -> Result<Offer, Failure> {
+    let find = |item| match item {
+        ReviewItem::Plan { target: own, seq, plan, awaits } if (&own, plan) == (&target, digest) => {
+            Some(AwaitingPlan { target: own, seq, plan, awaits })
+        }
+        ReviewItem::Plan { .. } | ReviewItem::PolicyChange { .. } | ReviewItem::Motion { .. } => None,
+    };
+    let awaiting = find_item(cluster, find).await?.ok_or_else(|| gone("plan"))?;
+    let certified = cluster
+        .client
+        .fetch_pending_plan(&awaiting, &cluster.roots)
+        .await
+        .map_err(operator_client_failure)?;
+    let content = html! {
+        (plan_cards(context, &certified, false).await)
+        (card("Approvals", &confirmed(), &html! { (ApprovalProgress(&awaiting.awaits)) }))
+    };
+    let (title, back) = (format!("Plan {} for {target}", awaiting.seq), "review".to_owned());
+    let mut choices = Choice::approve_or_reject(
+        OperatorAction::Approve { target: target.clone(), plan: digest },
+        OperatorAction::Reject { target, plan: digest },
+    );
+    if context.operator().is_some_and(|me| awaiting.awaits.approved_by.iter().any(|it| it.owner == me.owner))
+    {
+        choices.remove(0);
+    }
+    Ok(Offer { title, content, choices, back })
+}
+
+async fn proposal(
+    context: &Context,
+    cluster: &ClusterConnection,
+    target: TargetId,
+    id: Digest,
+) -> Result<Offer, Failure> {
+    let mut proposals = cluster.fetch_proposals().await?.proposals.into_iter().map(|it| it.proposal);
+    let found = proposals
+        .find(|it| (&it.change.target, it.id) == (&target, id) && it.state == ProposalState::Waiting);
+    let proposal = found.ok_or_else(|| gone("proposal"))?;
+    let change = &proposal.change;
+    let facts = html! { dl.facts {
+        dt { "Target" } dd { (named_link("target", target.as_str())) }
+        dt { "Change" } dd { strong { (change.from) " -> " (change.to) } }
+        @if let Some(hold) = change.hold { dt { "Held for" } dd { (quorate_types::format_duration(hold)) } }
+        dt { "Proposed" } dd { "by " (proposal.author.name) " at " (date(proposal.submitted_ms)) }
+        dt { "Their reason" } dd { q { (change.reason) } }
+        @if let Some(finding) = &change.finding { dt { "Finding" } dd { (named_link("policy", finding)) } }
+        dt { "State" } dd { (proposal.describe_state()) }
+        dt { "Digest" } dd { code { (id) } }
+    } };
+    let request = |action| OperatorAction::Proposal { action };
+    let mut choices = Choice::approve_or_reject(
+        request(ProposalAction::Approve { target: target.clone(), proposal: id }),
+        request(ProposalAction::Reject { target: target.clone(), proposal: id }),
+    );
+    if context.operator().is_some_and(|me| !proposal.needs_approval_from(&Party::from(me))) {
+        choices.remove(0);
+    }
+    let content = card("The proposal", &confirmed(), &facts);
+    Ok(Offer { title: format!("Proposal for {target}"), content, choices, back: "review".to_owned() })
+}
+
+async fn policy_change(
+    context: &Context,
+    cluster: &ClusterConnection,
+    digest: Digest,
+) -> Result<Offer, Failure> {
+    let find = |item| match item {
+        ReviewItem::PolicyChange { digest: own, signatures } if own == digest => Some(signatures),
+        ReviewItem::Plan { .. } | ReviewItem::PolicyChange { .. } | ReviewItem::Motion { .. } => None,
+    };
+    let signatures = find_item(cluster, find).await?.ok_or_else(|| gone("policy change"))?;
+    let change = PendingPolicyChange::fetch(cluster, digest).await?;
+    let class = |line: &str| {
+        [("+", "good"), ("-", "bad"), ("~", "warning")]
+            .into_iter()
+            .find(|(sign, _)| line.starts_with(sign))
+            .map(|it| it.1)
+    };
+    let diff = html! { pre { @for line in change.diff().lines() { span class=[class(line)] { (line) } } } };
+    let signed = html! { ul.list { @for it in &signatures { li { (it.operator) " for " (it.owner) ", valid until " (date(it.until_ms)) } } } };
+    let content = html! {
+        (card("Differences from the policies in force", &html! { (crate::console::parts::Trust::Verified) }, &diff))
+        (card("Signatures", &confirmed(), &signed))
+    };
+    let choice = context.operator().and_then(|me| {
+        if signatures.iter().any(|it| it.operator == me.name) {
+            let request = OperatorAction::WithdrawPolicies {};
+            Some(Choice {
+                label: "Withdraw my signature",
+                done: "Your signature is withdrawn",
+                tone: Tone::Quiet,
+                request,
+            })
+        } else {
+            let is_needed = change.needs_owner(&me.owner) && signatures.iter().all(|it| it.owner != me.owner);
+            is_needed.then(|| Choice::sign(change.request()))
+        }
+    });
+    Ok(Offer {
+        title: format!("Policy change {:.12}", digest.to_string()),
+        content,
+        choices: Vec::from_iter(choice),
+        back: "review".to_owned(),
+    })
+}
+
+async fn motion(context: &Context, cluster: &ClusterConnection, digest: Digest) -> Result<Offer, Failure> {
+    let find = |item: ReviewItem| {
+        let is_signed = context.operator().is_some_and(|me| has_signed(&item, &me.owner));
+        let ReviewItem::Motion { open } = item else { return None };
+        (Digest::of_value(&open.motion) == digest).then_some((open, is_signed))
+    };
+    let (open, is_signed) = find_item(cluster, find).await?.ok_or_else(|| gone("motion"))?;
+    let facts = html! { dl.facts {
+        dt { "Motion" } dd { strong { (open.motion) } }
+        dt { "Signed for" } dd { (comma_separated(&open.signed_for)) }
+        dt { "Needs" } dd { (format_count(open.missing, "more owner")) }
+    } };
+    let choices =
+        Vec::from_iter((!is_signed).then(|| Choice::sign(OperatorAction::Conduct { motion: open.motion })));
+    Ok(Offer {
+        title: "Motion".to_owned(),
+        content: card("The motion", &confirmed(), &facts),
+        choices,
+        back: "review".to_owned(),
+    })
+}
