@@ -13,8 +13,8 @@ const COMMAND_GROUPS: [(&str, &[&str]); 6] = [
     (
         "Everyday commands",
         &[
-            "status", "why", "history", "review", "propose", "proposal", "proposer", "plan", "policy",
-            "stop", "resume", "relearn", "targets",
+            "status", "console", "why", "history", "review", "propose", "proposal", "proposer", "plan",
+            "policy", "stop", "resume", "relearn", "targets",
         ],
     ),
     ("Try it out", &["dev", "backtest", "hazards", "analyze", "replay-otlp", "inspect-otlp"]),

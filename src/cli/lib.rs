@@ -6,6 +6,7 @@
 
 pub mod cluster;
 mod common;
+mod console;
 mod exit;
 mod help;
 pub mod inspect;
@@ -75,6 +76,7 @@ enum CliCommand {
     Run(Box<run::RunArgs>),
     Agent(agent::AgentArgs),
     Status(status::StatusArgs),
+    Console(Box<console::ConsoleArgs>),
     Why(Box<why::WhyArgs>),
     History(Box<history::HistoryArgs>),
     Review(Box<review::ReviewArgs>),
@@ -150,6 +152,7 @@ fn dispatch(command: CliCommand, output: CliOutput) -> Result<ExitCode, Failure>
         CliCommand::Run(arguments) => run_async(run::run(*arguments, output)),
         CliCommand::Agent(arguments) => run_async(agent::run(arguments, output)),
         CliCommand::Status(arguments) => run_async(status::run(arguments, output)),
+        CliCommand::Console(arguments) => run_async(console::run(*arguments, output)),
         CliCommand::Why(arguments) => run_async(why::run(*arguments, output)),
         CliCommand::History(arguments) => run_async(history::run(*arguments, output)),
         CliCommand::Review(arguments) => run_async(review::run(*arguments, output)),

@@ -184,6 +184,7 @@ impl JumpDetector {
             let scale = self.scale * spikiness;
             let scale = if scale < 1.0 && outlier.counts_rare_events() { 1.0 } else { scale }; // AUTO-7
             let threshold = threshold_factor(outlier.sensitivity()) * THRESHOLD * scale;
+            // AUTO-8.
             let is_outage = value.abs() <= OUTAGE_FRACTION * forecast
                 && forecast > SMOOTH_RATIO * self.mean_error
                 && outlier.level() > SMOOTH_RATIO * self.mean_error

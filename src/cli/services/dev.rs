@@ -5,14 +5,19 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::{ExitCode, Failure, output::CliOutput};
-use quorate_config::ReplaySpeed;
+use crate::{
+    ExitCode, Failure,
+    common::connection::{AccessFlags, ClusterFlags},
+    console::{self, ConsoleArgs, RunningConsole},
+    output::CliOutput,
+};
+use quorate_config::{ReplaySpeed, bootstrap::ClusterLayout};
 use quorate_dev::{
     DatabaseTemplate, DevCluster, DevClusterUpdate, DevConfig, DevDirectory, DevError, DevOptions,
     DevSettingsError, ReadyInfo,
 };
 use quorate_runtime::{
-    durable::replace_file,
+    durable::{replace_file, replace_private_file},
     lifecycle::{ShutdownRequests as AskedToEnd, wait_for_request_count, watch_shutdown_requests},
     telemetry,
 };
@@ -34,7 +39,7 @@ Examples:
   quorate dev --database-url 'postgres://me@localhost/quorate_{replica}'
       use your own Postgres server for the replicas' databases
 
-Send OTLP over HTTP or gRPC to http://127.0.0.1:4318. To inspect the running cluster, use `quorate status` and \
+Send OTLP over HTTP or gRPC to http://127.0.0.1:4318. To inspect the running cluster, open the console at the printed address, or use `quorate status` and \
 `quorate plan list` in another terminal.
 
 A cluster of n replicas tolerates f = (n-1)/3 faulty or malicious replicas, rounded down:
@@ -46,6 +51,7 @@ Contents of DIR:
   agent/                            one shared agent; replaces agents/ above 16 targets
   owners/ operators/                keys that sign roots, stops and policies
   postgres/ logs/ events.jsonl      private Postgres, logs, every event
+  console.url                       the address of the web console, with its secret
 
 The cluster resumes after any kind of stop (Ctrl-C, kill -9, power loss), even during its creation. The number of \
 replicas and the speed are fixed at creation. Ports and databases may change between runs. Change policies with \
@@ -175,6 +181,10 @@ async fn run_cluster(
         Err(error) => return Err(dev_failure(error)),
     };
     let mut written = Ok(());
+    let console = match &ready {
+        Some(info) => start_console(&arguments.data_dir, info, output).await,
+        None => None,
+    };
     if let (Some(path), Some(info)) = (&arguments.ready_file, &ready) {
         written = write_ready_file(path, info);
     }
@@ -188,10 +198,31 @@ async fn run_cluster(
             _ = interrupted.wait_for(|interrupted| *interrupted) => break,
         }
     }
+    drop(console);
     // Output errors no longer matter during shutdown.
     cluster.stop(&mut |shown| drop(screen.print_update(&shown))).await;
     written?;
     broken.map_or(Ok(ExitCode::Done), |error| Err(Failure::from(error)))
+}
+
+/// Serves a console that signs as the first operator. The cluster runs on without one if that fails.
+async fn start_console(directory: &Path, info: &ReadyInfo, output: CliOutput) -> Option<RunningConsole> {
+    let operator_key =
+        Some(ClusterLayout::new(directory.to_owned()).operator_key_path(0)).filter(|key| key.exists());
+    let access = AccessFlags { root: Some(info.root.clone()), operator_key, ..AccessFlags::default() };
+    let cluster = ClusterFlags { replicas: info.replicas.clone(), access };
+    let start = async {
+        let console = console::start(ConsoleArgs { port: 0, read_only: false, cluster }, output).await?;
+        // The address lets its reader sign, so it is kept out of the ready file, which everyone can read.
+        replace_private_file(&directory.join("console.url"), format!("{}\n", console.url).as_bytes())
+            .map_err(Failure::operation_error)?;
+        output.event(&console)?;
+        Ok::<_, Failure>(console)
+    };
+    start
+        .await
+        .inspect_err(|failure| drop(output.warn(format_args!("the console is not available: {failure}"))))
+        .ok()
 }
 
 /// Writes the ready file atomically, so that a waiting script never reads a partial file.

@@ -1,0 +1,95 @@
+//! The frame around every page: navigation, the stop button, and the notices about stale or unconfirmed data.
+
+use axum::response::{Html, IntoResponse, Response};
+use maud::{Markup, html};
+
+use super::{
+    context::{Context, Page},
+    parts::notice,
+    waiting::items_to_review,
+};
+use quorate_explain::text::{format_count, format_date, format_time};
+use quorate_html::{Tone, document};
+
+/// The path and the name of each section.
+const SECTIONS: [(&str, &str); 6] = [
+    (".", "Overview"),
+    ("targets", "Targets"),
+    ("policies", "Policies"),
+    ("review", "Review"),
+    ("committee", "Committee"),
+    ("hazards", "Hazards"),
+];
+
+impl Context {
+    /// Puts the frame around a page. `section` is the path of the section that it belongs to.
+    pub(super) fn respond(&self, section: &str, page: Result<Page, Box<Page>>) -> Response {
+        let Page { title, fixed, content, status, is_live } = page.unwrap_or_else(|page| *page);
+        let head = html! {
+            link rel="stylesheet" href="style.css";
+            link rel="icon" href="icon.svg";
+            script src="live.js" defer {}
+        };
+        let waiting = self.loaded().map_or(0, |loaded| items_to_review(loaded, self.operator()).len());
+        let body = html! {
+            a.skip href="#main" { "Skip to the content" }
+            header.bar {
+                span.brand { "quorate" }
+                nav aria-label="Sections" { @for (path, name) in SECTIONS {
+                    a href=(path) aria-current=[(path == section).then_some("page")] {
+                        (name)
+                        @if path == "review" { span #waiting { @if waiting > 0 { " (" (waiting) ")" } } }
+                    }
+                } }
+                span.muted { (self.operator().map_or("read-only", |operator| &operator.name)) }
+                @if self.operator().is_some() { a.button.bad href="confirm?action=stop" { "Stop all" } }
+            }
+            main #main tabindex="-1" {
+                p.notice.bad #offline role="alert" hidden {
+                    "The console does not respond, so this page is out of date. If you restarted it, open its new address."
+                }
+                (fixed)
+                div data-live[is_live] { @if is_live { (self.warnings()) } (content) }
+                footer { (self.footer()) }
+            }
+        };
+        (status, Html(document(&title, &head, &body))).into_response()
+    }
+
+    pub(super) fn quorum_warning(&self) -> Markup {
+        html! { @if self.view.as_ref().is_some_and(|view| view.lacks_quorum()) {
+            (notice(Tone::Bad, &html! { "The replicas report that the quorum is lost. Until it is back, no plan, stop or approval can be committed." }))
+        } }
+    }
+
+    /// Returns the notices that apply to everything on a page.
+    fn warnings(&self) -> Markup {
+        let Some(view) = &self.view else { return html! {} };
+        let answered = view.agreement.as_ref().map_or(0, |it| it.answered);
+        html! {
+            (self.quorum_warning())
+            @if view.is_outdated() {
+                (notice(Tone::Warning, &html! { "This is the state at " (format_date(view.fetched_ms)) ". The console is asking the replicas again." }))
+            } @else if (1..self.link.replicas.needed).contains(&answered) {
+                (notice(Tone::Warning, &html! {
+                    "Only " (format_count(answered, "replica")) " answered. Whatever is not marked as verified is an unconfirmed claim."
+                }))
+            } @else if (1..self.link.roots.newest_root().committee().size().quorum()).contains(&answered) {
+                (notice(Tone::Warning, &html! {
+                    "Only " (answered) " replicas answered, which is less than a quorum. Whatever they disagree on is missing or may be false."
+                }))
+            }
+        }
+    }
+
+    fn footer(&self) -> String {
+        let committee = self.link.roots.newest_root().committee();
+        let updated = self.view.as_ref().map(|view| format!(" · updated {}", format_time(view.fetched_ms)));
+        format!(
+            "Cluster {:.12} · epoch {}{}",
+            committee.cluster().to_string(),
+            committee.epoch(),
+            updated.unwrap_or_default()
+        )
+    }
+}

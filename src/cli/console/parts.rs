@@ -1,0 +1,105 @@
+//! The pieces that several pages share: trust marks, links, cards and paging.
+
+use maud::{Markup, Render, html};
+
+use crate::{Failure, common::replicas::with_query};
+use quorate_explain::text::format_count;
+use quorate_html::Tone;
+use quorate_types::CycleNumber;
+
+/// The number of rows on one page of a list.
+const PAGE_ROWS: usize = 100;
+
+/// How far something that is shown can be trusted.
+#[derive(Clone, Copy)]
+pub(super) enum Trust {
+    /// This process checked signatures against the pinned root.
+    Verified,
+    /// `count` replicas gave this unsigned answer. `needed` of them include an honest one.
+    Reported { count: usize, needed: usize, asked: usize },
+}
+
+impl Trust {
+    pub(super) const fn is_claim(self) -> bool {
+        matches!(self, Self::Reported { count, needed, .. } if count < needed)
+    }
+}
+
+impl Render for Trust {
+    fn render(&self) -> Markup {
+        html! { @match *self {
+            Self::Verified => span.trust.verified title="The console checked the signatures against the pinned root." { "✓ verified" },
+            Self::Reported { count, needed, asked } => @if count >= needed {
+                span.trust title="Enough replicas agree that at least one of them is honest. They did not sign it." {
+                    "confirmed " (count) "/" (asked)
+                }
+            } @else {
+                span.trust.claimed title="Too few replicas report this to rule out a faulty one." {
+                    "claim of " (format_count(count, "replica"))
+                }
+            },
+        } }
+    }
+}
+
+/// Returns text from the command-line interface, with what it has in backticks as code.
+pub(super) fn prose(text: &str) -> Markup {
+    let is_balanced = text.matches('`').count().is_multiple_of(2);
+    html! {
+        @for (index, part) in text.splitn(if is_balanced { usize::MAX } else { 1 }, '`').enumerate() {
+            @if index % 2 == 1 { code { (part) } } @else { (part) }
+        }
+    }
+}
+
+pub(super) fn notice(tone: Tone, content: &Markup) -> Markup {
+    html! { p.notice.(tone.class()) { (content) } }
+}
+
+/// Returns a section with a heading. `beside` is shown beside the heading.
+pub(super) fn card(title: &str, beside: &Markup, content: &Markup) -> Markup {
+    html! { section.card { header { h2 { (title) } (beside) } (content) } }
+}
+
+pub(super) fn empty(text: &str) -> Markup {
+    html! { p.empty { (prose(text)) } }
+}
+
+/// Returns a section's content, or why it could not be fetched.
+pub(super) fn or_failure(content: Result<Markup, &Failure>) -> Markup {
+    content.unwrap_or_else(|failure| notice(Tone::Warning, &prose(&failure.to_string())))
+}
+
+/// Returns the relative address of a page with these parameters.
+pub(super) fn address(path: &str, query: &[(&str, &str)]) -> String {
+    with_query(path, &Vec::from_iter(query.iter().map(|(key, value)| (*key, Some((*value).to_owned())))))
+}
+
+/// Returns a link to the page of a `target` or a `policy`.
+pub(super) fn named_link(path: &str, name: &str) -> Markup {
+    html! { a href=(address(path, &[("name", name)])) { (name) } }
+}
+
+pub(super) fn plan_address(target: &str, seq: CycleNumber) -> String {
+    address("plan", &[("target", target), ("seq", &seq.to_string())])
+}
+
+/// Returns the rows of one page of a list, and the links to the others.
+pub(super) fn paged<'a, T>(
+    rows: &'a [T],
+    page: usize,
+    path: &str,
+    query: &[(&str, &str)],
+) -> (&'a [T], Markup) {
+    let page = page.min(rows.len().saturating_sub(1) / PAGE_ROWS);
+    let shown = page * PAGE_ROWS..rows.len().min((page + 1) * PAGE_ROWS);
+    let link = |page: usize| address(path, &[query, &[("page", &page.to_string())]].concat());
+    let links = html! {
+        @if rows.len() > PAGE_ROWS { div.actions.pages {
+            span.muted { (shown.start + 1) " to " (shown.end) " of " (rows.len()) }
+            @if page > 0 { a.button.small href=(link(page - 1)) { "Previous" } }
+            @if shown.end < rows.len() { a.button.small href=(link(page + 1)) { "Next" } }
+        } }
+    };
+    (&rows[shown], links)
+}
