@@ -444,8 +444,12 @@ async fn the_dashboard_queries_run_against_the_schema() {
         let queries = ["rawSql", "query"].into_iter().filter_map(|name| value.get(name)?.as_str());
         for query in queries.filter(|query| query.starts_with("SELECT")) {
             // Substitute Grafana's macro and variables, as Grafana would.
-            let query = query.replace("$__timeFilter(", "now() > (").replace("$statistic", "last");
-            let query = query.replace("$series", "queued");
+            let query = query.replace("$__timeFilter(", "now() > (");
+            let values =
+                [("statistic", "'last'"), ("series", "'queued'"), ("target", "'*'"), ("policy", "'a'")];
+            let query = values
+                .iter()
+                .fold(query, |query, (name, value)| query.replace(&format!("${{{name}:sqlstring}}"), value));
             let answered = sqlx::query(AssertSqlSafe(query.clone())).fetch_all(&mut connection).await;
             let rows = answered.unwrap_or_else(|error| panic!("{query}: {error}"));
             assert!(!query.contains("dashboard_values") || rows.len() == 1, "{query}");
@@ -460,7 +464,7 @@ async fn the_dashboard_queries_run_against_the_schema() {
             | serde_json::Value::String(_) => {}
         }
     }
-    assert_eq!(asked, 10);
+    assert_eq!(asked, 14);
 }
 
 /// A restore under a running replica first creates an empty database, then the tables and rows, and the
