@@ -298,6 +298,30 @@ proposers:
     QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/debug/quorate}" PYTHONPATH="$PWD/.tools/mcp" \
         python3 -B -m unittest discover --start-directory tests/proposers
 
+# Requires Chromium and Postgres, which `scripts/setup test` installs. Set QUORATE_PROGRAM to test an existing binary.
+# Drive a browser against the console of a real cluster, and check the dashboards against Grafana's schema
+console *arguments: (_console-python "debug" "-m unittest discover --start-directory tests/console" arguments)
+
+# Regenerate the screenshots of the console in docs/images
+screenshots: (_console-python "debug" "tests/console/screenshots.py" "docs/images")
+
+# Measure how long each page of the console takes with a large fleet (takes five minutes)
+bench-console targets="5000": (_console-python "release" "tests/console/bench.py" targets)
+
+_console-python profile program arguments:
+    #!/usr/bin/env bash
+    set -euo pipefail
+    wanted=$(python3 --version && cat tests/console/requirements.txt)
+    if [ "$(cat .tools/console/installed 2>/dev/null)" != "$wanted" ]; then
+        rm -rf .tools/console
+        PIP_ROOT_USER_ACTION=ignore python3 -m pip install --quiet --disable-pip-version-check --no-deps --only-binary :all: \
+            --target .tools/console --requirement tests/console/requirements.txt
+        echo "$wanted" >.tools/console/installed
+    fi
+    [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --locked --bin quorate {{ if profile == "release" { "--release" } else { "" } }}
+    QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/{{ profile }}/quorate}" PYTHONPATH="$PWD/.tools/console" \
+        python3 -B {{ program }} {{ arguments }}
+
 # Incidents: backlog, retries, failing, killed, silent, locked, broken, races, circle, trials. The first run
 # installs Airflow.
 # Run the named incidents (default: all) on a real Airflow (a few minutes each; not in CI)
