@@ -239,7 +239,7 @@ detectors-on-nab directory scorer *flags:
     scripts/nab {{quote(join(invocation_directory(), directory))}} {{quote(join(invocation_directory(), scorer))}} {{flags}}
 
 # Print the tables in docs/scaling.md that use generated loads (about 10 minutes)
-bench-scaling seed="2":
+bench-scaling seed="3":
     cargo build --locked --release
     scripts/bench_scaling.py target/release/quorate days {{seed}}
     scripts/bench_scaling.py target/release/quorate service

@@ -49,7 +49,7 @@ enum BenchSubcommand {
     Memory(FootprintArguments),
     Fleet(FleetArguments),
     History(HistoryArguments),
-    /// Measure the novelty detector on anomaly-free series: time per sample, state size and false alarms
+    /// Measure the default detector on anomaly-free series: time per sample, state size and false alarms
     Detectors,
     /// Measure the cost of checking a circuit breaker and recording a call's outcome
     #[command(name = "dependencies", alias = "edges")]
