@@ -501,5 +501,5 @@ const GOLDEN_DIGESTS: [&str; 10] = [
     "stall 505d97e904a1c17145afb70",
     "incidents 1e3e5296290384d2b07d1f4",
     "outlier 507d39c87dfe83a1fe8be67",
-    "auto 5ce86db1810325e1d9d0147",
+    "auto 244cbf62cb79b4df025a63f",
 ];

@@ -151,6 +151,13 @@ impl<'a> SchemaValidator<'a> {
                 value.as_array().into_iter().flatten().try_for_each(|item| self.validate(rule, item))?;
                 true
             }
+            "prefixItems" => {
+                let items = value.as_array().into_iter().flatten();
+                list().zip(items).try_for_each(|(rule, item)| self.validate(rule, item))?;
+                true
+            }
+            "minItems" => value.as_array().is_none_or(|items| Some(items.len() as u64) >= rule.as_u64()),
+            "maxItems" => value.as_array().is_none_or(|items| Some(items.len() as u64) <= rule.as_u64()),
             "type" => names.any(|name| has_json_type(name, value)),
             "required" => names.all(|name| value.get(name).is_some()),
             "enum" => list().any(|one| one == value),
