@@ -28,6 +28,8 @@ pub const REASON_THRESHOLD_INSIDE_BUCKET: &str = "threshold_inside_bucket";
 /// The reason label ([`BlockedPolicy::by`]) for a policy template (a policy with `for_each`) that has halted
 /// and issues no plans, because its plans failed or were undone on several targets (FOLD-S9).
 pub const REASON_TEMPLATE_HALTED: &str = "halted";
+/// The reason label ([`BlockedPolicy::by`]) for a policy whose pool needs more slots than its `max` allows.
+pub const REASON_AT_MAXIMUM: &str = "at_maximum";
 
 /// A policy that currently cannot detect its symptom or act on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,7 +73,7 @@ pub fn list_blocked_policies(
         let is_held = line.decision == PolicyDecision::Held { why: HoldReason::Noop };
         let (need, max) = is_held.then(|| cycle.need_beyond_maximum(index))??;
         let detail = format!("the pool is at its `max` of {max}, but its load and backlog need {need} slots");
-        Some(BlockedPolicy { policy: line.policy.clone(), by: "at_maximum", detail })
+        Some(BlockedPolicy { policy: line.policy.clone(), by: REASON_AT_MAXIMUM, detail })
     });
     halted
         .chain(at_maximum)

@@ -181,6 +181,7 @@ pub(super) fn read_status(
     let unprepared = builder.blocked.iter().filter(|it| {
         !blocked_policies::reason_prevents_detection(it.by)
             && it.by != blocked_policies::REASON_TEMPLATE_HALTED
+            && it.by != blocked_policies::REASON_AT_MAXIMUM
     });
     obstacles
         .extend(unprepared.map(|it| ReportedProblem::Unprepared { policy: it.policy.clone(), by: it.by }));
