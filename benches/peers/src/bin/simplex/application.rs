@@ -4,7 +4,7 @@
 //! fetching. Invariant: a replica votes for a block, including one that it proposed, only after hashing it
 //! and, unless `--no-sync` is set, syncing it to disk.
 
-use std::{collections::BTreeMap, io, mem, time::Duration};
+use std::{collections::BTreeMap, mem, time::Duration};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
@@ -19,6 +19,7 @@ use commonware_consensus::{
 };
 use commonware_cryptography::{Hasher as _, Sha256, ed25519::PublicKey, sha256::Digest};
 use commonware_p2p::{Receiver, Recipients, Sender};
+use quorate_disk::DiskError;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::{
@@ -37,7 +38,7 @@ enum Job {
 
 enum Event {
     Job(Job),
-    Synced(io::Result<usize>),
+    Synced(Result<usize, DiskError>),
     Nullified,
 }
 

@@ -124,7 +124,10 @@ async fn replica(context: runtime::Context, arguments: Arguments) -> Result<()> 
     let addresses = arguments.ports.iter().map(|port| Address::from(loopback(*port)));
     let config = network_config(key.clone(), &arguments);
     let (mut network, mut oracle) = lookup::Network::new(context.child("network"), config);
-    ensure!(oracle.track(0, Map::from_iter_dedup(keys.clone().zip(addresses))).accepted(), "cannot register the peers with the network");
+    ensure!(
+        oracle.track(0, Map::from_iter_dedup(keys.clone().zip(addresses))).accepted(),
+        "cannot register the peers with the network"
+    );
 
     // The rate limit is never reached. The burst determines the size of the mailboxes.
     let quota = Quota::per_second(NZU32!(1_000_000)).allow_burst(NZU32!(256));
