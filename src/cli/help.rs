@@ -24,7 +24,7 @@ const COMMAND_GROUPS: [(&str, &[&str]); 6] = [
         &["init", "key", "cluster", "root", "join", "profile", "operator", "token", "config"],
     ),
     ("Verify and troubleshoot", &["doctor", "verify", "audit", "replica", "evidence", "drill", "debug"]),
-    ("Other commands", &["completions", "man", "api", "bench"]),
+    ("Other commands", &["version", "completions", "man", "api", "bench"]),
 ];
 
 /// Replaces the flat list of commands in the top-level help with [`COMMAND_GROUPS`].

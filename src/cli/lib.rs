@@ -18,7 +18,7 @@ pub mod tools;
 
 pub use common::client_flags::ClientFlags;
 pub use exit::{ExitCode, Failure};
-use inspect::{api, audit, debug, doctor, evidence, history, plan, plans, status, verify, why};
+use inspect::{api, audit, debug, doctor, evidence, history, plan, plans, status, verify, version, why};
 use operate::{drill, operator, policy, replica, resume, review, stop, targets};
 use services::{agent, dev, relay, run};
 use setup::{config, init, join, key, profile, root, token};
@@ -107,6 +107,7 @@ enum CliCommand {
     Config(config::ConfigArgs),
     Api(api::ApiArgs),
     Debug(Box<debug::DebugArgs>),
+    Version(version::VersionArgs),
     Completions(help::CompletionsArgs),
     Man(help::ManArgs),
 }
@@ -182,6 +183,7 @@ fn dispatch(command: CliCommand, output: CliOutput) -> Result<ExitCode, Failure>
         CliCommand::Config(arguments) => config::run(&arguments, output),
         CliCommand::Api(arguments) => api::run(&arguments, output),
         CliCommand::Debug(arguments) => debug::run(*arguments, output),
+        CliCommand::Version(_) => version::run(output),
         CliCommand::Completions(arguments) => {
             help::print_completions(&arguments, &CommandLine::command(), output)
         }

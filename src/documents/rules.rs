@@ -296,6 +296,9 @@ capabilities! {
     /// A policy can state a goal for a pool, and policies that size a pool learn what its workers achieve (ANA-G1
     /// to ANA-G7, ANA-L1 to ANA-L6, FOLD-E12, PLAN-41).
     learns_scaling since 3;
+    /// A window does not wait for a replica that has been silent for the deadline plus one window (FOLD-W6,
+    /// FOLD-W11).
+    skips_down_replicas since 3;
     /// Agents of earlier releases do not support these rules, so a cluster upgrades to them only when that is
     /// explicitly requested.
     requires_upgraded_agents since 3;

@@ -33,6 +33,23 @@ fn help_and_version_exit_successfully() {
 }
 
 #[test]
+fn version_lists_the_supported_rules_and_formats() {
+    let (code, text, _) = run(&["version"]);
+    assert_eq!(code, Some(0));
+    assert!(text.starts_with(&run(&["--version"]).1), "{text}");
+    let record: serde_json::Value = serde_json::from_str(&run(&["version", "-o", "jsonl"]).1).expect("JSON");
+    let expected = serde_json::json!({
+        "version": env!("CARGO_PKG_VERSION"),
+        "rules": [1, 2, 3],
+        "default_rules": 3,
+        "link_protocol": 2,
+        "journal_format": 1,
+        "relay_queue_format": 2,
+    });
+    assert_eq!(record, expected);
+}
+
+#[test]
 fn a_wrong_command_line_is_a_usage_error_that_names_the_mistake() {
     for (arguments, named) in [
         ([].as_slice(), "Usage"),

@@ -10,4 +10,5 @@ pub mod plan;
 pub mod plans;
 pub mod status;
 pub mod verify;
+pub(super) mod version;
 pub(super) mod why;

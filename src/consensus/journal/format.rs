@@ -29,7 +29,9 @@ pub(super) const RECORD_CHECKSUM_BYTES: usize = 16;
 pub(super) const RECORD_MAGIC: [u8; 3] = *b"QrJ";
 
 const SEGMENT_MAGIC: [u8; 16] = *b"quorate journal\n";
-const JOURNAL_FORMAT_VERSION: u32 = 1;
+
+/// The format version in each segment's header.
+pub const JOURNAL_FORMAT_VERSION: u32 = 1;
 
 /// The location of a journal entry. It is valid for [`Journal::read`](super::Journal::read) until its segment
 /// is removed.

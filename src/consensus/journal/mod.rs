@@ -54,6 +54,8 @@ mod recovery;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use format::{EntryLocation, JournalEntry, JournalIdentity, MAX_ENTRY_BYTES, SEGMENT_BYTES};
+pub use format::{
+    EntryLocation, JOURNAL_FORMAT_VERSION, JournalEntry, JournalIdentity, MAX_ENTRY_BYTES, SEGMENT_BYTES,
+};
 pub use log::{JOURNAL_MARKER_FILE, Journal, JournalConfig, JournalError};
 pub use recovery::{JournalDamage, JournalOpenError, JournalRecovery, TornTail};

@@ -29,7 +29,7 @@ pub(super) const MAX_RECORD_BYTES: usize = RECORD_HEAD_BYTES + MAX_PAYLOAD_BYTES
 const SEGMENT_MAGIC: [u8; 16] = *b"quorate relay q\n";
 const RECORD_MAGIC: [u8; 4] = *b"QrR\x01";
 /// The format version. Version 1 did not store a body's protocol.
-const VERSION: u32 = 2;
+pub const QUEUE_FORMAT_VERSION: u32 = 2;
 
 /// The header at the start of a segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -45,7 +45,7 @@ pub(super) struct QueueSegmentHeader {
 
 impl QueueSegmentHeader {
     pub(super) fn encode(&self) -> Vec<u8> {
-        encode_header(SEGMENT_MAGIC, VERSION, self)
+        encode_header(SEGMENT_MAGIC, QUEUE_FORMAT_VERSION, self)
     }
 
     /// Decodes the header at the start of `bytes`. The version is checked first, because another version may
@@ -53,12 +53,12 @@ impl QueueSegmentHeader {
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, HeaderError> {
         if let Some(version) = bytes.strip_prefix(&SEGMENT_MAGIC).and_then(<[u8]>::first_chunk::<4>) {
             match u32::from_le_bytes(*version) {
-                0 | VERSION => {}
+                0 | QUEUE_FORMAT_VERSION => {}
                 other => return Err(HeaderError::Version(other)),
             }
         }
         match decode_header(SEGMENT_MAGIC, SEGMENT_HEADER_BYTES, bytes) {
-            Some((VERSION, header)) => Ok(header),
+            Some((QUEUE_FORMAT_VERSION, header)) => Ok(header),
             Some(_) | None => Err(HeaderError::Malformed),
         }
     }

@@ -85,7 +85,7 @@ mod tests;
 
 pub use clients::{MAX_QUEUE_CLIENTS, QueueClient};
 pub(crate) use format::MAX_HEADER_BYTES;
-pub use format::QueuedRequest;
+pub use format::{QUEUE_FORMAT_VERSION, QueuedRequest};
 pub use reading::{DequeueLimits, QueueEntry};
 pub use recovery::{DamagedRange, QueueOpenError, QueueRecovery};
 pub use stats::{ClientProgress, DeliveryOutcome, DroppedBodies, Lag, QueueStatus, ReplicaQueueStatus};
