@@ -368,6 +368,11 @@ impl MetricSources {
         let took = ConstCounter::new(consensus.sync_time.as_secs_f64());
         let help = "Total seconds spent syncing the journal";
         took.encode(encoder.encode_descriptor("journal_sync_seconds", help, None, MetricType::Counter)?)?;
+        let help = "Bytes of messages sent to a replica in this epoch, without pings and TLS overhead";
+        let mut sent = encoder.encode_descriptor("link_sent_bytes", help, None, MetricType::Counter)?;
+        for (peer, bytes) in &consensus.sent_bytes {
+            ConstCounter::new(*bytes).encode(sent.encode_family(&[("replica", peer.to_string())])?)?;
+        }
         let mut counter = |name: &str, help: &str, value: u64| {
             let counter = ConstCounter::new(value);
             counter.encode(encoder.encode_descriptor(name, help, None, MetricType::Counter)?)

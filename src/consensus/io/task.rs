@@ -748,6 +748,7 @@ impl<D: Disk> ConsensusTask<D> {
         self.status.backlog = self.backlog.len();
         self.status.observed = self.core.conduct_counts().iter().chain(self.refused.iter()).collect();
         self.status.not_voting = self.core.non_voting_peers(now);
+        self.status.sent_bytes = peers.iter().map(|peer| (peer.peer, peer.sent_bytes)).collect();
         self.log_failed_removals();
         if *status.borrow() != self.status {
             status.send_replace(self.status.clone());

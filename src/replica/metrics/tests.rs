@@ -77,7 +77,8 @@ async fn scrape() -> String {
     metrics.record_findings(&policies[1..], ["late@a", "late@c"].into_iter());
     let (sender, status) = watch::channel(snapshot());
     let rejected = [((ReplicaIndex::new(2), "malformed"), 9)].into();
-    let consensus = ConsensusStatus { syncs: 7, rejected, ..ConsensusStatus::default() };
+    let sent_bytes = [(ReplicaIndex::new(1), 512)].into();
+    let consensus = ConsensusStatus { syncs: 7, rejected, sent_bytes, ..ConsensusStatus::default() };
     let (_consensus, consensus) = watch::channel(consensus);
     let mut tally = IngestTally::default();
     tally.others.refused.insert(RefusalReason::BadSource, 1);
@@ -129,6 +130,7 @@ async fn counters_count_changes_and_gauges_show_the_current_status() {
         "quorate_plan_seconds_bucket{le=\"0.05\"} 1",
         "quorate_plan_seconds_bucket{le=\"0.02\"} 0",
         "quorate_journal_syncs_total 7",
+        "quorate_link_sent_bytes_total{replica=\"r1\"} 512",
         "quorate_consensus_rejected_total{replica=\"r2\",kind=\"malformed\"} 9",
         "quorate_points_accepted_total 0",
         "quorate_points_rejected_total{reason=\"late\"} 0",

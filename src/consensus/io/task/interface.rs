@@ -184,6 +184,8 @@ pub struct ConsensusStatus {
     pub observed: ConductCounts,
     /// The peers that have stopped voting.
     pub not_voting: Vec<ReplicaIndex>,
+    /// The bytes of messages sent to each peer in this epoch, without pings and TLS overhead.
+    pub sent_bytes: BTreeMap<ReplicaIndex, u64>,
 }
 
 impl ConsensusStatus {

@@ -29,7 +29,7 @@ pub(super) const HEADER_BYTES: usize = 5;
 const MAX_BUFFER_GROWTH_FACTOR: usize = 16;
 
 /// The version of this link protocol.
-const LINK_PROTOCOL_VERSION: u32 = 2;
+pub const LINK_PROTOCOL_VERSION: u32 = 2;
 
 const DATA_FRAME_KIND: u8 = 0;
 const HELLO_FRAME_KIND: u8 = 1;

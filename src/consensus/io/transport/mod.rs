@@ -54,7 +54,9 @@ mod status;
 mod tests;
 
 pub use error::FrameError;
-pub use frame::{Greeting, Hello, LinkFrame, MAX_EPOCH_END_PROOF_BYTES, MAX_FRAME_BYTES, ProcessId};
+pub use frame::{
+    Greeting, Hello, LINK_PROTOCOL_VERSION, LinkFrame, MAX_EPOCH_END_PROOF_BYTES, MAX_FRAME_BYTES, ProcessId,
+};
 pub use inbox::{InboundFrame, LinkInbox, MAX_INCOMING_BYTES, MAX_INCOMING_FRAMES};
 pub use links::{LinkSender, LinksConfig, LinksError, PeerLinks, SendError, serve_epoch_end_proofs};
 pub use outbox::{MAX_OUTGOING_BYTES, MAX_OUTGOING_FRAMES, SendPriority};
