@@ -19,8 +19,8 @@ use quorate_runtime::{
 };
 use quorate_types::{CycleNumber, Millis, UnixMillis, WindowIndex};
 
-/// A policy file with a permanent anomaly, and a target without a cooldown. The policy still waits until the
-/// effect of its last plan has been evaluated, so most windows produce no plan.
+/// A policy file with a permanent anomaly, and a target without a cooldown. A new plan follows as soon as the
+/// last one is applied and settled, so some windows produce no plan.
 const POLICY_TOML: &str = r#"
 [cycle]
 grace = "2s"
@@ -46,16 +46,21 @@ expiry = "15m"
 risk = "low"
 mode = "act"
 on_stale = "hold"
-verify_within = "5m"
+verify_within = "10s"
+judged = false
 "#;
 
 /// How long before the end of a window the benchmark sends that window's last sample. The margin is long
 /// enough for the sample to arrive in time, and too short to affect the measured latency.
 const LAST_SAMPLE_MARGIN: Millis = Millis::new(20);
 
-/// The number of initial windows that are not measured, while a new cluster or one that just lost a replica
-/// settles.
-const WARM_UP_WINDOWS: u64 = 5;
+/// The number of windows after which `--one-down` kills a replica. By then the replica has reported, as it
+/// would have in a cluster that was running before the failure.
+const WINDOWS_BEFORE_KILL: u64 = 3;
+
+/// The number of initial windows that are not measured. It includes the six windows after which a killed
+/// replica counts as down (FOLD-W11).
+const WARM_UP_WINDOWS: u64 = WINDOWS_BEFORE_KILL + 7;
 
 /// How long to wait for outstanding cycles after the last sample. A cycle that takes longer counts as missed.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -93,7 +98,7 @@ pub struct CycleBenchResults {
     /// How long a closed window waits for late samples. This is included in every latency.
     pub grace_ms: u64,
     /// How long the cluster waits for the remaining replicas' reports of a window once a quorum has reported
-    /// it. While a replica is down, every measured latency includes this wait.
+    /// it. The cluster does not wait for a replica that is down, so no measured latency should include this.
     pub settle_ms: u64,
     /// The number of windows for which the agent applied no plan.
     pub missed: usize,
@@ -182,9 +187,6 @@ async fn measure_on_cluster(
     let genesis =
         genesis.map_err(DevError::from)?.genesis(&GenesisDefaults::default()).map_err(DevError::from)?;
     let parameters = genesis.parameters;
-    if setting.one_down {
-        kill_last_replica(setting, info)?;
-    }
     let (client, mut seen) = (HttpClient::new(), CycleEventTimes::default());
     let first = WindowIndex::from_time(clock::wall_clock(), parameters.window).next();
     let mut window = first;
@@ -193,6 +195,9 @@ async fn measure_on_cluster(
         let due = window.end_time(parameters.window).minus(LAST_SAMPLE_MARGIN);
         let wait = Duration::from_millis(due.since(clock::wall_clock()).as_millis());
         record_events_until(cluster, &mut seen, Instant::now() + wait).await;
+        if setting.one_down && window.index() == first.index() + WINDOWS_BEFORE_KILL {
+            kill_last_replica(setting, info)?;
+        }
         if window.index() >= first.index() + WARM_UP_WINDOWS {
             seen.sent.insert(window, Instant::now());
         }

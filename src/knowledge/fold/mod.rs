@@ -51,7 +51,8 @@
 //!   and only they can advance it.
 //! - **FOLD-W6** A window with reports is final when (a) the reports of all n replicas are logged; or (b) the
 //!   reports of a quorum are logged and agreed time has passed its settled point; or (c) agreed time has
-//!   passed its due point.
+//!   passed its due point; or (d) under rules 3, the reports of a quorum are logged and all other replicas
+//!   are down (FOLD-W11).
 //! - **FOLD-W7** The newest final window closes. Every older window with reports closes before it, in order.
 //!   A closed window is *confirmed* if the reports of a quorum are logged, and *unconfirmed* otherwise.
 //! - **FOLD-W8** A range of windows without reports closes as one gap, just before the next window with
@@ -64,6 +65,12 @@
 //!   replicas, the window is settled by the replica's clock but not by agreed time, and the replica's own
 //!   time is still before the settled point. Its own time means both the time in the state and the newest
 //!   time that it has submitted, which consensus keeps until it is committed.
+//! - **FOLD-W11** A replica is *down* if its latest logged time (FOLD-T1) is more than the deadline plus one
+//!   window before the end of the newest closed window. Late reports still record a replica's time, so a slow
+//!   replica is down only if it lags so far that no window could accept its reports. The comparison uses a
+//!   closed window and not agreed time, so the first window after an outage of the whole cluster waits for
+//!   every replica. A replica without a logged time is not down. A replica that returns is awaited again once
+//!   a report with a current time is logged, and may miss the windows that close before that.
 //!
 //! # Readings
 //!

@@ -1,4 +1,4 @@
-//! Stores the reports for open windows and decides when each window closes (rules FOLD-W1 to FOLD-W10).
+//! Stores the reports for open windows and decides when each window closes (rules FOLD-W1 to FOLD-W11).
 //!
 //! This module does not merge reports. Invariant: it stores at most [`MAX_OPEN_WINDOWS`] reports per replica,
 //! and only for open windows.
@@ -132,12 +132,19 @@ impl OpenWindows {
         size: CommitteeSize,
         agreed: &AgreedTime,
         parameters: &Parameters,
+        rules: Rules,
     ) -> Vec<ClosingWindow> {
+        let is_down = |replica| rules.skips_down_replicas() && self.is_down(replica, agreed, parameters);
+        let lacks_only_down_replicas = |reports: &ReportsByReplica| {
+            let mut replicas = (0..).map(ReplicaIndex::new).take(size.replicas());
+            replicas.all(|replica| reports.contains_key(&replica) || is_down(replica))
+        };
         let is_final = |window: WindowIndex, reports: &ReportsByReplica| {
             reports.len() == size.replicas() // FOLD-W6a
                 // FOLD-W6b
                 || (reports.len() >= size.quorum() && agreed.has_passed(quorum_close_time(window, parameters)))
                 || agreed.has_passed(window_deadline(window, parameters)) // FOLD-W6c
+                || (reports.len() >= size.quorum() && lacks_only_down_replicas(reports)) // FOLD-W6d
         };
         let newest_final = self.reported.iter().rev().find(|(window, reports)| is_final(**window, reports));
         let (Some((&last, _)), Some(mut next)) = (newest_final, self.next) else {
@@ -155,6 +162,14 @@ impl OpenWindows {
         let closings = closings.collect();
         self.next = Some(last.next());
         closings
+    }
+
+    /// Returns whether a replica has been silent for the deadline plus one window (FOLD-W11).
+    fn is_down(&self, replica: ReplicaIndex, agreed: &AgreedTime, parameters: &Parameters) -> bool {
+        let newest = self.newest_closed_window().zip(agreed.replica_time(replica));
+        newest.is_some_and(|(closed, time)| {
+            time.plus(parameters.deadline).plus(parameters.window) < closed.end_time(parameters.window)
+        })
     }
 
     /// Returns whether `replica` should submit a tick (its signed clock reading), because a window with a

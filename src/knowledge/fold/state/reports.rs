@@ -96,7 +96,7 @@ impl ReplicatedState {
     fn close_windows(&mut self, changes: &mut Vec<FoldChange>) {
         let Some(now) = self.agreed.now() else { return };
         let size = self.committee.size();
-        for closing in self.windows.close(size, &self.agreed, &self.genesis.parameters) {
+        for closing in self.windows.close(size, &self.agreed, &self.genesis.parameters, self.genesis.rules) {
             if let Some((first, last)) = closing.gap {
                 self.cycle = self.cycle.next(); // FOLD-W9
                 self.histories.iter_mut().for_each(|memory| memory.mark_uncertain(last)); // FOLD-R4

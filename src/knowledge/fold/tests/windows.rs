@@ -1,4 +1,4 @@
-//! Tests for which reports a window accepts and when it becomes final (rules FOLD-W1 to FOLD-W10).
+//! Tests for which reports a window accepts and when it becomes final (rules FOLD-W1 to FOLD-W11).
 
 use super::*;
 
@@ -222,4 +222,57 @@ fn a_replica_submits_its_clock_when_a_window_only_waits_for_agreed_time() {
         !replicas.state.should_submit_clock_reading(replica_index(2), unix_secs(0), unix_secs(1016)),
         "the window is closed"
     );
+}
+
+/// Returns a committee of four in which all replicas have reported window 100.
+fn after_window_100(rules: Rules) -> FoldHarness {
+    let mut replicas = FoldHarness::with_genesis(4, Genesis { rules, ..genesis() });
+    replicas.submit_all_clocks(START_SECS);
+    replicas.close_window_with_all_reports(100, &window_summary(&[("queue", 1)]));
+    replicas
+}
+
+/// Submits the reports of r0 to r2 and returns whether they closed the window. Then submits the ticks that
+/// close it otherwise.
+fn closes_without_waiting_for_r3(replicas: &mut FoldHarness, window: u64) -> bool {
+    let (seen, end) = (window_summary(&[("queue", 1)]), (window + 1) * 10);
+    let reports: Vec<_> =
+        (0..3).map(|replica| replicas.submit_report(replica, window, end + 2, &seen)).collect();
+    assert_eq!(closed_windows(&reports[1]), [], "a window always waits for a quorum");
+    for replica in 0..3 {
+        replicas.submit_clock(replica, end + 5);
+    }
+    !closed_windows(&reports[2]).is_empty()
+}
+
+/// Checks rules FOLD-W6 and FOLD-W11.
+#[test]
+fn under_rules_3_a_window_does_not_wait_for_a_down_replica_until_it_returns() {
+    for (rules, expected) in [(Rules::Two, vec![]), (Rules::Three, vec![106, 107])] {
+        let mut replicas = after_window_100(rules);
+        let early = (101..=107).filter(|window| closes_without_waiting_for_r3(&mut replicas, *window));
+        assert_eq!(early.collect::<Vec<_>>(), expected, "{rules}");
+        replicas.submit_report(3, 107, 1086, &window_summary(&[("queue", 1)]));
+        assert!(!closes_without_waiting_for_r3(&mut replicas, 108), "{rules}: r3 is back");
+    }
+}
+
+/// Checks rule FOLD-W11.
+#[test]
+fn a_replica_whose_reports_are_always_late_is_not_down() {
+    let mut replicas = after_window_100(Rules::Three);
+    for window in 101..120 {
+        assert!(!closes_without_waiting_for_r3(&mut replicas, window), "window {window}");
+        // This report was signed on time, and is logged three windows later.
+        let late = window - 3;
+        replicas.submit_report(3, late, (late + 1) * 10 + 2, &window_summary(&[("queue", 1)]));
+    }
+}
+
+/// Checks rule FOLD-W11.
+#[test]
+fn the_first_window_after_an_outage_of_the_whole_cluster_waits_for_every_replica() {
+    let mut replicas = after_window_100(Rules::Three);
+    assert!(!closes_without_waiting_for_r3(&mut replicas, 200));
+    assert!(closes_without_waiting_for_r3(&mut replicas, 201), "r3 did not return with the others");
 }
