@@ -160,6 +160,13 @@ kill-loop kills="1000":
     QUORATE_KILLS={{kills}} cargo test --locked --test integration -- --nocapture kill_loop::replicas_killed_at_any_moment
     QUORATE_SWITCHES=100 cargo test --locked --test integration -- --nocapture epochs::replicas_killed_during
 
+# Requires Postgres, which `scripts/setup test` installs. Set QUORATE_PROGRAM to test an existing binary.
+# Run 1,000 targets at ten times normal speed under faults, and check for leaks and losses
+soak minutes="120" *flags:
+    [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --locked --release --bin quorate
+    QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/release/quorate}" \
+        exec python3 -B tests/soak/soak.py --minutes {{minutes}} {{flags}}
+
 # Covers killed leaders, restarts, a first start and a Postgres outage.
 # Print a table of recovery times measured on real processes (takes a few minutes)
 recovery-times:
@@ -208,7 +215,7 @@ nightly:
     #!/usr/bin/env bash
     set -uo pipefail
     failed=()
-    for step in docs sim-hours whole-loop stress models mutants sturdy "fuzz 300" "kill-loop 1000" fleet-life recovery-times bench-fleet bench-history postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
+    for step in docs sim-hours whole-loop stress models mutants sturdy "fuzz 300" "kill-loop 1000" soak fleet-life recovery-times bench-fleet bench-history postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
         printf '\n=== %s\n' "$step"
         # Unquoted because a step is a recipe name followed by its arguments.
         {{just_executable()}} $step || failed+=("$step")
