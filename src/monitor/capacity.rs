@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::partition::SummariesByKind;
+use crate::partition::SortedSummaries;
 use quorate_documents::{
     observation::{SeriesKey, SeriesSummary, WindowSummary},
     rules::Rules,
@@ -65,20 +65,31 @@ impl ReportCapacity {
     /// priority. If a series key occurs with two metric kinds, only the kind that sorts first is included.
     pub(crate) fn allocate(
         self,
-        kinds: SummariesByKind,
+        mut kinds: SortedSummaries,
         first: &BTreeSet<SourceId>,
         rules: Rules,
     ) -> (WindowSummary, BTreeMap<SourceId, usize>) {
         let mut left_out: BTreeMap<SourceId, usize> = BTreeMap::new();
-        let mut line: Vec<CandidateSeries> = Vec::with_capacity(kinds.len());
-        let mut needed = Self::default();
-        for ((key, _), summary) in kinds {
-            let before = line.last().filter(|before| before.key.source == key.source);
-            if before.is_some_and(|before| before.key == key) {
-                *left_out.entry(key.source).or_default() += 1;
-                continue;
+        kinds.dedup_by(|((key, kind), _), ((before, kind_before), _)| {
+            // The kinds are compared first, because that is much cheaper than comparing keys.
+            let is_second_kind = kind != kind_before && key == before;
+            if is_second_kind {
+                *left_out.entry(key.source.clone()).or_default() += 1;
             }
-            let bytes = borsh::object_length(&(&key, &summary)).unwrap_or(self.bytes);
+            is_second_kind
+        });
+        let sizes: Vec<usize> = kinds
+            .iter()
+            .map(|((key, _), summary)| borsh::object_length(&(key, summary)).unwrap_or(self.bytes))
+            .collect();
+        let series = kinds.into_iter().map(|((key, _), summary)| (key, summary));
+        if sizes.len() <= self.series && sizes.iter().sum::<usize>() <= self.bytes {
+            return (WindowSummary { series: series.collect() }, left_out);
+        }
+        let mut line: Vec<CandidateSeries> = Vec::with_capacity(sizes.len());
+        let mut needed = Self::default();
+        for ((key, summary), bytes) in series.zip(sizes) {
+            let before = line.last().filter(|before| before.key.source == key.source);
             let earlier = before.map_or(Self::default(), |_| needed);
             needed = Self { series: earlier.series + 1, bytes: earlier.bytes + bytes };
             let is_other = before.map_or_else(|| !first.contains(&key.source), |before| before.is_other);

@@ -17,7 +17,7 @@ use crate::{
     liveness::ActiveSources,
     loss::LossCause,
     origins::Origins,
-    partition::{SourcePartition, SummariesByKind},
+    partition::{SortedSummaries, SourcePartition, SummariesByKind},
     point::{ANY_METRIC, Batch, BatchPoint, RefusalCounts, RefusalExample, RefusalExamples},
     quota::{QuotaLossesBySource, Quotas},
     reason::{RefusalReason, describe_refusals},
@@ -560,15 +560,16 @@ impl Monitor {
     pub fn close(&mut self, window: WindowIndex) -> Result<WindowResult, AlreadyClosed> {
         let mut kinds = self.close_partitions(window)?;
         let selection = self.selecting.close(window);
-        let (mut heartbeats, mut awaited) = (SummariesByKind::new(), SummariesByKind::new());
+        let (mut heartbeats, mut awaited) = (SortedSummaries::new(), SummariesByKind::new());
         let lower_bounds = std::mem::take(&mut self.lower_bounds);
         if let Some(selection) = &selection {
             // A series that only another window selects has incomplete samples here, and they differ between
             // replicas.
-            kinds.retain(|(key, _), _| selection.includes_series(key));
-            heartbeats.extend(
-                kinds.extract_if(.., |(key, _), _| is_heartbeat(key) && !selection.is_read_by_selector(key)),
-            );
+            kinds.retain(|((key, _), _)| selection.includes_series(key));
+            heartbeats
+                .extend(kinds.extract_if(.., |((key, _), _)| {
+                    is_heartbeat(key) && !selection.is_read_by_selector(key)
+                }));
             self.rounds.record_series_selection(selection, window, self.parameters.window);
             let entries = self.dedicated.values().chain([&self.others]).flat_map(SourcePartition::entries);
             awaited = self.rounds.awaited_series(
@@ -616,9 +617,9 @@ impl Monitor {
     fn summarize(
         &mut self,
         window: WindowIndex,
-        named: SummariesByKind,
+        named: SortedSummaries,
         awaited: SummariesByKind,
-        heartbeats: SummariesByKind,
+        heartbeats: SortedSummaries,
     ) -> (WindowSummary, usize) {
         let (rules, start) = (self.parameters.rules, window.start(self.parameters.window));
         let second_kinds = count_kind_conflicts(&named);
@@ -648,19 +649,20 @@ impl Monitor {
     /// the capacity that other sources need to list their active series that did not export in this window.
     fn fill_report(
         &self,
-        named: SummariesByKind,
+        named: SortedSummaries,
         awaited: &SummariesByKind,
         capacity: ReportCapacity,
     ) -> (WindowSummary, BTreeMap<SourceId, usize>) {
         let share = |kinds| capacity.allocate(kinds, &self.priority_sources, self.parameters.rules);
         let copy = (!awaited.is_empty()).then(|| named.clone());
         let (summary, left_out) = share(named);
-        let Some(mut all) = copy.filter(|_| !left_out.is_empty()) else { return (summary, left_out) };
+        let Some(copy) = copy.filter(|_| !left_out.is_empty()) else { return (summary, left_out) };
+        let mut all = SummariesByKind::from_iter(copy);
         let fitting = awaited
             .iter()
             .filter(|((key, _), _)| !left_out.contains_key(&key.source) && !summary.series.contains_key(key));
         all.extend(fitting.map(|(key, series)| (key.clone(), series.clone())));
-        let shared = share(all);
+        let shared = share(all.into_iter().collect());
         if shared.1.keys().eq(left_out.keys()) { shared } else { (summary, left_out) }
     }
 
@@ -674,7 +676,8 @@ impl Monitor {
         start: UnixMillis,
     ) {
         awaited.retain(|(key, _), _| !summary.series.contains_key(key));
-        let fit = |awaited| {
+        let fit = |awaited: SummariesByKind| {
+            let awaited = awaited.into_iter().collect();
             capacity.remaining_after(summary).allocate(awaited, &self.priority_sources, self.parameters.rules)
         };
         let (mut fitting, mut left_out) = fit(awaited.clone());
@@ -715,10 +718,10 @@ impl Monitor {
     pub fn close_by_kind(&mut self, window: WindowIndex) -> Result<SummariesByKind, AlreadyClosed> {
         let kinds = self.close_partitions(window)?;
         self.coverage.drop_losses_before(window.end_time(self.parameters.window));
-        Ok(kinds)
+        Ok(kinds.into_iter().collect())
     }
 
-    fn close_partitions(&mut self, window: WindowIndex) -> Result<SummariesByKind, AlreadyClosed> {
+    fn close_partitions(&mut self, window: WindowIndex) -> Result<SortedSummaries, AlreadyClosed> {
         if window < self.oldest_open {
             return Err(AlreadyClosed { window, oldest_open: self.oldest_open });
         }
@@ -738,7 +741,9 @@ impl Monitor {
             |source| own.get(source).unwrap_or(others).source_series_count(source.as_str()),
             |source| own.contains_key(source),
         );
-        Ok(kinds.into_iter().collect())
+        // Each source is in one partition, which has sorted its series.
+        kinds.sort_by(|((one, _), _), ((other, _), _)| one.source.cmp(&other.source));
+        Ok(kinds)
     }
 
     /// Returns the catalog of received metrics.
@@ -801,9 +806,10 @@ impl Monitor {
 
 /// Counts, per source, the series that a report omits because the same identity also has another metric kind.
 /// These are not omitted for lack of capacity.
-fn count_kind_conflicts(kinds: &SummariesByKind) -> BTreeMap<SourceId, usize> {
+fn count_kind_conflicts(kinds: &SortedSummaries) -> BTreeMap<SourceId, usize> {
     let mut counts = BTreeMap::new();
-    let pairs = kinds.keys().zip(kinds.keys().skip(1));
+    let keys = kinds.iter().map(|(key, _)| key);
+    let pairs = keys.clone().zip(keys.skip(1));
     // The kinds are compared first, because that is much cheaper than comparing keys.
     for ((key, _), _) in pairs.filter(|((key, kind), (next, next_kind))| kind != next_kind && key == next) {
         *counts.entry(key.source.clone()).or_default() += 1;

@@ -17,7 +17,7 @@ use crate::{
     windows::{PartitionLimits, PartitionSummary, PartitionWindows},
 };
 use quorate_documents::{
-    observation::{PendingSeries, SeriesKey, SeriesSummary},
+    observation::{SeriesKey, SeriesSummary},
     rules::Rules,
 };
 use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
@@ -28,6 +28,10 @@ const MAX_HEARTBEATS: usize = 64;
 
 /// The summaries of a closed window, by series key and metric kind.
 pub(crate) type SummariesByKind = BTreeMap<(SeriesKey, MetricKind), SeriesSummary>;
+
+/// The summaries of a closed window, sorted by series key and metric kind. Building a map would compare all
+/// keys again.
+pub(crate) type SortedSummaries = Vec<((SeriesKey, MetricKind), SeriesSummary)>;
 
 /// The monitor's state for one source, or for several sources that share quotas.
 #[derive(Clone, Debug)]
@@ -142,7 +146,7 @@ impl SourcePartition {
         &mut self,
         window: WindowIndex,
         length: Millis,
-        kinds: &mut Vec<((SeriesKey, MetricKind), SeriesSummary)>,
+        kinds: &mut SortedSummaries,
         without_baseline: &mut BTreeSet<SourceId>,
     ) -> BTreeMap<SourceId, u64> {
         while let Some(oldest) = self.windows.oldest_window().filter(|oldest| *oldest < window) {
@@ -153,27 +157,19 @@ impl SourcePartition {
         let entries = closed.without_baseline.iter().filter_map(|series| self.index.entry(*series));
         without_baseline.extend(entries.map(|entry| entry.key.source.clone()));
         let PartitionSummary { mut summaries, ended, .. } = closed;
-        // Sorting references is much cheaper than moving keys and summaries.
-        let mut sorted: Vec<_> = summaries
-            .iter_mut()
-            .filter_map(|(id, summary)| Some((self.index.entry(*id)?, summary)))
-            .collect();
-        sorted
-            .sort_unstable_by(|(one, _), (other, _)| one.key.cmp(&other.key).then(one.kind.cmp(&other.kind)));
-        kinds.extend(sorted.into_iter().map(|(entry, summary)| {
-            (
-                ((*entry.key).clone(), entry.kind),
-                std::mem::replace(summary, SeriesSummary::Awaited(PendingSeries::Unseen)),
-            )
+        kinds.reserve(self.index.len());
+        kinds.extend(self.index.in_key_order().filter_map(|(key, kind, id)| {
+            let summary = summaries.slot(*id).take()?;
+            Some((((**key).clone(), *kind), summary))
         }));
         self.drop_ended_gauges(&ended);
         self.evict(window.start(length).minus(SERIES_IDLE_TIMEOUT))
     }
 
     fn close_window(&mut self, window: WindowIndex, length: Millis) -> PartitionSummary {
-        let closed = self.windows.close(window, &mut self.streams, &self.index);
+        let mut closed = self.windows.close(window, &mut self.streams, &self.index);
         for (series, time) in &closed.newest {
-            if let Some(summary) = closed.summaries.get(series) {
+            if let Some(summary) = closed.summaries.slot(*series) {
                 self.index.record_export_timing(*series, time.to_millis(), summary, length);
             }
         }

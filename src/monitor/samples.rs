@@ -59,6 +59,10 @@ impl<V: Clone + Ord + MemoryWeight> SampleSet<V> {
         };
         let gained = sample.1.weight().cast_signed();
         if self.newest.len() < limit {
+            if self.newest.is_empty() {
+                // Most series have one sample per window, and the default is capacity for four.
+                self.newest.reserve_exact(1);
+            }
             self.newest.insert(index, sample);
             return gained;
         }

@@ -6,14 +6,17 @@
 //!
 //! Invariant: two live entries never have the same identity and kind.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use crate::{
     awaited::SeriesExportState,
     point::{BatchPoint, MetricKind, UnixNanos},
     reason::RefusalReason,
 };
-use quorate_documents::observation::{SeriesKey, SeriesSummary};
+use quorate_documents::observation::{Attributes, SeriesKey, SeriesSummary};
 use quorate_knowledge::windows::selection::is_heartbeat;
 use quorate_types::{Millis, SourceId, UnixMillis};
 
@@ -66,6 +69,22 @@ pub fn is_process_attribute(attribute: &str) -> bool {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SeriesId(u32);
 
+/// A map from series IDs to values. IDs are dense, so it is a vector.
+#[derive(Clone, Debug)]
+pub(crate) struct SeriesTable<V>(Vec<Option<V>>);
+
+impl<V> SeriesTable<V> {
+    /// Creates an empty table for the series of `index`.
+    pub(crate) fn for_index(index: &SeriesIndex) -> Self {
+        Self(std::iter::repeat_with(|| None).take(index.entries.len()).collect())
+    }
+
+    /// Returns a series' slot. Panics if the series was added to the index after this table was created.
+    pub(crate) fn slot(&mut self, id: SeriesId) -> &mut Option<V> {
+        &mut self.0[id.0 as usize]
+    }
+}
+
 /// The index's record of one series.
 #[derive(Clone, Debug)]
 pub(crate) struct SeriesEntry {
@@ -92,12 +111,38 @@ struct IndexedSource {
     forgotten: UnixNanos,
 }
 
+/// The distinct attribute sets of the indexed series, with the number of uses of each. The metrics of one
+/// task or process usually have the same attributes. One copy saves memory, and stays in the CPU cache while
+/// a window closes.
+#[derive(Clone, Debug)]
+struct SharedAttributes(BTreeMap<Attributes, usize>);
+
+impl SharedAttributes {
+    /// Replaces `attributes` with the shared copy, and counts one more use.
+    fn share(&mut self, attributes: &mut Attributes) {
+        let entry = self.0.entry(attributes.clone());
+        *attributes = entry.key().clone();
+        *entry.or_default() += 1;
+    }
+
+    /// Counts one use less, and drops the shared copy after the last.
+    fn release(&mut self, attributes: &Attributes) {
+        match self.0.get_mut(attributes) {
+            Some(uses @ 2..) => *uses -= 1,
+            Some(_) | None => drop(self.0.remove(attributes)),
+        }
+    }
+}
+
 /// All series with samples in the last hour.
 #[derive(Clone, Debug)]
 pub(crate) struct SeriesIndex {
-    by_fingerprint: BTreeMap<u64, Vec<SeriesId>>,
+    by_fingerprint: BTreeSet<(u64, SeriesId)>,
+    /// The series in report order. Comparing keys is slow, so a series is sorted once, not in every window.
+    by_key: BTreeSet<(Arc<SeriesKey>, MetricKind, SeriesId)>,
     entries: Vec<Option<SeriesEntry>>,
     free: Vec<SeriesId>,
+    attributes: SharedAttributes,
     sources: BTreeMap<SourceId, IndexedSource>,
     /// The start time up to which cumulative streams might have been evicted, across all sources that no
     /// longer have any series.
@@ -111,7 +156,9 @@ pub(crate) struct SeriesIndex {
 impl SeriesIndex {
     pub(crate) const fn new() -> Self {
         Self {
-            by_fingerprint: BTreeMap::new(),
+            by_fingerprint: BTreeSet::new(),
+            attributes: SharedAttributes(BTreeMap::new()),
+            by_key: BTreeSet::new(),
             entries: Vec::new(),
             free: Vec::new(),
             sources: BTreeMap::new(),
@@ -144,8 +191,8 @@ impl SeriesIndex {
     /// Returns the ID of the point's series if it is in the index, and updates its last sample time.
     pub(crate) fn find(&mut self, point: &BatchPoint<'_>) -> Option<SeriesId> {
         let time = point.sample.time.to_millis();
-        let candidates = self.by_fingerprint.get(&point.fingerprint).map_or(&[][..], Vec::as_slice);
-        for id in candidates {
+        let candidates = self.by_fingerprint.range((point.fingerprint, SeriesId(0))..);
+        for (_, id) in candidates.take_while(|(fingerprint, _)| *fingerprint == point.fingerprint) {
             if let Some(entry) = self.entries.get_mut(id.0 as usize).and_then(Option::as_mut)
                 && *entry.identity == *point.identity
                 && entry.kind == point.sample.kind
@@ -187,13 +234,17 @@ impl SeriesIndex {
     }
 
     /// Stores an entry in a free slot and returns its ID.
-    fn insert_entry(&mut self, entry: SeriesEntry) -> SeriesId {
+    fn insert_entry(&mut self, mut entry: SeriesEntry) -> SeriesId {
+        let key = Arc::make_mut(&mut entry.key);
+        self.attributes.share(&mut key.attributes);
+        self.attributes.share(&mut key.resource);
         let id = self.free.pop().unwrap_or_else(|| {
             self.entries.push(None);
             let index = u32::try_from(self.entries.len() - 1);
             SeriesId(index.expect("sources and their series are bounded far below 2^32"))
         });
-        self.by_fingerprint.entry(entry.fingerprint).or_default().push(id);
+        self.by_fingerprint.insert((entry.fingerprint, id));
+        self.by_key.insert((Arc::clone(&entry.key), entry.kind, id));
         self.identities += entry.identity.len();
         self.entries[id.0 as usize] = Some(entry);
         id
@@ -203,13 +254,11 @@ impl SeriesIndex {
     fn remove_entry(&mut self, id: SeriesId) -> Option<SeriesEntry> {
         let entry = self.entries.get_mut(id.0 as usize).and_then(Option::take)?;
         self.free.push(id);
+        self.by_key.remove(&(Arc::clone(&entry.key), entry.kind, id));
         self.identities -= entry.identity.len();
-        if let Some(indices) = self.by_fingerprint.get_mut(&entry.fingerprint) {
-            indices.retain(|index| *index != id);
-            if indices.is_empty() {
-                self.by_fingerprint.remove(&entry.fingerprint);
-            }
-        }
+        self.by_fingerprint.remove(&(entry.fingerprint, id));
+        self.attributes.release(&entry.key.attributes);
+        self.attributes.release(&entry.key.resource);
         Some(entry)
     }
 
@@ -221,6 +270,11 @@ impl SeriesIndex {
     /// Returns all entries.
     pub(crate) fn entries(&self) -> impl Iterator<Item = &SeriesEntry> {
         self.entries.iter().flatten()
+    }
+
+    /// Returns all series, sorted by key and kind.
+    pub(crate) fn in_key_order(&self) -> impl Iterator<Item = &(Arc<SeriesKey>, MetricKind, SeriesId)> {
+        self.by_key.iter()
     }
 
     /// Updates a series' export timing, using its summary of a closed window and the time of its newest
@@ -293,5 +347,56 @@ impl SeriesIndex {
     /// Returns the number of series.
     pub(crate) fn len(&self) -> usize {
         self.entries.len() - self.free.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Attributes, SeriesId, SeriesIndex, SeriesKey, SourceId, UnixNanos};
+    use crate::{Batch, MetricKind, MetricSample, SampleValue};
+    use quorate_documents::observation::AttributeValue;
+    use quorate_types::Quantity;
+
+    fn add(index: &mut SeriesIndex, source: &str, name: &str, task: i64) -> SeriesId {
+        let key = SeriesKey {
+            source: SourceId::new(source).unwrap(),
+            name: name.to_owned(),
+            attributes: [("task".to_owned(), AttributeValue::Integer(task))].into(),
+            resource: Attributes::new(),
+        };
+        let (start, time, measure) = (UnixNanos::ZERO, UnixNanos::new(1), SampleValue::Level(Quantity::ONE));
+        let mut batch = Batch::default();
+        batch.push(&key, MetricSample { kind: MetricKind::Gauge, start, time, measure });
+        index.add(&batch.points().next().unwrap(), key).unwrap()
+    }
+
+    fn order(index: &SeriesIndex) -> Vec<SeriesId> {
+        index.in_key_order().map(|(_, _, id)| *id).collect()
+    }
+
+    #[test]
+    fn series_stay_in_key_order_when_ids_are_reused() {
+        let mut index = SeriesIndex::new();
+        let [b2, a, b1] = [("b", 2), ("a", 1), ("b", 1)].map(|(name, task)| add(&mut index, "s", name, task));
+        assert_eq!(order(&index), [a, b1, b2]);
+        index.drop_series(a, UnixNanos::ZERO);
+        let c = add(&mut index, "s", "c", 1);
+        assert_eq!((c, order(&index)), (a, vec![b1, b2, c]));
+    }
+
+    #[test]
+    fn shared_attributes_are_freed_with_their_last_series() {
+        let mut index = SeriesIndex::new();
+        let [one, other] = ["a", "b"].map(|name| add(&mut index, "s", name, 1));
+        add(&mut index, "moved", "a", 2);
+        let first_name = |id| index.entry(id).unwrap().key.attributes.keys().next().unwrap().as_ptr();
+        assert_eq!(first_name(one), first_name(other));
+
+        let (moved, _) = index.split(&SourceId::new("moved").unwrap());
+        index.drop_series(one, UnixNanos::ZERO);
+        // The second set is the empty one of the resource.
+        assert_eq!((index.attributes.0.len(), moved.attributes.0.len()), (2, 2));
+        index.drop_series(other, UnixNanos::ZERO);
+        assert!(index.attributes.0.is_empty() && index.by_key.is_empty() && index.by_fingerprint.is_empty());
     }
 }

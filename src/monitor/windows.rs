@@ -13,7 +13,7 @@ use crate::{
     point::{Amount, BatchPoint, MetricKind, SampleValue, Temporality, UnixNanos},
     reason::RefusalReason,
     samples::{MemoryWeight, SampleSet},
-    series::{SeriesId, SeriesIndex},
+    series::{SeriesId, SeriesIndex, SeriesTable},
     streams::{MAX_STREAMS, StreamKey, StreamSamples, Streams},
 };
 use quorate_documents::{
@@ -34,8 +34,8 @@ pub const MAX_OPEN_WINDOWS: u64 = 8;
 /// timestamp.
 pub const MAX_DELTAS_PER_SERIES: usize = 4_096;
 
-/// The memory overhead of the first sample of a series or stream: its entry in the window, and capacity for
-/// three more samples.
+/// The memory overhead of the first sample of a series or stream: its entry in the window, and the capacity for
+/// three more samples that the second sample adds.
 const ENTRY_OVERHEAD: isize = 4;
 
 /// The memory quotas of one source's partition.
@@ -75,9 +75,9 @@ struct WindowUsage {
 }
 
 /// One partition's results for a closed window.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct PartitionSummary {
-    pub(crate) summaries: BTreeMap<SeriesId, SeriesSummary>,
+    pub(crate) summaries: SeriesTable<SeriesSummary>,
     /// The time of each series' newest sample. Empty before rules 3.
     pub(crate) newest: Vec<(SeriesId, UnixNanos)>,
     /// The time of each series' end marker.
@@ -229,23 +229,22 @@ impl PartitionWindows {
         streams: &mut Streams,
         index: &SeriesIndex,
     ) -> PartitionSummary {
-        let Some(window) = self.open.remove(&window) else {
-            return PartitionSummary::default();
-        };
+        let window = self.open.remove(&window).unwrap_or_default();
         self.held -= window.held;
-        let lives = |series: &SeriesId, samples: &SampleSet<Quantity>| {
+        let mut summaries = SeriesTable::for_index(index);
+        for (series, samples) in &window.levels {
             let last = samples.retained_samples().back().map(|(time, _)| *time);
-            window.ended.get(series).is_none_or(|ended| Some(*ended) < last)
-        };
-        let levels = window.levels.iter().filter(|(series, samples)| lives(series, samples));
-        let levels = levels.filter_map(|(series, samples)| Some((*series, summarize_gauge(samples)?)));
+            if window.ended.get(series).is_none_or(|ended| Some(*ended) < last) {
+                *summaries.slot(*series) = summarize_gauge(samples);
+            }
+        }
         let mut growth: BTreeMap<SeriesId, (Amount, u64)> = BTreeMap::new();
         let mut grow = |series: SeriesId, amount: Amount, samples: usize| {
             let (total, count) = growth.entry(series).or_default();
             *total = total.plus(&amount);
             *count += samples as u64;
         };
-        let mut partial = BTreeSet::new();
+        let (mut partial, mut without_baseline) = (BTreeSet::new(), Vec::new());
         for (stream, reported) in &window.cumulative {
             let (risen, is_whole) = streams.advance(*stream, reported, index);
             if !is_whole && self.rules.partial_values_are_bounds() {
@@ -253,6 +252,8 @@ impl PartitionWindows {
                 grow(stream.0, risen.unwrap_or_default(), 0);
             } else if let Some(risen) = risen {
                 grow(stream.0, risen, reported.samples.values_by_time().count());
+            } else {
+                without_baseline.push(stream.0);
             }
         }
         for (series, samples) in &window.deltas {
@@ -260,20 +261,16 @@ impl PartitionWindows {
                 grow(*series, amount.clone(), 1);
             }
         }
-        let streams = window.cumulative.keys().map(|(series, _)| *series);
-        let without_baseline = streams.filter(|series| !growth.contains_key(series)).collect();
-        let growth = growth.into_iter().filter_map(|(series, (amount, samples))| {
-            let samples = if partial.contains(&series) { 0 } else { samples };
-            Some((series, summarize_increase(index.entry(series)?.kind, amount, samples)))
-        });
+        without_baseline.retain(|series| !growth.contains_key(series));
+        for (series, (amount, samples)) in growth {
+            if let Some(entry) = index.entry(series) {
+                let samples = if partial.contains(&series) { 0 } else { samples };
+                *summaries.slot(series) = Some(summarize_increase(entry.kind, amount, samples));
+            }
+        }
         let newest =
             if self.rules.reports_await_series() { window.newest_sample_times() } else { Vec::new() };
-        PartitionSummary {
-            summaries: levels.chain(growth).collect(),
-            newest,
-            ended: window.ended,
-            without_baseline,
-        }
+        PartitionSummary { summaries, newest, ended: window.ended, without_baseline }
     }
 }
 
