@@ -64,11 +64,6 @@ pub struct BlockedPolicyStatus {
 }
 
 impl BlockedPolicyStatus {
-    /// The value of `by` for a policy whose metric arrives in a form that the policy cannot use.
-    pub const UNUSABLE: &str = blocked_policies::REASON_UNUSABLE_SERIES;
-    /// The value of `by` for a policy whose series has an unknown value, or a range of possible values that
-    /// is too wide to decide the policy's condition.
-    pub const UNDECIDED: &str = blocked_policies::REASON_UNDECIDED;
     /// The value of `by` for a policy whose threshold lies inside a histogram's bucket.
     pub const INSIDE_BUCKET: &str = blocked_policies::REASON_THRESHOLD_INSIDE_BUCKET;
 
