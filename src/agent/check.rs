@@ -61,13 +61,13 @@ pub enum CheckOutcome {
 /// The result of one check of one replica, target or directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct CheckResult {
-    /// What was checked.
+    /// The kind of check.
     pub check: CheckKind,
     /// The replica's URL, the target's name or whatever else was checked.
     pub subject: String,
     /// The verdict.
     pub outcome: CheckOutcome,
-    /// What the check found. It can contain text from an engine or a replica, so escape it for display.
+    /// The details of the result. It can contain text from an engine or a replica, so escape it for display.
     pub detail: String,
     /// The next step. Present for every warning and failure.
     #[serde(skip_serializing_if = "Option::is_none")]

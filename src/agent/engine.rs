@@ -137,8 +137,8 @@ impl EngineLimiter {
         EnginePermit { _slot: slot, _permits: (permit, low) }
     }
 
-    /// Halves the concurrency after a timeout. Call this only for a target that was healthy until now, because one
-    /// that keeps hanging says nothing about the engine's load.
+    /// Halves the concurrency after a timeout. Call this only for a target that was healthy until now,
+    /// because repeated timeouts of one target do not indicate that the engine is overloaded.
     pub(crate) fn back_off_if_timeout(&self, error: &ActuatorError) {
         if matches!(
             error,

@@ -42,7 +42,7 @@ pub struct Analyzer {
 }
 
 /// Encodes the analyzer with its rules version first, in the same way as a genesis. Version 1 is omitted, and
-/// a later version is written after a prefix of zero bytes. A decoder can tell the two cases apart, because
+/// a later version is written after a prefix of zero bytes. A decoder can distinguish the two cases, because
 /// the next field is the window length, which is never zero.
 impl BorshSerialize for Analyzer {
     fn serialize<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
@@ -245,7 +245,8 @@ impl Analyzer {
         Some(self.policies.get(index)?.detector.scaler()?.learned(self.window))
     }
 
-    /// Returns the size that the load needs, if the policy at `index` sizes a pool and knows that (ANA-C11).
+    /// Returns the size that the load needs, if the policy at `index` sizes a pool and has an estimate
+    /// (ANA-C11).
     #[must_use]
     pub fn capacity_floor(&self, index: usize, now: UnixMillis) -> Option<u32> {
         self.policies.get(index)?.detector.scaler()?.floor(now)
@@ -267,8 +268,8 @@ impl Analyzer {
         }
     }
 
-    /// Like [`Self::advance_with_targets`], for a caller that does not know the targets' states. Under rules 3,
-    /// policies that scale a pool then have no findings.
+    /// Like [`Self::advance_with_targets`], for a caller that does not have the targets' states. Under rules
+    /// 3, policies that scale a pool then have no findings.
     pub fn advance(&mut self, closed: &MergedWindow, now: UnixMillis) -> Vec<Finding> {
         self.advance_with_targets(closed, now, &|_| None)
     }

@@ -31,7 +31,7 @@ pub struct HistoryPage {
     pub entries: Vec<HistoryEntry>,
     /// The value of `before` for the next page. Absent on the last page.
     pub next: Option<String>,
-    /// What this replica lacks of the requested period.
+    /// Descriptions of the data that this replica is missing for the requested period.
     pub missing: Vec<String>,
 }
 

@@ -25,7 +25,7 @@ pub struct ProposalsPage {
     pub target: Option<TargetOverview>,
 }
 
-/// What the author of a proposal needs to know about a target.
+/// A summary of a target for the authors of proposals.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TargetOverview {
@@ -57,12 +57,12 @@ pub struct ProposalStatus {
 pub struct ProposerStatus {
     /// Whether its proposals are only recorded.
     pub shadow: bool,
-    /// Who has disabled it, and how its proposals turned out.
+    /// The operators who have disabled the proposer, and the outcomes of its proposals.
     #[serde(flatten)]
     pub record: ProposerRecord,
 }
 
-/// What would happen to a proposal if it were submitted now.
+/// The result of a dry run of a proposal against the current state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ProposalCheck {

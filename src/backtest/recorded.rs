@@ -56,7 +56,7 @@ pub struct ReplayEvent {
     pub at_ms: UnixMillis,
     /// The policy, or the instance of a policy with `for_each`.
     pub policy: String,
-    /// What happened.
+    /// The kind of event.
     #[serde(flatten)]
     pub kind: ReplayEventKind,
     /// A description for people.

@@ -23,7 +23,7 @@ const HORIZON: Millis = DAY.times(400);
 /// zones. The rest of the text is unchanged.
 ///
 /// # Errors
-/// Returns [`ConfigError`] if the text is not TOML, or this machine does not know one of the zones.
+/// Returns [`ConfigError`] if the text is not TOML, or one of the time zones is unknown on this machine.
 pub fn write_time_zones(
     source: ConfigText<'_>,
     now: UnixMillis,
@@ -47,7 +47,7 @@ pub fn write_time_zones(
             let unknown = || {
                 source.error(
                     name.span(),
-                    "this machine does not know this time zone; use an IANA name such as Europe/Berlin",
+                    "this time zone is unknown on this machine; use an IANA name such as Europe/Berlin",
                 )
             };
             let zone = local_offsets(name.get_ref(), start, until).ok_or_else(unknown)?;
@@ -141,7 +141,7 @@ pub fn time_zone_warnings(governance: &Governance, now: UnixMillis) -> Vec<Strin
     for (name, signed) in zones.into_iter().filter(|(name, zone)| *name != "UTC" && now < zone.until) {
         let Some(local) = local_offsets(name, now, signed.until) else {
             warnings.push(format!(
-                "this machine does not know time zone {name}, so its offsets were not checked"
+                "time zone {name} is unknown on this machine, so its offsets were not checked"
             ));
             continue;
         };

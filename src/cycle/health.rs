@@ -16,7 +16,7 @@ use quorate_types::{CycleNumber, Millis, SourceId, TargetId, UnixMillis, WindowI
 const MAX_LAG: Millis = Millis::from_secs(30);
 
 /// The number of windows after startup during which missing telemetry is not reported as a health problem.
-/// Until then, the replica may not know all sources that its relays forward.
+/// Until then, the replica may not have seen all sources that its relays forward.
 const WARM_UP_WINDOWS: u64 = 4;
 
 /// The maximum number of targets whose problems are listed individually. One agent may serve thousands, and

@@ -744,7 +744,7 @@ impl Cycle {
 
 /// Converts the list of sources whose samples this replica may have missed to the compact form that a report
 /// carries. That form lists only sources that the current policies and targets name, because every replica
-/// knows those.
+/// has the same list of those.
 fn encode_missed_samples(unseen: &UnseenSources, genesis: &Genesis) -> MissedSamples {
     let UnseenSources { anything, sources, others, unheard, unheard_others, selection: _ } = unseen;
     let (rules, known) = (genesis.rules, genesis.named_sources());

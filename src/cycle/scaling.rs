@@ -39,7 +39,7 @@ impl Cycle {
     }
 
     /// Returns the size that each pool's load needs, for the pools that another policy can shrink (PLAN-41). A
-    /// model that may not act now has no say.
+    /// capacity model that may not act now is ignored.
     pub(crate) fn capacity_floors(&self, now: UnixMillis) -> BTreeMap<TargetId, CapacityFloor> {
         let genesis = self.state.genesis();
         let actions = genesis.policies.iter().filter_map(|policy| policy.action.as_ref());

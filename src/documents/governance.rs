@@ -89,7 +89,7 @@ impl Schedule {
     }
 
     /// Returns the query and the condition of a policy that fires at these times. The fold gives that query the
-    /// value 1 during the calendar and 0 outside it, whatever the telemetry says (FOLD-K1).
+    /// value 1 during the calendar and 0 outside it, regardless of the telemetry (FOLD-K1).
     #[must_use]
     pub fn to_condition(&self) -> (Indicator, Condition) {
         let attributes =

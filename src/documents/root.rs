@@ -537,7 +537,7 @@ pub enum RootError {
     /// Fewer owners have signed than the threshold requires.
     #[error("root: only {got} of {whose} owners have signed; {needed} are required")]
     TooFewOwners {
-        /// A message fragment that says whose signatures are missing: those of the current root's owners or
+        /// A message fragment that states whose signatures are missing: those of the current root's owners or
         /// of the next root's owners.
         whose: &'static str,
         /// The number of owners that have signed.

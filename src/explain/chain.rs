@@ -19,8 +19,8 @@ use quorate_monitor::Catalog;
 use quorate_plan::{HoldReason, PolicyDecision, check_witness_independence};
 use quorate_types::{TargetId, UnixMillis};
 
-/// What one replica has observed outside the log. It improves an explanation of the present, and is never
-/// stored.
+/// One replica's local observations, which are not in the log. They add detail to an explanation of the
+/// current state, and are never stored.
 #[derive(Clone, Copy, Default)]
 pub struct LocalFacts<'a> {
     /// The metrics that this replica receives.

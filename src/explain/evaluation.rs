@@ -1,4 +1,4 @@
-//! What the newest control cycle read, found and decided for each policy.
+//! The readings, findings and decisions of the newest control cycle, for each policy.
 
 use std::{collections::BTreeMap, ops::Range};
 

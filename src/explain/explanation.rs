@@ -23,7 +23,7 @@ pub struct Explanation {
     pub summary: String,
     /// The time at which the reason ends by itself, if that is known.
     pub until_ms: Option<UnixMillis>,
-    /// What an operator can do.
+    /// The suggested next step for an operator.
     pub next: Option<String>,
     /// The sequence number of the plan that the reason is about, if any.
     pub plan: Option<CycleNumber>,
@@ -82,7 +82,7 @@ pub enum Link {
     Series,
     /// The replicas' values are precise enough to decide the condition.
     Reading,
-    /// What the policy has learned about its pool's workers allows the size that the load needs.
+    /// No measured bottleneck keeps the pool below the size that the load needs.
     Learned,
     /// The condition holds, and has held for long enough.
     Condition,

@@ -51,7 +51,7 @@ pub(crate) fn obstacle(why: &Hold, policy: &Policy, action: &PolicyAction) -> Bo
     let change = |key: &str| format!("change {key} with `quorate policy apply`");
     let resume = || format!("fix the cause, then run `quorate resume --target {target}`");
     match why {
-        Hold::Disputed => new(Link::Reading, Blocked, "undecided", "its reading cannot decide the condition"),
+        Hold::Disputed => new(Link::Reading, Blocked, "undecided", "its metric value is too imprecise"),
         Hold::Unconfirmed => new(Link::Telemetry, Blocked, "unconfirmed", "too few replicas report"),
         Hold::Withheld => new(Link::Condition, Waiting, "withheld", "its detector has reported too often"),
         Hold::Unwitnessed { by } => {
@@ -125,7 +125,7 @@ pub(crate) fn obstacle(why: &Hold, policy: &Policy, action: &PolicyAction) -> Bo
         }
         Hold::TooManyChanging { .. } => {
             new(Link::BlastRadius, Waiting, "blast_radius", "too many targets are changing")
-                .next(format!("wait until their plans are evaluated, or {}", change("`changing_at_once`")))
+                .next(format!("wait for those changes to be evaluated, or {}", change("`changing_at_once`")))
         }
         Hold::Halted { .. } => new(Link::BlastRadius, Blocked, "halted", "it is halted for all its targets"),
         Hold::Contradicted { .. } => {

@@ -32,7 +32,7 @@ const COMPLETE_RECORD_INTERVAL: u64 = 360;
 /// A function that renders the differences between two configurations.
 pub type DiffRenderer = fn(&Genesis, &Genesis) -> String;
 
-/// What the recorder keeps of one block.
+/// The history entries and policy explanations recorded for one block.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BlockRecord {
     /// The block's history entries, in order.
@@ -65,7 +65,8 @@ pub struct DecisionRecorder {
     genesis: Genesis,
     by_target: BTreeMap<TargetId, Vec<usize>>,
     evaluation: Option<Evaluation>,
-    /// The recorded reasons by policy index. Empty if the next record must be complete.
+    /// The last recorded explanation of each policy, by index. If it is empty, the next record includes all
+    /// policies instead of only those whose explanation changed.
     recorded: Vec<RecordedReason>,
     has_recorded_thresholds: bool,
     /// The policies whose symptom has started and not ended.

@@ -1,4 +1,4 @@
-//! What a policy reads and compares its reading with, in a form that can be stored and drawn.
+//! A policy's metric and thresholds, in a form that can be stored and drawn.
 
 use quorate_documents::policy::{Condition, Policy};
 use quorate_types::{Quantity, TargetId};

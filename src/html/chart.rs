@@ -21,7 +21,7 @@ use quorate_documents::plan::DesiredState;
 use quorate_explain::text::format_date;
 use quorate_types::UnixMillis;
 
-/// The number of positions on the time axis at which marks of one kind can be told apart.
+/// The number of positions on the time axis at which markers of one kind can be drawn without merging.
 const MARK_POSITIONS: u64 = 120;
 
 /// Panels that share a time axis.
@@ -40,7 +40,7 @@ pub struct Chart {
 pub struct Panel {
     /// The line above the plot.
     pub caption: Markup,
-    /// What is drawn.
+    /// The data to draw.
     pub plot: Plot,
 }
 

@@ -173,7 +173,7 @@ pub enum OperatorAction {
         targets: TargetSelection,
         /// Whether the newest plan is put on hold or withdrawn.
         mode: StopMode,
-        /// Why the operator stops them.
+        /// The operator's reason for the stop.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         reason: Option<String>,
         /// The number of milliseconds after which the stop ends by itself.
@@ -182,7 +182,7 @@ pub enum OperatorAction {
     },
     /// Propose a change, decide on a proposal, or disable or enable a proposer. Requires rules 3.
     Proposal {
-        /// What to do.
+        /// The requested action.
         action: ProposalAction,
     },
     /// Discard what has been learned about the workers of these pools (since rules version 3).

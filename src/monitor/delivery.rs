@@ -170,7 +170,7 @@ impl<S: Default + Ord> DeliveryTracker<S> {
         self.read_until = carried.read_until;
     }
 
-    /// Returns the relay's next heartbeat, which tells a replica up to what time all requests were delivered.
+    /// Returns the relay's next heartbeat, which reports the time up to which all requests were delivered.
     /// `durable` is the sequence number of the newest request body on disk, and must cover every body that
     /// arrived before `at`.
     pub fn build_heartbeat(

@@ -55,7 +55,7 @@ pub enum RequestOrigin {
 }
 
 impl RequestOrigin {
-    /// Returns whether the client is a relay. The distinction matters when a request is lost: a relay knows
+    /// Returns whether the client is a relay. The distinction matters when a request is lost: a relay records
     /// which sources the request contained, and stops confirming delivery for only those sources.
     #[must_use]
     pub const fn is_relay(&self) -> bool {
@@ -103,7 +103,7 @@ struct ClientActivity {
 pub struct Origins {
     routes: BTreeMap<SourceId, BTreeMap<String, Route>>,
     clients: BTreeMap<RequestOrigin, ClientActivity>,
-    /// The interval at which each metric is exported. It is saved so that, after a restart, the monitor knows
+    /// The interval at which each metric is exported. It is saved so that, after a restart, the monitor can compute
     /// how long a sum might still lack the samples of a process that exports rarely.
     intervals: ExportIntervals,
     /// The series selectors that have been in use for long enough that even rarely exporting processes have

@@ -504,8 +504,8 @@ fn step_is_allowed(plan: &Plan, target: &Target) -> bool {
     }
 }
 
-/// Returns whether a notification plan names its own policy and a symptom for which no notification was sent
-/// yet. Other plans always pass.
+/// Returns whether a notification plan is for the policy `named`, and for a symptom that has already started
+/// and has not been notified yet. Returns true for other kinds of plan.
 fn is_new_notification(plan: &Plan, named: &Policy, state: &TargetState) -> bool {
     let DesiredState::Told { policy, since } = plan.desired else { return true };
     let last =

@@ -93,8 +93,8 @@
 //!   while the target's newest plan is applied and awaits evaluation: the new plan could wait a long time,
 //!   and the applied plan would never be evaluated. A plan that requires no approval does not wait for
 //!   approvals. The periods in which a plan may be applied and in which it must help start after the approval
-//!   period. Under rules 3, an approved plan keeps its place until its agent responds or it expires, so that a
-//!   new plan cannot void the approvals.
+//!   period. Under rules 3, an approved plan is not replaced until its agent responds or it expires, so that
+//!   a new plan cannot void the approvals.
 //! - **PLAN-30** Instances of a halted template make no plans (FOLD-S9). Rollbacks are exempt from this rule
 //!   and from PLAN-31 to PLAN-35.
 //! - **PLAN-31** A contested target gets no plan (FOLD-S5).

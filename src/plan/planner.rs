@@ -1,7 +1,7 @@
 //! The planner, which turns findings into plans (rules PLAN-1 to PLAN-41).
 //!
-//! It does not have the final say on whether a plan is allowed: the checker verifies every limit again from
-//! the plan's own fields. Invariant: there is at most one plan per target.
+//! It does not make the final decision on whether a plan is allowed: the checker verifies every limit again
+//! from the plan's own fields. Invariant: there is at most one plan per target.
 
 mod proposals;
 

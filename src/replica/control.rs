@@ -11,8 +11,8 @@
 //!    the [`events`] and the [`store`].
 //! 4. [`endorsements`] persists and then sends this replica's signatures. A plan's quorum certificate is
 //!    ordered like a report, and a head's is served by the [`feed`].
-//! 5. [`oversight`] applies the measures that conduct and drills require of this replica, and measures its
-//!    health.
+//! 5. [`oversight`] applies the restrictions that conduct and drills require of this replica, and measures
+//!    its health.
 //!
 //! A block's changes are published in a fixed order: first the API data, then the status, and finally request
 //! outcomes and events. So everything named in the status is available from the API, and every event is

@@ -88,8 +88,8 @@ impl SafetyGate {
         !self.awaits_state
     }
 
-    /// Returns whether windows may be reported. Divergence does not prevent it: reports come from the
-    /// monitor.
+    /// Returns whether windows may be reported. A replica whose state differs from the certified state may
+    /// still report, because reports are built from its own telemetry.
     pub(crate) const fn may_report(&self) -> bool {
         self.blockers.clock_off_ms.is_none() && !self.blockers.is_silent && !self.awaits_state
     }

@@ -34,7 +34,8 @@ pub(crate) struct KeyedApi {
 }
 
 impl KeyedApi {
-    /// Returns `None` if the root has no API addresses.
+    /// Prepares the API listener for clients that authenticate with a key. Returns `None` if the root has no
+    /// API address for this replica.
     pub(crate) fn new(
         config: &ReplicaConfig,
         member: &Membership,

@@ -281,7 +281,7 @@ impl Metrics {
             ),
             (
                 "conduct_facts",
-                "Changes in the conduct record, by kind: misbehaviour patterns, standing, measures \
+                "Changes in the conduct record, by kind: misbehaviour patterns, standing, sanctions \
                      against replicas, the cluster-wide threat level and drills",
                 &self.conduct_facts,
             ),

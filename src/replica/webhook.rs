@@ -28,7 +28,7 @@ const QUEUE_CAPACITY: usize = 8_192;
 /// The number of events that one message lists. The others that are waiting are only counted.
 const EVENTS_PER_MESSAGE: usize = 20;
 
-/// The pause between two messages. Slack accepts one message per second.
+/// The minimum interval between two messages. Slack accepts one message per second.
 const MESSAGE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a message is retried. After that it would be more confusing than useful.

@@ -61,7 +61,7 @@ pub trait Actuator: Send + Sync {
         async { None }
     }
 
-    /// Checks that the engine would permit a change, if it can tell without making one.
+    /// Checks that the engine would permit a change, if that can be checked without making one.
     fn check_permission(&self, probe: &Plan) -> impl Future<Output = Result<(), ActuatorError>> + Send {
         let _ = probe;
         async { Ok(()) }

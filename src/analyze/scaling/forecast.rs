@@ -36,7 +36,7 @@ const SPARE_FOR_LONG_JOBS: f64 = 5.5;
 /// The utilization at full quality below which the brake is released.
 const RELEASE_UTILIZATION: f64 = 0.9;
 
-/// What the controller knows besides its own state. Times are in seconds.
+/// The inputs of a forecast: the current time, the goal's settings and the pool. Times are in seconds.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Setting<'a> {
     pub(super) now: f64,

@@ -1,7 +1,7 @@
 //! Judges whether more workers finish more jobs, and limits the pool if they do not (rules ANA-L3 to ANA-L5).
 //!
-//! One comparison cannot tell a bottleneck from jobs that became longer just as workers were added. So the first
-//! one only stops the growth, a second one decides, and the step back is checked as well.
+//! One comparison cannot distinguish a bottleneck from jobs that became longer just as workers were added. So
+//! the first one only stops the growth, a second one decides, and the step back is checked as well.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
@@ -18,9 +18,11 @@ const MIN_GAIN: f64 = 1.0 / 3.0;
 const FULL_GAIN: f64 = 0.5;
 /// The number of standard deviations by which the throughput must be below that of linear scaling.
 const SIGNIFICANCE: f64 = 3.5;
-/// The same when a bottleneck is already known or suspected. Smaller differences also count as noise.
+/// Replaces `SIGNIFICANCE` when a bottleneck is already known or suspected. Smaller differences also count as
+/// noise.
 const NOISE: f64 = 2.0;
-/// The same for a rise in the throughput that only brings the next probe forward, or raises the limit slightly.
+/// Replaces `SIGNIFICANCE` for a rise in the throughput that only brings the next probe forward, or raises
+/// the limit slightly.
 const RISE_SIGNIFICANCE: f64 = 1.7;
 /// The longest period that the reference covers, in seconds.
 const MAX_REFERENCE_SECONDS: f64 = 300.0;
@@ -84,7 +86,7 @@ struct Suspicion {
     expires_at: f64,
 }
 
-/// What a judgement needs to know besides the measurements. Times are in seconds.
+/// The time and pool properties needed to evaluate a throughput measurement. Times are in seconds.
 #[derive(Clone, Copy)]
 pub(super) struct Context<'a> {
     pub(super) now: f64,
@@ -102,7 +104,7 @@ pub(super) enum Judgement {
 
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 pub(super) struct GainJudge {
-    /// The jobs per second that each worker of the last judged increase added.
+    /// The throughput gained per added worker in the last evaluated scale-up, in jobs per second.
     pub(super) gain: Option<f64>,
     pub(super) bottleneck: Option<Bottleneck>,
     suspicion: Option<Suspicion>,
@@ -174,7 +176,8 @@ impl GainJudge {
         self.suspicion.take_if(|it| now >= it.expires_at);
         self.was_enough = wanted <= pool.size;
         let is_due = self.larger_since.is_none() && self.bottleneck.is_some_and(|it| now >= it.probe_at);
-        // A limit that the load does not need, or that the pool cannot reach, says nothing about the present.
+        // A limit that the load does not need, or that the pool cannot reach, is no evidence of a current
+        // bottleneck.
         self.bottleneck.take_if(|it| is_due && (wanted <= it.limit || pool.size < it.limit));
         if let Some(it) = self.bottleneck.as_mut().filter(|_| is_due) {
             let growth = if it.successes >= 2 { FAST_PROBE_GROWTH } else { PROBE_GROWTH };

@@ -1,4 +1,4 @@
-//! What has been learned about a pool, in the form that other stages and people read.
+//! The measured scaling behaviour of a pool, in the form used for planning and for display.
 
 use std::fmt;
 
@@ -27,7 +27,7 @@ pub struct ScalingLimit {
     pub probe_at: UnixMillis,
 }
 
-/// What a policy has learned about its pool.
+/// A policy's measurements of its pool, such as the start-up time and the throughput per added worker.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct LearnedScaling {
     /// The time that a worker takes to start.
@@ -36,7 +36,7 @@ pub struct LearnedScaling {
     pub startup_measurements: u32,
     /// The mean duration of a job at full quality. Only a goal reports it.
     pub job_duration: Option<Millis>,
-    /// The jobs per minute that each worker of the last judged increase added.
+    /// The throughput gained per added worker in the last evaluated scale-up, in jobs per minute.
     pub gain_per_minute: Option<f64>,
     /// The number of jobs that a busy worker runs at once, if that is far from the assumed number.
     pub unexpected_concurrency: Option<f64>,

@@ -160,8 +160,8 @@ impl SubmitResponse {
     }
 }
 
-/// Returns whether `reason` says that a request's counter was too low. Error responses have no error code, so
-/// this matches the start of the message, which is the same in every release.
+/// Returns whether `reason` indicates that a request's counter was too low. Error responses have no error
+/// code, so this matches the start of the message, which is the same in every release.
 fn is_stale_counter_error(reason: &str) -> bool {
     reason.starts_with("its counter ") && reason.contains(" is not above ")
 }
@@ -211,7 +211,7 @@ pub struct AwaitingPlan {
 pub struct CommittedRequest {
     /// The outcome that the replicas reported.
     pub outcome: RequestOutcome,
-    /// The shard and number of the first head of each shard that reflects the request.
+    /// For each affected shard, a reference to the first head that includes the request's effect.
     pub marks: Vec<HeadMark>,
     /// The number of replicas that had reported this outcome when the client accepted it.
     pub said_by: usize,

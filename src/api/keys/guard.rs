@@ -22,7 +22,7 @@ use quorate_runtime::{
 };
 use quorate_types::{Digest, KeyId, PublicKey, SourceId};
 
-/// The role of a key that the cluster knows.
+/// The role of a key that is registered in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyHolder {
     /// An operator, or an owner.
@@ -43,9 +43,9 @@ pub enum KeyHolder {
 /// The reason why a key has no role.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyDenial {
-    /// The cluster does not know the key, or no longer does.
+    /// The key was never registered in the cluster, or has been removed.
     Unknown,
-    /// The replica does not know the key, but its state may be out of date.
+    /// The key is not registered in this replica's state, but that state may be out of date.
     NotYetKnown,
     /// The key belongs to this operator, and is suspended.
     Suspended(String),

@@ -10,11 +10,11 @@ use quorate_explain::text::format_elapsed;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Side {
-    /// Only the replay of the policy file that is being tested.
+    /// The event happened only with the policy file that is being tested.
     File,
-    /// Only the replay of the policies that the file is compared with.
+    /// The event happened only with the baseline policies.
     Baseline,
-    /// Both replays, at the same time.
+    /// The event happened in both replays, at the same time.
     Both,
     /// Both replays made the same change, less than one cooldown apart. Cooldowns have a jitter that differs
     /// between any two sets of policies, so this alone is no sign of different behaviour.

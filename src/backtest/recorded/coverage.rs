@@ -19,7 +19,7 @@ struct RecordedPeriod {
     longest_gap: Millis,
 }
 
-/// What was recorded for one selector of a policy.
+/// The recorded data that is available for one series selector of a policy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct SelectorCoverage<'a> {
     /// The selector.

@@ -375,7 +375,7 @@ pub(crate) fn progress_callback(output: CliOutput) -> impl FnMut(&str, &SubmitRe
     }
 }
 
-/// Returns whether a refusal says that the cluster's release or rules do not define the request.
+/// Returns whether a refusal indicates that the cluster's release or rules do not define the request.
 pub(crate) fn is_unknown_request(refusal: &str) -> bool {
     refusal.contains("unknown variant")
 }

@@ -82,7 +82,7 @@ impl PlanDescriber {
     }
 }
 
-/// What a policy read and found in the cycle that made a plan.
+/// A policy's metric value, condition and finding in the cycle that made a plan.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct PlanContext {
     pub(crate) policy: String,

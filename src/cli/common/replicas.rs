@@ -29,7 +29,7 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 /// How long to wait for the last f replicas, so that a slow or faulty one cannot hold up the answer.
 const STRAGGLER_WAIT: Duration = Duration::from_secs(3);
 
-/// Why a replica gave no answer.
+/// The reason why a request to a replica returned no result.
 #[derive(Clone, Debug)]
 pub(crate) struct NoAnswer {
     pub(crate) message: String,

@@ -14,7 +14,7 @@ use quorate_types::{Digest, Epoch, TargetId, UnixMillis};
 /// The epoch, the policies in force and the time of the last change, which together identify a configuration.
 pub(super) type ConfigurationKey = (Epoch, Digest, Option<UnixMillis>);
 
-/// What the replicas agree on.
+/// The cluster status, combined from the responses of several replicas.
 pub(super) struct Agreement {
     /// A status whose targets, findings, blocked policies, policy signatures, conduct and evidence are the most
     /// widely shared ones. Its other fields are the claims of the replica with the median progress.
@@ -31,10 +31,10 @@ pub(super) struct Agreement {
 }
 
 impl Agreement {
-    /// Returns `None` if no replica answered.
+    /// Combines the replicas' statuses. Returns `None` if no replica answered.
     pub(super) fn new(lines: &[ReplicaStatusResult], needed: usize) -> Option<Self> {
         let all = Vec::from_iter(lines.iter().filter_map(|line| line.response.as_ref().ok()));
-        // With fewer answers, nothing can be confirmed, and the pages say that they show claims.
+        // With fewer answers, nothing can be confirmed, and the pages label their data as claims.
         let least = needed.min(all.len());
         let mut status = StatusSummary { lines, reasons: Vec::new() }.median()?.1.summary();
         let mut rows = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! What a request works with, and the pages for a view that is still loading or cannot be had.
+//! The state for handling a console request, and the pages shown while data is loading or unavailable.
 
 use axum::{
     extract::FromRequestParts,
@@ -17,16 +17,16 @@ use crate::{common::pending_plan::PlanDescriber, output::CliOutput};
 use quorate_documents::{genesis::Genesis, root::Operator};
 use quorate_html::Tone;
 
-/// What all requests share.
+/// The state shared by all console requests.
 pub(super) struct Console {
     pub(super) source: Source,
     pub(super) is_read_only: bool,
     pub(super) plans: Mutex<PlanDescriber>,
-    /// Where signed requests are reported.
+    /// The output to which signed requests are logged.
     pub(super) output: CliOutput,
 }
 
-/// What a request for a page works with.
+/// The state for handling one page request.
 pub(super) struct Context {
     pub(super) console: Arc<Console>,
     pub(super) link: Arc<Link>,
@@ -92,7 +92,7 @@ impl Context {
         responding.filter(|it| !it.replicas.urls.is_empty()).unwrap_or_else(|| Link::clone(&self.link))
     }
 
-    /// Returns the view, or the page that says that it is still loading.
+    /// Returns the view, or a placeholder page while it is still loading.
     pub(super) fn view(&self) -> Result<&View, Box<Page>> {
         self.view.as_deref().ok_or_else(|| {
             let content = html! { p.empty role="status" { "Asking the replicas…" } };
@@ -100,7 +100,7 @@ impl Context {
         })
     }
 
-    /// Returns the view with its configuration, or the page that says why there is none.
+    /// Returns the view with its configuration, or a page that explains why it is unavailable.
     pub(super) fn loaded(&self) -> Result<Loaded<'_>, Box<Page>> {
         let view = self.view()?;
         let loaded = view.agreement.as_ref().zip(view.genesis());

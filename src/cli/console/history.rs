@@ -18,7 +18,7 @@ pub(super) struct History {
     /// The entries, oldest first.
     pub(super) entries: Vec<(HistoryEntry, Trust)>,
     pub(super) has_more: bool,
-    /// What too many replicas lack.
+    /// Descriptions of the history that too many replicas are missing.
     missing: Vec<String>,
     is_confirmable: bool,
 }

@@ -64,7 +64,7 @@ pub(super) struct View {
     pub(super) link: Arc<Link>,
     pub(super) fetched_ms: UnixMillis,
     fetched_at: Instant,
-    /// What each replica claims, or why it gave no answer.
+    /// Each replica's unverified status, or the error from requesting it.
     pub(super) statuses: Vec<ReplicaStatusResult>,
     pub(super) agreement: Option<Agreement>,
     /// The targets and policies that enough replicas confirmed most recently.
@@ -121,12 +121,12 @@ impl Link {
         Ok(Self { replicas, roots, signer, opened_at: Instant::now() })
     }
 
-    /// Checks that the console knows enough replicas for one of them to be honest.
+    /// Checks that the console has the addresses of enough replicas for at least one to be honest.
     pub(super) fn check_replica_count(&self) -> Result<(), Failure> {
         let Replicas { urls, needed, .. } = &self.replicas;
         (urls.len() >= *needed).then_some(()).ok_or_else(|| {
             Failure::usage_error(anyhow::anyhow!(
-                "the console needs at least {needed} replicas to confirm anything, but knows {}",
+                "the console needs at least {needed} replicas to confirm anything, but has only {}",
                 urls.len()
             ))
             .with_hint("pass --replica for every replica")

@@ -1,4 +1,5 @@
-//! `quorate doctor`: checks a party's setup end to end, and says how to fix each problem. It changes nothing.
+//! `quorate doctor`: checks a party's setup end to end, and prints a fix for each problem. It changes
+//! nothing.
 
 mod cluster;
 mod files;

@@ -247,7 +247,7 @@ struct LoggedPlanLine {
     is_of_earlier_epoch: bool,
 }
 
-/// What the replica's history has about a plan. It is the replica's own claim, and is never verified.
+/// A plan's results according to one replica's history. They are never verified.
 #[derive(Default, Serialize)]
 struct PlanResults {
     #[serde(skip_serializing_if = "Option::is_none")]

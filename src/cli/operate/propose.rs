@@ -1,6 +1,6 @@
 //! `quorate propose`: proposes a change to a target, and follows it until it is applied or refused, or waits.
 //!
-//! Invariant: nothing is signed unless a dry run says that the proposal is allowed.
+//! Invariant: nothing is signed unless a dry run shows that the proposal is allowed.
 
 use anyhow::anyhow;
 use serde::Serialize;

@@ -81,7 +81,7 @@ enum ReplicaCommand {
         #[command(flatten)]
         operator: OperatorArguments,
     },
-    /// Vote to lift all measures against a replica, such as a quarantine, and restore its standing (conduct
+    /// Vote to lift all sanctions against a replica, such as a quarantine, and restore its standing (conduct
     /// score)
     Lift(ReplicaVoteArgs),
     /// Vote for a quarantine that was proposed because of a persistent fault pattern

@@ -1,6 +1,6 @@
 //! `quorate review`: shows everything that waits for an operator, and asks before signing each item.
 //!
-//! Invariant: nothing is signed unless it was shown in full and the operator typed the word for it.
+//! Invariant: nothing is signed unless it was shown in full and the operator typed the action's full name.
 
 use serde::Serialize;
 use std::{fmt, io, time::Duration};

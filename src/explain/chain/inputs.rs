@@ -209,7 +209,7 @@ impl ChainWalk<'_> {
             describe_reading(&self.reading()),
             describe_condition(&self.policy.condition)
         );
-        Obstacle::new((Link::Reading, StepState::Blocked), "undecided", "its reading cannot decide the condition", detail)
+        Obstacle::new((Link::Reading, StepState::Blocked), "undecided", "its metric value is too imprecise", detail)
             .next("`quorate status --details` shows lost samples, replicas that disagree and wide histogram buckets")
     }
 

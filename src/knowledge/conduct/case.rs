@@ -69,7 +69,7 @@ pub struct ReplicaSummary {
     /// The protocol violations that evidence has proven against the replica's key, within the period for
     /// which evidence is retained.
     pub offences: Vec<LoggedOffence>,
-    /// The measures taken in response to the replica's conduct. `less_influence` and `quarantine` are
+    /// The sanctions imposed in response to the replica's conduct. `less_influence` and `quarantine` are
     /// enforced only while the `respond` setting is on.
     pub responses: BTreeSet<ConductResponse>,
     /// The number of times that the replica has been quarantined.
@@ -81,8 +81,8 @@ pub struct ReplicaSummary {
 }
 
 impl ReplicaSummary {
-    /// Formats the measures taken against the replica as a list. If `respond` is false, marks those that are
-    /// not enforced.
+    /// Formats the sanctions imposed against the replica as a list. If `respond` is false, marks those that
+    /// are not enforced.
     #[must_use]
     pub fn format_responses(&self, respond: bool) -> String {
         comma_separated(self.responses.iter().map(|response| {
@@ -152,10 +152,10 @@ pub struct ConductCase {
     pub judged_ms: UnixMillis,
     /// The ID of the replica's key.
     pub keyid: KeyId,
-    /// The replica's standing, its repeated misbehaviour, its proven offences and the measures taken against
-    /// it.
+    /// The replica's standing, its repeated misbehaviour, its proven offences and the sanctions imposed
+    /// against it.
     pub summary: ReplicaSummary,
-    /// Whether measures against misbehaving replicas are enforced, rather than only reported.
+    /// Whether sanctions against misbehaving replicas are enforced, rather than only reported.
     #[serde(with = "on_off")]
     pub respond: bool,
     /// The counters that each peer has reported about the replica in this epoch.

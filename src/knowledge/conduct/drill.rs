@@ -100,7 +100,7 @@ impl fmt::Display for Drill {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let replicas = comma_separated(&self.replicas);
         match &self.trouble {
-            DrillFault::StopLeader {} => write!(f, "stop {replicas} as leader"),
+            DrillFault::StopLeader {} => write!(f, "skip the leader turns of {replicas}"),
             DrillFault::DelayLinks { by_ms } => {
                 write!(f, "delay the links of {replicas} by {}", format_duration(*by_ms))
             }

@@ -39,23 +39,24 @@ pub enum ConductFact {
         /// The new standing, from 0 to 100.
         standing: u8,
     },
-    /// The committee started a measure, such as a quarantine, in response to a replica's conduct.
+    /// The committee started a sanction, such as a quarantine, in response to a replica's conduct.
     ResponseBegan {
-        /// The replica against which the measure is taken.
+        /// The replica against which the sanction is imposed.
         replica: ReplicaIndex,
-        /// The measure that started, such as a quarantine.
+        /// The sanction that started, such as a quarantine.
         response: ConductResponse,
-        /// Whether the measure against the replica is enforced. If not, this entry only shows what would
+        /// Whether the sanction against the replica is enforced. If not, this entry only shows what would
         /// happen with the `respond` setting on.
         in_force: bool,
-        /// The reasons for the measure against the replica.
+        /// The reasons for the sanction against the replica.
         reasons: Vec<String>,
     },
-    /// The committee ended a measure, such as a quarantine, that it took in response to a replica's conduct.
+    /// The committee ended a sanction, such as a quarantine, that it imposed in response to a replica's
+    /// conduct.
     ResponseEnded {
-        /// The replica against which the measure was taken.
+        /// The replica against which the sanction was imposed.
         replica: ReplicaIndex,
-        /// The measure that ended, such as a quarantine.
+        /// The sanction that ended, such as a quarantine.
         response: ConductResponse,
     },
     /// A replica reported that it stopped or resumed receiving messages from a peer.

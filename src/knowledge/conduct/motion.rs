@@ -22,7 +22,7 @@ pub enum Motion {
         /// The complete new settings.
         settings: ConductSettings,
     },
-    /// End all measures against a replica, such as a quarantine, and restore its full standing.
+    /// End all sanctions against a replica, such as a quarantine, and restore its full standing.
     Lift {
         /// The replica to restore.
         replica: ReplicaIndex,

@@ -6,7 +6,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
 use strum::{Display, VariantArray};
 
-/// A measure that the committee takes in response to a replica's conduct. Several can apply at once.
+/// A sanction that the committee imposes in response to a replica's conduct. Several can apply at once.
 #[derive(
     Clone,
     Copy,
@@ -40,7 +40,7 @@ pub enum ConductResponse {
 }
 
 impl ConductResponse {
-    /// Returns whether this measure against a replica changes how the committee behaves, and so is enforced
+    /// Returns whether this sanction against a replica changes how the committee behaves, and so is enforced
     /// only if the owners have enabled it.
     #[must_use]
     pub const fn needs_consent(self) -> bool {

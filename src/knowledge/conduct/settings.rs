@@ -18,7 +18,7 @@ const DAY: Millis = HOUR.times(24);
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ConductSettings {
-    /// Whether measures against misbehaving replicas are enforced. If false, they are only reported.
+    /// Whether sanctions against misbehaving replicas are enforced. If false, they are only reported.
     #[serde(with = "on_off")]
     #[cfg_attr(feature = "schema", schemars(with = "on_off::OnOff"))]
     pub respond: bool,

@@ -25,7 +25,7 @@ pub struct ProposalBook {
     pub(super) findings: BTreeSet<String>,
 }
 
-/// What the cluster knows about one proposer's key.
+/// The replicated state of one proposer's key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ProposerRecord {

@@ -70,7 +70,7 @@ fn refuse(limit: &str, why: impl Into<String>) -> Verdict {
     Err(ProposalRefusal::new(limit, why))
 }
 
-/// What is known about a proposal's target.
+/// The configuration and current state of a proposal's target.
 #[derive(Clone, Copy, Debug)]
 pub struct TargetFacts<'a> {
     /// The configuration in force.

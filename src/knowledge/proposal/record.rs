@@ -58,8 +58,8 @@ pub struct Proposal {
     pub state: ProposalState,
     /// The sequence number and digest of the plan that was derived from it.
     pub plan: Option<(CycleNumber, Digest)>,
-    /// What happened to the finding that it names. It is `better`, `worse` or `inconclusive`, and in shadow mode
-    /// `needless`, `regretted` or `unknown`.
+    /// The proposal's effect on the finding that it refers to: `better`, `worse` or `inconclusive`, and in
+    /// shadow mode `needless`, `regretted` or `unknown`.
     pub effect: Option<String>,
     /// For a proposal in shadow mode, the values behind its finding, until it is evaluated.
     #[serde(skip)]

@@ -37,7 +37,7 @@ pub struct CapacityFloor {
     pub slots: u32,
 }
 
-/// What the planner needs to know about proposals.
+/// The planner's inputs about proposals.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ProposalInputs {
     /// The approved proposals and those whose earlier state is due to be restored, oldest first.

@@ -27,7 +27,7 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
     document
         .get(
             "/v1/replicas",
-            "Each replica's standing, its misbehaviour patterns and the measures taken against it, the \
+            "Each replica's standing, its misbehaviour patterns and the sanctions against it, the \
                  connectivity between replicas, and the cluster-wide threat level",
         )
         .json_response::<ConductOverview>(200, "The conduct of all replicas as of the newest closed window")

@@ -1,4 +1,5 @@
-//! What the routes `why`, `history`, `review`, `proposals`, `audit`, `windows`, `readings` and `hazards` share.
+//! The state shared by the routes `why`, `history`, `review`, `proposals`, `audit`, `windows`, `readings` and
+//! `hazards`.
 
 use axum::{Extension, extract::FromRequestParts, http::request::Parts};
 use std::sync::Arc;
@@ -74,7 +75,7 @@ impl OnCallSources {
         answered.await.map_err(|_| ApiError::Stopping)
     }
 
-    /// Returns the database, or an error that says that `purpose` needs one.
+    /// Returns the database, or an error stating that `purpose` needs one.
     pub(super) fn require_archive(&self, purpose: &str) -> Result<&ArchiveReader, ApiError> {
         let missing = || ApiError::NotFound(format!("this replica has no database, which {purpose} needs"));
         self.archive.as_deref().ok_or_else(missing)

@@ -147,7 +147,8 @@ async fn post_operator_request(
 
 /// Queues a suspension unless it is in effect, and returns whether it is.
 ///
-/// Anyone can sign the same body, so the outcome recorded for its digest says nothing about this request.
+/// Anyone can sign the same body, so the outcome recorded for its digest may belong to a request from another
+/// signer.
 async fn submit_suspension(
     api: &AgentApi,
     request: &VerifiedOperatorRequest,

@@ -123,7 +123,7 @@ async fn explain_past(
     Ok(explanations)
 }
 
-/// Checks that the control loop was running and being recorded at `at`. The error says what is available.
+/// Checks that the control loop was running and being recorded at `at`. The error states what is available.
 fn check_recorded(recorded: &RecordedPeriods, at: UnixMillis, window: Millis) -> Result<(), String> {
     let (oldest, slack) =
         (recorded.oldest_window.unwrap_or_default(), window.times(3).plus(Millis::from_secs(5)));

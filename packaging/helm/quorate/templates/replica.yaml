@@ -52,7 +52,7 @@ spec:
   {{- fail "replica.external needs replica.count=1, because each replica has its own address; install one release for each replica" }}
 {{- end }}
 ---
-# Both ports use mutual TLS and admit only keys that the cluster knows. The `http` port is not exposed.
+# Both ports use mutual TLS and admit only keys that are registered in the cluster. The `http` port is not exposed.
 apiVersion: v1
 kind: Service
 metadata:

@@ -44,7 +44,7 @@ const UNKNOWN_OUTCOME: &str = "Do not rely on this request. It needs a quorum of
 /// The number of lines of a result that are shown.
 const MAX_RESULT_LINES: usize = 12;
 
-/// What the operator entered and chose.
+/// The form fields that the operator submitted on a confirmation page.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Confirmation {

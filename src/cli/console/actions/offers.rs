@@ -1,4 +1,4 @@
-//! What a confirmation page shows, and the requests that it offers to sign.
+//! The content of the confirmation pages, and the requests that they offer to sign.
 //!
 //! Invariant: an offer is built from verified documents and from what f + 1 replicas confirm now, never from the
 //! console's last view or from the browser's input.
@@ -35,7 +35,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of a stop's targets that are named.
 const MAX_NAMED: usize = 10;
 
-/// What a confirmation page is about.
+/// The action that a confirmation page asks for, and the target or document that it applies to.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Subject {

@@ -148,7 +148,7 @@ pub(super) fn target_trust(context: &Context, loaded: Loaded<'_>, row: &TargetSt
     context.trust(loaded.agreement.target(&row.target).map_or(0, |(_, count)| count))
 }
 
-/// Which policies fire or are blocked.
+/// The policies that are firing or blocked.
 pub(super) struct PolicyStates<'a> {
     loaded: Loaded<'a>,
     firing: BTreeSet<&'a str>,

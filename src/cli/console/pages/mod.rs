@@ -29,7 +29,7 @@ fn missing(message: &str) -> Box<Page> {
     Box::new(Page::error(StatusCode::NOT_FOUND, "Not found", message))
 }
 
-/// Returns a request's parameters, or the page that says what is wrong with them.
+/// Returns a request's parameters, or an error page if they are invalid.
 pub(super) fn parameters<T>(query: Result<Query<T>, QueryRejection>) -> Result<T, Box<Page>> {
     query.map(|Query(parameters)| parameters).map_err(|error| {
         Box::new(Page::error(StatusCode::BAD_REQUEST, "This address is not valid", &error.body_text()))

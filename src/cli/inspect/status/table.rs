@@ -215,7 +215,7 @@ fn write_evidence(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> 
     Ok(())
 }
 
-/// Writes how many more faults the cluster can tolerate, the cluster-wide threat level, the measures taken
+/// Writes how many more faults the cluster can tolerate, the cluster-wide threat level, the sanctions imposed
 /// against misbehaving replicas, and any running fault drill.
 fn write_conduct(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     let mut reported_by: BTreeMap<String, Vec<&str>> = BTreeMap::new();

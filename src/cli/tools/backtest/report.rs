@@ -17,9 +17,9 @@ applied, starting from each target's `initial` state.";
 
 #[derive(Clone, Copy)]
 pub(super) struct ReportSettings<'a> {
-    /// Where the metrics came from.
+    /// A description of the metrics' origin.
     pub(super) input: &'a str,
-    /// What the file is compared with, if anything.
+    /// A description of the baseline that the policy file is compared with, if any.
     pub(super) baseline: &'a str,
     /// The maximum number of timeline lines for people.
     pub(super) limit: usize,

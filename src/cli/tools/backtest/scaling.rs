@@ -1,4 +1,5 @@
-//! What a backtest reports about policies that size a pool: bottlenecks, and series that the plant did not send.
+//! Backtest results for policies that size a pool: bottlenecks, and series that the simulated system did not
+//! send.
 
 use serde::Serialize;
 use std::{

@@ -229,7 +229,7 @@ impl ConductState {
         self.threat.level()
     }
 
-    /// Returns the replicas on which this measure, such as a quarantine, is currently enforced (COND-R6).
+    /// Returns the replicas on which this sanction, such as a quarantine, is currently enforced (COND-R6).
     #[must_use]
     pub fn replicas_under_response(&self, response: ConductResponse) -> BTreeSet<ReplicaIndex> {
         let counts = self.settings.respond || !response.needs_consent();
@@ -314,7 +314,7 @@ impl ConductState {
         self.records.get(claim.offender.as_usize()).map_or(Ok(()), |record| record.check_admissible(claim))
     }
 
-    /// Records logged evidence against its offender, and updates the measures against replicas and the
+    /// Records logged evidence against its offender, and updates the sanctions against replicas and the
     /// cluster-wide threat level (COND-G2, COND-R3).
     pub(super) fn record_offence(
         &mut self,
@@ -362,7 +362,7 @@ impl ConductState {
         facts
     }
 
-    /// Recomputes the measures against each replica, such as quarantine, and appends an entry to `facts` for
+    /// Recomputes the sanctions against each replica, such as quarantine, and appends an entry to `facts` for
     /// each change (COND-R1 to COND-R5).
     fn update_responses(&mut self, facts: &mut Vec<ConductFact>) {
         let first = |rank: fn(&ReplicaRecord) -> Option<u64>| -> BTreeSet<ReplicaIndex> {

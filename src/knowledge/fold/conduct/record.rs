@@ -71,7 +71,7 @@ pub(super) struct ReplicaRecord {
     quarantines: u32,
     /// The start time and the remaining duration of the current quarantine.
     quarantine: Option<(UnixMillis, Millis)>,
-    /// The measures against the replica, such as quarantine, as they were last reported.
+    /// The sanctions against the replica, such as quarantine, as they were last reported.
     pub(super) responses: BTreeSet<ConductResponse>,
     last_emitted_loss: u8,
 }
@@ -250,7 +250,7 @@ impl ReplicaRecord {
         }
     }
 
-    /// Returns the measures against this replica that follow from its own record alone, regardless of other
+    /// Returns the sanctions against this replica that follow from its own record alone, regardless of other
     /// replicas (COND-R1, COND-R5).
     pub(super) fn penalties_from_own_record(&self) -> BTreeSet<ConductResponse> {
         let is_noted = !self.patterns.is_empty();
@@ -265,8 +265,8 @@ impl ReplicaRecord {
         responses.into_iter().filter_map(|(holds, response)| holds.then_some(response)).collect()
     }
 
-    /// Replaces the measures against the replica, such as quarantine. Returns an event for each change to
-    /// these measures or to the replica's standing.
+    /// Replaces the sanctions against the replica, such as quarantine. Returns an event for each change to
+    /// these sanctions or to the replica's standing.
     pub(super) fn set_penalties(
         &mut self,
         replica: ReplicaIndex,
@@ -294,7 +294,7 @@ impl ReplicaRecord {
             .collect()
     }
 
-    /// Returns human-readable reasons for the measures against the replica.
+    /// Returns human-readable reasons for the sanctions against the replica.
     pub(super) fn penalty_reasons(&self) -> Vec<String> {
         let proven = self.offence_kinds().into_iter().map(|kind| format!("{} (proven)", kind.as_str()));
         let mut reasons: Vec<_> = proven.chain(self.patterns.keys().map(ConductPattern::to_string)).collect();

@@ -112,8 +112,8 @@ impl ReplicatedState {
         let checks = [
             (agreed.matches_committee_size(size), "its clock readings do not match the committee"),
             (windows.is_valid_for(size), "the reports in its open windows do not match the committee size"),
-            (has_all_histories, "its value histories do not match its policies"),
-            (histories.iter().all(IndicatorHistory::is_within_limits), "a value history is too long"),
+            (has_all_histories, "its metric histories do not match its policies"),
+            (histories.iter().all(IndicatorHistory::is_within_limits), "a metric's history is too long"),
             (sliding_counts.is_consistent_with(&genesis), "its event counts do not match its policies"),
             (operations.is_consistent_with(&genesis, operators), "its operator state is inconsistent"),
             (conduct.matches_committee_size(size), "its conduct state does not match the committee"),

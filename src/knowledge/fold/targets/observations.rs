@@ -149,8 +149,8 @@ impl TargetTable {
         self.setbacks.resume(target);
     }
 
-    /// Updates the template halts after the policies or targets change (FOLD-S10). `before` holds the
-    /// previous policies, as declared.
+    /// Drops outdated records of failed plans and halted policy templates after the policies or targets
+    /// change (FOLD-S10). `before` holds the previous policies, as declared.
     pub(in crate::fold) fn update_halts(&mut self, before: &[Policy], genesis: &Genesis) {
         self.setbacks.remove_outdated(before, genesis);
     }

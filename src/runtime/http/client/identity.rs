@@ -25,7 +25,7 @@ type PinnedClient = Client<HttpsConnector<HttpConnector>, Body>;
 #[derive(Debug)]
 pub(super) struct KeyIdentity {
     key: SecretKey,
-    /// The header that says on whose behalf `key` acts, if it is a session key.
+    /// The header that states on whose behalf `key` acts, if it is a session key.
     pub(super) authorization: Option<HeaderValue>,
     /// One connection pool for each origin, so that no connection outlives a change of its key.
     pins: RwLock<BTreeMap<String, (PublicKey, PinnedClient)>>,
