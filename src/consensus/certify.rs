@@ -237,7 +237,7 @@ pub struct EndorsementCollector {
     /// CERT-6).
     forgotten_cycle: u64,
     /// Endorsements that match no local document and have already been reported.
-    reported_unmatched: BTreeMap<ReplicaIndex, BTreeMap<EndorsementSubject, Endorsement>>,
+    reported_unmatched_endorsements: BTreeMap<ReplicaIndex, BTreeMap<EndorsementSubject, Endorsement>>,
     /// For each peer, the documents for which it has already been reported to have endorsed two different
     /// digests.
     proven: BTreeMap<ReplicaIndex, BTreeSet<EndorsementSubject>>,
@@ -257,7 +257,7 @@ impl EndorsementCollector {
             early: BTreeMap::new(),
             settled_cycle: 0,
             forgotten_cycle: 0,
-            reported_unmatched: BTreeMap::new(),
+            reported_unmatched_endorsements: BTreeMap::new(),
             proven: BTreeMap::new(),
         }
     }
@@ -447,8 +447,9 @@ impl EndorsementCollector {
         let decided = |(subject, _): &(EndorsementSubject, PendingDocument)| subject.kind.is_per_cycle();
         let open = std::mem::take(&mut self.open).into_iter().filter(decided);
         let pledged = open.flat_map(|(_, open)| open.first_endorsements.into_values().map(|boxed| *boxed));
-        let reported =
-            std::mem::take(&mut self.reported_unmatched).into_values().flat_map(BTreeMap::into_values);
+        let reported = std::mem::take(&mut self.reported_unmatched_endorsements)
+            .into_values()
+            .flat_map(BTreeMap::into_values);
         (self.numbers, self.open_of_kind) = (BTreeMap::new(), [0; 3]);
         self.settled_cycle = cycle;
         self.forget_through_cycle(cycle);
@@ -482,7 +483,8 @@ impl EndorsementCollector {
         let open =
             self.open.get(subject).and_then(|open| open.first_endorsements.get(signer)).map(Box::as_ref);
         let early = || self.early.get(&(*signer, subject.kind)).and_then(|early| early.get(subject));
-        let reported = || self.reported_unmatched.get(signer).and_then(|reported| reported.get(subject));
+        let reported =
+            || self.reported_unmatched_endorsements.get(signer).and_then(|reported| reported.get(subject));
         open.or_else(early).or_else(reported)
     }
 
@@ -545,7 +547,7 @@ impl EndorsementCollector {
     /// signer's authenticated connection.
     fn report_unmatched_endorsement(&mut self, endorsement: Endorsement) -> Option<CertificationEvent> {
         let Endorsement { subject, signer, digest, .. } = endorsement.clone();
-        let reported = self.reported_unmatched.entry(signer).or_default();
+        let reported = self.reported_unmatched_endorsements.entry(signer).or_default();
         if reported.contains_key(&subject) {
             return None;
         }
@@ -564,8 +566,10 @@ impl EndorsementCollector {
             size_of::<PendingDocument>() + subject.of.len() + open.body.len() + signatures
         });
         let early = self.early.values().map(|of_peer| of_peer.len() * size_of::<Endorsement>());
-        let reported =
-            self.reported_unmatched.values().map(|reported| reported.len() * size_of::<EndorsementSubject>());
+        let reported = self
+            .reported_unmatched_endorsements
+            .values()
+            .map(|reported| reported.len() * size_of::<EndorsementSubject>());
         open.chain(early).chain(reported).sum()
     }
 
@@ -577,7 +581,7 @@ impl EndorsementCollector {
         let of_peer =
             |peer| self.early.iter().filter(move |((of, _), _)| *of == peer).map(|(_, early)| early.len());
         let waiting: usize = self.early.keys().map(|(peer, _)| of_peer(*peer).sum()).max().unwrap_or(0);
-        waiting.max(self.reported_unmatched.values().map(BTreeMap::len).max().unwrap_or(0))
+        waiting.max(self.reported_unmatched_endorsements.values().map(BTreeMap::len).max().unwrap_or(0))
     }
 
     /// Returns this replica's endorsements that a reconnecting peer may have missed: those for the newest

@@ -71,7 +71,7 @@ pub fn list_blocked_policies(
         .map(|status| explain_missing_series(status, genesis, visibility.readings(), catalog));
     let at_maximum = report.policies.iter().enumerate().filter_map(|(index, line)| {
         let is_held = line.decision == PolicyDecision::Held { why: HoldReason::Noop };
-        let (need, max) = is_held.then(|| cycle.need_beyond_maximum(index))??;
+        let (need, max) = is_held.then(|| cycle.required_size_above_max(index))??;
         let detail = format!("the pool is at its `max` of {max}, but its load and backlog need {need} slots");
         Some(BlockedPolicy { policy: line.policy.clone(), by: REASON_AT_MAXIMUM, detail })
     });

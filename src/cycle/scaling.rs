@@ -21,7 +21,7 @@ impl Cycle {
 
     /// Returns the size that the load needs and the pool's `max`, if the policy at `index` may act and needs more.
     #[must_use]
-    pub fn need_beyond_maximum(&self, index: usize) -> Option<(u32, u32)> {
+    pub fn required_size_above_max(&self, index: usize) -> Option<(u32, u32)> {
         let (genesis, need) = (self.state.genesis(), self.analyzer.capacity_floor(index, self.state.now()?)?);
         let target = genesis.target(acting_target(genesis.policies.get(index)?, genesis)?)?;
         let TargetKind::Pool { max, .. } = target.kind else { return None };

@@ -247,7 +247,7 @@ impl ChainWalk<'_> {
         {
             return holds::bottleneck(limit, action);
         } else if let Some((need, max)) =
-            self.cycle.need_beyond_maximum(self.index).filter(|_| *why == HoldReason::Noop)
+            self.cycle.required_size_above_max(self.index).filter(|_| *why == HoldReason::Noop)
         {
             let detail = format!("its load and backlog need {need} slots, but its `max` is {max}");
             return Obstacle::new(

@@ -103,7 +103,7 @@ pub(super) enum Judgement {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
-pub(super) struct GainJudge {
+pub(super) struct ScaleUpEvaluator {
     /// The throughput gained per added worker in the last evaluated scale-up, in jobs per second.
     pub(super) gain: Option<f64>,
     pub(super) bottleneck: Option<Bottleneck>,
@@ -120,7 +120,7 @@ pub(super) struct GainJudge {
     doublings: u8,
 }
 
-impl GainJudge {
+impl ScaleUpEvaluator {
     /// Drops all measurements, because later ones cannot be compared with them.
     pub(super) fn start_over(&mut self) {
         (self.reference, self.larger_since, self.suspicion) = (None, None, None);

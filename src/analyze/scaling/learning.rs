@@ -8,7 +8,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use super::{
     demand::Samples,
-    gain::{Context, GainJudge, JUDGED_GROWTH, Judgement, Verdict},
+    gain::{Context, JUDGED_GROWTH, Judgement, ScaleUpEvaluator, Verdict},
     period::{MIN_JOBS, MIN_SECONDS, Period},
     pool::{Increase, MAX_INCREASES, Pool},
 };
@@ -34,7 +34,7 @@ pub(super) struct Learner {
     /// The number of jobs that a busy worker runs at once. It is below the nominal number if workers spend
     /// time between jobs.
     pub(super) concurrency: Option<f64>,
-    pub(super) judge: GainJudge,
+    pub(super) judge: ScaleUpEvaluator,
     /// The end of the last window with finished jobs, and the backlog and the ready workers then.
     sampled: Option<(f64, f64, f64)>,
     period: Period,

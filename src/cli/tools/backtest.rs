@@ -103,7 +103,7 @@ pub struct BacktestArgs {
     #[command(flatten)]
     queue: QueueFlags,
     #[command(flatten)]
-    recorded: recorded::RecordedFlags,
+    recorded: recorded::MetricsReplayFlags,
 }
 
 /// The flags that select recorded metrics instead of a plant.

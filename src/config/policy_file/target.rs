@@ -7,7 +7,7 @@ use super::{
     check_series,
     limit::LimitText,
     parse_true_flag,
-    text::{AmountText, ChoiceText, SeriesText, SwitchState, TargetTableText, TasksText},
+    text::{ChoiceText, NumericTargetToml, SeriesText, SwitchState, TargetTableText, TasksText},
 };
 use quorate_documents::{
     genesis::{
@@ -51,10 +51,10 @@ impl FileTarget {
 /// Validates the settings of a numeric target. It is a `number` target if the settings have a `unit`, and a
 /// `pool` otherwise.
 fn check_numeric_target(
-    text: &Spanned<AmountText>,
+    text: &Spanned<NumericTargetToml>,
     source: ConfigText<'_>,
 ) -> Result<TargetKind, ConfigError> {
-    let AmountText { unit, initial, min, max, max_step } = text.get_ref();
+    let NumericTargetToml { unit, initial, min, max, max_step } = text.get_ref();
     let initial = initial.ok_or_else(|| source.error(text.span(), "missing field `initial`"))?;
     let limit = |key: &str, limit: &LimitText| {
         let wrong = || {

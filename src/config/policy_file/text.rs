@@ -67,10 +67,10 @@ pub(super) struct TargetTableText {
     #[serde(default)]
     pub(super) labels: TargetLabels,
     pub(super) mode: Option<PolicyMode>,
-    pub(super) pool: Option<Spanned<AmountText>>,
+    pub(super) pool: Option<Spanned<NumericTargetToml>>,
     pub(super) switch: Option<SwitchText>,
     pub(super) tasks: Option<Spanned<TasksText>>,
-    pub(super) number: Option<Spanned<AmountText>>,
+    pub(super) number: Option<Spanned<NumericTargetToml>>,
     pub(super) choice: Option<Spanned<ChoiceText>>,
     pub(super) notice: Option<Spanned<bool>>,
     pub(super) cooldown: Spanned<DurationText>,
@@ -87,7 +87,7 @@ pub(super) type RowText = BTreeMap<Spanned<String>, toml::Value>;
 /// The settings of a `pool`, or of a `number` with its unit.
 #[derive(Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct AmountText {
+pub(super) struct NumericTargetToml {
     pub(super) unit: Option<String>,
     pub(super) initial: Option<u32>,
     pub(super) min: LimitText,

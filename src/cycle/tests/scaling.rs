@@ -143,9 +143,9 @@ fn a_pool_that_may_not_shrink_is_judged_once_and_grows_again() {
 fn a_pool_that_needs_more_than_its_maximum_says_so() {
     let mut workers = Workers::new(1000);
     workers.run(5, 20);
-    assert_eq!(workers.pool.cluster.cycles[0].need_beyond_maximum(1), None);
+    assert_eq!(workers.pool.cluster.cycles[0].required_size_above_max(1), None);
     workers.run(20, 500);
-    let need = workers.pool.cluster.cycles[0].need_beyond_maximum(1);
+    let need = workers.pool.cluster.cycles[0].required_size_above_max(1);
     assert!(need.is_some_and(|(need, max)| need > 50 && i64::from(max) == workers.sizes[3]), "{need:?}");
 }
 

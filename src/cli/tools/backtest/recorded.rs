@@ -40,7 +40,7 @@ const CLUSTER_TIMEOUT_S: u64 = 20;
 /// The flags for a backtest on recorded metrics.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "On recorded metrics")]
-pub(super) struct RecordedFlags {
+pub(super) struct MetricsReplayFlags {
     /// Read raw samples from this Prometheus-compatible server, such as http://localhost:9090
     #[arg(long, value_name = "URL")]
     #[expect(clippy::doc_markdown, reason = "this is help text")]
@@ -69,7 +69,7 @@ pub(super) struct RecordedFlags {
 
 pub(super) async fn run(
     path: &Path,
-    flags: &RecordedFlags,
+    flags: &MetricsReplayFlags,
     report_path: Option<&Path>,
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
@@ -126,7 +126,7 @@ pub(super) async fn run(
     Ok(ExitCode::Done)
 }
 
-fn requested_period(flags: &RecordedFlags, output: CliOutput) -> Result<Range<UnixMillis>, Failure> {
+fn requested_period(flags: &MetricsReplayFlags, output: CliOutput) -> Result<Range<UnixMillis>, Failure> {
     for (word, time) in [("since", &flags.since), ("until", &flags.until)] {
         time.iter().try_for_each(|time| output.human_line(format_args!("{word} {time}")))?;
     }
