@@ -167,6 +167,13 @@ soak minutes="120" *flags:
     QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/release/quorate}" \
         exec python3 -B tests/soak/soak.py --minutes {{minutes}} {{flags}}
 
+# Requires root and perf. Set QUORATE_PROGRAM to test an existing binary.
+# Stress `analyze`, the relay's queue and the journal at 1 to 16 threads, and measure lock waits (takes minutes)
+threads *flags:
+    [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --locked --release --bin quorate
+    QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/release/quorate}" PYTHONPATH=tests/soak \
+        exec python3 -B tests/threads/threads.py {{flags}}
+
 # Covers killed leaders, restarts, a first start and a Postgres outage.
 # Print a table of recovery times measured on real processes (takes a few minutes)
 recovery-times:
@@ -215,7 +222,7 @@ nightly:
     #!/usr/bin/env bash
     set -uo pipefail
     failed=()
-    for step in docs sim-hours whole-loop stress models mutants sturdy "fuzz 300" "kill-loop 1000" soak fleet-life recovery-times bench-fleet bench-history postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
+    for step in docs sim-hours whole-loop stress models mutants sturdy "fuzz 300" "kill-loop 1000" soak threads fleet-life recovery-times bench-fleet bench-history postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
         printf '\n=== %s\n' "$step"
         # Unquoted because a step is a recipe name followed by its arguments.
         {{just_executable()}} $step || failed+=("$step")
