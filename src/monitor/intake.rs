@@ -566,10 +566,8 @@ impl Monitor {
             // A series that only another window selects has incomplete samples here, and they differ between
             // replicas.
             kinds.retain(|((key, _), _)| selection.includes_series(key));
-            heartbeats
-                .extend(kinds.extract_if(.., |((key, _), _)| {
-                    is_heartbeat(key) && !selection.is_read_by_selector(key)
-                }));
+            let is_unread = |key: &SeriesKey| is_heartbeat(key) && !selection.is_read_by_selector(key);
+            heartbeats.extend(kinds.extract_if(.., |((key, _), _)| is_unread(key)));
             self.rounds.record_series_selection(selection, window, self.parameters.window);
             let entries = self.dedicated.values().chain([&self.others]).flat_map(SourcePartition::entries);
             awaited = self.rounds.awaited_series(
