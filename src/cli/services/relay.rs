@@ -44,7 +44,7 @@ Examples:
   curl http://127.0.0.1:4318/v1/status
       show each replica's backlog; /metrics, /readyz and /livez are also served
 
-Status 200 means that the request is durably queued for every replica. The relay retries until the replica \
+A 2xx status means that the request is durably queued for every replica. The relay retries until the replica \
 responds, even after a relay crash, and replicas count duplicates only once. Requests are dropped when they expire \
 or the queue is full, and drops are counted per replica.
 
