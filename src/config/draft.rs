@@ -355,6 +355,12 @@ impl Draft {
         self.closed.push(ClosingEntry::from_statement(closing));
     }
 
+    /// Returns the names of the replicas of `before` that remain in `next` and have not closed their epoch.
+    #[must_use]
+    pub fn replicas_still_open(&self, before: &VerifiedRoot, next: &Root) -> Vec<String> {
+        closings::replicas_still_open(&self.closed, before, &next.replicas)
+    }
+
     /// Sets the timing parameters, targets and initial policies.
     ///
     /// # Errors

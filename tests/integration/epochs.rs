@@ -387,6 +387,11 @@ async fn a_database_keeps_its_data_and_resumes_after_a_lost_quorum() {
         run_in(&cluster.layout.replica_dir(index), &[&change.draft], close);
         cluster.start(index);
     }
+    let shared = [&change.draft, &cluster.directory.path().join("root.json")];
+    let proposal =
+        run_in(&cluster.layout.replica_dir(0), &shared, "cluster propose next-2.toml --after root.json");
+    assert!(proposal.contains("have not closed the epoch: r2, r3."), "{proposal}");
+    assert!(proposal.contains("the next epoch will have no quorum"), "{proposal}");
     let draft = fs::read_to_string(&change.draft).expect("it was written");
     let (lines, mut replicas) = (draft.lines(), 0);
     let is_left = |line: &&str| {

@@ -5,7 +5,7 @@
 //! Every entry is verified. Invariant: if a draft produces a [`RecoveryPoint`], the previous epoch can commit
 //! nothing more, provided that the replicas that the owners removed are permanently gone.
 
-use std::{collections::BTreeSet, fmt};
+use std::fmt;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde::Deserialize;
@@ -95,6 +95,17 @@ pub enum DraftRecoveryError {
     NobodyStays(Height),
 }
 
+/// Returns the names of the replicas that remain in the next committee and have not closed the previous epoch.
+pub(super) fn replicas_still_open(
+    closed: &[ClosingEntry],
+    before: &VerifiedRoot,
+    next: &[RootReplica],
+) -> Vec<String> {
+    let staying = before.committee().iter().filter(|(_, key)| next.iter().any(|it| it.keyid == key.id()));
+    let names = staying.map(|(index, _)| index.to_string());
+    names.filter(|name| closed.iter().all(|entry| entry.replica != *name)).collect()
+}
+
 /// Returns the state from which the next epoch starts after a loss of quorum. Returns `None` if no replica
 /// has closed the previous epoch, which then ends normally through consensus.
 pub(super) fn find_recovery_point(
@@ -117,12 +128,7 @@ pub(super) fn find_recovery_point(
     let Some(newest) = closings.iter().map(|closing| closing.vote.checkpoint).max() else { return Ok(None) };
     let committee = before.committee();
     let stays = |key: &PublicKey| next.iter().any(|replica| replica.keyid == key.id());
-    let closed: BTreeSet<ReplicaIndex> = closings.iter().map(|closing| closing.vote.voter).collect();
-    let open: Vec<String> = committee
-        .iter()
-        .filter(|(index, key)| !closed.contains(index) && stays(key))
-        .map(|(index, _)| index.to_string())
-        .collect();
+    let open = replicas_still_open(closed, before, next);
     if open.len() >= committee.size().quorum() {
         let (replicas, epoch) = (open.join(", "), committee.epoch());
         return Err(DraftRecoveryError::CouldGoOn { replicas, epoch }.into());

@@ -23,7 +23,7 @@ use quorate_documents::{
     root::{EpochParameters, Root, RootReplica},
     rules::Rules,
 };
-use quorate_types::{Digest, Height, TargetId, format_duration};
+use quorate_types::{CommitteeSize, Digest, Height, TargetId, format_duration};
 
 /// The maximum number of targets listed in a warning. One agent may serve thousands.
 const MAX_TARGETS_IN_WARNING: usize = 10;
@@ -73,10 +73,25 @@ pub(super) fn propose(file: &Path, current: CurrentEpoch, output: CliOutput) -> 
             })
             .into_iter()
             .chain(signature_threshold_warning(root.root(), &next))
+            .chain(lost_replicas_warning(&draft.replicas_still_open(&root, &next), &next))
             .collect(),
         ..RootProposal::new(file, root.root(), &addresses, rules, &next)
     })?;
     Ok(ExitCode::Done)
+}
+
+/// Returns a warning if a recovery root keeps replicas that have not closed the epoch, which are usually the
+/// lost ones.
+fn lost_replicas_warning(still_open: &[String], next: &Root) -> Option<String> {
+    next.recovery.filter(|_| !still_open.is_empty())?;
+    let (others, quorum) =
+        (next.replicas.len() - still_open.len(), CommitteeSize::new(next.replicas.len()).ok()?.quorum());
+    let consequence = if others < quorum { "have no quorum" } else { "tolerate fewer faults" };
+    Some(format!(
+        "the draft keeps replicas that have not closed the epoch: {}. If they are lost, replace or remove \
+         them, or the next epoch will {consequence}",
+        still_open.join(", ")
+    ))
 }
 
 /// Returns a warning if the next root changes the number of owners, and its signature threshold differs from
