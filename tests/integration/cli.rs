@@ -33,6 +33,16 @@ fn help_and_version_exit_successfully() {
 }
 
 #[test]
+fn a_missing_profile_affects_only_commands_that_use_it() {
+    let code = |arguments: &[&str]| {
+        let mut command = quorate_command(arguments);
+        command.env("QUORATE_PROFILE", "missing.toml").output().expect("the binary starts").status.code()
+    };
+    assert_eq!([code(&["version"]), code(&["config", "example"])], [Some(0); 2]);
+    assert_eq!(code(&["status"]), Some(78));
+}
+
+#[test]
 fn version_lists_the_supported_rules_and_formats() {
     let (code, text, _) = run(&["version"]);
     assert_eq!(code, Some(0));

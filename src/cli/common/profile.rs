@@ -20,6 +20,9 @@ pub(crate) const DEFAULT_PROFILE: &str = "default";
 /// The commands that have keys and configuration files of their own.
 const SERVICES: [&str; 7] = ["run", "relay", "dev", "replay-otlp", "agent run", "agent check", "agent clear"];
 
+/// The commands that use nothing from a profile. `profile` must work so that an unusable one can be replaced.
+const WITHOUT_PROFILE: [&str; 6] = ["profile", "version", "completions", "man", "key new", "config example"];
+
 /// The contents of a profile. Relative paths are relative to its directory.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -86,14 +89,14 @@ pub(crate) fn apply_profile(command: Command) -> Result<Command, Failure> {
         let separate = || words.iter().skip_while(|word| *word != flag).nth(1).cloned();
         joined.or_else(separate).or_else(|| env::var_os(variable).filter(|value| !value.is_empty()))
     };
-    // An unusable profile must not prevent a service from starting, or the profile from being replaced.
+    // An unusable profile must not affect a command that does not need it.
     let is_global = |word: &OsString| ["-o", "--output", "--profile"].iter().any(|flag| word == flag);
     let names = words.iter().enumerate().filter(|(index, _)| !words[..*index].last().is_some_and(is_global));
     let names: String = names
         .filter_map(|(_, word)| word.to_str().filter(|it| !it.starts_with('-')))
         .flat_map(|it| [it, " "])
         .collect();
-    if SERVICES.iter().chain(&["profile"]).any(|name| names.starts_with(&format!("{name} "))) {
+    if SERVICES.iter().chain(&WITHOUT_PROFILE).any(|name| names.starts_with(&format!("{name} "))) {
         return Ok(command);
     }
     let (path, profile) = if let Some(name) = given("--profile", "QUORATE_PROFILE") {
