@@ -98,6 +98,17 @@ pub enum DevSettingsError {
         /// The requested value.
         asked: String,
     },
+    /// The replicas' ports cannot change, because a root after the first contains their addresses.
+    #[error(
+        "{}: this cluster's root contains the replicas' addresses, so --base-port must remain {made}; omit the \
+         flag to resume it", folder.display()
+    )]
+    PortsInRoot {
+        /// The cluster directory.
+        folder: PathBuf,
+        /// The port that the root's addresses start at.
+        made: u16,
+    },
     /// The directory has a format version that this version of quorate cannot read.
     #[error(
         "{}: created by quorate {made_by} (directory format {made}); this is quorate {}, which reads \
@@ -199,6 +210,13 @@ impl DevSettings {
         }
         if let (true, Some(made)) = (is_created, &made) {
             made.check_unchanged(directory, asked)?;
+            let mut replicas = (0..u16::MAX).map_while(|index| existing_replica_directory(&layout, index));
+            if asked.base_port.is_some_and(|port| port != made.base_port)
+                && replicas.any(|replica| replica.join("ended-1").exists())
+            {
+                let (folder, made) = (directory.to_owned(), made.base_port);
+                return Err(DevSettingsError::PortsInRoot { folder, made });
+            }
         }
         let plan = Self::merge_with_options(made, asked);
         plan.check_ports()?;
@@ -375,6 +393,11 @@ mod tests {
             &DevOptions { base_port: Some(9100), ..DevOptions::default() },
         );
         assert_eq!(moved.expect("ports may change").plan, DevSettings { base_port: 9100, ..made.plan });
+        let replica = super::ClusterLayout::new(directory.path().to_owned()).replica_dir(0);
+        fs::create_dir_all(&replica).and_then(|()| fs::write(replica.join("ended-1"), "")).expect("writable");
+        let moved = DevOptions { base_port: Some(9100), ..DevOptions::default() };
+        let refused = resolve_settings(directory.path(), &moved).expect_err("the first epoch has ended");
+        assert!(refused.contains("--base-port must remain"), "{refused}");
         let rows = [
             (DevOptions { replicas: Some(4), ..DevOptions::default() }, "created with --replicas 5, not 4"),
             (

@@ -54,8 +54,8 @@ Contents of DIR:
   console.url                       the address of the web console, with its secret
 
 The cluster resumes after any kind of stop (Ctrl-C, kill -9, power loss), even during its creation. The number of \
-replicas and the speed are fixed at creation. Ports and databases may change between runs. Change policies with \
-`quorate policy apply`. To start over, use another --data-dir or delete DIR. All keys are stored on this machine, so \
+replicas and the speed are fixed at creation. Databases may change between runs, and so may ports, except --base-port \
+after a new root. Change policies with `quorate policy apply`. To start over, use another --data-dir or delete DIR. All keys are stored on this machine, so \
 use it only for evaluation and testing.
 
 Press Ctrl-C once to shut down gracefully, or twice to stop immediately.
@@ -239,6 +239,7 @@ fn dev_failure(error: DevError) -> Failure {
         DevError::Plan(
             DevSettingsError::MadeOtherwise { .. }
             | DevSettingsError::Ports { .. }
+            | DevSettingsError::PortsInRoot { .. }
             | DevSettingsError::Overlap { .. },
         )
         | DevError::Speed(_) => Failure::usage_error(error),
