@@ -243,8 +243,10 @@ impl ReplicaStatusBuilder {
         let mut reason = |reason, detail| reasons.push(NotReady { reason, detail });
         let linked = 1 + self.snapshot.peers.iter().filter(|peer| peer.connected).count();
         if linked < self.snapshot.quorum {
-            let detail =
-                format!("only {linked} replicas are connected, but a quorum needs {}", self.snapshot.quorum);
+            let detail = format!(
+                "only {linked} of the {} replicas that a quorum needs are connected",
+                self.snapshot.quorum
+            );
             reason(NotReadyReason::NoQuorum, detail);
         }
         if consensus.forgotten == Some(CLOSED_EPOCH_VIEW) {

@@ -285,8 +285,8 @@ impl OperatorClient {
         }
         let failures = answers.errors().join("; ");
         let why = format!(
-            "no root is served by more than half of the {} replicas given: omit the replicas that no \
-             longer exist",
+            "no root is served by more than half of the {} replicas given: check their addresses \
+             (--replica, or the profile), and omit the replicas that no longer exist",
             self.replica_count()
         );
         Err(OperatorClientError::Root(if failures.is_empty() { why } else { format!("{why} ({failures})") }))

@@ -170,6 +170,8 @@ pub(crate) fn replica_failure(error: ReplicaError) -> Failure {
             "free disk space or repair the disk, then restart; a restart is safe, because no message \
                  that this replica sent depends on the failed write",
         ),
+        // The journal was not read, so the advice on lost journals does not apply.
+        ReplicaError::Start(StartError::Folder(_)) => Failure::refusal_error(error),
         ReplicaError::Start(_) => Failure::refusal_error(error).with_hint(
             "leave the journal directory unchanged and investigate the cause; a replica without its \
              journal cannot sign until its key is replaced (docs/recovery.md)",

@@ -26,6 +26,7 @@ use quorate_documents::{
     policy::Target,
     root::{Root, VerifiedRoot},
 };
+use quorate_explain::text::format_count;
 use quorate_types::{CommitteeSize, Digest, Envelope, Utc, from_strict_json};
 
 const EXAMPLES: &str = "\
@@ -186,8 +187,8 @@ impl RootSignatureStatus {
 impl fmt::Display for RootSignatureStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { file, signed_by, needed, is_enough, is_first } = self;
-        let (count, by) = (signed_by.len(), signed_by.join(", "));
-        write!(f, "{file}: signed by {count} owners ({by}); the root needs signatures from {needed}")?;
+        let (owners, by) = (format_count(signed_by.len(), "owner"), signed_by.join(", "));
+        write!(f, "{file}: signed by {owners} ({by}); the root needs signatures from {needed}")?;
         match (is_enough, is_first) {
             (false, _) => f.write_str("\n  next: send the file to the next owner to sign"),
             (true, true) => f.write_str("\n  next: run `quorate join` on each replica's machine; it also checks that the owners of relayed sources have signed"),

@@ -173,8 +173,8 @@ impl fmt::Display for MembershipReport {
 pub(super) fn unseen_agents_warning(unheard: &[TargetId]) -> Option<String> {
     (!unheard.is_empty()).then(|| {
         format!(
-            "the agents of these targets are down or too old to follow a new root: {}; upgrade them \
-             first",
+            "no agent of these targets has identified itself since the replicas or their epoch started: {}; \
+             if they are still listed in a minute, their agents are down, or too old to follow a new root",
             format_truncated_names(unheard)
         )
     })
