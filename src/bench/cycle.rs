@@ -58,9 +58,9 @@ const LAST_SAMPLE_MARGIN: Millis = Millis::new(20);
 /// would have in a cluster that was running before the failure.
 const WINDOWS_BEFORE_KILL: u64 = 3;
 
-/// The number of initial windows that are not measured. It includes the six windows after which a killed
-/// replica counts as down (FOLD-W11).
-const WARM_UP_WINDOWS: u64 = WINDOWS_BEFORE_KILL + 7;
+/// The number of unmeasured windows after the kill, in addition to those that cover the deadline. After both,
+/// a killed replica counts as down (FOLD-W11).
+const WINDOWS_UNTIL_DOWN: u64 = 4;
 
 /// How long to wait for outstanding cycles after the last sample. A cycle that takes longer counts as missed.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -190,7 +190,9 @@ async fn measure_on_cluster(
     let (client, mut seen) = (HttpClient::new(), CycleEventTimes::default());
     let first = WindowIndex::from_time(clock::wall_clock(), parameters.window).next();
     let mut window = first;
-    let last = first.index() + WARM_UP_WINDOWS + setting.cycles;
+    let deadline = parameters.deadline.as_millis().div_ceil(parameters.window.as_millis());
+    let first_measured = first.index() + WINDOWS_BEFORE_KILL + deadline + WINDOWS_UNTIL_DOWN;
+    let last = first_measured + setting.cycles;
     while window.index() < last {
         let due = window.end_time(parameters.window).minus(LAST_SAMPLE_MARGIN);
         let wait = Duration::from_millis(due.since(clock::wall_clock()).as_millis());
@@ -198,7 +200,7 @@ async fn measure_on_cluster(
         if setting.one_down && window.index() == first.index() + WINDOWS_BEFORE_KILL {
             kill_last_replica(setting, info)?;
         }
-        if window.index() >= first.index() + WARM_UP_WINDOWS {
+        if window.index() >= first_measured {
             seen.sent.insert(window, Instant::now());
         }
         post_sample(&client, &info.otlp, clock::wall_clock()).await?;
