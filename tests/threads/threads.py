@@ -61,6 +61,8 @@ def main() -> None:
     parser.add_argument("--dir", type=Path, default=Path("/var/tmp"), help="parent of the scratch directory")
     parser.add_argument("--base-port", type=int, default=28000, help="the first of 13 ports")
     options = parser.parse_args()
+    if shutil.which("perf") is None or os.geteuid() != 0:
+        parser.error("measuring lock waits needs root and perf (Debian: apt-get install linux-perf)")
     program = Path(os.environ["QUORATE_PROGRAM"]).absolute()
     directory = Path(tempfile.mkdtemp(prefix="quorate-threads-", dir=options.dir)).absolute()
     calibrate(directory / "calibration")
