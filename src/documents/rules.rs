@@ -28,7 +28,7 @@ pub enum Rules {
     /// Rules version 2, which added support for many targets, limited reports to the series that policies
     /// use, and added conduct tracking.
     Two,
-    /// Rules version 3, which new clusters use. It may still change until release 0.2.0.
+    /// Rules version 3, which new clusters use.
     Three,
 }
 
@@ -72,7 +72,7 @@ impl Rules {
     /// rules.
     ///
     /// Tests in `cycle` and `knowledge` pin the digests of sample states. If a digest changes, this number
-    /// must change too. The formats of rules 1 and 2 are released and never change.
+    /// must change too. The formats of all existing rules are released and never change.
     #[doc(hidden)]
     pub const fn state_version(self) -> u32 {
         match self {
@@ -243,7 +243,7 @@ capabilities! {
     /// If a policy that counts events pauses a target, that plan is never evaluated as having made things
     /// worse. A plan that pauses a target is rolled back only if its policy opts in (FOLD-E11, PLAN-15).
     protects_pauses since 3;
-    /// An approved plan keeps its place until its agent responds or it expires (PLAN-29).
+    /// An approved plan is not replaced until its agent responds or it expires (PLAN-29).
     keeps_approved_plans since 3;
     /// Roots can list API addresses and limit operators, relays have keys, an operator's key can be suspended,
     /// and a request can be signed by its digest (FOLD-O20 to FOLD-O25).

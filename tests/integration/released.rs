@@ -1,7 +1,12 @@
 //! Checks that this version reads what released versions signed and stored, and reproduces the same bytes.
 //! Invariant: files in `data/released` are never regenerated.
 
-use std::{collections::BTreeSet, fs::File, io::Read as _, path::Path, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    io::Read as _,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use bytes::BytesMut;
 use flate2::read::GzDecoder;
@@ -16,37 +21,47 @@ use quorate_documents::{
 use quorate_plan::EvidenceBundle;
 use quorate_types::{Committee, Digest, Envelope, Epoch, Millis, ReplicaIndex, SecretKey};
 
-const RELEASE_DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/released/41e5dad");
+/// The files that one release wrote.
+#[derive(Clone, Copy)]
+struct Release(&'static str);
 
-fn read_fixture(name: &str) -> Vec<u8> {
-    std::fs::read(Path::new(RELEASE_DIR).join(name)).expect("the fixture exists")
-}
+const RULES_1: Release = Release("41e5dad");
+const RULES_3: Release = Release("0.2.0");
 
-fn read_gzip(name: &str) -> Vec<u8> {
-    let (packed, mut bytes) =
-        (File::open(Path::new(RELEASE_DIR).join(name)).expect("it is there"), Vec::new());
-    GzDecoder::new(packed).read_to_end(&mut bytes).expect("it is gzip");
-    bytes
-}
+impl Release {
+    fn path(self, name: &str) -> PathBuf {
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/released").join(self.0).join(name)
+    }
 
-fn root() -> VerifiedRoot {
-    VerifiedRoot::verify_first(&read_fixture("root.json")).expect("its owners signed it")
-}
+    fn read(self, name: &str) -> Vec<u8> {
+        std::fs::read(self.path(name)).expect("the fixture exists")
+    }
 
-fn genesis() -> Genesis {
-    let file = PolicyFile::read(&Path::new(RELEASE_DIR).join("genesis.toml")).expect("it is a policy file");
-    file.genesis(&GenesisDefaults::default()).expect("a created cluster's genesis is complete")
+    fn read_gzip(self, name: &str) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        GzDecoder::new(&self.read(name)[..]).read_to_end(&mut bytes).expect("it is gzip");
+        bytes
+    }
+
+    fn root(self) -> VerifiedRoot {
+        VerifiedRoot::verify_first(&self.read("root.json")).expect("its owners signed it")
+    }
+
+    fn genesis(self) -> Genesis {
+        let file = PolicyFile::read(&self.path("genesis.toml")).expect("it is a policy file");
+        file.genesis(&GenesisDefaults::default()).expect("a created cluster's genesis is complete")
+    }
 }
 
 #[test]
 fn a_genesis_without_a_rules_version_has_rules_1_and_still_matches_its_signed_root() {
-    let genesis = genesis();
+    let genesis = RULES_1.genesis();
     assert_eq!(genesis.rules, Rules::One);
-    root().check_genesis(&genesis).expect("the root commits to it");
+    RULES_1.root().check_genesis(&genesis).expect("the root commits to it");
     let written = policy_text(&genesis);
     assert_eq!(
         written.as_bytes(),
-        read_fixture("genesis.toml"),
+        RULES_1.read("genesis.toml"),
         "the first release reads only this exact text"
     );
     let bytes = borsh::to_vec(&genesis).expect("writing to memory does not fail");
@@ -55,35 +70,46 @@ fn a_genesis_without_a_rules_version_has_rules_1_and_still_matches_its_signed_ro
 
 #[test]
 fn a_plan_from_an_earlier_release_verifies_and_is_recomputed_from_its_evidence() {
-    let root = root();
-    let plan =
-        Certified::<Plan>::verify(&read_fixture("plan.json"), root.committee()).expect("a quorum signed it");
-    Certified::<Head>::verify(&read_fixture("head.json"), root.committee()).expect("a quorum signed it");
-    let bundle = EvidenceBundle::from_bytes(&read_fixture("evidence.bundle")).expect("it is a bundle");
-    assert_eq!(bundle.digest(), plan.document().evidence);
-    let replayed = bundle.replay();
-    let signed = Envelope::from_json(&read_fixture("plan.json")).expect("it is an envelope");
-    assert_eq!(replayed.plans[0].to_bytes(), signed.unverified_body());
-    assert_eq!(replayed.bundle, Some(read_fixture("evidence.bundle")));
+    for release in [RULES_1, RULES_3] {
+        let root = release.root();
+        root.check_genesis(&release.genesis()).expect("the root commits to it");
+        let plan = Certified::<Plan>::verify(&release.read("plan.json"), root.committee())
+            .expect("a quorum signed it");
+        Certified::<Head>::verify(&release.read("head.json"), root.committee()).expect("a quorum signed it");
+        let bundle = EvidenceBundle::from_bytes(&release.read("evidence.bundle")).expect("it is a bundle");
+        assert_eq!(bundle.digest(), plan.document().evidence);
+        let replayed = bundle.replay();
+        let signed = Envelope::from_json(&release.read("plan.json")).expect("it is an envelope");
+        assert_eq!(replayed.plans[0].to_bytes(), signed.unverified_body());
+        assert_eq!(replayed.bundle, Some(release.read("evidence.bundle")));
+    }
 }
 
-/// The state roots that the cluster's quorum certified at its checkpoints, by height.
-const CERTIFIED_STATE_ROOTS: [(u64, &str); 2] = [
+/// The state roots that each cluster's quorum certified at its checkpoints, by height.
+const RULES_1_STATE_ROOTS: [(u64, &str); 2] = [
     (256, "2019914f66dbf1ff737b407d067b942479366c168582e3923bcccfe73db5e11a"),
     (512, "be5399de65f07cc748c05be3cacb1f15ab04057e2d300597a80a09a7bb50fcd8"),
 ];
+const RULES_3_STATE_ROOTS: [(u64, &str); 5] = [
+    (256, "f9b1ba72905b190cb1cce3be64c9b756320c01befe6a4c709f1dc4e135ea838c"),
+    (512, "526ca72703ba730bec6dbb1a50dd35d18007863500f44bf4096c3ab48ded778b"),
+    (768, "99644e00ee992e4861921d38fa11d162c609ef1588e6be3011633d09073b0a11"),
+    (1024, "17c9cf406d4d0d65e9ae700a0b164212e2f7f71ca1e8b6aabf393f9521eae4cf"),
+    (1280, "50792980e39991036d0362fa021d521098b4b071aa3d3337abe67dbf5df60ac3"),
+];
 
-#[test]
-fn a_journal_from_an_earlier_release_replays_to_the_states_that_its_quorum_certified() {
-    let (root, genesis) = (root(), genesis());
+/// Replays one journal segment from its checkpoint record, and returns the state root at each checkpoint.
+fn replay_segment(release: Release, number: usize) -> Vec<(u64, String)> {
+    let (root, genesis) = (release.root(), release.genesis());
     let key: Digest =
-        String::from_utf8_lossy(&read_fixture("replica.key")).trim().parse().expect("64 digits");
+        String::from_utf8_lossy(&release.read("replica.key")).trim().parse().expect("64 digits");
     let key = SecretKey::from_seed(key.as_bytes());
     let committee = Arc::new(root.committee().clone());
     let me = committee.index_of(&key.public()).expect("it is a member's key");
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
-    let segment = read_gzip("0000000000000002.journal.gz");
-    std::fs::write(directory.path().join("0000000000000002.journal"), segment).expect("it can be written");
+    let name = format!("{number:016}.journal");
+    let segment = release.read_gzip(&format!("{name}.gz"));
+    std::fs::write(directory.path().join(name), segment).expect("it can be written");
     std::fs::write(directory.path().join("begun"), []).expect("it can be written");
 
     let config = Config {
@@ -109,7 +135,18 @@ fn a_journal_from_an_earlier_release_replays_to_the_states_that_its_quorum_certi
             certified.push((height, cycle.snapshot_root_digest().to_string()));
         }
     }
-    assert_eq!(certified, CERTIFIED_STATE_ROOTS.map(|(height, root)| (height, root.to_owned())));
+    certified
+}
+
+#[test]
+fn a_journal_from_an_earlier_release_replays_to_the_states_that_its_quorum_certified() {
+    for (release, roots) in [(RULES_1, &RULES_1_STATE_ROOTS[..]), (RULES_3, &RULES_3_STATE_ROOTS)] {
+        // Each segment leads from one checkpoint to the next.
+        for (number, ends) in (2..).zip(roots.windows(2)) {
+            let ends: Vec<_> = ends.iter().map(|(height, root)| (*height, (*root).to_owned())).collect();
+            assert_eq!(replay_segment(release, number), ends, "segment {number} of {}", release.0);
+        }
+    }
 }
 
 /// The frames that one of four replicas received while the other three ran without it. Each entry has the
@@ -119,7 +156,7 @@ type ReceivedFrames = Vec<(u64, u16, Vec<u8>)>;
 #[test]
 fn a_replica_decodes_frames_from_an_earlier_release_and_commits_the_same_blocks() {
     let (received, committed): (ReceivedFrames, Vec<Digest>) =
-        borsh::from_slice(&read_gzip("frames.borsh.gz")).expect("it was recorded");
+        borsh::from_slice(&RULES_1.read_gzip("frames.borsh.gz")).expect("it was recorded");
     let key = |index: u8| SecretKey::from_seed(&[index + 1; 32]);
     let members = (0..4).map(|index| key(index).public()).collect();
     let committee = Committee::new(Digest::of(b"released"), Epoch::new(1), members).expect("distinct keys");
