@@ -70,7 +70,9 @@
 //!   replica is down only if it lags so far that no window could accept its reports. The comparison uses a
 //!   closed window and not agreed time, so the first window after an outage of the whole cluster waits for
 //!   every replica. A replica without a logged time is not down. A replica that returns is awaited again once
-//!   a report with a current time is logged, and may miss the windows that close before that.
+//!   a report with a current time is logged, and may miss the windows that close before that. After
+//!   consensus has stalled for longer than the deadline, the same applies to a replica whose queued reports are
+//!   logged last.
 //!
 //! # Readings
 //!
