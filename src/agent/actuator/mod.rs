@@ -22,6 +22,7 @@ pub use http::{HttpActuator, HttpFile, percent_encode_value};
 pub use keda::KedaActuator;
 pub use kubernetes::{
     KubernetesActuator, KubernetesApi, KubernetesCluster, KubernetesResource, KubernetesSettings,
+    check_kubeconfig,
 };
 pub use secret::{Secret, SecretError, SecretSource};
 pub use worker_pool::{PoolMetrics, WorkerPool, WorkerPoolError, WorkerPoolSettings};

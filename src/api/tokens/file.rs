@@ -93,10 +93,12 @@ pub fn read_tokens(path: &Path) -> Result<Tokens, TokenFileError> {
             TokenFileError::Secret(error)
         }
     })?;
-    parse(path, &quorate_runtime::text_file::to_utf8(bytes))
+    parse_tokens(path, &quorate_runtime::text_file::to_utf8(bytes))
 }
 
-fn parse(path: &Path, bytes: &[u8]) -> Result<Tokens, TokenFileError> {
+/// Parses the contents of a token file. `path` appears only in errors.
+#[doc(hidden)]
+pub fn parse_tokens(path: &Path, bytes: &[u8]) -> Result<Tokens, TokenFileError> {
     let malformed =
         |line, column, why| TokenFileError::Malformed { path: path.to_owned(), line, column, why };
     let text: TokenFileContents = serde_json::from_slice(bytes)

@@ -10,7 +10,7 @@ mod guard;
 mod list;
 mod secret;
 
-pub use file::{TokenFileError, add_token, read_tokens, revoke_token};
+pub use file::{TokenFileError, add_token, parse_tokens, read_tokens, revoke_token};
 pub use guard::{Denial, GuardCounters, TokenGuard, required_scopes};
 pub use list::{ListedToken, TokenName, TokenNameError, TokenScope, Tokens};
 pub use secret::{RandomnessError, Token};

@@ -51,6 +51,7 @@ use quorate_knowledge::fold::{ConductState, EpochContext, EvidenceLog, OperatorS
 use quorate_types::{Committee, SecretKey};
 
 pub use agent_activity::AgentActivity;
+pub use on_call::with_empty_on_call_sources;
 pub(crate) use on_call::{OnCallSources, Question};
 pub use openapi::OPENAPI_JSON;
 pub use pending::PendingDocuments;

@@ -1,7 +1,7 @@
 //! The state shared by the routes `why`, `history`, `review`, `proposals`, `audit`, `windows`, `readings` and
 //! `hazards`.
 
-use axum::{Extension, extract::FromRequestParts, http::request::Parts};
+use axum::{Extension, Router, extract::FromRequestParts, http::request::Parts};
 use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
@@ -80,6 +80,20 @@ impl OnCallSources {
         let missing = || ApiError::NotFound(format!("this replica has no database, which {purpose} needs"));
         self.archive.as_deref().ok_or_else(missing)
     }
+}
+
+/// Lets the on-call routes of `router` parse requests without a running replica. They have no database, no
+/// history and no control task.
+#[doc(hidden)]
+pub fn with_empty_on_call_sources(router: Router, status: watch::Receiver<StatusSnapshot>) -> Router {
+    router.layer(Extension(OnCallSources {
+        questions: mpsc::channel(1).0,
+        read_permits: Arc::new(Semaphore::new(MAX_QUEUED_READS)),
+        recent: RecentHistory::default(),
+        lineage: SharedLineageState::default(),
+        status,
+        archive: None,
+    }))
 }
 
 impl<S: Sync> FromRequestParts<S> for OnCallSources {

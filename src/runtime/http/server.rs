@@ -32,6 +32,8 @@ use tokio::{
     time::timeout,
 };
 
+#[doc(hidden)]
+pub use self::grpc::MessageBody as GrpcMessageBody;
 pub use self::{
     bounds::ServerLimits,
     counters::{HttpCounters, HttpMetrics, TerminationReason},

@@ -110,8 +110,19 @@ impl ClusterAccess {
     /// Reads several files as kubectl does: the first file that defines a name is used.
     pub(super) fn from_files(paths: &[PathBuf], context: Option<&str>) -> Result<Self, String> {
         let files: Vec<_> =
-            paths.iter().map(|path| Ok((path, read_file(path)?))).collect::<Result<_, String>>()?;
-        let names = paths.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(", ");
+            paths.iter().map(|path| Ok((path.as_path(), read_file(path)?))).collect::<Result<_, String>>()?;
+        Self::from_parsed(&files, context, |path| {
+            open_secret(path).map(drop).map_err(|error| error_chain(&error))
+        })
+    }
+
+    /// Calls `check_private` with the user's file if that file contains a secret.
+    fn from_parsed(
+        files: &[(&Path, Kubeconfig)],
+        context: Option<&str>,
+        check_private: fn(&Path) -> Result<(), String>,
+    ) -> Result<Self, String> {
+        let names = files.iter().map(|(path, _)| path.display().to_string()).collect::<Vec<_>>().join(", ");
         let find = |kind: &str, list: fn(&Kubeconfig) -> &Option<Vec<Value>>, name: &str| {
             let found = files.iter().find_map(|(file, config)| {
                 let entry = list(config).iter().flatten().find(|entry| entry["name"] == name)?;
@@ -139,7 +150,7 @@ impl ClusterAccess {
             None => Entry { file: context.file, settings: &Value::Null },
         };
         if user.text("token").or(user.text("client-key-data")).is_some() {
-            open_secret(user.file).map_err(|error| error_chain(&error))?;
+            check_private(user.file)?;
         }
         let server = cluster.text("server").ok_or_else(|| cluster.error("the cluster has no `server`"))?;
         let inline_token =
@@ -155,9 +166,19 @@ impl ClusterAccess {
     }
 }
 
+/// Checks the current context in the text of a kubeconfig file, without checking the file's permissions.
+#[doc(hidden)]
+pub fn check_kubeconfig(path: &Path, text: &str) -> Result<(), String> {
+    ClusterAccess::from_parsed(&[(path, parse_file(path, text)?)], None, |_| Ok(())).map(drop)
+}
+
 fn read_file(path: &Path) -> Result<Kubeconfig, String> {
     let text = text_file::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-    let parsed = yaml_serde::from_str::<Option<Kubeconfig>>(&text).map_err(|error| {
+    parse_file(path, &text)
+}
+
+fn parse_file(path: &Path, text: &str) -> Result<Kubeconfig, String> {
+    let parsed = yaml_serde::from_str::<Option<Kubeconfig>>(text).map_err(|error| {
         let line = error.location().map_or(1, |location| location.line());
         format!("{}:{line}: not a valid kubeconfig; check it with `kubectl config view`", path.display())
     })?;

@@ -10,6 +10,7 @@ mod list;
 mod resource;
 
 pub use api::{KubernetesApi, KubernetesSettings};
+pub use kubeconfig::check_kubeconfig;
 pub use resource::KubernetesResource;
 
 use std::{

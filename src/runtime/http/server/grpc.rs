@@ -184,16 +184,17 @@ fn error_response(code: Code, message: &str, retry_after_seconds: Option<i64>) -
 }
 
 /// The single message of a call. It is streamed, so that the routes can limit the memory for bodies.
-struct MessageBody {
+#[derive(Debug)]
+pub struct MessageBody<B> {
     /// The bytes that arrived together with the prefix.
     first: Option<Bytes>,
-    rest: Incoming,
+    rest: B,
     left: usize,
 }
 
-impl MessageBody {
+impl<B: HttpBody<Data = Bytes> + Unpin> MessageBody<B> {
     /// Reads the prefix, and returns whether the message is compressed.
-    async fn open(mut rest: Incoming) -> Option<(bool, Self)> {
+    pub async fn open(mut rest: B) -> Option<(bool, Self)> {
         let (mut prefix, mut first) = (Vec::with_capacity(PREFIX_BYTES), Bytes::new());
         while prefix.len() < PREFIX_BYTES {
             first = rest.frame().await?.ok()?.into_data().ok()?;
@@ -207,7 +208,10 @@ impl MessageBody {
     }
 }
 
-impl HttpBody for MessageBody {
+impl<B: HttpBody<Data = Bytes> + Unpin> HttpBody for MessageBody<B>
+where
+    BoxError: From<B::Error>,
+{
     type Data = Bytes;
     type Error = BoxError;
 
