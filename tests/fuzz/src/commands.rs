@@ -5,7 +5,11 @@
 //! Invariant: two replicas that apply the same log have equal states, and time, cycle numbers and head
 //! numbers never decrease.
 
+mod governance;
+
 use std::{collections::BTreeMap, sync::Arc};
+
+pub(crate) use self::governance::{example_actions, signed_request, state_report};
 
 use crate::{
     evidence::double_vote,
@@ -19,7 +23,6 @@ use quorate_consensus::{
 };
 use quorate_cycle::{Cycle, CycleConfig, CycleOutput};
 use quorate_documents::{
-    genesis::policies_digest,
     head::{Head, HeadEntry, Mode},
     observation::{
         AttributeValue, ClockReading, MissedSamples, ReportHeader, SeriesKey, SeriesSummary, WindowSummary,
@@ -194,6 +197,7 @@ pub(crate) fn drain_outputs(cycle: &mut Cycle, log: &mut LogGenerator) -> Decide
         match output {
             CycleOutput::Folded(folded) => folded.changes.iter().for_each(|change| log.record_change(change)),
             CycleOutput::Decided(decided) => {
+                log.newest_bundle = decided.bundle.clone().or(log.newest_bundle.take());
                 reported.plans.extend(decided.plans.iter().map(|(digest, plan)| {
                     let bytes = plan.to_bytes();
                     assert_eq!(*digest, Digest::of(&bytes));
@@ -217,6 +221,8 @@ pub(crate) fn drain_outputs(cycle: &mut Cycle, log: &mut LogGenerator) -> Decide
 #[derive(Debug)]
 pub(crate) struct LogGenerator {
     pub(crate) now: u64,
+    /// The encoded evidence bundle of the newest cycle that derived a plan.
+    pub(crate) newest_bundle: Option<Arc<[u8]>>,
     counter: u64,
     newest_plans: BTreeMap<String, Plan>,
     heads: BTreeMap<Shard, HeadNumber>,
@@ -227,6 +233,7 @@ impl LogGenerator {
     pub(crate) const fn new() -> Self {
         Self {
             now: START_MS,
+            newest_bundle: None,
             counter: 0,
             newest_plans: BTreeMap::new(),
             heads: BTreeMap::new(),
@@ -290,7 +297,7 @@ impl LogGenerator {
         script: &mut FuzzScript<'_>,
         state: &ReplicatedState,
     ) -> Vec<EncodedCommand> {
-        let commands = match script.pick(15) {
+        let commands = match script.pick(20) {
             0 => {
                 self.now = self.now.saturating_add(script.read_u64().saturating_mul(1_000));
                 return Vec::new();
@@ -330,7 +337,7 @@ impl LogGenerator {
             8 => vec![self.arbitrary_report(script)],
             9 | 10 => vec![self.generate_plan(script, state)],
             11 => {
-                let target = CLUSTER.target(script.pick(4));
+                let target = CLUSTER.target(script.read_u8().into());
                 let Some(plan) = self.newest_plans.get(target.as_str()) else { return Vec::new() };
                 let envelope =
                     receipt(plan, script.read_u64(), &CLUSTER.agents[script.pick(CLUSTER.agents.len())]);
@@ -338,6 +345,11 @@ impl LogGenerator {
             }
             12 => vec![self.generate_operator_request(script, state)],
             14 => vec![self.generate_conduct_statement(script)],
+            15 => self.generate_request_from_json(script),
+            16 => self.generate_proposal_request(script, state),
+            17 => self.generate_configuration_change(script, state),
+            18 => vec![self.generate_state_report(script)],
+            19 => vec![governance::generate_next_root(script)],
             _ => vec![ControlCommand::Evidence(double_vote(script.pick(REPLICA_COUNT), script.read_u64()))],
         };
         let encoded: Vec<EncodedCommand> = commands.into_iter().map(ControlCommand::encode).collect();
@@ -405,9 +417,10 @@ impl LogGenerator {
     }
 
     fn generate_plan(&self, script: &mut FuzzScript<'_>, state: &ReplicatedState) -> ControlCommand {
-        let target = CLUSTER.target(script.pick(4));
+        let target = CLUSTER.target(script.read_u8().into());
         let newest = self.newest_plans.get(target.as_str());
-        let mut plan = plan(script.pick(5), state.cycle().number().saturating_add(script.read_u64() % 4));
+        let mut plan =
+            plan(script.read_u8().into(), state.cycle().number().saturating_add(script.read_u64() % 4));
         plan.target = target;
         plan.prev = newest
             .filter(|_| script.pick(8) > 0)
@@ -433,7 +446,7 @@ impl LogGenerator {
         state: &ReplicatedState,
     ) -> ControlCommand {
         let agent = &CLUSTER.agents[script.pick(CLUSTER.agents.len())];
-        let target = CLUSTER.target(script.pick(4));
+        let target = CLUSTER.target(script.read_u8().into());
         let targets = match script.pick(3) {
             0 => TargetSelection::All(AllTargets::All),
             1 => TargetSelection::These([target.clone()].into()),
@@ -458,10 +471,10 @@ impl LogGenerator {
             },
             4 => OperatorAction::UnbindAgent { target, keyid: agent.public().id() },
             5 => {
-                let in_force = &state.genesis().policies;
-                let wanted: Vec<_> =
-                    CLUSTER.genesis.policies.iter().filter(|_| script.read_bool()).cloned().collect();
-                let seen = if script.pick(8) == 0 { Digest::ZERO } else { policies_digest(in_force) };
+                let in_force = &state.genesis().declared_policies();
+                let mut wanted = CLUSTER.genesis.declared_policies();
+                wanted.retain(|_| script.read_bool());
+                let seen = if script.pick(8) == 0 { Digest::ZERO } else { state.genesis().policies_digest() };
                 OperatorAction::ChangePolicies {
                     in_force: seen,
                     policies: PolicyList::from_difference(in_force, &wanted),

@@ -4,13 +4,22 @@
 //! Invariant: an accepted document round-trips through its canonical bytes.
 
 use crate::world::{CLUSTER, signed_envelope};
-use quorate_api::{Heads, Plans, status::StatusSnapshot};
+use quorate_api::{
+    Heads, Plans,
+    on_call::{HistoryPage, WindowsPage},
+    proposals::ProposalsPage,
+    status::StatusSnapshot,
+};
+use quorate_cycle::EpochEndProof;
 use quorate_documents::{
+    advice::Advice,
     certified::{Certified, QuorumDocument},
     head::Head,
     plan::Plan,
     receipt::{RECEIPT_TYPE, VerifiedReceipt, claimed_target},
     root::{ROOT_TYPE, VerifiedRoot},
+    roster::Roster,
+    state_report::{STATE_REPORT_TYPE, VerifiedStateReport},
 };
 use quorate_execute::agent::AgentState;
 use quorate_knowledge::operator_request::{OPERATOR_REQUEST_TYPE, VerifiedOperatorRequest};
@@ -40,7 +49,7 @@ pub fn fuzz_envelopes(bytes: &[u8]) {
 pub fn fuzz_documents(bytes: &[u8]) {
     let Some((kind, body)) = bytes.split_first() else { return };
     let (committee, cluster) = (CLUSTER.committee(), CLUSTER.committee().cluster());
-    match kind % 5 {
+    match kind % 9 {
         0 => check_certified_round_trip::<Plan>(body, Plan::to_bytes),
         1 => check_certified_round_trip::<Head>(body, Head::to_bytes),
         2 => {
@@ -69,6 +78,21 @@ pub fn fuzz_documents(bytes: &[u8]) {
                 assert!(!request.request().request.to_string().is_empty());
             }
         }
+        5 => check_next_root(body),
+        6 => {
+            let (agent, key) = (&CLUSTER.agents[0], CLUSTER.agents[0].public());
+            let verify =
+                |bytes: &[u8]| VerifiedStateReport::verify(bytes, |_| Some([&key].into_iter()), cluster);
+            if let Ok(verified) = verify(&signed_envelope(STATE_REPORT_TYPE, body.to_vec(), [agent])) {
+                let again = verify(&verified.report().sign(agent).to_json());
+                assert_eq!(again.expect("a state report round-trips").report(), verified.report());
+            }
+        }
+        7 => check_certified_round_trip::<Advice>(body, Advice::to_bytes),
+        8 => {
+            drop(EpochEndProof::decode_next_root_chunk(body));
+            drop(borsh::from_slice::<EpochEndProof>(body).map(|proof| proof.verify(&CLUSTER.root)));
+        }
         _ => {
             let envelope = signed_envelope(ROOT_TYPE, body.to_vec(), &CLUSTER.owners);
             if let Ok(root) = VerifiedRoot::verify_first(&envelope) {
@@ -81,6 +105,18 @@ pub fn fuzz_documents(bytes: &[u8]) {
             }
         }
     }
+}
+
+/// Verifies a root as the successor of the first root, as a pinned root and as a recovery root.
+fn check_next_root(body: &[u8]) {
+    let envelope = CLUSTER.sign_next_root(body.to_vec());
+    let pinned = VerifiedRoot::verify_pinned(&envelope);
+    let verify = |bytes: &[u8]| VerifiedRoot::verify_successor(CLUSTER.root.as_predecessor(), bytes);
+    let Ok(next) = verify(&envelope) else { return };
+    assert_eq!(pinned.expect("a valid successor can be pinned").root(), next.root());
+    let again = verify(&CLUSTER.sign_next_root(next.root().to_bytes()));
+    assert_eq!(again.expect("a root round-trips").root(), next.root());
+    drop(EpochEndProof::from_recovery_root(&next).verify(&CLUSTER.root));
 }
 
 fn check_certified_round_trip<T: QuorumDocument + Clone + PartialEq + std::fmt::Debug>(
@@ -108,6 +144,10 @@ pub fn fuzz_responses(bytes: &[u8]) {
         plans.into_iter().for_each(|plan| drop(Certified::<Plan>::verify_envelope(plan, committee)));
     }
     drop(serde_json::from_slice::<StatusSnapshot>(bytes));
+    drop(serde_json::from_slice::<Roster>(bytes).map(|roster| roster.digest()));
+    drop(serde_json::from_slice::<HistoryPage>(bytes));
+    drop(serde_json::from_slice::<ProposalsPage>(bytes));
+    drop(serde_json::from_slice::<WindowsPage>(bytes));
     if let Ok(state) = AgentState::from_bytes(bytes, &CLUSTER.roots(), &CLUSTER.target(1)) {
         let again = AgentState::from_bytes(&state.to_bytes(), &CLUSTER.roots(), &CLUSTER.target(1));
         assert!(

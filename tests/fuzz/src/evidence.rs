@@ -9,22 +9,32 @@ const PROTOCOL: u8 = Protocol::HotStuff2.number();
 
 use crate::{
     script::FuzzScript,
-    world::{CLUSTER, REPLICA_COUNT, replica_index},
+    world::{CLUSTER, REPLICA_COUNT, replica_index, signed_envelope},
 };
-use quorate_knowledge::{conduct::VerifiedCase, evidence::VerifiedEvidence};
+use quorate_knowledge::{
+    conduct::{CASE_TYPE, VerifiedCase},
+    evidence::VerifiedEvidence,
+};
+use quorate_plan::EvidenceBundle;
 use quorate_types::{
     Digest, Evidence, Protocol, SecretKey, SignedStatement, StatementKind, View, statement_bytes,
 };
 
 /// Fuzzes evidence verification. The first byte selects how the rest is used: as a JSON document, as encoded
-/// evidence, or as statements that one replica signs.
+/// evidence, as statements that one replica signs, as a plan's evidence bundle, or as the body of a signed
+/// case.
 pub fn fuzz_evidence(bytes: &[u8]) {
     let mut script = FuzzScript::new(bytes);
     assert!(
         VerifiedCase::verify(bytes.get(1..).unwrap_or_default(), CLUSTER.committee()).is_err(),
         "arbitrary bytes never verify as a signed case"
     );
-    let read = match script.pick(3) {
+    let read = match script.pick(5) {
+        3 => return check_bundle(script.take_rest()),
+        4 => {
+            let envelope = signed_envelope(CASE_TYPE, script.take_rest().to_vec(), &CLUSTER.replicas[..2]);
+            return drop(VerifiedCase::verify(&envelope, CLUSTER.committee()));
+        }
         0 => VerifiedEvidence::from_json(script.take_rest(), CLUSTER.committee()).ok(),
         1 => borsh::from_slice(script.take_rest()).ok().and_then(try_verify),
         _ => try_verify(generate_signed_evidence(&mut script)),
@@ -33,6 +43,13 @@ pub fn fuzz_evidence(bytes: &[u8]) {
         let again = VerifiedEvidence::from_json(&read.to_json(), CLUSTER.committee());
         assert_eq!(again.as_ref(), Ok(&read), "evidence round-trips");
     }
+}
+
+/// Decodes an evidence bundle and plans from it, as `quorate plan replay` does.
+fn check_bundle(bytes: &[u8]) {
+    let Ok(bundle) = EvidenceBundle::from_bytes(bytes) else { return };
+    assert_eq!(bundle.digest(), Digest::of(bytes), "a bundle has one encoding");
+    drop(bundle.replay());
 }
 
 fn try_verify(evidence: Evidence) -> Option<VerifiedEvidence> {

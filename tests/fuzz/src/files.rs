@@ -4,10 +4,12 @@
 //! Invariant: an accepted policy file can be written out again and yields the same genesis.
 
 use crate::world::CLUSTER;
-use quorate_agent::config::AgentFile;
+use quorate_agent::{actuator::HttpFile, config::AgentFile};
 use quorate_config::{GenesisDefaults, PolicyFile, ReplicaConfig, policy_text};
 use quorate_documents::{genesis::Genesis, rules::Rules};
+use quorate_runtime::config_file::parse_duration_text;
 use quorate_tables::CsvTable;
+use quorate_types::format_duration;
 
 /// Parses the input as a policy file and checks that it round-trips.
 pub fn fuzz_policy_file(bytes: &[u8]) {
@@ -36,11 +38,18 @@ pub fn fuzz_policy_file(bytes: &[u8]) {
     assert_eq!(borsh::from_slice::<Genesis>(&bytes).ok(), Some(genesis));
 }
 
-/// Parses the input as a replica's and as an agent's configuration file.
+/// Parses the input as a replica's and an agent's configuration file, as the request file of an HTTP
+/// actuator, and as a duration.
 pub fn fuzz_configuration(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     let as_agent = AgentFile::parse("fuzz.toml", text, std::path::Path::new("")).err();
-    for error in ReplicaConfig::check_text("fuzz.toml", text).err().into_iter().chain(as_agent) {
+    let as_requests = HttpFile::parse("fuzz.toml", text, std::path::Path::new("")).err();
+    if let Some(duration) = parse_duration_text(text) {
+        assert_eq!(parse_duration_text(&format_duration(duration)), Some(duration), "a duration round-trips");
+    }
+    for error in
+        [ReplicaConfig::check_text("fuzz.toml", text).err(), as_agent, as_requests].into_iter().flatten()
+    {
         assert!(error.to_string().starts_with("fuzz.toml"), "an error names its file: {error}");
     }
 }

@@ -15,7 +15,7 @@ use crate::{
     world::{CLUSTER, replica_index},
 };
 use quorate_consensus::{
-    Config, ConsensusRecord, CoreRecovery, ViewTimeouts,
+    Config, ConsensusHistory, ConsensusRecord, CoreRecovery, HistoryOpenError, ViewTimeouts,
     journal::{Journal, JournalConfig, JournalIdentity},
 };
 use quorate_cycle::SigningRecord;
@@ -38,6 +38,7 @@ pub fn fuzz_records(bytes: &[u8]) {
         times: ViewTimeouts::default(),
         checkpoint_interval: CLUSTER.genesis.parameters.checkpoint_interval,
     };
+    drop(open_history(bytes, config.clone()));
     let mut recovery = CoreRecovery::new(config);
     while !script.is_exhausted() {
         let entry = script.read_bytes();
@@ -62,18 +63,36 @@ pub fn fuzz_records(bytes: &[u8]) {
     while core.poll_output().is_some() {}
 }
 
-/// Writes valid segments, corrupts them as the fuzz input directs, and reopens the journal.
-pub fn fuzz_segments(bytes: &[u8]) {
-    let mut script = FuzzScript::new(bytes);
-    let files = InMemoryFiles::default();
-    let config = JournalConfig {
+/// Appends length-prefixed entries, each of which starts with its kind, and opens the journal as a replica's
+/// history. Only this path reads checkpoint records.
+fn open_history(bytes: &[u8], config: Config) -> Result<(), HistoryOpenError> {
+    let (mut script, files) = (FuzzScript::new(bytes), InMemoryFiles::default());
+    let (mut journal, _) = Journal::open(files.clone(), journal_config(), |_| {})?;
+    for (kind, payload) in std::iter::from_fn(|| script.read_bytes().split_first()).take(MAX_ENTRIES) {
+        let _ = journal.append(*kind, payload).expect("writing to memory does not fail");
+    }
+    journal.sync().expect("syncing an in-memory file does not fail");
+    let (_, mut core, _) = ConsensusHistory::open(files, journal_config(), config)?;
+    while core.poll_output().is_some() {}
+    Ok(())
+}
+
+fn journal_config() -> JournalConfig {
+    JournalConfig {
         identity: JournalIdentity {
             cluster: CLUSTER.committee().cluster(),
             key: CLUSTER.replicas[0].public().id(),
         },
         salt: Salt::new([7; SALT_BYTES]),
         segment_bytes: SEGMENT_BYTES,
-    };
+    }
+}
+
+/// Writes valid segments, corrupts them as the fuzz input directs, and reopens the journal.
+pub fn fuzz_segments(bytes: &[u8]) {
+    let mut script = FuzzScript::new(bytes);
+    let files = InMemoryFiles::default();
+    let config = journal_config();
     let mut written = Vec::new();
     let (mut journal, _) =
         Journal::open(files.clone(), config, |_| {}).expect("an empty directory opens as a new journal");
@@ -88,7 +107,7 @@ pub fn fuzz_segments(bytes: &[u8]) {
     }
     drop(journal);
     while !script.is_exhausted() {
-        files.mutate(&mut script);
+        files.mutate(&mut script, "journal");
     }
     let mut shown = Vec::new();
     let opened =
@@ -113,11 +132,12 @@ pub fn fuzz_segments(bytes: &[u8]) {
 
 /// An in-memory directory.
 #[derive(Clone, Debug, Default)]
-struct InMemoryFiles(Rc<RefCell<BTreeMap<String, Vec<u8>>>>);
+pub(crate) struct InMemoryFiles(Rc<RefCell<BTreeMap<String, Vec<u8>>>>);
 
 impl InMemoryFiles {
     /// Applies one mutation, which the fuzz input selects, to a file or to the directory.
-    fn mutate(&self, script: &mut FuzzScript<'_>) {
+    /// The names of new files end in `extension`.
+    pub(crate) fn mutate(&self, script: &mut FuzzScript<'_>, extension: &str) {
         let mut files = self.0.borrow_mut();
         let names: BTreeSet<String> = files.keys().cloned().collect();
         let Some(name) = names.iter().nth(script.pick(names.len())).cloned() else {
@@ -128,12 +148,15 @@ impl InMemoryFiles {
             0 => drop(files.remove(&name)),
             1 => {
                 drop(
-                    files.insert(format!("{:016}.journal", script.read_u64()), script.read_bytes().to_vec()),
+                    files.insert(
+                        format!("{:016}.{extension}", script.read_u64()),
+                        script.read_bytes().to_vec(),
+                    ),
                 );
             }
             2 => {
                 let copied = files.get(&name).cloned().unwrap_or_default();
-                files.insert(format!("{:016}.journal", script.read_u64()), copied);
+                files.insert(format!("{:016}.{extension}", script.read_u64()), copied);
             }
             _ => script.mutate(files.entry(name).or_default()),
         }

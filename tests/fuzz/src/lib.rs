@@ -9,13 +9,17 @@
 //! Invariant: every target is listed in [`TARGETS`], with a limit on the memory that an input may use.
 
 pub mod api;
+pub mod backtest;
 pub mod commands;
+pub mod credentials;
 pub mod documents;
 pub mod evidence;
 pub mod files;
+mod grpc;
 pub mod journal;
 pub mod lineage;
 pub mod messages;
+pub mod relay;
 pub mod script;
 pub mod seeds;
 pub mod snapshots;
@@ -64,7 +68,7 @@ pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget {
         name: "documents",
         run: documents::fuzz_documents,
-        base_bytes: 64 * KIB,
+        base_bytes: 2 * MIB,
         bytes_per_byte: 128,
     },
     FuzzTarget { name: "answers", run: documents::fuzz_responses, base_bytes: 32 * KIB, bytes_per_byte: 128 },
@@ -115,6 +119,14 @@ pub const TARGETS: &[FuzzTarget] = &[
         bytes_per_byte: 256,
     },
     FuzzTarget { name: "tables", run: files::fuzz_tables, base_bytes: 256 * KIB, bytes_per_byte: 256 },
+    FuzzTarget {
+        name: "credentials",
+        run: credentials::fuzz_credentials,
+        base_bytes: 16 * MIB,
+        bytes_per_byte: 4096,
+    },
+    FuzzTarget { name: "backtest", run: backtest::fuzz_inputs, base_bytes: 2 * MIB, bytes_per_byte: 2048 },
+    FuzzTarget { name: "relay_queue", run: relay::fuzz_queue, base_bytes: 16 * MIB, bytes_per_byte: 1024 },
 ];
 
 const KIB: usize = 1024;

@@ -33,7 +33,7 @@ use quorate_types::{
 /// The maximum number of steps that are generated from one fuzz input. More steps find no additional bugs.
 const MAX_STEPS: usize = 64;
 
-/// Decodes the input as a stream of frames from a connection.
+/// Decodes the input as a stream of frames from a peer's connection, and as the body of a gRPC call.
 pub fn fuzz_frames(bytes: &[u8]) {
     let mut arrived = BytesMut::from(bytes);
     let mut again = Vec::new();
@@ -41,6 +41,7 @@ pub fn fuzz_frames(bytes: &[u8]) {
         again.extend(frame.to_bytes());
     }
     assert_eq!(bytes.get(..again.len()), Some(again.as_slice()), "frames re-encode to the received bytes");
+    crate::grpc::check_framing(bytes);
 }
 
 /// Decodes the input as the payload of one data frame, and delivers it.

@@ -10,8 +10,8 @@ use serde_json::json;
 
 use crate::{
     commands::{
-        LogGenerator, START_MS, generate_and_commit_blocks, head, new_cycle, plan, receipt, signed_report,
-        signed_stop_request,
+        LogGenerator, START_MS, example_actions, generate_and_commit_blocks, head, new_cycle, plan, receipt,
+        signed_report, signed_request, signed_stop_request, state_report,
     },
     evidence::{double_vote, invalid_certificate},
     messages::{endorsement, proposal_outline},
@@ -21,23 +21,29 @@ use crate::{
 };
 use quorate_config::{POLICY_EXAMPLE, REPLICA_EXAMPLE};
 use quorate_consensus::{
-    Command, Config, ConsensusRecord, Core, CoreRecovery, Input, Message, Output, StateSnapshot,
-    ViewTimeouts,
+    CHECKPOINT_ENTRY_KIND, Command, Config, ConsensusRecord, Core, CoreRecovery, Input, Message, Output,
+    ProtocolSafetyState, SavedConsensusState, StableCheckpoint, StateSnapshot, ViewTimeouts,
     certify::{EndorsementSubject, SubjectKind},
 };
 use quorate_consensus_io::{
     task,
     transport::{Greeting, Hello, LinkFrame, ProcessId},
 };
-use quorate_cycle::SigningRecord;
-use quorate_documents::{head::HEAD_TYPE, observation::ClockReading, plan::PLAN_TYPE, root::ROOT_TYPE};
+use quorate_cycle::{EpochEndProof, SigningRecord};
+use quorate_documents::{
+    head::HEAD_TYPE,
+    observation::ClockReading,
+    plan::{DesiredState, PLAN_TYPE},
+    root::ROOT_TYPE,
+    state_report::{TargetObservation, TargetReadResult},
+};
 use quorate_execute::agent::AgentState;
 use quorate_ingest::recording::{self, RecordedRequest};
 use quorate_knowledge::{
     evidence::VerifiedEvidence,
     log::command::{ControlCommand, EncodedCommand},
 };
-use quorate_types::{Digest, Millis, UnixMillis, WindowIndex};
+use quorate_types::{CycleNumber, Digest, Envelope, Height, Millis, UnixMillis, WindowIndex};
 
 /// A seed input: the fuzz target's name, the seed's name and the input bytes.
 pub type Seed = (&'static str, String, Vec<u8>);
@@ -60,12 +66,17 @@ pub fn all_seeds() -> Vec<Seed> {
         telemetry_seeds(),
         file_seeds(),
         script_seeds(),
+        governance_seeds(),
+        crate::api::seeds(),
+        crate::backtest::seeds(),
+        crate::credentials::seeds(),
         crate::lineage::seeds(),
+        crate::relay::seeds(),
     ];
     parts.into_iter().flatten().collect()
 }
 
-fn seed(target: &'static str, name: impl Into<String>, bytes: impl Into<Vec<u8>>) -> Seed {
+pub(crate) fn seed(target: &'static str, name: impl Into<String>, bytes: impl Into<Vec<u8>>) -> Seed {
     (target, name.into(), bytes.into())
 }
 
@@ -75,7 +86,7 @@ fn encode_borsh(value: &impl borsh::BorshSerialize) -> Vec<u8> {
 
 /// Prefixes `bytes` with their length, which is how script-driven fuzz targets read a byte string from their
 /// input.
-fn length_prefixed(bytes: &[u8]) -> Vec<u8> {
+pub(crate) fn length_prefixed(bytes: &[u8]) -> Vec<u8> {
     let length = u16::try_from(bytes.len()).expect("seeds are small");
     [length.to_le_bytes().as_slice(), bytes].concat()
 }
@@ -98,6 +109,7 @@ fn link_seeds() -> Vec<Seed> {
     ];
     let mut seeds = vec![
         seed("frames", "connection", sent.iter().flat_map(LinkFrame::to_bytes).collect::<Vec<_>>()),
+        seed("frames", "grpc", b"\x01\0\0\0\x07message"),
         seed("frames", "empty-data", LinkFrame::Data(Bytes::new()).to_bytes()),
         seed("messages", "outline", encode_borsh(&proposal_outline())),
         seed("messages", "endorsement", encode_borsh(&task::PeerPayload::Endorsement(endorsement.clone()))),
@@ -127,6 +139,7 @@ fn journal_seeds() -> Vec<Seed> {
     vec![
         seed("records", "notes", notes),
         seed("records", "history", history),
+        seed("records", "checkpoint", run.checkpoint_record),
         seed(
             "segments",
             "whole",
@@ -146,6 +159,8 @@ fn journal_seeds() -> Vec<Seed> {
 struct ConsensusTrace {
     messages: Vec<(String, Vec<u8>)>,
     records: Vec<ConsensusRecord>,
+    /// The first stable checkpoint, as length-prefixed journal entries.
+    checkpoint_record: Vec<u8>,
 }
 
 impl ConsensusTrace {
@@ -159,7 +174,7 @@ impl ConsensusTrace {
         };
         let mut cores: Vec<Core> =
             (0..REPLICA_COUNT).map(|me| CoreRecovery::new(config(me)).finish()).collect();
-        let mut run = Self { messages: Vec::new(), records: Vec::new() };
+        let mut run = Self { messages: Vec::new(), records: Vec::new(), checkpoint_record: Vec::new() };
         let mut underway: VecDeque<(usize, usize, Message)> = VecDeque::new();
         for round in 0..6_u8 {
             let now = Millis::from_secs(u64::from(round) * 20);
@@ -211,10 +226,13 @@ impl ConsensusTrace {
                 }
                 Output::Commit(committed) => {
                     let height = committed.block.height();
-                    let state = StateSnapshot::from_bytes(&height.number().to_le_bytes())
-                        .expect("the state is within the size limit");
-                    let (snapshot, installed) = (state.id(), core.installed_height());
+                    let (snapshot, installed) = (snapshot_at(height).id(), core.installed_height());
                     let _ = core.handle(Millis::ZERO, Input::StateAt { height, snapshot, installed });
+                }
+                Output::Stable { checkpoint, restated, .. }
+                    if me == 0 && self.checkpoint_record.is_empty() =>
+                {
+                    self.checkpoint_record = encode_checkpoint_record(&checkpoint, &restated);
                 }
                 Output::Persist(_)
                 | Output::Append(_)
@@ -256,6 +274,26 @@ impl ConsensusTrace {
     }
 }
 
+fn snapshot_at(height: Height) -> StateSnapshot {
+    StateSnapshot::from_bytes(&height.number().to_le_bytes()).expect("the state is within the size limit")
+}
+
+/// Encodes the parts of a checkpoint record, each after its tag in the journal's private enum.
+fn encode_checkpoint_record(checkpoint: &StableCheckpoint, saved: &SavedConsensusState) -> Vec<u8> {
+    let mut parts = vec![(0, encode_borsh(checkpoint))];
+    parts.extend(snapshot_at(checkpoint.height()).chunks().iter().map(|chunk| (1, encode_borsh(chunk))));
+    parts.extend(saved.uncommitted.iter().map(|block| (3, encode_borsh(&(block, false)))));
+    parts.push(match &saved.safety {
+        ProtocolSafetyState::HotStuff(safety) => (4, encode_borsh(safety)),
+        ProtocolSafetyState::Pbft(safety) => (6, encode_borsh(safety)),
+    });
+    parts.push((5, Vec::new()));
+    parts
+        .iter()
+        .flat_map(|(tag, part)| length_prefixed(&[&[CHECKPOINT_ENTRY_KIND, *tag], &**part].concat()))
+        .collect()
+}
+
 fn document_seeds() -> Vec<Seed> {
     let (plan, agent) = (plan(1, 1), &CLUSTER.agents[0]);
     let head = head(&plan, 1);
@@ -266,10 +304,7 @@ fn document_seeds() -> Vec<Seed> {
     let list =
         |name: &str, envelope: &[u8]| format!("{{\"{name}\":[{}]}}", String::from_utf8_lossy(envelope));
     let body_of = |envelope: &[u8]| {
-        quorate_types::Envelope::from_json(envelope)
-            .expect("the envelope is valid")
-            .unverified_body()
-            .to_vec()
+        Envelope::from_json(envelope).expect("the envelope is valid").unverified_body().to_vec()
     };
     let body = |kind: u8, body: Vec<u8>| [&[kind], body.as_slice()].concat();
     let state = AgentState::new(CLUSTER.committee().cluster(), CLUSTER.target(1));
@@ -455,12 +490,30 @@ fn pack_requests(requests: &[RecordedRequest]) -> Vec<u8> {
 const SAMPLE_CSV: &str =
     "time,host,value\n13/04/2024 08:00,a,28.7\n04/05/2024 8:10 PM,b,\n2024-04-13T08:20:00+02:00,c,1.990\n";
 
+const TIME_ZONE_POLICIES: &str = r#"
+[[time_zone]]
+name = "Europe/Berlin"
+until = "2028-01-01T00:00:00Z"
+offsets = ["2027-01-01T00:00:00Z +01:00", "2027-03-28T01:00:00Z +02:00"]
+
+[[calendar]]
+name = "office"
+time_zone = "Europe/Berlin"
+weekly = [{ days = ["mon-fri"], from = "08:00", to = "18:00" }]
+
+[[policy]]
+name = "by-day"
+when = { during = "office" }
+"#;
+
 fn file_seeds() -> Vec<Seed> {
     vec![
         seed("policies", "example", POLICY_EXAMPLE),
         seed("policies", "world", POLICIES_TOML),
         seed("policies", "airflow", include_str!("../../../examples/policies/airflow.toml")),
         seed("policies", "actions", include_str!("../../../examples/policies/actions.toml")),
+        seed("policies", "rows", include_str!("../../../examples/policies/fleet-pools.toml")),
+        seed("policies", "time-zone", TIME_ZONE_POLICIES),
         seed("tables", "plain", SAMPLE_CSV),
         seed(
             "tables",
@@ -470,6 +523,13 @@ fn file_seeds() -> Vec<Seed> {
         seed("tables", "numbers", "1.5\t2\n45000\t1,990\n60000.25\t-1.2e3\n"),
         seed("configuration", "example", REPLICA_EXAMPLE),
         seed("configuration", "agent", quorate_agent::config::AGENT_EXAMPLE),
+        seed("configuration", "http-pool", include_str!("../../../examples/engines/dagster-pool.toml")),
+        seed(
+            "configuration",
+            "http-switch",
+            include_str!("../../../examples/engines/temporal-schedule.toml"),
+        ),
+        seed("configuration", "duration", "90s"),
         seed("configuration", "least", "data_dir = \"d\"\nlisten = \"127.0.0.1:1\"\npeers = [\"a:1\"]\n"),
     ]
 }
@@ -480,14 +540,18 @@ fn script_seeds() -> Vec<Seed> {
     let begin: &[u8] = &[5, 1, 1, 1, 1];
     // Windows with one series each: `queue` from source `engine`, without attributes, at a level of 100.
     let window: &[u8] = &[6, 1, 0, 0, 0, 9, 3, 3, 100, 0, 0];
-    let plan: &[u8] = &[9, 1, 0, 1, 1, 1, 1, 12, 0, 1, 0, 1, 8, 1];
+    // Plans that raise the pool from 8 to 12 slots. A later plan reads one more choice, to follow its
+    // predecessor.
+    let first_plan: &[u8] = &[9, 1, 0, 0, 1, 5, 0, 0, 12, 0, 8, 1];
+    let plan: &[u8] = &[9, 1, 0, 0, 1, 1, 5, 0, 0, 12, 0, 8, 1];
     let stop: &[u8] = &[12, 3, 1, 0, 0, 1, 1, 0];
     let proven: &[u8] = &[13, 1, 7, 13, 1, 7, 13, 1, 8];
-    let resume: &[u8] = &[12, 3, 1, 0, 2, 1, 1, 0];
+    let resume: &[u8] = &[12, 3, 1, 0, 2, 1, 1, 1, 0];
     let receipt: &[u8] = &[11, 1, 1, 0];
     let replayed: &[u8] = &[2, 0, 3, 1, 0, 10, 0, 4, 7];
     let busy =
-        [begin, window, plan, receipt, window, stop, plan, resume, proven, window, plan, replayed].concat();
+        [begin, window, first_plan, receipt, window, stop, plan, resume, proven, window, plan, replayed]
+            .concat();
     let quiet = [begin, window, window, &[0, 200], begin, window, &[8, 1, 1, 1, 1, 0, 0, 2], window].concat();
     let (mut cycle, mut log) = (new_cycle(0), LogGenerator::new());
     drop(generate_and_commit_blocks(&mut log, &mut FuzzScript::new(&busy), &mut cycle, usize::MAX));
@@ -507,6 +571,7 @@ fn script_seeds() -> Vec<Seed> {
         seed("snapshots", "changed", [&[12], busy.as_slice()].concat()),
         seed("snapshot_bytes", "new", new_cycle(0).snapshot()),
         seed("snapshot_bytes", "busy", cycle.snapshot()),
+        seed("evidence", "bundle", [&[3], &*log.newest_bundle.expect("the script leads to a plan")].concat()),
         seed("fold", "busy", busy.clone()),
         seed("fold", "quiet", quiet.clone()),
         seed("cycle", "busy", busy),
@@ -518,4 +583,70 @@ fn script_seeds() -> Vec<Seed> {
         seed("api", "proven", proven),
         seed("api", "posted", [4_u8, 0, 0, 0, 2, 1, 5, 0, 0, 0, 2, 2, 0].repeat(3)),
     ]
+}
+
+/// Returns the body of an agent's report that the pool has changed.
+pub(crate) fn example_state_report() -> Vec<u8> {
+    let found = TargetReadResult::State(DesiredState::Slots { slots: 9 });
+    let observation = TargetObservation { seq: CycleNumber::new(0), at: UnixMillis::new(START_MS), found };
+    serde_json::to_vec(&state_report(CLUSTER.target(1), observation)).expect("a report is valid JSON")
+}
+
+/// Returns the documents and scripts for proposals, configuration changes, next roots and state reports.
+fn governance_seeds() -> Vec<Seed> {
+    let begin: &[u8] = &[5, 1, 1, 1, 1];
+    // A window in which `queue` is 10, so that no policy acts.
+    let window: &[u8] = &[6, 1, 0, 0, 0, 9, 3, 3, 10, 0, 0];
+    // The proposer asks for 12 slots for 60 s, and an operator approves.
+    let proposed: &[u8] = &[16, 1, 0, 0, 12, 1, 60, 0, 0b1_0000, 16, 1, 1, 0b1];
+    let observed: &[u8] = &[18, 1, 1, 2, 0, 9, 0];
+    // Flipping the lowest bit at this offset of the encoded genesis makes a cooldown 1 ms longer.
+    let (genesis, cooldown) = (encode_borsh(&CLUSTER.genesis), encode_borsh(&(10_000_u64, 60_u32)));
+    let offset = genesis.windows(cooldown.len()).position(|bytes| bytes == cooldown);
+    let [low, high, ..] = offset.expect("a target has this cooldown and rate").to_le_bytes();
+    let mut scripts = vec![
+        ("proposal", [proposed, window, window].concat()),
+        ("observed", [observed, window].concat()),
+        ("mutated-genesis", [&[17, 0, low, high, 4, 1, 0b1111], window].concat()),
+        ("next-root", [&[19, 0], window].concat()),
+    ];
+    let next_root = CLUSTER.next_root().to_bytes();
+    let lost = EpochEndProof::Lost { next: CLUSTER.sign_next_root(next_root.clone()) };
+    let mut seeds = vec![
+        seed("documents", "next-root", [&[5], &*next_root].concat()),
+        seed("documents", "state-report", [&[6], &*example_state_report()].concat()),
+        seed("documents", "epoch-end", [&[8], &*encode_borsh(&lost)].concat()),
+    ];
+    for (name, action) in example_actions() {
+        let json = serde_json::to_vec(&action).expect("an action is valid JSON");
+        let signers = if matches!(name, "change" | "drill") {
+            0b1111
+        } else if name == "suspend" {
+            0
+        } else {
+            1
+        };
+        scripts.push((name, [&[15], &*length_prefixed(&json), &[signers], window].concat()));
+        let envelope = signed_request(action, 1, UnixMillis::new(START_MS), &CLUSTER.operators[0]);
+        let envelope = Envelope::from_json(&envelope).expect("the envelope is valid");
+        seeds.push(seed("documents", name, [&[3], envelope.unverified_body()].concat()));
+    }
+    let mut all = begin.to_vec();
+    for (name, script) in scripts {
+        if !matches!(name, "next-root" | "suspend" | "mutated-genesis") {
+            all.extend(&script);
+        }
+        seeds.push(seed("fold", name, [begin, window, &script].concat()));
+        seeds.push(seed("cycle", name, [begin, window, &script].concat()));
+    }
+    let mut cycle = new_cycle(0);
+    drop(generate_and_commit_blocks(
+        &mut LogGenerator::new(),
+        &mut FuzzScript::new(&all),
+        &mut cycle,
+        usize::MAX,
+    ));
+    seeds.push(seed("snapshot_bytes", "governed", cycle.snapshot()));
+    seeds.push(seed("snapshots", "governed", [&[23], &*all].concat()));
+    seeds
 }

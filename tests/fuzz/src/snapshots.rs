@@ -1,12 +1,14 @@
 //! Fuzzes control cycle snapshots, both intact and corrupted.
 //!
 //! Invariants: a cycle restored from a snapshot behaves like the cycle that produced it, and an accepted
-//! snapshot re-encodes to exactly the same bytes.
+//! snapshot re-encodes to exactly the same bytes, unless installing it resets the analyzer.
 
 use crate::{
     commands::{LogGenerator, drain_outputs, generate_and_commit_blocks, new_cycle},
     script::FuzzScript,
 };
+use quorate_analyze::Analyzer;
+use quorate_cycle::Cycle;
 use quorate_types::UnixMillis;
 
 /// The maximum number of commands that a fuzz run commits before it takes a snapshot. The same limit applies
@@ -26,7 +28,7 @@ pub fn fuzz_snapshots(bytes: &[u8]) {
         let mut changed = snapshot.clone();
         script.mutate(&mut changed);
         if restored.install(&changed).is_ok() {
-            assert_eq!(restored.snapshot(), changed, "a snapshot has one encoding");
+            check_encoding(&restored, &changed);
         }
         if changed != snapshot {
             return;
@@ -55,9 +57,22 @@ pub fn fuzz_snapshot_bytes(bytes: &[u8]) {
     let mut cycle = new_cycle(0);
     let before = cycle.snapshot_root_digest();
     match cycle.install(bytes) {
-        Ok(()) => assert_eq!(cycle.snapshot(), bytes, "a snapshot has one encoding"),
+        Ok(()) => check_encoding(&cycle, bytes),
         Err(_) => {
             assert_eq!(cycle.snapshot_root_digest(), before, "a rejected snapshot does not change the state");
         }
+    }
+}
+
+/// Checks that `cycle` encodes to the snapshot that it installed. An analyzer for older rules or another
+/// window length is replaced with a new one (FOLD-N7, FOLD-N9), so only the bytes before a new analyzer must
+/// match.
+fn check_encoding(cycle: &Cycle, installed: &[u8]) {
+    let again = cycle.snapshot();
+    let reset =
+        borsh::to_vec(&Analyzer::new(cycle.state().genesis())).expect("writing to memory does not fail");
+    match again.strip_suffix(reset.as_slice()) {
+        Some(state) => assert!(installed.starts_with(state), "a state has one encoding"),
+        None => assert_eq!(again, installed, "a snapshot has one encoding"),
     }
 }

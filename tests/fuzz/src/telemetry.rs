@@ -106,7 +106,7 @@ fn comparable_summary(batch: &Batch) -> (usize, String) {
     )
 }
 
-fn ingest_and_check(batch: &Batch) {
+pub(crate) fn ingest_and_check(batch: &Batch) {
     let parameters = &CLUSTER.genesis.parameters;
     let mut monitor =
         Monitor::new(MonitorParameters::from_cluster_parameters(Rules::NEWEST, parameters), NOW);

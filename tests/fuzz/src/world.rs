@@ -28,10 +28,13 @@ pub const POLICIES_TOML: &str = include_str!("world.toml");
 pub struct FuzzCluster {
     /// The replicas' keys, in order.
     pub replicas: Vec<SecretKey>,
-    /// The operators' keys: one for the first owner, two for the second.
+    /// The operators' keys: one for the first owner, two for the second and one for the third. A policy
+    /// change needs operators of three owners.
     pub operators: Vec<SecretKey>,
     /// The keys available to agents. The first is the agent key of all targets.
     pub agents: Vec<SecretKey>,
+    /// The key of the proposer that the policy file declares.
+    pub proposer: SecretKey,
     /// The owners' keys.
     pub owners: Vec<SecretKey>,
     /// The cluster's genesis: its initial parameters, targets and policies.
@@ -49,18 +52,42 @@ impl FuzzCluster {
             seeds.map(|seed| SecretKey::from_seed(&[seed; 32])).collect()
         };
         let (replicas, owners) = (keys(1..5), keys(11..15));
-        let (agents, operators) = (keys(21..31), keys(31..34));
+        let (agents, operators) = (keys(21..31), keys(31..35));
         let genesis = genesis(&agents);
         let root = root(&replicas, &owners, &operators, &genesis);
         let envelope = signed_envelope(ROOT_TYPE, root.to_bytes(), &owners);
         let root = VerifiedRoot::verify_first(&envelope).expect("the test cluster's root verifies");
-        Self { replicas, operators, agents, owners, genesis, root }
+        let proposer = SecretKey::from_seed(&[41; 32]);
+        Self { replicas, operators, agents, proposer, owners, genesis, root }
     }
 
     /// Returns the chain of roots, which contains only the first root.
     #[must_use]
     pub fn roots(&self) -> Roots {
         Roots::new(self.root.clone())
+    }
+
+    /// Returns an unsigned root for the second epoch, with the same members.
+    #[must_use]
+    pub fn next_root(&self) -> Root {
+        let mut root = Root {
+            v: 2,
+            cluster: self.committee().cluster(),
+            epoch: Epoch::new(2),
+            prev: self.committee().root(),
+            rules: Some(Rules::NEWEST.number()),
+            ..self.root.root().clone()
+        };
+        for (index, replica) in root.replicas.iter_mut().enumerate() {
+            replica.address = Some(format!("r{index}.example:7000"));
+        }
+        root
+    }
+
+    /// Returns the envelope of a root's body, signed by all owners and replicas.
+    #[must_use]
+    pub fn sign_next_root(&self, body: Vec<u8>) -> Vec<u8> {
+        signed_envelope(ROOT_TYPE, body, self.owners.iter().chain(&self.replicas))
     }
 
     /// Returns the committee of the first epoch.
@@ -138,7 +165,11 @@ fn root(replicas: &[SecretKey], owners: &[SecretKey], operators: &[SecretKey], g
             .enumerate()
             .map(|(index, key)| RootOwner { name: owner(index), ed25519: raw(key) })
             .collect(),
-        operators: operators.iter().zip([("ana", 0), ("bea", 1), ("bob", 1)]).map(operator).collect(),
+        operators: operators
+            .iter()
+            .zip([("ana", 0), ("bea", 1), ("bob", 1), ("cem", 2)])
+            .map(operator)
+            .collect(),
         owner_threshold: 3,
         genesis: genesis.digest(),
         not_after: UnixMillis::new(4_000_000_000_000),
