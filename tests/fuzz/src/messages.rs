@@ -26,8 +26,8 @@ use quorate_consensus_io::{task, transport::LinkFrame};
 use quorate_documents::plan::PLAN_TYPE;
 use quorate_knowledge::evidence::VerifiedEvidence;
 use quorate_types::{
-    Committee, Digest, Evidence, Height, Millis, ReplicaIndex, SecretKey, Signature, StatementKind, View,
-    statement_bytes,
+    Committee, Digest, Evidence, Height, Millis, Protocol, ReplicaIndex, SecretKey, Signature, StatementKind,
+    View, statement_bytes,
 };
 
 /// The maximum number of steps that are generated from one fuzz input. More steps find no additional bugs.
@@ -44,7 +44,7 @@ pub fn fuzz_frames(bytes: &[u8]) {
     crate::grpc::check_framing(bytes);
 }
 
-/// Decodes the input as the payload of one data frame, and delivers it.
+/// Decodes the input as the payload of one data frame, and delivers it to a HotStuff and a PBFT replica.
 pub fn fuzz_messages(bytes: &[u8]) {
     let decoded = borsh::from_slice::<task::PeerPayload>(bytes);
     let commands = if let Ok(task::PeerPayload::Consensus(Message::Commands(commands))) = &decoded {
@@ -67,8 +67,11 @@ pub fn fuzz_messages(bytes: &[u8]) {
     match frame {
         task::PeerPayload::Consensus(message) => {
             verify(message.clone(), committee);
-            let mut core = CoreRecovery::new(config(0)).finish();
-            deliver(&mut core, Millis::ZERO, replica_index(1), message, &mut Vec::new());
+            for protocol in [Protocol::default(), Protocol::Pbft] {
+                let committee = Arc::new(committee.clone().with_protocol(protocol));
+                let mut core = CoreRecovery::new(Config { committee, ..config(0) }).finish();
+                deliver(&mut core, Millis::ZERO, replica_index(1), message.clone(), &mut Vec::new());
+            }
         }
         task::PeerPayload::Batch(message) => {
             let mut batches = BatchTracker::new(replica_index(0), 0);

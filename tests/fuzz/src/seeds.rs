@@ -43,7 +43,7 @@ use quorate_knowledge::{
     evidence::VerifiedEvidence,
     log::command::{ControlCommand, EncodedCommand},
 };
-use quorate_types::{CycleNumber, Digest, Envelope, Height, Millis, UnixMillis, WindowIndex};
+use quorate_types::{CycleNumber, Digest, Envelope, Height, Millis, Protocol, UnixMillis, WindowIndex};
 
 /// A seed input: the fuzz target's name, the seed's name and the input bytes.
 pub type Seed = (&'static str, String, Vec<u8>);
@@ -92,7 +92,7 @@ pub(crate) fn length_prefixed(bytes: &[u8]) -> Vec<u8> {
 }
 
 fn link_seeds() -> Vec<Seed> {
-    let run = ConsensusTrace::record_a_few_views();
+    let run = ConsensusTrace::record_a_few_views(Protocol::default());
     let subject = EndorsementSubject { kind: SubjectKind::Plan, number: 3, of: "pool".to_owned() };
     let endorsement = endorsement(subject, b"1", 1, &CLUSTER.replicas[1]);
     let first = run.messages.first().map(|(_, bytes)| bytes.clone()).unwrap_or_default();
@@ -119,12 +119,14 @@ fn link_seeds() -> Vec<Seed> {
             [b"\x01\x03\x00\x00\x03".as_slice(), &length_prefixed(&encode_borsh(&endorsement))].concat(),
         ),
     ];
-    seeds.extend(run.messages.into_iter().map(|(name, bytes)| seed("messages", name, bytes)));
+    let pbft = ConsensusTrace::record_a_few_views(Protocol::Pbft).messages;
+    let pbft = pbft.into_iter().filter(|(name, _)| name.starts_with("pbft"));
+    seeds.extend(run.messages.into_iter().chain(pbft).map(|(name, bytes)| seed("messages", name, bytes)));
     seeds
 }
 
 fn journal_seeds() -> Vec<Seed> {
-    let run = ConsensusTrace::record_a_few_views();
+    let run = ConsensusTrace::record_a_few_views(Protocol::default());
     let tick = clock_reading_command();
     let seals = [
         SigningRecord::Report { window: WindowIndex::new(100), head: tick.head, body: tick.body },
@@ -164,9 +166,9 @@ struct ConsensusTrace {
 }
 
 impl ConsensusTrace {
-    fn record_a_few_views() -> Self {
+    fn record_a_few_views(protocol: Protocol) -> Self {
         let config = |me: usize| Config {
-            committee: std::sync::Arc::new(CLUSTER.committee().clone()),
+            committee: std::sync::Arc::new(CLUSTER.committee().clone().with_protocol(protocol)),
             me: replica_index(me),
             key: CLUSTER.replicas[me].clone(),
             times: ViewTimeouts::default(),
@@ -261,7 +263,8 @@ impl ConsensusTrace {
             Message::ChunkRequest(_) => "chunk-request",
             Message::Chunks(_) => "chunks",
             Message::Committed(_) => "committed",
-            Message::Pbft(_) => "pbft",
+            // The first byte of the encoding is the kind of PBFT message.
+            Message::Pbft(message) => &format!("pbft-{}-", encode_borsh(message)[0]),
         };
         let kept =
             self.messages.iter().filter(|(name, _)| name.trim_end_matches(char::is_numeric) == kind).count();
