@@ -15,6 +15,13 @@ fn the_loop_keeps_its_invariants_with_every_policy_and_fault() {
 }
 
 #[test]
+fn a_pool_may_step_back_when_its_engine_hangs_during_a_surge() {
+    let mut lines = Vec::new();
+    assert_eq!(run_traced(9937, &mut |line| lines.push(line.to_owned())).violation, None);
+    assert!(lines.iter().any(|line| line.contains("Bottleneck")), "the seed no longer reaches a bottleneck");
+}
+
+#[test]
 fn equal_seeds_have_equal_traces() {
     let trace = |seed| {
         let mut lines = Vec::new();

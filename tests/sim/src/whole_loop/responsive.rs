@@ -330,6 +330,8 @@ impl PolicyContext<'_> {
                 windows(&|it| it.completed > 0 && it.queue > 0).len() < baselines + STALL_WARM_UP
             }
             ("learning", PolicyKind::Scale) => windows(&|it| it.completed > 0).len() <= baselines,
+            // Only a hang keeps more slots of a simulated engine from finishing more jobs.
+            ("bottleneck", PolicyKind::Scale) => self.history.iter().any(|it| it.is_hung),
             ("threshold_inside_bucket", PolicyKind::Latency) => {
                 LATENCY_BUCKETS_MS.iter().all(|bound| u64::from(*bound) != watch.latency)
             }

@@ -58,6 +58,8 @@ pub(super) struct StatedPlanReason<'a> {
     pub(super) upgraded: Option<Seconds>,
     /// The target's slots before and after the plan, if it has any.
     pub(super) slots: Option<(u32, u32)>,
+    /// Whether the plan's reason is that a bottleneck keeps more slots from finishing more jobs.
+    pub(super) cites_bottleneck: bool,
     /// The time up to which job failures were already handled by a plan or a manual change. Failures exported
     /// earlier do not justify this plan.
     pub(super) answered_until: Seconds,
@@ -117,7 +119,10 @@ impl<'a> StatedPlanReason<'a> {
             }
             PolicyKind::Latency => view.has_symptom_lasted(0, |end, _| view.has_high_latency(end)),
             PolicyKind::Scale => match self.slots {
-                Some((before, after)) if after < before => view.load_fits_into(after),
+                Some((before, after)) if after < before => {
+                    view.can_serve(after, |it| it.arrived)
+                        || self.cites_bottleneck && view.can_serve(after, |it| it.completed)
+                }
                 Some(_) | None => view.count_events(3 * AGGREGATION_PERIOD, |it| it.arrived + it.queue) > 0,
             },
         }
@@ -233,14 +238,14 @@ impl<'a> ReasonSamples<'a> {
         samples.map(|sample| &sample.export.truth).chain(earlier).map(events).sum()
     }
 
-    /// Returns whether `slots` can serve the true load. The load may be measured over the capacity model's
-    /// `keep` period or from the newest exports.
-    fn load_fits_into(&self, slots: u32) -> bool {
-        let arrived = |window: &[&Measurement]| window.first().map_or(0, |newest| newest.arrived);
+    /// Returns whether `slots` can serve the true rate of `jobs`. The rate may be measured over the capacity
+    /// model's `keep` period or from the newest exports.
+    fn can_serve(&self, slots: u32, jobs: fn(&Measurement) -> u64) -> bool {
+        let newest = |window: &[&Measurement]| window.first().map_or(0, |newest| jobs(newest));
         let slots = u64::from(slots);
-        self.count_events(AGGREGATION_PERIOD, |it| it.arrived) <= slots * AGGREGATION_PERIOD
+        self.count_events(AGGREGATION_PERIOD, jobs) <= slots * AGGREGATION_PERIOD
             || self
-                .min_worker_sum(self.claim.end, arrived)
+                .min_worker_sum(self.claim.end, newest)
                 .is_some_and(|jobs| jobs <= slots * self.settings.interval)
     }
 

@@ -24,12 +24,12 @@ use super::{
     time::{RUN_DURATION, Seconds, WINDOW, end_of_window},
 };
 use quorate_cycle::{CycleOutput, CycleResult, health::TargetFault};
-use quorate_documents::{plan::PlanReason, rules::Rules};
+use quorate_documents::{finding::Symptom, plan::PlanReason, rules::Rules};
 use quorate_knowledge::{
     fold::TargetControls,
     log::change::{FoldChange, TargetUpdate},
 };
-use quorate_types::CycleNumber;
+use quorate_types::{CycleNumber, Quantity};
 
 struct LoopWorld<'a, 't> {
     scenario: &'a LoopScenario,
@@ -262,7 +262,21 @@ impl LoopWorld<'_, '_> {
             let (watch, slots) =
                 (&scenario.watches[index], before.numeric_value().zip(after.numeric_value()));
             let (ledger, upgraded) = (&self.network.ledger, self.upgraded);
-            let claim = StatedPlanReason { scenario, ledger, watch, end, upgraded, slots, answered_until: 0 };
+            let cites_bottleneck = decided.findings.iter().any(|it| {
+                it.policy.as_deref() == Some(plan.target.as_str())
+                    && it.symptom == Symptom::Capacity
+                    && it.against > Some(Quantity::ZERO)
+            });
+            let claim = StatedPlanReason {
+                scenario,
+                ledger,
+                watch,
+                end,
+                upgraded,
+                slots,
+                cites_bottleneck,
+                answered_until: 0,
+            };
             let fresh = StatedPlanReason {
                 answered_until: self.containment.failures_handled_until(index, &self.targets[index]),
                 ..claim
