@@ -31,7 +31,7 @@ use quorate_documents::{
         DecimalValue, DesiredState, Limits, OnStale, PLAN_TYPE, Plan, PlanReason, PlanVerification,
         Preconditions, VerifyElse, VerifyOp,
     },
-    policy::Risk,
+    policy::{Policy, Risk},
     receipt::{RECEIPT_TYPE, Receipt, ReceiptOutcome, Refusal},
 };
 use quorate_knowledge::{
@@ -421,6 +421,13 @@ impl LogGenerator {
         let newest = self.newest_plans.get(target.as_str());
         let mut plan =
             plan(script.read_u8().into(), state.cycle().number().saturating_add(script.read_u64() % 4));
+        // No honest replica signs a plan whose policy acts on another target, and a snapshot with the results of
+        // such a plan is refused.
+        let acts_here = |it: &&Policy| it.action.as_ref().is_some_and(|action| action.target == target);
+        let own: Vec<_> = state.genesis().policies.iter().filter(acts_here).map(Digest::of_value).collect();
+        if !own.contains(&plan.policy) {
+            plan.policy = own.first().copied().unwrap_or(Digest::ZERO);
+        }
         plan.target = target;
         plan.prev = newest
             .filter(|_| script.pick(8) > 0)

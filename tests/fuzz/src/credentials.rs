@@ -123,7 +123,8 @@ pub(crate) fn seeds() -> Vec<Seed> {
         (
             2,
             "ssh-key",
-            "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIPpINBR/bmkMNpPv9hM2BGQDzYrioU8xs8QHNYVpI5Vl operator".to_owned(),
+            "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIPpINBR/bmkMNpPv9hM2BGQDzYrioU8xs8QHNYVpI5Vl operator"
+                .to_owned(),
         ),
         (
             2,
