@@ -135,7 +135,7 @@ impl Calendar {
 
     /// Returns a later minute, such that [`Self::contains`] keeps its result before then.
     fn next_edge(&self, minute: u64) -> u64 {
-        let offset = self.zone.offset_at(UnixMillis::new(minute * MINUTE));
+        let offset = self.zone.offset_at(UnixMillis::new(minute.saturating_mul(MINUTE)));
         let (local, margin) =
             offset.map_or((minute, DAY), |offset| (minute.saturating_add_signed(offset.into()), 0));
         let zone = self.zone.offsets.iter().map(|(from, _)| *from).chain([self.zone.until]);
@@ -239,6 +239,11 @@ mod tests {
             [Some(false), None, Some(false)]
         );
         assert_eq!(once.known_until(), Some(at(AUTUMN, 10_000)));
+    }
+
+    #[test]
+    fn nothing_changes_at_the_largest_time() {
+        assert_eq!(in_berlin(127, 0, 60).next_change(UnixMillis::new(u64::MAX), DAY), None);
     }
 
     #[test]
