@@ -116,7 +116,7 @@ pub const TARGETS: &[FuzzTarget] = &[
         name: "configuration",
         run: files::fuzz_configuration,
         base_bytes: 64 * KIB,
-        bytes_per_byte: 256,
+        bytes_per_byte: TOML_BYTES_PER_BYTE,
     },
     FuzzTarget { name: "tables", run: files::fuzz_tables, base_bytes: 256 * KIB, bytes_per_byte: 256 },
     FuzzTarget {
@@ -131,6 +131,8 @@ pub const TARGETS: &[FuzzTarget] = &[
 
 const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
+/// The TOML parser allocates a table of about 1 KiB for each dot in a key.
+const TOML_BYTES_PER_BYTE: usize = 2 * KIB;
 
 impl FuzzTarget {
     /// Returns the target with this name.
@@ -141,6 +143,7 @@ impl FuzzTarget {
 
     /// Triggers one-time initialization, so that its memory is not counted against any input.
     pub fn warm_up(&self) {
+        std::sync::LazyLock::force(&world::CLUSTER);
         (self.run)(&[]);
         (self.run)(&[0; 64]);
         // The expression parser builds its tables on first use.
