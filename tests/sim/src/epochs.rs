@@ -85,12 +85,23 @@ pub struct EpochRunStats {
     pub refused_recoveries: u64,
     /// The number of departing replicas that finished their handover and stopped.
     pub handovers: u64,
+    /// The number of blocks that a replay after a crash applied before any other replica did.
+    pub first_applied_by_replay: u64,
 }
 
 impl EpochRunStats {
     /// Adds another run's counts.
     pub const fn add(&mut self, other: Self) {
-        let Self { heights, crashes, transfers, overtaken, lies, refused_recoveries, handovers } = other;
+        let Self {
+            heights,
+            crashes,
+            transfers,
+            overtaken,
+            lies,
+            refused_recoveries,
+            handovers,
+            first_applied_by_replay,
+        } = other;
         self.heights += heights;
         self.crashes += crashes;
         self.transfers += transfers;
@@ -98,12 +109,13 @@ impl EpochRunStats {
         self.lies += lies;
         self.refused_recoveries += refused_recoveries;
         self.handovers += handovers;
+        self.first_applied_by_replay += first_applied_by_replay;
     }
 }
 
 impl fmt::Display for EpochRunStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { heights, crashes, transfers, overtaken, lies, refused_recoveries, handovers } = self;
+        let Self { heights, crashes, transfers, overtaken, lies, refused_recoveries, handovers, .. } = self;
         write!(
             f,
             "{heights} heights, {crashes} crashes, {transfers} state transfers, {overtaken} endings from peers, {lies} forged endings, \

@@ -117,6 +117,8 @@ pub struct StartupRecovery {
 pub struct ReplayedBlock {
     /// The block and its certificate.
     pub committed: CommittedBlock,
+    /// The digest of the application state after the block.
+    pub application: Digest,
     /// The control cycle's state root after the block.
     pub root: Option<Digest>,
     /// The changes that the block made to the replicated state.
@@ -245,7 +247,8 @@ impl SimNode {
             let folded = running.replay(&committed)?;
             let root = running.control.as_ref().map(ControlDriver::state_root);
             running.checkpoint_if_due(&committed, end, now, (&self.config, self.plant))?;
-            redelivered.push(ReplayedBlock { committed, root, folded });
+            let application = running.application.digest();
+            redelivered.push(ReplayedBlock { committed, application, root, folded });
         }
         if let Some(control) = &mut running.control {
             control.start(now_ms);

@@ -14,9 +14,9 @@ use crate::{
     node::NodeEffect,
     wire::{SimMessage, WirePayload},
 };
-use quorate_consensus::{Command, Input};
+use quorate_consensus::{Block, Command, Input};
 use quorate_cycle::{EpochEndProof, EpochRole};
-use quorate_types::{Epoch, UnixMillis};
+use quorate_types::{Digest, Epoch, UnixMillis};
 
 #[derive(Debug)]
 pub(super) enum EpochEvent {
@@ -74,11 +74,11 @@ impl EpochSimulation {
         let started = node.start(now_ms)?;
         member.is_up = true;
         let (epoch, root) = (member.epoch(), Arc::clone(member.root()));
-        for again in started.redelivered {
-            let (height, block) = (again.committed.block.height().number(), again.committed.block.id());
-            if self.applied.get(&height).is_none_or(|(known, _)| *known != block) {
-                return Err(format!("member {who} has a different block at height {height} after a restart"));
-            }
+        // A member can crash after it stores a commit, so its replay may be the first to apply that block.
+        for replayed in started.redelivered {
+            let is_first = !self.applied.contains_key(&replayed.committed.block.height().number());
+            self.stats.first_applied_by_replay += u64::from(is_first);
+            self.record_applied(who, &replayed.committed.block, replayed.application)?;
         }
         for peer in members_of(&root).into_iter().filter(|peer| *peer != who) {
             let delay_ms = self.rng.between(1, 20);
@@ -297,18 +297,9 @@ impl EpochSimulation {
                     self.send(epoch, who, to, words);
                 }
                 NodeEffect::Committed(committed) => {
-                    let (height, block) = (committed.block.height().number(), committed.block.id());
                     let state =
                         node.application_digest().ok_or("a replica applied a block while it was down")?;
-                    let first = *self.applied.entry(height).or_insert((block, state));
-                    if first != (block, state) {
-                        return Err(format!("member {who} applied a conflicting block at height {height}"));
-                    }
-                    for command in committed.block.payload().commands() {
-                        if let Ok(number) = <[u8; 8]>::try_from(command.body()) {
-                            self.waiting.remove(&u64::from_le_bytes(number));
-                        }
-                    }
+                    self.record_applied(who, &committed.block, state)?;
                 }
                 NodeEffect::Installed(begun) => {
                     self.stats.transfers += 1;
@@ -349,6 +340,21 @@ impl EpochSimulation {
             }
         }
         self.advance_epoch_or_sleep(who)
+    }
+
+    /// Records that a member applied a block, and checks that the block and the resulting state are the same
+    /// as on every other member.
+    fn record_applied(&mut self, who: u8, block: &Block, state: Digest) -> Result<(), String> {
+        let (height, applied) = (block.height().number(), (block.id(), state));
+        if *self.applied.entry(height).or_insert(applied) != applied {
+            return Err(format!("member {who} applied a conflicting block at height {height}"));
+        }
+        for command in block.payload().commands() {
+            if let Ok(number) = <[u8; 8]>::try_from(command.body()) {
+                self.waiting.remove(&u64::from_le_bytes(number));
+            }
+        }
+        Ok(())
     }
 
     fn drain_byzantine_outputs(&mut self) {
