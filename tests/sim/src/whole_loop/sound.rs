@@ -7,7 +7,7 @@
 use strum::VariantArray;
 
 use super::{
-    engine::{Measurement, WORKER_COUNT},
+    engine::{IncidentKind, Measurement, WORKER_COUNT},
     fault_effects::is_undisturbed,
     ledger::{ExportRecord, Ledger},
     network::ARRIVAL_DEADLINE,
@@ -120,8 +120,12 @@ impl<'a> StatedPlanReason<'a> {
             PolicyKind::Latency => view.has_symptom_lasted(0, |end, _| view.has_high_latency(end)),
             PolicyKind::Scale => match self.slots {
                 Some((before, after)) if after < before => {
+                    let was_hung = self.scenario.incidents.iter().any(|it| {
+                        (it.kind, it.engine) == (IncidentKind::Hung, watch.engine)
+                            && (it.during.start..it.during.end + 3 * AGGREGATION_PERIOD).contains(&self.end)
+                    });
                     view.can_serve(after, |it| it.arrived)
-                        || self.cites_bottleneck && view.can_serve(after, |it| it.completed)
+                        || self.cites_bottleneck && was_hung && view.can_serve(after, |it| it.completed)
                 }
                 Some(_) | None => view.count_events(3 * AGGREGATION_PERIOD, |it| it.arrived + it.queue) > 0,
             },
