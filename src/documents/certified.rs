@@ -117,11 +117,20 @@ impl<T: QuorumDocument> Certified<T> {
         committees: impl Iterator<Item = &'a Committee>,
     ) -> Result<Self, CertificateError> {
         let envelope = Envelope::from_json(envelope_bytes)?;
-        let mut first = None;
+        let (mut first, mut signed_epoch) = (None, None);
         for committee in committees {
+            // Epochs often share their keys, so each attempt would verify all signatures again.
+            if signed_epoch.is_some_and(|epoch| epoch != committee.epoch()) {
+                continue;
+            }
             match Self::verify_envelope(envelope.clone(), committee) {
                 Ok(certified) => return Ok(certified),
-                Err(error) => first = first.or(Some(error)),
+                Err(error) => {
+                    if let CertificateError::WrongEpoch { got, .. } = error {
+                        signed_epoch = Some(got);
+                    }
+                    first = first.or(Some(error));
+                }
             }
         }
         Err(first.unwrap_or(EnvelopeError::TooFewSignatures { got: 0, needed: 1 }.into()))
@@ -209,7 +218,7 @@ mod tests {
         head::{HEAD_TYPE, Head, Mode},
         plan::{DesiredState, PLAN_TYPE, Plan},
     };
-    use quorate_types::{Digest, EnvelopeError, Epoch, SecretKey};
+    use quorate_types::{Committee, Digest, EnvelopeError, Epoch, SecretKey};
 
     fn verify(body: Vec<u8>, signers: &[SecretKey]) -> Result<Certified<Plan>, CertificateError> {
         Certified::verify(&signed_envelope(PLAN_TYPE, body, signers), &committee())
@@ -280,6 +289,32 @@ mod tests {
         ));
         let other = Plan { v: 2, ..plan() };
         assert!(matches!(verify(other.to_bytes(), &replica_keys()), Err(CertificateError::Body(_))));
+    }
+
+    #[test]
+    fn a_plan_is_accepted_only_from_the_committee_of_its_own_epoch() {
+        let committee_of = |epoch, keys: &[SecretKey]| {
+            Committee::new(
+                committee().cluster(),
+                Epoch::new(epoch),
+                keys.iter().map(SecretKey::public).collect(),
+            )
+            .expect("the keys differ")
+        };
+        let (keys, others) = (replica_keys(), [11, 12, 13, 14].map(|seed| SecretKey::from_seed(&[seed; 32])));
+        let committees = [
+            committee_of(4, &keys),
+            committee_of(3, &others),
+            committee_of(2, &keys),
+            committee_of(1, &keys),
+        ];
+        let is_accepted = |epoch, signers: &[SecretKey]| {
+            let body = Plan { epoch: Epoch::new(epoch), ..plan() }.to_bytes();
+            let envelope = signed_envelope(PLAN_TYPE, body, signers);
+            Certified::<Plan>::verify_with_any_committee(&envelope, committees.iter()).is_ok()
+        };
+        assert_eq!([1, 2, 3, 4, 5].map(|epoch| is_accepted(epoch, &keys)), [true, true, false, true, false]);
+        assert_eq!([2, 3, 4].map(|epoch| is_accepted(epoch, &others)), [false, true, false]);
     }
 
     #[test]
