@@ -14,7 +14,7 @@ use crate::Cycle;
 use quorate_analyze::Analyzer;
 use quorate_consensus::{SnapshotId, SnapshotTooLarge, StateSnapshot, limits::SNAPSHOT_CHUNK_BYTES};
 use quorate_documents::root::VerifiedRoot;
-use quorate_knowledge::fold::{ReplicatedState, RestoreError};
+use quorate_knowledge::fold::{ReplicatedState, RestoreError, VerifiedPlans};
 use quorate_types::Digest;
 
 /// The marker at the start of an epoch's final state. Any other state starts with its format version, which
@@ -95,6 +95,18 @@ impl Cycle {
     /// Returns [`RestoreError`] if the bytes are not a snapshot of this cluster's state. The state is then
     /// unchanged.
     pub fn install(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
+        self.install_reusing(snapshot, &|_| None)
+    }
+
+    /// Installs a snapshot like [`Self::install`], and reuses plans that are already verified.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Self::install`].
+    pub fn install_reusing(
+        &mut self,
+        snapshot: &[u8],
+        verified: VerifiedPlans<'_>,
+    ) -> Result<(), RestoreError> {
         let mut rest = snapshot;
         let next = take_next_root(&mut rest)?;
         let end = &snapshot[..snapshot.len() - rest.len()];
@@ -102,10 +114,10 @@ impl Cycle {
             |origin| split_into_chunks(end, rest).is_ok_and(|it| it.id() == SnapshotId::from_origin(origin));
         let state = match (&self.previous_root, next) {
             (Some(before), _) if self.committee.origin().is_some_and(begins) => {
-                self.state.restore_from_previous_epoch(before, &mut rest)?
+                self.state.restore_from_previous_epoch_reusing(before, &mut rest, verified)?
             }
             (_, Some(next)) => self.restore_final_state(&next, &mut rest)?,
-            (_, None) => self.state.decode_state(&mut rest)?,
+            (_, None) => self.state.decode_state_reusing(&mut rest, verified)?,
         };
         let mut analyzer: Analyzer =
             borsh::from_slice(rest).map_err(|error| RestoreError::Malformed(error.to_string()))?;

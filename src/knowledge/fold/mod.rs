@@ -107,7 +107,8 @@
 //! # Plans
 //!
 //! - **FOLD-P1** A `Certified` command is refused unless its certificate verifies against this epoch's
-//!   committee, its target is in the genesis, and its policy is in effect.
+//!   committee, its target is in the genesis, and its policy is in effect. The fold relies on the honest signers
+//!   to have checked that the policy acts on that target.
 //! - **FOLD-P2** A plan is refused as a duplicate if it is the target's newest logged plan. It is refused as
 //!   superseded unless its `prev` is that plan and its sequence number is higher than that plan's. Since
 //!   rules 2, duplicates are refused before any other check, because busy replicas submit copies and
@@ -555,4 +556,5 @@ pub use restore_error::RestoreError;
 pub use roster::build_roster;
 pub use state::{AppliedChanges, MAX_REPORT_BODY_BYTES, ReplicatedState};
 pub use target_controls::{MAX_BOUND_KEYS, MAX_KEYS_EVER_BOUND, OperatorStop, StopDetails, TargetControls};
+pub use targets::VerifiedPlans;
 pub use tracking::TargetView;

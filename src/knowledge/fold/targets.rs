@@ -48,6 +48,10 @@ use quorate_types::{
     UnixMillis, WindowIndex,
 };
 
+/// Returns a target's plan that was already verified against this cluster's roots. If a snapshot holds exactly
+/// that envelope, its signatures are not verified again, which saves most of the time of restoring a fleet.
+pub type VerifiedPlans<'a> = &'a dyn Fn(&TargetId) -> Option<Arc<Certified<Plan>>>;
+
 /// The records of all targets in genesis order, together with the plan log and the head numbers.
 #[derive(Clone, Debug)]
 pub(super) struct TargetTable {
@@ -136,6 +140,7 @@ impl TargetTable {
         reader: &mut R,
         genesis: &Genesis,
         committees: impl Fn() -> C,
+        verified: VerifiedPlans<'_>,
     ) -> Result<Self, RestoreError> {
         let malformed = |error: io::Error| RestoreError::Malformed(error.to_string());
         let (mut records, envelopes, log, numbers, slot): EncodedTargetTable =
@@ -150,13 +155,14 @@ impl TargetTable {
             ));
         }
         for ((record, envelope), target) in records.iter_mut().zip(envelopes).zip(&genesis.targets) {
-            record.newest = match envelope {
-                Some(envelope) => {
+            record.newest = match (envelope, verified(&target.id)) {
+                (Some(envelope), Some(plan)) if plan.envelope().to_json() == envelope => Some(plan),
+                (Some(envelope), _) => {
                     let certified = Certified::verify_with_any_committee(&envelope, committees()); // FOLD-N3
                     let certified = certified.map_err(|error| RestoreError::Malformed(error.to_string()))?;
                     Some(Arc::new(certified))
                 }
-                None => None,
+                (None, _) => None,
             };
             if !record.is_consistent_with(target, genesis) {
                 return Err(RestoreError::Unsound(

@@ -10,7 +10,7 @@ use super::{
     AgreedTime, ConductState, EvidenceLog, IndicatorHistory, OpenWindows, OperatorState, ProposalBook,
     ReplicatedState, SeriesSelectionHistory, SlidingCounts, TargetTable, indexes_by_digest,
 };
-use crate::fold::restore_error::RestoreError;
+use crate::fold::{restore_error::RestoreError, targets::VerifiedPlans};
 use quorate_documents::{genesis::Genesis, rules::Rules};
 use quorate_types::KeyId;
 use quorate_types::{Committee, CycleNumber, Digest, Epoch, PublicKey};
@@ -81,6 +81,18 @@ impl ReplicatedState {
     /// # Errors
     /// Returns a [`RestoreError`] if the bytes are malformed, inconsistent or from a different cluster.
     pub fn decode_state(&self, bytes: &mut &[u8]) -> Result<Self, RestoreError> {
+        self.decode_state_reusing(bytes, &|_| None)
+    }
+
+    /// Decodes a state like [`Self::decode_state`], and reuses plans that are already verified.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Self::decode_state`].
+    pub fn decode_state_reusing(
+        &self,
+        bytes: &mut &[u8],
+        verified: VerifiedPlans<'_>,
+    ) -> Result<Self, RestoreError> {
         let Self { initial_genesis_digest, genesis, former_committees, committee, operators, .. } = self;
         let written = *bytes;
         let header: EncodedStateHeader = decode_value(bytes)?;
@@ -96,8 +108,8 @@ impl ReplicatedState {
         let (histories, cycle): (Vec<IndicatorHistory>, CycleNumber) = decode_value(bytes)?;
         let mut operations: OperatorState = decode_value(bytes)?;
         operations.suspended = suspended;
-        let mut targets =
-            TargetTable::restore(bytes, &genesis, || former_committees.iter().chain([committee]).rev())?;
+        let committees = || former_committees.iter().chain([committee]).rev();
+        let mut targets = TargetTable::restore(bytes, &genesis, committees, verified)?;
         let evidence: EvidenceLog = decode_value(bytes)?;
         if genesis.rules.observes_targets() {
             targets.read_tracking(bytes).map_err(|error| RestoreError::Malformed(error.to_string()))?;

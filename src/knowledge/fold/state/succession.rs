@@ -6,6 +6,7 @@ use crate::{
         conduct::contains_standby_root,
         next_root::{check_root_may_be_ordered, verify_next_root},
         restore_error::RestoreError,
+        targets::VerifiedPlans,
     },
     log::{change::FoldChange, refusal::RootRefusal},
 };
@@ -79,12 +80,26 @@ impl ReplicatedState {
         before: &VerifiedRoot,
         bytes: &mut &[u8],
     ) -> Result<Self, RestoreError> {
+        self.restore_from_previous_epoch_reusing(before, bytes, &|_| None)
+    }
+
+    /// Restores a state like [`Self::restore_from_previous_epoch`], and reuses plans that are already verified.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Self::restore_from_previous_epoch`].
+    pub fn restore_from_previous_epoch_reusing(
+        &self,
+        before: &VerifiedRoot,
+        bytes: &mut &[u8],
+        verified: VerifiedPlans<'_>,
+    ) -> Result<Self, RestoreError> {
         let mut ended = self.clone();
         ended.former_committees.pop();
         ended.genesis.rules = encoded_rules_version(bytes).ok_or(RestoreError::Foreign)?;
         (ended.committee, ended.operators) = (before.committee().clone(), before.operators().clone());
-        let mut begun =
-            ended.decode_state(bytes)?.into_next_epoch(self.committee.clone(), self.operators.clone());
+        let mut begun = ended
+            .decode_state_reusing(bytes, verified)?
+            .into_next_epoch(self.committee.clone(), self.operators.clone());
         begun.genesis.rules = self.genesis.rules; // FOLD-N7
         begun.apply_epoch_parameters(EpochParameters::from_parameters(&self.genesis.parameters)); // FOLD-N9
         Ok(begun)

@@ -11,7 +11,9 @@ use super::{
     *,
 };
 use crate::{fold::RestoreError, operator_request::OperatorAction};
+use quorate_documents::certified::Certified;
 use quorate_types::{Evidence, SignedStatement};
+use std::sync::Arc;
 
 /// One step of a randomly generated sequence of commands for the replicated state.
 #[derive(Clone, Debug)]
@@ -136,6 +138,26 @@ fn restore_state(mut bytes: &[u8]) -> Result<ReplicatedState, RestoreError> {
     let state = FoldHarness::new(4).state.decode_state(&mut bytes)?;
     assert!(bytes.is_empty(), "restoring consumes all bytes");
     Ok(state)
+}
+
+#[test]
+fn a_verified_plan_is_reused_only_if_the_snapshot_holds_the_same_envelope() {
+    let mut replicas = FoldHarness::with_agreed_time(4);
+    let mut before = Digest::ZERO;
+    let [old, newest] = [1, 2].map(|seq| {
+        replicas.close_window_with_all_reports(99 + seq, &window_summary(&[("queue", 200)]));
+        let next = plan(&replicas.state, seq, before, 1002 + 10 * seq);
+        assert_eq!(plan_refusal(&replicas.log_plan(&next)), None);
+        before = plan_digest(&next);
+        replicas.state.newest_plans().next().cloned().expect("the plan is logged")
+    });
+    let (bytes, empty) = (encode_state(&replicas.state), FoldHarness::new(4).state);
+    let restore_with = |known: &Arc<Certified<Plan>>| {
+        let state = empty.decode_state_reusing(&mut &bytes[..], &|_| Some(Arc::clone(known)));
+        state.expect("the encoded state is valid").newest_plans().next().cloned().expect("it has a plan")
+    };
+    assert!(Arc::ptr_eq(&restore_with(&newest), &newest));
+    assert_eq!(restore_with(&old), newest);
 }
 
 /// Returns a harness whose state has data in every part.
