@@ -100,14 +100,14 @@ pub enum DevSettingsError {
     },
     /// The replicas' ports cannot change, because a root after the first contains their addresses.
     #[error(
-        "{}: this cluster's root contains the replicas' addresses, so --base-port must remain {made}; omit the \
-         flag to resume it", folder.display()
+        "{}: this cluster's root contains the replicas' addresses, so --base-port must remain {base_port}; omit \
+         the flag to resume it", directory.display()
     )]
     PortsInRoot {
         /// The cluster directory.
-        folder: PathBuf,
+        directory: PathBuf,
         /// The port that the root's addresses start at.
-        made: u16,
+        base_port: u16,
     },
     /// The directory has a format version that this version of quorate cannot read.
     #[error(
@@ -214,8 +214,8 @@ impl DevSettings {
             if asked.base_port.is_some_and(|port| port != made.base_port)
                 && replicas.any(|replica| replica.join("ended-1").exists())
             {
-                let (folder, made) = (directory.to_owned(), made.base_port);
-                return Err(DevSettingsError::PortsInRoot { folder, made });
+                let (directory, base_port) = (directory.to_owned(), made.base_port);
+                return Err(DevSettingsError::PortsInRoot { directory, base_port });
             }
         }
         let plan = Self::merge_with_options(made, asked);

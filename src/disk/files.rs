@@ -35,7 +35,7 @@ pub struct FileDisk {
 #[derive(Debug, thiserror::Error)]
 pub enum FileDiskError {
     /// The directory is already locked, by another process or by this one.
-    #[error("{} is in use by another process: stop that process, unless it is another replica, which needs a data directory of its own", path.display())]
+    #[error("{} is in use by another process: stop that process; if it is another replica, give each replica its own data directory", path.display())]
     InUse {
         /// The directory's path.
         path: PathBuf,

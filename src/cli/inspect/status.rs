@@ -39,8 +39,8 @@ Examples:
   quorate status -o jsonl | jq 'select(.ready | not)'
 
 The first line shows the overall health: full, degraded (something is unavailable), blind (no series arrive, or too few \
-replicas receive them) or holding (nothing new is certified). `running, but ...` means full, with problems listed \
-below. Some of them, such as a policy without data, still give exit code 0.
+replicas receive them) or holding (nothing new is certified). `running, but ...` means that the health is full, \
+but there are problems. Some of them, such as a policy without data, still give exit code 0.
 
 Exit codes: 0 fully healthy, with no alarms and no evidence against any replica, 3 at least one replica responds but \
 there is a problem, 1 no replica responds.";

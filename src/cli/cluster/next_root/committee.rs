@@ -173,7 +173,7 @@ impl fmt::Display for MembershipReport {
 pub(super) fn unseen_agents_warning(unheard: &[TargetId]) -> Option<String> {
     (!unheard.is_empty()).then(|| {
         format!(
-            "no agent of these targets has identified itself since the replicas or their epoch started: {}; \
+            "no agent of these targets has identified itself since the last replica restart or epoch change: {}; \
              if they are still listed in a minute, their agents are down, or too old to follow a new root",
             format_truncated_names(unheard)
         )
