@@ -219,6 +219,17 @@ impl Feed {
         documents.plans.into_iter().for_each(|plan| self.insert_plan(Arc::new(plan)));
     }
 
+    /// Adds the plans and evidence bundles that the replica served in the previous epoch. Plans that are newer
+    /// than this feed's are left out, because a recovery root has discarded them.
+    pub fn inherit(&mut self, previous: &Self) {
+        previous.bundles.iter().for_each(|(_, bundle)| self.insert_bundle(Arc::clone(bundle)));
+        for (target, plans) in &previous.plans {
+            let newest = self.plans(target).and_then(VecDeque::back).map(|plan| plan.document().seq);
+            let older = plans.kept.iter().filter(|plan| Some(plan.document().seq) < newest);
+            older.for_each(|plan| self.insert_plan(Arc::clone(plan)));
+        }
+    }
+
     /// Adds a head, and returns whether the feed changed. The head is ignored if it is not newer than its
     /// shard's newest head.
     pub fn publish_head(&mut self, head: Certified<Head>) -> bool {
@@ -569,6 +580,21 @@ mod tests {
         let many: Vec<_> = (20..20 + PLANS_KEPT_PER_TARGET as u64).map(logged).collect();
         feed.restore(RestoredDocuments { plans: many, bundles: Vec::new() });
         assert_eq!(plan_numbers_after(&feed, 0)[0], 20);
+    }
+
+    #[test]
+    fn the_next_epoch_serves_the_plans_and_bundles_of_the_previous_one() {
+        let logged = |seq| certified_plan(&Plan { seq: CycleNumber::new(seq), ..plan() });
+        let (mut previous, mut next) = (feed(), feed());
+        let bundle: Arc<[u8]> = [1, 2].as_slice().into();
+        previous.restore(RestoredDocuments {
+            plans: [3, 7, 9].map(logged).into(),
+            bundles: vec![Arc::clone(&bundle)],
+        });
+        next.replace_plans([Arc::new(logged(7))]);
+        next.inherit(&previous);
+        assert_eq!(plan_numbers_after(&next, 0), [3, 7], "plan 9 is not in the new epoch's state");
+        assert_eq!(next.bundle(Digest::of(&bundle)), Some(&bundle));
     }
 
     #[test]

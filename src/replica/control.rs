@@ -31,7 +31,7 @@ mod tests;
 mod windows;
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 pub(crate) use self::context::ControlContext;
 use self::{
@@ -41,7 +41,7 @@ use self::{
     on_call::OnCallRecorder,
     oversight::DrillAndHealthTracker,
     store::StoreHandle,
-    windows::WindowCloser,
+    windows::{WindowCloser, delay_at_epoch_end},
 };
 use crate::{
     external::ExternalState, gate::SafetyGate, metrics::Metrics, publisher::StatePublisher,
@@ -64,7 +64,7 @@ use quorate_explain::BlockRecord;
 use quorate_knowledge::{fold::RestoreError, log::change::FoldChange};
 use quorate_monitor::WindowResult;
 use quorate_runtime::clock;
-use quorate_types::{Height, ReplicaIndex, WindowIndex};
+use quorate_types::{Height, Millis, ReplicaIndex, WindowIndex};
 
 const LOG_TARGET: &str = "quorate::replica::control";
 
@@ -80,6 +80,10 @@ pub(crate) struct ControlRecoveryData {
     /// epoch has just started.
     pub(crate) reported: Option<SigningRecord>,
     pub(crate) served: RestoredDocuments,
+    /// The feed of the previous epoch, if this process ran in it. `served` is then empty.
+    pub(crate) previous_feed: Option<Arc<Feed>>,
+    /// A sender that is dropped once the API shows the recovered state.
+    pub(crate) restoring: Option<oneshot::Sender<()>>,
 }
 
 impl ControlRecoveryData {
@@ -90,13 +94,22 @@ impl ControlRecoveryData {
     }
 }
 
+/// An epoch's last checkpoint and this replica's signing records. They are passed to the next epoch in memory,
+/// because reading the journal again would prolong the pause between the epochs.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct FinalState {
+    pub(crate) record: CheckpointRecord,
+    pub(crate) signing_records: Vec<SigningRecord>,
+}
+
 /// The reason why the control task exited.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum ControlExit {
     /// The task was asked to stop.
     Stopped,
-    /// The epoch is over, and a quorum has certified its end.
-    Epoch,
+    /// The epoch is over, and a quorum has certified its end. Holds this replica's state, if it is the
+    /// certified one.
+    Epoch(Option<Box<FinalState>>),
     /// The consensus task has exited.
     ConsensusGone,
     /// The certified state at this height could not be decoded.
@@ -162,7 +175,10 @@ impl ControlTask {
                     control.on_call.answer(question, &control.cycle, &control.status.borrow(), &control.windows.catalog());
                 }
                 _ = beats.tick() => control.run_periodic_work().await,
-                () = wait_for_stop(&mut inputs.stop) => return ControlExit::Stopped,
+                () = wait_for_stop(&mut inputs.stop) => {
+                    control.report_closing_windows().await;
+                    return ControlExit::Stopped;
+                }
             }
             control.execute_outputs().await;
         }
@@ -173,7 +189,8 @@ impl ControlTask {
         name = "replay", skip_all, fields(blocks = recovered.blocks.len())
     )]
     async fn replay(&mut self, recovered: ControlRecoveryData) {
-        let ControlRecoveryData { base, seals, blocks, torn, served, reported } = recovered;
+        let ControlRecoveryData { base, seals, blocks, torn, served, previous_feed, restoring, reported } =
+            recovered;
         if let Some(torn) = torn {
             tracing::warn!(target: LOG_TARGET, ?torn, "truncated a partially written record at the end of the journal");
         }
@@ -196,6 +213,9 @@ impl ControlTask {
         self.set_replaying(true);
         self.on_state_restored();
         self.feed.restore_documents(served);
+        if let Some(previous) = previous_feed {
+            self.feed.inherit_documents(&previous);
+        }
         if let Some(base) = &base {
             self.store.reset_to_height(base.checkpoint.height());
         }
@@ -210,6 +230,7 @@ impl ControlTask {
         self.cycle.resubmit_after_restart();
         self.execute_outputs().await;
         self.publish();
+        drop(restoring);
     }
 
     const fn set_replaying(&mut self, replaying: bool) {
@@ -235,7 +256,9 @@ impl ControlTask {
             blockers,
             self.cycle.state(),
         );
-        self.windows.close_due_windows(now).await;
+        let delay =
+            self.ended.map_or(Millis::ZERO, |_| delay_at_epoch_end(&self.cycle.state().genesis().parameters));
+        self.windows.close_due_windows(now.minus(delay)).await;
         if self.gate.may_report() {
             self.cycle.run_periodic_work(now);
         } else {
@@ -268,6 +291,15 @@ impl ControlTask {
         self.cycle.report_window(window, summary, &unseen, now);
     }
 
+    /// Reports the windows that the monitor has started to close, because it returns each window only once.
+    async fn report_closing_windows(&mut self) {
+        while self.windows.is_closing() {
+            let (window, closed) = self.windows.next_closed_window().await;
+            self.report_window(window, closed);
+            self.execute_outputs().await;
+        }
+    }
+
     /// Handles an event from consensus.
     async fn handle_consensus_event(&mut self, event: ConsensusEvent) -> Result<(), ControlExit> {
         match event {
@@ -285,13 +317,21 @@ impl ControlTask {
             ConsensusEvent::Stable(stable) => {
                 self.events.emit_checkpoint(stable.height(), stable.checkpoint().state.root());
                 if self.ended == Some(stable.height()) {
-                    return Err(ControlExit::Epoch);
+                    self.report_closing_windows().await;
+                    return Err(ControlExit::Epoch(self.final_state(&stable).map(Box::new)));
                 }
             }
             ConsensusEvent::Diverged { certified, own } => self.on_divergence(&certified, own),
             ConsensusEvent::Installed { checkpoint, snapshot } => self.install(&checkpoint, &snapshot)?,
         }
         Ok(())
+    }
+
+    fn final_state(&self, last: &StableCheckpoint) -> Option<FinalState> {
+        let snapshot =
+            self.cycle.snapshot_in_chunks().ok().filter(|it| it.id() == last.checkpoint().state)?;
+        let record = CheckpointRecord { checkpoint: last.clone(), snapshot };
+        Some(FinalState { record, signing_records: self.cycle.signing_records() })
     }
 
     /// Folds a block and executes the resulting outputs. At a checkpoint height, also sends a state snapshot

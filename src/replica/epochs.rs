@@ -13,7 +13,10 @@ use std::{
 use tokio::sync::mpsc;
 
 use crate::{
-    ReplicaError, control::ControlRecoveryData, first_start::is_journal_missing, storing::PreviousEpoch,
+    ReplicaError,
+    control::{ControlRecoveryData, FinalState},
+    first_start::is_journal_missing,
+    storing::PreviousEpoch,
 };
 use quorate_consensus::{
     CheckpointRecord, Config, HistoryOpenError, RecoveredHistory, SnapshotId, ViewTimeouts,
@@ -31,7 +34,7 @@ use quorate_documents::{
     root::{Roots, VerifiedRoot},
 };
 use quorate_runtime::durable::replace_file;
-use quorate_types::{Epoch, Height, SecretKey};
+use quorate_types::{Epoch, Height, SecretKey, TargetId};
 
 const LOG_TARGET: &str = "quorate::replica::epochs";
 
@@ -104,6 +107,12 @@ impl EpochHistory {
         Ok(())
     }
 
+    /// Records an ending that this replica's own state proves.
+    pub(crate) fn record_own_ending(&mut self, ending: &EpochEndProof) -> Result<(), ReplicaError> {
+        let ending = borsh::to_vec(ending).expect("writing to memory does not fail");
+        self.record_ending(&ending, EpochProgress::default())
+    }
+
     fn epoch_end_path(&self) -> PathBuf {
         self.data_dir.join(format!("ended-{}", self.chain.epoch()))
     }
@@ -117,7 +126,8 @@ impl EpochHistory {
 
     /// Enters the newest epoch by opening its journal. If the journal records the end of that epoch,
     /// continues with the next one. If the journal is missing, it is created only if the epoch is
-    /// `first_start`. Otherwise a missing journal makes this return `None`.
+    /// `first_start`. Otherwise a missing journal makes this return `None`. `ended` is the final state of the
+    /// previous epoch, if it is in memory.
     ///
     /// # Errors
     /// Returns [`ReplicaError`] if a file cannot be used or this replica is not a member of the newest epoch.
@@ -126,6 +136,7 @@ impl EpochHistory {
         genesis: &Genesis,
         key: &SecretKey,
         first_start: Option<Epoch>,
+        ended: &mut Option<FinalState>,
     ) -> Result<Option<EnteredEpoch>, ReplicaError> {
         loop {
             let epoch = self.chain.epoch();
@@ -138,7 +149,7 @@ impl EpochHistory {
             let (mut opened, mut remembered) = open_journal(consensus_config(&cycle_config), &directory)?;
             if cycle_config.committee.origin().is_some() && remembered.base.is_none() {
                 drop(opened);
-                let reported = self.init_journal(&cycle_config, genesis, key)?;
+                let reported = self.init_journal(&cycle_config, genesis, key, ended.take())?;
                 (opened, remembered) = open_journal(consensus_config(&cycle_config), &directory)?;
                 remembered.reported = reported;
             }
@@ -157,8 +168,7 @@ impl EpochHistory {
                 return Ok(Some(EnteredEpoch { cycle_config, opened, remembered }));
             };
             drop(opened);
-            let ending = borsh::to_vec(&ending).expect("writing to memory does not fail");
-            self.record_ending(&ending, EpochProgress::default())?;
+            self.record_own_ending(&ending)?;
         }
     }
 
@@ -170,6 +180,7 @@ impl EpochHistory {
         seat: &CycleConfig,
         genesis: &Genesis,
         key: &SecretKey,
+        ended: Option<FinalState>,
     ) -> Result<Option<SigningRecord>, ReplicaError> {
         let epoch = seat.committee.epoch();
         let before = epoch.previous().and_then(|before| self.chain.cycle_config(before, genesis, key));
@@ -178,14 +189,22 @@ impl EpochHistory {
         if !directory.exists() {
             return Ok(None);
         }
-        let (_, remembered) = open_journal(consensus_config(&before), &directory)?;
+        let Some(origin) = seat.committee.origin() else { return Ok(None) };
+        let remembered = match ended.filter(|ended| ended.record.checkpoint.height() == origin.height) {
+            Some(FinalState { record, signing_records: seals }) => {
+                ControlRecoveryData { base: Some(record), seals, ..ControlRecoveryData::default() }
+            }
+            None => open_journal(consensus_config(&before), &directory)?.1,
+        };
         // An earlier report is only relevant if the window length is unchanged.
         let is_same = before.genesis.parameters.window == seat.genesis.parameters.window;
         let is_report = |seal: &&SigningRecord| is_same && matches!(seal, SigningRecord::Report { .. });
         let reported = remembered.seals.iter().rev().find(is_report).cloned();
-        let Some(origin) = seat.committee.origin() else { return Ok(None) };
-        let ended = rebuild_cycle_at(origin.height, before, &remembered)?.snapshot_in_chunks().ok();
-        if let Some(state) = ended.filter(|state| state.id() == SnapshotId::from_origin(origin)) {
+        let state = match remembered.base {
+            Some(base) if base.snapshot.id() == SnapshotId::from_origin(origin) => Some(base.snapshot),
+            _ => rebuild_cycle_at(origin.height, before, &remembered)?.snapshot_in_chunks().ok(),
+        };
+        if let Some(state) = state.filter(|state| state.id() == SnapshotId::from_origin(origin)) {
             task::init_journal(consensus_config(seat), &self.journal_path(epoch), random_salt()?, state)?;
             self.remove_old_journal(epoch);
         }
@@ -230,7 +249,7 @@ pub(crate) fn rebuild_cycle_at(
     seat: CycleConfig,
     remembered: &ControlRecoveryData,
 ) -> Result<Cycle, ReplicaError> {
-    let mut cycle = restore_cycle(seat, remembered.base.as_ref())?;
+    let mut cycle = restore_cycle(seat, remembered)?;
     cycle.set_withheld_endorsements(WithheldEndorsements::Everything);
     for committed in remembered.blocks.iter().take_while(|committed| committed.block.height() <= height) {
         cycle.commit(&committed.block);
@@ -242,12 +261,13 @@ pub(crate) fn rebuild_cycle_at(
 /// Restores the control cycle from the journal's newest checkpoint.
 pub(crate) fn restore_cycle(
     seat: CycleConfig,
-    base: Option<&CheckpointRecord>,
+    remembered: &ControlRecoveryData,
 ) -> Result<Cycle, ReplicaError> {
     let mut cycle = Cycle::new(seat).expect("the genesis was checked");
-    if let Some(CheckpointRecord { checkpoint, snapshot }) = base {
+    if let Some(CheckpointRecord { checkpoint, snapshot }) = &remembered.base {
         let unreadable = |error| ReplicaError::Snapshot { height: checkpoint.height(), error };
-        cycle.install(&snapshot.to_bytes()).map_err(unreadable)?;
+        let verified = |target: &TargetId| remembered.previous_feed.as_ref()?.plans(target)?.back().cloned();
+        cycle.install_reusing(&snapshot.to_bytes(), &verified).map_err(unreadable)?;
     }
     Ok(cycle)
 }

@@ -13,19 +13,20 @@ use tokio::{net::TcpListener, sync::watch};
 use crate::{Membership, api::AgentApi};
 use quorate_api::{
     keys::{KeyDenial, KeyHolder},
-    listener::{ApiListener, KeyListener},
+    listener::ApiListener,
     status::{NotReadyReason, StatusSnapshot},
 };
 use quorate_config::ReplicaConfig;
-use quorate_types::{Digest, PublicKey};
+use quorate_types::{Digest, PublicKey, SecretKey};
 
 const LOG_TARGET: &str = "quorate::replica::keyed_api";
 
 /// The interval between attempts to listen. A replica that this one replaces may still hold the port.
 const LISTEN_RETRY: Duration = Duration::from_secs(2);
 
+/// The keyed API's addresses in one epoch, and the state in which it looks up keys.
+#[derive(Clone, Debug)]
 pub(crate) struct KeyedApi {
-    listener: KeyListener,
     /// The addresses to try, in order.
     addresses: Vec<SocketAddr>,
     cluster: Digest,
@@ -34,52 +35,76 @@ pub(crate) struct KeyedApi {
 }
 
 impl KeyedApi {
-    /// Prepares the API listener for clients that authenticate with a key. Returns `None` if the root has no
-    /// API address for this replica.
+    /// Returns `None` if the root has no API address for this replica.
     pub(crate) fn new(
         config: &ReplicaConfig,
         member: &Membership,
-        listener: &ApiListener,
         api: &AgentApi,
         status: watch::Receiver<StatusSnapshot>,
     ) -> Option<Self> {
         let published = member.root.root().replicas[member.me.as_usize()].api.as_deref()?;
         Some(Self {
-            listener: listener.for_keys(&member.key),
             addresses: config.api_listen.map_or_else(|| listen_addresses(published), |address| vec![address]),
             cluster: member.root.committee().cluster(),
             api: api.clone(),
             status,
         })
     }
+}
 
-    /// Serves `routes` until `stop` is true.
-    pub(crate) async fn serve(self, routes: Router, mut stop: watch::Receiver<bool>) {
-        let Self { listener, addresses, cluster, api, status } = self;
-        let mut is_reported = false;
-        let socket = loop {
-            match TcpListener::bind(&addresses[..]).await {
-                Ok(socket) => break socket,
-                Err(error) if !std::mem::replace(&mut is_reported, true) => tracing::error!(
-                    target: LOG_TARGET,
-                    "cannot listen on {}, so clients with keys cannot reach this replica: {error}; free the port, \
-                     or set `api_listen`", addresses[0]
-                ),
-                Err(_) => {}
-            }
-            if tokio::time::timeout(LISTEN_RETRY, stop.wait_for(|stop| *stop)).await.is_ok() {
-                return;
-            }
+/// Serves `routes` at the address of the newest epoch, until `stop` is true. The socket is closed only if an
+/// epoch changes the address.
+pub(crate) async fn serve(
+    listener: ApiListener,
+    key: SecretKey,
+    routes: Router,
+    mut newest: watch::Receiver<Option<KeyedApi>>,
+    mut stop: watch::Receiver<bool>,
+) {
+    let binding = |keyed: &Option<KeyedApi>| keyed.as_ref().map(|it| (it.addresses.clone(), it.cluster));
+    loop {
+        let (current, roles) = (binding(&newest.borrow()), newest.clone());
+        let (close, closing) = watch::channel(false);
+        let serving = async {
+            let Some((addresses, cluster)) = &current else { return };
+            let Some(socket) = bind(addresses, closing.clone()).await else { return };
+            let look_up = move |key: &PublicKey, is_for_telemetry| match &*roles.borrow() {
+                Some(KeyedApi { api, status, .. }) => look_up(api, status, key, is_for_telemetry),
+                None => Err(KeyDenial::Unknown),
+            };
+            listener.for_keys(&key).serve(socket, routes.clone(), *cluster, look_up, closing).await;
         };
-        listener
-            .serve(
-                socket,
-                routes,
-                cluster,
-                move |key, is_for_telemetry| look_up(&api, &status, key, is_for_telemetry),
-                stop,
-            )
-            .await;
+        let has_moved = async {
+            let has_moved = tokio::select! {
+                biased;
+                _ = stop.wait_for(|stop| *stop) => false,
+                moved = newest.wait_for(|keyed| binding(keyed) != current) => moved.is_ok(),
+            };
+            close.send_replace(true);
+            has_moved
+        };
+        if !tokio::join!(serving, has_moved).1 {
+            return;
+        }
+    }
+}
+
+/// Retries until one of the addresses is free. Returns `None` if `stop` becomes true first.
+async fn bind(addresses: &[SocketAddr], mut stop: watch::Receiver<bool>) -> Option<TcpListener> {
+    let mut is_reported = false;
+    loop {
+        match TcpListener::bind(addresses).await {
+            Ok(socket) => return Some(socket),
+            Err(error) if !std::mem::replace(&mut is_reported, true) => tracing::error!(
+                target: LOG_TARGET,
+                "cannot listen on {}, so clients with keys cannot reach this replica: {error}; free the port, \
+                 or set `api_listen`", addresses[0]
+            ),
+            Err(_) => {}
+        }
+        if tokio::time::timeout(LISTEN_RETRY, stop.wait_for(|stop| *stop)).await.is_ok() {
+            return None;
+        }
     }
 }
 
@@ -130,4 +155,60 @@ fn look_up(
     let is_behind = |reason| matches!(reason, NotReadyReason::Starting | NotReadyReason::CatchingUp);
     let is_behind = status.borrow().not_ready.iter().any(|it| is_behind(it.reason));
     Err(if is_behind { KeyDenial::NotYetKnown } else { KeyDenial::Unknown })
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::Router;
+    use std::{net::SocketAddr, sync::Arc, time::Duration};
+    use tokio::{net::TcpStream, sync::watch};
+
+    use super::{KeyedApi, serve};
+    use crate::api::testing::api_with_feed;
+    use quorate_api::{
+        listener::{ApiListener, ListenerConfig},
+        testing::snapshot,
+    };
+    use quorate_documents::fixtures::verified_root;
+    use quorate_execute::feed::Feed;
+    use quorate_types::{Digest, SecretKey};
+
+    fn keyed_at(address: SocketAddr) -> KeyedApi {
+        let (api, _) = api_with_feed(watch::channel(Arc::new(Feed::new(verified_root(), []))).1);
+        KeyedApi {
+            addresses: vec![address],
+            cluster: Digest::ZERO,
+            api,
+            status: watch::channel(snapshot()).1,
+        }
+    }
+
+    async fn wait_until_open(address: SocketAddr, is_open: bool) {
+        let poll = async {
+            while TcpStream::connect(address).await.is_ok() != is_open {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(30), poll).await.expect("the socket follows the epoch");
+    }
+
+    #[tokio::test]
+    async fn the_socket_follows_the_address_in_the_newest_root() {
+        let sockets = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").expect("a free port"));
+        let [first, second] = sockets.map(|socket| socket.local_addr().expect("it is bound"));
+        let listener = ApiListener::open(&ListenerConfig::default(), first).expect("loopback needs no files");
+        let (epoch, stop) = (watch::Sender::new(None), watch::Sender::new(false));
+        let key = SecretKey::from_seed(&[1; 32]);
+        let server = tokio::spawn(serve(listener, key, Router::new(), epoch.subscribe(), stop.subscribe()));
+
+        epoch.send_replace(Some(keyed_at(first)));
+        wait_until_open(first, true).await;
+        epoch.send_replace(Some(keyed_at(second)));
+        wait_until_open(second, true).await;
+        wait_until_open(first, false).await;
+        epoch.send_replace(None);
+        wait_until_open(second, false).await;
+        stop.send_replace(true);
+        server.await.expect("no panic");
+    }
 }

@@ -1,8 +1,8 @@
 //! Runs a replica from startup to shutdown, through every epoch in which it takes part.
 //!
 //! The `running` module owns the tasks of one epoch. When the epoch ends, all of its tasks stop, and new ones
-//! start with the next root and a new journal. Source observations and counters carry over. Invariant: a
-//! replica that stops without being asked to reports the reason.
+//! start with the next root and a new journal. The HTTP servers, source observations and counters carry over.
+//! Invariant: a replica that stops without being asked to reports the reason.
 
 pub mod api;
 mod control;
@@ -24,6 +24,7 @@ mod preflight;
 mod publisher;
 mod recent_history;
 mod running;
+mod servers;
 pub mod status;
 mod status_builder;
 mod storing;
@@ -42,7 +43,10 @@ pub use membership::{Membership, Participation, PendingMember};
 pub use preflight::preflight;
 pub use storing::StoreStartError;
 
-use self::running::{CrossEpochState, ExitReason, ReplicaTasks};
+use self::{
+    control::FinalState,
+    running::{CrossEpochState, ExitReason, ReplicaTasks, initial_status},
+};
 use quorate_api::status::StatusSnapshot;
 use quorate_config::ReplicaConfig;
 use quorate_cycle::EpochEndProofError;
@@ -79,7 +83,7 @@ impl Replica {
     ) -> Result<Self, ReplicaError> {
         let (reported, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
         let mut lasting = CrossEpochState::new(config, &member, tracer, reported);
-        let running = Some(ReplicaTasks::start(config, &mut member, &mut lasting).await?);
+        let running = Some(ReplicaTasks::start(config, &mut member, &mut lasting, None).await?);
         let status = lasting.status.subscribe();
         Ok(Self { config: config.clone(), member, lasting, events, status, running })
     }
@@ -102,13 +106,16 @@ impl Replica {
                 }
                 () = &mut end => return Ok(None),
                 over = running.wait_for_exit() => over,
+                () = self.lasting.servers.wait_for_exit() => {
+                    ExitReason::Failed(ReplicaError::TaskEnded("HTTP server"))
+                }
             };
             let entered = match over {
                 ExitReason::Failed(error) => return Ok(Some(error)),
-                ExitReason::Epoch(None) => self.enter_next_epoch().await,
-                ExitReason::Epoch(Some(ending)) => {
+                ExitReason::Ended(state) => self.enter_next_epoch(state.map(|state| *state)).await,
+                ExitReason::PeerEnded(ending) => {
                     match self.member.epochs.record_ending(&ending, running.progress()) {
-                        Ok(()) => self.enter_next_epoch().await,
+                        Ok(()) => self.enter_next_epoch(None).await,
                         Err(
                             error @ ReplicaError::Ending {
                                 error: EpochEndProofError::NewerRules { .. }, ..
@@ -145,19 +152,28 @@ impl Replica {
     }
 
     /// Stops the tasks of the current epoch and starts those of the next.
-    async fn enter_next_epoch(&mut self) -> Result<(), ReplicaError> {
+    async fn enter_next_epoch(&mut self, ended: Option<FinalState>) -> Result<(), ReplicaError> {
+        self.lasting.servers.end_epoch();
         if let Some(running) = self.running.take() {
             running.stop().await;
         }
-        self.running = Some(ReplicaTasks::start(&self.config, &mut self.member, &mut self.lasting).await?);
+        self.lasting.status.send_replace(initial_status(&self.config, &self.member));
+        let started = ReplicaTasks::start(&self.config, &mut self.member, &mut self.lasting, ended).await;
+        if started.is_err() {
+            self.lasting.servers.stop().await;
+        }
+        self.running = Some(started?);
         Ok(())
     }
 
     /// Stops all tasks in data-flow order, so that accepted work is finished.
-    pub async fn stop(self) {
-        if let Some(running) = self.running {
-            running.stop().await;
-        }
+    pub async fn stop(mut self) {
+        // The servers wait for long polls, which end only when the epoch's tasks stop.
+        tokio::join!(self.lasting.servers.stop(), async {
+            if let Some(running) = self.running {
+                running.stop().await;
+            }
+        });
         self.lasting.lineage.close().await;
     }
 }

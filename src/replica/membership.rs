@@ -6,13 +6,14 @@ use std::{fs, path::PathBuf, time::Duration};
 
 use crate::{
     ReplicaError,
+    control::FinalState,
     epochs::{EnteredEpoch, EpochHistory, rebuild_cycle_at},
     first_start,
 };
 use quorate_config::{GenesisDefaults, PolicyFile, ReplicaConfig, key_file::read_secret_key};
 use quorate_consensus::ClosingStatement;
 use quorate_consensus_io::transport::fetch_epoch_end_proof;
-use quorate_cycle::{EpochProgress, EpochRole};
+use quorate_cycle::{EpochEndProof, EpochProgress, EpochRole};
 use quorate_documents::{
     genesis::Genesis,
     root::{Root, RootError, RootReplica, VerifiedRoot},
@@ -127,8 +128,9 @@ impl Membership {
     /// of what this replica signed in it is lost.
     pub fn close(&mut self, epoch: Epoch) -> Result<ClosingStatement, ReplicaError> {
         let cannot = |why| ReplicaError::NotClosed { epoch, why };
-        let entered =
-            self.open_newest_epoch(None)?.ok_or_else(|| cannot("it has no journal for its newest epoch"))?;
+        let entered = self
+            .open_newest_epoch(None, &mut None)?
+            .ok_or_else(|| cannot("it has no journal for its newest epoch"))?;
         let EnteredEpoch { cycle_config, opened, remembered } = entered;
         if cycle_config.committee.epoch() != epoch {
             return Err(cannot("it is in a different epoch"));
@@ -150,11 +152,19 @@ impl Membership {
     }
 
     /// Enters the newest epoch recorded in this replica's journals. Creates the epoch's journal if this is
-    /// the first start in it.
-    pub(crate) async fn enter_epoch(&mut self, config: &ReplicaConfig) -> Result<EnteredEpoch, ReplicaError> {
+    /// the first start in it. `ended` is the final state of the epoch that has just run.
+    pub(crate) async fn enter_epoch(
+        &mut self,
+        config: &ReplicaConfig,
+        mut ended: Option<FinalState>,
+    ) -> Result<EnteredEpoch, ReplicaError> {
+        if let Some(ending) = ended.as_ref().and_then(|it| EpochEndProof::from_checkpoint_record(&it.record))
+        {
+            self.epochs.record_own_ending(&ending)?;
+        }
         let mut checked = None;
         loop {
-            if let Some(entered) = self.open_newest_epoch(checked)? {
+            if let Some(entered) = self.open_newest_epoch(checked, &mut ended)? {
                 first_start::record_start(
                     &config.data_dir,
                     entered.cycle_config.committee.epoch(),
@@ -170,8 +180,9 @@ impl Membership {
     fn open_newest_epoch(
         &mut self,
         first_start: Option<Epoch>,
+        ended: &mut Option<FinalState>,
     ) -> Result<Option<EnteredEpoch>, ReplicaError> {
-        let entered = self.epochs.enter_newest_epoch(&self.genesis, &self.key, first_start)?;
+        let entered = self.epochs.enter_newest_epoch(&self.genesis, &self.key, first_start, ended)?;
         let left = ReplicaError::Left { epoch: self.epochs.chain.epoch() };
         *self = Self::from_newest_epoch(&self.epochs, &self.genesis, &self.key).ok_or(left)?;
         Ok(entered)

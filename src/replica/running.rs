@@ -14,28 +14,28 @@ use bytes::Bytes;
 use std::sync::{Arc, OnceLock};
 use tokio::{
     net::TcpListener,
-    sync::{mpsc, watch},
+    sync::{mpsc, oneshot, watch},
     task::{JoinHandle, JoinSet},
 };
 
 use crate::{
     Membership, ReplicaError, ReplicaEvent, StoreStartError,
     api::{self, AgentApi, ClosedEpoch, OnCallSources},
-    control::{ControlContext, ControlExit, ControlRecoveryData, ControlTask},
+    control::{ControlContext, ControlExit, ControlRecoveryData, ControlTask, FinalState},
     drill::reject_during_drill,
     epochs::{EnteredEpoch, restore_cycle},
     external::ExternalState,
-    health,
     keyed_api::KeyedApi,
     lineage_file::LineageFile,
     metrics::{self, Metrics},
     publisher::StatePublisher,
     recent_history::RecentHistory,
+    servers::HttpServers,
     status,
     storing::{PreviousEpoch, StoreChannels, StoreConfig, StoreTask, StoreTaskInputs, connect_at_startup},
     webhook::WebhookQueue,
 };
-use quorate_api::{listener::ApiListener, status::StatusSnapshot};
+use quorate_api::status::StatusSnapshot;
 use quorate_config::ReplicaConfig;
 use quorate_consensus::{QuorumCertificate, Slot, journal::JournalError, limits::MIN_CHECKPOINT_INTERVAL};
 use quorate_consensus_io::{
@@ -63,10 +63,12 @@ const LOG_TARGET: &str = "quorate::replica::running";
 /// The time to wait for an exiting task to return its result.
 const TASK_EXIT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
-/// The state that is kept across epochs: data about sources, metrics, and the status and event channels.
+/// The state that is kept across epochs: the HTTP servers, data about sources, metrics, and the status and
+/// event channels.
 #[derive(Debug)]
 pub(crate) struct CrossEpochState {
     pub(crate) tracer: CycleTracer,
+    pub(crate) servers: HttpServers,
     /// The parameters that the current monitor was started with.
     monitor_parameters: MonitorParameters,
     monitor: MonitorHandle,
@@ -80,6 +82,8 @@ pub(crate) struct CrossEpochState {
     metrics: Arc<Metrics>,
     pub(crate) status: watch::Sender<StatusSnapshot>,
     event_sender: mpsc::Sender<ReplicaEvent>,
+    /// The feed of the newest epoch that this process has run in.
+    feed: Option<watch::Receiver<Arc<Feed>>>,
     recent: RecentHistory,
     webhook: Option<WebhookQueue>,
 }
@@ -99,6 +103,7 @@ impl CrossEpochState {
         let (monitor_parameters, metrics) = (monitor_parameters(&member.genesis), Arc::new(Metrics::new()));
         Self {
             tracer,
+            servers: HttpServers::default(),
             monitor_parameters,
             monitor,
             lineage,
@@ -109,6 +114,7 @@ impl CrossEpochState {
             metrics,
             status,
             event_sender,
+            feed: None,
             recent: RecentHistory::default(),
             webhook: config
                 .webhook
@@ -137,7 +143,7 @@ const fn monitor_parameters(genesis: &Genesis) -> MonitorParameters {
     MonitorParameters::from_cluster_parameters(genesis.rules, &genesis.parameters)
 }
 
-fn initial_status(config: &ReplicaConfig, member: &Membership) -> StatusSnapshot {
+pub(crate) fn initial_status(config: &ReplicaConfig, member: &Membership) -> StatusSnapshot {
     let Membership { root, genesis, me, .. } = member;
     StatusSnapshot::new_at_startup(root.committee(), *me, genesis, config.database_lag_max_blocks.get())
 }
@@ -156,62 +162,65 @@ pub(crate) struct ReplicaTasks {
     pub(crate) recovery_alarm: Arc<OnceLock<String>>,
     consensus: Option<JoinHandle<Result<(), JournalError>>>,
     control: Option<JoinHandle<ControlExit>>,
-    server: Option<JoinHandle<()>>,
-    keyed: Option<JoinHandle<()>>,
     store: Option<JoinHandle<StoreTaskResult>>,
 }
 
 /// The reason why a replica's tasks stopped.
 pub(crate) enum ExitReason {
-    /// The epoch has ended. The value is `None` if this replica's own journal records the end, and otherwise
-    /// holds the proof of the end that a peer sent.
-    Epoch(Option<Bytes>),
+    /// The epoch has ended, and this replica's own journal records that.
+    Ended(Option<Box<FinalState>>),
+    /// A peer sent this proof that the epoch has ended.
+    PeerEnded(Bytes),
     /// A task exited unexpectedly.
     Failed(ReplicaError),
 }
 
 impl ReplicaTasks {
-    /// Starts the tasks for the newest epoch recorded in the replica's journals.
+    /// Starts the tasks for the newest epoch recorded in the replica's journals. `ended` is the final state of
+    /// the epoch that has just run.
     #[expect(clippy::too_many_lines, reason = "it wires each task to the others, and nothing else")]
     pub(crate) async fn start(
         config: &ReplicaConfig,
         member: &mut Membership,
         lasting: &mut CrossEpochState,
+        ended: Option<FinalState>,
     ) -> Result<Self, ReplicaError> {
-        let EnteredEpoch { cycle_config, opened, mut remembered } = member.enter_epoch(config).await?;
+        let EnteredEpoch { cycle_config, opened, mut remembered } = member.enter_epoch(config, ended).await?;
+        remembered.previous_feed = lasting.feed.take().map(|feed| Arc::clone(&feed.borrow()));
         let committee = Arc::clone(&cycle_config.committee);
         warn_if_interval_too_short(&cycle_config.genesis.parameters);
         lasting.apply_genesis(&cycle_config.genesis, config).await;
+        // Do this at once, because telemetry that a replaced monitor acknowledges is never reported.
+        let (injected_fault, troubled) = watch::channel(None);
+        let endpoint = reject_during_drill(lasting.ingest_endpoint.clone(), troubled.clone());
+        lasting.servers.serve_telemetry(endpoint, lasting.status.subscribe());
         // Check the database before signing anything: it may prove that the journal was lost or replaced by
         // an older copy.
         let signed = opened.signed_slot();
         let at_start = EpochProgress { height: opened.committed_height(), is_closed: opened.is_closed() };
         let database = connect_database(config, &cycle_config, member, signed, &mut remembered).await?;
         let peers_listener = server::listen(config.listen).await?;
-        let listener = ApiListener::open(&config.entrance, config.http)?;
-        let http_listener = server::listen(config.http).await?;
+        let listener = lasting.servers.listen(config, member).await?;
         let (links, inbox) = start_links(config, member, peers_listener)?;
         let (ConsensusHandles { requests, events, status: consensus_status }, ends) = task::channels();
         let consensus = spawn_on_dedicated_thread(task::run(opened, links.sender(), inbox, ends));
 
-        let feed = Feed::with_roots(
-            member.epochs.roots().clone(),
-            cycle_config.genesis.targets.iter().map(|it| it.id.clone()),
-        );
-        let (feed_sender, feed_receiver) = watch::channel(Arc::new(feed.clone()));
         lasting.status.send_replace(initial_status(config, member));
         let (stop, stopping) = watch::channel(false);
         let journal = requests.downgrade();
-        let (injected_fault, troubled) = watch::channel(None);
         let follows = StoreTaskInputs {
             journal,
             consensus: consensus_status.clone(),
-            injected_fault: troubled.clone(),
+            injected_fault: troubled,
             stop: stopping.clone(),
         };
         let (store, store_task) = start_store(database, &cycle_config, remembered.height(), follows).unzip();
         let me = cycle_config.me;
-        let cycle = restore_cycle(cycle_config, remembered.base.as_ref())?;
+        let cycle = restore_cycle(cycle_config, &remembered)?;
+        let targets = cycle.state().genesis().targets.iter().map(|target| target.id.clone());
+        let feed = Feed::with_roots(member.epochs.roots().clone(), targets);
+        let (feed_sender, feed_receiver) = watch::channel(Arc::new(feed.clone()));
+        lasting.feed = Some(feed_receiver.clone());
         let closed = ClosedEpoch { consensus: consensus_status.clone(), ended: links.epoch_ending_channel() };
         let (published, agent_api, submissions) =
             StatePublisher::new(cycle.state(), member.key.clone(), feed_receiver, closed);
@@ -234,13 +243,8 @@ impl ReplicaTasks {
             &member.root,
         );
         let recovery_alarm = Arc::clone(&outside.recovery_alarm);
-        let keyed = KeyedApi::new(config, member, &listener, &agent_api, lasting.status.subscribe());
-        let mut router = routes(
-            reject_during_drill(lasting.ingest_endpoint.clone(), troubled),
-            agent_api,
-            &lasting.metrics,
-            sources,
-        );
+        let keyed = KeyedApi::new(config, member, &agent_api, lasting.status.subscribe());
+        let mut router = epoch_routes(agent_api, &lasting.metrics, sources);
         let (on_call, questions) = OnCallSources::new(
             lasting.recent.clone(),
             lasting.lineage.lineage.clone(),
@@ -251,8 +255,6 @@ impl ReplicaTasks {
         if let Some(url) = &config.database {
             router = router.layer(Extension(Arc::new(ArchiveReader::new(url.reveal()))));
         }
-        let keyed = keyed.map(|keyed| tokio::spawn(keyed.serve(router.clone(), stopping.clone())));
-        let server = tokio::spawn(listener.serve(http_listener, router, stopping.clone()));
 
         let surroundings = ControlContext {
             committee,
@@ -280,8 +282,16 @@ impl ReplicaTasks {
             stop: stopping,
         };
         let http = config.entrance.url(config.http);
+        // After an epoch change, waiting requests must not see an empty state. After a restart, the replay can
+        // take long, and the status should show that.
+        let (restoring, restored) = remembered.previous_feed.is_some().then(oneshot::channel).unzip();
+        remembered.restoring = restoring;
         let control =
             spawn_on_dedicated_thread(ControlTask::run(cycle, feed, surroundings, remembered, http));
+        if let Some(restored) = restored {
+            let _ = restored.await;
+        }
+        lasting.servers.start_epoch(router, keyed);
         Ok(Self {
             stop,
             peer_epoch_ending: links.epoch_ending_channel().subscribe(),
@@ -291,8 +301,6 @@ impl ReplicaTasks {
             recovery_alarm,
             consensus: Some(consensus),
             control: Some(control),
-            server: Some(server),
-            keyed,
             store: store_task,
         })
     }
@@ -304,7 +312,9 @@ impl ReplicaTasks {
     /// Waits until the epoch ends or a task exits. This method is cancel safe.
     pub(crate) async fn wait_for_exit(&mut self) -> ExitReason {
         let first = tokio::select! {
-            Ok(()) = self.peer_epoch_ending.changed() => return ExitReason::Epoch(self.peer_epoch_ending.borrow_and_update().clone()),
+            Ok(()) = self.peer_epoch_ending.changed() => {
+                return self.peer_epoch_ending.borrow_and_update().clone().map_or(ExitReason::Ended(None), ExitReason::PeerEnded);
+            }
             ended = join_once(&mut self.control) => return self.exit_reason(ended).await,
             ended = join_once(&mut self.consensus) => match ended {
                 Some(Err(error)) => return ExitReason::Failed(ReplicaError::Journal(error)),
@@ -314,8 +324,6 @@ impl ReplicaTasks {
                 Some(Err(error)) => return ExitReason::Failed(ReplicaError::Store(error)),
                 Some(Ok(())) | None => "store",
             },
-            _ = join_once(&mut self.keyed) => return ExitReason::Failed(ReplicaError::TaskEnded("HTTP server")),
-            _ = join_once(&mut self.server) => return ExitReason::Failed(ReplicaError::TaskEnded("HTTP server")),
         };
         // Consensus and the store exit after the control task does, and either exit may be observed here
         // first. Prefer the control task's result.
@@ -329,7 +337,7 @@ impl ReplicaTasks {
     /// because the consensus task had exited, uses the consensus task's error.
     async fn exit_reason(&mut self, control: Option<ControlExit>) -> ExitReason {
         match control {
-            Some(ControlExit::Epoch) => return ExitReason::Epoch(None),
+            Some(ControlExit::Epoch(state)) => return ExitReason::Ended(state),
             Some(ControlExit::Unreadable(height, error)) => {
                 return ExitReason::Failed(ReplicaError::Snapshot { height, error });
             }
@@ -346,8 +354,6 @@ impl ReplicaTasks {
     /// Stops all tasks in data flow order, so that accepted work is completed.
     pub(crate) async fn stop(self) {
         self.stop.send_replace(true);
-        join_task(self.server).await;
-        join_task(self.keyed).await;
         join_task(self.control).await;
         join_task(self.consensus).await;
         self.links.shutdown().await;
@@ -410,19 +416,9 @@ pub(crate) fn start_monitor(
     (monitor, endpoint, counters)
 }
 
-/// Returns the router for all of the replica's HTTP routes.
-pub(crate) fn routes(
-    endpoint: Router,
-    agents: AgentApi,
-    metrics: &Metrics,
-    sources: metrics::MetricSources,
-) -> Router {
-    let status = sources.status.clone();
-    endpoint
-        .merge(api::router(agents))
-        .merge(status::router(status.clone()))
-        .merge(health::router(status))
-        .merge(metrics::router(metrics, sources))
+/// Returns the HTTP routes that depend on one epoch's tasks.
+pub(crate) fn epoch_routes(agents: AgentApi, metrics: &Metrics, sources: metrics::MetricSources) -> Router {
+    api::router(agents).merge(status::router(sources.status.clone())).merge(metrics::router(metrics, sources))
 }
 
 /// Runs a task on a dedicated thread, so that journal syncs and large windows do not block other tasks.
@@ -515,7 +511,7 @@ async fn connect_database(
         journal_at_start: JournalPosition { epoch, signed, height: remembered.height() },
     };
     let mut first = connect_at_startup(&store).await?;
-    if let Some(writer) = &mut first {
+    if let (Some(writer), None) = (&mut first, &remembered.previous_feed) {
         remembered.served = load_served_documents(writer, member.epochs.roots()).await;
     }
     let former = member.epochs.previous_epoch(&member.genesis, &member.key)?;

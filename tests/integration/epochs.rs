@@ -22,7 +22,7 @@ use crate::harness::{
     http,
     manual_cluster::{ManualCluster, REPLICAS, guide_commands, run_in, run_with_replicas},
     poll_until_some,
-    telemetry::MockTelemetryEngine,
+    telemetry::{MockTelemetryEngine, gauge_body},
 };
 use quorate_api::status::NotReadyReason;
 use quorate_config::bootstrap::ClusterLayout;
@@ -282,6 +282,21 @@ fn replicas_killed_during_an_epoch_change_continue_in_the_next_epoch() {
     assert_eq!(serde_json::from_slice::<Value>(&series).expect("it is JSON")["rules"], 2);
     let above = cluster.wait_for_checkpoints(0, 1);
     (1..REPLICAS).for_each(|index| cluster.wait_for_agreement_above(0, index, above));
+}
+
+#[test]
+fn a_replica_serves_telemetry_and_heads_during_an_epoch_change() {
+    let (cluster, _engine) = start_loaded_cluster();
+    let address = cluster.http[0];
+    thread::scope(|scope| {
+        let mut connection = http::Connection::open(address);
+        let change = scope.spawn(|| move_to_epoch(&cluster, 2, Protocol::ALL[0].name()));
+        while !change.is_finished() {
+            assert_eq!(connection.post("/v1/metrics", &gauge_body(0)), Some(200));
+            assert_eq!(http::get_with_status(address, "/v1/heads").map(|(status, _)| status), Some(200));
+            thread::sleep(Duration::from_millis(10));
+        }
+    });
 }
 
 #[test]

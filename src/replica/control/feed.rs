@@ -33,6 +33,11 @@ impl FeedPublisher {
         self.publish(|feed| feed.restore(documents));
     }
 
+    /// Keeps serving the documents of the previous epoch.
+    pub(super) fn inherit_documents(&self, previous: &Feed) {
+        self.publish(|feed| feed.inherit(previous));
+    }
+
     /// Applies a block's changes. `state` is the state after that block.
     pub(super) fn apply_changes(&self, changes: &[FoldChange], state: &ReplicatedState) {
         let is_reconfigured = changes.iter().any(|change| matches!(change, FoldChange::PoliciesChanged(_)));

@@ -8,7 +8,10 @@ use tokio::{
     time::timeout,
 };
 
-use super::{ControlContext, ControlExit, ControlRecoveryData, ControlTask, windows::WindowCloser};
+use super::{
+    ControlContext, ControlExit, ControlRecoveryData, ControlTask,
+    windows::{WindowCloser, delay_at_epoch_end},
+};
 use crate::{
     api::{AgentApi, ClosedEpoch},
     event::ReplicaEvent,
@@ -43,7 +46,9 @@ use quorate_knowledge::{
     log::command::ControlCommand,
     operator_request::{OperatorAction, OperatorRequest, StopMode, TargetSelection},
 };
-use quorate_monitor::{Batch, MetricKind, MetricSample, Monitor, MonitorParameters, SampleValue, UnixNanos};
+use quorate_monitor::{
+    Batch, MAX_OPEN_WINDOWS, MetricKind, MetricSample, Monitor, MonitorParameters, SampleValue, UnixNanos,
+};
 use quorate_runtime::{clock, telemetry::CycleTracer};
 use quorate_types::{
     Committee, Digest, Epoch, Height, Millis, Quantity, ReplicaIndex, SourceId, UnixMillis, View,
@@ -437,4 +442,13 @@ async fn a_window_that_started_closing_under_old_policies_is_partial_for_unnamed
         let unseen = closed.expect("it was open").unseen;
         assert_eq!((unseen.anything, unseen.others), (anything, true));
     }
+}
+
+#[test]
+fn after_an_epochs_last_block_a_window_stays_open_until_its_deadline_or_the_monitors_limit() {
+    let mut parameters = genesis().parameters;
+    assert_eq!(delay_at_epoch_end(&parameters).plus(parameters.grace), parameters.deadline);
+    parameters.deadline = parameters.window.times(2 * MAX_OPEN_WINDOWS);
+    let open_for = delay_at_epoch_end(&parameters).plus(parameters.grace).plus(parameters.window);
+    assert!(open_for < parameters.window.times(MAX_OPEN_WINDOWS));
 }

@@ -8,8 +8,17 @@ use quorate_cycle::ReportSchedule;
 use quorate_documents::genesis::Parameters;
 use quorate_ingest::task::{MonitorHandle, PendingClose};
 use quorate_knowledge::fold::ReplicatedState;
-use quorate_monitor::{Catalog, IngestTally, UnselectedSeries, WindowResult};
-use quorate_types::{UnixMillis, WindowIndex};
+use quorate_monitor::{Catalog, IngestTally, MAX_OPEN_WINDOWS, UnselectedSeries, WindowResult};
+use quorate_types::{Millis, UnixMillis, WindowIndex};
+
+/// Returns how much later windows are closed after an epoch's last block.
+///
+/// The next epoch gets only the newest report, so a window stays in the monitor until its deadline. It must
+/// close eventually, because the monitor rejects points once too many windows are open.
+pub(super) fn delay_at_epoch_end(parameters: &Parameters) -> Millis {
+    let until_deadline = parameters.deadline.as_millis().saturating_sub(parameters.grace.as_millis());
+    Millis::new(until_deadline).min(parameters.window.times(MAX_OPEN_WINDOWS / 2))
+}
 
 pub(super) struct WindowCloser {
     monitor: MonitorHandle,
@@ -58,6 +67,10 @@ impl WindowCloser {
         while let Some(window) = self.reporting.take_due_window(now) {
             self.closings.extend(self.monitor.begin_close(window).await);
         }
+    }
+
+    pub(super) fn is_closing(&self) -> bool {
+        !self.closings.is_empty()
     }
 
     /// Waits for the oldest pending window to close and returns its index and contents. The contents are

@@ -1,10 +1,10 @@
 //! Tests epoch changes combined with other failures: a restore from backup, a departing replica that holds
-//! the only certificate, an unneeded recovery root, and a frozen replica.
+//! the only certificate, an unneeded recovery root, a second recovery, and a frozen replica.
 
 use std::{fs, process::Command};
 
 use super::{
-    EpochChangeFiles, Height, ManualCluster, move_to_epoch, poll_until_some, run_with_replicas,
+    EpochChangeFiles, Height, ManualCluster, move_to_epoch, poll_until_some, run_in, run_with_replicas,
     sign_and_submit_to, start_loaded_cluster, wait_for_epoch,
 };
 use crate::harness::{
@@ -17,6 +17,39 @@ use quorate_cycle::EpochEndProof;
 use quorate_documents::root::{ROOT_TYPE, RecoveryPoint, Root};
 use quorate_replica::Membership;
 use quorate_types::{Digest, Epoch};
+
+#[test]
+fn an_epoch_that_committed_no_block_can_be_recovered() {
+    let (mut cluster, _engine) = start_loaded_cluster();
+    // r3 stops first, so that it has committed nothing that a recovery would discard.
+    cluster.kill(3);
+    let height = cluster.status(0).expect("the replica is running").height;
+    cluster.wait_for("a later block", || {
+        cluster.status(0).filter(|it| it.height.number() > height.number() + 2)
+    });
+    (0..3).for_each(|index| cluster.kill(index));
+    // Two of four replicas are no quorum, so epoch 2 commits nothing.
+    for next in [2, 3] {
+        let change = EpochChangeFiles::for_epoch(&cluster, next);
+        let close = format!("cluster close next.toml --epoch {} --config replica.toml", next - 1);
+        for index in 0..2 {
+            run_in(&cluster.layout.replica_dir(index), &[&change.draft], &change.substitute_paths(&close));
+            cluster.start(index);
+        }
+        let mut submit = sign_and_submit_to(&cluster.http[..2], &cluster, &change);
+        for index in 0..2 {
+            cluster.wait_for("the next epoch", || {
+                cluster.status(index).filter(|it| it.epoch == Epoch::new(next))
+            });
+        }
+        submit.kill().and_then(|()| submit.wait()).expect("the child process can be stopped");
+        (0..2).for_each(|index| cluster.kill(index));
+    }
+    let closed_at = cluster.events(0, "window_final").len();
+    [0, 1, 3].into_iter().for_each(|index| cluster.start_without_waiting(index));
+    [0, 1, 3].into_iter().for_each(|index| wait_for_epoch(&cluster, index, 3));
+    cluster.wait_for("a window", || (cluster.events(0, "window_final").len() > closed_at).then_some(()));
+}
 
 /// Starts a replica that must refuse to run, and returns its log.
 fn start_expecting_refusal(cluster: &mut ManualCluster, index: usize) -> String {

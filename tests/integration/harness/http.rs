@@ -1,10 +1,10 @@
-//! A minimal HTTP client for local test processes. It opens one connection per request and reads the whole
-//! response with a timeout.
+//! A minimal HTTP client for local test processes. It reads the whole response with a timeout, and opens one
+//! connection per request unless the test uses a [`Connection`].
 //!
 //! Invariant: a request to a dead or frozen process returns `None` and never hangs.
 
 use std::{
-    io::{Read as _, Write as _},
+    io::{BufRead as _, BufReader, Read as _, Write as _},
     net::{SocketAddr, TcpStream},
     time::Duration,
 };
@@ -45,6 +45,28 @@ pub(crate) fn post(address: SocketAddr, path: &str, body: &[u8]) -> Option<(u16,
 pub(crate) fn post_best_effort(address: SocketAddr, path: &str, body: &[u8]) {
     // Failed requests are not retried.
     let _ = send_and_receive(address, &post_request_head(path, body), body, SHORT_TIMEOUT);
+}
+
+/// A connection that is used for many requests and never opened again.
+pub(crate) struct Connection(BufReader<TcpStream>);
+
+impl Connection {
+    pub(crate) fn open(address: SocketAddr) -> Self {
+        let stream = TcpStream::connect_timeout(&address, TIMEOUT).expect("the server is running");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("the timeout is not zero");
+        Self(BufReader::new(stream))
+    }
+
+    /// Posts JSON and returns the response status, or `None` if the server has closed the connection.
+    pub(crate) fn post(&mut self, path: &str, body: &[u8]) -> Option<u16> {
+        let head = format!("{}host: localhost\r\n\r\n", post_request_head(path, body));
+        self.0.get_mut().write_all(&[head.as_bytes(), body].concat()).ok()?;
+        let head: Vec<String> =
+            (&mut self.0).lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
+        let length = head.iter().find_map(|line| line.strip_prefix("content-length: "))?.parse().ok()?;
+        self.0.read_exact(&mut vec![0; length]).ok()?;
+        head.first()?.split(' ').nth(1)?.parse().ok()
+    }
 }
 
 fn post_request_head(path: &str, body: &[u8]) -> String {

@@ -63,7 +63,8 @@ impl Drop for MockTelemetryEngine {
     }
 }
 
-fn gauge_body(waiting: i64) -> Vec<u8> {
+/// Returns an OTLP request with one point for the current time.
+pub(crate) fn gauge_body(waiting: i64) -> Vec<u8> {
     let attribute = |key: &str, value: &str| json!({"key": key, "value": {"stringValue": value}});
     let nanos = u128::from(wall_clock().as_millis()) * 1_000_000;
     let point = json!({

@@ -16,7 +16,8 @@ use crate::{
     api::{self, testing::api_with_feed},
     health,
     metrics::{self, MetricSources, Metrics},
-    running::{routes, start_monitor},
+    running::{epoch_routes, start_monitor},
+    servers::cross_epoch_routes,
     status,
 };
 use quorate_api::{listener::ListenerMetrics, testing::snapshot};
@@ -92,7 +93,7 @@ fn replica_router() -> Router {
         refused: agents.refused.clone(),
         journal: "/".into(),
     };
-    routes(endpoint, agents, &Metrics::new(), sources)
+    cross_epoch_routes(endpoint, sources.status.clone()).merge(epoch_routes(agents, &Metrics::new(), sources))
 }
 
 /// Returns every path that a router serves. Parses its `Debug` output, because axum has no API for listing
