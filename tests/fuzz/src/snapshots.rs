@@ -1,7 +1,7 @@
 //! Fuzzes control cycle snapshots, both intact and corrupted.
 //!
 //! Invariants: a cycle restored from a snapshot behaves like the cycle that produced it, and an accepted
-//! snapshot re-encodes to exactly the same bytes, unless installing it resets the analyzer.
+//! snapshot re-encodes to exactly the same bytes, unless its analyzer is outdated.
 
 use crate::{
     commands::{LogGenerator, drain_outputs, generate_and_commit_blocks, new_cycle},
@@ -64,15 +64,16 @@ pub fn fuzz_snapshot_bytes(bytes: &[u8]) {
     }
 }
 
-/// Checks that `cycle` encodes to the snapshot that it installed. An analyzer for older rules or another
-/// window length is replaced with a new one (FOLD-N7, FOLD-N9), so only the bytes before a new analyzer must
-/// match.
+/// Checks that `cycle` encodes to the snapshot that it installed. The only allowed difference is that an
+/// analyzer for older rules or another window length was replaced with a new one (FOLD-N7, FOLD-N9).
 fn check_encoding(cycle: &Cycle, installed: &[u8]) {
-    let again = cycle.snapshot();
-    let reset =
-        borsh::to_vec(&Analyzer::new(cycle.state().genesis())).expect("writing to memory does not fail");
-    match again.strip_suffix(reset.as_slice()) {
-        Some(state) => assert!(installed.starts_with(state), "a state has one encoding"),
-        None => assert_eq!(again, installed, "a snapshot has one encoding"),
+    let (again, genesis) = (cycle.snapshot(), cycle.state().genesis());
+    if again == installed {
+        return;
     }
+    let reset = borsh::to_vec(&Analyzer::new(genesis)).expect("writing to memory does not fail");
+    let state = again.strip_suffix(reset.as_slice()).expect("a snapshot has one encoding");
+    let analyzer = installed.strip_prefix(state).expect("a state has one encoding");
+    let analyzer: Analyzer = borsh::from_slice(analyzer).expect("an accepted snapshot ends with an analyzer");
+    assert!(analyzer.is_outdated(genesis), "an analyzer has one encoding");
 }
