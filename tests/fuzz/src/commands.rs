@@ -59,6 +59,18 @@ pub const START_MS: u64 = 1_000_000;
 /// The number of commands per block in a generated log.
 const COMMANDS_PER_BLOCK: usize = 4;
 
+/// The reasons that a generated plan can have.
+const PLAN_REASONS: [PlanReason; 8] = [
+    PlanReason::Threshold,
+    PlanReason::Absence,
+    PlanReason::Capacity,
+    PlanReason::Detector,
+    PlanReason::Expression,
+    PlanReason::Fallback,
+    PlanReason::Rollback,
+    PlanReason::Proposal,
+];
+
 /// Fuzzes decoding and applying one command, given as its head and body bytes.
 pub fn fuzz_commands(bytes: &[u8]) {
     let mut script = FuzzScript::new(bytes);
@@ -417,10 +429,17 @@ impl LogGenerator {
     }
 
     fn generate_plan(&self, script: &mut FuzzScript<'_>, state: &ReplicatedState) -> ControlCommand {
-        let target = CLUSTER.target(script.read_u8().into());
+        // One byte selects both the target and the reason.
+        let (choice, policy) = (usize::from(script.read_u8()), usize::from(script.read_u8()));
+        let target = CLUSTER.target(choice);
         let newest = self.newest_plans.get(target.as_str());
-        let mut plan =
-            plan(script.read_u8().into(), state.cycle().number().saturating_add(script.read_u64() % 4));
+        let mut plan = plan(policy, state.cycle().number().saturating_add(script.read_u64() % 4));
+        plan.reason = PLAN_REASONS[choice / (CLUSTER.genesis.targets.len() + 1) % PLAN_REASONS.len()];
+        if let Some(index) = state.genesis().target_index(&target) {
+            // The fold refuses a plan with other limits than its target's (FOLD-F6).
+            plan.limits = state.genesis().targets[index].kind.limits();
+            plan.preconditions.state = state.target(index).expect("every target has a state").state;
+        }
         // No honest replica signs a plan whose policy acts on another target, and a snapshot with the results of
         // such a plan is refused.
         let acts_here = |it: &&Policy| it.action.as_ref().is_some_and(|action| action.target == target);
@@ -441,6 +460,15 @@ impl LogGenerator {
         };
         plan.desired = generate_desired_state(script);
         plan.rollback = generate_desired_state(script);
+        // A rollback undoes either a policy's plan or a proposal's.
+        let is_rollback = plan.reason == PlanReason::Rollback;
+        if (plan.reason == PlanReason::Proposal || (is_rollback && policy % 2 == 1))
+            && let Some(proposal) = state.proposals().by_target().get(&plan.target).and_then(|all| all.last())
+        {
+            plan.policy = proposal.id;
+            // Honest replicas sign only the proposed change or its reversal.
+            plan.desired = if is_rollback { proposal.change.from } else { proposal.change.to };
+        }
         let signers = if script.pick(8) == 0 { script.pick(5) } else { 3 };
         ControlCommand::Certified {
             envelope: signed_envelope(PLAN_TYPE, plan.to_bytes(), CLUSTER.replicas.iter().take(signers)),

@@ -3,11 +3,16 @@
 //!
 //! Invariant: an accepted document round-trips through its canonical bytes.
 
-use crate::world::{CLUSTER, signed_envelope};
+use serde_json::json;
+
+use crate::{
+    seeds::{Seed, seed},
+    world::{CLUSTER, signed_envelope},
+};
 use quorate_api::{
     Heads, Plans,
     on_call::{HistoryPage, WindowsPage},
-    proposals::ProposalsPage,
+    proposals::{ProposalStatus, ProposalsPage, ProposerStatus, TargetOverview},
     status::StatusSnapshot,
 };
 use quorate_cycle::EpochEndProof;
@@ -22,8 +27,11 @@ use quorate_documents::{
     state_report::{STATE_REPORT_TYPE, VerifiedStateReport},
 };
 use quorate_execute::agent::AgentState;
-use quorate_knowledge::operator_request::{OPERATOR_REQUEST_TYPE, VerifiedOperatorRequest};
-use quorate_types::{Envelope, Epoch, PublicKey, Signature, from_strict_json};
+use quorate_knowledge::{
+    fold::{ProposerRecord, ReplicatedState, build_roster},
+    operator_request::{OPERATOR_REQUEST_TYPE, VerifiedOperatorRequest},
+};
+use quorate_types::{Digest, Envelope, Epoch, PublicKey, Signature, from_strict_json};
 
 /// Parses the input as an envelope, and as each type of enveloped document.
 pub fn fuzz_envelopes(bytes: &[u8]) {
@@ -48,8 +56,8 @@ pub fn fuzz_envelopes(bytes: &[u8]) {
 /// Signs an arbitrary body with all required keys and verifies it. The first byte selects the document type.
 pub fn fuzz_documents(bytes: &[u8]) {
     let Some((kind, body)) = bytes.split_first() else { return };
-    let (committee, cluster) = (CLUSTER.committee(), CLUSTER.committee().cluster());
-    match kind % 9 {
+    let cluster = CLUSTER.committee().cluster();
+    match kind % 7 {
         0 => check_certified_round_trip::<Plan>(body, Plan::to_bytes),
         1 => check_certified_round_trip::<Head>(body, Head::to_bytes),
         2 => {
@@ -64,20 +72,7 @@ pub fn fuzz_documents(bytes: &[u8]) {
                 assert_eq!(claimed_target(&envelope).as_ref(), Ok(&receipt.receipt().target));
             }
         }
-        3 => {
-            let envelope = signed_envelope(OPERATOR_REQUEST_TYPE, body.to_vec(), [&CLUSTER.operators[0]]);
-            let verify = |bytes: &[u8]| {
-                VerifiedOperatorRequest::verify(bytes, CLUSTER.root.operators(), cluster, committee.epoch())
-            };
-            if let Ok(request) = verify(&envelope) {
-                let again = request.request().sign(&CLUSTER.operators[0]).to_json();
-                assert_eq!(
-                    verify(&again).map(|again| again.request().clone()).as_ref(),
-                    Ok(request.request())
-                );
-                assert!(!request.request().request.to_string().is_empty());
-            }
-        }
+        3 => check_certified_round_trip::<Advice>(body, Advice::to_bytes),
         5 => check_next_root(body),
         6 => {
             let (agent, key) = (&CLUSTER.agents[0], CLUSTER.agents[0].public());
@@ -87,11 +82,6 @@ pub fn fuzz_documents(bytes: &[u8]) {
                 let again = verify(&verified.report().sign(agent).to_json());
                 assert_eq!(again.expect("a state report round-trips").report(), verified.report());
             }
-        }
-        7 => check_certified_round_trip::<Advice>(body, Advice::to_bytes),
-        8 => {
-            drop(EpochEndProof::decode_next_root_chunk(body));
-            drop(borsh::from_slice::<EpochEndProof>(body).map(|proof| proof.verify(&CLUSTER.root)));
         }
         _ => {
             let envelope = signed_envelope(ROOT_TYPE, body.to_vec(), &CLUSTER.owners);
@@ -105,6 +95,31 @@ pub fn fuzz_documents(bytes: &[u8]) {
             }
         }
     }
+}
+
+/// Signs an arbitrary body with an operator's key and verifies it as a request. Unlike other documents, a
+/// request can hold borsh-encoded policies and targets, so it needs a higher memory limit.
+pub fn fuzz_operator_requests(body: &[u8]) {
+    let (committee, key) = (CLUSTER.committee(), &CLUSTER.operators[0]);
+    let verify = |bytes: &[u8]| {
+        VerifiedOperatorRequest::verify(
+            bytes,
+            CLUSTER.root.operators(),
+            committee.cluster(),
+            committee.epoch(),
+        )
+    };
+    if let Ok(request) = verify(&signed_envelope(OPERATOR_REQUEST_TYPE, body.to_vec(), [key])) {
+        let again = request.request().sign(key).to_json();
+        assert_eq!(verify(&again).map(|again| again.request().clone()).as_ref(), Ok(request.request()));
+        assert!(!request.request().request.to_string().is_empty());
+    }
+}
+
+/// Decodes the input as the proof of an epoch's end, and as the snapshot chunk that holds the next root.
+pub fn fuzz_epoch_ends(bytes: &[u8]) {
+    drop(EpochEndProof::decode_next_root_chunk(bytes));
+    drop(borsh::from_slice::<EpochEndProof>(bytes).map(|proof| proof.verify(&CLUSTER.root)));
 }
 
 /// Verifies a root as the successor of the first root, as a pinned root and as a recovery root.
@@ -161,5 +176,67 @@ pub fn fuzz_responses(bytes: &[u8]) {
     {
         // Either result is fine, as long as verification does not panic.
         let _ = key.verify(message, &Signature::from_bytes(*signature));
+    }
+}
+
+/// Returns a roster, a page of the proposals in `state`, a page of history and a page of windows.
+pub(crate) fn response_seeds(state: &ReplicatedState) -> Vec<Seed> {
+    let pool = &state.genesis().targets[1];
+    let proposer = ProposerStatus { shadow: false, record: ProposerRecord::default() };
+    let statuses = state.proposals().iter().map(|it| ProposalStatus { proposal: it.clone(), delay: None });
+    let proposals = ProposalsPage {
+        proposals: statuses.collect(),
+        proposers: [("assistant".to_owned(), proposer)].into(),
+        next: Some(pool.id.clone()),
+        target: Some(TargetOverview {
+            target: pool.id.clone(),
+            state: pool.kind.initial_state(),
+            limits: pool.kind.limits(),
+            blocked_by: vec!["stopped by ana".to_owned()],
+        }),
+    };
+    let entry = json!({"height": 7, "ordinal": 1, "time_ms": 1_000, "kind": "plan", "who": "backlog",
+        "what": "8 -> 12 slots", "why": "queue is 30", "targets": ["pool"], "policies": ["backlog"],
+        "plan": 3, "digest": Digest::of(b"plan"), "outcome": "applied",
+        "states": [{"kind": "slots", "slots": 8}, {"kind": "slots", "slots": 12}]});
+    let history = json!({"entries": [entry], "next": "7.1", "missing": ["receipts"]});
+    let window = json!({"start_ms": 10_000, "index": 1, "missed": ["other"], "has_unknown": false,
+        "values": [[1, "last", "30", "29.5", null]]});
+    let series = json!({"source": "engine", "name": "queue", "attributes": {"shard": 3},
+        "resource": {"service.name": "engine"}});
+    let windows = json!({"windows": [window], "series": {"1": series}, "next": 20_000, "oldest_ms": 10_000,
+        "newest_ms": 20_000});
+    vec![
+        seed("answers", "roster", build_roster(0, state.genesis(), state.operator_state()).to_bytes()),
+        seed("answers", "proposals", serde_json::to_vec(&proposals).expect("a page is valid JSON")),
+        seed("answers", "history", history.to_string()),
+        seed("answers", "windows", windows.to_string()),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        Advice, CLUSTER, Certified, EpochEndProof, HistoryPage, ProposalsPage, Roster, VerifiedRoot,
+        WindowsPage, signed_envelope,
+    };
+    use crate::seeds::{all_seeds, find_seed};
+    use quorate_documents::advice::ADVICE_TYPE;
+    use serde_json::from_slice;
+
+    /// Mutations of a rejected seed test little more than the rejection.
+    #[test]
+    fn the_document_and_response_seeds_are_accepted() {
+        let seeds = all_seeds();
+        let advice = find_seed(&seeds, "documents", "advice")[1..].to_vec();
+        let advice = signed_envelope(ADVICE_TYPE, advice, &CLUSTER.replicas);
+        Certified::<Advice>::verify(&advice, CLUSTER.committee()).unwrap();
+        let next = EpochEndProof::decode_next_root_chunk(find_seed(&seeds, "epoch_ends", "next-root-chunk"));
+        VerifiedRoot::verify_successor(CLUSTER.root.as_predecessor(), &next.unwrap()).unwrap();
+        let response = |name| find_seed(&seeds, "answers", name);
+        assert!(!from_slice::<Roster>(response("roster")).unwrap().targets.is_empty());
+        assert!(!from_slice::<ProposalsPage>(response("proposals")).unwrap().proposals.is_empty());
+        assert!(!from_slice::<HistoryPage>(response("history")).unwrap().entries.is_empty());
+        assert!(!from_slice::<WindowsPage>(response("windows")).unwrap().windows.is_empty());
     }
 }

@@ -9,11 +9,13 @@ const PROTOCOL: u8 = Protocol::HotStuff2.number();
 
 use crate::{
     script::FuzzScript,
+    seeds::{Seed, seed},
     world::{CLUSTER, REPLICA_COUNT, replica_index, signed_envelope},
 };
 use quorate_knowledge::{
-    conduct::{CASE_TYPE, VerifiedCase},
+    conduct::{CASE_TYPE, CaseError, VerifiedCase},
     evidence::VerifiedEvidence,
+    log::command::{ControlCommand, SharedBody},
 };
 use quorate_plan::EvidenceBundle;
 use quorate_types::{
@@ -31,10 +33,7 @@ pub fn fuzz_evidence(bytes: &[u8]) {
     );
     let read = match script.pick(5) {
         3 => return check_bundle(script.take_rest()),
-        4 => {
-            let envelope = signed_envelope(CASE_TYPE, script.take_rest().to_vec(), &CLUSTER.replicas[..2]);
-            return drop(VerifiedCase::verify(&envelope, CLUSTER.committee()));
-        }
+        4 => return drop(sign_and_verify_case(script.take_rest())),
         0 => VerifiedEvidence::from_json(script.take_rest(), CLUSTER.committee()).ok(),
         1 => borsh::from_slice(script.take_rest()).ok().and_then(try_verify),
         _ => try_verify(generate_signed_evidence(&mut script)),
@@ -43,6 +42,11 @@ pub fn fuzz_evidence(bytes: &[u8]) {
         let again = VerifiedEvidence::from_json(&read.to_json(), CLUSTER.committee());
         assert_eq!(again.as_ref(), Ok(&read), "evidence round-trips");
     }
+}
+
+fn sign_and_verify_case(body: &[u8]) -> Result<VerifiedCase, CaseError> {
+    let envelope = signed_envelope(CASE_TYPE, body.to_vec(), &CLUSTER.replicas[..2]);
+    VerifiedCase::verify(&envelope, CLUSTER.committee())
 }
 
 /// Decodes an evidence bundle and plans from it, as `quorate plan replay` does.
@@ -106,4 +110,31 @@ fn sign(key: &SecretKey, kind: StatementKind, protocol: u8, body: &[u8]) -> Sign
     let bytes = statement_bytes(kind, &CLUSTER.committee().domain(protocol), body);
     let signature = key.sign(&bytes);
     SignedStatement { bytes, signature }
+}
+
+/// Returns the body of a case about a replica with a proven double vote.
+pub(crate) fn seeds() -> Vec<Seed> {
+    let (mut state, proven) = (CLUSTER.initial_state(), ControlCommand::Evidence(double_vote(1, 1)).encode());
+    drop(state.apply(&proven.head, &SharedBody::new(&proven.body)));
+    let conduct = state.conduct().expect("the newest rules track conduct");
+    let case = conduct.build_conduct_case(
+        replica_index(1),
+        CLUSTER.committee(),
+        CLUSTER.root.operators(),
+        state.evidence(),
+    );
+    let body = serde_json::to_vec(&case.expect("the replica is a member")).expect("a case is valid JSON");
+    vec![seed("evidence", "case", [&[4], &*body].concat())]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{seeds, sign_and_verify_case};
+    use crate::seeds::find_seed;
+
+    #[test]
+    fn the_case_seed_verifies_and_holds_a_proof() {
+        let verified = sign_and_verify_case(&find_seed(&seeds(), "evidence", "case")[1..]).unwrap();
+        assert_eq!(verified.case().proofs.len(), 1);
+    }
 }

@@ -15,7 +15,7 @@ use crate::{
     world::{CLUSTER, replica_index},
 };
 use quorate_consensus::{
-    Config, ConsensusHistory, ConsensusRecord, CoreRecovery, HistoryOpenError, ViewTimeouts,
+    Config, ConsensusHistory, ConsensusRecord, Core, CoreRecovery, HistoryOpenError, ViewTimeouts,
     journal::{Journal, JournalConfig, JournalIdentity},
 };
 use quorate_cycle::SigningRecord;
@@ -31,15 +31,8 @@ const MAX_ENTRIES: usize = 32;
 /// recovery.
 pub fn fuzz_records(bytes: &[u8]) {
     let mut script = FuzzScript::new(bytes);
-    let config = Config {
-        committee: Arc::new(CLUSTER.committee().clone()),
-        me: replica_index(0),
-        key: CLUSTER.replicas[0].clone(),
-        times: ViewTimeouts::default(),
-        checkpoint_interval: CLUSTER.genesis.parameters.checkpoint_interval,
-    };
-    drop(open_history(bytes, config.clone()));
-    let mut recovery = CoreRecovery::new(config);
+    drop(open_history(bytes));
+    let mut recovery = CoreRecovery::new(core_config());
     while !script.is_exhausted() {
         let entry = script.read_bytes();
         if let Ok(seal) = borsh::from_slice::<SigningRecord>(entry) {
@@ -65,16 +58,26 @@ pub fn fuzz_records(bytes: &[u8]) {
 
 /// Appends length-prefixed entries, each of which starts with its kind, and opens the journal as a replica's
 /// history. Only this path reads checkpoint records.
-fn open_history(bytes: &[u8], config: Config) -> Result<(), HistoryOpenError> {
+fn open_history(bytes: &[u8]) -> Result<Core, HistoryOpenError> {
     let (mut script, files) = (FuzzScript::new(bytes), InMemoryFiles::default());
     let (mut journal, _) = Journal::open(files.clone(), journal_config(), |_| {})?;
     for (kind, payload) in std::iter::from_fn(|| script.read_bytes().split_first()).take(MAX_ENTRIES) {
         let _ = journal.append(*kind, payload).expect("writing to memory does not fail");
     }
     journal.sync().expect("syncing an in-memory file does not fail");
-    let (_, mut core, _) = ConsensusHistory::open(files, journal_config(), config)?;
+    let (_, mut core, _) = ConsensusHistory::open(files, journal_config(), core_config())?;
     while core.poll_output().is_some() {}
-    Ok(())
+    Ok(core)
+}
+
+fn core_config() -> Config {
+    Config {
+        committee: Arc::new(CLUSTER.committee().clone()),
+        me: replica_index(0),
+        key: CLUSTER.replicas[0].clone(),
+        times: ViewTimeouts::default(),
+        checkpoint_interval: CLUSTER.genesis.parameters.checkpoint_interval,
+    }
 }
 
 fn journal_config() -> JournalConfig {
@@ -178,10 +181,12 @@ impl Disk for InMemoryFiles {
     }
 
     fn create(&mut self, name: &str) -> Result<(), DiskError> {
-        match self.0.borrow_mut().insert(name.to_owned(), Vec::new()) {
-            None => Ok(()),
-            Some(_) => Err(not_found_error(name)),
+        let mut files = self.0.borrow_mut();
+        if files.contains_key(name) {
+            return Err(DiskError::Io { name: name.to_owned(), error: "the file exists".to_owned() });
         }
+        files.insert(name.to_owned(), Vec::new());
+        Ok(())
     }
 
     fn append(&mut self, name: &str, bytes: &[u8]) -> Result<(), DiskError> {
@@ -219,5 +224,18 @@ impl Disk for InMemoryFiles {
 
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
         self.0.borrow_mut().remove(name).map(drop).ok_or_else(|| not_found_error(name))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::open_history;
+    use crate::seeds::{all_seeds, find_seed};
+    use quorate_types::Height;
+
+    #[test]
+    fn the_checkpoint_seed_opens_at_its_checkpoint() {
+        let core = open_history(find_seed(&all_seeds(), "records", "checkpoint")).unwrap();
+        assert!(core.committed_height() > Height::ZERO);
     }
 }

@@ -68,6 +68,18 @@ pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget {
         name: "documents",
         run: documents::fuzz_documents,
+        base_bytes: 64 * KIB,
+        bytes_per_byte: 128,
+    },
+    FuzzTarget {
+        name: "operator_requests",
+        run: documents::fuzz_operator_requests,
+        base_bytes: 2 * MIB,
+        bytes_per_byte: 128,
+    },
+    FuzzTarget {
+        name: "epoch_ends",
+        run: documents::fuzz_epoch_ends,
         base_bytes: 2 * MIB,
         bytes_per_byte: 128,
     },

@@ -11,14 +11,15 @@ use bytes::BytesMut;
 
 use crate::{
     script::FuzzScript,
+    seeds::{Seed, encode_borsh, seed},
     world::{CLUSTER, REPLICA_COUNT, replica_index},
 };
 use quorate_consensus::{
     Block, BlockId, BlockRequest, BlockResponse, CatchUpRequest, Checkpoint, CheckpointCertificate,
     CheckpointVote, ChunkRequest, ChunkResponse, Command, Config, ConsensusRecord, Core, CoreRecovery,
-    HighestCertificates, Input, Message, Output, Payload, PbftMessage, Proposal, PrunedResponse,
-    QuorumCertificate, SignedTimeoutView, StableCheckpoint, StateSnapshot, Timeout, TimeoutCertificate,
-    ViewTimeouts, Vote,
+    HighestCertificates, Input, Message, NewView, Output, Payload, PbftMessage, Proposal, PrunedResponse,
+    QuorumCertificate, SignedTimeoutView, StableCheckpoint, StateSnapshot, Suspicion, SuspicionCertificate,
+    Timeout, TimeoutCertificate, ViewChange, ViewTimeouts, Vote,
     batches::BatchTracker,
     certify::{CertificationEvent, Endorsement, EndorsementCollector, EndorsementSubject, SubjectKind},
 };
@@ -44,7 +45,7 @@ pub fn fuzz_frames(bytes: &[u8]) {
     crate::grpc::check_framing(bytes);
 }
 
-/// Decodes the input as the payload of one data frame, and delivers it to a HotStuff and a PBFT replica.
+/// Decodes the input as the payload of one data frame, and delivers it to HotStuff and PBFT replicas.
 pub fn fuzz_messages(bytes: &[u8]) {
     let decoded = borsh::from_slice::<task::PeerPayload>(bytes);
     let commands = if let Ok(task::PeerPayload::Consensus(Message::Commands(commands))) = &decoded {
@@ -67,9 +68,10 @@ pub fn fuzz_messages(bytes: &[u8]) {
     match frame {
         task::PeerPayload::Consensus(message) => {
             verify(message.clone(), committee);
-            for protocol in [Protocol::default(), Protocol::Pbft] {
-                let committee = Arc::new(committee.clone().with_protocol(protocol));
-                let mut core = CoreRecovery::new(Config { committee, ..config(0) }).finish();
+            // A PBFT replica rejects suspicion messages unread unless they are enabled.
+            let mut with_suspicions = new_pbft_core();
+            with_suspicions.enable_suspicions();
+            for mut core in [CoreRecovery::new(config(0)).finish(), new_pbft_core(), with_suspicions] {
                 deliver(&mut core, Millis::ZERO, replica_index(1), message.clone(), &mut Vec::new());
             }
         }
@@ -140,6 +142,11 @@ fn config(me: usize) -> Config {
         times: ViewTimeouts::default(),
         checkpoint_interval: 2,
     }
+}
+
+fn new_pbft_core() -> Core {
+    let committee = Arc::new(CLUSTER.committee().clone().with_protocol(Protocol::Pbft));
+    CoreRecovery::new(Config { committee, ..config(0) }).finish()
 }
 
 fn deliver(
@@ -521,4 +528,57 @@ fn generate_subject(script: &mut FuzzScript<'_>) -> EndorsementSubject {
 #[must_use]
 pub fn endorsement(subject: EndorsementSubject, body: &[u8], from: usize, key: &SecretKey) -> Endorsement {
     Endorsement::sign(subject, PLAN_TYPE, body, CLUSTER.committee(), (replica_index(from), key))
+}
+
+/// Returns the kinds of PBFT message that the recorded run of four honest replicas lacks, as replica 1
+/// would send them.
+pub(crate) fn pbft_seeds() -> Vec<Seed> {
+    let committee = CLUSTER.committee().clone().with_protocol(Protocol::Pbft);
+    // Replica 1 is the primary of this view.
+    let (view, genesis) = (View::new(5), QuorumCertificate::genesis(&committee));
+    let block = Arc::new(Block::new(view, replica_index(1), genesis.clone(), Payload::new(command_batch())));
+    let peers =
+        ByzantinePeers { committee, blocks: Vec::new(), certificates: Vec::new(), timeouts: Vec::new() };
+    let quorum = [1, 2, 3].map(replica_index);
+    let changes = Vec::from(quorum.map(|sender| {
+        let body = (view, Digest::of_value(&(&genesis, None::<()>)));
+        let signature = peers.sign(sender, StatementKind::ViewChange, &body);
+        ViewChange { view, decided: genesis.clone(), prepared: None, sender, signature }
+    }));
+    let signature = peers.sign(quorum[0], StatementKind::NewView, &(view, Digest::of_value(&changes)));
+    let suspicion = encode_borsh(&(b"quorate/suspicion/1\0", peers.committee.consensus_domain(), view));
+    let suspicions = quorum.map(|signer| (signer, CLUSTER.replicas[signer.as_usize()].sign(&suspicion)));
+    let messages = [
+        ("pbft-new-view", PbftMessage::NewView(NewView { view, changes, signature })),
+        ("pbft-wanted", PbftMessage::Wanted(block.id())),
+        ("pbft-block", PbftMessage::Block(block)),
+        ("pbft-suspicion", PbftMessage::Suspicion(Suspicion { view, signature: suspicions[0].1 })),
+        (
+            "pbft-suspected",
+            PbftMessage::Suspected(SuspicionCertificate { view, signatures: suspicions.into() }),
+        ),
+    ];
+    let encode = |message| encode_borsh(&task::PeerPayload::Consensus(Message::Pbft(message)));
+    messages.map(|(name, message)| seed("messages", name, encode(message))).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Input, Millis, new_pbft_core, pbft_seeds, replica_index, task};
+    use quorate_consensus::InputRejection;
+
+    #[test]
+    fn the_pbft_seeds_decode_and_have_valid_signatures() {
+        for (_, name, bytes) in pbft_seeds() {
+            let Ok(task::PeerPayload::Consensus(message)) = borsh::from_slice(&bytes) else {
+                panic!("{name} does not decode");
+            };
+            let mut core = new_pbft_core();
+            core.enable_suspicions();
+            let result = core.handle(Millis::ZERO, Input::Message { from: replica_index(1), message });
+            // A new replica has not requested any block.
+            let expected = if name == "pbft-block" { Err(InputRejection::Unsolicited) } else { Ok(()) };
+            assert_eq!(result, expected, "{name}");
+        }
+    }
 }

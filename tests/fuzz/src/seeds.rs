@@ -31,6 +31,7 @@ use quorate_consensus_io::{
 };
 use quorate_cycle::{EpochEndProof, SigningRecord};
 use quorate_documents::{
+    advice::Advice,
     head::HEAD_TYPE,
     observation::ClockReading,
     plan::{DesiredState, PLAN_TYPE},
@@ -67,10 +68,13 @@ pub fn all_seeds() -> Vec<Seed> {
         file_seeds(),
         script_seeds(),
         governance_seeds(),
+        plan_seeds(),
         crate::api::seeds(),
         crate::backtest::seeds(),
         crate::credentials::seeds(),
+        crate::evidence::seeds(),
         crate::lineage::seeds(),
+        crate::messages::pbft_seeds(),
         crate::relay::seeds(),
     ];
     parts.into_iter().flatten().collect()
@@ -80,7 +84,14 @@ pub(crate) fn seed(target: &'static str, name: impl Into<String>, bytes: impl In
     (target, name.into(), bytes.into())
 }
 
-fn encode_borsh(value: &impl borsh::BorshSerialize) -> Vec<u8> {
+/// Returns the bytes of the seed with this target and name.
+#[cfg(test)]
+pub(crate) fn find_seed<'a>(seeds: &'a [Seed], target: &str, name: &str) -> &'a [u8] {
+    let found = seeds.iter().find(|seed| seed.0 == target && seed.1 == name);
+    &found.expect("the seed exists").2
+}
+
+pub(crate) fn encode_borsh(value: &impl borsh::BorshSerialize) -> Vec<u8> {
     borsh::to_vec(value).expect("writing to memory does not fail")
 }
 
@@ -330,7 +341,8 @@ fn document_seeds() -> Vec<Seed> {
         seed("documents", "plan", body(0, plan.to_bytes())),
         seed("documents", "head", body(1, head.to_bytes())),
         seed("documents", "receipt", body(2, body_of(&receipt))),
-        seed("documents", "stop", body(3, body_of(&stop))),
+        seed("documents", "advice", body(3, Advice::new(plan.clone()).to_bytes())),
+        seed("operator_requests", "stop", body_of(&stop)),
         seed("documents", "root", body(4, CLUSTER.root.root().to_bytes())),
         seed("evidence", "document", [&[0], proven.to_json().as_slice()].concat()),
         seed("evidence", "encoded", [&[1], encode_borsh(proven.evidence()).as_slice()].concat()),
@@ -588,6 +600,36 @@ fn script_seeds() -> Vec<Seed> {
     ]
 }
 
+/// Returns scripts that log plans for each target and for various reasons.
+fn plan_seeds() -> Vec<Seed> {
+    let begin: &[u8] = &[5, 1, 1, 1, 1];
+    // A window in which `queue` is 10, so that no policy acts.
+    let window: &[u8] = &[6, 1, 0, 0, 0, 9, 3, 3, 10, 0, 0];
+    // A target's first plan. `reason` is an index into `PLAN_REASONS`, and `states` selects the desired state
+    // and the rollback.
+    let plan = |target: u8, reason: u8, states: &[u8]| {
+        [&[9, target + 5 * reason, 0, 0, 1, 5, 0], states, &[1]].concat()
+    };
+    let approve = |operator: u8| [12, 0, 0, 0, 7, 1, 1, operator];
+    let (raise, receipt): (&[u8], &[u8]) = (&[0, 12, 0, 8], &[11, 1, 4, 0]);
+    // The pool's second plan, one cycle later, which goes back to 8 slots.
+    let rollback: &[u8] = &[9, 31, 0, 1, 1, 1, 5, 0, 0, 8, 0, 12, 1];
+    // The proposer asks for 12 slots for 60 s, and an operator approves.
+    let proposed: &[u8] = &[16, 1, 0, 0, 12, 1, 60, 0, 0b1_0000, 16, 1, 1, 0b1];
+    let scripts = [
+        ("approved-plan", [&*plan(0, 0, &[1, 2]), &approve(0), &approve(1)].concat()),
+        ("capacity-plan", plan(3, 2, &[0, 9, 0, 5])),
+        ("fallback-plan", plan(2, 5, &[7, 0, 9, 7, 0, 0])),
+        ("rollback-plan", [&*plan(1, 0, raise), receipt, rollback].concat()),
+        ("proposal-plan", [proposed, &plan(1, 7, raise), receipt].concat()),
+    ];
+    let for_both_targets = |(name, script): (&str, Vec<u8>)| {
+        let script = [begin, window, &script, window].concat();
+        [seed("snapshots", name, [&[23], &*script].concat()), seed("fold", name, script)]
+    };
+    scripts.into_iter().flat_map(for_both_targets).collect()
+}
+
 /// Returns the body of an agent's report that the pool has changed.
 pub(crate) fn example_state_report() -> Vec<u8> {
     let found = TargetReadResult::State(DesiredState::Slots { slots: 9 });
@@ -614,11 +656,13 @@ fn governance_seeds() -> Vec<Seed> {
         ("next-root", [&[19, 0], window].concat()),
     ];
     let next_root = CLUSTER.next_root().to_bytes();
+    let chunk = EpochEndProof::encode_next_root_chunk(CLUSTER.sign_next_root(next_root.clone()));
     let lost = EpochEndProof::Lost { next: CLUSTER.sign_next_root(next_root.clone()) };
     let mut seeds = vec![
         seed("documents", "next-root", [&[5], &*next_root].concat()),
         seed("documents", "state-report", [&[6], &*example_state_report()].concat()),
-        seed("documents", "epoch-end", [&[8], &*encode_borsh(&lost)].concat()),
+        seed("epoch_ends", "lost", encode_borsh(&lost)),
+        seed("epoch_ends", "next-root-chunk", chunk),
     ];
     for (name, action) in example_actions() {
         let json = serde_json::to_vec(&action).expect("an action is valid JSON");
@@ -632,7 +676,7 @@ fn governance_seeds() -> Vec<Seed> {
         scripts.push((name, [&[15], &*length_prefixed(&json), &[signers], window].concat()));
         let envelope = signed_request(action, 1, UnixMillis::new(START_MS), &CLUSTER.operators[0]);
         let envelope = Envelope::from_json(&envelope).expect("the envelope is valid");
-        seeds.push(seed("documents", name, [&[3], envelope.unverified_body()].concat()));
+        seeds.push(seed("operator_requests", name, envelope.unverified_body()));
     }
     let mut all = begin.to_vec();
     for (name, script) in scripts {
@@ -649,6 +693,7 @@ fn governance_seeds() -> Vec<Seed> {
         &mut cycle,
         usize::MAX,
     ));
+    seeds.extend(crate::documents::response_seeds(cycle.state()));
     seeds.push(seed("snapshot_bytes", "governed", cycle.snapshot()));
     seeds.push(seed("snapshots", "governed", [&[23], &*all].concat()));
     seeds

@@ -181,25 +181,55 @@ pub(crate) fn example_actions() -> Vec<(&'static str, OperatorAction)> {
 #[cfg(test)]
 mod tests {
     use super::{CLUSTER, FuzzScript, LogGenerator};
-    use crate::seeds::all_seeds;
-    use quorate_knowledge::log::{change::FoldChange, command::SharedBody};
+    use crate::seeds::{Seed, all_seeds, find_seed};
+    use quorate_documents::plan::PlanReason;
+    use quorate_knowledge::{
+        fold::ReplicatedState,
+        log::{change::FoldChange, command::SharedBody},
+    };
+
+    /// Runs a seed of the `fold` target, and returns the final state and all changes.
+    fn run_seed(seeds: &[Seed], seed: &str) -> (ReplicatedState, Vec<FoldChange>) {
+        let mut script = FuzzScript::new(find_seed(seeds, "fold", seed));
+        let (mut log, mut state, mut changes) = (LogGenerator::new(), CLUSTER.initial_state(), Vec::new());
+        while !script.is_exhausted() {
+            for command in log.generate_commands(&mut script, &state) {
+                let applied = state.apply(&command.head, &SharedBody::new(&command.body));
+                applied.changes.iter().for_each(|change| log.record_change(change));
+                changes.extend(applied.changes);
+            }
+        }
+        (state, changes)
+    }
+
+    #[test]
+    fn the_fold_seeds_log_plans_for_every_target_and_collect_approvals() {
+        let seeds = all_seeds();
+        for (seed, target, reason) in [
+            ("approved-plan", "dag", PlanReason::Threshold),
+            ("capacity-plan", "workers", PlanReason::Capacity),
+            ("fallback-plan", "tasks", PlanReason::Fallback),
+            ("rollback-plan", "pool", PlanReason::Rollback),
+            ("proposal-plan", "pool", PlanReason::Proposal),
+        ] {
+            let (_, changes) = run_seed(&seeds, seed);
+            let is_wanted = |change: &FoldChange| {
+                let FoldChange::PlanLogged(plan) = change else { return false };
+                (plan.document().target.as_str(), plan.document().reason) == (target, reason)
+            };
+            assert!(changes.iter().any(is_wanted), "{seed}: {changes:?}");
+        }
+        let (state, changes) = run_seed(&seeds, "approved-plan");
+        let approvals = state.operator_state().target(0).and_then(|dag| dag.plan_approvals());
+        assert_eq!(approvals.map(|approvals| approvals.approver_keys().count()), Some(2), "{changes:?}");
+    }
 
     /// A script that is off by one byte still runs, but no longer reaches the state that it was written for.
     #[test]
     fn the_fold_seeds_reach_the_changes_that_they_are_written_for() {
         let seeds = all_seeds();
         let reaches = |seed: &str, is_wanted: fn(&FoldChange) -> bool| {
-            let found = seeds.iter().find(|(target, name, _)| *target == "fold" && name == seed);
-            let mut script = FuzzScript::new(&found.expect("the seed exists").2);
-            let (mut log, mut state, mut changes) =
-                (LogGenerator::new(), CLUSTER.initial_state(), Vec::new());
-            while !script.is_exhausted() {
-                for command in log.generate_commands(&mut script, &state) {
-                    let applied = state.apply(&command.head, &SharedBody::new(&command.body));
-                    applied.changes.iter().for_each(|change| log.record_change(change));
-                    changes.extend(applied.changes);
-                }
-            }
+            let (_, changes) = run_seed(&seeds, seed);
             assert!(changes.iter().any(is_wanted), "{seed}: {changes:?}");
         };
         reaches("busy", |change| matches!(change, FoldChange::ReceiptLogged { .. }));
