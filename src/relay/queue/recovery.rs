@@ -234,6 +234,10 @@ impl RecoveredQueueState {
 
     fn apply_record(&mut self, record: &QueueRecord<'_>, offset: u64, segment: &mut Segment) {
         let sequence = record.head.sequence;
+        if self.has_sequence && sequence > self.next {
+            // The missing records may have included the note that names the client of the next bodies.
+            segment.current_client = QueueClient::default();
+        }
         self.advance_to(sequence);
         match record.head.kind {
             RecordKind::Body => {
