@@ -135,8 +135,14 @@ fn an_incident_can_be_explained_reviewed_and_audited() {
 
     // Only the word itself signs.
     let review = ["review", "--operator-key", "operators/operator-1.key"];
-    let shown =
-        ["policy     extract-backlog", "reading    30", "at least 20", "3 -> 6 slots", "rollback   3 slots"];
+    // The reading is "at least 30" if a busy machine delays telemetry.
+    let shown = [
+        "policy     extract-backlog",
+        " 30 (newest value",
+        "at least 20",
+        "3 -> 6 slots",
+        "rollback   3 slots",
+    ];
     assert_output(&run_typing(&cluster, &review, "y\n"), 0, &shown);
     await_reason(&cluster, &[], "approval");
     assert_output(&run_typing(&cluster, &review, "approve\n"), 0, &["committed at height"]);

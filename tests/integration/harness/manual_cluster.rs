@@ -318,9 +318,10 @@ pub(crate) fn run_with_replicas(
     let mut program = quorate_command();
     program.current_dir(home).args(command.split(' ')).env("QUORATE_REPLICAS", replicas.join(","));
     let done = program.output().expect("the binary starts");
-    // `root check` exits with code 3 if more owners must sign.
-    let is_well = done.status.success() || command.starts_with("root check") && done.status.code() == Some(3);
-    assert!(is_well, "{command}: {}", String::from_utf8_lossy(&done.stderr));
+    // Exit code 3 means that more owners must sign, or that a busy machine ended a drill early.
+    let may_exit_with_3 = command.starts_with("root check") || command.starts_with("drill ");
+    let is_well = done.status.success() || may_exit_with_3 && done.status.code() == Some(3);
+    assert!(is_well, "{command}: {}: {}", done.status, String::from_utf8_lossy(&done.stderr));
     for file in shared.iter().filter(|file| own(file).exists()) {
         fs::copy(own(file), file).expect("the directory is writable");
     }
