@@ -562,7 +562,7 @@ impl StatusSnapshot {
             sources: Vec::new(),
             not_ready: vec![NotReady {
                 reason: NotReadyReason::Starting,
-                detail: "reading the journal".to_owned(),
+                detail: "reading the journal, or entering the next epoch".to_owned(),
             }],
             alarms: Vec::new(),
             recovery_alarm: None,

@@ -203,6 +203,7 @@ impl ControlTask {
             Some(SigningRecord::Report { window, .. }) => {
                 self.windows.schedule_after_window(*window, parameters);
             }
+            None if previous_feed.is_some() => self.windows.resume_with_open_windows(parameters, now),
             Some(
                 SigningRecord::Endorsed { .. } | SigningRecord::Forgotten(_) | SigningRecord::Conduct { .. },
             )

@@ -452,3 +452,21 @@ fn after_an_epochs_last_block_a_window_stays_open_until_its_deadline_or_the_moni
     let open_for = delay_at_epoch_end(&parameters).plus(parameters.grace).plus(parameters.window);
     assert!(open_for < parameters.window.times(MAX_OPEN_WINDOWS));
 }
+
+#[tokio::test]
+async fn a_window_in_its_grace_period_is_reported_in_the_next_epoch() {
+    const STARTED_AT: UnixMillis = UnixMillis::new(1_000_000_000);
+    let Genesis { rules, parameters, .. } = genesis();
+    let monitor = Monitor::new(MonitorParameters::from_cluster_parameters(rules, &parameters), STARTED_AT);
+    let (monitor, _) = task::spawn(monitor, || STARTED_AT);
+    let ended_at = STARTED_AT.plus(parameters.window);
+    let mut windows = WindowCloser::new(monitor, parameters, ended_at);
+    windows.resume_with_open_windows(parameters, ended_at);
+    windows.close_due_windows(ended_at.plus(parameters.grace)).await;
+    let mut reported = Vec::new();
+    while windows.is_closing() {
+        let (window, closed) = windows.next_closed_window().await;
+        reported.extend(closed.map(|_| window.end_time(parameters.window)));
+    }
+    assert_eq!(reported, [ended_at]);
+}

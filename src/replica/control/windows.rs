@@ -47,6 +47,13 @@ impl WindowCloser {
         self.reporting = ReportSchedule::resume_after(newest, parameters, now);
     }
 
+    /// Resumes with the oldest window whose deadline has not passed, because the monitor of the previous epoch
+    /// may still hold it. The monitor skips those that it has closed.
+    pub(super) fn resume_with_open_windows(&mut self, parameters: Parameters, now: UnixMillis) {
+        let expired = now.minus(parameters.deadline).minus(parameters.window);
+        self.schedule_after_window(WindowIndex::from_time(expired, parameters.window), parameters);
+    }
+
     /// Schedules the next window to close as the one after `window`. The monitor still holds all data for
     /// later windows.
     pub(super) const fn schedule_after_window(&mut self, window: WindowIndex, parameters: Parameters) {
