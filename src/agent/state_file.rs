@@ -18,6 +18,7 @@ use std::{
 
 use serde::{Serialize, de::DeserializeOwned};
 
+use quorate_disk::FileLock;
 use quorate_documents::{
     root::{Roots, VerifiedRoot},
     roster::Roster,
@@ -132,7 +133,7 @@ impl StateFile {
 pub struct AgentStateDir {
     paths: StatePaths,
     roots: Roots,
-    _lock: File,
+    _lock: FileLock,
 }
 
 impl AgentStateDir {
@@ -154,11 +155,8 @@ impl AgentStateDir {
         let failed = |source| StateFileError::Folder { path: directory.to_owned(), source };
         fs::create_dir_all(directory).map_err(failed)?;
         let lock = File::create(directory.join(LOCK_FILE_NAME)).map_err(failed)?;
-        match lock.try_lock() {
-            Ok(()) => {}
-            Err(fs::TryLockError::WouldBlock) => return Err(StateFileError::Taken(directory.to_owned())),
-            Err(fs::TryLockError::Error(source)) => return Err(failed(source)),
-        }
+        let lock = FileLock::try_acquire(&lock).map_err(failed)?;
+        let lock = lock.ok_or_else(|| StateFileError::Taken(directory.to_owned()))?;
         let roots = load_roots(directory, pinned)?;
         Ok(Self { paths: StatePaths(directory.to_owned()), roots, _lock: lock })
     }

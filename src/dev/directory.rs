@@ -9,6 +9,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use quorate_disk::FileLock;
+
 /// The size above which a log or event file is rotated the next time `quorate dev` starts. An idle cluster
 /// takes weeks to reach it.
 const MAX_LOG_BYTES: u64 = 64 * 1024 * 1024;
@@ -17,7 +19,8 @@ const MAX_LOG_BYTES: u64 = 64 * 1024 * 1024;
 #[derive(Debug)]
 pub struct DevDirectory {
     path: PathBuf,
-    lock: File,
+    lock_file: File,
+    _lock: FileLock,
 }
 
 /// The reason why a cluster directory cannot be locked.
@@ -61,20 +64,14 @@ impl DevDirectory {
         // Children are given absolute paths.
         let path = path.canonicalize().map_err(failed)?;
         let file = path.join("lock");
-        let lock = File::options().create(true).truncate(false).read(true).write(true).open(&file);
-        let mut lock = lock.map_err(|error| DevDirectoryError::Unusable { path: file.clone(), error })?;
-        match lock.try_lock() {
-            Ok(()) => {}
-            Err(fs::TryLockError::WouldBlock) => {
-                let holder = describe_lock_holder(&mut lock);
-                return Err(DevDirectoryError::InUse { path, holder });
-            }
-            Err(fs::TryLockError::Error(error)) => {
-                return Err(DevDirectoryError::Unusable { path: file, error });
-            }
-        }
-        let mut directory = Self { path, lock };
-        directory.write_lock_info(None).map_err(|error| DevDirectoryError::Unusable { path: file, error })?;
+        let unusable = |error| DevDirectoryError::Unusable { path: file.clone(), error };
+        let opened = File::options().create(true).truncate(false).read(true).write(true).open(&file);
+        let mut lock_file = opened.map_err(unusable)?;
+        let Some(lock) = FileLock::try_acquire(&lock_file).map_err(unusable)? else {
+            return Err(DevDirectoryError::InUse { path, holder: describe_lock_holder(&mut lock_file) });
+        };
+        let mut directory = Self { path, lock_file, _lock: lock };
+        directory.write_lock_info(None).map_err(unusable)?;
         Ok(directory)
     }
 
@@ -87,9 +84,9 @@ impl DevDirectory {
     /// Writes this process's ID and the cluster's status URL to the lock file.
     pub(crate) fn write_lock_info(&mut self, status: Option<String>) -> io::Result<()> {
         let text = serde_json::to_vec(&DevLockHolder { process: std::process::id(), status })?;
-        self.lock.set_len(0)?;
-        self.lock.rewind()?;
-        self.lock.write_all(&text)
+        self.lock_file.set_len(0)?;
+        self.lock_file.rewind()?;
+        self.lock_file.write_all(&text)
     }
 
     /// Opens a log file for appending. A file that is too large is rotated first. One previous file is kept,

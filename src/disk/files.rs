@@ -3,10 +3,6 @@
 //! This module does not interpret the files' contents. Invariant: while a [`FileDisk`] exists, no other one
 //! is open on the same directory, in this process or any other.
 
-use rustix::{
-    fs::{FlockOperation, flock},
-    io::Errno,
-};
 use std::{
     fs::{self, File, OpenOptions},
     io,
@@ -14,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{Disk, DiskError, direct::Appender};
+use crate::{Disk, DiskError, FileLock, direct::Appender};
 
 /// The name of the lock file that marks the directory as in use. When the process exits, the lock is released
 /// but the file remains.
@@ -25,8 +21,7 @@ pub const LOCK_FILE: &str = "lock";
 pub struct FileDisk {
     path: PathBuf,
     directory: File,
-    /// The open lock file. The operating system releases the lock no matter how the process exits.
-    _lock: File,
+    _lock: FileLock,
     /// The most recently appended file, which is kept open.
     appending: Option<(String, Appender)>,
 }
@@ -70,11 +65,8 @@ impl FileDisk {
             .mode(0o600)
             .open(path.join(LOCK_FILE))
             .map_err(failed("locked"))?;
-        match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => {}
-            Err(Errno::WOULDBLOCK) => return Err(FileDiskError::InUse { path: path.to_owned() }),
-            Err(error) => return Err(failed("locked")(error.into())),
-        }
+        let lock = FileLock::try_acquire(&lock).map_err(failed("locked"))?;
+        let lock = lock.ok_or_else(|| FileDiskError::InUse { path: path.to_owned() })?;
         let disk = Self { path: path.to_owned(), directory, _lock: lock, appending: None };
         disk.evict_cached_pages().map_err(failed("read"))?;
         Ok(disk)

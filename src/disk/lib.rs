@@ -10,6 +10,8 @@ mod direct;
 mod files;
 mod header;
 #[cfg(feature = "files")]
+mod lock;
+#[cfg(feature = "files")]
 mod platform;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
@@ -17,6 +19,8 @@ pub mod testing;
 #[cfg(feature = "files")]
 pub use files::{FileDisk, FileDiskError, LOCK_FILE};
 pub use header::{HeaderError, SALT_BYTES, Salt, decode_header, encode_header};
+#[cfg(feature = "files")]
+pub use lock::FileLock;
 
 /// The alignment for zero-copy writes: the largest sector size of common disks. A buffer can be written
 /// without a copy if its memory address and its file offset are equal modulo this value.

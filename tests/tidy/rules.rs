@@ -18,6 +18,7 @@ pub(crate) const IO_ALLOWED_FILES: &[&str] = &[
     "src/dev/",
     "src/disk/direct.rs",
     "src/disk/files.rs",
+    "src/disk/lock.rs",
     "src/disk/platform.rs",
     "src/knowledge/store/",
     "src/monitor/ingest/origins.rs",

@@ -20,6 +20,7 @@ use super::{
     server::{OLD_SERVER_EXIT_TIMEOUT, START_POLL_INTERVAL, SUPERUSER},
     user::ServerUser,
 };
+use quorate_disk::FileLock;
 use quorate_types::Digest;
 
 /// The maximum length of the socket directory's path. `sockaddr_un` holds 107 bytes plus a final NUL, and the
@@ -34,9 +35,9 @@ const MAX_CONNECTIONS: u16 = 200;
 #[derive(Debug)]
 pub(super) struct DirectoryLocks {
     /// The lock held by the process that starts the Postgres server. It is released when that process dies.
-    _owner: File,
+    _owner: FileLock,
     /// The lock that the child processes working on the directory inherit. It is released when the last of
-    /// them exits.
+    /// them exits, so it is not a [`FileLock`].
     workers: File,
 }
 
@@ -81,10 +82,9 @@ impl PostgresDirectory {
     /// Locks the Postgres data directory. Fails if a running process holds the lock. If the previous holder
     /// has died, waits for its remaining child processes to exit.
     pub(super) async fn lock(&self) -> Result<DirectoryLocks, PostgresError> {
-        let owner = self.open_lock("lock")?;
-        if !try_lock(&owner, &self.data_dir)? {
-            return Err(PostgresError::InUse(self.data_dir.clone()));
-        }
+        let owner =
+            FileLock::try_acquire(&self.open_lock("lock")?).map_err(io_error("lock", &self.data_dir))?;
+        let owner = owner.ok_or_else(|| PostgresError::InUse(self.data_dir.clone()))?;
         let workers = self.open_lock("workers.lock")?;
         let until = tokio::time::Instant::now() + OLD_SERVER_EXIT_TIMEOUT;
         while !try_lock(&workers, &self.data_dir)? {
