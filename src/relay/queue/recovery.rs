@@ -201,14 +201,20 @@ impl RecoveredQueueState {
         let mut segment = Segment::empty(number, self.next, SEGMENT_HEADER_BYTES as u64, Some(salt));
         // Invalid ranges that are not yet classified as damage or as a torn write.
         let mut open: Vec<(u64, u64)> = Vec::new();
+        // Counted per segment, because a copy of this file can already have advanced `self.next`.
+        let mut expected_sequence = None;
         loop {
             let offset = (SEGMENT_HEADER_BYTES + walk.offset()) as u64;
             match walk.next() {
                 Some(ScanItem::Record(record)) => {
+                    if !open.is_empty() || expected_sequence != Some(record.head.sequence) {
+                        // What is missing may have held the note that names the client of the next bodies.
+                        segment.current_client = QueueClient::default();
+                    }
+                    let is_body = record.head.kind == RecordKind::Body;
+                    expected_sequence = record.head.sequence.checked_add(u64::from(is_body));
                     for (offset, bytes) in open.drain(..) {
                         self.record_damage(file, offset, bytes);
-                        // The damaged range may have held the note that names the client of the next bodies.
-                        segment.current_client = QueueClient::default();
                     }
                     self.apply_record(&record, offset, &mut segment);
                     segment.end = (SEGMENT_HEADER_BYTES + walk.offset()) as u64;
@@ -234,10 +240,6 @@ impl RecoveredQueueState {
 
     fn apply_record(&mut self, record: &QueueRecord<'_>, offset: u64, segment: &mut Segment) {
         let sequence = record.head.sequence;
-        if self.has_sequence && sequence > self.next {
-            // The missing records may have included the note that names the client of the next bodies.
-            segment.current_client = QueueClient::default();
-        }
         self.advance_to(sequence);
         match record.head.kind {
             RecordKind::Body => {
