@@ -194,7 +194,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_socket_follows_the_address_in_the_newest_root() {
-        let sockets = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").expect("a free port"));
+        // No other test uses this loopback address, so none can take the ports after they are released.
+        let sockets = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.57:0").expect("a free port"));
         let [first, second] = sockets.map(|socket| socket.local_addr().expect("it is bound"));
         let listener = ApiListener::open(&ListenerConfig::default(), first).expect("loopback needs no files");
         let (epoch, stop) = (watch::Sender::new(None), watch::Sender::new(false));

@@ -37,6 +37,8 @@ use tokio::{
     time::{sleep, timeout},
 };
 
+use crate::harness::cluster::free_ports;
+
 /// The timeout for a condition to become true. It is generous so that a loaded machine does not cause
 /// failures.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -702,8 +704,7 @@ fn a_publicly_bound_replica_is_queried_with_tls_and_a_token() {
     let (code, _, output) =
         run_quorate(&["init", "--dir", &path("cluster"), "--policy", &policy.display().to_string()]);
     assert_eq!(code, Some(0), "{output}");
-    let port = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|free| free.local_addr());
-    let port = port.expect("a free port").port();
+    let port = free_ports(1);
     let mut replica = quorate_command(&["run", "--config", &path("cluster/replicas/r0/replica.toml")])
         .args(["--http", &format!("0.0.0.0:{port}"), "--listen", "127.0.0.1:0"])
         .args(["--tokens", &path("tokens.json")])

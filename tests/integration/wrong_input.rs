@@ -14,6 +14,8 @@ use std::{
     process::{Command, Stdio},
 };
 
+use crate::harness::cluster::free_ports;
+
 /// The user ID of `nobody`, which owns no files.
 const UNPRIVILEGED_UID: u32 = 65_534;
 
@@ -230,8 +232,8 @@ fn set_mode(path: &Path, mode: u32) {
 
 /// Creates a cluster of one replica with short windows. Returns its replica file and the address of its API.
 fn create_single_replica_cluster(directory: &Path) -> (PathBuf, String) {
-    let ports = [0, 0].map(|port| TcpListener::bind(("127.0.0.1", port)).expect("there are free ports"));
-    let [peer, http] = ports.map(|port| port.local_addr().expect("it is bound").to_string());
+    let port = free_ports(2);
+    let [peer, http] = [port, port + 1].map(|port| format!("127.0.0.1:{port}"));
     let policy = "[cycle]\nwindow = \"1s\"\n\n[[target]]\nid = \"pool\"\n\
         pool = { initial = 3, min = 2, max = 12, max_step = 3 }\ncooldown = \"2m\"\nplans_per_hour = 6\n";
     fs::write(directory.join("policy.toml"), policy).expect("the test owns this file or process");

@@ -5,7 +5,7 @@
 
 use std::{
     fs::{self, File, Permissions},
-    net::{Ipv4Addr, SocketAddr, TcpListener},
+    net::{Ipv4Addr, SocketAddr},
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
@@ -18,6 +18,7 @@ use std::{
 use base64::Engine as _;
 use serde_json::Value;
 use tempfile::TempDir;
+use tokio::net::TcpSocket;
 
 use super::{
     http, poll_until_some,
@@ -112,7 +113,12 @@ pub(crate) fn free_ports(count: u16) -> u16 {
         let spread = (u64::from(std::process::id()) * 64 + wall_clock().as_millis()) % 16_000;
         u16::try_from(spread).expect("it is below 16,000")
     });
-    let is_free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
+    // The probe must not listen. A child process that another test is starting would keep a copy of it open
+    // for a moment, and block the port.
+    let is_free = |port| {
+        let probe = TcpSocket::new_v4().expect("a socket can be created");
+        probe.set_reuseaddr(true).and_then(|()| probe.bind((Ipv4Addr::LOCALHOST, port).into())).is_ok()
+    };
     for _ in 0..500 {
         let offset = (begin + NEXT_PORT_OFFSET.fetch_add(count, Ordering::Relaxed))
             % (TEST_PORT_RANGE.end - TEST_PORT_RANGE.start);

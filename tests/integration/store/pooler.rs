@@ -3,7 +3,6 @@
 
 use std::{
     fs,
-    net::TcpListener,
     os::unix::{
         fs::{MetadataExt as _, PermissionsExt as _},
         process::CommandExt as _,
@@ -12,6 +11,7 @@ use std::{
 };
 
 use super::*;
+use crate::harness::cluster::free_ports;
 use quorate_runtime::causes::error_chain;
 use tempfile::TempDir;
 
@@ -39,8 +39,7 @@ impl Pooler {
         let directory = tempfile::tempdir().expect("a temporary directory can be created");
         fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755))
             .expect("the test owns this file or process");
-        let port =
-            TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr()).expect("a free port").port();
+        let port = free_ports(1);
         let file = directory.path().join("pgbouncer.ini");
         let text = format!(
             "[databases]\n* = host={socket} port=5432 user=quorate\n[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\n\
@@ -55,8 +54,9 @@ impl Pooler {
         if owner.uid() != fs::metadata(directory.path()).expect("it is there").uid() {
             command.uid(owner.uid()).gid(owner.gid());
         }
-        let process = command.spawn().expect("scripts/setup installs it");
+        let mut process = command.spawn().expect("scripts/setup installs it");
         while tokio::net::TcpStream::connect(("127.0.0.1", port)).await.is_err() {
+            assert_eq!(process.try_wait().expect("it is a child process"), None, "PgBouncer exited");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         Self { process, port, _directory: directory }
