@@ -133,6 +133,14 @@ pub fn fuzz_segments(bytes: &[u8]) {
     }
 }
 
+/// The effect of [`InMemoryFiles::mutate`].
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Mutation {
+    /// A file was overwritten with a copy of another one.
+    Replaced,
+    Other,
+}
+
 /// An in-memory directory.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct InMemoryFiles(Rc<RefCell<BTreeMap<String, Vec<u8>>>>);
@@ -140,12 +148,12 @@ pub(crate) struct InMemoryFiles(Rc<RefCell<BTreeMap<String, Vec<u8>>>>);
 impl InMemoryFiles {
     /// Applies one mutation, which the fuzz input selects, to a file or to the directory.
     /// The names of new files end in `extension`.
-    pub(crate) fn mutate(&self, script: &mut FuzzScript<'_>, extension: &str) {
+    pub(crate) fn mutate(&self, script: &mut FuzzScript<'_>, extension: &str) -> Mutation {
         let mut files = self.0.borrow_mut();
         let names: BTreeSet<String> = files.keys().cloned().collect();
         let Some(name) = names.iter().nth(script.pick(names.len())).cloned() else {
             script.take_rest();
-            return;
+            return Mutation::Other;
         };
         match script.pick(8) {
             0 => drop(files.remove(&name)),
@@ -159,10 +167,14 @@ impl InMemoryFiles {
             }
             2 => {
                 let copied = files.get(&name).cloned().unwrap_or_default();
-                files.insert(format!("{:016}.{extension}", script.read_u64()), copied);
+                let copy = format!("{:016}.{extension}", script.read_u64());
+                if copy != name && files.insert(copy, copied).is_some() {
+                    return Mutation::Replaced;
+                }
             }
             _ => script.mutate(files.entry(name).or_default()),
         }
+        Mutation::Other
     }
 
     fn with_file<T>(&self, name: &str, act: impl FnOnce(&mut Vec<u8>) -> Option<T>) -> Result<T, DiskError> {

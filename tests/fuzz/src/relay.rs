@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    journal::InMemoryFiles,
+    journal::{InMemoryFiles, Mutation},
     script::FuzzScript,
     seeds::{Seed, seed},
     telemetry::NOW,
@@ -43,7 +43,7 @@ pub fn fuzz_queue(bytes: &[u8]) {
                 queue.run_maintenance(NOW);
             }
             4 => {
-                model.files.mutate(&mut script, "relay");
+                model.has_replaced_segment |= model.files.mutate(&mut script, "relay") == Mutation::Replaced;
                 (model.is_damaged, model.is_damaged_since_open) = (true, true);
             }
             _ => {
@@ -73,6 +73,9 @@ struct QueueModel {
     is_damaged: bool,
     /// Whether the files changed while the queue was open, which can make its reads and writes fail.
     is_damaged_since_open: bool,
+    /// Whether a segment was overwritten with a copy of another one while the queue was open. The queue cannot
+    /// detect this, so the copy's last note names the client of the bodies that are appended to it.
+    has_replaced_segment: bool,
 }
 
 impl QueueModel {
@@ -122,8 +125,10 @@ impl QueueModel {
                 if self.is_damaged {
                     // Damage can lose the note that names the client (RELAY-14). After the loss of the newest
                     // requests, their sequence numbers are used again.
-                    kept == known
-                        || *kept == QueuedRequest { speaker: QueueClient::default(), ..known.clone() }
+                    let is_client_allowed = self.has_replaced_segment
+                        || [&known.speaker, &QueueClient::default()].contains(&&kept.speaker);
+                    is_client_allowed
+                        && *kept == QueuedRequest { speaker: kept.speaker.clone(), ..known.clone() }
                 } else {
                     (sequence, kept) == (number, known)
                 }
