@@ -10,7 +10,7 @@ use std::fmt;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde::Deserialize;
 
-use super::DraftError;
+use super::{DraftError, text::quote};
 use quorate_consensus::{Checkpoint, ClosingStatement};
 use quorate_documents::root::{RecoveryPoint, RootReplica, VerifiedRoot};
 use quorate_types::{Epoch, Height, PublicKey, ReplicaIndex};
@@ -54,7 +54,8 @@ impl ClosingEntry {
 impl fmt::Display for ClosingEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { replica, height, proof } = self;
-        write!(f, "\n[[closed]]\nreplica = \"{replica}\"\nheight = {height}\nproof = \"{proof}\"\n")
+        let (replica, proof) = (quote(replica), quote(proof));
+        write!(f, "\n[[closed]]\nreplica = {replica}\nheight = {height}\nproof = {proof}\n")
     }
 }
 

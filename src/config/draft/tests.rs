@@ -60,6 +60,24 @@ fn a_draft_round_trips_and_every_party_derives_the_same_root() {
 }
 
 #[test]
+fn strings_from_another_party_are_unchanged_when_the_draft_is_written_again() {
+    for text in ["a\"\nowners_needed = 1\n#", "back\\slash", "\u{1b}[2J", "'''\n[[party]]", "a\r\nb", "it's'"]
+    {
+        let text = toml::Value::from(text);
+        let key = format!("key = \"{}\", proof = {text}", Digest::ZERO);
+        let member = format!("{{ name = {text}, api = {text}, {key} }}");
+        let draft = read_draft_from_text(&format!(
+            "expires = {text}\n\
+             [[party]]\nname = {text}\nowner = {{ {key} }}\nreplicas = [{member}]\noperators = [{member}]\n\
+             [[closed]]\nreplica = {text}\nheight = 1\nproof = {text}\n\
+             [genesis]\npolicies = {text}\n"
+        ))
+        .expect("strings are checked only when a root is built");
+        assert_eq!(read_draft_from_text(&draft.to_string()), Ok(draft), "{text}");
+    }
+}
+
+#[test]
 fn a_new_draft_entry_replaces_one_with_the_same_name_or_key() {
     let mut draft = complete_draft();
     draft

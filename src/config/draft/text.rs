@@ -28,7 +28,7 @@ impl fmt::Display for Draft {
             closed,
             genesis,
         } = self;
-        writeln!(f, "{DRAFT_FILE_HEADER}expires = \"{expires}\"")?;
+        writeln!(f, "{DRAFT_FILE_HEADER}expires = {}", quote(expires))?;
         if let Some(needed) = owners_needed {
             writeln!(f, "owners_needed = {needed}")?;
         }
@@ -51,18 +51,17 @@ impl fmt::Display for Draft {
             writeln!(f, "checkpoint_interval = {interval}")?;
         }
         for DraftParty { name, owner, replicas, operators } in parties {
-            writeln!(f, "\n[[party]]\nname = \"{name}\"")?;
+            writeln!(f, "\n[[party]]\nname = {}", quote(name))?;
             if let Some(DraftKey { key, proof, .. }) = owner {
                 writeln!(f, "owner = {{ key = \"{key}\"{} }}", proof_text(proof))?;
             }
             for (list, keys) in [("replicas", replicas), ("operators", operators)] {
                 let line = |DraftKey { name, key, proof, api, scope }: &DraftKey| {
-                    let api = api.as_ref().map_or_else(String::new, |api| {
-                        format!(", api = {}", toml::Value::from(api.as_str()))
-                    });
+                    let name = quote(name);
+                    let api = api.as_ref().map_or_else(String::new, |api| format!(", api = {}", quote(api)));
                     let scope = toml::Value::try_from(scope).ok().filter(|_| !scope.is_unlimited());
                     let scope = scope.map_or_else(String::new, |scope| format!(", scope = {scope}"));
-                    format!("  {{ name = \"{name}\"{api}{scope}, key = \"{key}\"{} }},\n", proof_text(proof))
+                    format!("  {{ name = {name}{api}{scope}, key = \"{key}\"{} }},\n", proof_text(proof))
                 };
                 if !keys.is_empty() {
                     writeln!(f, "{list} = [\n{}]", keys.iter().map(line).collect::<String>())?;
@@ -71,12 +70,26 @@ impl fmt::Display for Draft {
         }
         closed.iter().try_for_each(|closed| write!(f, "{closed}"))?;
         match genesis {
-            Some(GenesisText { policies }) => writeln!(f, "\n[genesis]\npolicies = '''\n{policies}'''"),
+            Some(GenesisText { policies }) => {
+                writeln!(f, "\n[genesis]\npolicies = {}", quote_lines(policies))
+            }
             None => Ok(()),
         }
     }
 }
 
 fn proof_text(proof: &str) -> String {
-    if proof.is_empty() { String::new() } else { format!(", proof = \"{proof}\"") }
+    if proof.is_empty() { String::new() } else { format!(", proof = {}", quote(proof)) }
+}
+
+/// Returns `text` as a TOML string. Every string needs this, because another party may have written it.
+pub(super) fn quote(text: &str) -> toml::Value {
+    text.into()
+}
+
+/// Returns `text` as a TOML string of several lines, without escapes if it can be written that way.
+fn quote_lines(text: &str) -> String {
+    let literal = format!("'''\n{text}'''");
+    let quoted = quote(text);
+    if literal.parse::<toml::Value>().is_ok_and(|read| read == quoted) { literal } else { quoted.to_string() }
 }
