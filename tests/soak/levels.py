@@ -5,9 +5,11 @@ is judged only if the run is long enough for a correct program to have levelled 
 """
 
 from collections.abc import Callable, Iterator
+from itertools import groupby
 from statistics import median
 
 from record import FULL_RUN_SECONDS, REPLICAS, STEADY_REPLICA, WINDOW_SECONDS, Record, Sample, Verdict
+from schedule import ROUND_SECONDS
 
 MB = 1_000_000
 # These processes run without a restart for the second half.
@@ -18,8 +20,8 @@ MAX_REPLICA_BYTES = 250 * MB
 MIN_SECONDS_FOR_STATE_TREND = FULL_RUN_SECONDS
 # After that, each target's bounded history still fills slowly (docs/scale.md).
 ALLOWED_GROWTH, MIN_ALLOWED_BYTES = 0.05, 2 * MB
-# A quarter must span two idle timeouts of 75 s (docs/security.md), so that unused connections are closed.
-MIN_SECONDS_FOR_DESCRIPTOR_TREND = 4 * 2 * 75
+# A quarter needs three rounds, so that its median is not the count from before the first connections.
+MIN_SECONDS_FOR_DESCRIPTOR_TREND = 4 * 3 * ROUND_SECONDS
 # Connections in use vary by a few. A leak of one per restart exceeds this in a full run.
 ALLOWED_DESCRIPTORS = 4
 # A journal normally holds two checkpoints, and only the previous epoch's journal is kept (docs/journal.md).
@@ -88,16 +90,23 @@ def check_bytes_trend(record: Record, check: str, measure: Callable[[Sample], in
     return judge(check, after - before <= allowed, f"{detail}; may grow by {allowed / MB:.1f} MB")
 
 
+def lowest_descriptor_counts(samples: list[Sample], name: str) -> list[int]:
+    """Returns the lowest count of each round of events.
+
+    A storm opens up to 130 connections, which close after an irregular time. A leak raises the lowest count.
+    """
+    running = [it for it in samples if name in it["processes"]]
+    rounds = groupby(running, key=lambda it: it["at"] // ROUND_SECONDS)
+    return [min(it["processes"][name]["descriptors"] for it in some) for _, some in rounds]
+
+
 def check_descriptor_trend(record: Record, name: str) -> Verdict:
     """Compares the last quarter with the third, and with the first for descriptors that leak per epoch."""
     check = f"file descriptors of {name}"
     if was_restarted(record, name):
         return Verdict(check, "not judged", "the process was restarted in the second half")
-    counts = [
-        [it["processes"][name]["descriptors"] for it in quarter(record, number) if name in it["processes"]]
-        for number in (1, 2, 3, 4)
-    ]
-    detail = "median by quarter: " + ", ".join(f"{median(some):.0f}" for some in counts)
+    counts = [lowest_descriptor_counts(quarter(record, number), name) for number in (1, 2, 3, 4)]
+    detail = "lowest count by quarter: " + ", ".join(f"{median(some):.0f}" for some in counts)
     if record["seconds"] < MIN_SECONDS_FOR_DESCRIPTOR_TREND:
         return too_short(check, detail, MIN_SECONDS_FOR_DESCRIPTOR_TREND)
     growth = median(counts[3]) - min(median(counts[0]), median(counts[2]))
