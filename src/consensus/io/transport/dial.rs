@@ -29,6 +29,9 @@ const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
 /// The maximum reconnect backoff, so that a peer that was down for hours is reconnected within seconds.
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
+/// How long frames are queued for a peer that cannot be reached (TRANSPORT-5). It covers a restart.
+pub(super) const MAX_QUEUEING_OUTAGE: Duration = Duration::from_secs(30);
+
 /// The number of bytes dequeued per batch: several TLS records, but far too few to delay a ping noticeably.
 const BATCH_BYTES: usize = 256 * 1024;
 
@@ -47,6 +50,7 @@ pub(super) async fn keep_connected(
 ) {
     let Some(peer) = shared.peer(target.place) else { return };
     let mut delay = INITIAL_BACKOFF;
+    let mut unreachable_since = Instant::now();
     loop {
         let connecting = timeout(HANDSHAKE_TIMEOUT, OutboundConnection::open(&shared, &target));
         let connected = tokio::select! {
@@ -60,6 +64,7 @@ pub(super) async fn keep_connected(
                 peer.mark_connected((shared.now)(), other.is_some());
                 let began = Instant::now();
                 let ended = connection.serve(&shared, peer, &mut closing).await;
+                unreachable_since = Instant::now();
                 // Reset the backoff only after a lasting connection, so that a peer that accepts and closes
                 // immediately is not redialled in a tight loop.
                 if began.elapsed() >= MAX_BACKOFF {
@@ -74,6 +79,9 @@ pub(super) async fn keep_connected(
             return;
         }
         peer.record_error(&error);
+        if unreachable_since.elapsed() >= MAX_QUEUEING_OUTAGE {
+            peer.drop_queued_frames();
+        }
         tokio::select! {
             () = sleep(add_jitter(delay)) => {}
             () = wait_for_shutdown(&mut closing) => return,

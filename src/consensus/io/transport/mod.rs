@@ -25,7 +25,9 @@
 //!   bytes. When a queue is full, its oldest frame is dropped and counted, because the newest consensus
 //!   messages matter most. Class priorities are applied again for each batch, and a batch ends after its
 //!   first large frame. A small, high-priority frame therefore waits for at most one block: the one being
-//!   written.
+//!   written. Once a peer has been unreachable for 30 s, each failed dial empties its queues. When it
+//!   returns, it fetches the missing blocks and consensus resends the rest. Minutes of outdated frames would
+//!   only fill the memory of both sides.
 //! - **TRANSPORT-6** *Incoming queues.* Each peer has one queue, bounded in frames and bytes. While it is
 //!   full, that peer's connection is not read. [`LinkInbox::recv`] serves peers round-robin, so a flooding
 //!   peer delays only itself. The consumer chooses which frames may overtake others from the same peer, and

@@ -108,6 +108,11 @@ impl PeerLinkState {
         self.waiting.notify_one();
     }
 
+    pub(super) fn drop_queued_frames(&self) {
+        let outbox = std::mem::take(&mut *lock(&self.outbox));
+        lock(&self.status).dropped_frames += outbox.frame_count() as u64;
+    }
+
     /// Records that a process connected with the peer's key, and returns the previous one (TRANSPORT-3).
     pub(super) fn record_process(&self, process: ProcessId) -> Option<ProcessId> {
         let (before, is_back) = {

@@ -38,7 +38,7 @@ pub struct LinkStatus {
     pub queued_frames: usize,
     /// The number of bytes waiting to be sent.
     pub queued_bytes: usize,
-    /// Frames dropped from full queues.
+    /// Frames dropped from full queues, or because the peer was unreachable for 30 s or more.
     pub dropped_frames: u64,
     /// Frames written to a connection.
     pub sent_frames: u64,

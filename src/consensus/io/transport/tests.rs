@@ -579,6 +579,42 @@ async fn a_slow_frame_does_not_time_out_while_bytes_keep_arriving() {
     );
 }
 
+#[tokio::test(start_paused = true)]
+async fn frames_are_queued_during_a_short_outage_and_dropped_during_a_long_one() {
+    // The peer's socket stays open but never responds.
+    let (mut listeners, addresses) = bind_listeners(2).await;
+    let listener = listeners[0].take().expect("it is there");
+    let sending = LinkTestReplica::start(committee("c", 1, 2), 0, listener, addresses);
+    let sender = sending.sender();
+    let outage = super::dial::MAX_QUEUEING_OUTAGE;
+    for (wait, queued, dropped) in [(outage / 2, 1, 0), (outage, 0, 2), (outage / 2, 0, 3)] {
+        sender
+            .send(replica_index(1), Bytes::from_static(b"vote"), SendPriority::Urgent)
+            .expect("there is a peer");
+        tokio::time::sleep(wait).await;
+        let peer = &sender.status().peers[0];
+        assert_eq!((peer.queued_frames, peer.dropped_frames), (queued, dropped));
+    }
+}
+
+#[tokio::test]
+async fn an_outage_is_measured_from_the_end_of_the_last_connection() {
+    let mut cluster = LinkTestCluster::with_replicas(2).await;
+    let sender = cluster.replica_mut(0).sender();
+    let send = || sender.send(replica_index(1), Bytes::from_static(b"vote"), SendPriority::Urgent);
+    send().expect("there is a peer");
+    assert_eq!(cluster.replica_mut(1).recv().await.frame, "vote");
+    tokio::time::pause();
+    tokio::time::advance(super::dial::MAX_QUEUEING_OUTAGE).await;
+    cluster.replicas[1] = None;
+    tokio::time::resume();
+    wait_until(|| sender.status().peers[0].sending_since.is_none()).await;
+    send().expect("there is a peer");
+    // Long enough for several dials to fail.
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    assert_eq!(sender.status().peers[0].dropped_frames, 0);
+}
+
 #[tokio::test]
 async fn a_full_queue_drops_its_oldest_frames() {
     let (mut listeners, addresses) = bind_listeners(2).await;
