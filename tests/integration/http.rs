@@ -662,7 +662,7 @@ fn commands_refuse_insecure_listeners_and_connections() {
         run_quorate(&["init", "--dir", &cluster, "--policy", &policy.display().to_string()]);
     assert_eq!(code, Some(0), "{output}");
     let config = path("cluster/replicas/r0/replica.toml");
-    let replica = ["run", "--config", &config, "--http", "0.0.0.0:0"];
+    let replica = ["run", "--config", &config, "--http", "0.0.0.0:0", "--listen", "127.0.0.1:0"];
     let relay = ["relay", "--to", "http://127.0.0.1:1", "--listen", "0.0.0.0:0"];
     let tls = ["--tls-certificate", &certificate, "--tls-key", &key];
     let elsewhere = ["status", "--replica", "http://10.255.255.1:1", "--token-file", &token];
