@@ -106,7 +106,7 @@ def check_descriptor_trend(record: Record, name: str) -> Verdict:
     if was_restarted(record, name):
         return Verdict(check, "not judged", "the process was restarted in the second half")
     counts = [lowest_descriptor_counts(quarter(record, number), name) for number in (1, 2, 3, 4)]
-    detail = "lowest count by quarter: " + ", ".join(f"{median(some):.0f}" for some in counts)
+    detail = "median low by quarter: " + ", ".join(f"{median(some):.0f}" for some in counts)
     if record["seconds"] < MIN_SECONDS_FOR_DESCRIPTOR_TREND:
         return too_short(check, detail, MIN_SECONDS_FOR_DESCRIPTOR_TREND)
     growth = median(counts[3]) - min(median(counts[0]), median(counts[2]))
