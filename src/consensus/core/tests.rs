@@ -6,6 +6,7 @@ mod epochs;
 mod evidence;
 mod faulty;
 mod fetching;
+mod highest_numbers;
 mod pbft;
 mod restarts;
 mod transfer;

@@ -125,6 +125,10 @@ impl Machine<HotStuff> {
 
     /// Forms the current view's QC from votes, or its TC from timeouts, and enters the next view.
     pub(super) fn try_certify(&mut self) -> bool {
+        // No view follows the highest one, so its certificate would be formed again and again.
+        if self.view().next() == self.view() {
+            return false;
+        }
         if let Some(qc) = self.protocol.votes.certificate(Slot::for_view(self.view())) {
             self.apply_qc(&qc);
             return true;

@@ -100,8 +100,13 @@ impl Machine<Pbft> {
     /// `PBFT_WINDOW` above the committed height. The extra margin allows for peers that have already
     /// committed more.
     pub(super) fn accepts_height(&self, height: Height) -> bool {
+        self.accepted_heights().any(|accepted| accepted == height)
+    }
+
+    /// Returns the heights above the committed block for which this replica stores messages.
+    pub(super) fn accepted_heights(&self) -> impl Iterator<Item = Height> {
         let committed = self.tree.committed_height().number();
-        (committed + 1..=committed.saturating_add(2 * PBFT_WINDOW)).contains(&height.number())
+        (1..=2 * PBFT_WINDOW).map_while(move |ahead| committed.checked_add(ahead)).map(Height::new)
     }
 
     /// Records signed statements, and emits evidence if they conflict with earlier ones (rule CONS-Y1).

@@ -153,11 +153,9 @@ impl Machine<Pbft> {
 
     /// Decides a block that has a quorum of commit votes (rule PBFT-N5).
     pub(super) fn try_decide(&mut self) -> bool {
-        let committed = self.tree.committed_height().number();
-        let open = (committed + 1..=committed.saturating_add(2 * PBFT_WINDOW)).map(Height::new);
-        let undecided = open.filter(|height| !self.protocol.decided.contains_key(height));
-        let decided = undecided
-            .into_iter()
+        let decided = self
+            .accepted_heights()
+            .filter(|height| !self.protocol.decided.contains_key(height))
             .find_map(|height| self.protocol.commits.certificate(self.slot_at_height(height)));
         let Some(qc) = decided else { return false };
         self.apply_qc(&qc);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::*;
 
 /// Returns a timeout certificate for `view` whose highest QC is genesis.
-fn timeout_certificate(view: u64) -> TimeoutCertificate {
+pub(super) fn timeout_certificate(view: u64) -> TimeoutCertificate {
     let (committee, view) = (committee(4), View::new(view));
     let timeouts = [1, 2, 3].map(|sender| SignedTimeoutView {
         signer: ReplicaIndex::new(sender),
