@@ -158,11 +158,10 @@ impl Archive {
     ) -> Result<Vec<CommittedBlock>, ArchiveError> {
         self.check_not_pruned_above(request.above)?;
         let mut blocks: Vec<CommittedBlock> = Vec::new();
-        let (mut bytes, mut height) = (0, request.above.next());
-        while height <= request.target_height
-            && blocks.len() < MAX_FETCHED_BLOCKS
-            && let Some(committed) = self.read(journal, height)?
-        {
+        let mut bytes = 0;
+        let requested = heights_above(request.above).take_while(|height| *height <= request.target_height);
+        for height in requested.take(MAX_FETCHED_BLOCKS) {
+            let Some(committed) = self.read(journal, height)? else { break };
             let CommittedBlock { block, .. } = &committed;
             if blocks.last().is_some_and(|before| before.block.id() != block.parent()) {
                 return Err(ArchiveError::NotTheBlock(height));
@@ -171,7 +170,6 @@ impl Archive {
             if !blocks.is_empty() && bytes > MAX_FETCHED_BYTES {
                 break;
             }
-            height = height.next();
             blocks.push(committed);
         }
         Ok(blocks)
@@ -189,13 +187,12 @@ impl Archive {
     ) -> Result<Vec<Arc<Block>>, ArchiveError> {
         self.check_not_pruned_above(above)?;
         let mut blocks = Vec::new();
-        let (mut bytes, mut height) = (0, above.next());
-        while blocks.len() < MAX_READ_BLOCKS
-            && bytes < MAX_READ_BYTES
+        let (mut bytes, mut heights) = (0, heights_above(above).take(MAX_READ_BLOCKS));
+        while bytes < MAX_READ_BYTES
+            && let Some(height) = heights.next()
             && let Some(CommittedBlock { block, .. }) = self.read(journal, height)?
         {
             bytes += block.size_bytes();
-            height = height.next();
             blocks.push(block);
         }
         Ok(blocks)
@@ -211,13 +208,7 @@ impl Archive {
         above: Height,
     ) -> Result<Vec<CommittedBlock>, ArchiveError> {
         self.check_not_pruned_above(above)?;
-        let mut blocks = Vec::new();
-        let mut height = above.next();
-        while let Some(block) = self.read(journal, height)? {
-            height = height.next();
-            blocks.push(block);
-        }
-        Ok(blocks)
+        heights_above(above).map_while(|height| self.read(journal, height).transpose()).collect()
     }
 
     fn check_not_pruned_above(&self, above: Height) -> Result<(), ArchiveError> {
@@ -263,6 +254,12 @@ impl Archive {
     }
 }
 
+/// Returns the heights above `height` in ascending order. It ends at the highest height, which
+/// [`Height::next`] would repeat.
+fn heights_above(height: Height) -> impl Iterator<Item = Height> {
+    (height.number()..u64::MAX).map(|below| Height::new(below + 1))
+}
+
 #[cfg(test)]
 mod tests {
     use super::{Archive, BlockRequest};
@@ -281,17 +278,26 @@ mod tests {
         blocks: u64,
         command_bytes: usize,
     ) -> (Archive, Journal<MemoryDisk>, Vec<Arc<Block>>) {
+        archive_with_chain_above(Height::ZERO, blocks, command_bytes)
+    }
+
+    fn archive_with_chain_above(
+        height: Height,
+        blocks: u64,
+        command_bytes: usize,
+    ) -> (Archive, Journal<MemoryDisk>, Vec<Arc<Block>>) {
         let key = SecretKey::from_seed(&[1; 32]).public();
         let committee = Committee::new(Digest::of(b"test"), Epoch::new(1), vec![key]).expect("one key");
         let (mut journal, _) =
             Journal::open(MemoryDisk::default(), config(1 << 20), |_| ()).expect("a new journal");
         let mut archive = Archive::default();
+        archive.resume_index_after(height);
         let mut append = |record: &ConsensusRecord| {
             let payload = borsh::to_vec(record).expect("in memory");
             archive.index_record(record, journal.append(1, &payload).expect("the disk works"));
         };
         let mut chain = Vec::new();
-        let mut justify = QuorumCertificate::genesis(&committee);
+        let mut justify = QuorumCertificate { height, ..QuorumCertificate::genesis(&committee) };
         for number in 1..=blocks {
             let command = Command::new(number.to_le_bytes().to_vec(), vec![0; command_bytes]);
             let payload = Payload::new(vec![command.expect("small")]);
@@ -312,6 +318,21 @@ mod tests {
     fn request(above: u64, target: u64) -> BlockRequest {
         let target_height = Height::new(target);
         BlockRequest { target: Digest::ZERO, target_height, above: Height::new(above) }
+    }
+
+    #[test]
+    fn a_block_at_the_highest_height_is_read_once() {
+        let below = Height::new(u64::MAX - 1);
+        let (archive, journal, _) = archive_with_chain_above(below, 2, 0);
+        for (above, expected) in [(below, 1), (below.next(), 0)] {
+            let requested = archive.read_requested_blocks(&journal, &request(above.number(), u64::MAX));
+            assert_eq!(requested.map(|blocks| blocks.len()), Ok(expected));
+            assert_eq!(archive.read_blocks_above(&journal, above).map(|blocks| blocks.len()), Ok(expected));
+            assert_eq!(
+                archive.read_all_blocks_above(&journal, above).map(|blocks| blocks.len()),
+                Ok(expected)
+            );
+        }
     }
 
     #[test]
