@@ -68,7 +68,7 @@ impl ViewTimeouts {
             if millis >= most {
                 break;
             }
-            millis = millis.saturating_mul(3) / 2;
+            millis = millis.saturating_add((millis / 2).max(1));
         }
         Millis::new(millis.min(most))
     }

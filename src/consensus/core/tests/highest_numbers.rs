@@ -1,6 +1,7 @@
 //! Tests at the highest view and the highest height, which only a quorum of faulty replicas can reach.
 //!
-//! Nothing follows them, so the replica makes no more progress. It must still return from every input.
+//! No higher view or height exists, so the replica makes no more progress. It must still return from
+//! every input.
 
 use super::{faulty::timeout_certificate, *};
 use crate::{Checkpoint, CheckpointCertificate, checkpoints::checkpoint::checkpoint_statement};
@@ -77,4 +78,10 @@ fn a_replica_installs_a_checkpoint_at_the_highest_height_and_stays_there() {
         cluster.handle_input(0, Input::Submit(command("one"))).expect("the command queue has capacity");
         assert_eq!(cluster.cores[0].committed_height(), height, "{protocol:?}");
     }
+}
+
+#[test]
+fn the_shortest_view_timeout_reaches_its_maximum_after_any_number_of_failed_views() {
+    let times = ViewTimeouts { base: Millis::new(1), most: Millis::new(8) };
+    assert_eq!([1, u64::MAX].map(|failed| times.timeout_after_failures(failed)), [2, 8].map(Millis::new));
 }
