@@ -610,9 +610,10 @@ async fn an_outage_is_measured_from_the_end_of_the_last_connection() {
     tokio::time::resume();
     wait_until(|| sender.status().peers[0].sending_since.is_none()).await;
     send().expect("there is a peer");
-    // Long enough for several dials to fail.
-    tokio::time::sleep(Duration::from_millis(500)).await;
-    assert_eq!(sender.status().peers[0].dropped_frames, 0);
+    tokio::time::pause();
+    tokio::time::sleep(super::dial::MAX_QUEUEING_OUTAGE / 2).await;
+    let peer = &sender.status().peers[0];
+    assert_eq!((peer.queued_frames, peer.dropped_frames), (1, 0));
 }
 
 #[tokio::test]
