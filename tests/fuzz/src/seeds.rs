@@ -600,7 +600,7 @@ fn script_seeds() -> Vec<Seed> {
     ]
 }
 
-/// Returns scripts that log plans for each target and for various reasons.
+/// Returns scripts that log plans for each target, with several different plan reasons.
 fn plan_seeds() -> Vec<Seed> {
     let begin: &[u8] = &[5, 1, 1, 1, 1];
     // A window in which `queue` is 10, so that no policy acts.

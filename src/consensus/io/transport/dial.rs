@@ -29,7 +29,8 @@ const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
 /// The maximum reconnect backoff, so that a peer that was down for hours is reconnected within seconds.
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
-/// How long frames are queued for a peer that cannot be reached (TRANSPORT-5). It covers a restart.
+/// How long frames are queued for a peer that cannot be reached (TRANSPORT-5). This is long enough for the
+/// peer to restart.
 pub(super) const MAX_QUEUEING_OUTAGE: Duration = Duration::from_secs(30);
 
 /// The number of bytes dequeued per batch: several TLS records, but far too few to delay a ping noticeably.
