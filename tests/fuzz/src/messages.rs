@@ -4,10 +4,7 @@
 //! Invariants: every message has exactly one encoding, and a replica can recover from its own journal
 //! regardless of what its peers sent.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use borsh::BorshSerialize;
 use bytes::BytesMut;
@@ -249,30 +246,15 @@ pub fn fuzz_replica(bytes: &[u8]) {
         // The journal now starts with a checkpoint record, which the driver writes and this target does not.
         return;
     }
-    let is_forked = has_conflicting_certificates(&records);
-    let mut recovery = CoreRecovery::new(config(0));
+    let (mut recovery, mut replayed) = (CoreRecovery::new(config(0)), Height::ZERO);
     for record in records {
-        recovery.replay_record(record).expect("a replica recovers from its own journal");
+        let committed = recovery.replay_record(record).expect("a replica recovers from its own journal");
+        replayed = committed.map_or(replayed, |committed| committed.block.height());
     }
-    let (read, committed) = (recovery.finish().committed_height(), core.committed_height());
-    // A replica uses the first certificate of a view. Recovery may read another one first, and commit more.
-    assert!(read == committed || is_forked && read > committed, "recovered height {read} of {committed}");
-}
-
-/// Returns whether the journal holds certificates for two blocks in one view, which needs a faulty quorum.
-fn has_conflicting_certificates(records: &[ConsensusRecord]) -> bool {
-    let mut certificates = records.iter().filter_map(|record| match record {
-        ConsensusRecord::Block(block) => Some(block.justify()),
-        ConsensusRecord::Vote { high_qc, .. } => high_qc.as_ref(),
-        ConsensusRecord::Timeout(timeout) => Some(&timeout.high_qc),
-        ConsensusRecord::Committed { certificate, .. } => Some(certificate),
-        ConsensusRecord::Proposal { .. }
-        | ConsensusRecord::CheckpointVote(_)
-        | ConsensusRecord::Forgotten(_)
-        | ConsensusRecord::Pbft(_) => None,
-    });
-    let mut certified = BTreeMap::new();
-    certificates.any(|qc| *certified.entry(qc.view).or_insert(qc.block) != qc.block)
+    assert_eq!(replayed, core.committed_height(), "the journal holds every commit");
+    // Recovery applies the commit rule to the journal's highest certificate. The live replica may have
+    // skipped that certificate because it already had another one.
+    assert!(recovery.finish().committed_height() >= replayed, "recovery keeps every commit");
 }
 
 fn assert_one_vote_per_view(records: &[ConsensusRecord]) {
