@@ -254,8 +254,8 @@ impl Archive {
     }
 }
 
-/// Returns the heights above `height` in ascending order. It ends at the highest height, which
-/// [`Height::next`] would repeat.
+/// Returns the heights above `height` in ascending order. Stops at `u64::MAX`, where [`Height::next`]
+/// saturates.
 fn heights_above(height: Height) -> impl Iterator<Item = Height> {
     (height.number()..u64::MAX).map(|below| Height::new(below + 1))
 }

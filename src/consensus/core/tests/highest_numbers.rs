@@ -1,7 +1,7 @@
 //! Tests at the highest view and the highest height, which only a quorum of faulty replicas can reach.
 //!
-//! No higher view or height exists, so the replica makes no more progress. It must still return from
-//! every input.
+//! No higher view or height exists, so the replica makes no more progress. It must not hang or panic on
+//! any input.
 
 use super::{faulty::timeout_certificate, *};
 use crate::{Checkpoint, CheckpointCertificate, checkpoints::checkpoint::checkpoint_statement};
@@ -81,7 +81,7 @@ fn a_replica_installs_a_checkpoint_at_the_highest_height_and_stays_there() {
 }
 
 #[test]
-fn the_shortest_view_timeout_reaches_its_maximum_after_any_number_of_failed_views() {
+fn a_view_timeout_of_1_ms_grows_to_the_maximum() {
     let times = ViewTimeouts { base: Millis::new(1), most: Millis::new(8) };
     assert_eq!([1, u64::MAX].map(|failed| times.timeout_after_failures(failed)), [2, 8].map(Millis::new));
 }
