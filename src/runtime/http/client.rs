@@ -25,12 +25,12 @@ use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::{
     client::{
         legacy::{
-            Client,
+            Builder, Client,
             connect::{HttpConnector, proxy::Tunnel},
         },
         proxy::matcher::{Intercept, Matcher},
     },
-    rt::TokioExecutor,
+    rt::{TokioExecutor, TokioTimer},
 };
 
 use self::identity::KeyIdentity;
@@ -41,6 +41,10 @@ use quorate_types::{PublicKey, SecretKey, UnixMillis};
 
 /// The default `User-Agent` header. A forwarded request keeps its original one, if it has one.
 const USER_AGENT: HeaderValue = HeaderValue::from_static(concat!("quorate/", env!("CARGO_PKG_VERSION")));
+
+/// How long an unused connection stays available for reuse. It is closed within twice this time. A replica
+/// closes idle connections after 75 s, so the client stops reusing them first.
+const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The time and size limits for one response.
 #[derive(Clone, Copy, Debug)]
@@ -357,16 +361,23 @@ impl HttpClient {
     }
 }
 
+fn client_builder() -> Builder {
+    let mut builder = Client::builder(TokioExecutor::new());
+    // Without a timer, the connections of a burst stay open for as long as one newer connection is in use.
+    builder.pool_timer(TokioTimer::new()).pool_idle_timeout(POOL_IDLE_TIMEOUT);
+    builder
+}
+
 impl HttpClientInner {
     fn http_client(&self) -> &Client<HttpConnector, Body> {
-        self.plain.get_or_init(|| Client::builder(TokioExecutor::new()).build(HttpConnector::new()))
+        self.plain.get_or_init(|| client_builder().build(HttpConnector::new()))
     }
 
     fn https_client(&self) -> &Client<HttpsConnector<HttpConnector>, Body> {
         self.client.get_or_init(|| {
             let mut connector = HttpConnector::new();
             connector.enforce_http(false);
-            Client::builder(TokioExecutor::new()).build(self.wrap_in_tls(connector))
+            client_builder().build(self.wrap_in_tls(connector))
         })
     }
 
@@ -386,7 +397,7 @@ impl HttpClientInner {
                 Some(authorization) => tunnel.with_auth(authorization.clone()),
                 None => tunnel,
             };
-            Client::builder(TokioExecutor::new()).build(self.wrap_in_tls(tunnel))
+            client_builder().build(self.wrap_in_tls(tunnel))
         })
     }
 
@@ -505,7 +516,9 @@ impl HttpClient {
 
 #[cfg(test)]
 mod tests {
-    use super::{HttpClient, HttpClientInner, HttpError, Matcher, ResponseLimits, parse_retry_after};
+    use super::{
+        HttpClient, HttpClientInner, HttpError, Matcher, POOL_IDLE_TIMEOUT, ResponseLimits, parse_retry_after,
+    };
     use crate::causes::error_chain;
     use axum::{
         Router,
@@ -636,6 +649,26 @@ mod tests {
         let bounds = ResponseLimits { timeout: Duration::from_millis(10), ..TEST_LIMITS };
         let answer = client.get(&format!("{server}/never"), bounds).await;
         assert!(matches!(answer, Err(HttpError::Timeout { .. })));
+    }
+
+    #[tokio::test]
+    async fn an_unused_connection_is_closed_even_if_the_server_keeps_it_open() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let address = format!("http://{}/", listener.local_addr().expect("it is bound"));
+        let client = HttpClient::new();
+        let serve = async {
+            let (mut stream, _) = listener.accept().await.expect("the client connects");
+            assert_ne!(stream.read(&mut [0; 1024]).await.expect("a request"), 0);
+            stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.expect("the client listens");
+            stream
+        };
+        let (response, mut stream) = tokio::join!(client.get(&address, TEST_LIMITS), serve);
+        assert_eq!(response.expect("it answers").status, StatusCode::NO_CONTENT);
+        tokio::time::pause();
+        tokio::time::sleep(3 * POOL_IDLE_TIMEOUT).await;
+        tokio::time::resume();
+        let closed = tokio::time::timeout(TEST_LIMITS.timeout, stream.read_to_end(&mut Vec::new())).await;
+        assert!(closed.is_ok(), "the connection is still open");
     }
 
     #[tokio::test]

@@ -8,16 +8,13 @@ use axum::{
     http::{HeaderValue, Uri},
 };
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::{
-    client::legacy::{Client, connect::HttpConnector},
-    rt::TokioExecutor,
-};
+use hyper_util::client::legacy::{Client, connect::HttpConnector};
 use std::{
     collections::BTreeMap,
     sync::{PoisonError, RwLock},
 };
 
-use super::settings::canonical_origin;
+use super::{client_builder, settings::canonical_origin};
 use quorate_types::{PublicKey, SecretKey};
 
 type PinnedClient = Client<HttpsConnector<HttpConnector>, Body>;
@@ -50,7 +47,7 @@ impl KeyIdentity {
         tcp.set_nodelay(true);
         let connector =
             HttpsConnectorBuilder::new().with_tls_config(tls).https_only().enable_http1().wrap_connector(tcp);
-        pins.insert(origin, (server, Client::builder(TokioExecutor::new()).build(connector)));
+        pins.insert(origin, (server, client_builder().build(connector)));
     }
 
     /// Returns the client for this address, if it is pinned.
