@@ -23,7 +23,8 @@ pub(crate) struct RecentHistory(Arc<Mutex<Contents>>);
 
 #[derive(Debug, Default)]
 struct Contents {
-    entries: VecDeque<HistoryEntry>,
+    /// Boxed, because the queue's spare capacity would otherwise take up to as much memory as the entries.
+    entries: VecDeque<Box<HistoryEntry>>,
     bytes: usize,
     height: Height,
     /// The time since which no entry is missing.
@@ -48,7 +49,7 @@ impl RecentHistory {
         }
         kept.height = height;
         kept.bytes += entries.iter().map(estimate_bytes).sum::<usize>();
-        kept.entries.extend(entries.iter().cloned());
+        kept.entries.extend(entries.iter().cloned().map(Box::new));
         while kept.bytes > MAX_BYTES
             && let Some(oldest) = kept.entries.pop_front()
         {
@@ -70,7 +71,7 @@ impl RecentHistory {
     /// Returns the newest `limit` entries that match, newest first, and the time since which none is missing.
     pub(crate) fn newest(&self, filter: &HistoryFilter, limit: usize) -> (Vec<HistoryEntry>, UnixMillis) {
         let kept = self.lock();
-        let entries = kept.entries.iter().rev().filter(|entry| filter.matches(entry));
+        let entries = kept.entries.iter().rev().map(Box::as_ref).filter(|entry| filter.matches(entry));
         (entries.take(limit).cloned().collect(), kept.complete_since)
     }
 
