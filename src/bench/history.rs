@@ -137,6 +137,9 @@ pub enum HistoryBenchError {
     /// `/proc` cannot be read.
     #[error(transparent)]
     Usage(#[from] UsageError),
+    /// The user stopped the benchmark.
+    #[error("the benchmark was interrupted")]
+    Interrupted,
     /// The replica did not do the work that was to be measured.
     #[error("the run is incomplete: {0}")]
     Incomplete(String),
@@ -146,10 +149,11 @@ pub enum HistoryBenchError {
 /// run in that process.
 ///
 /// # Errors
-/// Returns [`HistoryBenchError`] if the replica fails or a round does not complete.
+/// Returns [`HistoryBenchError`] if the replica fails, a round does not complete or `interrupt` resolves.
 pub async fn measure(
     setting: &HistoryBenchConfig,
     show: impl FnMut(HistoryBenchResults),
+    interrupt: impl Future<Output = ()> + Unpin,
 ) -> Result<(), HistoryBenchError> {
     let agent = SecretKey::from_seed(&[7; 32]);
     let (mut flags, cluster) = prepare_cluster(setting, &agent)?;
@@ -176,9 +180,9 @@ pub async fn measure(
     };
     let result = tokio::select! {
         result = Box::pin(driver.run(setting, show)) => result,
-        ended = Box::pin(replica.forward_events(record, std::future::pending())) => match ended? {
+        ended = Box::pin(replica.forward_events(record, interrupt)) => match ended? {
             Some(error) => Err(error.into()),
-            None => Err(HistoryBenchError::Incomplete("the replica stopped".to_owned())),
+            None => Err(HistoryBenchError::Interrupted),
         },
     };
     replica.stop().await;

@@ -465,10 +465,10 @@ async fn measure_history(arguments: HistoryArguments, output: CliOutput) -> Resu
             shown = output.event(&figures);
         }
     };
-    tokio::select! {
-        measured = history::measure(&setting, show) => measured.map_err(Failure::operation_error)?,
-        () = wait_for_shutdown_request() => return Err(Failure::operation_error(anyhow::anyhow!("the benchmark was interrupted"))),
-    }
+    // A task listens from the start, so that an interrupt during startup also stops Postgres.
+    let interrupt = tokio::spawn(wait_for_shutdown_request());
+    let interrupt = Box::pin(async { drop(interrupt.await) });
+    history::measure(&setting, show, interrupt).await.map_err(Failure::operation_error)?;
     shown?;
     Ok(ExitCode::Done)
 }
