@@ -292,7 +292,7 @@ pub struct StoreStatus {
     pub retries: u64,
     /// The number of expired daily tables that were dropped since the replica started.
     pub tables_dropped: u64,
-    /// The number of failed attempts to drop expired daily tables since the replica started.
+    /// The number of failed attempts to delete expired data since the replica started.
     pub sweeps_failed: u64,
 }
 

@@ -401,7 +401,7 @@ impl MetricSources {
             "Daily tables dropped after the retention period",
             store.tables_dropped,
         )?;
-        counter("store_sweeps_failed", "Failed attempts to drop expired daily tables", store.sweeps_failed)?;
+        counter("store_sweeps_failed", "Failed attempts to delete expired data", store.sweeps_failed)?;
         counter("otlp_requests_taken", "Accepted telemetry requests", self.door.accepted_requests())?;
         counter(
             "otlp_requests_dropped",

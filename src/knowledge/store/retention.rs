@@ -85,9 +85,9 @@ impl StoreWriter {
         now: UnixMillis,
     ) -> Result<SweepOutcome, ApplyError> {
         with_apply_timeout(self.create_day_partitions(now)).await?;
-        let mut oldest = now.minus(DAY.times(u64::from(keep_days.get())));
+        let mut oldest = retention_start(keep_days, now);
         let mut swept = self.drop_partitions_before(oldest).await?;
-        let heads = with_apply_timeout(self.remove_heads(oldest)).await?;
+        let heads = self.sweep_heads(keep_days, now).await?;
         if !swept.has_more
             && let Some(day) = with_apply_timeout(self.oldest_day_if_over_budget(now)).await?
         {
@@ -99,8 +99,21 @@ impl StoreWriter {
         let expired = history::remove_expired(&mut self.connection, oldest.plus(DAY), ROWS_PER_SWEEP);
         let rows = rows.max(with_apply_timeout(expired).await?);
         let series = with_apply_timeout(self.remove_unused_series()).await?;
-        swept.has_more |= rows.max(series) == ROWS_PER_SWEEP || heads == HEADS_PER_SWEEP.unsigned_abs();
+        swept.has_more |= rows.max(series) == ROWS_PER_SWEEP || heads.has_more;
         Ok(swept)
+    }
+
+    /// Deletes only the old heads that [`Self::sweep`] would delete.
+    ///
+    /// # Errors
+    /// The same as [`Self::sweep`].
+    pub async fn sweep_heads(
+        &mut self,
+        keep_days: NonZeroU32,
+        now: UnixMillis,
+    ) -> Result<SweepOutcome, ApplyError> {
+        let removed = with_apply_timeout(self.remove_heads(retention_start(keep_days, now))).await?;
+        Ok(SweepOutcome { dropped: 0, has_more: removed == HEADS_PER_SWEEP.unsigned_abs() })
     }
 
     /// Returns the start of the oldest stored day if the database is over its size budget. It never returns
@@ -301,6 +314,10 @@ impl StoreWriter {
             .map_err(StatementError::error_mapper_for_table("merged_windows"))?;
         Ok(())
     }
+}
+
+fn retention_start(keep_days: NonZeroU32, now: UnixMillis) -> UnixMillis {
+    now.minus(DAY.times(u64::from(keep_days.get())))
 }
 
 pub(crate) async fn with_apply_timeout<T>(

@@ -24,7 +24,7 @@ pub(crate) struct StoreProgress {
     pub(crate) retries: u64,
     /// The number of daily tables dropped after the retention period.
     pub(crate) tables_dropped: u64,
-    /// The number of failed attempts to drop expired daily tables.
+    /// The number of failed attempts to delete expired data.
     pub(crate) sweeps_failed: u64,
 }
 

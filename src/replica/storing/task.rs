@@ -58,6 +58,11 @@ const PING_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval between runs that drop expired daily tables, in agreed time.
 const SWEEP_INTERVAL: Millis = Millis::from_secs(3600);
 
+/// Old heads are also deleted whenever this many bytes of new ones have been stored. A large fleet has
+/// hundreds of megabytes of heads per hour, and deleting those at once would delay the journal's writes to
+/// the same disk.
+const HEAD_SWEEP_BYTES: usize = 4 * 1024 * 1024;
+
 /// The channels through which the control task communicates with the store task.
 #[derive(Debug)]
 pub(crate) struct StoreChannels {
@@ -103,6 +108,9 @@ pub(crate) struct StoreTask {
     is_checked: bool,
     /// The hour of agreed time in which the last retention sweep ran.
     last_sweep_hour: Option<u64>,
+    /// The size of the certified heads stored since old heads were last deleted, or `None` if old heads must
+    /// wait for the next hourly sweep.
+    new_head_bytes: Option<usize>,
     /// Whether this process has written to the database.
     has_stored: bool,
     /// The time since the database was first found empty after this process had written to it.
@@ -153,6 +161,7 @@ impl StoreTask {
             stop,
             is_checked: false,
             last_sweep_hour: None,
+            new_head_bytes: None,
             has_stored: false,
             emptied: None,
         };
@@ -259,7 +268,7 @@ impl StoreTask {
         while !*stop.borrow() {
             self.check_drill()?;
             while let Ok(head) = self.heads.try_recv() {
-                record_head(writer, &head).await?;
+                self.store_head(writer, &head).await?;
             }
             let blocks = match self.source.next(writer.applied_height().height).await? {
                 NextBatch::Blocks(blocks) => blocks,
@@ -287,7 +296,7 @@ impl StoreTask {
             }
             tokio::select! {
                 () = self.source.wait_for_block() => {}
-                Some(head) = self.heads.recv() => record_head(writer, &head).await?,
+                Some(head) = self.heads.recv() => self.store_head(writer, &head).await?,
                 () = sleep(PING_INTERVAL) => lives = false,
                 () = wait_for_stop(&mut stop) => return Ok(()),
             }
@@ -388,6 +397,8 @@ impl StoreTask {
         // Mark this hour as done first, so a failed sweep is retried in an hour and does not delay blocks
         // until then.
         self.last_sweep_hour = Some(hour);
+        // Without a size limit, there are too many heads to scan them more often.
+        self.new_head_bytes = self.budget.most_bytes.map(|_| 0);
         let swept = writer.sweep(self.config.keep_days, now).await;
         if self.record_sweep(swept)? {
             self.last_sweep_hour = None;
@@ -395,8 +406,26 @@ impl StoreTask {
         Ok(())
     }
 
-    /// Records the result of dropping expired daily tables, and returns whether more tables remain to be
-    /// dropped.
+    /// Stores a certified head, and deletes old heads if enough new ones have been stored.
+    async fn store_head(
+        &mut self,
+        writer: &mut StoreWriter,
+        head: &Certified<Head>,
+    ) -> Result<(), ConnectionFailure> {
+        record_head(writer, head).await?;
+        self.new_head_bytes = self.new_head_bytes.map(|it| it + head.envelope().unverified_body().len());
+        // The count stays `None` if the sweep fails, so that it does not delay blocks again within the hour.
+        if self.new_head_bytes.take_if(|bytes| *bytes >= HEAD_SWEEP_BYTES).is_some() {
+            let swept = writer.sweep_heads(self.config.keep_days, writer.applied_height().agreed_time).await;
+            if let Ok(SweepOutcome { has_more, .. }) = swept {
+                self.new_head_bytes = Some(if has_more { HEAD_SWEEP_BYTES } else { 0 });
+            }
+            self.record_sweep(swept)?;
+        }
+        Ok(())
+    }
+
+    /// Records the result of a retention sweep, and returns whether more data remains to be deleted.
     fn record_sweep(&self, swept: Result<SweepOutcome, ApplyError>) -> Result<bool, ConnectionFailure> {
         match swept {
             Ok(SweepOutcome { dropped, has_more }) => {
@@ -410,7 +439,7 @@ impl StoreTask {
                 if error.failure_kind() != StoreFailureKind::Unreachable =>
             {
                 tracing::warn!(
-                    target: LOG_TARGET, error = %error_chain(&error), "cannot drop expired daily tables; will retry later"
+                    target: LOG_TARGET, error = %error_chain(&error), "cannot delete expired data; will retry later"
                 );
                 self.progress.send_modify(|progress| progress.sweeps_failed += 1);
                 Ok(false)
