@@ -84,7 +84,7 @@ def find_differing_tables(cluster: Cluster, replica: str, gaps: list[list[int]])
     """Compares a database with the steady replica's, at the heights that both should hold."""
     pair = (STEADY_REPLICA, replica)
     newest = min(read_number(cluster, name, "height", "applied_height") for name in pair)
-    # Each replica deletes its oldest heads on its own hourly schedule.
+    # Each replica deletes its oldest heads on its own schedule.
     oldest_head = max(read_number(cluster, name, "min(height)", "heads") for name in pair)
     outside_gaps = "".join(f" AND height NOT BETWEEN {first} AND {last}" for first, last in gaps)
     differing = []

@@ -17,8 +17,9 @@ from record import TARGETS, WINDOW_SECONDS, Change, Incident, Truth
 
 # Incidents in rotation skip this pool, which an operator stops for most of the run.
 STOPPED_POOL = 0
-# Between storms, a few incidents start together in every tenth window.
-BURST_WINDOWS, BURST_INCIDENTS = 10, 5
+# Between storms, some incidents start together in every tenth window. They fill a replica's caches of plans
+# and history entries within the first hour, so that the second hour shows whether its memory levels off.
+BURST_WINDOWS, BURST_INCIDENTS = 10, 20
 # The policy's symptom starts at 2,000 and ends at 1,000.
 NORMAL_BACKLOG, INCIDENT_BACKLOG = range(1000), range(5000, 6000)
 

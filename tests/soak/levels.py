@@ -8,13 +8,13 @@ from collections.abc import Callable, Iterator
 from itertools import groupby
 from statistics import median
 
-from record import FULL_RUN_SECONDS, REPLICAS, STEADY_REPLICA, WINDOW_SECONDS, Record, Sample, Verdict
+from record import FULL_RUN_SECONDS, REPLICAS, STEADY_REPLICA, WINDOW_SECONDS, Record, Sample, Usage, Verdict
 from schedule import ROUND_SECONDS
 
 MB = 1_000_000
 # These processes run without a restart for the second half.
 STEADY_PROCESSES = (STEADY_REPLICA, "relay", "agent")
-# docs/scale.md gives this peak for a replica with five times as many targets.
+# The Helm chart requests a little more than this for a replica.
 MAX_REPLICA_BYTES = 250 * MB
 # The replicated state holds the plans of the last real hour, so memory and journals may grow for that long.
 MIN_SECONDS_FOR_STATE_TREND = FULL_RUN_SECONDS
@@ -90,26 +90,38 @@ def check_bytes_trend(record: Record, check: str, measure: Callable[[Sample], in
     return judge(check, after - before <= allowed, f"{detail}; may grow by {allowed / MB:.1f} MB")
 
 
-def lowest_descriptor_counts(samples: list[Sample], name: str) -> list[int]:
-    """Returns the lowest count of each round of events.
-
-    A storm opens up to 130 connections, which close after an irregular time. A leak raises the lowest count.
-    """
-    running = [it for it in samples if name in it["processes"]]
-    rounds = groupby(running, key=lambda it: it["at"] // ROUND_SECONDS)
-    return [min(it["processes"][name]["descriptors"] for it in some) for _, some in rounds]
+def lowest_counts(record: Record, name: str, count: Callable[[Usage], int]) -> list[list[int]]:
+    """Returns the lowest count of each round of events, by quarter. A leak raises the lowest count."""
+    lows = []
+    for number in (1, 2, 3, 4):
+        running = [it for it in quarter(record, number) if name in it["processes"]]
+        rounds = groupby(running, key=lambda it: it["at"] // ROUND_SECONDS)
+        lows.append([min(count(it["processes"][name]) for it in some) for _, some in rounds])
+    return lows
 
 
 def check_descriptor_trend(record: Record, name: str) -> Verdict:
-    """Compares the last quarter with the third, and with the first for descriptors that leak per epoch."""
+    """Compares the last quarter with the third, and with the first for descriptors that leak per epoch.
+
+    Connection pools grow and shrink with the load, so connections are compared by their lowest count in a
+    whole quarter. That excludes the first round, in which the processes are still connecting.
+    """
     check = f"file descriptors of {name}"
     if was_restarted(record, name):
         return Verdict(check, "not judged", "the process was restarted in the second half")
-    counts = [lowest_descriptor_counts(quarter(record, number), name) for number in (1, 2, 3, 4)]
-    detail = "median low by quarter: " + ", ".join(f"{median(some):.0f}" for some in counts)
+    others = lowest_counts(record, name, lambda usage: usage["descriptors"] - usage["connections"])
+    connections = lowest_counts(record, name, lambda usage: usage["connections"])
+    connections[0] = connections[0][1:] or connections[0]
+    levels: dict[str, list[float]] = {
+        "connections": [min(it) for it in connections],
+        "others": [median(it) for it in others],
+    }
+    detail = "by quarter, " + " and ".join(
+        f"{kind} {', '.join(f'{level:.0f}' for level in some)}" for kind, some in levels.items()
+    )
     if record["seconds"] < MIN_SECONDS_FOR_DESCRIPTOR_TREND:
         return too_short(check, detail, MIN_SECONDS_FOR_DESCRIPTOR_TREND)
-    growth = median(counts[3]) - min(median(counts[0]), median(counts[2]))
+    growth = max(last - min(first, third) for first, _, third, last in levels.values())
     return judge(check, growth <= ALLOWED_DESCRIPTORS, f"{detail}; may grow by {ALLOWED_DESCRIPTORS}")
 
 

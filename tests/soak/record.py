@@ -28,6 +28,8 @@ class Usage(TypedDict):
     anonymous_bytes: int
     peak_resident_bytes: int
     descriptors: int
+    # How many of the descriptors are established TCP connections.
+    connections: int
 
 
 class Journal(TypedDict):

@@ -10,6 +10,8 @@ from record import REPLICAS, Journal, Sample, Usage
 # Where a journal segment stores the kind of its first record, and the kind of a checkpoint record
 # (docs/journal.md). Each checkpoint record starts a segment.
 FIRST_KIND_OFFSET, CHECKPOINT_KIND = 156, b"\x03"
+# The state of an established connection in /proc/net/tcp.
+TCP_ESTABLISHED = "01"
 
 
 def take_sample(cluster: Cluster, at: float, posted_bytes: int) -> Sample:
@@ -34,12 +36,33 @@ def take_sample(cluster: Cluster, at: float, posted_bytes: int) -> Sample:
 
 def read_usage(pid: int) -> Usage:
     status = dict(line.split(":", 1) for line in Path(f"/proc/{pid}/status").read_text().splitlines())
+    # Connections open and close meanwhile, so list them both before and after the descriptors.
+    connections = read_connections(pid)
+    descriptors = read_descriptors(pid)
+    connections |= read_connections(pid)
     return Usage(
         pid=pid,
         anonymous_bytes=1024 * int(status["RssAnon"].split()[0]),
         peak_resident_bytes=1024 * int(status["VmHWM"].split()[0]),
-        descriptors=len(os.listdir(f"/proc/{pid}/fd")),
+        descriptors=len(descriptors),
+        connections=len(connections.intersection(descriptors)),
     )
+
+
+def read_descriptors(pid: int) -> list[str]:
+    """Returns what each file descriptor of the process refers to."""
+    names = []
+    for descriptor in Path(f"/proc/{pid}/fd").iterdir():
+        # The process may have closed the descriptor since it was listed.
+        with contextlib.suppress(FileNotFoundError):
+            names.append(os.readlink(descriptor))
+    return names
+
+
+def read_connections(pid: int) -> set[str]:
+    """Returns the established TCP connections in the process's network namespace, named like descriptors."""
+    rows = [line.split() for line in Path(f"/proc/{pid}/net/tcp").read_text().splitlines()[1:]]
+    return {f"socket:[{row[9]}]" for row in rows if row[3] == TCP_ESTABLISHED}
 
 
 def read_journal(replica: Path) -> Journal:
