@@ -69,10 +69,19 @@ fn no_interleaving_of_three_views_with_one_byzantine_replica_breaks_voting_or_lo
 
 #[test]
 #[ignore = "a larger bound: `just models`"]
-fn no_interleaving_of_four_views_with_other_byzantine_replicas_breaks_voting_or_locking() {
-    for byzantine in [2, 3] {
+fn no_interleaving_of_four_views_breaks_voting_or_locking() {
+    for byzantine in [0, 1, 2] {
         explore_hotstuff(HotStuff2, byzantine, 4, 0, true);
     }
+}
+
+/// A commit takes two views, so the third is the first view in which a lock protects a committed block. To
+/// continue past this Byzantine leader into a fourth view takes more than 20 million states.
+#[test]
+#[ignore = "a larger bound: `just models`"]
+fn no_byzantine_leader_of_the_third_view_gets_past_the_locks() {
+    let explored = explore_hotstuff(HotStuff2, 3, 3, 0, true);
+    assert!(explored.with_commits > 0, "{explored}");
 }
 
 #[test]
