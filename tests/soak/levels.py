@@ -24,6 +24,8 @@ ALLOWED_GROWTH, MIN_ALLOWED_BYTES = 0.05, 2 * MB
 MIN_SECONDS_FOR_DESCRIPTOR_TREND = 4 * 3 * ROUND_SECONDS
 # Connections in use vary by a few. A leak of one per restart exceeds this in a full run.
 ALLOWED_DESCRIPTORS = 4
+# The agent's pools hold about 65 connections, and their lowest count varies by about 9 between quarters.
+ALLOWED_DESCRIPTOR_SHARE = 0.15
 # A journal normally holds two checkpoints, and only the previous epoch's journal is kept (docs/journal.md).
 KEPT_CHECKPOINTS, KEPT_JOURNALS = 2, 2
 # The relay deletes a file of 16 MiB once every replica has received it, so it needs at most two.
@@ -95,34 +97,44 @@ def lowest_counts(record: Record, name: str, count: Callable[[Usage], int]) -> l
     lows = []
     for number in (1, 2, 3, 4):
         running = [it for it in quarter(record, number) if name in it["processes"]]
-        rounds = groupby(running, key=lambda it: it["at"] // ROUND_SECONDS)
-        lows.append([min(count(it["processes"][name]) for it in some) for _, some in rounds])
+        rounds = [list(some) for _, some in groupby(running, key=lambda it: it["at"] // ROUND_SECONDS)]
+        # A short run may have no other rounds.
+        rounds = list(filter(are_clients_connected, rounds)) or rounds
+        lows.append([min(count(it["processes"][name]) for it in some) for some in rounds])
     return lows
+
+
+def are_clients_connected(samples: list[Sample]) -> bool:
+    """Returns whether a round is neither the first nor one in which the relay or the agent restarted."""
+    usages = [sample["processes"].get(name) for sample in samples for name in ("relay", "agent")]
+    return samples[0]["at"] >= ROUND_SECONDS and len({usage and usage["pid"] for usage in usages}) == 2
 
 
 def check_descriptor_trend(record: Record, name: str) -> Verdict:
     """Compares the last quarter with the third, and with the first for descriptors that leak per epoch.
 
     Connection pools grow and shrink with the load, so connections are compared by their lowest count in a
-    whole quarter. That excludes the first round, in which the processes are still connecting.
+    whole quarter.
     """
     check = f"file descriptors of {name}"
     if was_restarted(record, name):
         return Verdict(check, "not judged", "the process was restarted in the second half")
     others = lowest_counts(record, name, lambda usage: usage["descriptors"] - usage["connections"])
     connections = lowest_counts(record, name, lambda usage: usage["connections"])
-    connections[0] = connections[0][1:] or connections[0]
     levels: dict[str, list[float]] = {
         "connections": [min(it) for it in connections],
         "others": [median(it) for it in others],
     }
-    detail = "by quarter, " + " and ".join(
-        f"{kind} {', '.join(f'{level:.0f}' for level in some)}" for kind, some in levels.items()
-    )
+    details, holds = [], True
+    for kind, quarters in levels.items():
+        earlier = min(quarters[0], quarters[2])
+        limit = earlier + max(ALLOWED_DESCRIPTORS, ALLOWED_DESCRIPTOR_SHARE * earlier)
+        holds &= quarters[3] <= limit
+        details.append(f"{kind} {', '.join(f'{it:.0f}' for it in quarters)} (limit {limit:.0f})")
+    detail = "by quarter, " + " and ".join(details)
     if record["seconds"] < MIN_SECONDS_FOR_DESCRIPTOR_TREND:
         return too_short(check, detail, MIN_SECONDS_FOR_DESCRIPTOR_TREND)
-    growth = max(last - min(first, third) for first, _, third, last in levels.values())
-    return judge(check, growth <= ALLOWED_DESCRIPTORS, f"{detail}; may grow by {ALLOWED_DESCRIPTORS}")
+    return judge(check, holds, detail)
 
 
 def check_journal_retention(record: Record) -> Verdict:
