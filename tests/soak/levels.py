@@ -20,8 +20,8 @@ MAX_REPLICA_BYTES = 250 * MB
 MIN_SECONDS_FOR_STATE_TREND = FULL_RUN_SECONDS
 # After that, each target's bounded history still fills slowly (docs/scale.md).
 ALLOWED_GROWTH, MIN_ALLOWED_BYTES = 0.05, 2 * MB
-# A quarter needs three rounds, so that its median is not the count from before the first connections.
-MIN_SECONDS_FOR_DESCRIPTOR_TREND = 4 * 3 * ROUND_SECONDS
+# In a shorter run, the relay or the agent may start in every round of the first quarter.
+MIN_SECONDS_FOR_DESCRIPTOR_TREND = FULL_RUN_SECONDS
 # Connections in use vary by a few. A leak of one per restart exceeds this in a full run.
 ALLOWED_DESCRIPTORS = 4
 # The agent's pools hold about 65 connections, and their lowest count varies by about 9 between quarters.
