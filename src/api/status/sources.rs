@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, fmt};
 use quorate_monitor::{IncompleteData, IngestTally, OverQuota, RefusalReason, SourceCounts};
 use quorate_types::{SourceId, UnixMillis, Utc};
 
-const RELAY_IS_DOWN: &str = "a relay that forwards it is down, or does not send to this replica";
+const RELAY_IS_DOWN: &str = "a relay that forwards it is down, is lagging, or does not send to this replica";
 
 /// The telemetry counters of one source.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -136,10 +136,10 @@ impl SourceStatus {
     pub fn rejected_points_warning(&self) -> Option<String> {
         let refused: u64 = self.refused.values().sum();
         let all = refused.saturating_add(self.accepted);
-        let source = self
-            .source
-            .as_ref()
-            .map_or_else(|| "sources without series".to_owned(), |source| format!("source {source}"));
+        let source = self.source.as_ref().map_or_else(
+            || "sources that have no accepted series".to_owned(),
+            |source| format!("source {source}"),
+        );
         (refused > 0 && refused >= all / 10).then(|| {
             let is_time = |reason: &String| {
                 [RefusalReason::Late, RefusalReason::Future].iter().any(|time| time.as_str() == reason)
