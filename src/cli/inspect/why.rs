@@ -196,7 +196,13 @@ impl fmt::Display for WhyLine<'_> {
         let Explanation { policy, summary, until_ms, next, steps, reason, time_ms, .. } = self.explanation;
         let has_acted = ["certificate", "approval", "agent", "applied", "not_applied", "evaluating"]
             .contains(&reason.as_str());
-        write!(f, "{policy} {}: {summary}", if has_acted { "made a plan" } else { "did not act" })?;
+        let outcome = match (has_acted, self.at_ms) {
+            (true, _) => "made a plan",
+            (false, Some(_)) => "did not act",
+            // The policy may have acted a moment ago, for example if it is now in its cooldown.
+            (false, None) => "is not acting",
+        };
+        write!(f, "{policy} {outcome}: {summary}")?;
         if let Some(until) = *until_ms {
             let (now, when) = self.at_ms.map_or((wall_clock(), "from now"), |at| (at, "later"));
             write!(f, ", until {}", format_time(until))?;
