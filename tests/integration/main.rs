@@ -9,6 +9,7 @@ mod actuators;
 mod agents;
 mod backtest;
 mod backtest_recorded;
+mod bench;
 mod checkpoints;
 mod cli;
 mod conduct;
