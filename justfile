@@ -124,7 +124,7 @@ test:
     scripts/suites
 
 # A test that fails only here depends on machine load, which is a bug.
-# Run all tests repeatedly while every CPU is busy (takes an hour; not in CI)
+# Run all tests repeatedly while every CPU is busy (takes over an hour; not in CI)
 sturdy runs="3":
     #!/usr/bin/env bash
     set -euo pipefail
