@@ -61,7 +61,7 @@ fn recovery_times_are_measured_and_printed() {
     let mut measured = ClusterUnderLoad::start();
     let kinds: [(&str, RecoveryBenchmark); 5] = [
         (
-            "Postgres is back, until a database holds what was committed meanwhile",
+            "Postgres is available again, until a replica's database has caught up",
             ClusterUnderLoad::measure_postgres_outage,
         ),
         ("leader killed, until another replica has the next block", ClusterUnderLoad::measure_leader_kills),
@@ -82,7 +82,7 @@ fn recovery_times_are_measured_and_printed() {
     let what = format!("started with a journal of {HISTORY_BLOCKS} blocks, until it has all of them");
     println!("{}", format_table_row(&what, measure_restart_with_history()));
     let what = format!(
-        "started for the first time beside peers with {HISTORY_BLOCKS} blocks, until it has all of them"
+        "a new replica starts and its peers have {HISTORY_BLOCKS} blocks, until it has fetched all of them"
     );
     println!("{}", format_table_row(&what, measure_join_with_empty_journal()));
 }
