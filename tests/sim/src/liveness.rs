@@ -389,6 +389,22 @@ pub fn censoring_primary_scenario() -> Scenario {
     scenario
 }
 
+/// Returns a scenario in which replica 3 restarts from an old copy of its journal after a fifth of the run.
+/// Commands keep arriving at replica 0 until the end.
+#[must_use]
+pub fn outdated_journal_scenario() -> Scenario {
+    let mut scenario = baseline_scenario(4, 20_000);
+    let submission = |at_ms| ClientSubmission { at_ms, at: replica_index(0), body: Vec::new() };
+    scenario.submissions = (10..scenario.heal_ms).step_by(200).map(submission).collect();
+    let (replica, damage) = (replica_index(3), DiskDamage::OlderCopy);
+    scenario.damaged = vec![(replica, damage)];
+    scenario.faults = vec![
+        (3_000, ScenarioFault::Copy { replica }),
+        (4_000, ScenarioFault::Damage { replica, damage, away_ms: 100 }),
+    ];
+    scenario
+}
+
 /// Returns a scenario in which replica 0 has timed out in view 3, which only it has entered, replica 1 in
 /// view 2, and replica 2 in view 1. Replica 3, whose timeouts completed the certificates, is permanently
 /// down. The three can reach a common view only if replica 0 persisted the certificate of view 2 and replica

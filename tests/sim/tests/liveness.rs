@@ -23,6 +23,20 @@ fn replicas_that_crash_after_timing_out_in_different_views_recover() {
     assert!(outcome.recovered.is_some(), "the replicas never resynchronized their views");
 }
 
+/// Checks rule CONS-R2. The invariants cannot, because they treat a replica with a damaged disk as faulty.
+#[test]
+fn a_replica_with_an_outdated_journal_stops_signing_and_the_others_continue() {
+    for protocol in [Protocol::HotStuff2, Protocol::ChainedHotStuff] {
+        let outcome = run(Scenario { protocol, ..liveness::outdated_journal_scenario() });
+        assert_eq!(outcome.violation, None);
+        let views = outcome.signed_views;
+        assert!(
+            views[3] > 0 && views[..3].iter().all(|view| *view > views[3] + 20),
+            "{protocol:?}: {views:?}"
+        );
+    }
+}
+
 /// Checks rule PBFT-V1: a primary that never orders one submitter's commands is replaced.
 #[test]
 fn a_primary_that_censors_one_submitter_is_replaced() {
