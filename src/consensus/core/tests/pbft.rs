@@ -118,6 +118,33 @@ fn a_second_proposal_for_a_slot_is_rejected_and_produces_evidence() {
     );
 }
 
+/// Tests a proposal that conflicts with a decided block which the replica has not fetched yet (rule PBFT-N5).
+#[test]
+fn a_proposal_for_a_decided_height_gets_no_vote() {
+    let committee = committee_with_protocol(Protocol::Pbft, 4);
+    let proposals_of = |texts: &[&str]| {
+        let mut cluster = pbft_cluster();
+        for text in texts {
+            cluster.handle_input(PRIMARY, Input::Submit(command(text))).expect("the queue has capacity");
+        }
+        proposals(&cluster)
+    };
+    let chain = proposals_of(&["one", "two"]);
+    for (decided, gets_vote) in [(None, true), (Some(&chain[0]), false), (Some(&chain[1]), false)] {
+        let mut cluster = pbft_cluster();
+        if let Some(proposal) = decided {
+            let decided = certificate_signed_by([1, 2, 3], &committee, &proposal.block);
+            let status = PbftMessage::Status(PbftStatus { view: View::new(1), decided });
+            cluster.handle_input(0, pbft_input(2, status)).expect("the certificate is valid");
+        }
+        let other = PbftMessage::PrePrepare(proposals_of(&["other"]).remove(0));
+        cluster.handle_input(0, pbft_input(PRIMARY, other)).expect("the proposal is valid");
+        let mut sent = cluster.in_flight.iter();
+        let has_voted = sent.any(|(.., message)| matches!(message, Message::Pbft(PbftMessage::Prepare(_))));
+        assert_eq!(has_voted, gets_vote, "decided: {decided:?}");
+    }
+}
+
 /// Tests recovery after a restart (rule PBFT-R1).
 #[test]
 fn a_restarted_replica_resends_its_vote_instead_of_signing_another() {
