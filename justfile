@@ -70,7 +70,7 @@ determinism:
 models:
     cargo test --locked --release -p quorate-sim --test models -- --include-ignored --nocapture
 
-# Plant the named bugs (default: all) in a copy of the tree and check that the simulator catches each
+# Plant the named bugs (default: all) in a copy of the tree and check that each is caught
 mutants *NAMES:
     scripts/mutants {{NAMES}}
 
