@@ -17,6 +17,8 @@ fn an_interrupted_history_benchmark_leaves_no_process_or_file() {
     let mut command = quorate_command();
     command.args(["bench", "history", "-o", "jsonl", "--targets", "2", "--plans", "5000"]);
     command.args(["--base-port", &free_ports(2).to_string(), "--dir"]).arg(directory.path());
+    // The benchmark's Postgres keeps its files in the system's temporary directory.
+    command.env("TMPDIR", directory.path());
     let mut bench = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts");
     // The first result shows that the replica and Postgres are running.
     let mut results = BufReader::new(bench.stdout.take().expect("stdout is piped")).lines();
