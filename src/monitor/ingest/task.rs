@@ -448,11 +448,7 @@ impl MonitorTask {
                 now,
             );
         }
-        self.log_state.entry(None).or_default().log_warnings(
-            "sources that have no accepted series",
-            &tally.others,
-            now,
-        );
+        self.log_state.entry(None).or_default().log_warnings("sources without series", &tally.others, now);
         *self.counters.sources.lock().unwrap_or_else(PoisonError::into_inner) = tally;
         *self.counters.over_quota.lock().unwrap_or_else(PoisonError::into_inner) =
             Arc::new(self.monitor.sources_over_quota());
