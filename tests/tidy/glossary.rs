@@ -39,7 +39,6 @@ const RELEASED_NAMES: &[&str] = &[
     "ForeignFolder",
     "Founding",
     "HinderedPolicyStatus",
-    "Hindrance",
     "NotAsFounded",
     "Speaker",
     "Trouble",
