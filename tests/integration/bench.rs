@@ -3,6 +3,7 @@
 use std::{
     fs,
     io::{BufRead, BufReader},
+    os::unix::fs::PermissionsExt,
     process::Stdio,
 };
 
@@ -17,7 +18,8 @@ fn an_interrupted_history_benchmark_leaves_no_process_or_file() {
     let mut command = quorate_command();
     command.args(["bench", "history", "-o", "jsonl", "--targets", "2", "--plans", "5000"]);
     command.args(["--base-port", &free_ports(2).to_string(), "--dir"]).arg(directory.path());
-    // The benchmark's Postgres keeps its files in the system's temporary directory.
+    // Postgres keeps its files in the system's temporary directory, and may remove them as another user.
+    fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o1777)).expect("the test owns it");
     command.env("TMPDIR", directory.path());
     let mut bench = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts");
     // The first result shows that the replica and Postgres are running.
