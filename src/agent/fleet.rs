@@ -152,12 +152,3 @@ impl FleetAgent {
         Box::pin(supervise(self.follower, |ended| assignment.update(ended), stop)).await
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl FleetAgent {
-    #[must_use]
-    pub fn insight(&self) -> AgentStatusHandle {
-        self.status_handle()
-    }
-}

@@ -9,6 +9,7 @@
 //! is performed, and every receipt before it is sent.
 
 pub mod actuator;
+mod aliases;
 pub mod check;
 pub mod config;
 mod context;

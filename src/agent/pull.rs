@@ -669,15 +669,6 @@ fn fault_from_http_status(answer: &HttpResponse) -> ResponseFault {
     ResponseFault::new(ResponseFaultKind::Status, format_args!("{}: {text}", answer.status))
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl AgentReplicaClient {
-    #[must_use]
-    pub fn needed(&self) -> usize {
-        self.required_responses()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;

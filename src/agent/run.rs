@@ -132,14 +132,5 @@ impl<A: Actuator + 'static> Agent<A> {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl<A: Actuator + 'static> Agent<A> {
-    #[must_use]
-    pub fn insight(&self) -> AgentStatusHandle {
-        self.status_handle()
-    }
-}
-
 #[cfg(test)]
 mod tests;

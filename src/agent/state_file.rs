@@ -415,18 +415,6 @@ fn verify_checksum(bytes: &[u8]) -> Option<&[u8]> {
     (Digest::of(body).to_string().as_bytes() == sum).then_some(body)
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl AgentStateDir {
-    pub fn contradiction(&self) -> Result<Option<Equivocation>, StateFileError> {
-        self.read_equivocation_proof()
-    }
-
-    pub fn clear(&self) -> Result<(), StateFileError> {
-        self.clear_equivocation_proof()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{StateFile, StateFileError};

@@ -89,11 +89,3 @@ impl AgentTrace {
         self.tracer.record_under_root(self.cluster, seq, vec![stage]);
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl AgentTrace {
-    pub fn note(&mut self, event: &TargetEvent, now: UnixMillis) {
-        self.record_event(event, now);
-    }
-}

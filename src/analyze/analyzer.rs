@@ -674,27 +674,5 @@ impl ConditionDetector {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Analyzer {
-    #[must_use = "the returned finding reports the skipped windows"]
-    pub fn pass_gap(&mut self, last: WindowIndex, now: UnixMillis) -> Finding {
-        self.skip_unreported_windows(last, now)
-    }
-
-    pub fn remembered(&self) -> impl Iterator<Item = &Finding> {
-        self.remembered_findings()
-    }
-
-    #[must_use]
-    pub fn fits(&self, genesis: &Genesis) -> bool {
-        self.matches_genesis(genesis)
-    }
-
-    pub fn hindered(&self) -> impl Iterator<Item = (&str, DetectorNotReady)> {
-        self.unready_detectors()
-    }
-}
-
 #[cfg(test)]
 mod tests;

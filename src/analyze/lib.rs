@@ -238,6 +238,7 @@
 
 mod absence;
 mod active_symptom;
+mod aliases;
 mod analyzer;
 mod blindness;
 mod budget;

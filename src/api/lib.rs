@@ -3,6 +3,7 @@
 //!
 //! The names and doc comments of the wire types are the source of the schemas in `docs/openapi.json`.
 
+mod aliases;
 pub mod charts;
 pub mod client;
 pub mod keys;

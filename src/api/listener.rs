@@ -249,32 +249,6 @@ impl Collector for ListenerMetrics {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ListenerConfig {
-    pub fn allows(&self, address: SocketAddr) -> Result<(), UnprotectedAddress> {
-        self.check_address(address)
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ListenerFlags {
-    #[must_use]
-    pub fn tls(&self) -> Option<TlsFiles> {
-        self.tls_files()
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ListenerMetrics {
-    #[must_use]
-    pub fn expiries(&self) -> Vec<Expiry> {
-        self.credential_expiries()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{ListenerConfig, TlsFiles};

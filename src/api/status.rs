@@ -604,50 +604,6 @@ impl StatusSnapshot {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl FindingStatus {
-    #[must_use]
-    pub fn of(finding: &Finding) -> Self {
-        Self::from_finding(finding)
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl EvidenceStatus {
-    #[must_use]
-    pub fn of(proven: ProvenOffence<'_>) -> Self {
-        Self::from_offence(proven)
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl StoreState {
-    pub fn all() -> impl Iterator<Item = Self> {
-        Self::all_states()
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl StatusSnapshot {
-    #[must_use]
-    pub fn starting(
-        committee: &Committee,
-        me: ReplicaIndex,
-        genesis: &Genesis,
-        lag_max_heights: u64,
-    ) -> Self {
-        Self::new_at_startup(committee, me, genesis, lag_max_heights)
-    }
-
-    pub fn raise(&mut self, kind: AlarmKind, replica: &str, detail: String, now: UnixMillis) {
-        self.raise_alarm(kind, replica, detail, now);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{AlarmKind, StoreState};

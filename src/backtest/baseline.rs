@@ -434,27 +434,3 @@ impl ScalingRule for Schedule {
         self.worker_count_at(now_ms)
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl BaselineScenario {
-    #[must_use]
-    pub fn work_ms(&self) -> u64 {
-        self.total_work_ms()
-    }
-
-    #[must_use]
-    pub fn fixed(&self, workers: u32) -> BaselineResult {
-        self.measure_fixed_pool(workers)
-    }
-
-    #[must_use]
-    pub fn smallest(&self, most: u32) -> Option<(u32, BaselineResult)> {
-        self.find_smallest_fixed_pool(most)
-    }
-
-    #[must_use]
-    pub fn foresight(&self, most: u32) -> Option<BaselineResult> {
-        self.measure_clairvoyant_schedule(most)
-    }
-}

@@ -29,6 +29,7 @@
 //!   reached, or when the plant fails. The result then contains the plant's last answer.
 
 mod agent;
+mod aliases;
 mod committee;
 mod keys;
 mod run;

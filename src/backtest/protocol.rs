@@ -309,15 +309,6 @@ impl PlantSample {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl PlantAnswer {
-    #[must_use]
-    pub fn batch(&self, begin: UnixMillis) -> Batch {
-        self.to_batch(begin)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{PlantAnswer, StepRange};

@@ -368,38 +368,5 @@ impl BacktestPlant for QueuePlant {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl QueuePlant {
-    #[must_use]
-    pub const fn exporting_every(self, span: Millis) -> Self {
-        self.with_export_interval(span)
-    }
-
-    pub fn order(&mut self, wanted: u32) {
-        self.scale_to(wanted);
-    }
-
-    #[must_use]
-    pub fn ready(&self) -> u64 {
-        self.ready_workers()
-    }
-
-    #[must_use]
-    pub fn starting(&self) -> u64 {
-        self.starting_workers()
-    }
-
-    #[must_use]
-    pub fn running(&self) -> u64 {
-        self.running_jobs()
-    }
-
-    #[must_use]
-    pub fn account(&self) -> CostAndViolations {
-        self.cost_and_violations()
-    }
-}
-
 #[cfg(test)]
 mod tests;

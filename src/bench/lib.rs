@@ -4,6 +4,7 @@
 //! Invariant: the measured code is the code that replicas run, and it runs in separate processes wherever CPU
 //! time is measured.
 
+mod aliases;
 pub mod circuit_breaker;
 pub mod consensus;
 pub mod cycle;

@@ -80,14 +80,6 @@ fn read_proc_file(path: String) -> Result<(String, String), UsageError> {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ProcessUsage {
-    pub fn of(process: u32) -> Result<Self, UsageError> {
-        Self::read_for_process(process)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::ProcessUsage;

@@ -121,31 +121,6 @@ impl From<ReplicaClientError> for Failure {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Failure {
-    pub fn failed(error: impl Into<anyhow::Error>) -> Self {
-        Self::operation_error(error)
-    }
-
-    pub fn usage(error: impl Into<anyhow::Error>) -> Self {
-        Self::usage_error(error)
-    }
-
-    pub fn refused(error: impl Into<anyhow::Error>) -> Self {
-        Self::refusal_error(error)
-    }
-
-    pub fn configuration(error: impl Into<anyhow::Error>) -> Self {
-        Self::config_error(error)
-    }
-
-    #[must_use]
-    pub fn next(self, advice: impl Into<String>) -> Self {
-        self.with_hint(advice)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{ExitCode, Failure};

@@ -4,6 +4,7 @@
 //! [`ExitCode`] or a [`Failure`]. This module starts a Tokio runtime for the `run` functions that are async.
 //! Subcommands print only through [`output`]. This crate contains no control loop logic.
 
+mod aliases;
 pub mod cluster;
 mod common;
 mod console;

@@ -188,18 +188,6 @@ fn classify_write_error(error: io::Error) -> OutputError {
     if error.kind() == io::ErrorKind::BrokenPipe { OutputError::Closed } else { OutputError::Failed(error) }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl CliOutput {
-    pub fn happened<T: Display + Serialize>(self, event: &T) -> Result<(), OutputError> {
-        self.timestamped_event(event)
-    }
-
-    pub fn say(self, text: impl Display) -> Result<(), OutputError> {
-        self.human_line(text)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{OutputError, write_json_line, write_line};

@@ -469,65 +469,6 @@ fn create_parent_directory(path: &Path) -> Result<(), BootstrapError> {
     fs::create_dir_all(directory).map_err(|error| BootstrapError::Io { path: directory.to_owned(), error })
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ClusterLayout {
-    #[must_use]
-    pub fn root(&self) -> PathBuf {
-        self.root_path()
-    }
-
-    #[must_use]
-    pub fn genesis(&self) -> PathBuf {
-        self.genesis_path()
-    }
-
-    #[must_use]
-    pub fn replica(&self, index: usize) -> PathBuf {
-        self.replica_dir(index)
-    }
-
-    #[must_use]
-    pub fn replica_config(&self, index: usize) -> PathBuf {
-        self.replica_config_path(index)
-    }
-
-    #[must_use]
-    pub fn agent(&self, target: &TargetId) -> PathBuf {
-        self.agent_dir(target)
-    }
-
-    #[must_use]
-    pub fn agent_key(&self, target: &TargetId) -> PathBuf {
-        self.agent_key_path(target)
-    }
-
-    #[must_use]
-    pub fn shared_agent(&self) -> PathBuf {
-        self.shared_agent_dir()
-    }
-
-    #[must_use]
-    pub fn shared_agent_key(&self) -> PathBuf {
-        self.shared_agent_key_path()
-    }
-
-    #[must_use]
-    pub fn operator_key(&self, index: usize) -> PathBuf {
-        self.operator_key_path(index)
-    }
-
-    #[must_use]
-    pub fn owner_key(&self, index: usize) -> PathBuf {
-        self.owner_key_path(index)
-    }
-
-    #[must_use]
-    pub const fn of(directory: PathBuf) -> Self {
-        Self::new(directory)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{BootstrapError, MIN_CHECKPOINT_INTERVAL, ReplicaFile, check_parameters};

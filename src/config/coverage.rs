@@ -197,11 +197,3 @@ impl fmt::Display for CoverageReport {
         f.write_str(&lines.join("\n"))
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl CoverageReport {
-    pub fn of(genesis: &Genesis, before: Option<&Genesis>) -> Self {
-        Self::from_genesis(genesis, before)
-    }
-}

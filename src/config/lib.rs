@@ -7,6 +7,7 @@
 //! This crate starts nothing, and reads only these files and the secrets that they refer to. Invariant: a
 //! value of one of these types has passed every check that is possible without starting a service.
 
+mod aliases;
 pub mod bootstrap;
 mod check;
 pub mod coverage;

@@ -221,15 +221,6 @@ impl fmt::Display for PolicyDiff {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl PolicyDiff {
-    #[must_use]
-    pub fn between(before: &Genesis, after: &Genesis) -> Self {
-        Self::compute(before, after)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{DifferenceKind, PolicyDiff};

@@ -637,24 +637,3 @@ mod target;
 mod tests;
 mod text;
 mod trust;
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl PolicyFile {
-    pub const fn outline(&self) -> &Genesis {
-        self.placeholder_genesis()
-    }
-
-    #[must_use]
-    pub fn notes(&self) -> Vec<String> {
-        self.advisory_notes()
-    }
-
-    pub fn seen(&self) -> impl Iterator<Item = (&TargetId, &[Selector])> {
-        self.state_series_selectors()
-    }
-
-    pub fn genesis_beside(&self, known: &Genesis) -> Result<Genesis, IncompleteTarget> {
-        self.genesis_with_defaults_from(known)
-    }
-}

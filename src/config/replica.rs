@@ -429,14 +429,5 @@ fn read_database(url: Option<String>, file: Option<&Path>) -> Result<Option<Data
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ReplicaConfig {
-    #[must_use]
-    pub fn differences(&self, other: &Self) -> Vec<&'static str> {
-        self.changed_keys(other)
-    }
-}
-
 #[cfg(test)]
 mod tests;

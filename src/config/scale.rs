@@ -154,14 +154,5 @@ fn scale_parameters(parameters: &Parameters, speed: ReplaySpeed) -> Parameters {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ReplaySpeed {
-    #[must_use]
-    pub fn shorten(self, span: Millis) -> Millis {
-        self.scale_duration(span)
-    }
-}
-
 #[cfg(test)]
 mod tests;

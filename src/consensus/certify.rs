@@ -656,46 +656,6 @@ impl EndorsementCollector {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl EndorsementCollector {
-    pub fn collect(
-        &mut self,
-        subject: &EndorsementSubject,
-        document_type: &str,
-        body: Vec<u8>,
-    ) -> Vec<CertificationEvent> {
-        self.start_collecting(subject, document_type, body)
-    }
-
-    pub fn expect(&mut self, documents: usize) {
-        self.set_documents_per_cycle(documents);
-    }
-
-    pub fn settle_plans(&mut self, cycle: u64) -> Vec<CertificationEvent> {
-        self.mark_plans_derived_through(cycle)
-    }
-
-    #[must_use]
-    pub fn own(&self) -> Vec<Endorsement> {
-        self.own_recent_endorsements()
-    }
-
-    #[must_use]
-    pub const fn room(&self) -> usize {
-        self.capacity()
-    }
-
-    pub fn begin_after(&mut self, cycle: u64) {
-        self.reset_to_cycle(cycle);
-    }
-
-    #[must_use]
-    pub fn most_of_one_peer(&self) -> usize {
-        self.max_stored_per_peer()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{

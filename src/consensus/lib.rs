@@ -166,6 +166,7 @@
 //!   the timeout for leaders that it distrusts. Timeouts still grow while nothing is committed. Quorums and
 //!   the leader order do not change.
 
+mod aliases;
 pub mod certify;
 mod chain;
 mod checkpoints;

@@ -295,14 +295,6 @@ impl LocalCommittee {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl LocalCommittee {
-    pub fn heed(&mut self, caution: &TimerAdjustment) {
-        self.set_timer_adjustment(caution);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{Conditions, LocalCommittee, LocalReplicaBehaviour, NotCommitted};

@@ -56,16 +56,3 @@ impl Cycle {
         })
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Cycle {
-    #[must_use]
-    pub fn caution(&self) -> TimerAdjustment {
-        self.timer_adjustment()
-    }
-
-    pub fn testify(&mut self, window: WindowIndex, observed: &ConductCounts) {
-        self.submit_conduct_statement(window, observed);
-    }
-}

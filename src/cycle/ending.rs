@@ -174,36 +174,3 @@ fn verify_certified_end(
     }
     Ok(next.with_origin(checkpoint.state.to_epoch_origin(checkpoint.height)))
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Cycle {
-    #[must_use]
-    pub fn end_with(&self, last: &CommittedBlock) -> Option<EpochEnd> {
-        self.epoch_end_at_block(last)
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl EpochEndProof {
-    #[must_use]
-    pub fn of(base: &CheckpointRecord) -> Option<Self> {
-        Self::from_checkpoint_record(base)
-    }
-
-    #[must_use]
-    pub fn chunk(next: Vec<u8>) -> Vec<u8> {
-        Self::encode_next_root_chunk(next)
-    }
-
-    #[must_use]
-    pub fn next_in(chunk: &[u8]) -> Option<Vec<u8>> {
-        Self::decode_next_root_chunk(chunk)
-    }
-
-    #[must_use]
-    pub fn lost(next: &VerifiedRoot) -> Self {
-        Self::from_recovery_root(next)
-    }
-}

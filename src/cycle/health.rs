@@ -275,12 +275,3 @@ impl WindowProgress {
         self.without_series_since
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl TargetFault {
-    #[must_use]
-    pub fn of(is_unreadable: bool, is_contested: bool, is_backing_off: bool) -> Option<Self> {
-        Self::from_flags(is_unreadable, is_contested, is_backing_off)
-    }
-}

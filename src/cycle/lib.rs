@@ -10,6 +10,7 @@
 //! Invariants: a [`CycleOutput::Seal`] is durable before any later output leaves the replica, and no output
 //! carries a plan's bytes to a peer before a quorum has endorsed them.
 
+mod aliases;
 pub mod blocked_policies;
 mod conduct;
 mod ending;
@@ -780,69 +781,4 @@ fn encode_missed_samples(unseen: &UnseenSources, genesis: &Genesis) -> MissedSam
         unnamed,
         unheard: unheard_of(unheard, *unheard_others),
     })
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Cycle {
-    pub fn restore(&mut self, seal: SigningRecord) {
-        self.restore_signing_record(seal);
-    }
-
-    pub fn receive(&mut self, from: ReplicaIndex, endorsement: Endorsement) -> Result<(), EndorsementError> {
-        self.receive_endorsement(from, endorsement)
-    }
-
-    pub fn report(
-        &mut self,
-        window: WindowIndex,
-        summary: WindowSummary,
-        unseen: &UnseenSources,
-        now: UnixMillis,
-    ) {
-        self.report_window(window, summary, unseen, now);
-    }
-
-    pub fn resubmit(&mut self) {
-        self.resubmit_after_restart();
-    }
-
-    pub fn tick(&mut self, now: UnixMillis) {
-        self.run_periodic_work(now);
-    }
-
-    pub const fn withhold(&mut self, withheld: WithheldEndorsements) {
-        self.set_withheld_endorsements(withheld);
-    }
-
-    #[must_use]
-    pub const fn newest_report(&self) -> Option<WindowIndex> {
-        self.newest_reported_window()
-    }
-
-    pub fn report_again(&mut self, before: &SigningRecord, now: UnixMillis) {
-        self.resubmit_report_in_new_epoch(before, now);
-    }
-
-    pub fn pass(&mut self, now: UnixMillis) {
-        self.run_periodic_work_without_signing(now);
-    }
-
-    pub fn accuse(&mut self, evidence: Evidence) {
-        self.submit_evidence(evidence);
-    }
-
-    #[must_use]
-    pub fn seals(&self) -> Vec<SigningRecord> {
-        self.signing_records()
-    }
-
-    #[must_use]
-    pub fn kept_of_one_peer(&self) -> usize {
-        self.max_endorsements_per_peer()
-    }
-
-    pub fn hindered(&self) -> impl Iterator<Item = (&str, &'static str, String)> {
-        self.unready_detectors()
-    }
 }

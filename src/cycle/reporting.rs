@@ -64,28 +64,6 @@ impl ReportSchedule {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ReportSchedule {
-    pub const fn retime(&mut self, parameters: Parameters) {
-        self.set_parameters(parameters);
-    }
-
-    pub fn due(&mut self, now: UnixMillis) -> Option<WindowIndex> {
-        self.take_due_window(now)
-    }
-
-    #[must_use]
-    pub const fn go_on_after(window: WindowIndex, parameters: Parameters) -> Self {
-        Self::continue_after(window, parameters)
-    }
-
-    #[must_use]
-    pub fn beat(parameters: &Parameters) -> Millis {
-        Self::check_interval(parameters)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::ReportSchedule;

@@ -192,15 +192,6 @@ pub(crate) fn find_epoch_end_chunk(snapshot: &StateSnapshot) -> Option<&Arc<[u8]
     snapshot.chunks().first().filter(|chunk| chunk.starts_with(&EPOCH_END_MARKER))
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Cycle {
-    #[must_use]
-    pub fn root(&self) -> Digest {
-        self.snapshot_root_digest()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::Write as _;

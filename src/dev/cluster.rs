@@ -586,11 +586,3 @@ fn check_existing_cluster(layout: &ClusterLayout, plan: &DevSettings) -> Result<
 fn event_json_fragment(name: &str) -> String {
     format!(r#""event":"{name}""#)
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl DevCluster {
-    pub async fn end(self, show: &mut impl FnMut(DevClusterUpdate)) {
-        self.stop(show).await;
-    }
-}

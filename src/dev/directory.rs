@@ -125,14 +125,6 @@ fn describe_lock_holder(lock: &mut File) -> String {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl DevDirectory {
-    pub fn take(path: &Path) -> Result<Self, DevDirectoryError> {
-        Self::acquire(path)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{DevDirectory, MAX_LOG_BYTES};

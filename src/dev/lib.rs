@@ -6,6 +6,7 @@
 //! Invariant: no child process outlives the cluster, even after a crash.
 
 mod agents;
+mod aliases;
 mod child;
 mod cluster;
 mod database;

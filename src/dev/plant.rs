@@ -226,12 +226,3 @@ impl Drop for ProcessPlant {
         }
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ProcessPlant {
-    #[must_use]
-    pub fn stopper(&self) -> PlantStopHandle {
-        self.stop_handle()
-    }
-}

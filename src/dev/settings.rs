@@ -354,20 +354,6 @@ fn loopback_address(port: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl DevSettings {
-    #[must_use]
-    pub fn replica(&self, index: u16) -> (SocketAddr, SocketAddr) {
-        self.replica_addresses(index)
-    }
-
-    #[must_use]
-    pub fn otlp(&self) -> SocketAddr {
-        self.otlp_address()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{DatabaseKind, DevOptions, DevSettings, DevSettingsError, ResolvedDevSettings};

@@ -208,19 +208,3 @@ impl Disk for MemoryDisk {
         })
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl MemoryDisk {
-    pub fn operations(&self) -> usize {
-        self.operation_count()
-    }
-
-    pub fn names(&self) -> Vec<String> {
-        self.file_names()
-    }
-
-    pub fn bytes(&self, name: &str) -> Vec<u8> {
-        self.file_contents(name)
-    }
-}

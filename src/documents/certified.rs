@@ -198,17 +198,6 @@ pub fn assume_verified<T: QuorumDocument>(envelope: Envelope) -> Result<Certifie
     Ok(Certified { document, digest, signers, envelope })
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl<T: QuorumDocument> Certified<T> {
-    pub fn verify_of_any<'a>(
-        envelope_bytes: &[u8],
-        committees: impl Iterator<Item = &'a Committee>,
-    ) -> Result<Self, CertificateError> {
-        Self::verify_with_any_committee(envelope_bytes, committees)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{CertificateError, Certified};

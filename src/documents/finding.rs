@@ -294,12 +294,3 @@ impl fmt::Display for Finding {
         }
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Interval {
-    #[must_use]
-    pub fn between(low: Quantity, high: Quantity) -> Self {
-        Self::from_bounds(low, high)
-    }
-}

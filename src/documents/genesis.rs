@@ -566,14 +566,5 @@ impl Parameters {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Parameters {
-    #[must_use]
-    pub fn default_times(rules: Rules, window: Millis) -> Self {
-        Self::defaults_for_rules(rules, window)
-    }
-}
-
 #[cfg(test)]
 mod tests;

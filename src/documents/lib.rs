@@ -6,6 +6,7 @@
 //! performs I/O.
 
 pub mod advice;
+mod aliases;
 pub mod certified;
 pub mod finding;
 #[cfg(any(test, feature = "testing"))]

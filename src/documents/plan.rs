@@ -377,33 +377,6 @@ impl Plan {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Risk {
-    #[must_use]
-    pub const fn fewest_approvals(self) -> u32 {
-        self.min_approvals()
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl DecimalValue {
-    #[must_use]
-    pub fn exactly(value: Quantity, unit: &str) -> Option<Self> {
-        Self::from_quantity_exact(value, unit)
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl DesiredState {
-    #[must_use]
-    pub const fn amount(self) -> Option<u32> {
-        self.numeric_value()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::DecimalValue;

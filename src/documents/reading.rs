@@ -74,21 +74,3 @@ impl Genesis {
         indices.map(|index| readings.get(index).copied().unwrap_or(IndicatorReading::Unknown)).collect()
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl IndicatorReading {
-    #[must_use]
-    pub fn absent_after(&self, at: UnixMillis, milli_intervals: u32) -> Option<(UnixMillis, u128)> {
-        self.detect_absence(at, milli_intervals)
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Genesis {
-    #[must_use]
-    pub fn readings_of(&self, policy: usize, readings: &[IndicatorReading]) -> Vec<IndicatorReading> {
-        self.readings_for_policy(policy, readings)
-    }
-}

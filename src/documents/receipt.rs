@@ -235,18 +235,6 @@ fn parse(body: &[u8]) -> Result<Receipt, ReceiptError> {
     Ok(receipt)
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl VerifiedReceipt {
-    pub fn verify_of_any<'a>(
-        envelope_bytes: &[u8],
-        agents: impl IntoIterator<Item = &'a PublicKey>,
-        cluster: Digest,
-    ) -> Result<Self, ReceiptError> {
-        Self::verify_with_any_key(envelope_bytes, agents, cluster)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{

@@ -818,55 +818,6 @@ fn decode_keys<'a>(keys: impl Iterator<Item = (&'a str, Digest)>) -> Result<Vec<
     .collect()
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl VerifiedRoot {
-    pub fn first(envelope_bytes: &[u8]) -> Result<Self, RootError> {
-        Self::verify_first(envelope_bytes)
-    }
-
-    pub fn check_in_force(&self, genesis: &Genesis) -> Result<(), GenesisMismatch> {
-        self.check_current_genesis(genesis)
-    }
-
-    #[must_use]
-    pub fn beginning_at(self, origin: EpochOrigin) -> Self {
-        self.with_origin(origin)
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Root {
-    pub fn signed_by<'a>(&'a self, envelope: &'a Envelope) -> impl Iterator<Item = &'a str> {
-        self.signing_owners(envelope)
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Operators {
-    #[must_use]
-    pub const fn owners_needed(&self) -> usize {
-        self.required_owner_count()
-    }
-
-    #[must_use]
-    pub fn by_key(&self, key: KeyId) -> Option<&Operator> {
-        self.find_by_key(key)
-    }
-
-    #[must_use]
-    pub fn with_replicas_of(self, owners: impl IntoIterator<Item = String>) -> Self {
-        self.with_replica_owners(owners)
-    }
-
-    #[must_use]
-    pub fn has_role(&self, key: &PublicKey) -> bool {
-        self.is_operator_or_owner(key)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{ROOT_TYPE, Root, RootError, RootOperator, VerifiedRoot};

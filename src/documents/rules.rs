@@ -317,15 +317,6 @@ impl fmt::Display for Rules {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Rules {
-    #[must_use]
-    pub const fn numbered(number: u32) -> Option<Self> {
-        Self::from_number(number)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use borsh::BorshDeserialize as _;

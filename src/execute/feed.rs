@@ -375,35 +375,6 @@ fn estimate_bytes<T: QuorumDocument>(document: &Certified<T>) -> usize {
     size_of::<Certified<T>>() + 2 * document.envelope().unverified_body().len() + signatures
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Feed {
-    pub fn keep_bundle(&mut self, bundle: Arc<[u8]>) {
-        self.insert_bundle(bundle);
-    }
-
-    #[must_use]
-    pub fn of(roots: Roots, targets: impl IntoIterator<Item = TargetId>) -> Self {
-        Self::with_roots(roots, targets)
-    }
-
-    pub fn restart_plans(&mut self, newest: impl IntoIterator<Item = Arc<Certified<Plan>>>) {
-        self.replace_plans(newest);
-    }
-
-    pub fn keep_advice_of(&mut self, in_force: &[Policy]) {
-        self.retain_advice_for(in_force);
-    }
-
-    pub fn know(&mut self, targets: impl IntoIterator<Item = TargetId>) {
-        self.add_targets(targets);
-    }
-
-    pub fn recall(&mut self, documents: RestoredDocuments) {
-        self.restore(documents);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;

@@ -6,5 +6,6 @@
 //! served or applied.
 
 pub mod agent;
+mod aliases;
 pub mod feed;
 pub mod offline;

@@ -832,31 +832,6 @@ fn decode_base64(field: &str, text: &str) -> Result<Vec<u8>, EvidenceError> {
     base64_engine().decode(text).map_err(|error| EvidenceError::Malformed(format!("{field}: {error}")))
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl VerifiedEvidence {
-    #[must_use]
-    pub fn claim(&self) -> AllegedOffence {
-        self.offence()
-    }
-
-    pub fn verify_at(
-        evidence: Evidence,
-        index: Option<u16>,
-        committee: &Committee,
-    ) -> Result<Self, EvidenceError> {
-        Self::verify_with_signature_index(evidence, index, committee)
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl AllegedOffence {
-    pub fn of(evidence: &Evidence, committee: &Committee) -> Result<Self, EvidenceError> {
-        Self::from_evidence(evidence, committee)
-    }
-}
-
 #[cfg(test)]
 #[path = "evidence/tests.rs"]
 mod tests;

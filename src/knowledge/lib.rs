@@ -4,6 +4,7 @@
 //! The same log always produces the same state. `quorate-store` copies that state to Postgres, and the fold
 //! never reads it back.
 
+mod aliases;
 pub mod conduct;
 pub mod evidence;
 pub mod fold;

@@ -657,20 +657,6 @@ impl fmt::Display for TargetSelection {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl VerifiedOperatorRequest {
-    pub fn verify_under(
-        rules: Rules,
-        bytes: &[u8],
-        operators: &Operators,
-        cluster: Digest,
-        epoch: Epoch,
-    ) -> Result<Self, OperatorRequestError> {
-        Self::verify_with_rules(rules, bytes, operators, cluster, epoch)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{

@@ -63,12 +63,3 @@ impl StoreFailureKind {
         }
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl StoreFailureKind {
-    #[must_use]
-    pub const fn passes(self) -> bool {
-        self.is_transient()
-    }
-}

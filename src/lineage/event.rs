@@ -221,12 +221,3 @@ pub(crate) struct PoolSlotUsage {
     /// The jobs that cannot start until this job has ended.
     pub(crate) downstream: Vec<String>,
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl LineageEvent {
-    #[must_use]
-    pub const fn at(&self) -> UnixMillis {
-        self.timestamp()
-    }
-}

@@ -88,11 +88,3 @@ impl Flaws {
         self.0.values()
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Flaws {
-    pub fn note(&mut self, flaw: Flaw, example: impl fmt::Display) {
-        self.record(flaw, example);
-    }
-}

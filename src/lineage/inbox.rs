@@ -243,21 +243,3 @@ pub(crate) fn accept_late_events(events: &mut [LineageEvent]) {
         }
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl EventInbox {
-    #[must_use]
-    pub const fn seen(&self) -> &SeenEvents {
-        self.seen_events()
-    }
-
-    pub fn follow(&mut self, tracker: &Tracker) {
-        self.sync_with_tracker(tracker);
-    }
-
-    #[must_use]
-    pub fn has_room(&self, events: &[LineageEvent]) -> bool {
-        self.has_capacity_for(events)
-    }
-}

@@ -18,6 +18,7 @@
 //! | `offline`; `inbox`, `live` | analyze a whole recording; analyze a stream by window, in bounded memory |
 
 mod access;
+mod aliases;
 mod deadlocks;
 mod decode;
 mod event;

@@ -647,11 +647,3 @@ impl RacingRuns {
         (1..).zip(&starts).map(running).max().map_or(0, |most| most.max(2))
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Tracker {
-    pub fn miss(&mut self, at: UnixMillis) {
-        self.record_missed_events(at);
-    }
-}

@@ -148,12 +148,3 @@ impl fmt::Display for LossSummary {
         write!(f, "hazards are now unknown for {named}{}", if self.has_more { " and others" } else { "" })
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl LineageEvent {
-    #[must_use]
-    pub fn gap() -> Self {
-        Self::unreadable_request_placeholder()
-    }
-}

@@ -17,6 +17,7 @@
 //! series' identity. `docs/telemetry.md` explains both. This crate only summarizes data and makes no control
 //! decisions.
 
+mod aliases;
 mod awaited;
 mod capacity;
 mod catalog;

@@ -556,34 +556,6 @@ impl Batch {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Amount {
-    #[must_use]
-    pub fn risen_since(&self, earlier: &Self) -> Self {
-        self.increase_since(earlier)
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Batch {
-    #[must_use]
-    pub const fn refused(&self) -> &RefusalCounts {
-        self.refusal_counts()
-    }
-
-    #[must_use]
-    pub const fn examples(&self) -> &RefusalExamples {
-        self.refusal_examples()
-    }
-
-    #[must_use]
-    pub fn other_source(&self, than: &BTreeSet<SourceId>) -> Option<&str> {
-        self.first_source_not_in(than)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{Batch, MetricKind, MetricSample, SampleValue, UnixNanos};

@@ -117,12 +117,3 @@ impl Quotas {
         self.reached.iter().map(|(source, (over, _))| (source.clone(), *over)).collect()
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Batch {
-    #[must_use]
-    pub fn over_quota(&self, all: &QuotaLossesBySource) -> QuotaLossesBySource {
-        self.filter_quota_losses(all)
-    }
-}

@@ -93,12 +93,3 @@ impl fmt::Display for RefusalReason {
         f.write_str(self.as_str())
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl RefusalReason {
-    #[must_use]
-    pub fn example(self, metric: &str, source: &str) -> String {
-        self.format_example(metric, source)
-    }
-}

@@ -153,12 +153,3 @@ impl IngestTally {
         });
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl SourceCounts {
-    #[must_use]
-    pub fn refused_in_words(&self) -> String {
-        self.describe_refused_points()
-    }
-}

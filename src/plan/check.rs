@@ -906,14 +906,5 @@ fn is_direction_allowed(plan: &Plan, controls: &PolicyControls) -> bool {
         && (taken == 0 || controls.down.way == DirectionState::Open)
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl<'a> CheckContext<'a> {
-    #[must_use]
-    pub fn of(snapshot: &'a Snapshot<'a>, all: &'a [Finding]) -> Self {
-        Self::from_snapshot(snapshot, all)
-    }
-}
-
 #[cfg(test)]
 mod tests;

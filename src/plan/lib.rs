@@ -118,6 +118,7 @@
 //!
 //! The report has one line for each policy, in genesis order, whether or not the policy acted.
 
+mod aliases;
 mod bundle;
 mod calendars;
 mod check;

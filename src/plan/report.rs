@@ -611,12 +611,3 @@ impl fmt::Display for HoldReason {
         }
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl PolicyDecision {
-    #[must_use]
-    pub fn hindrance(&self) -> Option<(&'static str, String)> {
-        self.blocked_reason()
-    }
-}

@@ -21,6 +21,7 @@
 //! | `metrics`, `status` | Prometheus metrics and status output |
 //! | `run` | starts and connects the components |
 
+mod aliases;
 mod endpoint;
 mod heartbeats;
 #[cfg(feature = "kafka")]

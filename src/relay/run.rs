@@ -383,12 +383,3 @@ async fn serve_readiness(State(insight): State<RelayStatusSource>) -> (StatusCod
 const fn health_status_code(good: bool) -> StatusCode {
     if good { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Relay {
-    #[cfg(feature = "kafka")]
-    pub fn read(&mut self, topic: crate::kafka::Topic) -> Result<(), RelayError> {
-        self.start_reading_topic(topic)
-    }
-}

@@ -302,12 +302,3 @@ fn random_salt() -> Result<Salt, ReplicaError> {
     getrandom::fill(&mut bytes).map_err(|error| ReplicaError::Random(error.to_string()))?;
     Ok(Salt::new(bytes))
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl EpochHistory {
-    #[must_use]
-    pub fn journal(&self, epoch: Epoch) -> PathBuf {
-        self.journal_path(epoch)
-    }
-}

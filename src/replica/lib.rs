@@ -4,6 +4,7 @@
 //! start with the next root and a new journal. The HTTP servers, source observations and counters carry over.
 //! Invariant: a replica that stops without being asked to reports the reason.
 
+mod aliases;
 pub mod api;
 mod control;
 mod drill;
@@ -175,17 +176,5 @@ impl Replica {
             }
         });
         self.lasting.lineage.close().await;
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Replica {
-    pub async fn watch<E>(
-        &mut self,
-        tell: impl FnMut(ReplicaEvent) -> Result<(), E>,
-        end: impl Future<Output = ()> + Unpin,
-    ) -> Result<Option<ReplicaError>, E> {
-        self.forward_events(tell, end).await
     }
 }

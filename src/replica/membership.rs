@@ -269,11 +269,3 @@ fn read_peers_from_root(
     let others: Vec<_> = all.iter().filter(|(key, _)| key != me).cloned().collect();
     Ok((others.len() < all.len()).then_some(others))
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl PendingMember {
-    pub async fn begins(self) -> Result<Membership, ReplicaError> {
-        self.wait_for_epoch().await
-    }
-}

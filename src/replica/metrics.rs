@@ -759,17 +759,5 @@ async fn serve_metrics(State(registry): State<Arc<Registry>>) -> Response {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Metrics {
-    pub fn changed(&self, change: &FoldChange) {
-        self.record_change(change);
-    }
-
-    pub fn plan_took(&self, took: Millis) {
-        self.record_plan_latency(took);
-    }
-}
-
 #[cfg(test)]
 mod tests;

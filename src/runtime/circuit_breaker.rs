@@ -241,64 +241,6 @@ impl CircuitBreaker {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl CircuitBreakerLimits {
-    #[must_use]
-    pub fn pause(&self, failures: u32, asked: Option<Millis>, random: u64) -> Millis {
-        self.backoff(failures, asked, random)
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl CircuitBreaker {
-    pub const fn cancelled(&mut self, attempt: &AttemptToken) {
-        self.record_cancellation(attempt);
-    }
-
-    pub fn wake(&mut self, now: Millis) {
-        self.end_backoff(now);
-    }
-
-    #[must_use]
-    pub const fn since(&self) -> Option<Millis> {
-        self.state_changed_at()
-    }
-
-    #[must_use]
-    pub const fn counts(&self) -> (u64, u64) {
-        self.attempt_and_failure_counts()
-    }
-
-    pub fn begin(&mut self, now: impl FnOnce() -> Millis) -> Option<AttemptToken> {
-        self.try_start(now)
-    }
-
-    pub fn answered(
-        &mut self,
-        AttemptToken { is_probe }: AttemptToken,
-        now: impl FnOnce() -> Millis,
-    ) -> bool {
-        self.record_success(AttemptToken { is_probe }, now)
-    }
-
-    pub fn failed(
-        &mut self,
-        AttemptToken { is_probe }: AttemptToken,
-        now: Millis,
-        asked: Option<Millis>,
-        random: u64,
-    ) {
-        self.record_failure(AttemptToken { is_probe }, now, asked, random);
-    }
-
-    #[must_use]
-    pub fn pause_left(&self, now: Millis) -> Millis {
-        self.remaining_backoff(now)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{CircuitBreaker, CircuitBreakerLimits, DependencyState};

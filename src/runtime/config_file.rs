@@ -130,15 +130,6 @@ pub fn suggestion_suffix<'a>(wrong: &str, known: impl Iterator<Item = &'a str>) 
     closest_name(wrong, known).map_or_else(String::new, |near| format!("; did you mean {near}?"))
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ConfigError {
-    #[must_use]
-    pub const fn place(&self) -> Option<FilePosition> {
-        self.position()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{ConfigText, FilePosition, closest_name, levenshtein};

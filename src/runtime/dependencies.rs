@@ -219,49 +219,6 @@ impl Drop for InFlightAttempt {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl SharedCircuitBreaker {
-    pub async fn ready(&self) -> InFlightAttempt {
-        self.wait_and_start().await
-    }
-
-    pub fn wake(&self) {
-        self.end_backoff();
-    }
-
-    #[must_use]
-    pub fn begin(&self) -> Option<InFlightAttempt> {
-        self.try_start()
-    }
-
-    #[must_use]
-    pub fn pause_left(&self) -> Duration {
-        self.remaining_backoff()
-    }
-
-    #[must_use]
-    pub fn is_away(&self) -> bool {
-        self.is_down()
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl InFlightAttempt {
-    pub fn succeeded(self) -> bool {
-        self.record_success()
-    }
-
-    pub fn failed(self, failure: impl Display, asked: Option<Duration>) {
-        self.record_failure(failure, asked);
-    }
-
-    pub fn answered(self) -> bool {
-        self.record_success()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{CircuitBreakerLimits, DependencyState, SharedCircuitBreaker};

@@ -3,6 +3,7 @@
 //!
 //! Invariant: only this crate reads the wall clock.
 
+mod aliases;
 pub mod causes;
 pub mod circuit_breaker;
 pub mod clock;

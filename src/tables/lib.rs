@@ -24,6 +24,7 @@
 //! - **TABLE-T2** If all times are between 36526 and 54789, they are ambiguous: they may be seconds, or
 //!   spreadsheet serial dates for the years 2000 to 2050.
 
+mod aliases;
 mod number;
 mod text;
 mod time;
@@ -441,45 +442,6 @@ impl CsvRow<'_> {
 /// Truncates invalid input to 40 characters for an error message.
 fn truncate_for_error(text: &str) -> String {
     text.chars().take(40).collect()
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl<'t> CsvTable<'t> {
-    #[must_use]
-    pub fn column(&self, name: &str) -> Option<usize> {
-        self.column_index(name)
-    }
-
-    #[must_use]
-    pub const fn is_named(&self) -> bool {
-        self.has_header()
-    }
-
-    #[must_use]
-    pub fn names(&self) -> &[String] {
-        self.column_names()
-    }
-
-    pub fn others(&self) -> impl Iterator<Item = usize> {
-        self.value_columns()
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl CsvRow<'_> {
-    pub fn number(&self, column: usize) -> Result<Option<String>, TableError> {
-        self.normalized_number(column)
-    }
-
-    pub fn time(&self) -> Result<(Cow<'_, str>, UnixMillis), TableError> {
-        self.parse_time()
-    }
-
-    pub fn refuse(&self, column: Option<usize>, why: impl Into<String>) -> TableError {
-        self.build_error(column, why)
-    }
 }
 
 #[cfg(test)]

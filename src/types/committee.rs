@@ -184,44 +184,6 @@ impl Committee {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl EpochOrigin {
-    #[must_use]
-    pub const fn begins_at(&self) -> Height {
-        self.start_height()
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Committee {
-    #[must_use]
-    pub fn appointed_by(self, root: Digest) -> Self {
-        self.with_root_digest(root)
-    }
-
-    #[must_use]
-    pub fn agreeing_by(self, protocol: Protocol) -> Self {
-        self.with_protocol(protocol)
-    }
-
-    #[must_use]
-    pub fn beginning_at(self, origin: EpochOrigin) -> Self {
-        self.with_origin(origin)
-    }
-
-    #[must_use]
-    pub fn place_of(&self, key: &PublicKey) -> Option<ReplicaIndex> {
-        self.index_of(key)
-    }
-
-    #[must_use]
-    pub fn place_of_id(&self, id: KeyId) -> Option<ReplicaIndex> {
-        self.index_of_key_id(id)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{Committee, CommitteeError};

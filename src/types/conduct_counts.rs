@@ -123,12 +123,3 @@ impl FromIterator<(ReplicaIndex, ConductCounter, u64)> for ConductCounts {
         all
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ConductCounts {
-    #[must_use]
-    pub fn since(&self, earlier: &Self) -> Option<Self> {
-        self.increase_since(earlier)
-    }
-}

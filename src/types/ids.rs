@@ -296,12 +296,3 @@ impl TargetId {
         name.strip_prefix('.').map_or_else(|| name.clone(), |rest| format!("={rest}"))
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ReplicaIndex {
-    #[must_use]
-    pub const fn place(self) -> u16 {
-        self.as_u16()
-    }
-}

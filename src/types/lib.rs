@@ -4,6 +4,8 @@
 //! This crate depends on no other quorate crate. It contains no protocol or policy logic, and never reads a
 //! clock, a file or a random number. Invariant: every value of these types is valid by construction.
 
+mod alias_table;
+mod aliases;
 mod committee;
 mod conduct_counts;
 mod digest;

@@ -178,38 +178,6 @@ fn hash(prefix: &[u8], parts: &[&[u8]]) -> Digest {
     hasher.finish()
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl MerkleTree {
-    #[must_use]
-    pub fn is_sound(&self) -> bool {
-        self.is_well_formed()
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl InclusionProof {
-    #[must_use]
-    pub fn proves(&self, leaf: Digest, index: u64, items: u64, root: Digest) -> bool {
-        self.proves_inclusion(leaf, index, items, root)
-    }
-
-    #[must_use]
-    pub fn of(leaves: &[Digest], index: usize) -> Option<Self> {
-        Self::build_for_leaf(leaves, index)
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ProofTree {
-    #[must_use]
-    pub fn of(leaves: Vec<Digest>) -> Self {
-        Self::from_leaves(leaves)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{Digest, InclusionProof, LEAF_PREFIX, MerkleTree, NODE_PREFIX, hash, leaf_hash};

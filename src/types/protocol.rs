@@ -64,12 +64,3 @@ impl Protocol {
         Self::ALL.into_iter().find(|known| known.name() == name)
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Protocol {
-    #[must_use]
-    pub fn named(name: &str) -> Option<Self> {
-        Self::from_name(name)
-    }
-}

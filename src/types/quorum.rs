@@ -89,24 +89,6 @@ impl CommitteeSize {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl CommitteeSize {
-    #[must_use]
-    pub const fn faults(self) -> usize {
-        self.max_faults()
-    }
-
-    #[must_use]
-    pub const fn one_honest(self) -> usize {
-        self.weak_quorum()
-    }
-
-    pub fn places(self) -> impl Iterator<Item = ReplicaIndex> + Clone {
-        self.indices()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::CommitteeSize;

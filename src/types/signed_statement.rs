@@ -58,12 +58,3 @@ impl Evidence {
         }
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Evidence {
-    #[must_use]
-    pub fn contradiction(offender: ReplicaIndex, one: SignedStatement, other: SignedStatement) -> Self {
-        Self::from_contradiction(offender, one, other)
-    }
-}

@@ -122,15 +122,6 @@ impl<'a> ParsedStatement<'a> {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl StatementKind {
-    #[must_use]
-    pub const fn numbered(number: u8) -> Option<Self> {
-        Self::from_number(number)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{Domain, ParsedStatement, StatementKind, statement_bytes};

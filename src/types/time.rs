@@ -221,22 +221,3 @@ impl fmt::Display for WindowIndex {
         write!(f, "w{}", self.0)
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl WindowIndex {
-    #[must_use]
-    pub const fn containing(time: UnixMillis, length: Millis) -> Self {
-        Self::from_time(time, length)
-    }
-
-    #[must_use]
-    pub const fn close(self, length: Millis) -> UnixMillis {
-        self.end_time(length)
-    }
-
-    #[must_use]
-    pub fn resized(self, before: Millis, now: Millis) -> Self {
-        self.convert_length(before, now)
-    }
-}

@@ -35,15 +35,6 @@ impl fmt::Display for Utc {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Utc {
-    #[must_use]
-    pub fn rfc_3339(self) -> String {
-        self.to_rfc_3339()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::Utc;

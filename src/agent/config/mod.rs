@@ -418,14 +418,5 @@ impl AgentFileValidator<'_> {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl AgentFile {
-    #[must_use]
-    pub fn is_at(path: &Path) -> bool {
-        Self::is_config_file(path)
-    }
-}
-
 #[cfg(test)]
 mod tests;

@@ -157,15 +157,6 @@ pub(super) fn fill_placeholders(text: &str, target: &TargetId, parts: &NameCaptu
     })
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl TargetPattern {
-    #[must_use]
-    pub fn only(&self) -> Option<TargetId> {
-        self.literal_target()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{TargetId, TargetPattern, fill_placeholders};

@@ -241,11 +241,3 @@ impl ActuatorPrototype {
         }
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ConfiguredTargets {
-    pub fn airflows(&self) -> impl Iterator<Item = &AirflowActuator> {
-        self.airflow_actuators()
-    }
-}

@@ -184,11 +184,3 @@ impl BurnWindow {
 fn buffer_index(slot: u64, slot_count: u64) -> usize {
     usize::try_from(slot % slot_count).expect("the index is below 13")
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl BurnRate {
-    pub fn look(&mut self, sample: SeriesSample) -> DetectorVerdict {
-        self.observe(sample)
-    }
-}

@@ -200,25 +200,6 @@ impl fmt::Display for SixSignificantDigits {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Anomaly {
-    #[must_use]
-    pub fn against(self) -> f64 {
-        self.reference_value()
-    }
-
-    #[must_use]
-    pub fn measured(self) -> Option<f64> {
-        self.derived_measurement()
-    }
-
-    #[must_use]
-    pub fn apart(self) -> f64 {
-        self.distance_from_normal()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::SixSignificantDigits;

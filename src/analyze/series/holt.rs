@@ -106,11 +106,3 @@ impl Holt {
         self.usual_error += weight * (error.abs() - self.usual_error);
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Holt {
-    pub fn look(&mut self, sample: SeriesSample) -> DetectorVerdict {
-        self.observe(sample)
-    }
-}

@@ -159,11 +159,3 @@ impl RememberedIncident {
             && (0.0..MAX_RECURRENCES).contains(&recurrences)
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl IncidentDetector {
-    pub fn look(&mut self, sample: SeriesSample) -> DetectorVerdict {
-        self.observe(sample)
-    }
-}

@@ -190,11 +190,3 @@ impl CumulativeSum {
         self.since = self.since.or(Some(at));
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl LevelShift {
-    pub fn look(&mut self, sample: SeriesSample) -> DetectorVerdict {
-        self.observe(sample)
-    }
-}

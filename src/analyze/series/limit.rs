@@ -177,11 +177,3 @@ impl RegressionSums {
         (slope > 0.0).then(|| RisingTrend { level: (self.v - slope * self.t) / self.w, slope })
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl LimitForecast {
-    pub fn look(&mut self, sample: SeriesSample) -> DetectorVerdict {
-        self.observe(sample)
-    }
-}

@@ -305,27 +305,5 @@ impl SeriesDetector {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl DetectionMethod {
-    #[must_use]
-    pub const fn learned_from(self) -> u64 {
-        self.warm_up_samples()
-    }
-
-    #[must_use]
-    pub const fn finds(self) -> &'static str {
-        self.description()
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl SeriesDetector {
-    pub fn look(&mut self, sample: SeriesSample) -> DetectorVerdict {
-        self.observe(sample)
-    }
-}
-
 #[cfg(test)]
 mod tests;

@@ -367,11 +367,3 @@ impl LastNoveltyAlarm {
             || strength > self.strength * ESCALATION_FACTOR
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Novelty {
-    pub fn look(&mut self, sample: SeriesSample) -> DetectorVerdict {
-        self.observe(sample)
-    }
-}

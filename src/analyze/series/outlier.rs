@@ -311,11 +311,3 @@ fn hour_and_day(at: UnixMillis) -> (usize, u32) {
 const fn to_f32(value: f64) -> f32 {
     value as f32
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Outlier {
-    pub fn look(&mut self, sample: SeriesSample) -> DetectorVerdict {
-        self.observe(sample)
-    }
-}

@@ -61,11 +61,3 @@ impl RangeDetector {
         })
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl RangeDetector {
-    pub fn look(&mut self, sample: SeriesSample) -> DetectorVerdict {
-        self.observe(sample)
-    }
-}

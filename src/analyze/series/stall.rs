@@ -128,20 +128,3 @@ impl Stall {
         is_plausible_non_negative(self.usual_interval_s)
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Stall {
-    pub fn look(&mut self, sample: SeriesSample, backlog: BacklogState) -> DetectorVerdict {
-        self.observe(sample, backlog)
-    }
-
-    pub fn see(
-        &mut self,
-        at: UnixMillis,
-        completed: CompletionState,
-        backlog: BacklogState,
-    ) -> DetectorVerdict {
-        self.observe_completion(at, completed, backlog)
-    }
-}

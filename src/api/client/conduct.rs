@@ -154,39 +154,3 @@ impl OperatorClient {
         }
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl OperatorClient {
-    pub async fn conduct(
-        &self,
-        root: &VerifiedRoot,
-        is_awaited: impl Fn(&ConductOverview) -> bool,
-        progress: impl FnMut(&str, &SubmitResponse),
-    ) -> Result<(Option<ConductOverview>, Vec<StatusSnapshot>), OperatorClientError> {
-        self.await_conduct(root, is_awaited, progress).await
-    }
-
-    pub async fn conduct_after(
-        &self,
-        root: &VerifiedRoot,
-        (key, counter): (KeyId, u64),
-        progress: impl FnMut(&str, &SubmitResponse),
-    ) -> Result<ConductOverview, OperatorClientError> {
-        self.conduct_after_request(root, (key, counter), progress).await
-    }
-
-    #[must_use]
-    pub fn extended(&self, by: Duration) -> Self {
-        self.with_extended_deadline(by)
-    }
-
-    pub async fn case(
-        &self,
-        replica: ReplicaIndex,
-        root: &VerifiedRoot,
-        progress: impl FnMut(&str, &SubmitResponse),
-    ) -> Result<VerifiedCase, OperatorClientError> {
-        self.fetch_conduct_case(replica, root, progress).await
-    }
-}

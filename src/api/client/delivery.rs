@@ -158,17 +158,3 @@ fn find_agreed_outcome(
     let outcome = RequestEffect::OrderedBefore { took_effect: *took_effect };
     Some(outcome_to_result(&RequestOutcome { height: None, outcome, ..one.clone() }, confirmed_by))
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl OperatorClient {
-    pub async fn deliver(
-        &self,
-        envelope: &Envelope,
-        digest: Digest,
-        root: &VerifiedRoot,
-        progress: impl FnMut(&str, &SubmitResponse),
-    ) -> Result<CommittedRequest, OperatorClientError> {
-        self.deliver_request(envelope, digest, root, progress).await
-    }
-}

@@ -235,19 +235,3 @@ fn parse_root_response(
     let is_it = |root: &VerifiedRoot| root.committee().root() == next.committee().root();
     (status != "accepted", signed.filter(|signed| is_it(signed) && more(signed) > more(next)))
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl OperatorClient {
-    pub async fn roots_after(&self, pinned: VerifiedRoot) -> Roots {
-        self.fetch_root_chain(pinned).await
-    }
-
-    pub async fn surroundings(
-        &self,
-        root: &VerifiedRoot,
-        progress: impl FnMut(&str, &SubmitResponse),
-    ) -> ClusterTopology {
-        self.fetch_topology(root, progress).await
-    }
-}

@@ -304,31 +304,3 @@ impl ReplicaClient {
         }
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ReplicaClient {
-    pub async fn advice(&self) -> Result<Vec<Envelope>, ReplicaClientError> {
-        self.fetch_shadow_plans().await
-    }
-
-    pub async fn root(&self, epoch: Epoch) -> Result<Option<Vec<u8>>, ReplicaClientError> {
-        self.fetch_root(epoch).await
-    }
-
-    pub async fn bundle(&self, digest: Digest) -> Result<Vec<u8>, ReplicaClientError> {
-        self.fetch_bundle(digest).await
-    }
-
-    pub async fn policies(&self) -> Result<ServedPolicies, ReplicaClientError> {
-        self.fetch_policies().await
-    }
-
-    pub async fn series(&self) -> Result<SeriesList, ReplicaClientError> {
-        self.fetch_series().await
-    }
-
-    pub async fn evidence(&self, digest: Digest) -> Result<String, ReplicaClientError> {
-        self.fetch_evidence(digest).await
-    }
-}

@@ -167,20 +167,6 @@ impl fmt::Display for Margin {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Margin {
-    #[must_use]
-    pub fn of(
-        size: CommitteeSize,
-        missing: BTreeSet<ReplicaIndex>,
-        conduct: Option<&ConductOverview>,
-        operators: &Operators,
-    ) -> Self {
-        Self::compute(size, missing, conduct, operators)
-    }
-}
-
 #[cfg(test)]
 mod telemetry_tests {
     use std::collections::BTreeMap;

@@ -158,36 +158,6 @@ impl PoliciesStatus {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl BlockedPolicyStatus {
-    pub fn failing(state: &ReplicatedState) -> impl Iterator<Item = Self> {
-        Self::list_with_failing_plans(state)
-    }
-
-    pub fn unseeing(report: &PlanningReport) -> impl Iterator<Item = Self> {
-        Self::list_without_data(report)
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl RecordStatus {
-    #[must_use]
-    pub fn of(policy: &str, record: &TrackRecord) -> Self {
-        Self::from_track_record(policy, record)
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl PoliciesStatus {
-    #[must_use]
-    pub fn of(state: &ReplicatedState) -> Self {
-        Self::from_state(state)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::BlockedPolicyStatus;

@@ -177,14 +177,6 @@ impl NotReadyReason {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl StatusSnapshot {
-    pub fn weigh(&mut self, parameters: &Parameters, is_settled: bool) {
-        self.update_service_level(parameters, is_settled);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::ServiceLevel;

@@ -189,30 +189,6 @@ impl fmt::Display for QuotaLoss<'_> {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl SourceStatus {
-    #[must_use]
-    pub fn all(tally: &IngestTally) -> Vec<Self> {
-        Self::list_from_tally(tally)
-    }
-
-    #[must_use]
-    pub fn mostly_refused(&self) -> Option<String> {
-        self.rejected_points_warning()
-    }
-
-    #[must_use]
-    pub fn stopped(&self) -> Option<String> {
-        self.unknown_silence_message()
-    }
-
-    #[must_use]
-    pub fn above_its_share(&self) -> Option<QuotaLoss<'_>> {
-        self.quota_loss()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;

@@ -209,21 +209,3 @@ pub struct StopStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl AdviceStatus {
-    #[must_use]
-    pub fn of(policy: &str, record: &AdviceRecord) -> Self {
-        Self::from_record(policy, record)
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl AwaitedApprovals {
-    #[must_use]
-    pub fn missing(&self) -> u32 {
-        self.missing_count()
-    }
-}

@@ -227,28 +227,6 @@ fn denial_response(access: PathAccess, denial: Denial, headers: &HeaderMap) -> R
     response
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl GuardCounters {
-    #[must_use]
-    pub fn of(&self, denial: Denial) -> u64 {
-        self.denied_count(denial)
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl TokenGuard {
-    #[must_use]
-    pub fn expiries(&self) -> Vec<(TokenName, UnixMillis)> {
-        self.token_expiries()
-    }
-
-    pub fn protect(self, routes: Router) -> Router {
-        self.protect_routes(routes)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::{collections::BTreeSet, sync::Arc};

@@ -164,19 +164,6 @@ impl Tokens {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Tokens {
-    #[must_use]
-    pub fn listed(&self) -> &[ListedToken] {
-        self.entries()
-    }
-
-    pub fn admit(&self, text: &str, scopes: &[TokenScope], now: UnixMillis) -> Result<&ListedToken, Denial> {
-        self.authorize(text, scopes, now)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;

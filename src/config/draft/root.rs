@@ -196,19 +196,3 @@ fn assign_indexes(before: &[RootReplica], mut now: Vec<RootReplica>) -> Vec<Root
     }
     slots.into_iter().flatten().chain(new).collect()
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Draft {
-    pub fn root(&self) -> Result<Root, DraftError> {
-        self.build_first_root()
-    }
-
-    pub fn next_root(&self, before: &VerifiedRoot) -> Result<Root, DraftError> {
-        self.build_next_root(before)
-    }
-
-    pub fn next(&self, before: &VerifiedRoot) -> Result<Root, DraftError> {
-        self.build_next_root(before)
-    }
-}

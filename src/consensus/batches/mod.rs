@@ -282,19 +282,3 @@ impl BatchTracker {
 const fn slot_of(block: &Block) -> Slot {
     Slot { view: block.view(), height: block.height() }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl BatchTracker {
-    pub fn outline(&mut self, now: Millis, to: ReplicaIndex, message: &Message) -> Option<BatchMessage> {
-        self.outline_proposal(now, to, message)
-    }
-
-    pub fn sent(&mut self, now: Millis, message: &Message) {
-        self.record_sent(now, message);
-    }
-
-    pub fn committed(&mut self, now: Millis, block: &Block) {
-        self.record_commit(now, block);
-    }
-}

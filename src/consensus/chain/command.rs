@@ -264,14 +264,6 @@ pub(crate) fn invalid_data_error(error: impl Into<Box<dyn std::error::Error + Se
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Command {
-    pub fn many(parts: &[(impl AsRef<[u8]>, impl AsRef<[u8]>)]) -> Result<Vec<Self>, CommandError> {
-        Self::new_batch(parts)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;

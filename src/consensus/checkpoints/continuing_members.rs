@@ -42,17 +42,3 @@ impl ContinuingMembers {
         signers.count() >= self.needed
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ContinuingMembers {
-    #[must_use]
-    pub fn have_signed(&self, certificate: &CheckpointCertificate) -> bool {
-        self.have_enough_signatures(certificate)
-    }
-
-    #[must_use]
-    pub fn of(committee: &Committee, next: &Committee) -> Self {
-        Self::from_committees(committee, next)
-    }
-}

@@ -172,46 +172,6 @@ impl BorshDeserialize for ProvenChunk {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl SnapshotId {
-    #[must_use]
-    pub const fn chunks(&self) -> u32 {
-        self.chunk_count()
-    }
-
-    #[must_use]
-    pub const fn bytes(&self) -> u64 {
-        self.size_bytes()
-    }
-
-    #[must_use]
-    pub const fn of_origin(origin: &EpochOrigin) -> Self {
-        Self::from_origin(origin)
-    }
-
-    #[must_use]
-    pub const fn ends_at(self, height: Height) -> EpochOrigin {
-        self.to_epoch_origin(height)
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl StateSnapshot {
-    pub fn of(bytes: &[u8]) -> Result<Self, SnapshotTooLarge> {
-        Self::from_bytes(bytes)
-    }
-
-    pub fn cut(bytes: &[u8], chunk_bytes: usize) -> Result<Self, SnapshotTooLarge> {
-        Self::with_chunk_size(bytes, chunk_bytes)
-    }
-
-    pub fn of_chunks(chunks: Vec<Arc<[u8]>>) -> Result<Self, SnapshotTooLarge> {
-        Self::from_chunks(chunks)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{Arc, ProvenChunk, SnapshotId, StateSnapshot};

@@ -3,53 +3,6 @@
 //! It only dispatches calls to the state machine of the committee's protocol. Invariant: a core always runs
 //! its committee's protocol, regardless of what peers send.
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Core {
-    #[must_use]
-    pub fn observed(&self) -> &ConductCounts {
-        self.conduct_counts()
-    }
-
-    #[must_use]
-    pub fn buffered(&self) -> BufferUsage {
-        self.buffer_usage()
-    }
-
-    #[must_use]
-    pub fn fetching(&self) -> Option<Height> {
-        self.fetch_target_height()
-    }
-
-    #[must_use]
-    pub fn transfer(&self) -> Option<TransferProgress> {
-        self.transfer_progress()
-    }
-
-    #[must_use]
-    pub fn installed(&self) -> Height {
-        self.installed_height()
-    }
-
-    #[must_use]
-    pub fn forgotten(&self) -> Option<View> {
-        self.lost_journal_view()
-    }
-
-    #[must_use]
-    pub fn is_silent(&self) -> bool {
-        self.is_signing_disabled()
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl CoreRecovery {
-    pub fn record(&mut self, record: ConsensusRecord) -> Result<Option<CommittedBlock>, RecoveryError> {
-        self.replay_record(record)
-    }
-}
-
 #[cfg(test)]
 mod tests;
 

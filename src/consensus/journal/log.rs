@@ -361,17 +361,3 @@ impl<D: Disk> Journal<D> {
         JournalError::Failed(error)
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl<D: Disk> Journal<D> {
-    #[must_use]
-    pub fn bytes_from(&self, segment: u64) -> u64 {
-        self.max_bytes_from_segment(segment)
-    }
-
-    #[must_use]
-    pub fn segments(&self) -> usize {
-        self.segment_count()
-    }
-}

@@ -332,17 +332,3 @@ pub enum InputRejection {
     #[error("too many commands are waiting to be ordered; try again later")]
     PendingFull,
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl InputRejection {
-    #[must_use]
-    pub const fn is_unsound(self) -> bool {
-        self.proves_faulty_sender()
-    }
-
-    #[must_use]
-    pub const fn counter(self) -> ConductCounter {
-        self.conduct_counter()
-    }
-}

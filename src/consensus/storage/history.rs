@@ -585,54 +585,5 @@ pub struct HistoryStats {
     pub segments: usize,
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl<D: Disk> ConsensusHistory<D> {
-    pub const fn keep_above(&mut self, height: Height) {
-        self.retain_blocks_above(height);
-    }
-
-    pub fn blocks_above(&self, above: Height) -> Result<Vec<Arc<Block>>, ArchiveError> {
-        self.read_blocks_above(above)
-    }
-
-    pub fn committed_above(&self, above: Height) -> Result<Vec<CommittedBlock>, ArchiveError> {
-        self.read_all_blocks_above(above)
-    }
-
-    pub fn note(&mut self, note: &[u8]) -> Result<(), JournalError> {
-        self.append_application_record(note)
-    }
-
-    pub fn stable(
-        &mut self,
-        checkpoint: StableCheckpoint,
-        restated: &SavedConsensusState,
-    ) -> Result<bool, JournalError> {
-        self.write_stable_checkpoint(checkpoint, restated)
-    }
-
-    pub fn answer(&self, request: &BlockRequest) -> Result<PeerAnswer, ArchiveError> {
-        self.answer_block_request(request)
-    }
-
-    pub fn chunks(&mut self, request: &ChunkRequest) -> Result<PeerAnswer, ArchiveError> {
-        self.answer_chunk_request(request)
-    }
-
-    #[must_use]
-    pub fn kept(&self) -> HistoryStats {
-        self.retention_stats()
-    }
-
-    pub fn name_state(&mut self, height: Height, snapshot: StateSnapshot, notes: Vec<Vec<u8>>) {
-        self.stage_snapshot(height, snapshot, notes);
-    }
-
-    pub fn base_for(&self, height: Height) -> Result<Option<CheckpointRecord>, ArchiveError> {
-        self.checkpoint_record_for(height)
-    }
-}
-
 #[cfg(test)]
 mod tests;

@@ -94,12 +94,3 @@ impl StoredProposal {
         Proposal { block, entry: self.entry, signature: self.signature }
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl StoredProposal {
-    #[must_use]
-    pub fn of(proposal: &Proposal) -> Self {
-        Self::from_proposal(proposal)
-    }
-}

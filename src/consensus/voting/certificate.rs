@@ -262,12 +262,3 @@ pub(crate) enum TallyOutcome {
     /// The signer has already signed a different statement for the same slot or height.
     Contradiction,
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl QuorumCertificate {
-    #[must_use]
-    pub fn same_statement(&self, other: &Self) -> bool {
-        self.certifies_same_block(other)
-    }
-}

@@ -40,17 +40,3 @@ impl Slot {
         }
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Slot {
-    #[must_use]
-    pub const fn view(view: View) -> Self {
-        Self::for_view(view)
-    }
-
-    #[must_use]
-    pub const fn of(kind: StatementKind, view: View, height: Height) -> Self {
-        Self::for_statement(kind, view, height)
-    }
-}

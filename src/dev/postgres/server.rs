@@ -190,18 +190,6 @@ fn percent_encoded(bytes: &[u8]) -> String {
     percent_encode(bytes, NON_ALPHANUMERIC).to_string()
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl PrivatePostgres {
-    pub async fn temporary() -> Result<Self, PostgresError> {
-        Self::start_temporary().await
-    }
-
-    pub fn has_ended(&mut self) -> Option<String> {
-        self.exit_status()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::percent_encoded;

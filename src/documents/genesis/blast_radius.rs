@@ -83,16 +83,3 @@ impl ChangingTargets {
         limits.filter(|(others, most)| others >= most).min_by_key(|(_, most)| *most)
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ChangingTargets {
-    pub fn set(&mut self, genesis: &Genesis, index: usize, is_changing: bool) {
-        self.set_changing(genesis, index, is_changing);
-    }
-
-    #[must_use]
-    pub fn too_many(&self, genesis: &Genesis, policy: &Policy, index: usize) -> Option<(usize, usize)> {
-        self.exceeded_concurrency_limit(genesis, policy, index)
-    }
-}

@@ -204,27 +204,3 @@ impl Genesis {
         (self.targets[index].kind != TargetKind::Removed).then_some(index)
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Genesis {
-    #[must_use]
-    pub fn declared(&self) -> Vec<Policy> {
-        self.declared_policies()
-    }
-
-    #[must_use]
-    pub fn set_of(&self, policy: &Policy) -> Option<&Template> {
-        self.template_for_policy(policy)
-    }
-
-    #[must_use]
-    pub fn policy_place(&self, name: &str) -> Option<usize> {
-        self.policy_index(name)
-    }
-
-    #[must_use]
-    pub fn place(&self, id: &TargetId) -> Option<usize> {
-        self.target_index(id)
-    }
-}

@@ -636,21 +636,3 @@ fn check_action_fits_target(
         (ActionKind::Notify, _) => Err("`notify` requires a target of kind `notice`"),
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl PolicyAction {
-    #[must_use]
-    pub fn oversteps(&self, kind: &TargetKind) -> Option<u32> {
-        self.exceeded_max_step(kind)
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ActionKind {
-    #[must_use]
-    pub fn widest_target(self, fallback: Option<Self>) -> TargetKind {
-        self.most_permissive_target_kind(fallback)
-    }
-}

@@ -512,37 +512,5 @@ fn bucket_index_of(size: f64, negative: bool) -> Option<i32> {
     i32::try_from((exponent << APPROXIMATION_SCALE) + i64::try_from(steps).ok()? - 1).ok()
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Buckets {
-    #[must_use]
-    pub fn plus(&self, other: &Self) -> Self {
-        self.merge(other)
-    }
-
-    pub fn of_counts(
-        scale: i64,
-        zero: u64,
-        negative: (i64, &[u64]),
-        positive: (i64, &[u64]),
-    ) -> Result<Self, BucketsError> {
-        Self::from_exponential_counts(scale, zero, negative, positive)
-    }
-
-    pub fn of_bounds(bounds: &[f64], counts: &[u64]) -> Result<Self, BucketsError> {
-        Self::approximate_from_bounds(bounds, counts)
-    }
-
-    #[must_use]
-    pub fn risen_since(&self, earlier: &Self) -> Self {
-        self.increase_since(earlier)
-    }
-
-    #[must_use]
-    pub fn at_most(self, most: usize) -> Self {
-        self.limit_buckets(most)
-    }
-}
-
 #[cfg(test)]
 mod tests;

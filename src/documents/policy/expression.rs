@@ -438,16 +438,3 @@ impl ExpressionStep {
         }
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Expression {
-    #[must_use]
-    pub fn texts(&self, input: impl Fn(usize) -> String) -> Vec<String> {
-        self.format_subexpressions(input)
-    }
-
-    pub fn asked(&self) -> impl Iterator<Item = (usize, &str)> {
-        self.referenced_policies()
-    }
-}

@@ -266,39 +266,6 @@ impl Policy {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ForEach {
-    pub fn covers(&self) -> impl Fn(&TargetId) -> bool {
-        self.target_matcher()
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Selector {
-    pub fn fill(&mut self, id: &TargetId, labels: &TargetLabels) -> Result<(), String> {
-        self.fill_placeholders(id, labels)
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Policy {
-    pub fn instance(&self, target: &Target, templates: &BTreeSet<&str>) -> Result<Self, String> {
-        self.instantiate(target, templates)
-    }
-
-    #[must_use]
-    pub fn acts_on_each(&self) -> bool {
-        self.acts_on_each_target()
-    }
-
-    pub fn relies_on(&self) -> impl Iterator<Item = &str> {
-        self.policy_dependencies()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{TargetLabels, matches_glob, notification_name, resolve_placeholder};

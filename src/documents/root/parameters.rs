@@ -71,26 +71,3 @@ impl Genesis {
         Self { parameters, ..self }
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl EpochParameters {
-    #[must_use]
-    pub fn or(self, earlier: Self) -> Self {
-        self.with_defaults_from(earlier)
-    }
-
-    #[must_use]
-    pub const fn of(parameters: &Parameters) -> Self {
-        Self::from_parameters(parameters)
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Genesis {
-    #[must_use]
-    pub fn with(self, epoch: EpochParameters) -> Self {
-        self.with_epoch_parameters(epoch)
-    }
-}

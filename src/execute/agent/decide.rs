@@ -699,13 +699,5 @@ fn is_step_within_limits([from, to, back]: [u32; 3], [min, max, max_step]: [u32;
     inside(to) && from.abs_diff(to) <= max_step && (back == from || inside(back))
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl HeadFreshnessTracker {
-    pub fn notice(&mut self, head: &Certified<Head>, monotonic: Millis) {
-        self.record_head(head, monotonic);
-    }
-}
-
 #[cfg(test)]
 mod tests;

@@ -298,21 +298,3 @@ impl VerifiedCase {
 fn parse_envelope(bytes: &[u8]) -> Option<Envelope> {
     (bytes.len() <= MAX_CASE_BYTES).then(|| Envelope::from_large_json(bytes))?
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ReplicaSummary {
-    #[must_use]
-    pub fn responses_in_words(&self, respond: bool) -> String {
-        self.format_responses(respond)
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl VerifiedCase {
-    #[must_use]
-    pub fn gather<'a>(answers: impl IntoIterator<Item = &'a [u8]>, committee: &Committee) -> Option<Self> {
-        Self::combine_envelopes(answers, committee)
-    }
-}

@@ -101,12 +101,3 @@ impl fmt::Display for ActivePattern {
         }
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ConductPattern {
-    #[must_use]
-    pub const fn is_without_votes(self) -> bool {
-        self.contributes_no_votes()
-    }
-}

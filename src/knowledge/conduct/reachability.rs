@@ -109,25 +109,6 @@ impl Reachability {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Reachability {
-    #[must_use]
-    pub fn groups(&self) -> Vec<BTreeSet<ReplicaIndex>> {
-        self.connected_components()
-    }
-
-    #[must_use]
-    pub fn hears(&self, observer: ReplicaIndex, peer: ReplicaIndex) -> Option<bool> {
-        self.receives_from(observer, peer)
-    }
-
-    #[must_use]
-    pub fn troubles(&self) -> Vec<String> {
-        self.problems()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::Reachability;

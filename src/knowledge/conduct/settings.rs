@@ -116,12 +116,3 @@ impl fmt::Display for ConductSettings {
         )
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ConductSettings {
-    #[must_use]
-    pub fn witnesses_in(&self, size: CommitteeSize) -> usize {
-        self.required_observers(size)
-    }
-}

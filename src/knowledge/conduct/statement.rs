@@ -103,21 +103,3 @@ impl ConductStatement {
         is_sound.then_some(totals)
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ConductStatement {
-    #[must_use]
-    pub fn read(&self, size: CommitteeSize) -> Option<ConductCounts> {
-        self.decode_totals(size)
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl SignedConduct {
-    #[must_use]
-    pub fn verifies(&self, committee: &Committee) -> bool {
-        self.has_valid_signature(committee)
-    }
-}

@@ -98,12 +98,3 @@ impl std::fmt::Display for ThreatChange {
         }
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ThreatLevel {
-    #[must_use]
-    pub const fn halves_timer(self) -> bool {
-        self.halves_view_timeout()
-    }
-}

@@ -173,26 +173,3 @@ impl PlanApprovals {
         self.required.needed > 0 && self.approvers.len() <= MAX_OPERATORS
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl PlanApprovals {
-    #[must_use]
-    pub const fn plan(&self) -> Digest {
-        self.plan_digest()
-    }
-
-    #[must_use]
-    pub const fn asked(&self) -> Approvals {
-        self.required_approvals()
-    }
-
-    pub fn given(&self) -> impl Iterator<Item = KeyId> {
-        self.approver_keys()
-    }
-
-    #[must_use]
-    pub fn awaited(&self, now: UnixMillis) -> Option<UnixMillis> {
-        self.pending_deadline(now)
-    }
-}

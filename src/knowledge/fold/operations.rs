@@ -758,24 +758,3 @@ fn initial_target_controls<'a>(
         Arc::clone(last.insert(shared))
     })
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl OperatorState {
-    #[must_use]
-    pub fn counter(&self, key: KeyId) -> u64 {
-        self.request_counter(key)
-    }
-
-    pub fn newest(&self) -> impl Iterator<Item = (KeyId, NewestOperatorRequest)> {
-        self.newest_requests()
-    }
-
-    pub fn judge(
-        &self,
-        request: &VerifiedOperatorRequest,
-        parties: EpochContext<'_>,
-    ) -> Result<(), OperatorRefusal> {
-        self.check_request(request, parties)
-    }
-}

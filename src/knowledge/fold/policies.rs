@@ -378,16 +378,3 @@ fn validate_timing_change(change: &TimingChange, genesis: &Genesis) -> Result<Pa
     change.after.check().map_err(|error| OperatorRefusal::BadTimes(error.to_string()))?;
     Ok(change.after)
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl PolicySignatures {
-    #[must_use]
-    pub const fn adopted(&self) -> Option<&PolicyAdoption> {
-        self.latest_adoption()
-    }
-
-    pub fn waiting(&self) -> impl Iterator<Item = (KeyId, PolicySignature)> {
-        self.pending_signatures()
-    }
-}

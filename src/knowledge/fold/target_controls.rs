@@ -416,26 +416,3 @@ const fn replay_window_bit(distance: u64) -> Option<u64> {
         _ => None,
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl TargetControls {
-    pub fn agents(&self) -> impl Iterator<Item = &PublicKey> {
-        self.bound_agent_keys()
-    }
-
-    #[must_use]
-    pub fn receipt_turn(&self, key: KeyId, counter: u64) -> Option<ReceiptOrder> {
-        self.classify_receipt_counter(key, counter)
-    }
-
-    #[must_use]
-    pub const fn lifted(&self) -> CycleNumber {
-        self.resumed_in_cycle()
-    }
-
-    #[must_use]
-    pub const fn consent(&self) -> Option<&PlanApprovals> {
-        self.plan_approvals()
-    }
-}

@@ -342,12 +342,3 @@ impl From<ConductFact> for FoldChange {
         Self::Conduct(Box::new(fact))
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl FoldChange {
-    #[must_use]
-    pub const fn touches_conduct(&self) -> bool {
-        self.may_affect_conduct()
-    }
-}

@@ -212,33 +212,6 @@ impl ControlCommand {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl<'a> SharedBody<'a> {
-    #[must_use]
-    pub fn of(bytes: &'a [u8]) -> Self {
-        Self::new(bytes)
-    }
-
-    pub fn share(&self, summary: &Arc<WindowSummary>) {
-        self.cache_summary(summary);
-    }
-
-    #[must_use]
-    pub const fn known(bytes: &'a [u8], digest: Digest) -> Self {
-        Self::with_digest(bytes, digest)
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ControlCommand {
-    #[must_use]
-    pub fn report_in(head: &[u8]) -> Option<SignedReport> {
-        Self::decode_report_header(head)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;

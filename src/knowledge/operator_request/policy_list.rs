@@ -121,25 +121,6 @@ impl TryFrom<String> for PolicyList {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl PolicyList {
-    #[must_use]
-    pub fn counts(&self) -> (usize, usize) {
-        self.count_unchanged_and_changed()
-    }
-
-    #[must_use]
-    pub fn between(in_force: &[Policy], wanted: &[Policy]) -> Self {
-        Self::from_difference(in_force, wanted)
-    }
-
-    #[must_use]
-    pub fn policies(&self, in_force: &[Policy]) -> Option<Vec<Policy>> {
-        self.resolve(in_force)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use base64::{Engine as _, engine::general_purpose::STANDARD};

@@ -86,17 +86,3 @@ impl SourceChange {
         lost.chain(gained).map(|source| source.owner.clone()).collect()
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl SourceChange {
-    #[must_use]
-    pub fn between(in_force: &[BoundSource], wanted: &[BoundSource]) -> Option<Self> {
-        Self::from_difference(in_force, wanted)
-    }
-
-    #[must_use]
-    pub fn owners_asked(&self, in_force: &[BoundSource]) -> BTreeSet<String> {
-        self.required_owners(in_force)
-    }
-}

@@ -249,43 +249,6 @@ impl TryFrom<String> for TargetList {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl TargetChange {
-    #[must_use]
-    pub fn between(in_force: &[Target], wanted: &[Target]) -> Option<Self> {
-        Self::from_difference(in_force, wanted)
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl TargetList {
-    #[must_use]
-    pub fn between(in_force: &[Target], wanted: &[Target]) -> Option<Self> {
-        Self::from_difference(in_force, wanted)
-    }
-
-    pub fn targets(&self, in_force: &[Target]) -> Result<Vec<Target>, String> {
-        self.apply_to(in_force)
-    }
-
-    #[must_use]
-    pub fn before(&self, in_force: &[Target]) -> Digest {
-        self.current_definitions_digest(in_force)
-    }
-
-    #[must_use]
-    pub fn replaced<'a>(&'a self, in_force: &'a [Target]) -> Vec<(Option<&'a Target>, &'a Target)> {
-        self.pair_with_current(in_force)
-    }
-
-    #[must_use]
-    pub fn owners(&self, in_force: &[Target]) -> RequiredOwners {
-        self.required_owners(in_force)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{RequiredOwners, TargetList};

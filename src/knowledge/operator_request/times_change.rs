@@ -34,17 +34,3 @@ impl TimingChange {
         Parameters { window, series_limit, checkpoint_interval, ..self.after } == self.after
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl TimingChange {
-    #[must_use]
-    pub fn between(in_force: &Parameters, wanted: &Parameters) -> Option<Self> {
-        Self::from_difference(in_force, wanted)
-    }
-
-    #[must_use]
-    pub fn is_possible(&self, in_force: &Parameters) -> bool {
-        self.keeps_fixed_parameters(in_force)
-    }
-}

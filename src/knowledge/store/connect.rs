@@ -572,20 +572,6 @@ async fn register_database_owner(
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl StoreWriter {
-    #[must_use]
-    pub const fn gap(&self) -> Option<LogGap> {
-        self.newest_log_gap()
-    }
-
-    #[must_use]
-    pub const fn applied(&self) -> AppliedHeight {
-        self.applied_height()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::parse_url;

@@ -323,39 +323,3 @@ impl StatementError {
         }
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ConnectError {
-    #[must_use]
-    pub fn trouble(&self) -> StoreFailureKind {
-        self.failure_kind()
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ApplyError {
-    #[must_use]
-    pub fn trouble(&self) -> StoreFailureKind {
-        self.failure_kind()
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl RecordHeadError {
-    #[must_use]
-    pub fn trouble(&self) -> Option<StoreFailureKind> {
-        self.failure_kind()
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl StatementError {
-    #[must_use]
-    pub fn trouble(&self) -> StoreFailureKind {
-        self.failure_kind()
-    }
-}

@@ -109,15 +109,3 @@ async fn insert_gap(
     .map_err(StatementError::error_mapper_for_table("log_gaps"))?;
     Ok(())
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl StoreWriter {
-    pub async fn begin_at(
-        &mut self,
-        base: &StoreCheckpoint,
-        signed: View,
-    ) -> Result<ApplyOutcome, ApplyError> {
-        self.skip_to_checkpoint(base, signed).await
-    }
-}

@@ -13,6 +13,7 @@
 //! Text from telemetry or from an agent can never prevent a block from being stored. Human-readable columns
 //! hold it with U+0000 replaced, and another column holds the exact bytes.
 
+mod aliases;
 mod applied_height;
 mod apply;
 mod budget;

@@ -226,11 +226,3 @@ impl fmt::Debug for ArchiveReader {
         f.debug_struct("ArchiveReader").finish_non_exhaustive()
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ArchiveReader {
-    pub async fn bundle(&self, digest: Digest) -> Result<Option<Vec<u8>>, ConnectError> {
-        self.fetch_bundle(digest).await
-    }
-}

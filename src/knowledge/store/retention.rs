@@ -328,11 +328,3 @@ pub(crate) async fn with_apply_timeout<T>(
         Err(_) => Err(ApplyError::TimedOut(APPLY_TIMEOUT)),
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl StoreWriter {
-    pub async fn drop_leftovers(&mut self) -> Result<SweepOutcome, ApplyError> {
-        self.drop_detached_partitions().await
-    }
-}

@@ -439,33 +439,6 @@ impl<'a> SeriesCursor<'a, '_> {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl<'a> CountedReports<'a> {
-    #[must_use]
-    pub fn indicator(&self, indicator: &Indicator) -> MergeOutcome {
-        self.merge_in_window(indicator)
-    }
-
-    pub fn outliers<'i>(&self, indicators: impl Iterator<Item = &'i Indicator>) -> Vec<ReportGroup<'a>> {
-        self.find_outliers(indicators)
-    }
-
-    #[must_use]
-    pub fn all_series(&self) -> BTreeMap<SeriesKey, BTreeMap<Statistic, Interval>> {
-        self.merge_all_series()
-    }
-
-    #[must_use]
-    pub fn by_report(&self, indicators: &[&Indicator]) -> Option<PerReportValues> {
-        self.values_per_report(indicators)
-    }
-
-    pub fn says_as_much_as<'i>(&self, all: &Self, indicators: impl Iterator<Item = &'i Indicator>) -> bool {
-        self.can_merge_as_much_as(all, indicators)
-    }
-}
-
 #[cfg(test)]
 mod properties;
 #[cfg(test)]

@@ -242,42 +242,6 @@ fn hash(value: impl Hash) -> u64 {
     hasher.finish()
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl<'a, V> SeriesLookup<'a, V> {
-    pub fn selected(&self, selector: &Selector) -> impl Iterator<Item = &'a V> + Clone {
-        self.matching_values(selector)
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl SeriesSelection {
-    #[must_use]
-    pub fn has(&self, key: &SeriesKey) -> bool {
-        self.includes_series(key)
-    }
-
-    #[must_use]
-    pub fn of(genesis: &Genesis) -> Self {
-        Self::from_genesis(genesis)
-    }
-
-    #[must_use]
-    pub fn names(&self, key: &SeriesKey) -> bool {
-        self.is_read_by_selector(key)
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl EarlierSelection<'_> {
-    #[must_use]
-    pub fn has(&self, key: &SeriesKey) -> bool {
-        self.includes_series(key)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::{collection::vec, option, prelude::*};

@@ -505,37 +505,5 @@ pub fn content_encoding(headers: &HeaderMap) -> Option<&str> {
     headers.get(header::CONTENT_ENCODING).map(|value| value.to_str().unwrap_or("?"))
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl EndpointCounters {
-    #[must_use]
-    pub fn dropped(&self) -> u64 {
-        self.dropped_requests()
-    }
-
-    #[must_use]
-    pub fn refused(&self) -> u64 {
-        self.refused_requests()
-    }
-
-    #[must_use]
-    pub fn overloaded(&self) -> u64 {
-        self.overload_rejections()
-    }
-
-    #[must_use]
-    pub fn taken(&self) -> u64 {
-        self.accepted_requests()
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl AllowedSources {
-    pub fn check(extensions: &Extensions, batch: &Batch) -> Result<(), (StatusCode, String)> {
-        Self::check_sources_allowed(extensions, batch)
-    }
-}
-
 #[cfg(test)]
 mod tests;

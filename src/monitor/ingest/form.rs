@@ -128,11 +128,3 @@ impl BodyFormat {
         }
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl IngestProtocol {
-    pub fn form(self, content_type: Option<&str>) -> Result<BodyFormat, DecodeError> {
-        self.body_format(content_type)
-    }
-}

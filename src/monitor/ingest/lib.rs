@@ -4,6 +4,7 @@
 //! the monitor. [`recording`] reads requests that were saved earlier. This crate does not analyze the
 //! telemetry.
 
+mod aliases;
 pub mod body;
 mod dropped;
 pub mod endpoint;

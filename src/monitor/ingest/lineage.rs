@@ -452,14 +452,5 @@ fn gauges_to_batch(gauges: Vec<Gauge>, at: UnixMillis) -> Batch {
     batch
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl EventsOutcome {
-    #[must_use]
-    pub fn as_decoded(batch: &Batch) -> Self {
-        Self::from_decoded_batch(batch)
-    }
-}
-
 #[cfg(test)]
 mod tests;

@@ -145,11 +145,3 @@ impl<F: FnOnce()> Drop for LossGuard<F> {
         }
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl SharedOrigins {
-    pub fn with<T>(&self, access: impl FnOnce(&mut Origins) -> T) -> T {
-        self.with_locked_origins(access)
-    }
-}

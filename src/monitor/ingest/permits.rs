@@ -88,14 +88,6 @@ impl QuotaPermit {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl PermitPool {
-    pub fn of(&self, client: Option<&AllowedSources>) -> TenantQuota {
-        self.quota_for(client)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;

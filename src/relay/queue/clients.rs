@@ -69,15 +69,6 @@ impl ClientSlots {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl QueueClient {
-    #[must_use]
-    pub fn named(name: &str) -> Self {
-        Self::from_name(name)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{ClientSlots, MAX_QUEUE_CLIENTS, MIN_IDLE_TIMEOUT, QueueClient};

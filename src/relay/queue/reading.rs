@@ -185,16 +185,3 @@ impl<D: Disk> RelayQueue<D> {
         self.segments.iter().any(|segment| reads(segment).is_ok())
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl<D: Disk> RelayQueue<D> {
-    pub fn take(
-        &mut self,
-        sender: usize,
-        wanted: DequeueLimits,
-        now: UnixMillis,
-    ) -> Result<Vec<QueueEntry>, DiskError> {
-        self.dequeue(sender, wanted, now)
-    }
-}

@@ -511,24 +511,3 @@ fn count_bodies_from(segments: &[Segment], cursor: u64) -> u64 {
     };
     segments.iter().filter(|segment| segment.last >= cursor).map(waiting).sum()
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl<D: Disk> RelayQueue<D> {
-    pub fn settle(&mut self, sender: usize, sequence: u64, outcome: DeliveryOutcome) {
-        self.record_outcome(sender, sequence, outcome);
-    }
-
-    pub fn give_back(&mut self, sender: usize, sequences: &[u64]) {
-        self.requeue(sender, sequences);
-    }
-
-    pub fn tick(&mut self, now: UnixMillis) {
-        self.run_maintenance(now);
-    }
-
-    #[must_use]
-    pub const fn durable(&self) -> u64 {
-        self.newest_durable_sequence()
-    }
-}

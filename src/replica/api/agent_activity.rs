@@ -202,15 +202,6 @@ impl AgentActivity {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl AgentActivity {
-    #[must_use]
-    pub fn last_asked(&self, target: &TargetId) -> Option<UnixMillis> {
-        self.last_request_time(target)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{AgentActivity, AgentName, MAX_AGENT_NAMES, RULES_HEADER, Rules, TARGET_HEADER};

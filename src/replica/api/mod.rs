@@ -244,12 +244,3 @@ pub(crate) use openapi::describe::OpenApiBuilder;
 #[cfg_attr(not(test), expect(dead_code, reason = "other crates use only `api_with_feed`"))]
 #[doc(hidden)]
 pub mod testing;
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl EpochMembers {
-    #[must_use]
-    pub const fn parties<'a>(&'a self, in_force: &'a ActivePolicies) -> EpochContext<'a> {
-        self.epoch_context(in_force)
-    }
-}

@@ -131,14 +131,6 @@ impl PendingDocumentTable {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl PendingDocuments {
-    pub fn ordered(&self, digests: impl IntoIterator<Item = Digest>) {
-        self.mark_ordered(digests);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{

@@ -71,11 +71,3 @@ impl RefusedDocuments {
         counts.iter().map(|((kind, stage, reason), count)| (*kind, *stage, *reason, *count)).collect()
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl RefusedDocuments {
-    pub fn count(&self, kind: SubmissionKind, stage: RejectionStage, reason: &'static str) {
-        self.increment(kind, stage, reason);
-    }
-}

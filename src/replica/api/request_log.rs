@@ -89,14 +89,6 @@ fn outcome_of(change: &FoldChange, height: Height) -> Option<RequestOutcome> {
     Some(RequestOutcome { digest: *digest, operator: operator.clone(), height: Some(height), outcome })
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl RequestLog {
-    pub fn note(&mut self, change: &FoldChange, height: Height) -> bool {
-        self.record_outcome(change, height)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{MAX_RETAINED_OUTCOMES, RequestEffect, RequestLog};

@@ -202,14 +202,6 @@ impl HttpBody for SeriesListBody {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl KnownSeries {
-    pub fn see(&mut self, closed: &MergedWindow, most: usize) {
-        self.record_window(closed, most);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;

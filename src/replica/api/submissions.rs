@@ -218,15 +218,6 @@ impl Submitter {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Submitter {
-    #[must_use]
-    pub const fn waiting(&self) -> &PendingDocuments {
-        self.pending_documents()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use tokio::task::JoinSet;

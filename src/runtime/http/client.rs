@@ -493,27 +493,6 @@ fn parse_retry_after(value: &str, now: UnixMillis) -> Option<Duration> {
     Some(until.duration_since(now).unwrap_or_default())
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl HttpError {
-    #[must_use]
-    pub fn naming(self, shown: &str) -> Self {
-        self.with_address(shown)
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl HttpClient {
-    pub fn check(&self, address: &str) -> Result<(), HttpError> {
-        self.check_address(address)
-    }
-
-    pub fn with(settings: &ClientSettings) -> Result<Self, ClientSettingsError> {
-        Self::from_settings(settings)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{

@@ -173,38 +173,5 @@ fn queue_spans(exporter: &TraceExporter, trace: TraceId, parent: SpanId, stage: 
     id
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl CycleTracer {
-    #[must_use]
-    pub const fn is_on(&self) -> bool {
-        self.is_enabled()
-    }
-
-    #[must_use]
-    pub fn edge(&self) -> Option<SharedCircuitBreaker> {
-        self.circuit_breaker()
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl CycleStage {
-    #[must_use]
-    pub fn with(self, name: &'static str, value: impl Into<Value>) -> Self {
-        self.with_attribute(name, value)
-    }
-
-    #[must_use]
-    pub fn failed(self, reason: impl Into<String>) -> Self {
-        self.with_failure(reason)
-    }
-
-    #[must_use]
-    pub fn part(self, part: Self) -> Self {
-        self.with_child(part)
-    }
-}
-
 #[cfg(test)]
 mod tests;

@@ -621,13 +621,5 @@ impl Actuator for AirflowActuator {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl AirflowActuator {
-    pub async fn check_kind(&self) -> Result<(), ActuatorError> {
-        self.check_version_support().await
-    }
-}
-
 #[cfg(test)]
 mod tests;

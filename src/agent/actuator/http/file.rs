@@ -622,16 +622,3 @@ fn sample_values(known: AllowedPlaceholders<'_>, secrets: &BTreeMap<String, Secr
         ..PlaceholderValues::default()
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl HttpFile {
-    pub fn labels(&self) -> impl Iterator<Item = &str> {
-        self.target_label_names()
-    }
-
-    #[must_use]
-    pub fn suits_any_target(&self) -> bool {
-        self.is_target_independent()
-    }
-}

@@ -280,14 +280,5 @@ fn common_placeholder_values(plan: &Plan, digest: Digest) -> BTreeMap<Placeholde
     .into()
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl HttpActuator {
-    #[must_use]
-    pub fn for_target(&self, labels: BTreeMap<String, String>) -> Self {
-        self.clone_with_labels(labels)
-    }
-}
-
 #[cfg(test)]
 mod tests;

@@ -192,12 +192,3 @@ impl OpenedConsensus {
         self.core.committed_height()
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl OpenedConsensus {
-    #[must_use]
-    pub fn keeping_formats_1(self) -> Self {
-        self.restrict_to_format_1()
-    }
-}

@@ -309,32 +309,6 @@ fn parse_frame(buffer: &mut BytesMut) -> Result<FrameParseResult, FrameError> {
     frame.map(FrameParseResult::Frame).ok_or(FrameError::Body)
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl LinkFrame {
-    pub fn take(arrived: &mut BytesMut) -> Result<Option<Self>, FrameError> {
-        Self::decode_from_buffer(arrived)
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Hello {
-    #[must_use]
-    pub const fn of(committee: &Committee) -> Self {
-        Self::for_committee(committee)
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ProcessId {
-    #[must_use]
-    pub const fn numbered(number: u8) -> Self {
-        Self::from_repeated_byte(number)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -244,22 +244,6 @@ impl PeerInboxQueue {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl LinkInbox {
-    pub fn read_batches(&mut self, batch_in: fn(&Bytes) -> Option<Vec<Command>>) {
-        self.set_batch_decoder(batch_in);
-    }
-
-    pub fn let_pass(&mut self, passes: fn(&[u8]) -> bool) {
-        self.set_priority_filter(passes);
-    }
-
-    pub fn rest(&mut self, from: ReplicaIndex, span: Duration) {
-        self.pause_peer(from, span);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -255,12 +255,3 @@ impl LinkSender {
 const fn check_length(frame: &Bytes) -> Result<(), SendError> {
     if frame.len() > MAX_FRAME_BYTES { Err(SendError::TooLong { bytes: frame.len() }) } else { Ok(()) }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl PeerLinks {
-    #[must_use]
-    pub fn later(&self) -> watch::Sender<Option<Bytes>> {
-        self.epoch_ending_channel()
-    }
-}

@@ -202,21 +202,3 @@ fn compare(comparison: Comparison, one: ValueRange, other: ValueRange) -> Truth 
         Comparison::Unequal => equal(one, other).not(),
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Truth {
-    #[must_use]
-    pub fn of_finding(finding: Option<&Finding>) -> Option<Self> {
-        Self::from_finding(finding)
-    }
-}
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Expression {
-    #[must_use]
-    pub fn value(&self, inputs: &[Option<ValueRange>], found: impl Fn(&str) -> Option<Truth>) -> StepValue {
-        self.evaluate_final_value(inputs, found)
-    }
-}

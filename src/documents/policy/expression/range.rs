@@ -154,27 +154,3 @@ fn divide_rounding_up(number: i128, divisor: i128) -> Option<i128> {
     let is_below = rest != 0 && (rest < 0) == (divisor < 0);
     quotient.checked_add(i128::from(is_below))
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ValueRange {
-    #[must_use]
-    pub const fn exactly(number: Quantity) -> Self {
-        Self::from_exact_value(number)
-    }
-
-    #[must_use]
-    pub fn between(one: Quantity, other: Quantity) -> Self {
-        Self::from_endpoints(one, other)
-    }
-
-    #[must_use]
-    pub const fn low(self) -> Quantity {
-        self.lower_bound()
-    }
-
-    #[must_use]
-    pub const fn high(self) -> Quantity {
-        self.upper_bound()
-    }
-}

@@ -624,26 +624,3 @@ impl ConductState {
         self.update_responses(&mut Vec::new());
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ConductState {
-    pub fn check_standby(
-        &self,
-        envelope: &[u8],
-        (parties, operations): (EpochContext<'_>, &OperatorState),
-        bootstrap: Digest,
-        now: Option<UnixMillis>,
-    ) -> Result<StandbyRootSummary, RootRefusal> {
-        self.check_standby_root(envelope, (parties, operations), bootstrap, now)
-    }
-
-    #[must_use]
-    pub fn in_force(&self, response: ConductResponse) -> BTreeSet<ReplicaIndex> {
-        self.replicas_under_response(response)
-    }
-
-    pub fn standby(&self) -> impl Iterator<Item = StandbyRootSummary> {
-        self.standby_roots()
-    }
-}

@@ -99,18 +99,3 @@ impl ConductState {
         )
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ConductState {
-    #[must_use]
-    pub fn case(
-        &self,
-        replica: ReplicaIndex,
-        committee: &Committee,
-        operators: &Operators,
-        log: &EvidenceLog,
-    ) -> Option<ConductCase> {
-        self.build_conduct_case(replica, committee, operators, log)
-    }
-}

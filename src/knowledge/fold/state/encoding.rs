@@ -223,11 +223,3 @@ impl io::Write for ComparingWriter<'_> {
         Ok(())
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ReplicatedState {
-    pub fn restored(&self, bytes: &mut &[u8]) -> Result<Self, RestoreError> {
-        self.decode_state(bytes)
-    }
-}

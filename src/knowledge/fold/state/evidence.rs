@@ -84,15 +84,3 @@ impl ReplicatedState {
         Ok(verified)
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ReplicatedState {
-    pub fn admits(&self, claim: &AllegedOffence) -> Result<(), EvidenceRefusal> {
-        self.check_evidence_admissible(claim)
-    }
-
-    pub fn judge(&self, evidence: Evidence) -> Result<VerifiedEvidence, EvidenceRefusal> {
-        self.verify_evidence(evidence)
-    }
-}

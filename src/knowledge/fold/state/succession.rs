@@ -156,31 +156,3 @@ impl ReplicatedState {
         self
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl ReplicatedState {
-    #[must_use]
-    pub const fn before(&self) -> PredecessorRoot<'_> {
-        self.as_predecessor()
-    }
-
-    #[must_use]
-    pub fn ended_by(self, next: VerifiedRoot) -> Self {
-        self.with_next_root(next)
-    }
-
-    #[must_use]
-    pub fn after(self, initial_genesis_digest: Digest, former_committees: Vec<Committee>) -> Self {
-        self.with_history(initial_genesis_digest, former_committees)
-    }
-
-    #[must_use]
-    pub fn succeeded(self, committee: Committee, operators: Operators) -> Self {
-        self.into_next_epoch(committee, operators)
-    }
-
-    pub fn begun(&self, before: &VerifiedRoot, bytes: &mut &[u8]) -> Result<Self, RestoreError> {
-        self.restore_from_previous_epoch(before, bytes)
-    }
-}

@@ -128,11 +128,3 @@ fn inflate(body: &[u8], most: usize) -> Result<Vec<u8>, DecodeError> {
         }
     }
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Encoding {
-    pub fn of_header(header: Option<&str>) -> Result<Self, DecodeError> {
-        Self::from_header(header)
-    }
-}

@@ -125,11 +125,3 @@ fn finish_batch(
     }
     Ok(batch)
 }
-
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl OtlpFormat {
-    pub fn of_content_type(content_type: Option<&str>) -> Result<Self, DecodeError> {
-        Self::from_content_type(content_type)
-    }
-}

@@ -137,15 +137,6 @@ impl Collector for HttpMetrics {
     }
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl HttpCounters {
-    #[must_use]
-    pub fn of(&self, cut: TerminationReason) -> u64 {
-        self.terminations(cut)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{HttpCounters, TerminationReason};

@@ -192,15 +192,6 @@ fn read(files: &TlsFiles) -> Result<LoadedCertificate, TlsError> {
     Ok(LoadedCertificate { acceptor: TlsAcceptor::from(Arc::new(config)), expires })
 }
 
-/// Aliases for names from earlier releases.
-#[doc(hidden)]
-impl Tls {
-    #[must_use]
-    pub fn expires(&self) -> Option<UnixMillis> {
-        self.expiry_time()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
