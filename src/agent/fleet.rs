@@ -96,9 +96,6 @@ pub struct FleetAgent {
 
 impl FleetAgent {
     /// Locks and opens the state directory, and creates the agent.
-    ///
-    /// # Errors
-    /// Returns [`AgentError`] if the state directory cannot be used.
     pub fn open(settings: FleetSettings, events: mpsc::Sender<TargetEvent>) -> Result<Self, AgentError> {
         let FleetSettings {
             root,

@@ -272,9 +272,6 @@ impl PendingHeadRequests {
 impl AgentReplicaClient {
     /// Creates a client after checking that the addresses are valid, distinct and sufficient for the
     /// committee.
-    ///
-    /// # Errors
-    /// Returns [`ReplicasError`] if they are not.
     pub fn new(
         client: HttpClient,
         addresses: &[String],

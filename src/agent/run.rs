@@ -52,9 +52,6 @@ pub struct Agent<A> {
 impl<A: Actuator + 'static> Agent<A> {
     /// Locks and opens the state directory, and saves the root. Unsent receipts are re-signed with the given
     /// key, whichever key signed them originally.
-    ///
-    /// # Errors
-    /// Returns [`AgentError`] if the state cannot be used.
     pub fn open(
         settings: AgentSettings,
         actuator: A,

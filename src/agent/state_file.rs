@@ -209,9 +209,6 @@ impl AgentStateDir {
     }
 
     /// Returns the saved proof that the quorum signed conflicting documents, if that has stopped the agent.
-    ///
-    /// # Errors
-    /// Returns [`StateFileError`] if its file cannot be read.
     pub fn read_equivocation_proof(&self) -> Result<Option<Equivocation>, StateFileError> {
         read_json(&self.paths.0.join(STOPPED_FILE_NAME))
     }
@@ -219,9 +216,6 @@ impl AgentStateDir {
     /// Deletes the file `stopped`, which records that the quorum signed conflicting documents, so that the
     /// agent can run again. The separately saved copies of both documents are not deleted. The record of each
     /// shard's newest accepted head is kept.
-    ///
-    /// # Errors
-    /// Returns [`StateFileError::Folder`] if the file cannot be removed.
     pub fn clear_equivocation_proof(&self) -> Result<(), StateFileError> {
         let removed =
             fs::remove_file(self.paths.0.join(STOPPED_FILE_NAME)).and_then(|()| self.paths.sync_directory());

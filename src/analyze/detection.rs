@@ -23,7 +23,6 @@ use quorate_documents::{
 };
 use quorate_types::{Millis, Quantity, Sensitivity, UnixMillis};
 
-/// An event count of zero.
 const ZERO_EVENT_COUNT: Interval =
     Interval { low: Quantity::ZERO, median: Quantity::ZERO, high: Quantity::ZERO };
 

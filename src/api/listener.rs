@@ -74,9 +74,6 @@ pub struct UnprotectedAddress {
 impl ListenerConfig {
     /// Checks that `address` may be served with this configuration. A loopback address needs nothing. Any
     /// other address needs both TLS and tokens.
-    ///
-    /// # Errors
-    /// Returns [`UnprotectedAddress`], which names what is missing.
     pub fn check_address(&self, address: SocketAddr) -> Result<(), UnprotectedAddress> {
         let missing = match (&self.tls, &self.tokens) {
             _ if address.ip().to_canonical().is_loopback() => return Ok(()),

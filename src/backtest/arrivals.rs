@@ -32,9 +32,6 @@ const TIME_COLUMN: &str = "timestamp";
 const COUNT_COLUMN: &str = "count";
 
 /// Parses the contents of an arrivals file into jobs.
-///
-/// # Errors
-/// Returns a [`TableError`] that describes the first problem in the file.
 pub fn parse(bytes: &[u8], work: &JobDurationModel) -> Result<Vec<WorkloadJob>, TableError> {
     let wanted: Vec<&str> = work.per.iter().map(|(name, _)| name.as_str()).collect();
     let table = CsvTable::parse(bytes, &wanted, &[TIME_COLUMN, COUNT_COLUMN])?;

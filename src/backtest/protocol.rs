@@ -55,9 +55,6 @@ pub struct OrderedTargetState {
 
 impl PlantOrder {
     /// Serializes this message to the simulated system as one line of JSON, including the newline.
-    ///
-    /// # Panics
-    /// Never panics, because all fields are integers or strings.
     #[must_use]
     pub fn to_line(&self) -> Vec<u8> {
         let mut line = serde_json::to_vec(self).expect("integers and strings are valid JSON");

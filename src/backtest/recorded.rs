@@ -127,9 +127,6 @@ pub struct Replay {
 impl Replay {
     /// Creates a loop that starts at `start`. If `is_stored`, every window needs stored statistics
     /// (BACKTEST-R3).
-    ///
-    /// # Errors
-    /// Returns [`SettingsError`] if the genesis is invalid.
     pub fn new(genesis: &Genesis, start: UnixMillis, is_stored: bool) -> Result<Self, SettingsError> {
         let genesis = without_operators_or_feedback(genesis)?;
         let keys = BacktestKeys::new(1)?;

@@ -139,9 +139,6 @@ pub fn run(
 }
 
 /// Like [`run`], and also passes every change of the replicated state to `on_change`.
-///
-/// # Errors
-/// Fails like [`run`].
 pub fn run_with_changes(
     genesis: &Genesis,
     settings: BacktestSettings,

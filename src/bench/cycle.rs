@@ -140,9 +140,6 @@ impl From<HttpError> for CycleBenchError {
 }
 
 /// Starts a cluster, measures its control cycles and stops it.
-///
-/// # Errors
-/// Returns [`CycleBenchError`] if the cluster cannot start or does not accept the samples.
 pub async fn measure_cycles(setting: &CycleBenchConfig) -> Result<CycleBenchResults, CycleBenchError> {
     let policy = setting.folder.join("bench-policy.toml");
     std::fs::create_dir_all(&setting.folder)

@@ -80,9 +80,6 @@ impl fmt::Display for FixedRateBenchResults {
 }
 
 /// Posts at a fixed rate to an ingest endpoint in a child process.
-///
-/// # Errors
-/// Returns [`IngestBenchError`] if the process fails or responds with an unexpected status.
 pub async fn measure_fixed_rate(
     measure: Duration,
     due_per_second: u32,

@@ -62,9 +62,6 @@ pub enum FootprintError {
 }
 
 /// Starts a cluster with the default policies and agents, and measures its processes.
-///
-/// # Errors
-/// Returns [`FootprintError`] if the cluster cannot start or a process fails.
 pub async fn measure_footprint(setting: &FootprintBenchConfig) -> Result<Vec<Footprint>, FootprintError> {
     let directory = DevDirectory::acquire(&setting.folder).map_err(DevError::from)?;
     let config = DevConfig {

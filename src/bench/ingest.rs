@@ -403,9 +403,6 @@ impl EndpointProcess {
 }
 
 /// Posts to an ingest endpoint in a child process, with one request in flight per connection.
-///
-/// # Errors
-/// Returns [`IngestBenchError`] if the process fails or a point is not counted.
 pub async fn measure_endpoint(
     measure: Duration,
     connections: usize,
@@ -414,9 +411,6 @@ pub async fn measure_endpoint(
 }
 
 /// Like [`measure_endpoint`], but with OTLP/gRPC.
-///
-/// # Errors
-/// Returns [`IngestBenchError`] if the process fails or a point is not counted.
 pub async fn measure_grpc_endpoint(
     measure: Duration,
     connections: usize,

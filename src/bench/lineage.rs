@@ -60,9 +60,6 @@ fn load_event_templates() -> io::Result<Vec<String>> {
 }
 
 /// Posts up to `rate` events per second, and waits until all of them have been processed.
-///
-/// # Errors
-/// Returns [`IngestBenchError`] if the process fails or an event is not accepted.
 pub async fn measure(measure: Duration, rate: u32) -> Result<LineageBenchResults, IngestBenchError> {
     let (templates, endpoint, client) =
         (load_event_templates()?, EndpointProcess::start().await?, HttpClient::new());

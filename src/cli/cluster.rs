@@ -22,9 +22,6 @@ enum ClusterCommand {
 }
 
 /// Runs `quorate cluster`.
-///
-/// # Errors
-/// Returns the error of the selected subcommand.
 pub fn run(arguments: ClusterArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match arguments.what {
         ClusterCommand::Draft(arguments) => draft::run(&arguments, output),

@@ -69,9 +69,6 @@ impl CliOutput {
     }
 
     /// Writes an event, using `Display` in the human-readable format and JSON otherwise.
-    ///
-    /// # Errors
-    /// Returns [`OutputError`] if the write fails.
     pub fn event<T: Display + Serialize>(self, event: &T) -> Result<(), OutputError> {
         match self.format {
             OutputFormat::Human => self.human_line(event),
@@ -80,9 +77,6 @@ impl CliOutput {
     }
 
     /// Writes an event of a long-running process. The human-readable line starts with the current time.
-    ///
-    /// # Errors
-    /// Returns [`OutputError`] if the write fails.
     pub fn timestamped_event<T: Display + Serialize>(self, event: &T) -> Result<(), OutputError> {
         match self.format {
             OutputFormat::Human => self.human_line(format_args!("{} {event}", time_of_day())),
@@ -91,9 +85,6 @@ impl CliOutput {
     }
 
     /// Writes a line, such as a heading, a hint or progress, in the human-readable format only.
-    ///
-    /// # Errors
-    /// Returns [`OutputError`] if the write fails.
     pub fn human_line(self, text: impl Display) -> Result<(), OutputError> {
         match self.format {
             OutputFormat::Human if !self.is_silent => write_line(&mut io::stdout().lock(), &text),
@@ -103,9 +94,6 @@ impl CliOutput {
 
     /// Writes a warning to standard output in the human-readable format, or to standard error in the JSON
     /// format.
-    ///
-    /// # Errors
-    /// Returns [`OutputError`] if the write fails.
     pub fn warn(self, text: impl Display) -> Result<(), OutputError> {
         match self.format {
             OutputFormat::Human => self.human_line(format_args!("warning: {text}")),
@@ -114,9 +102,6 @@ impl CliOutput {
     }
 
     /// Writes a record in the JSON format only.
-    ///
-    /// # Errors
-    /// Returns [`OutputError`] if the write fails.
     pub fn record<T: Serialize>(self, value: &T) -> Result<(), OutputError> {
         match self.format {
             OutputFormat::Human => Ok(()),
@@ -125,9 +110,6 @@ impl CliOutput {
     }
 
     /// Writes a document, such as an example file or an envelope, unchanged in both formats.
-    ///
-    /// # Errors
-    /// Returns [`OutputError`] if the write fails.
     pub fn document(self, text: impl AsRef<[u8]>) -> Result<(), OutputError> {
         let mut stdout = io::stdout().lock();
         stdout.write_all(text.as_ref()).and_then(|()| stdout.flush()).map_err(classify_write_error)

@@ -221,9 +221,6 @@ pub fn create_cluster(
 }
 
 /// Creates a cluster like [`create_cluster`], with either separate agent keys or a shared one.
-///
-/// # Errors
-/// Returns the same errors as [`create_cluster`].
 pub fn create_cluster_with_agent_keys(
     bootstrap: &BootstrapConfig,
     agent_keys: AgentKeys,
@@ -233,9 +230,6 @@ pub fn create_cluster_with_agent_keys(
 
 /// Creates a cluster like [`create_cluster_with_agent_keys`]. The replicas connect to each other at `peers`,
 /// such as DNS names, instead of at their listen addresses.
-///
-/// # Errors
-/// Returns the same errors as [`create_cluster`].
 pub fn create_cluster_with_peers(
     bootstrap: &BootstrapConfig,
     agent_keys: AgentKeys,
@@ -289,9 +283,6 @@ pub fn create_cluster_with_peers(
 }
 
 /// Writes each replica's configuration file. Existing files are overwritten, because addresses may change.
-///
-/// # Errors
-/// Returns [`BootstrapError::Io`] with the path of the file that failed.
 pub fn write_replica_files(
     layout: &ClusterLayout,
     replicas: &[ReplicaLocation],
@@ -410,9 +401,6 @@ pub struct ReplicaFile<'a> {
 
 impl ReplicaFile<'_> {
     /// Writes `replica.toml` to the replica's directory.
-    ///
-    /// # Errors
-    /// Returns [`BootstrapError::Io`] with the path of the file that failed.
     pub fn write(&self, directory: &Path) -> Result<(), BootstrapError> {
         let Self { cluster, next_root, listen, peers, http, database_url_file } = *self;
         let keys = ReplicaKeys {

@@ -17,9 +17,6 @@ pub enum ValidatedFile {
 }
 
 /// Validates a policy file or a replica file.
-///
-/// # Errors
-/// Returns [`ConfigError`] with the problem and its location.
 pub fn check_file(path: &Path) -> Result<ValidatedFile, ConfigError> {
     let file = path.display().to_string();
     let text = quorate_runtime::text_file::read(path)

@@ -270,9 +270,6 @@ impl Draft {
     }
 
     /// Reads a draft from a file. Returns `None` if the file does not exist.
-    ///
-    /// # Errors
-    /// Returns [`ConfigError`] with the problem and its location.
     pub fn read(path: &Path) -> Result<Option<Self>, ConfigError> {
         let name = path.display().to_string();
         match text_file::read(path) {
@@ -283,9 +280,6 @@ impl Draft {
     }
 
     /// Writes the draft to a file atomically.
-    ///
-    /// # Errors
-    /// Returns [`DraftError::Io`] if the file cannot be written.
     pub fn write(&self, path: &Path) -> Result<(), DraftError> {
         replace_file(path, self.to_string().as_bytes())
             .map_err(|error| DraftError::Io { path: path.display().to_string(), error })

@@ -117,18 +117,12 @@ pub(crate) fn ssh_blob(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// Parses a public key like [`parse_raw_public_key`], and checks that it is acceptable.
-///
-/// # Errors
-/// Returns a message that describes the expected input.
 pub fn parse_public_key(text: &str) -> Result<PublicKey, String> {
     PublicKey::from_bytes(parse_raw_public_key(text)?.as_bytes()).map_err(|error| error.to_string())
 }
 
 /// Parses the 32 bytes of an Ed25519 public key: from hexadecimal, an OpenSSH line, base64 as Vault prints it,
 /// or a SubjectPublicKeyInfo in base64 or PEM as cloud services do.
-///
-/// # Errors
-/// Returns a message that describes the expected input.
 pub fn parse_raw_public_key(text: &str) -> Result<Digest, String> {
     const SPKI_PREFIX: &[u8] = b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00";
     let mut words = text.split_whitespace();

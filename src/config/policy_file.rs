@@ -43,7 +43,6 @@ pub struct PolicyFile {
     /// The genesis of the file, with placeholders for missing owners and keys. It uses the newest rules if
     /// the file specifies none.
     outline: Box<Genesis>,
-    /// Whether the file has a `[cycle]` table.
     has_cycle_table: bool,
     /// The timing parameters as rules version 1 interprets them. That version has different defaults for
     /// omitted keys.
@@ -76,9 +75,6 @@ pub struct GenesisDefaults {
 
 impl PolicyFile {
     /// Reads and validates a policy file.
-    ///
-    /// # Errors
-    /// Returns [`ConfigError`] with the problem and its location.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
         let file = path.display().to_string();
         let text = quorate_runtime::text_file::read(path)
@@ -87,9 +83,6 @@ impl PolicyFile {
     }
 
     /// Parses and validates the text of a policy file. `file` is the name to show in errors.
-    ///
-    /// # Errors
-    /// Returns [`ConfigError`] with the problem and its location.
     pub fn parse(file: &str, text: &str) -> Result<Self, ConfigError> {
         let source = ConfigText { file, text };
         let parsed = source.parse::<PolicyFileText>()?;

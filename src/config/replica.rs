@@ -215,9 +215,6 @@ impl ReplicaConfig {
 
     /// Merges flags, environment variables and the file into a configuration. It reads only the replica file
     /// and the database URL file.
-    ///
-    /// # Errors
-    /// Returns [`ConfigError`] with the missing or invalid setting and its location.
     pub fn resolve(flags: ReplicaFlags) -> Result<Self, ConfigError> {
         let Some(path) = flags.config.clone() else {
             let source = ConfigText { file: "command line", text: "" };
@@ -275,9 +272,6 @@ impl ReplicaConfig {
     }
 
     /// Validates a replica file in isolation. Missing settings are allowed, because flags may supply them.
-    ///
-    /// # Errors
-    /// Returns [`ConfigError`] with the problem and its location.
     pub fn check_text(file: &str, text: &str) -> Result<(), ConfigError> {
         let source = ConfigText { file, text };
         check_file(&source.parse()?, source)

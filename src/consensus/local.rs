@@ -98,9 +98,6 @@ pub struct NotCommitted;
 impl LocalCommittee {
     /// Creates a committee of `replicas` replicas that run `protocol`. The seed determines which messages are
     /// dropped, delayed or corrupted.
-    ///
-    /// # Errors
-    /// Returns [`CommitteeError`] if `replicas` is not a valid committee size.
     pub fn new(
         protocol: Protocol,
         replicas: u16,

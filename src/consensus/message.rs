@@ -93,9 +93,6 @@ impl Proposal {
 
     /// Returns the canonical encoding of the proposal's certificates: the parent's quorum certificate and, if
     /// present, the previous view's timeout certificate.
-    ///
-    /// # Panics
-    /// Never panics, because writing to memory cannot fail.
     #[must_use]
     pub fn certificates_bytes(&self) -> Vec<u8> {
         certificates_bytes(self.block.justify(), self.entry.as_ref())

@@ -238,9 +238,6 @@ pub struct Cycle {
 
 impl Cycle {
     /// Creates a control cycle that has not applied any command yet.
-    ///
-    /// # Errors
-    /// Returns [`GenesisError`] if the genesis is inconsistent.
     pub fn new(config: CycleConfig) -> Result<Self, GenesisError> {
         let CycleConfig { genesis, committee, operators, former, me, key } = config;
         let committees = former.iter().map(|root| root.committee().clone()).collect();

@@ -53,12 +53,6 @@ impl Cycle {
     }
 
     /// Returns the snapshot split into the chunks that checkpoints refer to.
-    ///
-    /// # Errors
-    /// Returns [`SnapshotTooLarge`] if the state exceeds the maximum snapshot size.
-    ///
-    /// # Panics
-    /// Never panics, because writing to memory does not fail.
     pub fn snapshot_in_chunks(&self) -> Result<StateSnapshot, SnapshotTooLarge> {
         let end = self.end_chunk_bytes();
         let mut writer = ChunkWriter::default();
@@ -99,9 +93,6 @@ impl Cycle {
     }
 
     /// Installs a snapshot like [`Self::install`], and reuses plans that are already verified.
-    ///
-    /// # Errors
-    /// Returns the errors of [`Self::install`].
     pub fn install_reusing(
         &mut self,
         snapshot: &[u8],

@@ -39,16 +39,12 @@ const MAX_LINE_BYTES: usize = 64 * 1024;
 pub(crate) enum ChildEvent {
     /// The child wrote a line to its standard output.
     Line {
-        /// The name of the child.
         name: String,
         /// The line, without its terminator.
         line: String,
     },
     /// The child closed its standard output, normally because it exited.
-    Exited {
-        /// The name of the child.
-        name: String,
-    },
+    Exited { name: String },
 }
 
 /// A running child process.

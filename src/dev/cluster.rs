@@ -519,7 +519,6 @@ impl DevCluster {
     }
 }
 
-/// The process name of the relay.
 const RELAY_PROCESS_NAME: &str = "relay";
 
 /// Formats a count with its noun, such as "1 replica" or "4 replicas".

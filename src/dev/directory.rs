@@ -91,9 +91,6 @@ impl DevDirectory {
 
     /// Opens a log file for appending. A file that is too large is rotated first. One previous file is kept,
     /// with the suffix `.previous`.
-    ///
-    /// # Errors
-    /// Returns [`DevDirectoryError::Unusable`] with the path of the file.
     pub fn open_log(&self, name: &str) -> Result<File, DevDirectoryError> {
         let path = self.path.join(name);
         open_log(&path).map_err(|error| DevDirectoryError::Unusable { path, error })

@@ -65,9 +65,6 @@ impl PlantStopHandle {
 
 impl ProcessPlant {
     /// Runs a command line in a shell. The command inherits this process's standard error.
-    ///
-    /// # Errors
-    /// Returns an error if the shell cannot be started.
     pub fn start(command: &str, time_out: Millis) -> io::Result<Self> {
         let mut child = Command::new("sh")
             .args(["-c", command])

@@ -305,9 +305,6 @@ impl DevSettings {
     }
 
     /// Saves the settings as `dev.json` in the directory.
-    ///
-    /// # Errors
-    /// Returns [`DevSettingsError::Io`] if the file cannot be written.
     pub(crate) fn save(&self, directory: &Path) -> Result<(), DevSettingsError> {
         let path = Self::settings_path(directory);
         let text = serde_json::to_vec_pretty(self).map_err(io::Error::other);

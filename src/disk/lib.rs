@@ -40,9 +40,6 @@ pub const DIRECT_IO_ALIGNMENT: usize = 4096;
 /// appended data, but unsynced data is still not durable.
 pub trait Disk {
     /// Returns the names of all files in the directory, in any order.
-    ///
-    /// # Errors
-    /// Returns [`DiskError`] if the directory cannot be read.
     fn list(&self) -> Result<Vec<String>, DiskError>;
 
     /// Creates an empty file. Its directory entry is durable after [`sync_folder`](Self::sync_folder).

@@ -101,9 +101,6 @@ pub enum CertificateError {
 impl<T: QuorumDocument> Certified<T> {
     /// Verifies a JSON envelope against the committee. Checks its size, encoding, type and quorum of distinct
     /// signers, and then the body, its cluster and its epoch.
-    ///
-    /// # Errors
-    /// Returns a [`CertificateError`] for the check that failed.
     pub fn verify(envelope_bytes: &[u8], committee: &Committee) -> Result<Self, CertificateError> {
         Self::verify_envelope(Envelope::from_json(envelope_bytes)?, committee)
     }
@@ -137,9 +134,6 @@ impl<T: QuorumDocument> Certified<T> {
     }
 
     /// Verifies an already decoded envelope like [`Self::verify`].
-    ///
-    /// # Errors
-    /// Returns a [`CertificateError`] for the check that failed.
     pub fn verify_envelope(envelope: Envelope, committee: &Committee) -> Result<Self, CertificateError> {
         let keys = committee.iter().map(|(_, key)| key);
         let signed = envelope.verify(T::TYPE, keys, committee.size().quorum())?;

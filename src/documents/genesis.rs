@@ -386,9 +386,6 @@ fn check_target_order(targets: &[Target], rules: Rules) -> Result<(), GenesisErr
 }
 
 /// Validates a target's labels.
-///
-/// # Errors
-/// Returns a message that states the requirements for labels.
 pub fn check_labels(labels: &TargetLabels) -> Result<(), &'static str> {
     let is_text =
         |text: &String| (1..=MAX_LABEL_BYTES).contains(&text.len()) && !text.contains(char::is_control);
@@ -403,9 +400,6 @@ pub fn check_labels(labels: &TargetLabels) -> Result<(), &'static str> {
 
 /// Checks that a target's limits are consistent with each other, and that they allow a plan to change the
 /// target.
-///
-/// # Errors
-/// Returns a message that states the violated requirement.
 pub fn check_target_limits(kind: &TargetKind) -> Result<(), &'static str> {
     match kind {
         TargetKind::Pool { initial, min, max, .. } | TargetKind::Number { initial, min, max, .. }
@@ -532,9 +526,6 @@ impl Parameters {
     }
 
     /// Checks that the parameters are in range and consistent with each other.
-    ///
-    /// # Errors
-    /// Returns [`GenesisError::Parameters`] with the violated constraint.
     pub fn check(&self) -> Result<(), GenesisError> {
         let finality = self.grace.plus(self.settle);
         let bounds = [

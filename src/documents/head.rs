@@ -90,9 +90,6 @@ pub struct Head {
 
 impl Head {
     /// Returns the canonical bytes that replicas sign.
-    ///
-    /// # Panics
-    /// Never panics, because all fields are integers and strings.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("integers and strings are valid JSON")

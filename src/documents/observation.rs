@@ -548,9 +548,6 @@ impl ReportHeader {
     }
 
     /// Returns the bytes that the replica signs.
-    ///
-    /// # Panics
-    /// Never panics, because writing to memory cannot fail.
     #[must_use]
     pub fn signing_bytes(&self, domain: &Domain) -> Vec<u8> {
         let body = borsh::to_vec(self).expect("writing to memory does not fail");
@@ -586,9 +583,6 @@ pub struct SignedClockReading {
 
 impl ClockReading {
     /// Returns the bytes that the replica signs.
-    ///
-    /// # Panics
-    /// Never panics, because writing to memory cannot fail.
     #[must_use]
     pub fn signing_bytes(&self, domain: &Domain) -> Vec<u8> {
         let body = borsh::to_vec(self).expect("writing to memory does not fail");

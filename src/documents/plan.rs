@@ -368,9 +368,6 @@ pub struct Plan {
 
 impl Plan {
     /// Returns the canonical bytes that replicas sign and agents hash.
-    ///
-    /// # Panics
-    /// Never panics, because all fields are integers and strings.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("integers and strings are valid JSON")

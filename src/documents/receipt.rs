@@ -121,9 +121,6 @@ const fn is_zero(number: &u64) -> bool {
 
 impl Receipt {
     /// Returns the bytes that the agent signs.
-    ///
-    /// # Panics
-    /// Never panics, because all fields are integers and strings.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("integers and strings are valid JSON")
@@ -162,9 +159,6 @@ pub enum ReceiptError {
 
 impl VerifiedReceipt {
     /// Verifies a receipt like [`Self::verify_with_any_key`], for a single agent key.
-    ///
-    /// # Errors
-    /// Returns a [`ReceiptError`] for the check that failed.
     pub fn verify(envelope_bytes: &[u8], agent: &PublicKey, cluster: Digest) -> Result<Self, ReceiptError> {
         Self::verify_with_any_key(envelope_bytes, [agent], cluster)
     }
@@ -172,9 +166,6 @@ impl VerifiedReceipt {
     /// Verifies a receipt's JSON envelope. Checks its size, encoding and type, that exactly one of `agents`
     /// signed it, and then the body and its cluster. Use [`claimed_target`] to look up the keys that are
     /// bound to the target.
-    ///
-    /// # Errors
-    /// Returns a [`ReceiptError`] for the check that failed.
     pub fn verify_with_any_key<'a>(
         envelope_bytes: &[u8],
         agents: impl IntoIterator<Item = &'a PublicKey>,

@@ -129,9 +129,6 @@ fn is_default_protocol(protocol: &Protocol) -> bool {
 
 impl Root {
     /// Returns the bytes that owners sign.
-    ///
-    /// # Panics
-    /// Never panics, because all fields are integers and strings.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("integers and strings are valid JSON")
@@ -212,9 +209,6 @@ impl Root {
 
     /// Validates an unsigned first root and the genesis that it commits to. Runs every check of verification
     /// except the signatures.
-    ///
-    /// # Errors
-    /// Returns an [`UnsignedRootError`] for the first problem.
     pub fn check(&self, genesis: &Genesis) -> Result<(), UnsignedRootError> {
         let (keys, operators) = self.validate_members(&self.validate_first_root()?)?;
         Committee::new(Digest::ZERO, self.epoch, keys).map_err(RootError::from)?;
@@ -567,9 +561,6 @@ pub enum UnsignedRootError {
 impl VerifiedRoot {
     /// Verifies a cluster's first root, which is trusted because it was distributed out of band. At least
     /// `owner_threshold` of its own owners must have signed it.
-    ///
-    /// # Errors
-    /// Returns a [`RootError`] for the check that failed.
     pub fn verify_first(envelope_bytes: &[u8]) -> Result<Self, RootError> {
         let envelope = Envelope::from_json(envelope_bytes)?;
         let root: Root = from_strict_json(envelope.unverified_body())
@@ -615,9 +606,6 @@ impl VerifiedRoot {
     /// Checks a genesis against the root. The digest must match, every target and every listed source must
     /// belong to one of the root's owners, no agent key may also be a replica, owner or operator key, and
     /// there must be enough operators to approve plans.
-    ///
-    /// # Errors
-    /// Returns a [`GenesisMismatch`] for the first failed check.
     pub fn check_genesis(&self, genesis: &Genesis) -> Result<(), GenesisMismatch> {
         self.root.check_genesis(&self.operators, genesis)?;
         let signers: BTreeSet<&str> = self.root.signing_owners(&self.envelope).collect();
@@ -628,9 +616,6 @@ impl VerifiedRoot {
 
     /// Checks the current configuration like [`Self::check_genesis`], but does not compare its digest,
     /// because operators may have changed the configuration since the genesis.
-    ///
-    /// # Errors
-    /// Returns a [`GenesisMismatch`] for the first failed check.
     pub fn check_current_genesis(&self, genesis: &Genesis) -> Result<(), GenesisMismatch> {
         self.root.check_targets(genesis)?;
         self.operators.check_approvals(genesis, &genesis.policies)

@@ -44,9 +44,6 @@ pub struct RosterEntry {
 
 impl Roster {
     /// Returns the canonical bytes, which replicas serve.
-    ///
-    /// # Panics
-    /// Never panics, because all fields are integers and strings.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("integers and strings are valid JSON")

@@ -62,9 +62,6 @@ pub struct StateReport {
 
 impl StateReport {
     /// Signs the report and returns its envelope.
-    ///
-    /// # Panics
-    /// Never panics, because all fields are integers and strings.
     #[must_use]
     pub fn sign(&self, key: &SecretKey) -> Envelope {
         let body = serde_json::to_vec(self).expect("integers and strings are valid JSON");
@@ -83,9 +80,6 @@ pub struct VerifiedStateReport {
 
 impl VerifiedStateReport {
     /// Verifies a state report's JSON envelope. `agents` returns the keys that are bound to a target.
-    ///
-    /// # Errors
-    /// Returns a [`ReceiptError`] for the check that failed.
     pub fn verify<'a, K: Iterator<Item = &'a PublicKey>>(
         envelope: &[u8],
         agents: impl Fn(&TargetId) -> Option<K>,

@@ -52,9 +52,6 @@ pub enum DocumentsRefusal {
 
 /// Verifies a root, a plan and an optional head against each other, starting with the root. Each argument is
 /// a JSON envelope.
-///
-/// # Errors
-/// Returns a [`DocumentsRefusal`] that names the invalid document and the reason.
 pub fn verify_documents(
     root: &[u8],
     plan: &[u8],
@@ -64,9 +61,6 @@ pub fn verify_documents(
 }
 
 /// Works like [`verify_documents`], for documents from the epoch of any of these roots.
-///
-/// # Errors
-/// Returns a [`DocumentsRefusal`] that names the invalid document and the reason.
 pub fn verify_by(
     roots: &Roots,
     plan: &[u8],

@@ -214,9 +214,6 @@ pub enum EvidenceError {
 
 impl VerifiedEvidence {
     /// Verifies evidence against the committee of its epoch.
-    ///
-    /// # Errors
-    /// Returns an [`EvidenceError`] if the evidence does not prove an offence.
     pub fn verify(evidence: Evidence, committee: &Committee) -> Result<Self, EvidenceError> {
         Self::verify_with_signature_index(evidence, None, committee)
     }
@@ -226,9 +223,6 @@ impl VerifiedEvidence {
     ///
     /// The replica that submits the evidence must then locate the invalid signature, so bogus evidence costs
     /// a verifier at most two signature checks.
-    ///
-    /// # Errors
-    /// The same as [`Self::verify`].
     pub fn verify_with_signature_index(
         evidence: Evidence,
         index: Option<u16>,
@@ -310,9 +304,6 @@ impl VerifiedEvidence {
     }
 
     /// Serializes the evidence document as compact JSON.
-    ///
-    /// # Panics
-    /// Never: strings and integers are valid JSON.
     #[must_use]
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(&self.document()).expect("strings and integers are valid JSON")
@@ -448,9 +439,6 @@ pub struct AllegedOffence {
 impl AllegedOffence {
     /// Extracts the alleged offender, kind of offence and subject from evidence, without verifying it. This
     /// is cheap, and the result is correct if the evidence verifies.
-    ///
-    /// # Errors
-    /// Returns an [`EvidenceError`] if the evidence is not well-formed.
     pub fn from_evidence(evidence: &Evidence, committee: &Committee) -> Result<Self, EvidenceError> {
         let offender = evidence.offender();
         let (kind, slot) = match evidence {

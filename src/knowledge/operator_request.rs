@@ -283,9 +283,6 @@ impl StopMode {
 
 impl OperatorRequest {
     /// Returns the bytes that the operator signs.
-    ///
-    /// # Panics
-    /// Never: the fields are integers and strings.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("integers and strings are valid JSON")
@@ -301,9 +298,6 @@ impl OperatorRequest {
 
     /// Signs the request with `sign`, which uses the key `signer`. If `by_digest`, the message is short whatever
     /// the size of the request, and only rules 3 accept it.
-    ///
-    /// # Errors
-    /// Returns the error of `sign`.
     pub fn sign_with<E>(
         &self,
         signer: KeyId,
@@ -379,9 +373,6 @@ pub enum OperatorRequestError {
 impl VerifiedOperatorRequest {
     /// Parses and verifies a JSON envelope. It checks the size, format, payload type and the single operator
     /// signature, then the body with its cluster and epoch.
-    ///
-    /// # Errors
-    /// Returns an [`OperatorRequestError`] for the first check that fails.
     pub fn verify(
         envelope_bytes: &[u8],
         operators: &Operators,
@@ -399,9 +390,6 @@ impl VerifiedOperatorRequest {
 
     /// Verifies a request like [`Self::verify`], using the size limits of these rules. Since rules 2, a
     /// request that changes targets may be larger than other documents.
-    ///
-    /// # Errors
-    /// Returns an [`OperatorRequestError`] for the first check that fails.
     pub fn verify_with_rules(
         rules: Rules,
         bytes: &[u8],
@@ -413,9 +401,6 @@ impl VerifiedOperatorRequest {
     }
 
     /// Verifies a request like [`Self::verify_with_rules`], and also accepts a proposal that a proposer signed.
-    ///
-    /// # Errors
-    /// Returns an [`OperatorRequestError`] for the first check that fails.
     pub fn verify_with_proposers(
         rules: Rules,
         bytes: &[u8],

@@ -96,9 +96,6 @@ impl ProposalAction {
 }
 
 /// Validates the reason for a proposal or a stop.
-///
-/// # Errors
-/// Returns a message that states the requirements.
 pub fn check_reason(reason: &str) -> Result<(), String> {
     if reason.trim_ascii().is_empty() || reason.len() > MAX_REASON_BYTES || reason.contains(char::is_control)
     {

@@ -110,9 +110,6 @@ pub fn decode(body: &[u8]) -> Result<Vec<Result<Option<LineageEvent>, BadEvent>>
 
 /// Decodes a request body like [`decode`], under the given rules version. Rules 3 limit the amount of SQL per
 /// request.
-///
-/// # Errors
-/// Returns the same errors as [`decode`].
 pub fn decode_with_version(
     body: &[u8],
     version: RulesVersion,

@@ -72,7 +72,6 @@ pub(crate) struct Race<'a> {
     pub(crate) sides: [RaceSide<'a>; 2],
 }
 
-/// The options for a race search.
 #[derive(Clone, Copy)]
 pub(crate) struct RaceSearchOptions {
     pub(crate) least: Confidence,

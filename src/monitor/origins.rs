@@ -138,9 +138,6 @@ impl Origins {
     }
 
     /// Serializes the state for [`Self::restore`] and marks it as saved.
-    ///
-    /// # Panics
-    /// Never panics, because writing to memory cannot fail.
     pub fn save(&mut self) -> Vec<u8> {
         self.is_unsaved = false;
         let body = borsh::to_vec(self).expect("writing to memory does not fail");

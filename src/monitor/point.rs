@@ -233,9 +233,6 @@ impl<'a> BatchPoint<'a> {
     }
 
     /// Decodes the identity into a series key.
-    ///
-    /// # Panics
-    /// Never panics, because a batch contains only identities that were encoded from a series key.
     #[must_use]
     pub fn series_key(&self) -> SeriesKey {
         SeriesKey::try_from_slice(self.identity).expect("a batch holds the canonical bytes of series keys")
@@ -362,9 +359,6 @@ impl Batch {
     }
 
     /// Adds a point.
-    ///
-    /// # Panics
-    /// Never panics, because writing to memory cannot fail.
     pub fn push(&mut self, series: &SeriesKey, sample: MetricSample) {
         let identity = borsh::to_vec(series).expect("writing to memory does not fail");
         self.push_encoded(&identity, sample, false);

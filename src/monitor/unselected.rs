@@ -44,9 +44,6 @@ impl UnselectedSeries {
     }
 
     /// Returns the series' key.
-    ///
-    /// # Panics
-    /// Never panics, because a batch contains only identities that were encoded from a series key.
     #[must_use]
     pub fn key(&self) -> SeriesKey {
         borsh::from_slice(&self.identity).expect("an identity is the canonical bytes of a series key")

@@ -75,9 +75,6 @@ struct BundleInputs {
 
 impl EvidenceBundle {
     /// Encodes the bundle for a snapshot and the findings that are relevant to it.
-    ///
-    /// # Panics
-    /// Never panics, because writing to memory does not fail.
     #[must_use]
     pub(crate) fn encode(snapshot: &Snapshot<'_>, findings: &[Finding]) -> Vec<u8> {
         borsh::to_vec(&(snapshot.genesis.rules, snapshot, findings)).expect("writing to memory does not fail")

@@ -16,9 +16,6 @@ pub(crate) const HOUR: Millis = Millis::from_secs(60 * 60);
 pub const MAX_CONSECUTIVE_FAILURES: u32 = 4;
 
 /// Checks the cooldowns and hourly plan limits of the policy and the target.
-///
-/// # Errors
-/// Returns a [`HoldReason`] that describes what the policy must wait for.
 pub(crate) fn check_cooldowns(
     snapshot: &Snapshot<'_>,
     policy: &Policy,

@@ -33,9 +33,6 @@ pub(crate) struct ChangeContext<'a> {
 
 /// Returns the state to which a policy would change its target, and the limit that reduced the change, if
 /// any.
-///
-/// # Errors
-/// Returns a [`HoldReason`] with the reason if no change can be made.
 pub(crate) fn desired_state(
     action: &PolicyAction,
     kind: &TargetKind,
@@ -99,9 +96,6 @@ pub(crate) fn desired_state(
 }
 
 /// Returns the state that the policy's fallback leads to (PLAN-23).
-///
-/// # Errors
-/// Returns a [`HoldReason`] with the reason if no change can be made.
 pub(crate) fn fallback_state(
     action: &PolicyAction,
     kind: &TargetKind,

@@ -56,9 +56,6 @@ pub enum WitnessError {
 
 /// Checks that the action is low risk, or that at least one of its `witness` policies shares no source owner
 /// with `policy` (PLAN-28).
-///
-/// # Errors
-/// Returns [`WitnessError`] with the reason why the last witness does not qualify.
 pub fn check_witness_independence(
     policy: &Policy,
     action: &PolicyAction,

@@ -104,7 +104,6 @@ impl SharedSenderState {
     }
 }
 
-/// The inputs of a sender task.
 #[derive(Debug)]
 pub(crate) struct SenderTaskInputs {
     /// The ID by which replicas identify the relay.

@@ -129,9 +129,6 @@ impl QueueWriterThread {
 
 impl QueueWriter {
     /// Starts the writer thread.
-    ///
-    /// # Errors
-    /// Returns an error if the thread cannot be spawned.
     pub(crate) fn start<D: Disk + Send + 'static>(
         queue: RelayQueue<D>,
     ) -> std::io::Result<(Self, QueueWriterThread)> {
@@ -152,9 +149,6 @@ impl QueueWriter {
 
     /// Makes a body durable. Waits at most [`COMMIT_TIMEOUT`] for the disk, and fails immediately if the
     /// writer is already stalled.
-    ///
-    /// # Errors
-    /// Returns [`QueueWriterError`] if the body cannot be acknowledged.
     pub(crate) async fn commit(
         &self,
         body: QueuedRequest,
@@ -215,9 +209,6 @@ impl QueueWriter {
     }
 
     /// Returns a replica's delivery progress for each client.
-    ///
-    /// # Errors
-    /// Returns [`QueueWriterError::Ended`] if the writer has stopped.
     pub(crate) async fn progress(&self, sender: usize) -> Result<ReplicaProgress, QueueWriterError> {
         let (seen, answer) = oneshot::channel();
         self.requests

@@ -301,7 +301,6 @@ impl ControlTask {
         }
     }
 
-    /// Handles an event from consensus.
     async fn handle_consensus_event(&mut self, event: ConsensusEvent) -> Result<(), ControlExit> {
         match event {
             ConsensusEvent::Committed(committed) => self.commit(&committed).await,

@@ -54,9 +54,6 @@ pub(crate) struct EnteredEpoch {
 
 impl EpochHistory {
     /// Reads the epoch history from a replica's data directory, starting at the first root.
-    ///
-    /// # Errors
-    /// Returns [`ReplicaError`] if a file cannot be read or does not hold a valid ending of its epoch.
     pub fn read(directory: &Path, first: VerifiedRoot) -> Result<Self, ReplicaError> {
         let mut epochs = Self { data_dir: directory.to_owned(), chain: EpochChain::new(first) };
         loop {
@@ -128,9 +125,6 @@ impl EpochHistory {
     /// continues with the next one. If the journal is missing, it is created only if the epoch is
     /// `first_start`. Otherwise a missing journal makes this return `None`. `ended` is the final state of the
     /// previous epoch, if it is in memory.
-    ///
-    /// # Errors
-    /// Returns [`ReplicaError`] if a file cannot be used or this replica is not a member of the newest epoch.
     pub(crate) fn enter_newest_epoch(
         &mut self,
         genesis: &Genesis,

@@ -28,9 +28,6 @@ const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Serves the record of the epoch's end until the next committee no longer needs it. Call this after
 /// [`ReplicaError::Left`].
-///
-/// # Errors
-/// Returns [`ReplicaError`] if a file cannot be read or written.
 pub async fn hand_over(config: &ReplicaConfig) -> Result<(), ReplicaError> {
     let epochs = EpochHistory::read(&config.data_dir, read_first_root(config)?)?;
     let (path, epoch) = (config.data_dir.join(HANDOVER_DONE_FILE), format!("{}\n", epochs.chain.epoch()));

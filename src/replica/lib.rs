@@ -74,9 +74,6 @@ pub struct Replica {
 
 impl Replica {
     /// Starts a replica from its configuration.
-    ///
-    /// # Errors
-    /// Returns a [`ReplicaError`] that describes the failure and how to fix it.
     pub async fn start(
         config: &ReplicaConfig,
         mut member: Membership,
@@ -91,9 +88,6 @@ impl Replica {
 
     /// Passes each event to `tell` until `end` resolves or the replica stops by itself. Returns `None` if
     /// `end` resolved, and the replica's error if it stopped by itself.
-    ///
-    /// # Errors
-    /// Returns any error from `tell`.
     pub async fn forward_events<E>(
         &mut self,
         mut tell: impl FnMut(ReplicaEvent) -> Result<(), E>,

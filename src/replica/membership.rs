@@ -72,9 +72,6 @@ impl Participation {
     }
 
     /// Reads and validates the root, the genesis, the key and the epoch history.
-    ///
-    /// # Errors
-    /// Returns a [`ReplicaError`] that names the file and the problem.
     pub fn read(config: &ReplicaConfig) -> Result<Self, ReplicaError> {
         let root = read_first_root(config)?;
         let path = config.genesis_file.clone();

@@ -144,9 +144,6 @@ impl SharedCircuitBreaker {
 }
 
 /// Encodes the metrics of the given dependencies, labelled by name.
-///
-/// # Errors
-/// Returns an error if the encoder cannot write.
 pub fn encode_dependency_metrics(
     encoder: &mut DescriptorEncoder<'_>,
     dependencies: &[DependencyStatus],

@@ -83,9 +83,6 @@ pub fn client_config(secret: &SecretKey, peer: PublicKey) -> Result<ClientConfig
 }
 
 /// Returns a placeholder server name. rustls requires one, but peers are identified only by their keys.
-///
-/// # Panics
-/// Never panics, because the name is valid.
 #[must_use]
 pub fn server_name() -> ServerName<'static> {
     ServerName::try_from("replica").expect("it is a valid name")

@@ -36,9 +36,6 @@ impl Digest {
     }
 
     /// Computes the SHA-256 digest of the value's canonical (Borsh) encoding.
-    ///
-    /// # Panics
-    /// Never panics for quorate's own types, because writing to memory cannot fail.
     #[must_use]
     pub fn of_value<T: BorshSerialize + ?Sized>(value: &T) -> Self {
         let mut hasher = Hasher::default();

@@ -147,9 +147,6 @@ impl Envelope {
     }
 
     /// Encodes the envelope as JSON.
-    ///
-    /// # Panics
-    /// Never panics, because strings always serialize to JSON.
     #[must_use]
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("strings are valid JSON")

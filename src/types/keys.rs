@@ -38,9 +38,6 @@ pub enum KeyError {
 
 impl PublicKey {
     /// Decodes and validates a public key from its 32 raw bytes.
-    ///
-    /// # Errors
-    /// Returns a [`KeyError`] for the check that failed.
     pub fn from_bytes(bytes: &[u8; 32]) -> Result<Self, KeyError> {
         let key = ed25519_dalek::VerifyingKey::from_bytes(bytes).map_err(|_| KeyError::NotAPoint)?;
         // Decoding accepts a y coordinate above the field prime. Re-encoding the point detects that.

@@ -66,9 +66,6 @@ impl CommitteeSize {
     }
 
     /// Returns the leader of a view. Leaders rotate round-robin.
-    ///
-    /// # Panics
-    /// Never panics, because the index is below the number of replicas.
     #[must_use]
     pub fn leader(self, view: View) -> ReplicaIndex {
         let index = view.number() % u64::from(self.0);

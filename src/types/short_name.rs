@@ -42,9 +42,6 @@ impl ShortName {
     }
 
     /// Returns the name as a string slice.
-    ///
-    /// # Panics
-    /// Never panics, because the name is ASCII.
     #[must_use]
     pub fn as_str(&self) -> &str {
         let length = self.0.iter().position(|byte| *byte == 0).unwrap_or(MAX_BYTES);

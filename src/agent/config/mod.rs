@@ -141,9 +141,6 @@ impl AgentFile {
     }
 
     /// Reads and validates a config file.
-    ///
-    /// # Errors
-    /// Returns a [`ConfigError`] with the problem and its location.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
         let name = path.display().to_string();
         let text = quorate_runtime::text_file::read(path)
@@ -152,9 +149,6 @@ impl AgentFile {
     }
 
     /// Parses and validates the text of a config file. Paths in it are relative to `base_dir`.
-    ///
-    /// # Errors
-    /// See [`Self::read`].
     pub fn parse(name: &str, text: &str, base_dir: &Path) -> Result<Self, ConfigError> {
         let checking = AgentFileValidator { source: ConfigText { file: name, text }, base_dir };
         let file: RawAgentFile = checking.source.parse()?;

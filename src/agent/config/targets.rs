@@ -58,9 +58,6 @@ enum ActuatorPrototype {
 
 impl ConfiguredTargets {
     /// Reads the files and secrets that the engines need. Sends no requests. Requires a tokio runtime.
-    ///
-    /// # Errors
-    /// Returns a [`ConfigError`] that names the engine and what is missing or invalid.
     pub fn open(file: &AgentFile, state_directory: &Path) -> Result<Self, ConfigError> {
         let mut tables = Vec::new();
         for engine in &file.engines {

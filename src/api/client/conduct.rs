@@ -25,9 +25,6 @@ impl OperatorClient {
 
     /// Waits until enough replicas return the same conduct overview and `is_awaited` accepts it. Also returns
     /// the status of each replica that responded. The overview is `None` under rules version 1.
-    ///
-    /// # Errors
-    /// Returns [`OperatorClientError::NoAgreement`] if too few replicas agree.
     pub async fn await_conduct(
         &self,
         root: &VerifiedRoot,
@@ -39,9 +36,6 @@ impl OperatorClient {
 
     /// Works like [`Self::await_conduct`], but reads only the [summary](StatusSnapshot::summary) of each
     /// status.
-    ///
-    /// # Errors
-    /// Returns [`OperatorClientError::NoAgreement`] if too few replicas agree.
     pub async fn conduct_summary(
         &self,
         root: &VerifiedRoot,
@@ -77,9 +71,6 @@ impl OperatorClient {
 
     /// Fetches the overview of all replicas' conduct, using only replicas that have already processed a given
     /// operator request. That request is identified by its signing key `key` and its `counter`.
-    ///
-    /// # Errors
-    /// Returns [`OperatorClientError::NoAgreement`] if too few of those replicas agree.
     pub async fn conduct_after_request(
         &self,
         root: &VerifiedRoot,
@@ -101,9 +92,6 @@ impl OperatorClient {
 
     /// Fetches a replica's case, the document with all observations and proofs about its conduct, once f + 1
     /// replicas have signed the same document.
-    ///
-    /// # Errors
-    /// Returns [`OperatorClientError::NoAgreement`] if too few replicas agree.
     pub async fn fetch_conduct_case(
         &self,
         replica: ReplicaIndex,

@@ -318,9 +318,6 @@ impl OperatorClient {
     }
 
     /// Fetches the agent keys that are bound to each target.
-    ///
-    /// # Errors
-    /// Returns [`OperatorClientError::NoAgreement`] if too few replicas agree.
     pub async fn fetch_agent_keys(
         &self,
         root: &VerifiedRoot,
@@ -333,9 +330,6 @@ impl OperatorClient {
     }
 
     /// Fetches the plans that await approval. Calls `progress` for replicas that fail to respond.
-    ///
-    /// # Errors
-    /// Returns [`OperatorClientError::NoAgreement`] if too few replicas agree.
     pub async fn fetch_pending_plans(
         &self,
         root: &VerifiedRoot,
@@ -385,9 +379,6 @@ impl OperatorClient {
     ///
     /// Each result is the largest value that f + 1 replicas have reached. A malicious replica therefore
     /// cannot raise it, and a lagging replica cannot lower it.
-    ///
-    /// # Errors
-    /// Returns [`OperatorClientError::NoAgreement`] if too few replicas respond.
     pub async fn fetch_counter_and_time(
         &self,
         key: KeyId,
@@ -465,9 +456,6 @@ impl OperatorClient {
 
     /// Waits, for each shard and head number in `marks`, for a certified head of that shard with at least
     /// that number. If `marks` is empty, fetches any certified head of every shard.
-    ///
-    /// # Errors
-    /// Returns [`OperatorClientError::NoHead`] at the deadline.
     pub async fn await_heads(
         &self,
         marks: &[HeadMark],

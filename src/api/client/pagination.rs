@@ -80,9 +80,6 @@ impl OperatorClient {
     }
 
     /// Fetches the motions, policy changes and plans that wait for operators.
-    ///
-    /// # Errors
-    /// Returns [`OperatorClientError::NoAgreement`] if too few replicas agree.
     pub async fn fetch_review_items(
         &self,
         root: &VerifiedRoot,
@@ -93,9 +90,6 @@ impl OperatorClient {
 
     /// Polls `path` until `part` extracts the same value from the responses of enough replicas. `part` gets `None`
     /// for status 404, and returns `None` to keep waiting.
-    ///
-    /// # Errors
-    /// Returns [`OperatorClientError::NoAgreement`] if too few replicas agree in time.
     pub async fn fetch_agreed<A: DeserializeOwned + Clone + Send + 'static, T: Clone + PartialEq>(
         &self,
         path: String,

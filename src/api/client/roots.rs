@@ -76,9 +76,6 @@ impl OperatorClient {
     }
 
     /// Submits a root like [`Self::submit_root`], even if active agents are too old for its rules version.
-    ///
-    /// # Errors
-    /// Returns the same errors as [`Self::submit_root`].
     pub async fn force_root(
         &self,
         before: &VerifiedRoot,

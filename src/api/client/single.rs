@@ -221,9 +221,6 @@ impl ReplicaClient {
     }
 
     /// Fetches the envelope of an epoch's root, or `None` if the replica has none.
-    ///
-    /// # Errors
-    /// [`ReplicaClientError`] if the request fails.
     pub async fn fetch_root(&self, epoch: Epoch) -> Result<Option<Vec<u8>>, ReplicaClientError> {
         match self.get(&format!("/v1/roots/{epoch}"), MAX_ENVELOPE_BYTES).await {
             Err(ReplicaClientError::Status { status: StatusCode::NOT_FOUND, .. }) => Ok(None),

@@ -22,9 +22,6 @@ struct SuspensionResponse {
 
 impl OperatorClient {
     /// Fetches the names of the suspended operators.
-    ///
-    /// # Errors
-    /// Returns [`OperatorClientError::NoAgreement`] if too few replicas agree.
     pub async fn fetch_suspended(
         &self,
         root: &VerifiedRoot,

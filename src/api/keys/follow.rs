@@ -92,9 +92,6 @@ impl RootFollower {
     }
 
     /// Writes the chain to its file, if there is one.
-    ///
-    /// # Errors
-    /// Returns the I/O error.
     pub fn save(&self) -> io::Result<()> {
         let Some(file) = &self.file else { return Ok(()) };
         let oldest_first = self.roots.earlier_roots().iter().chain([self.roots.newest_root()]);

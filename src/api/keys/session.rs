@@ -34,12 +34,6 @@ pub struct SessionGrant {
 
 impl SessionGrant {
     /// Signs the grant, and returns the value of the `Authorization` header.
-    ///
-    /// # Errors
-    /// Returns the error of `sign`.
-    ///
-    /// # Panics
-    /// Never panics, because all fields are integers and strings.
     pub fn sign_with<E>(&self, sign: impl FnOnce(&[u8]) -> Result<Signature, E>) -> Result<String, E> {
         let body = serde_json::to_vec(self).expect("integers and strings are valid JSON");
         let signature = sign(&encode_pae(SESSION_TYPE, &body))?;
@@ -50,9 +44,6 @@ impl SessionGrant {
 
     /// Verifies the grant in an `Authorization` header for a connection of the key `peer`. Returns the key on
     /// whose behalf the peer acts.
-    ///
-    /// # Errors
-    /// Returns the reason why the grant is not valid.
     pub fn verify(
         header: &HeaderValue,
         cluster: Digest,

@@ -15,7 +15,6 @@ use serde::{Deserialize, Serialize};
 use super::list::{ListedToken, MAX_TOKENS, TokenName, Tokens};
 use quorate_runtime::{durable::replace_private_file, http::reload, secret_file::SecretFileError};
 
-/// The version of the file format.
 const FILE_FORMAT_VERSION: u32 = 1;
 
 /// A failure to read or change the token file.

@@ -131,9 +131,6 @@ pub struct TokenGuard {
 
 impl TokenGuard {
     /// Reads the token file and watches it for changes.
-    ///
-    /// # Errors
-    /// Returns [`TokenFileError`] if the file cannot be loaded.
     pub fn start(file: std::path::PathBuf, counters: Arc<GuardCounters>) -> Result<Self, TokenFileError> {
         let tokens = reload::watch_files("list of tokens", vec![file.clone()], move || read_tokens(&file))?;
         Ok(Self { tokens, counters })

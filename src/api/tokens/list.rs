@@ -137,9 +137,6 @@ impl Tokens {
     }
 
     /// Returns the entry of the token `text`, if it has not expired and has one of these scopes.
-    ///
-    /// # Errors
-    /// Returns the [`Denial`] reason otherwise.
     pub fn authorize(
         &self,
         text: &str,

@@ -30,7 +30,6 @@ use quorate_types::{Millis, UnixMillis};
 
 const ENGINE_LATENCY: Duration = Duration::from_millis(100);
 
-/// The timeout for plans and receipts.
 const PLAN_AND_RECEIPT_TIMEOUT: Millis = Millis::from_secs(120);
 
 /// The results of the agent scenario.

@@ -151,9 +151,6 @@ pub enum FleetError {
 }
 
 /// Runs the scenarios, and calls `show` with each result as soon as it is available.
-///
-/// # Errors
-/// Returns [`FleetError`] if a scenario fails.
 pub async fn run_scenarios(
     setting: &FleetBenchConfig,
     mut show: impl FnMut(&FleetBenchResults),

@@ -204,9 +204,6 @@ fn parse_address_and_key(text: &str) -> Result<(String, PathBuf), String> {
 }
 
 /// Runs a membership subcommand.
-///
-/// # Errors
-/// Returns [`Failure`] if a file cannot be used, a root is refused, or the replicas do not agree.
 pub(crate) fn run(command: MembershipCommand, output: CliOutput) -> Result<ExitCode, Failure> {
     match command {
         MembershipCommand::Show { replicas } => {

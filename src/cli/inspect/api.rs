@@ -10,9 +10,6 @@ use quorate_replica::api::OPENAPI_JSON;
 pub struct ApiArgs {}
 
 /// Runs `quorate api`.
-///
-/// # Errors
-/// Returns [`Failure`] if standard output cannot be written.
 pub fn run(_: &ApiArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     output.document(OPENAPI_JSON)?;
     Ok(ExitCode::Done)

@@ -70,9 +70,6 @@ pub struct StatusArgs {
 }
 
 /// Queries all replicas and prints their status.
-///
-/// # Errors
-/// Returns [`Failure`] if the output cannot be written.
 pub async fn run(arguments: StatusArgs, reported: CliOutput) -> Result<ExitCode, Failure> {
     let Connection { client, urls, .. } = arguments.cluster.connect().await?;
     arguments.beside.iter().try_for_each(|url| client.check_address(url)).map_err(Failure::usage_error)?;

@@ -34,9 +34,6 @@ pub struct RelearnArgs {
 }
 
 /// Submits the request and waits until it is committed.
-///
-/// # Errors
-/// Returns a [`Failure`] if the request is refused or its outcome is unknown.
 pub async fn run(arguments: RelearnArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let session = OperatorSession::open(arguments.operator, output).await?;
     session

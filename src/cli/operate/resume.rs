@@ -42,9 +42,6 @@ pub struct ResumeArgs {
 }
 
 /// Submits the resume request and prints the certified head that reflects it.
-///
-/// # Errors
-/// Returns a [`Failure`] if the request is refused or its outcome is unknown.
 pub async fn run(arguments: ResumeArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let session = OperatorSession::open(arguments.operator, output).await?;
     let targets = arguments.targets.selection();

@@ -52,9 +52,6 @@ pub struct StopArgs {
 }
 
 /// Submits the stop request and prints the certified head that reflects it.
-///
-/// # Errors
-/// Returns a [`Failure`] if the request is refused or its outcome is unknown.
 pub async fn run(arguments: StopArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let mode = if arguments.revoke { StopMode::Revoked } else { StopMode::Hold };
     let session = OperatorSession::open(arguments.operator, output).await?;

@@ -107,9 +107,6 @@ pub struct DevArgs {
 }
 
 /// Runs the cluster until shutdown is requested.
-///
-/// # Errors
-/// Returns a [`Failure`] if the cluster cannot start or is killed by a second shutdown request.
 pub async fn run(arguments: DevArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let telemetry =
         telemetry::init(&telemetry::TelemetryConfig::default()).map_err(Failure::operation_error)?;

@@ -130,9 +130,6 @@ fn parse_replica(text: &str) -> Result<RelayDestination, String> {
 }
 
 /// Runs the relay until shutdown is requested.
-///
-/// # Errors
-/// Returns a [`Failure`] if the address is in use or the queue is unusable.
 pub async fn run(arguments: RelayArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let mut destinations = match arguments.root.as_deref().zip(arguments.key.as_deref()) {
         Some((root, key)) => Destinations::from_root(root, key, &arguments.queue)?,

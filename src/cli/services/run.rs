@@ -35,9 +35,6 @@ pub struct RunArgs {
 }
 
 /// Runs the replica.
-///
-/// # Errors
-/// Returns a [`Failure`] if the replica cannot start or stops unexpectedly.
 pub async fn run(arguments: RunArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let mut hangups = listen_for_sighup();
     let config = resolve_config(arguments.replica.clone())?;

@@ -83,9 +83,6 @@ pub(super) fn bind_address(address: &str) -> SocketAddr {
 }
 
 /// Creates the cluster's files.
-///
-/// # Errors
-/// Returns a [`Failure`] if the policy file is invalid or an output file already exists.
 pub fn run(arguments: &InitArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let policies = PolicyFile::read(&arguments.policy).map_err(Failure::config_error)?;
     check_parameters(policies.parameters()).map_err(bootstrap_failure)?;

@@ -64,9 +64,6 @@ pub struct JoinArgs {
 }
 
 /// Writes the replica's files to its directory.
-///
-/// # Errors
-/// Returns a [`Failure`] if the root does not match the draft, or does not list the key as a replica.
 pub fn run(arguments: &JoinArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let root = read_root(&arguments.root)?;
     let JoinInputs { next, peers, genesis } =

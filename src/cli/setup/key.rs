@@ -52,9 +52,6 @@ enum KeySubcommand {
 }
 
 /// Runs `quorate key`.
-///
-/// # Errors
-/// Returns a [`Failure`] if an output file already exists, or the input file contains no key.
 pub fn run(arguments: &KeyArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match &arguments.what {
         KeySubcommand::New { files } => {
@@ -78,9 +75,6 @@ pub fn run(arguments: &KeyArgs, output: CliOutput) -> Result<ExitCode, Failure> 
 
 /// Generates a key pair. Writes the secret key to `file`, and the public key to the same path with `.pub`
 /// appended.
-///
-/// # Errors
-/// Returns a [`Failure`] if a file already exists or cannot be written.
 pub(crate) fn generate_key_pair(file: &Path, output: CliOutput) -> Result<ExitCode, Failure> {
     let public = generate_secret_key(file).map_err(Failure::operation_error)?.public();
     let public_file = PathBuf::from(format!("{}.pub", file.display()));

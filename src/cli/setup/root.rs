@@ -81,9 +81,6 @@ enum RootSubcommand {
 }
 
 /// Runs `quorate root`.
-///
-/// # Errors
-/// Returns a [`Failure`] if a file is unusable or the root is refused.
 pub fn run(arguments: RootArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match arguments.what {
         RootSubcommand::Show { file } => {

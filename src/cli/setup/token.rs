@@ -88,9 +88,6 @@ fn parse_source(name: &str) -> Result<SourceId, String> {
 }
 
 /// Runs `quorate token`.
-///
-/// # Errors
-/// Returns a [`Failure`] if the token file is unusable or does not contain the named token.
 pub fn run(arguments: &TokenArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match &arguments.action {
         TokenSubcommand::Create(create) => create_token(create, output)?,

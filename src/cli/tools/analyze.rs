@@ -22,9 +22,6 @@ use crate::{
 };
 
 /// Runs `quorate analyze`.
-///
-/// # Errors
-/// Returns a [`Failure`] if the recording is invalid, or a file cannot be read or written.
 pub fn run(arguments: &AnalyzeArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     if arguments.suggest {
         return suggest::run(arguments, output);

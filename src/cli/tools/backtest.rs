@@ -169,9 +169,6 @@ fn parse_job_time(text: &str) -> Result<JobTime, String> {
 }
 
 /// Runs `quorate backtest`.
-///
-/// # Errors
-/// Returns a [`Failure`] if a file is invalid, the settings are inconsistent, or the plant fails.
 pub fn run(arguments: &BacktestArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let Some(plant) = &arguments.plant else {
         return run_async(recorded::run(

@@ -230,9 +230,6 @@ struct BenchReplicaArgs {
 }
 
 /// Runs the selected benchmark and prints its results.
-///
-/// # Errors
-/// Returns a [`Failure`] if the benchmark cannot run.
 pub async fn run(arguments: BenchArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match arguments.what {
         BenchSubcommand::Consensus(arguments) => measure_consensus(arguments, output).await,

@@ -66,9 +66,6 @@ pub struct HazardsArgs {
 }
 
 /// Runs `quorate hazards`.
-///
-/// # Errors
-/// Returns a [`Failure`] if a file cannot be read or the input contains no event.
 pub fn run(arguments: &HazardsArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let mut recording = LineageRecording::default();
     arguments

@@ -39,9 +39,6 @@ pub struct InspectOtlpArgs {
 }
 
 /// Runs `quorate inspect-otlp`.
-///
-/// # Errors
-/// Returns a [`Failure`] if the recording cannot be read or the output cannot be written.
 pub fn run(arguments: &InspectOtlpArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let requests = recording::read(&arguments.recording).map_err(Failure::operation_error)?;
     let totals = totals::totals(&requests);

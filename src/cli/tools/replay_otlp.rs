@@ -134,9 +134,6 @@ fn decode_recorded(request: &RecordedRequest) -> Result<Batch, quorate_ingest::b
 }
 
 /// Runs `quorate replay-otlp`.
-///
-/// # Errors
-/// Returns a [`Failure`] if the recording cannot be read or the endpoint does not respond.
 pub async fn run(arguments: ReplayOtlpArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let ReplayOtlpArgs { recording, to, speed, reach } = arguments;
     let client = reach.client(std::slice::from_ref(&to))?;

@@ -23,9 +23,6 @@ struct DraftMembers {
 
 impl Draft {
     /// Returns the first root, for the owners to sign.
-    ///
-    /// # Errors
-    /// Returns [`DraftError`] if the draft is incomplete or invalid.
     pub fn build_first_root(&self) -> Result<Root, DraftError> {
         let genesis = self.parse_genesis()?;
         if self.protocol.is_some() || self.standby {
@@ -67,9 +64,6 @@ impl Draft {
 
     /// Returns the successor of the current root. Remaining replicas keep their indexes. A new replica takes
     /// the index of a removed replica if one is free, and is appended otherwise.
-    ///
-    /// # Errors
-    /// Returns [`DraftError`] if the draft is incomplete or invalid.
     pub fn build_next_root(&self, before: &VerifiedRoot) -> Result<Root, DraftError> {
         let (in_force, committee) = (before.root(), before.committee());
         let DraftMembers { owners, replicas, operators } = self.verify_members(Some(in_force))?;

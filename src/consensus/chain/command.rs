@@ -86,9 +86,6 @@ pub enum CommandError {
 
 impl Command {
     /// Creates a command from a head and a body. Several commands may share the same body.
-    ///
-    /// # Errors
-    /// Returns [`CommandError::TooLarge`] if the command exceeds the size limit.
     pub fn new(head: impl Into<Arc<[u8]>>, body: impl Into<Arc<[u8]>>) -> Result<Self, CommandError> {
         let (head, body) = (head.into(), body.into());
         check_size(head.len() + body.len())?;
@@ -98,9 +95,6 @@ impl Command {
 
     /// Creates commands from `(head, body)` pairs in one shared buffer. For many small commands this is much
     /// cheaper than [`Self::new`].
-    ///
-    /// # Errors
-    /// Returns [`CommandError::TooLarge`] if a command exceeds the size limit.
     pub fn new_batch(parts: &[(impl AsRef<[u8]>, impl AsRef<[u8]>)]) -> Result<Vec<Self>, CommandError> {
         let parts = || parts.iter().map(|(head, body)| (head.as_ref(), body.as_ref()));
         let mut bytes = Vec::with_capacity(parts().map(|(head, body)| head.len() + body.len()).sum());

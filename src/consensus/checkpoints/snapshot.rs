@@ -84,26 +84,17 @@ pub struct StateSnapshot {
 
 impl StateSnapshot {
     /// Creates a snapshot by splitting a state's canonical bytes into chunks of [`SNAPSHOT_CHUNK_BYTES`].
-    ///
-    /// # Errors
-    /// Returns [`SnapshotTooLarge`] if the state exceeds the snapshot limits.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, SnapshotTooLarge> {
         Self::with_chunk_size(bytes, SNAPSHOT_CHUNK_BYTES)
     }
 
     /// Creates a snapshot like [`Self::from_bytes`], but with a custom chunk size. All replicas must use the
     /// same size.
-    ///
-    /// # Errors
-    /// Returns [`SnapshotTooLarge`] if the state exceeds the snapshot limits.
     pub fn with_chunk_size(bytes: &[u8], chunk_bytes: usize) -> Result<Self, SnapshotTooLarge> {
         Self::from_chunks(bytes.chunks(chunk_bytes.clamp(1, SNAPSHOT_CHUNK_BYTES)).map(Arc::from).collect())
     }
 
     /// Creates a snapshot from existing chunks.
-    ///
-    /// # Errors
-    /// Returns [`SnapshotTooLarge`] if the chunks exceed the snapshot limits.
     pub fn from_chunks(chunks: Vec<Arc<[u8]>>) -> Result<Self, SnapshotTooLarge> {
         let bytes = chunks.iter().map(|chunk| chunk.len() as u64).sum();
         let too_large = SnapshotTooLarge { chunks: chunks.len(), bytes };

@@ -253,9 +253,6 @@ impl CoreRecovery {
 
     /// Replays a complete checkpoint record (rule CONS-K3). Like any other record, it never moves the state
     /// backwards.
-    ///
-    /// # Errors
-    /// Fails in the same cases as [`Self::replay_record`].
     pub(crate) fn replay_checkpoint_record(
         &mut self,
         base: RecoveredCheckpointRecord,

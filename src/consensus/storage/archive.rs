@@ -177,9 +177,6 @@ impl Archive {
 
     /// Reads the next page of committed blocks above a height, lowest first. The result is empty if `above`
     /// is the newest height.
-    ///
-    /// # Errors
-    /// Returns the same errors as [`Self::read_requested_blocks`].
     pub(crate) fn read_blocks_above<D: Disk>(
         &self,
         journal: &Journal<D>,
@@ -199,9 +196,6 @@ impl Archive {
     }
 
     /// Reads all committed blocks above a height, lowest first.
-    ///
-    /// # Errors
-    /// Returns the same errors as [`Self::read_requested_blocks`].
     pub(crate) fn read_all_blocks_above<D: Disk>(
         &self,
         journal: &Journal<D>,

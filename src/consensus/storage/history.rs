@@ -179,12 +179,6 @@ impl<D: Disk> ConsensusHistory<D> {
     }
 
     /// Appends a record. It is durable after the next [`sync`](Self::sync).
-    ///
-    /// # Errors
-    /// Returns the same [`JournalError`]s as [`Journal::append`].
-    ///
-    /// # Panics
-    /// Never panics, because serializing to memory cannot fail.
     pub fn append(&mut self, record: &ConsensusRecord) -> Result<(), JournalError> {
         let write =
             |bytes: &mut Vec<u8>| borsh::to_writer(bytes, record).expect("writing to memory does not fail");
@@ -200,9 +194,6 @@ impl<D: Disk> ConsensusHistory<D> {
 
     /// Appends a note, which is an opaque entry from the application. It is durable after the next
     /// [`sync`](Self::sync).
-    ///
-    /// # Errors
-    /// Returns the same [`JournalError`]s as [`Journal::append`].
     pub fn append_application_record(&mut self, note: &[u8]) -> Result<(), JournalError> {
         self.notes.push(self.journal.append(APPLICATION_ENTRY_KIND, note)?);
         Ok(())
@@ -240,9 +231,6 @@ impl<D: Disk> ConsensusHistory<D> {
     /// removes data older than the previous checkpoint record. Returns `false` if the snapshot is no longer
     /// in memory or a block above it cannot be read. In that case the previous checkpoint record and
     /// everything after it are kept.
-    ///
-    /// # Errors
-    /// Returns the same [`JournalError`]s as [`Journal::append`].
     pub fn write_stable_checkpoint(
         &mut self,
         checkpoint: StableCheckpoint,
@@ -266,9 +254,6 @@ impl<D: Disk> ConsensusHistory<D> {
     /// Loads the snapshot of the checkpoint record at `height` so that the application can reset to it, and
     /// discards all snapshots that are still waiting for a certificate. Returns `None` if there is no such
     /// record.
-    ///
-    /// # Errors
-    /// Returns [`ArchiveError`] on a disk fault.
     pub fn reload(&mut self, height: Height) -> Result<Option<StateSnapshot>, ArchiveError> {
         let base = self.checkpoint_records.iter().find(|base| base.checkpoint.height() == height);
         let Some(base) = base.map(|base| self.read_checkpoint_record(base)).transpose()? else {
@@ -280,9 +265,6 @@ impl<D: Disk> ConsensusHistory<D> {
 
     /// Writes the checkpoint record for a snapshot received from peers. Works like
     /// [`Self::write_stable_checkpoint`], but keeps all of the application's journal records.
-    ///
-    /// # Errors
-    /// Returns the same [`JournalError`]s as [`Journal::append`].
     pub fn install(
         &mut self,
         checkpoint: StableCheckpoint,
@@ -507,9 +489,6 @@ impl<D: Disk> ConsensusHistory<D> {
     }
 
     /// Reads all committed blocks above a height, lowest first.
-    ///
-    /// # Errors
-    /// Returns the same errors as [`Self::read_blocks_above`].
     pub fn read_all_blocks_above(&self, above: Height) -> Result<Vec<CommittedBlock>, ArchiveError> {
         self.archive.read_all_blocks_above(&self.journal, above)
     }
@@ -517,9 +496,6 @@ impl<D: Disk> ConsensusHistory<D> {
     /// Returns the newest checkpoint record at or below `height`. A record is usable only if all later blocks
     /// are still stored. Without a usable record at or below `height`, the result is the oldest usable
     /// record, or `None` if the blocks can still be replayed from the first one.
-    ///
-    /// # Errors
-    /// Returns [`ArchiveError`] on a disk fault.
     pub fn checkpoint_record_for(&self, height: Height) -> Result<Option<CheckpointRecord>, ArchiveError> {
         let lowest = self.archive.base_height();
         let usable = || self.checkpoint_records.iter().filter(|base| base.checkpoint.height() >= lowest);

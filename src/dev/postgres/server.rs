@@ -48,18 +48,12 @@ pub struct PrivatePostgres {
 impl PrivatePostgres {
     /// Starts a server on `data_dir`, which is created if it is missing. Data from an earlier run is kept. A
     /// server that is still running from an earlier run is stopped first.
-    ///
-    /// # Errors
-    /// Returns [`PostgresError`], which describes the problem and how to fix it.
     pub async fn start(data_dir: &Path) -> Result<Self, PostgresError> {
         Self::start_in(data_dir, DataLifetime::Persistent).await
     }
 
     /// Starts a server on a new temporary directory. The data is never flushed to disk and is deleted when
     /// the server stops.
-    ///
-    /// # Errors
-    /// Returns [`PostgresError`], which describes the problem and how to fix it.
     pub async fn start_temporary() -> Result<Self, PostgresError> {
         let mut suffix = [0; 8];
         getrandom::fill(&mut suffix).map_err(|error| PostgresError::Io {

@@ -27,9 +27,6 @@ const MAX_EVENT_COUNT_PERIOD: Millis = Millis::from_secs(31 * 24 * 3600);
 
 impl Genesis {
     /// Validates all policies, including the per-target policies that `for_each` generates.
-    ///
-    /// # Errors
-    /// Returns the first [`GenesisError`].
     pub fn check_policies(&self) -> Result<(), GenesisError> {
         let policies = &self.declared_policies();
         let bytes = borsh::object_length(policies).unwrap_or(usize::MAX);
@@ -114,9 +111,6 @@ impl ActionKind {
 
 /// Validates a policy's `over` setting (the period across which it sums events), and the statistic that a
 /// policy with an `inactive` condition reads.
-///
-/// # Errors
-/// Returns a message that describes the conflicting settings.
 pub fn check_event_count_period(policy: &Policy) -> Result<(), &'static str> {
     if matches!(policy.condition, Condition::Inactivity { .. })
         && policy.indicator.statistic != Statistic::Increase
@@ -164,9 +158,6 @@ fn check_templates(genesis: &Genesis, policy: &Policy) -> Result<(), &'static st
 }
 
 /// Validates the policy at index `index` of `policies`, which are the genesis' current or proposed policies.
-///
-/// # Errors
-/// Returns the first [`GenesisError`].
 fn check_policy(genesis: &Genesis, policies: &[Policy], index: usize) -> Result<(), GenesisError> {
     let policy = &policies[index];
     let is_named = (1..=MAX_POLICY_NAME_BYTES).contains(&policy.name.len());
@@ -280,9 +271,6 @@ fn check_witnesses(policy: &Policy, action: &PolicyAction, policies: &[Policy]) 
 
 /// Checks that `witness` may be a witness of `policy`, that is, a policy that must also have a finding before
 /// `policy` acts.
-///
-/// # Errors
-/// Returns the reason if it may not.
 pub fn check_witness(policy: &Policy, witness: &Policy) -> Result<(), &'static str> {
     if witness.name == policy.name {
         return Err("a policy cannot be its own witness; `witness` must name another policy");
@@ -368,9 +356,6 @@ fn check_condition(condition: &Condition) -> Result<(), &'static str> {
 }
 
 /// Validates the settings of a policy that uses a detector.
-///
-/// # Errors
-/// Returns a message that describes the invalid or conflicting settings.
 pub fn check_detection(policy: &Policy) -> Result<(), &'static str> {
     let Condition::Detection { detection, hold } = &policy.condition else { return Ok(()) };
     if detection.fires_on_single_value() && *hold > Millis::ZERO {
@@ -443,9 +428,6 @@ fn check_rules(rules: Rules, policy: &Policy) -> Result<(), &'static str> {
 /// Checks that a capacity model counts arriving jobs, and that its policy has no action other than `scale`.
 /// Also checks that a policy with the `scale` action has a capacity model as its condition, because no other
 /// condition produces a slot count.
-///
-/// # Errors
-/// Returns a message that describes the conflicting settings.
 pub fn check_capacity(policy: &Policy) -> Result<(), &'static str> {
     if let Condition::Goal(goal) = &policy.condition {
         goal.check(policy)?;
@@ -540,9 +522,6 @@ fn check_controls(controls: &PolicyControls, kind: &TargetKind) -> Result<(), &'
 /// Validates a policy's fallback, the action that it takes when its input is missing. The fallback must set
 /// an absolute state. It cannot be combined with an `absent` or `inactive` condition, which already acts on
 /// missing input.
-///
-/// # Errors
-/// Returns a message that describes the invalid or conflicting settings.
 pub fn check_fallback(policy: &Policy) -> Result<(), &'static str> {
     let Some(fallback) = policy.action.as_ref().and_then(|action| action.controls.fallback) else {
         return Ok(());

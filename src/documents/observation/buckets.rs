@@ -131,18 +131,12 @@ impl Buckets {
     /// Builds exponential buckets from explicit bounds. Each value is counted at its bucket's upper bound,
     /// and values above the last bound are counted at that bound. The result is empty if there are no bounds
     /// or counts.
-    ///
-    /// # Errors
-    /// Returns [`BucketsError::Bounds`] if the bounds are invalid.
     pub fn approximate_from_bounds(bounds: &[f64], counts: &[u64]) -> Result<Self, BucketsError> {
         Ok(Self::from_explicit_bounds(bounds, counts)?.round_to_exponential())
     }
 
     /// Builds buckets that keep the explicit bounds exactly. The result is empty if there are no bounds or
     /// counts.
-    ///
-    /// # Errors
-    /// Returns [`BucketsError::Bounds`] if the bounds are invalid.
     pub fn from_explicit_bounds(bounds: &[f64], counts: &[u64]) -> Result<Self, BucketsError> {
         let fits = counts.is_empty() || counts.len() == bounds.len() + 1;
         let rising =

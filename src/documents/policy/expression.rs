@@ -114,9 +114,6 @@ enum ValueType {
 
 impl Expression {
     /// Creates and validates an expression from series names and postfix steps.
-    ///
-    /// # Errors
-    /// Returns an [`ExpressionError`] for the first invalid step.
     pub fn new(names: Vec<String>, steps: Vec<ExpressionStep>) -> Result<Self, ExpressionError> {
         let expression = Self { names, steps };
         expression.check()?;
@@ -152,9 +149,6 @@ impl Expression {
     }
 
     /// Validates everything that evaluating and formatting the expression rely on.
-    ///
-    /// # Errors
-    /// Returns an [`ExpressionError`] for the first invalid step.
     pub fn check(&self) -> Result<(), ExpressionError> {
         let whole = |why| ExpressionError { at: self.steps.len().saturating_sub(1), why };
         if self.steps.len() > MAX_STEPS {

@@ -59,9 +59,6 @@ impl Root {
     }
 
     /// Validates this root as the successor of `before`, without checking signatures.
-    ///
-    /// # Errors
-    /// Returns a [`RootError`] for the first problem.
     pub fn check_as_successor(
         &self,
         before: PredecessorRoot<'_>,
@@ -117,9 +114,6 @@ impl VerifiedRoot {
 
     /// Verifies a root of any epoch that is trusted because it was distributed out of band. Enough of its own
     /// owners must have signed it.
-    ///
-    /// # Errors
-    /// Returns a [`RootError`] for the check that failed.
     pub fn verify_pinned(envelope_bytes: &[u8]) -> Result<Self, RootError> {
         let envelope = Envelope::from_json(envelope_bytes)?;
         let root: Root = from_strict_json(envelope.unverified_body())
@@ -145,9 +139,6 @@ impl VerifiedRoot {
     /// Verifies the root of the next epoch. Its signatures must meet the owner thresholds of both the
     /// previous root and the new one. Replicas may also have signed it; see
     /// [`Self::count_accepting_replicas`].
-    ///
-    /// # Errors
-    /// Returns a [`RootError`] for the check that failed.
     pub fn verify_successor(before: PredecessorRoot<'_>, envelope_bytes: &[u8]) -> Result<Self, RootError> {
         let envelope = Envelope::from_json(envelope_bytes)?;
         let root: Root = from_strict_json(envelope.unverified_body())

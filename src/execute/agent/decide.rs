@@ -80,9 +80,6 @@ pub enum HeadRefusal {
 }
 
 /// Verifies a head and checks it against the newest head that the agent has accepted (AGENT-1 and AGENT-2).
-///
-/// # Errors
-/// Returns a [`HeadRefusal`] for the rule that the head breaks.
 pub fn admit_head(
     trust: &TrustConfig,
     newest: Option<&HeadHighWaterMark>,

@@ -171,9 +171,6 @@ pub struct ConductCase {
 
 impl ConductCase {
     /// Signs this document about a replica's conduct with one replica's key and returns the envelope.
-    ///
-    /// # Panics
-    /// Never: the fields are integers and strings.
     #[must_use]
     pub fn sign(&self, key: &SecretKey) -> Envelope {
         let body = serde_json::to_vec(self).expect("integers and strings are valid JSON");
@@ -225,9 +222,6 @@ pub enum CaseError {
 impl VerifiedCase {
     /// Parses a JSON envelope and verifies the signatures of f + 1 replicas, the cluster and epoch, and each
     /// piece of evidence in the document.
-    ///
-    /// # Errors
-    /// Returns a [`CaseError`] for the first check that fails.
     pub fn verify(bytes: &[u8], committee: &Committee) -> Result<Self, CaseError> {
         Self::verify_envelope(parse_envelope(bytes).ok_or(CaseError::NoEnvelope)?, committee)
     }

@@ -63,9 +63,6 @@ pub struct Drill {
 
 impl Drill {
     /// Checks that the replicas, duration and delay are within the allowed limits.
-    ///
-    /// # Errors
-    /// Returns a message that describes the violated limit.
     pub fn check(&self, size: CommitteeSize) -> Result<(), String> {
         let (mut named, mut delay) = (self.replicas.clone(), None);
         match &self.trouble {

@@ -67,9 +67,6 @@ impl ConductSettings {
     }
 
     /// Checks that every setting is within its allowed range.
-    ///
-    /// # Errors
-    /// Returns a message that describes the violated range.
     pub fn check(&self, size: CommitteeSize) -> Result<(), String> {
         let (least, most) = (size.weak_quorum(), size.replicas() - 1);
         if self.witnesses != 0 && !(least..=most).contains(&usize::from(self.witnesses)) {

@@ -70,9 +70,6 @@ pub struct ConductStatement {
 impl ConductStatement {
     /// Encodes and signs a replica's cumulative counters about its peers. An honest replica always passes a
     /// [`ConductCounts`].
-    ///
-    /// # Panics
-    /// Never: writing to memory does not fail.
     #[must_use]
     pub fn sign(
         observer: ReplicaIndex,

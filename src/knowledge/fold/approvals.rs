@@ -21,7 +21,6 @@ pub struct PlanApprovals {
     /// The SHA-256 digest of the plan's body.
     plan: Digest,
     required: Approvals,
-    /// The approval deadline.
     deadline: UnixMillis,
     /// The keys of the operators who have approved the plan.
     approvers: BTreeSet<KeyId>,

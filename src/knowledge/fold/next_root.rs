@@ -68,9 +68,6 @@ pub fn check_succession(
 
 /// Verifies that the root in `envelope` may succeed the current root. `bootstrap` is the digest of the
 /// cluster's initial genesis.
-///
-/// # Errors
-/// Returns a [`RootRefusal`] for the first check that fails.
 pub fn verify_next_root(
     envelope: &[u8],
     parties: EpochContext<'_>,

@@ -197,9 +197,6 @@ impl OperatorState {
     /// An operator's vote for an action on replicas, such as a quarantine, always passes. The validity of
     /// such a vote can change with every window, so one replica might otherwise refuse a vote that another
     /// has already submitted. The same holds for a request about a proposal.
-    ///
-    /// # Errors
-    /// Returns an [`OperatorRefusal`] for the first rule that the request breaks.
     pub fn check_request(
         &self,
         request: &VerifiedOperatorRequest,

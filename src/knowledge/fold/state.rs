@@ -155,9 +155,6 @@ fn indexes_by_digest(policies: &[Policy]) -> BTreeMap<Digest, usize> {
 
 impl ReplicatedState {
     /// Creates the initial state, before any command is applied.
-    ///
-    /// # Errors
-    /// Returns a [`GenesisError`] if the genesis is invalid.
     pub fn new(genesis: Genesis, committee: Committee, operators: Operators) -> Result<Self, GenesisError> {
         genesis.check()?;
         Ok(Self {

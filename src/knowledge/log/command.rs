@@ -140,9 +140,6 @@ enum CommandHead {
 
 impl ControlCommand {
     /// Encodes the command for consensus.
-    ///
-    /// # Panics
-    /// Never: writing to memory does not fail.
     #[must_use]
     pub fn encode(self) -> EncodedCommand {
         let (head, body) = match self {

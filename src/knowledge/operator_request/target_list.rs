@@ -104,9 +104,6 @@ impl TargetList {
 
     /// Applies the change like [`Self::apply_to`]. If the rules allow it, new targets first reuse the indexes
     /// of removed targets (FOLD-F8).
-    ///
-    /// # Errors
-    /// Those of [`Self::apply_to`].
     pub fn apply_with_rules(&self, rules: Rules, in_force: &[Target]) -> Result<Vec<Target>, String> {
         let mut wanted = self.apply_to(in_force)?;
         if rules.reuses_target_slots() {

@@ -43,7 +43,6 @@ pub struct LogGap {
     pub last: Height,
 }
 
-/// The newest stored block.
 #[derive(Clone, Copy)]
 pub(crate) struct NewestStoredBlock {
     pub(crate) height: Height,

@@ -61,9 +61,6 @@ pub enum ApplyOutcome {
 
 impl StoreWriter {
     /// Stores one block. See [`Self::apply_all`].
-    ///
-    /// # Errors
-    /// The same as [`Self::apply_all`].
     pub async fn apply(&mut self, block: &AppliedBlock, signed: View) -> Result<ApplyOutcome, ApplyError> {
         self.apply_all(&[block], signed).await
     }
@@ -86,9 +83,6 @@ impl StoreWriter {
 
     /// Stores blocks like [`Self::apply_all`], together with their history. `records` has one element for each
     /// block, or is empty if no history was recorded.
-    ///
-    /// # Errors
-    /// The same as [`Self::apply_all`].
     #[tracing::instrument(
         target = LOG_TARGET,
         name = "store blocks", skip_all, fields(blocks = blocks.len())

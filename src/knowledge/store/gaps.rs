@@ -37,9 +37,6 @@ pub struct StoreCheckpoint {
 impl StoreWriter {
     /// Advances the database to a checkpoint above the applied height, in one transaction. The heights in
     /// between remain missing.
-    ///
-    /// # Errors
-    /// The same as [`Self::apply_all`].
     #[tracing::instrument(
         target = LOG_TARGET,
         name = "begin at a checkpoint", skip_all, fields(height = %base.height)

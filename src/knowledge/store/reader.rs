@@ -64,9 +64,6 @@ impl ArchiveReader {
     /// Reads up to `limit` plan envelopes of a target, going back in time from sequence number `before`. The
     /// first entry is the plan at `before` or the next one after it, so that the caller can follow the `prev`
     /// links from there. If there is no such plan, the first entry is the newest plan.
-    ///
-    /// # Errors
-    /// [`ConnectError`] if the database fails or is too slow.
     pub async fn fetch_plans(
         &self,
         target: &TargetId,
@@ -77,17 +74,11 @@ impl ArchiveReader {
     }
 
     /// Reads the evidence bundle with this digest, if it is stored.
-    ///
-    /// # Errors
-    /// [`ConnectError`] if the database fails or is too slow.
     pub async fn fetch_bundle(&self, digest: Digest) -> Result<Option<Vec<u8>>, ConnectError> {
         Ok(self.read(ArchiveQuery::Bundle(digest)).await?.pop())
     }
 
     /// Reads the newest `limit` history entries that match, newest first.
-    ///
-    /// # Errors
-    /// [`ConnectError`] if the database fails or is too slow.
     pub async fn fetch_history(
         &self,
         filter: &HistoryFilter,
@@ -99,9 +90,6 @@ impl ArchiveReader {
 
     /// Reads the reasons that held at `at` for the policy, template or target `name`. It returns up to `limit`
     /// of them, for the policies whose names follow `after`.
-    ///
-    /// # Errors
-    /// [`ConnectError`] if the database fails or is too slow.
     pub async fn fetch_reasons(
         &self,
         name: &str,
@@ -114,9 +102,6 @@ impl ArchiveReader {
     }
 
     /// Reads which times are recorded, and the last control cycle up to `at`.
-    ///
-    /// # Errors
-    /// [`ConnectError`] if the database fails or is too slow.
     pub async fn fetch_recorded_periods(&self, at: UnixMillis) -> Result<RecordedPeriods, ConnectError> {
         let row = self.read(ArchiveQuery::Periods { at }).await?.pop().unwrap_or_default();
         let (periods, oldest_window, last_cycle, has_gaps) = serde_json::from_slice(&row).unwrap_or_default();
@@ -124,18 +109,12 @@ impl ArchiveReader {
     }
 
     /// Reads the envelope of the operator request with this digest, if it is stored.
-    ///
-    /// # Errors
-    /// [`ConnectError`] if the database fails or is too slow.
     pub async fn fetch_request(&self, digest: Digest) -> Result<Option<Vec<u8>>, ConnectError> {
         Ok(self.read(ArchiveQuery::Request(digest)).await?.pop())
     }
 
     /// Reads up to `limit` signed documents in log order, each with the height of its block. It starts at block
     /// `from`, and skips the first `skip` documents.
-    ///
-    /// # Errors
-    /// [`ConnectError`] if the database fails or is too slow.
     pub async fn fetch_documents(
         &self,
         kind: AuditDocuments,
@@ -152,9 +131,6 @@ impl ArchiveReader {
 
     /// Reads a page of the windows that start in `period`, with these statistics of these metrics. The result
     /// is the JSON body of `GET /v1/windows`.
-    ///
-    /// # Errors
-    /// [`ConnectError`] if the database fails or is too slow.
     pub async fn fetch_windows(
         &self,
         period: Range<UnixMillis>,
@@ -166,9 +142,6 @@ impl ArchiveReader {
     }
 
     /// Returns a policy's readings and thresholds in a period, as the JSON of the API's `ReadingsPage`.
-    ///
-    /// # Errors
-    /// Returns [`ConnectError`] if the database cannot be read in time.
     pub async fn fetch_readings(
         &self,
         policy: &str,

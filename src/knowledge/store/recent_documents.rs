@@ -27,9 +27,6 @@ pub struct NewestDocuments {
 
 impl StoreWriter {
     /// Loads the newest plans, and up to `bundles` of the newest evidence bundles within a total of 8 MiB.
-    ///
-    /// # Errors
-    /// Returns an [`ApplyError`] if a query fails or times out.
     pub async fn newest_documents(&mut self, bundles: usize) -> Result<NewestDocuments, ApplyError> {
         with_apply_timeout(self.query_newest_documents(i64::try_from(bundles).unwrap_or(i64::MAX))).await
     }

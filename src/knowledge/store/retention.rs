@@ -104,9 +104,6 @@ impl StoreWriter {
     }
 
     /// Deletes only the old heads that [`Self::sweep`] would delete.
-    ///
-    /// # Errors
-    /// The same as [`Self::sweep`].
     pub async fn sweep_heads(
         &mut self,
         keep_days: NonZeroU32,
@@ -237,9 +234,6 @@ impl StoreWriter {
 
     /// Drops only the partitions that an earlier sweep left fully or partly detached. New blocks may need
     /// those days again if the retention period was increased or an older backup is catching up.
-    ///
-    /// # Errors
-    /// The same as [`Self::sweep`].
     pub async fn drop_detached_partitions(&mut self) -> Result<SweepOutcome, ApplyError> {
         self.drop_partitions_before(UnixMillis::ZERO).await
     }

@@ -218,9 +218,6 @@ impl SharedLineageState {
     }
 
     /// Serializes the lineage state. Returns `None` if no event has been received yet.
-    ///
-    /// # Panics
-    /// Never panics, because writing to memory cannot fail.
     #[must_use]
     pub fn save(&self, saved: IngestStateAtSave) -> Option<Vec<u8>> {
         let state = {

@@ -266,7 +266,6 @@ impl Visitor<'_> for JsonTimestampVisitor {
     }
 }
 
-/// A sample's value.
 struct PlainSampleValue(PointValue);
 
 impl<'de> Deserialize<'de> for PlainSampleValue {

@@ -114,9 +114,6 @@ impl RecordingEntry {
 }
 
 /// Reads a recording from a directory with `index.jsonl` or from a packed file.
-///
-/// # Errors
-/// Returns [`RecordingError`] if a file is unreadable or malformed.
 pub fn read(path: &Path) -> Result<Vec<RecordedRequest>, RecordingError> {
     if path.is_dir() { read_directory(path) } else { read_packed(path) }
 }
@@ -147,9 +144,6 @@ fn read_packed(path: &Path) -> Result<Vec<RecordedRequest>, RecordingError> {
 }
 
 /// Parses a packed recording. `path` is only used in error messages.
-///
-/// # Errors
-/// Returns [`RecordingError`] if the input is unreadable or malformed.
 pub fn parse(path: &Path, mut packed: impl BufRead) -> Result<Vec<RecordedRequest>, RecordingError> {
     let refused = |why: &str| malformed_error(path, why.to_owned());
     let first = packed.fill_buf().map_err(file_error(path))?.first().copied();
@@ -210,9 +204,6 @@ fn read_line(reader: &mut impl BufRead, path: &Path) -> Result<Option<Vec<u8>>, 
 }
 
 /// Writes requests to `writer` as a packed recording.
-///
-/// # Errors
-/// Returns any I/O error from `writer`.
 pub fn pack(requests: &[RecordedRequest], writer: impl Write) -> std::io::Result<()> {
     let mut writer = GzEncoder::new(writer, Compression::best());
     serde_json::to_writer(&mut writer, &RecordingHeader { format: FORMAT_IDENTIFIER.to_owned() })?;

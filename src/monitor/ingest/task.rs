@@ -549,9 +549,6 @@ impl MonitorHandle {
 
     /// Queues a request to close a window without waiting for the result, because summarizing a window can be
     /// slow.
-    ///
-    /// # Errors
-    /// Returns [`CloseError::Ended`] if the monitor has stopped.
     pub async fn begin_close(&self, window: WindowIndex) -> Result<PendingClose, CloseError> {
         let (reply, answer) = oneshot::channel();
         let message = MonitorRequest::Close { window, reply };

@@ -139,7 +139,6 @@ impl MetadataRecord {
     }
 }
 
-/// The header of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct QueueRecordHeader {
     pub(super) kind: RecordKind,

@@ -167,9 +167,6 @@ impl HttpClient {
     }
 
     /// Creates a client with these settings, reading the CA and token files that they name.
-    ///
-    /// # Errors
-    /// Returns [`ClientSettingsError`] if a file is unreadable or invalid.
     pub fn from_settings(settings: &ClientSettings) -> Result<Self, ClientSettingsError> {
         let ClientSettings { ca, token_file, is_for_engines } = settings;
         let shared = HttpClientInner {
@@ -183,9 +180,6 @@ impl HttpClient {
 
     /// Creates a client for an engine from PEM text: the CA certificates to trust instead of the system's, and a
     /// client certificate with its key.
-    ///
-    /// # Errors
-    /// Returns a message that names the invalid part.
     pub fn for_engine(authorities: Option<&str>, identity: Option<(&str, &str)>) -> Result<Self, String> {
         let authorities = authorities.map(|pem| TrustStore::from_pem(pem.as_bytes())).transpose();
         let identity = identity.map(|(certificate, key)| trust::parse_client_certificate(certificate, key));
@@ -201,9 +195,6 @@ impl HttpClient {
 
     /// Creates a client with these settings that also authenticates with `key`, to the servers given to
     /// [`Self::pin`]. Only those servers receive the `authorization` header, and they receive no token.
-    ///
-    /// # Errors
-    /// Returns [`ClientSettingsError`] if a file is unreadable or invalid.
     pub fn with_key(
         settings: &ClientSettings,
         key: SecretKey,
@@ -233,17 +224,11 @@ impl HttpClient {
     }
 
     /// Sends a GET request.
-    ///
-    /// # Errors
-    /// Returns [`HttpError`] if no complete response arrives within `bounds`.
     pub async fn get(&self, address: &str, bounds: ResponseLimits) -> Result<HttpResponse, HttpError> {
         self.send(Method::GET, address, HeaderMap::new(), Bytes::new(), bounds).await
     }
 
     /// Sends a POST request with a body of the given media type.
-    ///
-    /// # Errors
-    /// Returns [`HttpError`] if no complete response arrives within `bounds`.
     pub async fn post(
         &self,
         address: &str,
@@ -258,9 +243,6 @@ impl HttpClient {
     }
 
     /// Forwards another client's POST request with that client's headers.
-    ///
-    /// # Errors
-    /// Returns [`HttpError`] if no complete response arrives within `bounds`.
     pub async fn forward(
         &self,
         address: &str,
@@ -273,9 +255,6 @@ impl HttpClient {
 
     /// Sends a request with any method. An `Authorization` header in `headers` takes precedence over the
     /// client's token.
-    ///
-    /// # Errors
-    /// Returns [`HttpError`] if no complete response arrives within `bounds`.
     pub async fn send(
         &self,
         method: Method,

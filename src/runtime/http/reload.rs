@@ -27,9 +27,6 @@ const MAX_FILE_BYTES: u64 = 1024 * 1024;
 
 /// Calls `load` now and again whenever one of `files` changes, until all receivers are dropped. Must be
 /// called within a tokio runtime.
-///
-/// # Errors
-/// Returns the error of the first call to `load`.
 pub fn watch_files<T, E>(
     what: &'static str,
     files: Vec<PathBuf>,

@@ -176,9 +176,6 @@ impl ControlModel {
 
     /// Checks and applies the changes of a folded block, unless its height was already read. Returns the
     /// newly logged plans.
-    ///
-    /// # Errors
-    /// Returns a description of the rule that was violated.
     pub fn check_block(&mut self, folded: &FoldedBlock) -> Result<Vec<NewlyLoggedPlan>, String> {
         let height = folded.block.height().number();
         if height != self.height + 1 {

@@ -176,17 +176,11 @@ struct EpochSimulation {
 }
 
 /// Runs the multi-epoch simulation for a seed.
-///
-/// # Errors
-/// Returns a description of the violated invariant and the time of the violation.
 pub fn run(seed: u64) -> Result<EpochRunStats, String> {
     run_traced(seed, None)
 }
 
 /// Runs the simulation like [`run`], and passes one line per event to `trace`.
-///
-/// # Errors
-/// Returns the same errors as [`run`].
 pub fn run_traced(seed: u64, trace: Option<&mut dyn FnMut(&str)>) -> Result<EpochRunStats, String> {
     let mut chance = Stream::new(seed, Cause::Casting, 0);
     // Twins are excluded because they need a schedule of partitions.

@@ -275,9 +275,6 @@ impl SimNode {
     }
 
     /// Passes an input to the core. Does nothing while the replica is down.
-    ///
-    /// # Errors
-    /// Fails if the core rejects the input.
     pub fn handle(&mut self, now_ms: u64, input: Input) -> Result<(), InputRejection> {
         let now = self.clock.reading_at(now_ms);
         self.running.as_mut().map_or(Ok(()), |running| running.core.handle(now, input))
@@ -291,9 +288,6 @@ impl SimNode {
     }
 
     /// Handles a new connection to a peer by resending messages that the peer may have missed.
-    ///
-    /// # Errors
-    /// Fails if the core rejects the input.
     pub fn on_connected(&mut self, now_ms: u64, peer: ReplicaIndex) -> Result<(), InputRejection> {
         let now = self.clock.reading_at(now_ms);
         let Some(running) = &mut self.running else { return Ok(()) };
@@ -305,9 +299,6 @@ impl SimNode {
     }
 
     /// Runs the consensus core's timer and the control cycle's periodic timer, if they are due.
-    ///
-    /// # Errors
-    /// Fails if the core rejects the input.
     pub fn wake(&mut self, now_ms: u64) -> Result<(), InputRejection> {
         let now = self.clock.reading_at(now_ms);
         let Some(running) = &mut self.running else { return Ok(()) };
@@ -356,9 +347,6 @@ impl SimNode {
     }
 
     /// Provides the initial state of the replica's epoch (rule CONS-E3).
-    ///
-    /// # Errors
-    /// Fails if the core rejects the snapshot.
     pub fn provide_initial_state(
         &mut self,
         now_ms: u64,

@@ -72,9 +72,6 @@ impl RoundTripCodec {
     const MAX_CACHED_BYTES: usize = 64 * 1024;
 
     /// Encodes and decodes a message as a real link would. Returns `None` if decoding fails.
-    ///
-    /// # Panics
-    /// Never, because writing to memory does not fail.
     #[must_use]
     pub fn round_trip(&mut self, words: &WirePayload) -> Option<WirePayload> {
         let bytes = borsh::to_vec(words).expect("writing to memory does not fail");

@@ -236,9 +236,6 @@ impl AirflowActuator {
     /// handle the calls differently. Such a version is accepted for setting slots and pausing, because the
     /// agent reads the result back. It is rejected for task retries, because their result cannot be read
     /// back.
-    ///
-    /// # Errors
-    /// See [`Self::check`].
     pub async fn check_version_support(&self) -> Result<(), ActuatorError> {
         self.find_version_warning()
             .await

@@ -139,9 +139,6 @@ impl HttpFile {
     }
 
     /// Reads and validates a file, and checks that its secrets are readable.
-    ///
-    /// # Errors
-    /// Returns a [`ConfigError`] with the problem and its location.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
         use std::io::Read as _;
         let name = path.display().to_string();
@@ -160,9 +157,6 @@ impl HttpFile {
 
     /// Parses and validates a file's text. `file` is the name used in errors, and secret paths are relative
     /// to `base_dir`.
-    ///
-    /// # Errors
-    /// Returns a [`ConfigError`] with the problem and its location.
     pub fn parse(file: &str, text: &str, base_dir: &Path) -> Result<Self, ConfigError> {
         let source = ConfigText { file, text };
         let text = source.parse::<RawHttpFile>()?;

@@ -192,7 +192,6 @@ impl TextTemplate {
         })
     }
 
-    /// Returns whether the template uses a secret.
     pub(super) fn uses_secret(&self) -> bool {
         self.0.iter().any(|piece| matches!(piece, TemplateSegment::Secret(_)))
     }

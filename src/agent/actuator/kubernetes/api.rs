@@ -80,9 +80,6 @@ struct PluginCredentials {
 
 impl KubernetesApi {
     /// Reads the kubeconfig and the files that it names. Sends no request and runs no plugin.
-    ///
-    /// # Errors
-    /// Returns a message that names the file and its problem.
     pub fn open(settings: &KubernetesSettings) -> Result<Self, String> {
         let mut access = ClusterAccess::find(settings.kubeconfig.as_deref(), settings.context.as_deref())?;
         access.authority = settings.ca_file.clone().map(Credential::File).or(access.authority);

@@ -92,9 +92,6 @@ impl ObjectSpec {
 
 impl KubernetesCluster {
     /// Opens a cluster. See [`KubernetesApi::open`].
-    ///
-    /// # Errors
-    /// Returns a message that names the file and its problem.
     pub fn open(settings: &KubernetesSettings) -> Result<Self, String> {
         Ok(Self { api: Arc::new(KubernetesApi::open(settings)?), lists: Arc::default() })
     }

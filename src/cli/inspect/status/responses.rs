@@ -78,9 +78,6 @@ pub(super) struct ServiceDependencies {
 }
 
 /// Fetches the dependency status of a relay or an agent.
-///
-/// # Errors
-/// Returns a one-line description of why the request failed.
 pub(super) async fn fetch_service_dependencies(
     client: &HttpClient,
     url: &str,

@@ -32,9 +32,6 @@ configuration file, an engine's file or an engine's secret is unusable.";
 const MAX_EXAMPLES: usize = 3;
 
 /// Runs the checks and prints their results.
-///
-/// # Errors
-/// Returns a [`Failure`] if the settings are unusable, as `agent run` does.
 pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let file = arguments.config.as_deref().map(AgentFile::read).transpose();
     let file = file.map_err(Failure::config_error)?.unwrap_or_default();

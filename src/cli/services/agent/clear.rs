@@ -52,9 +52,6 @@ pub(super) struct AgentClearArgs {
 
 /// Clears a contradiction (two conflicting documents that a quorum signed) from the agent's state, so that
 /// the agent can run again.
-///
-/// # Errors
-/// Returns a [`Failure`] if the state is unusable or does not contain that contradiction.
 pub(super) fn run(arguments: &AgentClearArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let AgentClearArgs { root, target, state_dir, contradiction } = arguments;
     let root = read_root(root)?;

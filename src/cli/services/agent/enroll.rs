@@ -70,9 +70,6 @@ struct KeyChangeArgs {
 }
 
 /// Submits the requests that bind or unbind the key.
-///
-/// # Errors
-/// Returns a [`Failure`] if a request is refused or its outcome is unknown.
 pub(super) async fn run(arguments: AgentEnrollArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let AgentEnrollArgs { targets, what, replaces, operator } = arguments;
     let keys = AgentKeyChange {

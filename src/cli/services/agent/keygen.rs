@@ -24,9 +24,6 @@ pub(super) struct AgentKeygenArgs {
 }
 
 /// Generates the key pair and writes it to two files.
-///
-/// # Errors
-/// Returns a [`Failure`] if a file already exists or cannot be written.
 pub(super) fn run(arguments: &AgentKeygenArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     key::generate_key_pair(&arguments.out, output)
 }

@@ -31,9 +31,6 @@ enum AgentSubcommand {
 }
 
 /// Runs `quorate agent`.
-///
-/// # Errors
-/// Returns the subcommand's [`Failure`].
 pub async fn run(arguments: AgentArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match arguments.action {
         AgentSubcommand::Run(arguments) => Box::pin(run::run(*arguments, output)).await,

@@ -143,9 +143,6 @@ pub(super) struct AgentRunArgs {
 }
 
 /// Runs the agent until shutdown is requested.
-///
-/// # Errors
-/// Returns a [`Failure`] if the agent cannot start or stops unexpectedly.
 pub(super) async fn run(arguments: AgentRunArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let file = arguments.config.as_deref().map(AgentFile::read).transpose();
     let file = file.map_err(Failure::config_error)?.unwrap_or_default();

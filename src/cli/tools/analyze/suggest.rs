@@ -40,9 +40,6 @@ impl fmt::Display for DetectorSuggestion {
 }
 
 /// Prints what each detector would have found.
-///
-/// # Errors
-/// Returns a [`Failure`] if the recording is invalid.
 pub(super) fn run(arguments: &AnalyzeArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let bytes = table_file::read(&arguments.input).map_err(Failure::operation_error)?;
     let mut samples: Vec<SeriesSample> = Vec::new();

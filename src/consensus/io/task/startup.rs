@@ -154,9 +154,6 @@ impl OpenedConsensus {
 
     /// Closes the epoch with `state` as the application's final state, and syncs the journal (rule CONS-E4).
     /// Returns `None` if the journal was lost earlier.
-    ///
-    /// # Errors
-    /// Returns [`JournalError`] if the disk fails.
     pub fn close(mut self, state: SnapshotId) -> Result<Option<ClosingStatement>, JournalError> {
         let closing = self.core.close(state);
         while let Some(output) = self.core.poll_output() {

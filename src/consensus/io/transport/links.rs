@@ -98,9 +98,6 @@ pub struct LinkSender(Arc<SharedLinkState>);
 
 impl PeerLinks {
     /// Starts dialling all peers and accepting their connections. Must be called within a tokio runtime.
-    ///
-    /// # Errors
-    /// Returns [`LinksError`] if the configuration is inconsistent.
     pub fn start(config: LinksConfig) -> Result<(Self, LinkInbox), LinksError> {
         Self::start_with_timings(config, LinkTimings::DEFAULT)
     }
@@ -228,9 +225,6 @@ impl LinkSender {
     }
 
     /// Queues a frame for all peers without copying its bytes.
-    ///
-    /// # Errors
-    /// Returns [`SendError::TooLong`] if the frame is too large.
     pub fn broadcast(&self, frame: &Bytes, class: SendPriority) -> Result<(), SendError> {
         check_length(frame)?;
         self.0.peers.values().for_each(|peer| peer.enqueue_frame(frame.clone(), class));

@@ -84,9 +84,6 @@ pub async fn fetch_epoch_end_proof(
 
 /// Asks a peer whether a replica with this key has connected to it in this epoch. The peer keeps this
 /// information only until it restarts.
-///
-/// # Errors
-/// Returns the same errors as [`fetch_epoch_end_proof`].
 pub async fn peer_has_seen_key(
     cluster: Digest,
     epoch: Epoch,

@@ -543,9 +543,6 @@ impl ConductState {
 
     /// Checks that a standby root (a root signed in advance to switch the consensus protocol) can be queued
     /// (COND-T3).
-    ///
-    /// # Errors
-    /// Returns a [`RootRefusal`] with the reason if it cannot.
     pub fn check_standby_root(
         &self,
         envelope: &[u8],

@@ -85,9 +85,6 @@ impl ReplicatedState {
     }
 
     /// Decodes a state like [`Self::decode_state`], and reuses plans that are already verified.
-    ///
-    /// # Errors
-    /// Returns the errors of [`Self::decode_state`].
     pub fn decode_state_reusing(
         &self,
         bytes: &mut &[u8],

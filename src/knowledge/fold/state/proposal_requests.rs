@@ -40,9 +40,6 @@ impl ReplicatedState {
     }
 
     /// Returns the record that a proposal by the key `author` would start with, without changing anything.
-    ///
-    /// # Errors
-    /// Returns the reason why the proposal would be refused.
     pub fn try_proposal(&self, id: Digest, author: KeyId, change: &ProposedChange) -> Verdict<Proposal> {
         if !self.genesis.rules.accepts_proposals() {
             return refuse("rules", "proposals need rules 3: see docs/upgrade.md");

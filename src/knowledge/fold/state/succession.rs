@@ -84,9 +84,6 @@ impl ReplicatedState {
     }
 
     /// Restores a state like [`Self::restore_from_previous_epoch`], and reuses plans that are already verified.
-    ///
-    /// # Errors
-    /// Returns the errors of [`Self::restore_from_previous_epoch`].
     pub fn restore_from_previous_epoch_reusing(
         &self,
         before: &VerifiedRoot,

@@ -26,9 +26,6 @@ impl std::fmt::Debug for Renamer<'_> {
 }
 
 /// Applies `map` to every start time and sample time in a body. Zero means "unknown" and is left unchanged.
-///
-/// # Errors
-/// Returns [`DecodeError`] if the body cannot be decoded.
 pub fn map_times(
     body: &[u8],
     content_type: Option<&str>,
@@ -40,9 +37,6 @@ pub fn map_times(
 }
 
 /// Applies `map` to every timestamp in a body, and `rename` to every metric name and string attribute.
-///
-/// # Errors
-/// Returns [`DecodeError`] if the body cannot be decoded.
 pub fn rewrite(
     body: &[u8],
     content_type: Option<&str>,

@@ -100,9 +100,6 @@ impl fmt::Debug for Tls {
 
 impl Tls {
     /// Loads the certificate and key, and reloads them whenever they change.
-    ///
-    /// # Errors
-    /// Returns [`TlsError`] if a file is unreadable or invalid.
     pub fn start(files: TlsFiles) -> Result<Self, TlsError> {
         let paths = vec![files.certificate.clone(), files.key.clone()];
         let has_one = AtomicBool::new(false);
@@ -125,9 +122,6 @@ impl Tls {
 
     /// Returns TLS in which the server presents this key instead of a certificate, and each client must present
     /// a key too.
-    ///
-    /// # Panics
-    /// Never panics, because the crypto provider supports TLS 1.3.
     #[must_use]
     pub fn from_key(key: &SecretKey) -> Self {
         let acceptor = quorate_tls::build_acceptor_for_any_key(key).expect("the provider supports TLS 1.3");
