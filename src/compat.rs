@@ -265,9 +265,8 @@ pub mod config {
         ReplicaConfig, ReplicaFlags, SpeedError, ValidatedFile as Checked, check_file, policy_text,
         scale_genesis as scaled,
     };
-    pub use quorate_runtime::config_file::{
-        ConfigError, FilePosition as Place, parse_duration_text as parse_span,
-    };
+    pub use quorate_runtime::config_file::{ConfigError, FilePosition as Place};
+    pub use quorate_types::parse_duration as parse_span;
     pub mod draft {
         pub use quorate_config::draft::{
             Draft, DraftError, DraftRecoveryError as NoRecovery, KeyRole as Role,

@@ -3,7 +3,7 @@
 //! columns count characters.
 
 mod duration;
-pub use duration::{DurationText, parse_duration_text};
+pub use duration::DurationText;
 
 use std::fmt;
 use strsim::levenshtein;

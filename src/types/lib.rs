@@ -10,6 +10,7 @@ mod committee;
 mod conduct_counts;
 mod digest;
 mod dsse;
+mod duration_text;
 mod ids;
 mod keys;
 mod merkle;
@@ -33,6 +34,9 @@ pub use digest::{Digest, Hasher, ParseDigestError};
 pub use dsse::{
     Envelope, EnvelopeError, MAX_DOCUMENT_BYTES, MAX_ENVELOPE_BYTES, VerifiedPayload, encode_pae,
 };
+pub use duration_text::{
+    DURATION_FORMAT, DURATION_UNITS, InvalidDuration, format_duration, parse_duration, parse_duration_within,
+};
 pub use ids::{
     CycleNumber, Epoch, HeadNumber, Height, InvalidName, InvalidReplicaName, ReplicaIndex, Shard, SourceId,
     TargetId, View,
@@ -47,5 +51,5 @@ pub use short_name::{InvalidShortName, ShortName};
 pub use signed_statement::{Evidence, MAX_CERTIFICATES_BYTES, SignedStatement};
 pub use statement::{Domain, ParsedStatement, StatementKind, statement_bytes};
 pub use strict_json::{StrictJsonError, from_strict_json};
-pub use time::{DURATION_UNITS, Millis, UnixMillis, WindowIndex, format_duration};
+pub use time::{Millis, UnixMillis, WindowIndex};
 pub use utc::Utc;

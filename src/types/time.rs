@@ -98,6 +98,9 @@ impl Millis {
     /// The zero duration.
     pub const ZERO: Self = Self(0);
 
+    /// The longest duration.
+    pub const MAX: Self = Self(u64::MAX);
+
     /// Creates a duration from milliseconds.
     #[must_use]
     pub const fn new(millis: u64) -> Self {
@@ -127,18 +130,6 @@ impl Millis {
     pub const fn times(self, factor: u64) -> Self {
         Self(self.0.saturating_mul(factor))
     }
-}
-
-/// The duration units and their lengths in milliseconds, largest first.
-pub const DURATION_UNITS: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)];
-
-/// Formats a duration in the largest unit that gives a whole number, such as `90s` or `2m`.
-#[must_use]
-pub fn format_duration(span: Millis) -> String {
-    let millis = span.as_millis();
-    let fits = |(_, size): &(&str, u64)| millis != 0 && millis.is_multiple_of(*size);
-    let (unit, size) = DURATION_UNITS.into_iter().find(fits).unwrap_or(("ms", 1));
-    format!("{}{unit}", millis / size)
 }
 
 impl fmt::Display for Millis {

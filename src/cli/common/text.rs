@@ -6,7 +6,7 @@ use std::fmt;
 
 use quorate_api::status::AwaitedApprovals;
 use quorate_documents::{head::Mode, plan::PlanReason};
-use quorate_types::{Millis, Utc};
+use quorate_types::Utc;
 
 /// Returns the display name of a mode.
 pub(crate) const fn mode_name(mode: Mode) -> &'static str {
@@ -52,17 +52,6 @@ impl fmt::Display for ApprovalProgress<'_> {
             approved_by.iter().map(|given| format!("{} ({})", given.operator, given.owner)).collect();
         if by.is_empty() { Ok(()) } else { write!(f, "; approved by {}", by.join(", ")) }
     }
-}
-
-/// Parses a duration argument in seconds, minutes, hours or days.
-pub(crate) fn parse_long_duration(text: &str) -> Result<Millis, String> {
-    const SECONDS_PER_UNIT: [(char, u64); 4] = [('s', 1), ('m', 60), ('h', 3_600), ('d', 86_400)];
-    let seconds = SECONDS_PER_UNIT.iter().find_map(|(unit, seconds)| {
-        let number: u64 = text.strip_suffix(*unit)?.parse().ok()?;
-        // Limit the duration to 100 years, so that adding it to the current time cannot overflow.
-        number.checked_mul(*seconds).filter(|seconds| (1..=100 * 366 * 86_400).contains(seconds))
-    });
-    seconds.map(Millis::from_secs).ok_or_else(|| "expected a duration such as 30m, 12h or 90d".to_owned())
 }
 
 /// Writes a table with a header row. Each column is as wide as its widest cell.

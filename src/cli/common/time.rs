@@ -1,4 +1,5 @@
-//! Parses times as people type them: `2h ago`, `03:00`, `2026-03-01 03:00` or RFC 3339.
+//! Parses times as people type them (`2h ago`, `03:00`, `2026-03-01 03:00` or RFC 3339), and checks the ranges
+//! of durations in flags.
 
 use jiff::{
     Timestamp, ZonedDateTime,
@@ -10,7 +11,7 @@ use std::fmt;
 use quorate_explain::text::format_date;
 use quorate_knowledge::operator_request::MAX_STOP_DURATION;
 use quorate_runtime::clock::wall_clock;
-use quorate_types::{Millis, UnixMillis};
+use quorate_types::{InvalidDuration, Millis, UnixMillis, parse_duration, parse_duration_within};
 
 const EXPECTED: &str =
     "expected a time such as \"2h ago\", 03:00, \"2026-03-01 03:00\" or 2026-03-01T03:00:00Z";
@@ -59,29 +60,33 @@ fn parse_in_zone(text: &str, now: UnixMillis, zone: Option<TimeZone>) -> Result<
     Ok(TypedTime { at: from_timestamp(time.timestamp())?, local })
 }
 
-/// Parses a duration of at most a year, such as `90m`, `2h` or `3d`.
-pub(crate) fn parse_duration(text: &str) -> Result<Millis, &'static str> {
-    let duration = parse_age(text)
-        .filter(|it| !text.ends_with("ago") && (Millis::new(1)..=MAX_STOP_DURATION).contains(it));
-    duration.ok_or("use a number and one unit, such as 90m, 2h or 3d, for more than 0s and at most 366d")
+/// Parses a duration that may be zero.
+pub(crate) fn parse_any_duration(text: &str) -> Result<Millis, InvalidDuration> {
+    parse_duration(text).ok_or(InvalidDuration::Malformed)
+}
+
+pub(crate) fn parse_positive_duration(text: &str) -> Result<Millis, InvalidDuration> {
+    parse_duration_within(text, Millis::new(1)..=Millis::MAX)
+}
+
+/// Parses how long a stop or a proposal's hold lasts.
+pub(crate) fn parse_hold_duration(text: &str) -> Result<Millis, InvalidDuration> {
+    parse_duration_within(text, Millis::from_secs(1)..=MAX_STOP_DURATION)
+}
+
+/// Parses a duration of at most 100 years, so that adding it to the current time cannot overflow.
+pub(crate) fn parse_long_duration(text: &str) -> Result<Millis, InvalidDuration> {
+    parse_duration_within(text, Millis::from_secs(1)..=Millis::from_secs(100 * 366 * 86_400))
 }
 
 /// Parses an age such as `2h`, `90 min ago` or `now`.
 fn parse_age(text: &str) -> Option<Millis> {
-    if text == "now" {
-        return Some(Millis::ZERO);
+    match text {
+        "now" => Some(Millis::ZERO),
+        // It could also mean the start of Unix time.
+        "0" => None,
+        _ => parse_duration(text.strip_suffix("ago").unwrap_or(text)),
     }
-    let text = text.strip_suffix("ago").unwrap_or(text);
-    let (number, unit) = text.split_at(text.find(|it: char| !it.is_ascii_digit())?);
-    let seconds = match unit.trim() {
-        "s" | "sec" | "second" | "seconds" => 1,
-        "m" | "min" | "mins" | "minute" | "minutes" => 60,
-        "h" | "hour" | "hours" => 3_600,
-        "d" | "day" | "days" => 86_400,
-        "w" | "week" | "weeks" => 604_800,
-        _ => return None,
-    };
-    number.parse::<u64>().ok()?.checked_mul(seconds * 1000).map(Millis::new)
 }
 
 /// Parses a date and time, or a time of day, which means its most recent occurrence.
@@ -107,6 +112,7 @@ mod tests {
         for (text, expected) in [
             ("2h ago", "2023-11-14 20:13:20 UTC"),
             ("90 minutes ago", "2023-11-14 20:43:20 UTC"),
+            ("1h30m ago", "2023-11-14 20:43:20 UTC"),
             ("1d", "2023-11-13 22:13:20 UTC"),
             ("3:00", "2023-11-14 02:00:00 UTC (2023-11-14 03:00:00 CET)"),
             ("23:30", "2023-11-13 22:30:00 UTC (2023-11-13 23:30:00 CET)"),
@@ -117,7 +123,9 @@ mod tests {
         ] {
             assert_eq!(parse(text).as_deref(), Ok(expected), "{text}");
         }
-        for text in ["", "soon", "25:00", "12", "2 fortnights ago", "1900-01-01", "99999999999999999999d"] {
+        for text in
+            ["", "soon", "25:00", "0", "12", "2 fortnights ago", "1900-01-01", "99999999999999999999d"]
+        {
             assert!(parse(text).is_err(), "{text}");
         }
     }

@@ -12,12 +12,13 @@ use crate::{
         motion::MotionSignedEvent,
         operator::{OperatorArguments, OperatorSession},
         text::write_table,
+        time::parse_any_duration,
     },
     output::CliOutput,
 };
 use quorate_api::status::{DrillMeasurements, DrillReport};
 use quorate_knowledge::conduct::{ConductOverview, Drill, DrillEnd, DrillFault, Motion};
-use quorate_runtime::{config_file::parse_duration_text, lifecycle::wait_for_shutdown_request};
+use quorate_runtime::lifecycle::wait_for_shutdown_request;
 use quorate_types::{Digest, Millis, ReplicaIndex, format_duration};
 
 const HELP_EXAMPLES: &str = "\
@@ -71,7 +72,7 @@ struct DrillScopeArgs {
     #[arg(value_name = "REPLICA", required = true)]
     names: Vec<ReplicaIndex>,
     /// How long the drill lasts; at most 10m
-    #[arg(long = "for", value_name = "DURATION", default_value = "1m", value_parser = parse_duration)]
+    #[arg(long = "for", value_name = "DURATION", default_value = "1m", value_parser = parse_any_duration)]
     lasts: Millis,
     #[command(flatten)]
     operator: OperatorArguments,
@@ -80,14 +81,10 @@ struct DrillScopeArgs {
 #[derive(Debug, clap::Args)]
 struct DrillDelayArgs {
     /// The delay to add; at most 2s
-    #[arg(long, value_name = "DURATION", default_value = "200ms", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "200ms", value_parser = parse_any_duration)]
     by: Millis,
     #[command(flatten)]
     drilled: DrillScopeArgs,
-}
-
-fn parse_duration(text: &str) -> Result<Millis, &'static str> {
-    parse_duration_text(text).ok_or("expected a duration such as 200ms, 30s or 2m")
 }
 
 /// Starts the drill, waits for it to end and prints the report.

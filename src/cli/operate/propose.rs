@@ -14,7 +14,7 @@ use crate::{
         proposals::ProposalEvent,
         replicas::with_query,
         text::parse_reason,
-        time::parse_duration,
+        time::parse_hold_duration,
     },
     output::CliOutput,
 };
@@ -53,7 +53,7 @@ pub(crate) struct ProposeArgs {
     #[arg(long, value_name = "TEXT", value_parser = parse_reason, required_unless_present = "dry_run")]
     reason: Option<String>,
     /// Hold the new state against policies for this long, such as 2h, and then restore the earlier state
-    #[arg(long = "for", value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(long = "for", value_name = "DURATION", value_parser = parse_hold_duration)]
     hold: Option<Millis>,
     /// Refuse unless the target is now at this number or choice [default: whatever it is now]
     #[arg(long, value_name = "STATE", conflicts_with_all = ["pause", "resume"])]

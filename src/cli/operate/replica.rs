@@ -19,7 +19,7 @@ use crate::{
         },
         roots::{RootFiles, verify_in_any_epoch},
         runtime::run_async,
-        text::parse_long_duration,
+        time::parse_long_duration,
     },
     output::CliOutput,
 };

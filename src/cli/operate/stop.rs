@@ -7,7 +7,7 @@ use crate::{
     common::{
         operator::{OperatorArguments, OperatorSession, TargetArguments, is_unknown_request},
         text::parse_reason,
-        time::parse_duration,
+        time::parse_hold_duration,
     },
     output::CliOutput,
 };
@@ -45,7 +45,7 @@ pub struct StopArgs {
     #[arg(long, value_name = "TEXT", value_parser = parse_reason)]
     reason: Option<String>,
     /// End the stop after this long, such as 2h [default: when it is lifted]
-    #[arg(long = "for", value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(long = "for", value_name = "DURATION", value_parser = parse_hold_duration)]
     lasts: Option<quorate_types::Millis>,
     #[command(flatten)]
     operator: OperatorArguments,

@@ -6,7 +6,7 @@
 use serde::Serialize;
 use std::{fmt, io::Write as _, os::unix::fs::OpenOptionsExt as _, path::PathBuf};
 
-use crate::{ExitCode, Failure, common::text::parse_long_duration, output::CliOutput};
+use crate::{ExitCode, Failure, common::time::parse_long_duration, output::CliOutput};
 use quorate_api::tokens::{
     ListedToken, Token, TokenFileError, TokenName, TokenScope, add_token, read_tokens, revoke_token,
 };
@@ -231,10 +231,12 @@ mod tests {
 
     #[test]
     fn durations_need_a_unit_and_have_an_upper_limit() {
-        for (text, seconds) in [("45s", 45), ("30m", 1_800), ("12h", 43_200), ("90d", 7_776_000)] {
+        for (text, seconds) in
+            [("45s", 45), ("30m", 1_800), ("12h", 43_200), ("90d", 7_776_000), ("1w1h", 608_400)]
+        {
             assert_eq!(parse_long_duration(text), Ok(Millis::from_secs(seconds)), "{text}");
         }
-        for text in ["", "d", "0d", "-1d", "1.5h", "10", "1w", "99999d", "18446744073709551615d"] {
+        for text in ["", "d", "0d", "-1d", "1.5h", "10", "99999d", "18446744073709551615d"] {
             assert!(parse_long_duration(text).is_err(), "{text}");
         }
     }

@@ -28,7 +28,10 @@ use self::{
 };
 use crate::{
     ExitCode, Failure,
-    common::{cluster::parse_target, report::parse_report_path, runtime::run_async, table_file},
+    common::{
+        cluster::parse_target, report::parse_report_path, runtime::run_async, table_file,
+        time::parse_positive_duration,
+    },
     output::CliOutput,
 };
 use quorate_backtest::{
@@ -48,7 +51,7 @@ use quorate_documents::{
     rules::Rules,
 };
 use quorate_plan::{PolicyDecision, PolicyReport};
-use quorate_runtime::{config_file::parse_duration_text, lifecycle::wait_for_shutdown_request};
+use quorate_runtime::lifecycle::wait_for_shutdown_request;
 use quorate_types::{Digest, Millis, TargetId};
 
 const EXAMPLES: &str = "\
@@ -89,13 +92,13 @@ pub struct BacktestArgs {
     #[arg(long = "replicas", value_name = "COUNT", conflicts_with_all = RECORDED, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=13))]
     replica_count: u16,
     /// Virtual time per simulation step; must divide the window length evenly
-    #[arg(long, value_name = "DURATION", conflicts_with_all = RECORDED, default_value = "1s", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", conflicts_with_all = RECORDED, default_value = "1s", value_parser = parse_positive_duration)]
     step: Millis,
     /// Maximum duration of the run, in virtual time [default: 24h, counted from the last of --arrivals]
-    #[arg(long = "max-time", alias = "at-most", value_name = "DURATION", conflicts_with_all = RECORDED, value_parser = parse_duration)]
+    #[arg(long = "max-time", alias = "at-most", value_name = "DURATION", conflicts_with_all = RECORDED, value_parser = parse_positive_duration)]
     at_most: Option<Millis>,
     /// Timeout for each response from the simulated system
-    #[arg(long = "timeout", alias = "time-out", value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
+    #[arg(long = "timeout", alias = "time-out", value_name = "DURATION", default_value = "10s", value_parser = parse_positive_duration)]
     time_out: Millis,
     /// Also write charts of the readings, states and plans to a self-contained page
     #[arg(long, value_name = "FILE.html", value_parser = parse_report_path)]
@@ -123,16 +126,16 @@ struct QueueFlags {
     #[arg(long, value_name = "[COLUMN=]MS", value_parser = parse_job_time)]
     job_time: Vec<JobTime>,
     /// Time that a worker takes to start
-    #[arg(long = "startup-time", alias = "start-up", value_name = "DURATION", default_value = "60s", value_parser = parse_duration)]
+    #[arg(long = "startup-time", alias = "start-up", value_name = "DURATION", default_value = "60s", value_parser = parse_positive_duration)]
     start_up: Millis,
     /// Maximum time that a job may wait; a longer wait is a violation
-    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = parse_positive_duration)]
     wait_bound: Millis,
     /// The target that represents the worker pool; optional if the policy file has only one pool
     #[arg(long, value_name = "NAME", value_parser = parse_target)]
     target: Option<TargetId>,
     /// Interval between the queue's metric exports [default: every step]
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_positive_duration)]
     export_every: Option<Millis>,
     /// Compare, on the same arrivals: the policy with metrics every 10, 30 and 60 s, static pools, target
     /// tracking, a queue-length rule, and a schedule with perfect foresight
@@ -148,11 +151,6 @@ struct QueueFlags {
 struct JobTime {
     column: Option<String>,
     micros: u64,
-}
-
-fn parse_duration(text: &str) -> Result<Millis, String> {
-    let form = || "expected a duration with a unit, such as 500ms, 10s, 15m or 1h".to_owned();
-    parse_duration_text(text).filter(|span| *span > Millis::ZERO).ok_or_else(form)
 }
 
 /// Parses a job time such as `0.5` or `ContextTokens=0.5`, in milliseconds with at most three decimal places.

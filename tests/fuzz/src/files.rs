@@ -7,9 +7,8 @@ use crate::world::CLUSTER;
 use quorate_agent::{actuator::HttpFile, config::AgentFile};
 use quorate_config::{GenesisDefaults, PolicyFile, ReplicaConfig, policy_text};
 use quorate_documents::{genesis::Genesis, rules::Rules};
-use quorate_runtime::config_file::parse_duration_text;
 use quorate_tables::CsvTable;
-use quorate_types::format_duration;
+use quorate_types::{format_duration, parse_duration};
 
 /// Parses the input as a policy file and checks that it round-trips.
 pub fn fuzz_policy_file(bytes: &[u8]) {
@@ -44,8 +43,8 @@ pub fn fuzz_configuration(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     let as_agent = AgentFile::parse("fuzz.toml", text, std::path::Path::new("")).err();
     let as_requests = HttpFile::parse("fuzz.toml", text, std::path::Path::new("")).err();
-    if let Some(duration) = parse_duration_text(text) {
-        assert_eq!(parse_duration_text(&format_duration(duration)), Some(duration), "a duration round-trips");
+    if let Some(duration) = parse_duration(text) {
+        assert_eq!(parse_duration(&format_duration(duration)), Some(duration), "a duration round-trips");
     }
     for error in
         [ReplicaConfig::check_text("fuzz.toml", text).err(), as_agent, as_requests].into_iter().flatten()

@@ -29,7 +29,7 @@ use crate::{
     common::{
         operator::{OperatorSession, RequestCommittedEvent, is_unknown_request},
         text::parse_reason,
-        time::parse_duration,
+        time::parse_hold_duration,
     },
 };
 use quorate_html::Tone;
@@ -152,7 +152,11 @@ fn with_stop_details(request: OperatorAction, entered: &Confirmation) -> Result<
     let OperatorAction::Stop { targets, .. } = request else { return Ok(request) };
     let mode = if entered.revoke { StopMode::Revoked } else { StopMode::Hold };
     let reason = Some(entered.reason.trim()).filter(|it| !it.is_empty()).map(parse_reason).transpose()?;
-    let lasts = Some(entered.lasts.trim()).filter(|it| !it.is_empty()).map(parse_duration).transpose()?;
+    let lasts = Some(entered.lasts.trim())
+        .filter(|it| !it.is_empty())
+        .map(parse_hold_duration)
+        .transpose()
+        .map_err(|error| error.to_string())?;
     Ok(if reason.is_none() && lasts.is_none() {
         OperatorAction::Stop { targets, mode }
     } else {
