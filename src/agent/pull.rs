@@ -310,7 +310,7 @@ impl AgentReplicaClient {
             [(); 2].map(|()| Semaphore::new(MAX_CONCURRENT_DOCUMENTS as usize));
         let endpoints = watch::Sender::new(Arc::new(Endpoints::new(addresses, false)));
         Self {
-            client,
+            client: client.direct(),
             endpoints,
             is_from_root: false,
             has_separate_breakers: false,

@@ -149,7 +149,7 @@ impl Relay {
                 replica_index,
                 address: replica.url_for_path(HEARTBEATS_PATH),
                 writer: writer.clone(),
-                client: client.clone(),
+                client: client.clone().direct(),
                 delivery: carried.clone(),
                 shutdown: ended.clone(),
             }));
@@ -158,7 +158,7 @@ impl Relay {
                 replica_index,
                 replica,
                 writer: writer.clone(),
-                client: client.clone(),
+                client: client.clone().direct(),
                 breaker,
                 state,
                 notices: carried.notices.clone(),

@@ -80,7 +80,9 @@ impl PoolMetrics {
     #[must_use]
     pub fn start(address: String, period: Duration) -> Self {
         let pools = Self(Arc::default());
-        let (shared, client, started) = (Arc::downgrade(&pools.0), HttpClient::new(), wall_clock());
+        let shared = Arc::downgrade(&pools.0);
+        let client = HttpClient::new().direct();
+        let started = wall_clock();
         tokio::spawn(async move {
             let mut exports = new_interval(period);
             loop {

@@ -21,11 +21,7 @@ use crate::{
     fleet::TargetProvider,
     state_file::target_file_path,
 };
-use quorate_runtime::{
-    causes::error_chain,
-    config_file::ConfigError,
-    http::client::{ClientSettings, HttpClient},
-};
+use quorate_runtime::{causes::error_chain, config_file::ConfigError, http::client::HttpClient};
 use quorate_types::TargetId;
 
 /// The targets that an agent's config file matches, and the means to create their actuators.
@@ -96,8 +92,7 @@ impl ConfiguredTargets {
 }
 
 fn open_engine(table: &EngineConfig) -> Result<Vec<EngineTargetTable>, String> {
-    let settings = ClientSettings { ca: table.ca_file.clone(), token_file: None, is_for_engines: true };
-    let client = HttpClient::from_settings(&settings).map_err(|error| error_chain(&error))?;
+    let client = HttpClient::with_ca(table.ca_file.as_deref()).map_err(|error| error_chain(&error))?;
     let engine = table
         .reads_per_second
         .into_iter()

@@ -227,7 +227,7 @@ impl OperatorClient {
         let breakers =
             replicas.iter().map(|url| SharedCircuitBreaker::new(url.clone(), RETRY_LIMITS)).collect();
         Self {
-            client,
+            client: client.direct(),
             replicas: replicas.into_iter().collect(),
             breakers,
             deadline: Instant::now() + patience,

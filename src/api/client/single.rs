@@ -81,7 +81,7 @@ impl ReplicaClient {
     /// Creates a client for the replica at `url`.
     #[must_use]
     pub fn new(client: HttpClient, url: &str) -> Self {
-        Self { client, url: url.trim_end_matches('/').to_owned() }
+        Self { client: client.direct(), url: url.trim_end_matches('/').to_owned() }
     }
 
     /// Returns the replica's URL without a trailing slash.

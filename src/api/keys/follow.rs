@@ -50,6 +50,7 @@ impl RootFollower {
     /// Starts from `pinned` and its successors in `file`. Anything else in that file is ignored.
     #[must_use]
     pub fn open(client: HttpClient, pinned: VerifiedRoot, file: Option<PathBuf>) -> Self {
+        let client = client.direct();
         let mut follower =
             Self { urls: pin_replicas(&client, &pinned), client, roots: Roots::new(pinned), file };
         let saved = follower.file.as_ref().and_then(|file| fs::read(file).ok()).unwrap_or_default();

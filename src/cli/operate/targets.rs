@@ -23,7 +23,7 @@ use quorate_documents::{genesis::format_truncated_names, policy::matches_glob};
 use quorate_runtime::{
     config_file::ConfigText,
     durable::replace_file,
-    http::client::{ClientSettings, HttpClient, is_confidential},
+    http::client::{HttpClient, is_confidential},
     text_file,
 };
 use quorate_types::{Digest, TargetId};
@@ -251,8 +251,7 @@ impl DiscoverArgs {
 impl EngineConnectionArgs {
     async fn open(&self, engine: EngineKind) -> Result<EngineClient, Failure> {
         let Some(url) = &self.url else { return self.open_kubeconfig().await };
-        let settings = ClientSettings { ca: self.engine_ca.clone(), token_file: None, is_for_engines: true };
-        let client = HttpClient::from_settings(&settings).map_err(Failure::config_error)?;
+        let client = HttpClient::with_ca(self.engine_ca.as_deref()).map_err(Failure::config_error)?;
         client.check_address(url).map_err(Failure::usage_error)?;
         let mut api = EngineClient::new(engine, client, url);
         let Some(file) = self.engine_token_file.as_ref().or(self.password_file.as_ref()) else {

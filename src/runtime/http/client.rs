@@ -1,11 +1,12 @@
 //! A small HTTP and HTTPS client with a timeout and a response size limit on every request. It does not
-//! follow redirects or store cookies. Replicas are contacted directly. Only requests to engines use the proxy
-//! configured in the environment.
+//! follow redirects or store cookies. HTTPS requests use the proxy that the environment configures, unless
+//! the client is [direct](HttpClient::direct).
 //!
 //! Invariants: a response never exceeds its timeout or memory limit, regardless of how the server behaves. A
 //! token never leaves this machine unencrypted.
 
 mod identity;
+mod proxy;
 mod settings;
 mod trust;
 
@@ -23,19 +24,12 @@ use axum::{
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::{
-    client::{
-        legacy::{
-            Builder, Client,
-            connect::{HttpConnector, proxy::Tunnel},
-        },
-        proxy::matcher::{Intercept, Matcher},
-    },
+    client::legacy::{Builder, Client, connect::HttpConnector},
     rt::{TokioExecutor, TokioTimer},
 };
 
-use self::identity::KeyIdentity;
 pub use self::settings::{ClientSettings, ClientSettingsError};
-use self::{settings::Credentials, trust::TrustStore};
+use self::{identity::KeyIdentity, proxy::ProxyConnector, settings::Credentials, trust::TrustStore};
 use crate::{causes::error_chain, clock::wall_clock, dependencies::InFlightAttempt};
 use quorate_types::{PublicKey, SecretKey, UnixMillis};
 
@@ -142,7 +136,10 @@ impl HttpError {
 #[derive(Clone, Debug, Default)]
 pub struct HttpClient {
     shared: Arc<HttpClientInner>,
+    is_direct: bool,
 }
+
+type HttpsClient = Client<HttpsConnector<ProxyConnector>, Body>;
 
 #[derive(Debug, Default)]
 struct HttpClientInner {
@@ -151,11 +148,8 @@ struct HttpClientInner {
     credentials: Credentials,
     identity: Option<KeyIdentity>,
     client_certificate: Option<Arc<rustls::sign::CertifiedKey>>,
-
-    /// The rules that select a proxy for each address, or `None` if this client does not use proxies.
-    proxies: Option<Matcher>,
-    client: OnceLock<Client<HttpsConnector<HttpConnector>, Body>>,
-    tunnelled: OnceLock<Client<HttpsConnector<Tunnel<HttpConnector>>, Body>>,
+    direct: OnceLock<HttpsClient>,
+    proxied: OnceLock<HttpsClient>,
     plain: OnceLock<Client<HttpConnector, Body>>,
 }
 
@@ -166,16 +160,28 @@ impl HttpClient {
         Self::default()
     }
 
+    /// Creates a client that trusts the CA certificates in the PEM file `ca`, or the system's if that is `None`.
+    pub fn with_ca(ca: Option<&Path>) -> Result<Self, ClientSettingsError> {
+        let authorities = ca.map(TrustStore::from_file).transpose()?;
+        let shared = HttpClientInner { authorities, ..HttpClientInner::default() };
+        Ok(Self { shared: Arc::new(shared), is_direct: false })
+    }
+
+    /// Makes the client bypass any proxy, for requests to replicas, relays and agents.
+    #[must_use]
+    pub fn direct(self) -> Self {
+        Self { is_direct: true, ..self }
+    }
+
     /// Creates a client with these settings, reading the CA and token files that they name.
     pub fn from_settings(settings: &ClientSettings) -> Result<Self, ClientSettingsError> {
         let ClientSettings { ca, token_file, is_for_engines } = settings;
         let shared = HttpClientInner {
             authorities: ca.as_deref().map(TrustStore::from_file).transpose()?,
             credentials: token_file.as_deref().map(Credentials::read).transpose()?.unwrap_or_default(),
-            proxies: is_for_engines.then(Matcher::from_env),
             ..HttpClientInner::default()
         };
-        Ok(Self { shared: Arc::new(shared) })
+        Ok(Self { shared: Arc::new(shared), is_direct: !is_for_engines })
     }
 
     /// Creates a client for an engine from PEM text: the CA certificates to trust instead of the system's, and a
@@ -187,10 +193,9 @@ impl HttpClient {
             authorities: authorities
                 .map_err(|_| "the CA certificate is not a valid certificate in PEM form")?,
             client_certificate: identity.transpose()?,
-            proxies: Some(Matcher::from_env()),
             ..HttpClientInner::default()
         };
-        Ok(Self { shared: Arc::new(shared) })
+        Ok(Self { shared: Arc::new(shared), is_direct: false })
     }
 
     /// Creates a client with these settings that also authenticates with `key`, to the servers given to
@@ -288,7 +293,8 @@ impl HttpClient {
         let (Some("http" | "https"), Some(host)) = (uri.scheme_str(), uri.host()) else {
             return Err(not_an_address());
         };
-        let token = match self.shared.identity.as_ref().filter(|it| it.client_for(&uri).is_some()) {
+        let token = match self.shared.identity.as_ref().filter(|identity| identity.client_for(&uri).is_some())
+        {
             Some(identity) => identity.authorization.as_ref(),
             None => self.shared.credentials.authorization_header(&uri),
         };
@@ -305,15 +311,15 @@ impl HttpClient {
         most: usize,
     ) -> Result<HttpResponse, HttpError> {
         let address = || address.to_owned();
-        let pinned = self.shared.identity.as_ref().and_then(|it| it.client_for(request.uri()));
+        let pinned = self.shared.identity.as_ref().and_then(|identity| identity.client_for(request.uri()));
         let response = if let Some(client) = pinned {
             client.request(request).await
         } else if request.uri().scheme_str() != Some("https") {
             self.shared.http_client().request(request).await
-        } else if let Some(proxy) = self.shared.proxy_for(request.uri()) {
-            self.shared.proxy_client(&proxy).request(request).await
+        } else if self.is_direct {
+            self.shared.direct_client().request(request).await
         } else {
-            self.shared.https_client().request(request).await
+            self.shared.proxied_client().request(request).await
         };
         let response = response.map_err(|source| match tls_error(&source) {
             Some(rustls::Error::InvalidMessage(_)) => HttpError::Unreachable {
@@ -352,37 +358,17 @@ impl HttpClientInner {
         self.plain.get_or_init(|| client_builder().build(HttpConnector::new()))
     }
 
-    fn https_client(&self) -> &Client<HttpsConnector<HttpConnector>, Body> {
-        self.client.get_or_init(|| {
-            let mut connector = HttpConnector::new();
-            connector.enforce_http(false);
-            client_builder().build(self.wrap_in_tls(connector))
-        })
+    fn direct_client(&self) -> &HttpsClient {
+        self.direct.get_or_init(|| client_builder().build(self.wrap_in_tls(ProxyConnector::default())))
     }
 
-    /// Returns the proxy to use for this address. Loopback addresses never use one, regardless of the
-    /// environment.
-    fn proxy_for(&self, address: &Uri) -> Option<Intercept> {
-        let proxies = self.proxies.as_ref().filter(|_| !address.host().is_some_and(is_loopback_host));
-        proxies?.intercept(address)
-    }
-
-    /// Returns the client that tunnels through the proxy. One client is enough, because the environment
-    /// defines only one HTTPS proxy.
-    fn proxy_client(&self, proxy: &Intercept) -> &Client<HttpsConnector<Tunnel<HttpConnector>>, Body> {
-        self.tunnelled.get_or_init(|| {
-            let tunnel = Tunnel::new(proxy.uri().clone(), HttpConnector::new());
-            let tunnel = match proxy.basic_auth() {
-                Some(authorization) => tunnel.with_auth(authorization.clone()),
-                None => tunnel,
-            };
-            client_builder().build(self.wrap_in_tls(tunnel))
-        })
+    fn proxied_client(&self) -> &HttpsClient {
+        self.proxied.get_or_init(|| client_builder().build(self.wrap_in_tls(ProxyConnector::from_env())))
     }
 
     /// Wraps a connector in TLS. This is called lazily, because loading the system's CA certificates reads
     /// several hundred kilobytes.
-    fn wrap_in_tls<C>(&self, connector: C) -> HttpsConnector<C> {
+    fn wrap_in_tls(&self, connector: ProxyConnector) -> HttpsConnector<ProxyConnector> {
         let authorities = self.authorities.clone().unwrap_or_else(TrustStore::from_system);
         HttpsConnectorBuilder::new()
             .with_tls_config(authorities.into_client_config(self.client_certificate.clone()))
@@ -396,14 +382,8 @@ impl HttpClientInner {
 /// `ca`, or the system's if that is `None`.
 pub(crate) fn https_connector(
     ca: Option<&Path>,
-) -> Result<HttpsConnector<HttpConnector>, ClientSettingsError> {
-    let inner = HttpClientInner {
-        authorities: ca.map(TrustStore::from_file).transpose()?,
-        ..HttpClientInner::default()
-    };
-    let mut connector = HttpConnector::new();
-    connector.enforce_http(false);
-    Ok(inner.wrap_in_tls(connector))
+) -> Result<HttpsConnector<ProxyConnector>, ClientSettingsError> {
+    Ok(HttpClient::with_ca(ca)?.shared.wrap_in_tls(ProxyConnector::from_env()))
 }
 
 /// Records a request's outcome in its circuit breaker. A 5xx or 429 response counts as a failure. Returns
@@ -475,7 +455,8 @@ fn parse_retry_after(value: &str, now: UnixMillis) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::{
-        HttpClient, HttpClientInner, HttpError, Matcher, POOL_IDLE_TIMEOUT, ResponseLimits, parse_retry_after,
+        HttpClient, HttpError, POOL_IDLE_TIMEOUT, ProxyConnector, ResponseLimits, client_builder,
+        parse_retry_after,
     };
     use crate::causes::error_chain;
     use axum::{
@@ -484,7 +465,7 @@ mod tests {
         routing::get,
     };
     use quorate_types::UnixMillis;
-    use std::{sync::Arc, time::Duration};
+    use std::time::Duration;
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _},
         net::TcpListener,
@@ -577,12 +558,12 @@ mod tests {
 
     /// The test proxy rejects the tunnel, so the only request that it receives is the CONNECT request.
     #[tokio::test]
-    async fn requests_to_an_engine_use_the_configured_proxy() {
+    async fn a_default_client_uses_the_proxy_and_names_it_without_its_password() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let proxy = format!("http://user:word@{}", listener.local_addr().expect("it is bound"));
-        let proxies = Matcher::builder().https(proxy).no("inside.example").build();
-        let shared = Arc::new(HttpClientInner { proxies: Some(proxies), ..HttpClientInner::default() });
-        let client = HttpClient { shared: Arc::clone(&shared) };
+        let client = HttpClient::new();
+        let connector = client.shared.wrap_in_tls(ProxyConnector::new(proxy, String::new()));
+        client.shared.proxied.get_or_init(|| client_builder().build(connector));
         let answer = async {
             let (mut stream, _) = listener.accept().await.expect("the client connects");
             let mut asked = vec![0; 4096];
@@ -591,12 +572,10 @@ mod tests {
             String::from_utf8_lossy(&asked[..length]).to_lowercase()
         };
         let (refused, asked) = tokio::join!(client.get("https://engine.example/api", TEST_LIMITS), answer);
-        assert!(matches!(refused, Err(HttpError::Unreachable { .. })), "{refused:?}");
+        let error = error_chain(&refused.expect_err("the proxy refuses the tunnel"));
+        assert!(error.contains("cannot connect through the proxy http://127.0.0.1:"), "{error}");
         assert!(asked.starts_with("connect engine.example:443 "), "{asked}");
         assert!(asked.contains("proxy-authorization: basic "), "{asked}");
-        for direct in ["https://inside.example/", "https://127.0.0.1/", "https://localhost/"] {
-            assert!(shared.proxy_for(&direct.parse().expect("an address")).is_none(), "{direct}");
-        }
     }
 
     #[tokio::test]

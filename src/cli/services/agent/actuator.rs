@@ -16,10 +16,7 @@ use quorate_agent::actuator::{
     AnyActuator, ExecActuator, HttpActuator, HttpFile, KedaActuator, KubernetesCluster, KubernetesResource,
     KubernetesSettings, PASSWORD_VARIABLE, PoolMetrics, SecretSource, WorkerPool, WorkerPoolSettings,
 };
-use quorate_runtime::{
-    causes::error_chain,
-    http::client::{ClientSettings, HttpClient},
-};
+use quorate_runtime::{causes::error_chain, http::client::HttpClient};
 use quorate_types::TargetId;
 
 const LOG_TARGET: &str = "quorate::cli::agent::actuator";
@@ -203,8 +200,7 @@ impl ActuatorArguments {
 
     fn build(self, target: &TargetId, state_dir: &Path) -> Result<AnyActuator, Failure> {
         let ca = self.engine.engine_ca.clone();
-        let settings = ClientSettings { ca, token_file: None, is_for_engines: true };
-        let client = || HttpClient::from_settings(&settings).map_err(Failure::config_error);
+        let client = || HttpClient::with_ca(ca.as_deref()).map_err(Failure::config_error);
         match self.kind.expect("the parser requires it without --config") {
             ActuatorKind::Exec => {
                 let ExecArguments { command, command_args, command_timeout } = self.exec;

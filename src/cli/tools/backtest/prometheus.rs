@@ -25,7 +25,7 @@ use quorate_knowledge::windows::selection::SeriesSelection;
 use quorate_runtime::{
     causes::error_chain,
     config_file::{closest_name, suggestion_suffix},
-    http::client::{ClientSettings, HttpClient, HttpError, ResponseLimits, is_confidential},
+    http::client::{HttpClient, HttpError, ResponseLimits, is_confidential},
     secret_file::open_secret,
 };
 use quorate_types::{Millis, UnixMillis, WindowIndex};
@@ -197,9 +197,7 @@ impl Server {
             return Err(Failure::usage_error(error)
                 .with_hint("put `Authorization: Basic ...` into --prometheus-headers"));
         }
-        let settings =
-            ClientSettings { ca: flags.prometheus_ca.clone(), token_file: None, is_for_engines: true };
-        let client = HttpClient::from_settings(&settings).map_err(Failure::config_error)?;
+        let client = HttpClient::with_ca(flags.prometheus_ca.as_deref()).map_err(Failure::config_error)?;
         client.check_address(url).map_err(Failure::usage_error)?;
         let headers = flags.prometheus_headers.as_deref().map(read_headers).transpose()?.unwrap_or_default();
         if headers.contains_key("authorization") && !is_confidential(url) {

@@ -1,0 +1,156 @@
+//! Opens the connections for HTTPS requests, through the proxy in `HTTPS_PROXY` unless `NO_PROXY` excludes the
+//! server.
+//!
+//! TLS is added by the caller, so the proxy sees only the server's name and port. Invariant: a loopback
+//! address never uses a proxy.
+
+use std::{
+    error::Error,
+    fmt,
+    pin::Pin,
+    task::{Context, Poll},
+};
+
+use axum::http::Uri;
+use hyper_util::{
+    client::{
+        legacy::connect::{HttpConnector, proxy::Tunnel},
+        proxy::matcher::{Intercept, Matcher},
+    },
+    rt::TokioIo,
+};
+use tokio::net::TcpStream;
+use tower::{Service, ServiceExt as _};
+
+use super::is_loopback_host;
+
+type Connection = TokioIo<TcpStream>;
+type BoxedError = Box<dyn Error + Send + Sync>;
+
+/// A connector that tunnels through a proxy. The default has no proxy, and connects directly.
+#[derive(Clone, Default)]
+pub(crate) struct ProxyConnector {
+    /// The proxy's URL, which may contain a password.
+    proxy_url: String,
+    no_proxy: String,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum ProxyError {
+    #[error(
+        "the proxy {0} is not supported; set HTTPS_PROXY to an http:// address, or add the server to NO_PROXY"
+    )]
+    Unsupported(Uri),
+    #[error("cannot connect through the proxy {0}; check HTTPS_PROXY, or add the server to NO_PROXY")]
+    Tunnel(Uri, #[source] BoxedError),
+}
+
+impl ProxyConnector {
+    pub(super) fn new(proxy_url: String, no_proxy: String) -> Self {
+        Self { proxy_url, no_proxy }
+    }
+
+    pub(super) fn from_env() -> Self {
+        let first_set = |names: &[&str]| {
+            let mut values = names.iter().filter_map(|name| std::env::var(name).ok());
+            values.find(|value| !value.is_empty()).unwrap_or_default()
+        };
+        Self::new(
+            first_set(&["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"]),
+            first_set(&["NO_PROXY", "no_proxy"]),
+        )
+    }
+
+    fn proxy_for(&self, server: &Uri) -> Option<Intercept> {
+        // `Matcher` ignores ports, and does not apply `*` to IP addresses.
+        let port = server.port_u16().unwrap_or(443);
+        let excluded: Vec<&str> =
+            self.no_proxy.split([',', ' ']).filter_map(|entry| excluded_host(entry, port)).collect();
+        if excluded.contains(&"*") || server.host().is_some_and(is_loopback_host) {
+            return None;
+        }
+        Matcher::builder().https(&self.proxy_url).no(excluded.join(",")).build().intercept(server)
+    }
+}
+
+/// Returns the host, domain or network of a `NO_PROXY` entry, unless the entry is for another port.
+fn excluded_host(entry: &str, port: u16) -> Option<&str> {
+    // An IPv6 address has a port only if it is in brackets.
+    let with_port = entry.rsplit_once(':').filter(|(host, _)| host.ends_with(']') || !host.contains(':'));
+    let host = match with_port {
+        Some((host, entry_port)) if entry_port.parse() == Ok(port) => host,
+        Some(_) => return None,
+        None => entry,
+    };
+    Some(host.trim_start_matches("*.").trim_matches(['[', ']']))
+}
+
+async fn connect(server: Uri, proxy: Option<Intercept>) -> Result<Connection, BoxedError> {
+    let mut tcp = HttpConnector::new();
+    tcp.enforce_http(false);
+    let Some(proxy) = proxy else { return Ok(tcp.oneshot(server).await?) };
+    if proxy.uri().scheme_str() != Some("http") {
+        return Err(ProxyError::Unsupported(proxy.uri().clone()).into());
+    }
+    let mut tunnel = Tunnel::new(proxy.uri().clone(), tcp);
+    if let Some(authorization) = proxy.basic_auth() {
+        tunnel = tunnel.with_auth(authorization.clone());
+    }
+    tunnel.oneshot(server).await.map_err(|error| ProxyError::Tunnel(proxy.uri().clone(), error.into()).into())
+}
+
+impl Service<Uri> for ProxyConnector {
+    type Response = Connection;
+    type Error = BoxedError;
+    type Future = Pin<Box<dyn Future<Output = Result<Connection, BoxedError>> + Send>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxedError>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, server: Uri) -> Self::Future {
+        let proxy = self.proxy_for(&server);
+        Box::pin(connect(server, proxy))
+    }
+}
+
+impl fmt::Debug for ProxyConnector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ProxyConnector(..)")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ProxyConnector;
+
+    #[test]
+    fn no_proxy_excludes_hosts_domains_networks_and_single_ports() {
+        for (no_proxy, server, is_proxied) in [
+            ("", "chat.example", true),
+            ("", "localhost", false),
+            ("", "127.0.0.1:8443", false),
+            ("chat.example", "chat.example:8443", false),
+            ("a.example, example", "chat.example", false),
+            (".example", "chat.example", false),
+            ("*.example", "chat.example", false),
+            ("hat.example", "chat.example", true),
+            ("chat.example:8443", "chat.example:8443", false),
+            ("chat.example:8443", "chat.example", true),
+            ("chat.example:443", "chat.example", false),
+            (".example:8443", "chat.example:8443", false),
+            ("192.0.2.0/24", "192.0.2.1", false),
+            ("192.0.2.1:8443", "192.0.2.1:8443", false),
+            ("192.0.2.1:8443", "192.0.2.1:8444", true),
+            ("2001:db8::1", "[2001:db8::1]:8443", false),
+            ("[2001:db8::1]", "[2001:db8::1]", false),
+            ("[2001:db8::1]:8443", "[2001:db8::1]:8443", false),
+            ("[2001:db8::1]:8443", "[2001:db8::1]", true),
+            ("*", "192.0.2.1", false),
+        ] {
+            let connector = ProxyConnector::new("proxy.example:3128".to_owned(), no_proxy.to_owned());
+            let proxy = connector.proxy_for(&format!("https://{server}/").parse().expect("an address"));
+            assert_eq!(proxy.is_some(), is_proxied, "NO_PROXY={no_proxy} for {server}");
+        }
+    }
+}
