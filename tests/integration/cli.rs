@@ -47,7 +47,17 @@ fn version_lists_the_supported_rules_and_formats() {
     let (code, text, _) = run(&["version"]);
     assert_eq!(code, Some(0));
     assert!(text.starts_with(&run(&["--version"]).1), "{text}");
-    let record: serde_json::Value = serde_json::from_str(&run(&["version", "-o", "jsonl"]).1).expect("JSON");
+    let mut record: serde_json::Value =
+        serde_json::from_str(&run(&["version", "-o", "jsonl"]).1).expect("JSON");
+    let commit = record.as_object_mut().expect("an object").remove("commit");
+    let sources = env!("CARGO_MANIFEST_DIR");
+    if Path::new(sources).join(".git").exists() && option_env!("QUORATE_COMMIT").is_none() {
+        let commit = commit.as_ref().and_then(serde_json::Value::as_str).expect("a checkout has a commit");
+        assert!(text.contains(&format!("\ncommit              {commit}\n")), "{text}");
+        let mut git = Command::new("git");
+        git.args(["-C", sources, "cat-file", "-e", commit.trim_end_matches("-modified")]);
+        assert!(git.status().expect("git runs").success(), "{commit} is not in this repository");
+    }
     let expected = serde_json::json!({
         "version": env!("CARGO_PKG_VERSION"),
         "rules": [1, 2, 3],

@@ -1,4 +1,4 @@
-//! `quorate version`: prints the release, and the rules and formats that this binary supports.
+//! `quorate version`: prints the release, the commit, and the rules and formats that this binary supports.
 
 use std::fmt;
 
@@ -22,6 +22,8 @@ pub(crate) struct VersionArgs {}
 #[derive(Serialize)]
 struct VersionReport {
     version: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    commit: Option<&'static str>,
     rules: Vec<u32>,
     default_rules: u32,
     link_protocol: u32,
@@ -33,6 +35,9 @@ impl fmt::Display for VersionReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let rules: Vec<String> = self.rules.iter().map(u32::to_string).collect();
         writeln!(f, "quorate {}", self.version)?;
+        if let Some(commit) = self.commit {
+            writeln!(f, "commit              {commit}")?;
+        }
         writeln!(f, "rules               {} (new clusters use {})", rules.join(", "), self.default_rules)?;
         writeln!(f, "link protocol       {}", self.link_protocol)?;
         writeln!(f, "journal format      {}", self.journal_format)?;
@@ -43,6 +48,7 @@ impl fmt::Display for VersionReport {
 pub(crate) fn run(output: CliOutput) -> Result<ExitCode, Failure> {
     output.event(&VersionReport {
         version: env!("CARGO_PKG_VERSION"),
+        commit: option_env!("QUORATE_COMMIT").filter(|commit| !commit.is_empty()),
         rules: (Rules::OLDEST.number()..=Rules::NEWEST.number()).collect(),
         default_rules: Rules::NEWEST.number(),
         link_protocol: LINK_PROTOCOL_VERSION,
