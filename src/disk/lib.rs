@@ -4,6 +4,7 @@
 //! simulator's implementation drops or tears writes that were not synced. Invariant: data counts as durable
 //! only if [`Disk`] guarantees that it is.
 
+#[cfg(any(test, feature = "testing"))]
 mod aliases;
 #[cfg(feature = "files")]
 mod direct;
