@@ -31,7 +31,8 @@ use tokio::{
 };
 
 use crate::fault::{ResponseFault, ResponseFaultKind};
-use quorate_api::{Heads, Plans, keys::pin_replicas};
+use quorate_api::{Heads, Plans};
+use quorate_client::roots::pin_replicas;
 use quorate_documents::{root::VerifiedRoot, rules::Rules};
 use quorate_execute::feed::{AGENT_HEADER, HEADS_HEADER, RULES_HEADER, TARGET_HEADER};
 use quorate_runtime::{

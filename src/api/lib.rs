@@ -1,11 +1,10 @@
-//! The HTTP API that replicas, relays and agents serve: its wire types, its access control ([`listener`],
-//! [`tokens`]) and its [`client`].
+//! The HTTP API that replicas, relays and agents serve: its wire types and its access control ([`listener`],
+//! [`tokens`], [`keys`]).
 //!
 //! The names and doc comments of the wire types are the source of the schemas in `docs/openapi.json`.
 
 mod aliases;
 pub mod charts;
-pub mod client;
 pub mod keys;
 pub mod listener;
 pub mod on_call;

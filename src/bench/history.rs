@@ -18,12 +18,12 @@ use tokio::{
 use crate::{
     ProcessUsage, UsageError,
     fleet::load::{FleetSize, HIGH_BACKLOG, backlog_requests},
-    ingest::{self, RequestBodies},
+    ingest::{
+        RequestBodies, {self},
+    },
 };
-use quorate_api::{
-    client::{ReplicaClient, ReplicaClientError},
-    status::StatusSnapshot,
-};
+use quorate_api::status::StatusSnapshot;
+use quorate_client::{ReplicaClient, ReplicaClientError};
 use quorate_config::{
     PolicyFile, ReplaySpeed, ReplicaConfig, ReplicaFlags,
     bootstrap::{BootstrapConfig, BootstrapError, ReplicaLocation, create_cluster},
@@ -35,7 +35,9 @@ use quorate_documents::{
 };
 use quorate_replica::{Membership, Replica, ReplicaError, ReplicaEvent};
 use quorate_runtime::{
-    clock::{self, Stopwatch, wall_clock},
+    clock::{
+        Stopwatch, wall_clock, {self},
+    },
     config_file::ConfigError,
     http::client::{HttpClient, HttpError, ResponseLimits},
     telemetry::CycleTracer,

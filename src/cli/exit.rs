@@ -6,7 +6,7 @@
 use std::fmt;
 
 use crate::output::OutputError;
-use quorate_api::client::ReplicaClientError;
+use quorate_client::ReplicaClientError;
 use quorate_runtime::causes::error_chain;
 
 /// The process's exit code. The numbers are part of the public interface and never change.

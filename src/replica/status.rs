@@ -97,11 +97,11 @@ mod tests {
 
     use super::router;
     use quorate_api::{
-        client::OperatorClient,
         pages::MAX_TARGETS_PER_PAGE,
         status::{StatusSnapshot, TargetStatus},
         testing::snapshot,
     };
+    use quorate_client::OperatorClient;
     use quorate_documents::fixtures::verified_root;
     use quorate_knowledge::operator_request::{AllTargets, TargetSelection};
     use quorate_runtime::http::client::HttpClient;

@@ -13,6 +13,7 @@ pub(crate) const IO_ALLOWED_FILES: &[&str] = &[
     "src/api/",
     "src/bench/",
     "src/cli/",
+    "src/client/",
     "src/config/",
     "src/consensus/io/",
     "src/dev/",

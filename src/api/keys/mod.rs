@@ -1,10 +1,8 @@
 //! Authentication with Ed25519 keys, between quorate's own clients and the API addresses in the root
 //! (ADR 0022).
 
-mod follow;
 mod guard;
 mod session;
 
-pub use follow::{KeyRefused, RootFollower, pin_replicas};
 pub use guard::{KeyDenial, KeyHolder, protect_routes};
 pub use session::{MAX_SESSION_LIFETIME, SessionGrant};

@@ -11,7 +11,7 @@ use super::{
     session::{cache_file, connection_key},
 };
 use crate::{ClientFlags, Failure};
-use quorate_api::{client::ReplicaClient, keys::RootFollower};
+use quorate_client::{ReplicaClient, roots::RootFollower};
 use quorate_config::signer::Signer;
 use quorate_documents::root::{Roots, VerifiedRoot};
 use quorate_explain::text::escape_line;

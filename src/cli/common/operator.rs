@@ -9,17 +9,19 @@ mod signing;
 use serde::Serialize;
 use std::{collections::BTreeMap, fmt, time::Duration};
 
-use super::connection::{ClusterFlags, Connection};
 use super::{
     cluster::{parse_target, read_root},
+    connection::{ClusterFlags, Connection},
     motion::find_pending_motion,
     text::mode_name,
 };
 use crate::{ExitCode, Failure, output::CliOutput};
 use quorate_api::{
     RequestEffect, ServedPolicies,
-    client::{ActiveStops, AwaitingPlan, OperatorClient, OperatorClientError, ServedRoot, SubmitResponse},
     status::{StatusSnapshot, StopStatus},
+};
+use quorate_client::{
+    ActiveStops, AwaitingPlan, OperatorClient, OperatorClientError, ServedRoot, SubmitResponse,
 };
 use quorate_config::signer::Signer;
 use quorate_documents::{

@@ -10,7 +10,8 @@ use super::{
     text::{ApprovalProgress, describe_reason},
 };
 use crate::Failure;
-use quorate_api::{client::AwaitingPlan, status::AwaitedApprovals};
+use quorate_api::status::AwaitedApprovals;
+use quorate_client::AwaitingPlan;
 use quorate_documents::{
     plan::Plan,
     policy::{Policy, Risk},

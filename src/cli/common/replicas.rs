@@ -16,7 +16,7 @@ use super::{
     connection::{ClusterFlags, Connection},
 };
 use crate::Failure;
-use quorate_api::client::{ReplicaClient, ReplicaClientError};
+use quorate_client::{ReplicaClient, ReplicaClientError};
 use quorate_explain::text::{escape_line, escape_lines};
 use quorate_runtime::{causes::error_chain, http::client::HttpClient};
 

@@ -10,7 +10,7 @@ use std::{
 
 use super::cluster::{read_envelope, read_root};
 use crate::Failure;
-use quorate_api::client::ReplicaClient;
+use quorate_client::ReplicaClient;
 use quorate_documents::root::{Root, Roots, VerifiedRoot};
 use quorate_knowledge::fold::check_succession;
 use quorate_runtime::clock::wall_clock;

@@ -20,10 +20,8 @@ use crate::{
     inspect::status::responses::ReplicaStatusResult,
     operate::policy::series::served_genesis,
 };
-use quorate_api::{
-    client::{OperatorClient, ReplicaClient},
-    proposals::ProposalStatus,
-};
+use quorate_api::proposals::ProposalStatus;
+use quorate_client::{OperatorClient, ReplicaClient};
 use quorate_config::signer::Signer;
 use quorate_documents::{
     certified::Certified,

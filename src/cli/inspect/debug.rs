@@ -4,7 +4,9 @@
 //! bundle.
 
 use std::{
-    fs::{self, File},
+    fs::{
+        File, {self},
+    },
     io::{Read as _, Seek as _, SeekFrom},
     path::{Path, PathBuf},
 };
@@ -19,7 +21,7 @@ use crate::{
     },
     output::CliOutput,
 };
-use quorate_api::client::ReplicaClient;
+use quorate_client::ReplicaClient;
 
 const HELP_EXAMPLES: &str = "\
 Examples:

@@ -7,17 +7,18 @@ use std::{fmt, path::PathBuf};
 
 use serde::Serialize;
 
-use crate::common::connection::AccessFlags;
 use crate::{
     ExitCode, Failure,
     common::{
         cluster::{parse_first_address, read_document},
+        connection::AccessFlags,
         roots::{RootFiles, verify_in_any_epoch},
         runtime::run_async,
     },
     output::CliOutput,
 };
-use quorate_api::{client::ReplicaClient, status::EvidenceStatus};
+use quorate_api::status::EvidenceStatus;
+use quorate_client::ReplicaClient;
 use quorate_knowledge::evidence::{EvidenceKind, MAX_EVIDENCE_DOCUMENT_BYTES, VerifiedEvidence};
 use quorate_types::{Digest, Epoch, KeyId, Utc};
 

@@ -5,16 +5,17 @@
 use serde::Serialize;
 use std::{collections::BTreeMap, fmt};
 
-use crate::common::connection::ClusterFlags;
 use crate::{
     ExitCode, Failure,
     common::{
+        connection::ClusterFlags,
         replicas::{NoAnswer, fetch_page, most_frequent},
         time::{TypedTime, parse_time},
     },
     output::CliOutput,
 };
-use quorate_api::{client::ReplicaClient, on_call::HistoryPage};
+use quorate_api::on_call::HistoryPage;
+use quorate_client::ReplicaClient;
 use quorate_explain::{HistoryEntry, text::format_date};
 
 const HELP_EXAMPLES: &str = "\

@@ -8,20 +8,18 @@ use std::fmt;
 use serde::Serialize;
 
 use super::history::fetch_newest;
-use crate::common::connection::AccessFlags;
 use crate::{
     ExitCode, Failure,
     common::{
         cluster::{parse_first_address, parse_target, read_root},
+        connection::AccessFlags,
         roots::fetch_chain,
         text::{ApprovalProgress, describe_reason, mode_name},
     },
     output::CliOutput,
 };
-use quorate_api::{
-    client::{PlanHistory, ReplicaClient},
-    status::{AwaitedApprovals, StopStatus, TargetStatus},
-};
+use quorate_api::status::{AwaitedApprovals, StopStatus, TargetStatus};
+use quorate_client::{PlanHistory, ReplicaClient};
 use quorate_documents::{
     certified::Certified,
     head::{Head, Mode},

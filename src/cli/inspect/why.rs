@@ -5,10 +5,10 @@
 use serde::Serialize;
 use std::{collections::BTreeMap, fmt};
 
-use crate::common::connection::ClusterFlags;
 use crate::{
     ExitCode, Failure,
     common::{
+        connection::ClusterFlags,
         proposals::ProposalEvent,
         replicas::{Answers, NoAnswer, fetch_page, most_frequent},
         time::{TypedTime, parse_time},
@@ -16,10 +16,10 @@ use crate::{
     output::CliOutput,
 };
 use quorate_api::{
-    client::ReplicaClient,
     on_call::{MAX_ITEMS_PER_PAGE, WhyPage},
     proposals::{ProposalStatus, ProposalsPage, TargetOverview},
 };
+use quorate_client::ReplicaClient;
 use quorate_documents::genesis::{MAX_INSTANCES, format_truncated_names};
 use quorate_explain::{
     Explanation, Step,

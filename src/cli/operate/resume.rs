@@ -10,7 +10,7 @@ use crate::{
     common::operator::{OperatorArguments, OperatorSession, TargetArguments},
     output::CliOutput,
 };
-use quorate_api::client::ActiveStops;
+use quorate_client::ActiveStops;
 use quorate_knowledge::operator_request::{OperatorAction, TargetSelection};
 use quorate_types::KeyId;
 

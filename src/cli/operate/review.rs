@@ -16,7 +16,8 @@ use crate::{
     },
     output::{CliOutput, OutputFormat, print_error},
 };
-use quorate_api::{client::AwaitingPlan, on_call::ReviewItem, proposals::ProposalStatus};
+use quorate_api::{on_call::ReviewItem, proposals::ProposalStatus};
+use quorate_client::AwaitingPlan;
 use quorate_documents::root::Operator;
 use quorate_explain::text::format_count;
 use quorate_knowledge::{

@@ -3,7 +3,8 @@
 
 use super::*;
 use axum::Extension;
-use quorate_api::{Plans, client::ReplicaClient};
+use quorate_api::Plans;
+use quorate_client::ReplicaClient;
 use quorate_documents::fixtures;
 use quorate_execute::feed::Feed;
 use quorate_replica::api::{router, testing::api_with_feed};

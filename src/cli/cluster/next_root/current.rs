@@ -12,7 +12,8 @@ use crate::{
     },
     output::CliOutput,
 };
-use quorate_api::{OutdatedAgents, client::ClusterTopology};
+use quorate_api::OutdatedAgents;
+use quorate_client::ClusterTopology;
 use quorate_config::{GenesisDefaults, PolicyFile, ReplicaConfig};
 use quorate_documents::{root::VerifiedRoot, rules::Rules};
 

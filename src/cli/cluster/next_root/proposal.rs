@@ -17,7 +17,8 @@ use crate::{
     },
     output::CliOutput,
 };
-use quorate_api::{OutdatedAgents, client::ClusterTopology};
+use quorate_api::OutdatedAgents;
+use quorate_client::ClusterTopology;
 use quorate_config::draft::Draft;
 use quorate_documents::{
     root::{EpochParameters, Root, RootReplica},

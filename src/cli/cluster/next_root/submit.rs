@@ -8,11 +8,13 @@ use crate::{
     ExitCode, Failure,
     common::{
         cluster::read_envelope,
-        operator::{self, ClusterConnection, ReplicaQueryArgs, progress_callback},
+        operator::{
+            ClusterConnection, ReplicaQueryArgs, progress_callback, {self},
+        },
     },
     output::CliOutput,
 };
-use quorate_api::client::{OperatorClientError, SubmitResponse};
+use quorate_client::{OperatorClientError, SubmitResponse};
 use quorate_documents::root::{Root, VerifiedRoot};
 use quorate_knowledge::{conduct::StandbyRootSummary, fold::contains_standby_root};
 use quorate_types::{Digest, Envelope, Epoch};

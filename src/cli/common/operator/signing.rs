@@ -11,7 +11,7 @@ use super::{
     ClusterConnection, OperatorSession, is_unknown_request, operator_client_failure, progress_callback,
 };
 use crate::{Failure, output::CliOutput};
-use quorate_api::client::{CommittedRequest, SubmitResponse};
+use quorate_client::{CommittedRequest, SubmitResponse};
 use quorate_config::{PolicyFile, signer::PORTABLE_MESSAGE_BYTES};
 use quorate_documents::rules::Rules;
 use quorate_knowledge::{
@@ -210,7 +210,8 @@ mod tests {
         CliOutput, ClusterConnection, Digest, Envelope, OperatorAction, OperatorRequest, OperatorSession,
     };
     use crate::ExitCode;
-    use quorate_api::{client::OperatorClient, testing::snapshot};
+    use quorate_api::testing::snapshot;
+    use quorate_client::OperatorClient;
     use quorate_documents::fixtures::{operator_keys, roots, verified_root};
     use quorate_knowledge::{
         log::refusal::OperatorRefusal,

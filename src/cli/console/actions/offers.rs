@@ -20,7 +20,8 @@ use crate::{
     },
     operate::{policy::pending::PendingPolicyChange, resume::resume_request, review::has_signed},
 };
-use quorate_api::{client::AwaitingPlan, on_call::ReviewItem};
+use quorate_api::on_call::ReviewItem;
+use quorate_client::AwaitingPlan;
 use quorate_explain::text::{describe_stop_details, format_count};
 use quorate_html::{Tone, date};
 use quorate_knowledge::{

@@ -10,7 +10,8 @@ use crate::{
         parts::{empty, or_failure},
     },
 };
-use quorate_api::{charts::HazardsPage, client::ReplicaClient, routes};
+use quorate_api::{charts::HazardsPage, routes};
+use quorate_client::ReplicaClient;
 use quorate_html::hazard::hazard_card;
 use quorate_lineage::Hazard;
 

@@ -21,7 +21,8 @@ use crate::{
         source::QUERY_TIMEOUT,
     },
 };
-use quorate_api::{Plans, client::ReplicaClient, routes};
+use quorate_api::{Plans, routes};
+use quorate_client::ReplicaClient;
 use quorate_documents::{certified::Certified, plan::Plan, policy::Risk};
 use quorate_explain::text::{describe_change, describe_limits};
 use quorate_html::date;

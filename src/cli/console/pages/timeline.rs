@@ -20,11 +20,11 @@ use crate::{
 };
 use quorate_api::{
     charts::{ReadingPoint, ReadingsPage, ThresholdPeriod},
-    client::ReplicaClient,
     on_call::MAX_ITEMS_PER_PAGE,
     routes,
     status::TargetStatus,
 };
+use quorate_client::ReplicaClient;
 use quorate_documents::{plan::DesiredState, policy::Policy};
 use quorate_explain::{HistoryEntry, HistoryKind, PolicyThresholds};
 use quorate_html::chart::{Chart, Mark, MarkKind, Panel, Plot, Point, Threshold};

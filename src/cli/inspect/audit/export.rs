@@ -4,7 +4,9 @@ use anyhow::Context as _;
 use serde::Serialize;
 use std::{
     fmt,
-    fs::{self, File},
+    fs::{
+        File, {self},
+    },
     io::{BufWriter, Write as _},
     path::{Path, PathBuf},
     time::Duration,
@@ -23,7 +25,8 @@ use crate::{
     },
     output::{CliOutput, print_error},
 };
-use quorate_api::{client::ReplicaClient, on_call::AuditPage};
+use quorate_api::on_call::AuditPage;
+use quorate_client::ReplicaClient;
 
 /// How often the export tries a replica again whose database is behind the head, once a second.
 const RETRIES: usize = 10;

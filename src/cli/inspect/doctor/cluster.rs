@@ -14,10 +14,8 @@ use crate::{
     },
     operate::policy::series::served_genesis,
 };
-use quorate_api::{
-    client::{OperatorClient, ReplicaClient},
-    status::{NotReadyReason, StatusSnapshot, StoreState, TargetStatus},
-};
+use quorate_api::status::{NotReadyReason, StatusSnapshot, StoreState, TargetStatus};
+use quorate_client::{OperatorClient, ReplicaClient};
 use quorate_documents::{
     genesis::{Genesis, format_truncated_names},
     root::VerifiedRoot,

@@ -12,7 +12,7 @@ use crate::{
     },
     output::CliOutput,
 };
-use quorate_api::client::AwaitingPlan;
+use quorate_client::AwaitingPlan;
 use quorate_knowledge::operator_request::OperatorAction;
 
 /// An operator's decision on a pending plan.

@@ -13,10 +13,8 @@ use tokio::{
 };
 
 use crate::{ExitCode, common::replicas::escape_strings, exit::Failure};
-use quorate_api::{
-    client::ReplicaClient,
-    status::{ServiceLevel, StatusSnapshot},
-};
+use quorate_api::status::{ServiceLevel, StatusSnapshot};
+use quorate_client::ReplicaClient;
 use quorate_explain::text::escape_line;
 use quorate_runtime::{causes::error_chain, dependencies::DependencyStatus, http::client::HttpClient};
 use quorate_types::TargetId;

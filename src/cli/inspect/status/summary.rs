@@ -13,10 +13,10 @@ use super::{
 };
 use crate::common::replicas::fetch_page;
 use quorate_api::{
-    client::ReplicaClient,
     on_call::{ReviewItem, WhyPage, review_items},
     status::{BlockedPolicyStatus, NotReadyReason, ServiceLevel, SourceStatus, StatusSnapshot, TargetStatus},
 };
+use quorate_client::ReplicaClient;
 use quorate_documents::head::Mode;
 use quorate_explain::text::{describe_stop_details, format_count, format_date};
 use quorate_runtime::http::client::HttpClient;

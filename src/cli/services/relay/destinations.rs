@@ -6,7 +6,7 @@ use crate::{
     ClientFlags, Failure,
     common::{cluster::read_root, connection::has_api_addresses},
 };
-use quorate_api::keys::RootFollower;
+use quorate_client::roots::RootFollower;
 use quorate_config::key_file::read_secret_key;
 use quorate_relay::RelayDestination;
 use quorate_runtime::http::client::HttpClient;

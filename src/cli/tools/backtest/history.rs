@@ -10,16 +10,16 @@ use std::{
 };
 
 use super::replays::{MAX_PERIOD, Replays};
-use crate::common::connection::ClusterFlags;
-use crate::{Failure, common::replicas::fetch_raw_page};
-use quorate_api::{
-    client::ReplicaClient,
-    on_call::{StoredSeries, StoredWindow, WindowsPage},
+use crate::{
+    Failure,
+    common::{connection::ClusterFlags, replicas::fetch_raw_page},
 };
+use quorate_api::on_call::{StoredSeries, StoredWindow, WindowsPage};
 use quorate_backtest::recorded::{
     declared_name,
     stored::{StoredStatistics, find_unanswerable, needed_statistics},
 };
+use quorate_client::ReplicaClient;
 use quorate_documents::{
     finding::Interval,
     genesis::{Genesis, format_truncated_names},

@@ -17,7 +17,7 @@ use axum::{
 use serde_json::{Value, json};
 
 use super::{OperatorClient, OperatorClientError, SubmitResponse};
-use crate::{
+use quorate_api::{
     HeadMark, ServedPolicies,
     pages::PoliciesPage,
     status::{PoliciesStatus, StatusSnapshot, StopStatus},

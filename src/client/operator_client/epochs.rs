@@ -9,7 +9,7 @@ use super::{
     OperatorClient, OperatorClientError, StatusPart, SubmitResponse, count_equal, error_messages,
     find_agreed_value, post,
 };
-use crate::{
+use quorate_api::{
     OutdatedAgents,
     status::{PeerStatus, StatusSnapshot},
 };

@@ -8,7 +8,7 @@ use super::{
     CommittedRequest, LONG_POLL_SECONDS, MAX_RESPONSE_BYTES, OperatorClient, OperatorClientError,
     POLL_INTERVAL, RESPONSE_TIMEOUT, SubmitResponse, error_messages, find_agreed_value, get, submit,
 };
-use crate::{RequestEffect, RequestOutcome};
+use quorate_api::{RequestEffect, RequestOutcome};
 use quorate_documents::root::VerifiedRoot;
 use quorate_runtime::{
     dependencies::SharedCircuitBreaker,

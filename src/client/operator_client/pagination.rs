@@ -12,7 +12,7 @@ use super::{
     MAX_RESPONSE_BYTES, OperatorClient, OperatorClientError, RESPONSE_TIMEOUT, ReplicaResponses,
     SubmitResponse, get,
 };
-use crate::{
+use quorate_api::{
     ServedPolicies,
     on_call::{ReviewItem, ReviewPage, review_items},
     pages::{PoliciesPage, RemovedPage, TargetPage},
@@ -27,7 +27,7 @@ use quorate_types::{Digest, TargetId};
 
 /// The size limit and timeout for a response that lists all targets. The largest such response is about 300
 /// MB, for 20,000 targets that each have a stop from all 64 operators.
-pub(super) const UNPAGED_RESPONSE_LIMITS: ResponseLimits =
+pub(crate) const UNPAGED_RESPONSE_LIMITS: ResponseLimits =
     ResponseLimits { timeout: Duration::from_secs(60), body_bytes: 512 * 1024 * 1024 };
 
 const PAGE_LIMITS: ResponseLimits =

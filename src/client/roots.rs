@@ -7,7 +7,7 @@ use axum::http::StatusCode;
 use std::{collections::BTreeMap, fs, io, path::PathBuf, time::Duration};
 use tokio::task::JoinSet;
 
-use crate::client::error_message;
+use crate::operator_client::error_message;
 use quorate_documents::root::{Roots, VerifiedRoot};
 use quorate_runtime::{
     durable::replace_file,

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::{
     OperatorClient, OperatorClientError, StatusPart, SubmitResponse, error_messages, find_agreed_value, post,
 };
-use crate::status::StatusSnapshot;
+use quorate_api::status::StatusSnapshot;
 use quorate_documents::root::VerifiedRoot;
 use quorate_knowledge::conduct::{ConductOverview, VerifiedCase};
 use quorate_types::{Envelope, KeyId, ReplicaIndex};

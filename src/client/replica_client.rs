@@ -8,8 +8,10 @@ use std::{collections::VecDeque, fmt, time::Duration};
 use axum::http::StatusCode;
 use serde::{Deserialize, de::DeserializeOwned};
 
-use super::pagination::UNPAGED_RESPONSE_LIMITS;
-use crate::{Heads, PlanPage, Plans, ProvenOffences, SeriesList, ServedPolicies, status::StatusSnapshot};
+use crate::operator_client::{MAX_RESPONSE_BYTES, pagination::UNPAGED_RESPONSE_LIMITS};
+use quorate_api::{
+    Heads, PlanPage, Plans, ProvenOffences, SeriesList, ServedPolicies, status::StatusSnapshot,
+};
 use quorate_documents::{
     genesis::{MAX_INSTANCES, MAX_POLICIES},
     plan::Plan,
@@ -34,7 +36,7 @@ const MAX_EVIDENCE_LIST_BYTES: usize = 1024 * 1024;
 
 const UNEXPECTED_RESPONSE_PREFIX: &str = "unexpected response: ";
 
-/// A client for one replica, without retries. Use [`OperatorClient`](super::OperatorClient) when replicas
+/// A client for one replica, without retries. Use [`OperatorClient`](crate::OperatorClient) when replicas
 /// must agree.
 #[derive(Clone, Debug)]
 pub struct ReplicaClient {
@@ -94,7 +96,7 @@ impl ReplicaClient {
     pub async fn status(&self) -> Result<StatusSnapshot, ReplicaClientError> {
         // The status of a large fleet takes seconds. A small request first detects a replica that is down
         // within the usual timeout. Any response will do, because earlier releases lack this route.
-        let probe = ResponseLimits { timeout: REQUEST_TIMEOUT, body_bytes: super::MAX_RESPONSE_BYTES };
+        let probe = ResponseLimits { timeout: REQUEST_TIMEOUT, body_bytes: MAX_RESPONSE_BYTES };
         self.client.get(&format!("{}/v1/status/summary", self.url), probe).await?;
         self.fetch_status_with_limit(UNPAGED_RESPONSE_LIMITS).await
     }
@@ -122,7 +124,7 @@ impl ReplicaClient {
     /// Fetches the newest head of every shard.
     pub async fn fetch_heads(&self) -> Result<Vec<Envelope>, ReplicaClientError> {
         let Heads { heads } =
-            self.fetch_json("/v1/heads", super::MAX_RESPONSE_BYTES, UNEXPECTED_RESPONSE_PREFIX).await?;
+            self.fetch_json("/v1/heads", MAX_RESPONSE_BYTES, UNEXPECTED_RESPONSE_PREFIX).await?;
         Ok(heads)
     }
 

@@ -15,13 +15,11 @@
 
 mod conduct;
 mod delivery;
-mod pagination;
-mod roots;
-mod single;
+mod epochs;
+pub(crate) mod pagination;
 mod suspension;
 
-pub use roots::ClusterTopology;
-pub use single::{PlanHistory, ReplicaClient, ReplicaClientError};
+pub use epochs::ClusterTopology;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,7 +32,8 @@ use serde::Deserialize;
 use tokio::{sync::mpsc, task::JoinSet, time::Instant};
 
 use self::pagination::{PageReader, StatusPart};
-use crate::{
+use crate::ReplicaClient;
+use quorate_api::{
     HeadMark, Heads, Plans, RequestOutcome, ServedPolicies,
     status::{AwaitedApprovals, StatusSnapshot, StopStatus, TargetStatus},
 };
@@ -69,7 +68,7 @@ const RETRY_LIMITS: CircuitBreakerLimits = CircuitBreakerLimits {
     longest_asked: Millis::from_secs(2),
 };
 /// The size limit for one response. Pages, heads, roots and outcomes are all smaller.
-const MAX_RESPONSE_BYTES: usize = 16 * 1024 * 1024;
+pub(crate) const MAX_RESPONSE_BYTES: usize = 16 * 1024 * 1024;
 
 /// A client that sends an operator's queries and requests to several replicas and compares their responses.
 #[derive(Clone, Debug)]
