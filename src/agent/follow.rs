@@ -19,7 +19,7 @@ use crate::{
     roster::ShardRoster,
     state_file::AgentStateDir,
 };
-use quorate_documents::{certified::Certified, head::Head, root::VerifiedRoot};
+use quorate_documents::{certified::Certified, head::Head};
 use quorate_execute::agent::{
     Equivocation, HeadFreshnessTracker, HeadHighWaterMark, HeadRefusal, TrustConfig, admit_head,
     check_high_water_mark, find_head_entry, newest_head, verify_head,
@@ -255,13 +255,8 @@ impl HeadFollower {
     async fn switch_to_next_root(&mut self) -> Result<bool, AgentError> {
         let newest = self.state_dir.roots().newest_root();
         let next = newest.committee().epoch().next();
-        let verified = |envelope: &[u8]| {
-            VerifiedRoot::verify_successor(newest.as_predecessor(), envelope)
-                .ok()
-                .map(|root| root.committee().root())
-        };
-        let Some(envelope) = self.context.replicas.fetch_root(next, verified).await else { return Ok(false) };
-        self.state_dir.append_root(&envelope)?;
+        let Some(root) = self.context.replicas.fetch_next_root(newest).await else { return Ok(false) };
+        self.state_dir.append_root(&root.envelope().to_json())?;
         let roots = self.state_dir.roots();
         self.context.replicas.follow_root(roots.newest_root());
         // Responses from replicas that have left must not count.

@@ -32,18 +32,21 @@ use tokio::{
 
 use crate::fault::{ResponseFault, ResponseFaultKind};
 use quorate_api::{Heads, Plans};
-use quorate_client::roots::pin_replicas;
+use quorate_client::{
+    Agreement, Round,
+    roots::{agree_on_successor, pin_replicas, successor_path},
+};
 use quorate_documents::{root::VerifiedRoot, rules::Rules};
 use quorate_execute::feed::{AGENT_HEADER, HEADS_HEADER, RULES_HEADER, TARGET_HEADER};
 use quorate_runtime::{
     causes::error_chain,
     circuit_breaker::CircuitBreakerLimits,
-    dependencies::{InFlightAttempt, SharedCircuitBreaker},
+    dependencies::SharedCircuitBreaker,
     http::client::{HttpClient, HttpResponse, ResponseLimits, record_attempt_outcome},
 };
 use quorate_types::{
-    CommitteeSize, CycleNumber, Digest, Envelope, Epoch, HeadNumber, KeyId, MAX_ENVELOPE_BYTES, Millis,
-    Shard, TargetId, from_strict_json,
+    CommitteeSize, CycleNumber, Digest, Envelope, HeadNumber, KeyId, MAX_ENVELOPE_BYTES, Millis, Shard,
+    TargetId, from_strict_json,
 };
 
 /// The maximum number of concurrent plan fetches, and of concurrent receipt submissions. At 50 ms each, this
@@ -333,9 +336,33 @@ impl AgentReplicaClient {
         Arc::clone(&self.endpoints.borrow())
     }
 
-    fn finish_round(&self, mut asked: JoinSet<ReplicaRequestResult>) {
+    /// Sends a request to each of `peers` whose circuit breaker allows one. With a body, it is a POST request.
+    fn ask(
+        &self,
+        peers: &[ReplicaEndpoint],
+        path: &str,
+        body: Option<&Bytes>,
+        limits: ResponseLimits,
+    ) -> HttpRound {
+        Round::ask_some(peers.iter().map(|peer| {
+            let attempt = peer.breaker.try_start()?;
+            let client = self.client.clone();
+            let url = format!("{}{path}", peer.address);
+            let body = body.cloned();
+            Some(async move {
+                let answer = match body {
+                    Some(body) => client.post(&url, "application/json", body, limits).await,
+                    None => client.get(&url, limits).await,
+                };
+                record_attempt_outcome(attempt, &answer);
+                answer.map_err(|error| ResponseFault::from_http_error(&error))
+            })
+        }))
+    }
+
+    fn finish_round(&self, asked: HttpRound) {
         if self.has_separate_breakers {
-            asked.detach_all();
+            asked.detach();
         }
     }
 
@@ -370,7 +397,7 @@ impl AgentReplicaClient {
             let addresses = Vec::from_iter(urls.into_iter().map(Arc::from));
             self.endpoints.send_replace(Arc::new(Endpoints::new(&addresses, self.has_separate_breakers)));
         }
-        self.needed.store(root.committee().size().weak_quorum().min(self.len()), Relaxed);
+        self.needed.store(Agreement::one_honest(root).needed(self.len()), Relaxed);
     }
 
     /// Returns whether f + 1 replicas refused the agent's key in this round. It is then bound to no target.
@@ -380,27 +407,11 @@ impl AgentReplicaClient {
             && round.answered < self.required_responses()
     }
 
-    /// Fetches the root of an epoch, and returns it once enough replicas have served the same one. `verify`
-    /// returns the digest of a valid root.
-    pub(crate) async fn fetch_root(
-        &self,
-        epoch: Epoch,
-        verify: impl Fn(&[u8]) -> Option<Digest>,
-    ) -> Option<Vec<u8>> {
-        let bounds = ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_ENVELOPE_BYTES };
-        let mut asked =
-            self.get_from_all_replicas(&self.endpoints().heads, &format!("/v1/roots/{epoch}"), bounds);
-        let mut served: BTreeMap<Digest, usize> = BTreeMap::new();
-        while let Some((_, answer)) = next_response(&mut asked).await {
-            let Some(answer) = answer.ok().filter(|answer| answer.status == StatusCode::OK) else { continue };
-            let Some(root) = verify(&answer.body) else { continue };
-            let by = served.entry(root).or_default();
-            *by += 1;
-            if *by >= self.required_responses() {
-                return Some(answer.body.to_vec());
-            }
-        }
-        None
+    /// Fetches the successor of `newest`, if enough replicas serve it.
+    pub(crate) async fn fetch_next_root(&self, newest: &VerifiedRoot) -> Option<VerifiedRoot> {
+        let limits = ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_ENVELOPE_BYTES };
+        let mut asked = self.ask(&self.endpoints().heads, &successor_path(newest), None, limits);
+        agree_on_successor(&mut asked, newest).await
     }
 
     /// Requests all heads from each replica once, regardless of backoff, and returns the responses by address.
@@ -408,26 +419,24 @@ impl AgentReplicaClient {
     /// The request names no agent and declares the newest rules, so no replica takes it for a running agent.
     pub(crate) async fn probe_heads(&self) -> BTreeMap<Arc<str>, Result<Vec<Envelope>, ResponseFault>> {
         let rules = (HeaderName::from_static(RULES_HEADER), HeaderValue::from(Rules::NEWEST.number()));
-        let mut asked = JoinSet::new();
-        for peer in &self.endpoints().heads {
-            let (client, address) = (self.client.clone(), Arc::clone(&peer.address));
+        let probe = |peer: &ReplicaEndpoint| {
+            let client = self.client.clone();
+            let address = Arc::clone(&peer.address);
             let headers = HeaderMap::from_iter([rules.clone()]);
-            asked.spawn(async move {
+            async move {
                 let url = format!("{address}/v1/heads");
-                let response = client.send(Method::GET, &url, headers, Bytes::new(), PROBE_LIMITS).await;
-                let response = response.map_err(|error| {
-                    ResponseFault::new(
-                        ResponseFault::from_http_error(&error).kind,
-                        error_chain(&error.with_address("the replica")),
-                    )
-                });
-                (
-                    address,
-                    response.and_then(|response| parse_response(&response)).map(|Heads { heads }| heads),
-                )
-            });
-        }
-        asked.join_all().await.into_iter().collect()
+                let heads = match client.send(Method::GET, &url, headers, Bytes::new(), PROBE_LIMITS).await {
+                    Ok(response) => parse_response(&response).map(|Heads { heads }| heads),
+                    Err(error) => {
+                        let kind = ResponseFault::from_http_error(&error).kind;
+                        Err(ResponseFault::new(kind, error_chain(&error.with_address("the replica"))))
+                    }
+                };
+                (address, heads)
+            }
+        };
+        let round = Round::ask(self.endpoints().heads.iter().map(probe));
+        round.gather(|_| None).await.into_iter().flatten().collect()
     }
 
     /// Long-polls the replicas for heads. Returns as soon as f + 1 replicas have responded, or all replicas
@@ -526,16 +535,15 @@ impl AgentReplicaClient {
         let path = format!("/v1/plans?target={target}&after={after}&wait={PLAN_WAIT_SECONDS}");
         let timeout = Duration::from_secs(PLAN_WAIT_SECONDS) + RESPONSE_TIMEOUT;
         let _turn = self.plan_permits.acquire().await;
-        let mut asked = self.get_from_all_replicas(
-            &self.endpoints().plans,
-            &path,
-            ResponseLimits { timeout, body_bytes: MAX_PLANS_RESPONSE_BYTES },
-        );
+        let peers = &self.endpoints().plans;
+        let mut asked =
+            self.ask(peers, &path, None, ResponseLimits { timeout, body_bytes: MAX_PLANS_RESPONSE_BYTES });
         let mut round = RequestRoundResult::default();
         while round.accepted.is_empty()
-            && let Some((address, answer)) = next_response(&mut asked).await
+            && let Some((index, answer)) = asked.next().await
         {
-            let plans = match answer.and_then(|answer| parse_response::<Plans>(&answer)) {
+            let address = Arc::clone(&peers[index].address);
+            let plans = match answer.as_ref().map_err(Clone::clone).and_then(parse_response::<Plans>) {
                 Ok(Plans { plans }) => plans,
                 Err(fault) => {
                     round.faults.push((address, fault));
@@ -564,23 +572,14 @@ impl AgentReplicaClient {
     /// Sends a receipt to all replicas, and returns once enough have accepted it.
     pub(crate) async fn send_receipt(&self, receipt: &Envelope) -> RequestRoundResult<()> {
         let _turn = self.receipt_permits.acquire().await;
-        let mut asked = JoinSet::new();
-        let body = Bytes::from(receipt.to_json());
-        for (address, attempt) in start_attempts(&self.endpoints().receipts) {
-            let (client, body) = (self.client.clone(), body.clone());
-            asked.spawn(async move {
-                let bounds =
-                    ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_RECEIPT_RESPONSE_BYTES };
-                let url = format!("{address}/v1/receipts");
-                let answer = client.post(&url, "application/json", body, bounds).await;
-                record_attempt_outcome(attempt, &answer);
-                (address, answer.map_err(|error| ResponseFault::from_http_error(&error)))
-            });
-        }
+        let peers = &self.endpoints().receipts;
+        let limits = ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_RECEIPT_RESPONSE_BYTES };
+        let mut asked = self.ask(peers, "/v1/receipts", Some(&receipt.to_json().into()), limits);
         let mut round = RequestRoundResult::default();
         while round.answered < self.required_responses()
-            && let Some((address, answer)) = next_response(&mut asked).await
+            && let Some((index, answer)) = asked.next().await
         {
+            let address = Arc::clone(&peers[index].address);
             match answer {
                 // A conflict is final too: the receipt is already logged, or can no longer count.
                 Ok(answer)
@@ -591,30 +590,12 @@ impl AgentReplicaClient {
                 {
                     round.answered += 1;
                 }
-                Ok(answer) => round.faults.push((address, fault_from_http_status(&answer))),
-                Err(fault) => round.faults.push((address, fault)),
+                Ok(answer) => round.faults.push((address, fault_from_http_status(answer))),
+                Err(fault) => round.faults.push((address, fault.clone())),
             }
         }
         self.finish_round(asked);
         round
-    }
-
-    fn get_from_all_replicas(
-        &self,
-        peers: &[ReplicaEndpoint],
-        path: &str,
-        bounds: ResponseLimits,
-    ) -> JoinSet<ReplicaRequestResult> {
-        let mut asked = JoinSet::new();
-        for (address, attempt) in start_attempts(peers) {
-            let (client, url) = (self.client.clone(), format!("{address}{path}"));
-            asked.spawn(async move {
-                let answer = client.get(&url, bounds).await;
-                record_attempt_outcome(attempt, &answer);
-                (address, answer.map_err(|error| ResponseFault::from_http_error(&error)))
-            });
-        }
-        asked
     }
 }
 
@@ -627,28 +608,12 @@ const PROBE_LIMITS: ResponseLimits =
 /// certified the head that references the plan already has that plan, or soon will.
 const PLAN_WAIT_SECONDS: u64 = 1;
 
-/// A replica's address and the result of a request to it.
-type ReplicaRequestResult = (Arc<str>, Result<HttpResponse, ResponseFault>);
+type HttpRound = Round<Result<HttpResponse, ResponseFault>>;
 
 impl<T> Default for RequestRoundResult<T> {
     fn default() -> Self {
         Self { accepted: Vec::new(), answered: 0, unauthorized: [].into(), faults: Vec::new() }
     }
-}
-
-async fn next_response(asked: &mut JoinSet<ReplicaRequestResult>) -> Option<ReplicaRequestResult> {
-    match asked.join_next().await? {
-        Ok(answer) => Some(answer),
-        // The task panicked or was aborted. Neither should happen while the set exists.
-        Err(error) => {
-            Some((Arc::from("a replica"), Err(ResponseFault::new(ResponseFaultKind::Unreachable, error))))
-        }
-    }
-}
-
-/// Starts an attempt on each replica whose circuit breaker allows one.
-fn start_attempts(peers: &[ReplicaEndpoint]) -> impl Iterator<Item = (Arc<str>, InFlightAttempt)> {
-    peers.iter().filter_map(|peer| Some((Arc::clone(&peer.address), peer.breaker.try_start()?)))
 }
 
 fn parse_response<T: serde::de::DeserializeOwned + Serialize>(

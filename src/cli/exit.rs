@@ -121,6 +121,15 @@ impl From<ReplicaClientError> for Failure {
     }
 }
 
+impl From<quorate_client::RootChainError> for Failure {
+    fn from(error: quorate_client::RootChainError) -> Self {
+        match error {
+            quorate_client::RootChainError::Request(error) => error.into(),
+            quorate_client::RootChainError::Invalid { .. } => Self::refusal_error(error),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::{ExitCode, Failure};

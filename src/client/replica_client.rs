@@ -8,18 +8,23 @@ use std::{collections::VecDeque, fmt, time::Duration};
 use axum::http::StatusCode;
 use serde::{Deserialize, de::DeserializeOwned};
 
-use crate::operator_client::{MAX_RESPONSE_BYTES, pagination::UNPAGED_RESPONSE_LIMITS};
+use crate::{
+    Round,
+    operator_client::{RESPONSE_LIMITS, pagination::UNPAGED_RESPONSE_LIMITS},
+    roots::{ROOT_LIMITS, append_successors, root_path, successor_path},
+};
 use quorate_api::{
     Heads, PlanPage, Plans, ProvenOffences, SeriesList, ServedPolicies, status::StatusSnapshot,
 };
 use quorate_documents::{
     genesis::{MAX_INSTANCES, MAX_POLICIES},
     plan::Plan,
+    root::{RootError, Roots, VerifiedRoot},
 };
 use quorate_execute::feed::{MAX_PLANS_PER_RESPONSE, PLANS_KEPT_PER_TARGET};
 use quorate_knowledge::evidence::MAX_EVIDENCE_DOCUMENT_BYTES;
 use quorate_plan::MAX_BUNDLE_BYTES;
-use quorate_runtime::http::client::{HttpClient, HttpError, ResponseLimits};
+use quorate_runtime::http::client::{HttpClient, HttpError, HttpResponse, ResponseLimits};
 use quorate_types::{CycleNumber, Digest, Envelope, Epoch, MAX_ENVELOPE_BYTES, TargetId, from_strict_json};
 
 /// The request timeout. An operator is waiting for the response, so a slower replica counts as down.
@@ -79,6 +84,16 @@ pub enum ReplicaClientError {
     },
 }
 
+/// The reason why one replica's chain of roots cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum RootChainError {
+    #[error(transparent)]
+    Request(#[from] ReplicaClientError),
+    #[error("{address}: {error}")]
+    Invalid { address: String, error: RootError },
+}
+
 impl ReplicaClient {
     /// Creates a client for the replica at `url`.
     #[must_use]
@@ -96,7 +111,7 @@ impl ReplicaClient {
     pub async fn status(&self) -> Result<StatusSnapshot, ReplicaClientError> {
         // The status of a large fleet takes seconds. A small request first detects a replica that is down
         // within the usual timeout. Any response will do, because earlier releases lack this route.
-        let probe = ResponseLimits { timeout: REQUEST_TIMEOUT, body_bytes: MAX_RESPONSE_BYTES };
+        let probe = ResponseLimits { timeout: REQUEST_TIMEOUT, body_bytes: RESPONSE_LIMITS.body_bytes };
         self.client.get(&format!("{}/v1/status/summary", self.url), probe).await?;
         self.fetch_status_with_limit(UNPAGED_RESPONSE_LIMITS).await
     }
@@ -124,7 +139,7 @@ impl ReplicaClient {
     /// Fetches the newest head of every shard.
     pub async fn fetch_heads(&self) -> Result<Vec<Envelope>, ReplicaClientError> {
         let Heads { heads } =
-            self.fetch_json("/v1/heads", MAX_RESPONSE_BYTES, UNEXPECTED_RESPONSE_PREFIX).await?;
+            self.fetch_json("/v1/heads", RESPONSE_LIMITS.body_bytes, UNEXPECTED_RESPONSE_PREFIX).await?;
         Ok(heads)
     }
 
@@ -224,10 +239,34 @@ impl ReplicaClient {
 
     /// Fetches the envelope of an epoch's root, or `None` if the replica has none.
     pub async fn fetch_root(&self, epoch: Epoch) -> Result<Option<Vec<u8>>, ReplicaClientError> {
-        match self.get(&format!("/v1/roots/{epoch}"), MAX_ENVELOPE_BYTES).await {
-            Err(ReplicaClientError::Status { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
-            fetched => fetched.map(Some),
+        none_if_not_found(self.get(&root_path(epoch), MAX_ENVELOPE_BYTES).await)
+    }
+
+    /// Fetches the roots before and after `pinned`, and verifies the chain.
+    pub async fn fetch_root_chain(&self, pinned: VerifiedRoot) -> Result<Roots, RootChainError> {
+        let address = |path: String| format!("{}{path}", self.url);
+        let ask = |newest: &VerifiedRoot| {
+            let client = self.client.clone();
+            let address = address(successor_path(newest));
+            Round::ask([async move { client.get(&address, ROOT_LIMITS).await }])
+        };
+        let mut roots = Roots::new(pinned);
+        let last_round = append_successors(&mut roots, ask).await;
+        for response in last_round.into_answers().flatten() {
+            let address = address(successor_path(roots.newest_root()));
+            let body = success_body(address.clone(), &response.map_err(ReplicaClientError::Http)?, 300);
+            if let Some(Err(error)) = none_if_not_found(body)?.map(|next| roots.append_successor(&next)) {
+                return Err(RootChainError::Invalid { address, error });
+            }
         }
+        while let Some(epoch) = roots.oldest_root().committee().epoch().previous()
+            && epoch > Epoch::ZERO
+            && let Some(earlier) = self.fetch_root(epoch).await?
+        {
+            let invalid = |error| RootChainError::Invalid { address: address(root_path(epoch)), error };
+            roots.prepend_predecessor(&earlier).map_err(invalid)?;
+        }
+        Ok(roots)
     }
 
     /// Fetches the bytes of an evidence bundle.
@@ -273,11 +312,7 @@ impl ReplicaClient {
     ) -> Result<Vec<u8>, ReplicaClientError> {
         let address = format!("{}{path}", self.url);
         let answer = self.client.get(&address, bounds).await?;
-        if answer.status.is_success() {
-            return Ok(answer.body.to_vec());
-        }
-        let body = String::from_utf8_lossy(&answer.body).chars().take(quoted_chars).collect();
-        Err(ReplicaClientError::Status { address, status: answer.status, body })
+        success_body(address, &answer, quoted_chars)
     }
 
     /// Fetches and parses a JSON body. A parse error starts with `prefix`.
@@ -301,5 +336,26 @@ impl ReplicaClient {
             address: format!("{}{path}", self.url),
             problem: format!("{prefix}{error}"),
         }
+    }
+}
+
+fn success_body(
+    address: String,
+    answer: &HttpResponse,
+    quoted_chars: usize,
+) -> Result<Vec<u8>, ReplicaClientError> {
+    if answer.status.is_success() {
+        return Ok(answer.body.to_vec());
+    }
+    let body = String::from_utf8_lossy(&answer.body).chars().take(quoted_chars).collect();
+    Err(ReplicaClientError::Status { address, status: answer.status, body })
+}
+
+fn none_if_not_found(
+    body: Result<Vec<u8>, ReplicaClientError>,
+) -> Result<Option<Vec<u8>>, ReplicaClientError> {
+    match body {
+        Err(ReplicaClientError::Status { status: StatusCode::NOT_FOUND, .. }) => Ok(None),
+        body => body.map(Some),
     }
 }

@@ -1,139 +1,77 @@
-//! Finds the replicas from the root, and follows the chain of roots as the membership changes.
+//! Follows the chain of roots, for agents, relays and operators alike.
 //!
 //! Invariant: a root is adopted only if it is a valid successor, and f + 1 replicas of the previous committee
-//! serve it (AGENT-10).
+//! serve it, or all listed replicas if there are fewer (AGENT-10). Signatures alone are not enough, because
+//! owners can sign a root that never takes effect.
 
-use axum::http::StatusCode;
-use std::{collections::BTreeMap, fs, io, path::PathBuf, time::Duration};
-use tokio::task::JoinSet;
+mod follower;
 
-use crate::operator_client::error_message;
+pub use follower::{KeyRefused, RootFollower, pin_replicas};
+
+use std::{collections::BTreeMap, time::Duration};
+
+use crate::round::{Agreement, Round, Tally};
 use quorate_documents::root::{Roots, VerifiedRoot};
-use quorate_runtime::{
-    durable::replace_file,
-    http::client::{HttpClient, ResponseLimits},
-};
-use quorate_types::MAX_ENVELOPE_BYTES;
+use quorate_runtime::http::client::{HttpResponse, ResponseLimits};
+use quorate_types::{Epoch, MAX_ENVELOPE_BYTES};
 
-const ROOT_LIMITS: ResponseLimits =
+pub(crate) const ROOT_LIMITS: ResponseLimits =
     ResponseLimits { timeout: Duration::from_secs(3), body_bytes: MAX_ENVELOPE_BYTES };
 
-/// Pins the key of each replica for its API address, and returns the URLs in committee order. The list is empty
-/// if the root has no API addresses.
+/// Returns the path at which replicas serve the successor of `root`.
 #[must_use]
-pub fn pin_replicas(client: &HttpClient, root: &VerifiedRoot) -> Vec<String> {
-    let replicas = root.root().replicas.iter().zip(root.committee().iter());
-    let pinned = replicas.filter_map(|(replica, (_, key))| {
-        let url = format!("https://{}", replica.api.as_ref()?);
-        client.pin(&url, *key);
-        Some(url)
-    });
-    pinned.collect()
+pub fn successor_path(root: &VerifiedRoot) -> String {
+    root_path(root.committee().epoch().next())
 }
 
-/// The message with which f + 1 replicas refused the client's key.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct KeyRefused(pub String);
-
-/// A client's chain of roots, from the pinned root to the newest known one.
-#[derive(Debug)]
-pub struct RootFollower {
-    client: HttpClient,
-    roots: Roots,
-    urls: Vec<String>,
-    /// The file that keeps the later roots, so that the client does not depend on the first committee.
-    file: Option<PathBuf>,
+pub(crate) fn root_path(epoch: Epoch) -> String {
+    format!("/v1/roots/{epoch}")
 }
 
-impl RootFollower {
-    /// Starts from `pinned` and its successors in `file`. Anything else in that file is ignored.
-    #[must_use]
-    pub fn open(client: HttpClient, pinned: VerifiedRoot, file: Option<PathBuf>) -> Self {
-        let client = client.direct();
-        let mut follower =
-            Self { urls: pin_replicas(&client, &pinned), client, roots: Roots::new(pinned), file };
-        let saved = follower.file.as_ref().and_then(|file| fs::read(file).ok()).unwrap_or_default();
-        for line in saved.split(|byte| *byte == b'\n') {
-            if let Ok(next) =
-                VerifiedRoot::verify_successor(follower.roots.newest_root().as_predecessor(), line)
-            {
-                follower.adopt(next);
-            }
-        }
-        follower
-    }
-
-    /// Returns the chain of roots.
-    #[must_use]
-    pub const fn roots(&self) -> &Roots {
-        &self.roots
-    }
-
-    /// Returns the URLs of the newest committee, in its order.
-    #[must_use]
-    pub fn urls(&self) -> &[String] {
-        &self.urls
-    }
-
-    /// Adopts every later root that enough replicas serve. Returns whether there was one.
-    ///
-    /// # Errors
-    /// Returns [`KeyRefused`] if there is none, and f + 1 replicas refuse the client's key.
-    pub async fn follow(&mut self) -> Result<bool, KeyRefused> {
-        let mut has_changed = false;
-        loop {
-            match self.fetch_next_root().await {
-                Ok(Some(next)) => self.adopt(next),
-                Err(refused) if !has_changed => return Err(refused),
-                Ok(None) | Err(_) => return Ok(has_changed),
-            }
-            has_changed = true;
-        }
-    }
-
-    /// Writes the chain to its file, if there is one.
-    pub fn save(&self) -> io::Result<()> {
-        let Some(file) = &self.file else { return Ok(()) };
-        let oldest_first = self.roots.earlier_roots().iter().chain([self.roots.newest_root()]);
-        let lines = oldest_first.flat_map(|root| root.envelope().to_json().into_iter().chain(*b"\n"));
-        replace_file(file, &Vec::from_iter(lines))
-    }
-
-    fn adopt(&mut self, next: VerifiedRoot) {
-        let urls = pin_replicas(&self.client, &next);
-        if !urls.is_empty() {
-            self.urls = urls;
-        }
-        self.roots.push(next);
-    }
-
-    async fn fetch_next_root(&self) -> Result<Option<VerifiedRoot>, KeyRefused> {
-        let newest = self.roots.newest_root();
-        let (needed, mut requests) = (newest.committee().size().weak_quorum(), JoinSet::new());
-        for url in &self.urls {
-            let (client, url) =
-                (self.client.clone(), format!("{url}/v1/roots/{}", newest.committee().epoch().next()));
-            requests.spawn(async move { client.get(&url, ROOT_LIMITS).await });
-        }
-        let (mut served, mut refusals) = (BTreeMap::new(), BTreeMap::new());
-        // Stop as soon as the outstanding responses cannot change the result, so that a dead machine costs nothing.
-        while served.values().chain(refusals.values()).max().unwrap_or(&0) + requests.len() >= needed
-            && let Some(response) = requests.join_next().await
+/// Returns the successor of `newest`, if enough replicas serve it in `round`.
+pub async fn agree_on_successor<E>(
+    round: &mut Round<Result<HttpResponse, E>>,
+    newest: &VerifiedRoot,
+) -> Option<VerifiedRoot> {
+    let agreement = Agreement::one_honest(newest);
+    let mut served = BTreeMap::new();
+    while let Some((index, response)) = round.next().await {
+        if let Ok(response) = response
+            && let Ok(next) = VerifiedRoot::verify_successor(newest.as_predecessor(), &response.body)
         {
-            let Ok(Ok(response)) = response else { continue };
-            if response.status == StatusCode::UNAUTHORIZED {
-                let why = error_message(&response);
-                if *refusals.entry(why.clone()).and_modify(|count| *count += 1).or_insert(1) >= needed {
-                    return Err(KeyRefused(why));
-                }
-            } else if let Ok(next) = VerifiedRoot::verify_successor(newest.as_predecessor(), &response.body)
-                && *served.entry(next.committee().root()).and_modify(|count| *count += 1).or_insert(1)
-                    >= needed
-            {
-                return Ok(Some(next));
-            }
+            served.insert(index, next);
         }
-        Ok(None)
+        let digest = |root: &VerifiedRoot| root.committee().root();
+        // Retrying replicas that are down would use up the caller's time, although the others can serve it.
+        let has_enough_answers =
+            round.have_all_answered() && round.final_count() >= agreement.needed(round.listed());
+        match round.tally(agreement, |index, _| served.get(&index).map(digest)) {
+            Tally::Agreed(agreed, _) => return served.into_values().find(|root| digest(root) == agreed),
+            Tally::Open if !has_enough_answers => {}
+            Tally::Open | Tally::Impossible => break,
+        }
     }
+    None
+}
+
+/// Appends every successor that enough replicas serve. `ask` requests the [`successor_path`] of a root from
+/// that root's replicas. Returns the last round, which shows why the chain ends.
+pub(crate) async fn append_successors<E>(
+    roots: &mut Roots,
+    mut ask: impl FnMut(&VerifiedRoot) -> Round<Result<HttpResponse, E>>,
+) -> Round<Result<HttpResponse, E>> {
+    loop {
+        let mut round = ask(roots.newest_root());
+        match agree_on_successor(&mut round, roots.newest_root()).await {
+            Some(next) => roots.push(next),
+            None => return round,
+        }
+    }
+}
+
+/// Encodes a chain with one envelope on each line, oldest first.
+#[must_use]
+pub fn to_json_lines(roots: &Roots) -> Vec<u8> {
+    let oldest_first = roots.earlier_roots().iter().chain([roots.newest_root()]);
+    oldest_first.flat_map(|root| root.envelope().to_json().into_iter().chain(*b"\n")).collect()
 }

@@ -8,12 +8,7 @@ use crate::{
     fleet::FleetSettings,
     pull::{AgentReplicaClient, FetchedRoster},
 };
-use quorate_documents::{
-    certified::Certified,
-    head::Head,
-    root::{Roots, VerifiedRoot},
-    roster::RosterEntry,
-};
+use quorate_documents::{certified::Certified, head::Head, root::Roots, roster::RosterEntry};
 use quorate_execute::agent::{HeadRefusal, newest_head, verify_head};
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{Envelope, Shard, TargetId};
@@ -100,11 +95,9 @@ async fn fetch_heads(
 async fn append_next_root(replicas: &AgentReplicaClient, roots: &mut Roots) -> bool {
     let newest = roots.newest_root();
     replicas.follow_root(newest);
-    let verify = |envelope: &[u8]| {
-        Some(VerifiedRoot::verify_successor(newest.as_predecessor(), envelope).ok()?.committee().root())
-    };
-    let next = replicas.fetch_root(newest.committee().epoch().next(), verify).await;
-    next.is_some_and(|envelope| roots.append_successor(&envelope).is_ok())
+    let Some(next) = replicas.fetch_next_root(newest).await else { return false };
+    roots.push(next);
+    true
 }
 
 fn verify_heads(roots: &Roots, envelopes: &[Envelope]) -> Result<Vec<Certified<Head>>, ResponseFault> {

@@ -3,14 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use axum::{body::Bytes, http::StatusCode};
-use tokio::task::JoinSet;
+use axum::http::StatusCode;
 
-use super::{AgentReplicaClient, RESPONSE_TIMEOUT, ReplicaRequestResult, next_response, start_attempts};
-use crate::fault::ResponseFault;
+use super::{AgentReplicaClient, RESPONSE_TIMEOUT};
 use quorate_api::StateReportResponse;
 use quorate_documents::roster::{MAX_ROSTER_BYTES, Roster};
-use quorate_runtime::http::client::{ResponseLimits, record_attempt_outcome};
+use quorate_runtime::http::client::ResponseLimits;
 use quorate_types::{Digest, Envelope, MAX_ENVELOPE_BYTES, Shard, TargetId};
 
 /// The result of fetching a shard's roster, which lists its targets with their owners and agent keys.
@@ -31,10 +29,9 @@ impl AgentReplicaClient {
     /// `digest` is the roster digest in the shard's head, if it has one.
     pub(crate) async fn fetch_roster(&self, shard: Shard, digest: Option<Digest>) -> FetchedRoster {
         let bounds = ResponseLimits { timeout: 5 * RESPONSE_TIMEOUT, body_bytes: MAX_ROSTER_BYTES };
-        let mut asked =
-            self.get_from_all_replicas(&self.endpoints().background, &format!("/v1/rosters/{shard}"), bounds);
+        let mut asked = self.ask(&self.endpoints().background, &format!("/v1/rosters/{shard}"), None, bounds);
         let (mut served, mut unsupported) = (BTreeMap::<Digest, usize>::new(), 0);
-        while let Some((_, answer)) = next_response(&mut asked).await {
+        while let Some((_, answer)) = asked.next().await {
             let Ok(answer) = answer else { continue };
             // Earlier releases return 403 to an agent's token on any unknown route.
             unsupported +=
@@ -45,7 +42,7 @@ impl AgentReplicaClient {
             if digest.map_or(*replicas >= self.required_responses(), |digest| digest == own)
                 && let Ok(roster) = serde_json::from_slice(&answer.body)
             {
-                asked.detach_all();
+                asked.detach();
                 return FetchedRoster::Confirmed(roster);
             }
         }
@@ -63,22 +60,17 @@ impl AgentReplicaClient {
     /// The sets are not merged. A replica submits a report to consensus only if every entry is new to it, so
     /// one false entry from a faulty replica would block a report built from the union of the sets.
     pub(crate) async fn send_state_report(&self, report: &Envelope) -> Option<Vec<BTreeSet<TargetId>>> {
-        let (mut asked, body) = (JoinSet::<ReplicaRequestResult>::new(), Bytes::from(report.to_json()));
-        for (address, attempt) in start_attempts(&self.endpoints().background) {
-            let (client, body) = (self.client.clone(), body.clone());
-            asked.spawn(async move {
-                let bounds = ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_ENVELOPE_BYTES };
-                let answer = client
-                    .post(&format!("{address}/v1/state-reports"), "application/json", body, bounds)
-                    .await;
-                record_attempt_outcome(attempt, &answer);
-                (address, answer.map_err(|error| ResponseFault::from_http_error(&error)))
-            });
-        }
+        let limits = ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_ENVELOPE_BYTES };
+        let mut asked = self.ask(
+            &self.endpoints().background,
+            "/v1/state-reports",
+            Some(&report.to_json().into()),
+            limits,
+        );
         let mut news = Vec::new();
         while news.len() < self.required_responses() {
-            let (_, answer) = next_response(&mut asked).await?;
-            let answer = answer.ok().filter(|answer| answer.status.is_success());
+            let (_, answer) = asked.next().await?;
+            let answer = answer.as_ref().ok().filter(|answer| answer.status.is_success());
             if let Some(answer) =
                 answer.and_then(|answer| serde_json::from_slice::<StateReportResponse>(&answer.body).ok())
             {
@@ -86,7 +78,7 @@ impl AgentReplicaClient {
             }
         }
         // Every replica needs the report to see that the agent is alive.
-        asked.detach_all();
+        asked.detach();
         Some(news)
     }
 }

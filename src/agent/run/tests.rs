@@ -31,13 +31,13 @@ use crate::{
 use quorate_documents::{
     certified::Certified,
     fixtures::{
-        self, agent_key, certified_head, certified_plan, committee, head_listing_plan, plan, target,
-        verified_root,
+        agent_key, certified_head, certified_plan, committee, head_listing_plan, plan, target, verified_root,
+        {self},
     },
     head::{Head, Mode},
     plan::{DesiredState, Limits, OnStale, Plan, Preconditions},
     receipt::{Receipt, ReceiptOutcome, Refusal, VerifiedReceipt},
-    root::{ROOT_TYPE, Root, VerifiedRoot},
+    root::{ROOT_TYPE, Root},
 };
 use quorate_execute::{
     agent::{ApplyGoal, Equivocation, IdleReason, PlanAttempt, PlanProgress, ReceiptDetails, TrustConfig},
@@ -46,7 +46,7 @@ use quorate_execute::{
 use quorate_knowledge::log::command::ControlCommand;
 use quorate_replica::api::{CommandSubmission, router, testing::api_with_feed};
 use quorate_runtime::{clock::wall_clock, http::client::HttpClient};
-use quorate_types::{CycleNumber, Digest, Epoch, Millis, SecretKey, Shard, ShortName, UnixMillis};
+use quorate_types::{CycleNumber, Digest, Millis, SecretKey, Shard, ShortName, UnixMillis};
 
 const LONG_STALE_AFTER: Millis = Millis::from_secs(300);
 
@@ -370,16 +370,12 @@ async fn the_agent_follows_the_signed_root_that_enough_replicas_serve() {
     }
     let (missing, server) = serve(Router::new()).await;
     server.abort();
-    let verified = |envelope: &[u8]| {
-        let root = VerifiedRoot::verify_successor(verified_root().as_predecessor(), envelope).ok()?;
-        Some(root.committee().root())
-    };
     let one_each = [addresses[0].clone(), addresses[1].clone(), missing];
     for (asked, expected) in [(addresses, Some(&in_force)), (one_each.to_vec(), None)] {
         let replicas = AgentReplicaClient::new(HttpClient::new(), &asked, committee().size())
             .expect("there are enough addresses");
-        let root = replicas.fetch_root(Epoch::new(2), verified).await;
-        let digest = root.as_deref().and_then(verified);
+        let root = replicas.fetch_next_root(&verified_root()).await;
+        let digest = root.map(|root| root.committee().root());
         assert_eq!(digest, expected.map(|root| Digest::of(&root.to_bytes())));
     }
 }

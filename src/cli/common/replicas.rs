@@ -6,17 +6,14 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::{collections::BTreeSet, fmt::Display, time::Duration};
-use tokio::{
-    task::JoinSet,
-    time::{Instant, timeout_at},
-};
+use tokio::time::Instant;
 
 use super::{
     cluster::read_root,
     connection::{ClusterFlags, Connection},
 };
 use crate::Failure;
-use quorate_client::{ReplicaClient, ReplicaClientError};
+use quorate_client::{ReplicaClient, ReplicaClientError, Round};
 use quorate_explain::text::{escape_line, escape_lines};
 use quorate_runtime::{causes::error_chain, http::client::HttpClient};
 
@@ -94,22 +91,15 @@ impl Replicas {
         T: Send + 'static,
         F: Future<Output = Result<T, NoAnswer>> + Send + 'static,
     {
-        let mut tasks = JoinSet::new();
-        for url in &self.urls {
-            let (answer, url) = (ask(ReplicaClient::new(self.client.clone(), url)), url.clone());
-            tasks.spawn(async move { (url, answer.await) });
-        }
-        let (mut results, mut deadline) = (Vec::new(), Instant::now() + self.timeout);
-        while let Ok(Some(Ok(result))) = timeout_at(deadline, tasks.join_next()).await {
-            results.push(result);
-            if results.len() + self.needed > self.urls.len()
-                && results.iter().any(|(_, result)| result.is_ok())
-            {
-                deadline = deadline.min(Instant::now() + self.straggler_wait);
-            }
-        }
-        results.sort_by(|one, other| one.0.cmp(&other.0));
-        results
+        let mut round =
+            Round::ask(self.urls.iter().map(|url| ask(ReplicaClient::new(self.client.clone(), url))));
+        round.end_by(Instant::now() + self.timeout);
+        let patience = |round: &Round<Result<T, NoAnswer>>| {
+            let has_most = round.answers().count() + self.needed > self.urls.len();
+            (has_most && round.answers().any(Result::is_ok)).then_some(self.straggler_wait)
+        };
+        let results = self.urls.iter().cloned().zip(round.gather(patience).await);
+        results.filter_map(|(url, result)| Some((url, result?))).collect()
     }
 
     /// Like [`ClusterFlags::ask_all`], for these replicas.
@@ -228,11 +218,4 @@ pub(crate) fn escape_strings(value: &mut Value) {
         }
         Value::Null | Value::Bool(_) | Value::Number(_) => {}
     }
-}
-
-/// Returns the most frequent of `values` by `key`, with its count. Among equal counts the last one wins.
-pub(crate) fn most_frequent<T, K: PartialEq>(values: &[T], key: impl Fn(&T) -> K) -> Option<(&T, usize)> {
-    let keys: Vec<K> = values.iter().map(key).collect();
-    let counts = keys.iter().map(|key| keys.iter().filter(|other| *other == key).count());
-    values.iter().zip(counts).max_by_key(|(_, count)| *count)
 }

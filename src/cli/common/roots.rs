@@ -92,24 +92,6 @@ pub(crate) fn missing_roots_hint(roots: &Roots) -> String {
     )
 }
 
-/// Fetches the roots before and after the pinned root from a replica, and verifies the chain.
-pub(crate) async fn fetch_chain(replica: &ReplicaClient, pinned: VerifiedRoot) -> Result<Roots, Failure> {
-    let mut roots = Roots::new(pinned);
-    let refused =
-        |epoch, error| Failure::refusal_error(anyhow::anyhow!("{}/v1/roots/{epoch}: {error}", replica.url()));
-    loop {
-        let epoch = roots.newest_root().committee().epoch().next();
-        let Some(next) = replica.fetch_root(epoch).await? else { break };
-        roots.append_successor(&next).map_err(|error| refused(epoch, error))?;
-    }
-    while let Some(epoch) = roots.oldest_root().committee().epoch().previous().filter(|it| *it > Epoch::ZERO)
-        && let Some(earlier) = replica.fetch_root(epoch).await?
-    {
-        roots.prepend_predecessor(&earlier).map_err(|error| refused(epoch, error))?;
-    }
-    Ok(roots)
-}
-
 /// Returns a warning if the root has expired.
 pub(crate) fn expiry_warning(root: &Root) -> Option<String> {
     (root.not_after <= wall_clock())

@@ -4,11 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{
-    common::replicas::most_frequent,
-    inspect::status::{responses::ReplicaStatusResult, summary::StatusSummary},
-};
+use crate::inspect::status::{responses::ReplicaStatusResult, summary::StatusSummary};
 use quorate_api::status::{BlockedPolicyStatus, StatusSnapshot, TargetStatus};
+use quorate_client::most_frequent;
 use quorate_types::{Digest, Epoch, TargetId, UnixMillis};
 
 /// The epoch, the policies in force and the time of the last change, which together identify a configuration.

@@ -9,13 +9,13 @@ use crate::{
     ExitCode, Failure,
     common::{
         connection::ClusterFlags,
-        replicas::{NoAnswer, fetch_page, most_frequent},
+        replicas::{NoAnswer, fetch_page},
         time::{TypedTime, parse_time},
     },
     output::CliOutput,
 };
 use quorate_api::on_call::HistoryPage;
-use quorate_client::ReplicaClient;
+use quorate_client::{ReplicaClient, most_frequent};
 use quorate_explain::{HistoryEntry, text::format_date};
 
 const HELP_EXAMPLES: &str = "\

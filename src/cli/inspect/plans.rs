@@ -13,7 +13,6 @@ use crate::{
     common::{
         cluster::{parse_first_address, parse_target, read_root},
         connection::AccessFlags,
-        roots::fetch_chain,
         text::{ApprovalProgress, describe_reason, mode_name},
     },
     output::CliOutput,
@@ -85,7 +84,7 @@ pub async fn run(arguments: PlanListArgs, output: CliOutput) -> Result<ExitCode,
     }
     let heads = replica.fetch_heads().await?;
     let roots = match root {
-        Some(pinned) => Some(fetch_chain(&replica, pinned).await?),
+        Some(pinned) => Some(replica.fetch_root_chain(pinned).await?),
         None => None,
     };
     let heads = parse_heads(url, heads, roots.as_ref())?;

@@ -73,14 +73,14 @@ pub struct StatusArgs {
 pub async fn run(arguments: StatusArgs, reported: CliOutput) -> Result<ExitCode, Failure> {
     let Connection { client, urls, .. } = arguments.cluster.connect().await?;
     arguments.beside.iter().try_for_each(|url| client.check_address(url)).map_err(Failure::usage_error)?;
-    let mut lines = fetch_all_statuses(&client, &urls).await?;
+    let mut lines = fetch_all_statuses(&client, &urls).await;
     if let Some(seconds) = arguments.wait_whole {
         let watch = Stopwatch::start();
         while !lines.iter().all(ReplicaStatusResult::is_fully_ready)
             && watch.elapsed() < Millis::from_secs(seconds)
         {
             tokio::time::sleep(POLL_INTERVAL).await;
-            lines = fetch_all_statuses(&client, &urls).await?;
+            lines = fetch_all_statuses(&client, &urls).await;
         }
     }
     for line in &lines {

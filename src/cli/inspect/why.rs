@@ -10,7 +10,7 @@ use crate::{
     common::{
         connection::ClusterFlags,
         proposals::ProposalEvent,
-        replicas::{Answers, NoAnswer, fetch_page, most_frequent},
+        replicas::{Answers, NoAnswer, fetch_page},
         time::{TypedTime, parse_time},
     },
     output::CliOutput,
@@ -19,7 +19,7 @@ use quorate_api::{
     on_call::{MAX_ITEMS_PER_PAGE, WhyPage},
     proposals::{ProposalStatus, ProposalsPage, TargetOverview},
 };
-use quorate_client::ReplicaClient;
+use quorate_client::{ReplicaClient, most_frequent};
 use quorate_documents::genesis::{MAX_INSTANCES, format_truncated_names};
 use quorate_explain::{
     Explanation, Step,

@@ -4,13 +4,15 @@
 //! Invariant: what a single replica reports about its own links or a drill is returned under that replica's
 //! name, never as an agreed value.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{
-    OperatorClient, OperatorClientError, StatusPart, SubmitResponse, error_messages, find_agreed_value, post,
+    OperatorClient, OperatorClientError, StatusPart, SubmitResponse,
+    poll::{RESPONSE_LIMITS, Resource, error_messages},
 };
-use quorate_api::status::StatusSnapshot;
+use crate::{Agreement, round::Tally};
+use quorate_api::{routes, status::StatusSnapshot};
 use quorate_documents::root::VerifiedRoot;
 use quorate_knowledge::conduct::{ConductOverview, VerifiedCase};
 use quorate_types::{Envelope, KeyId, ReplicaIndex};
@@ -52,21 +54,24 @@ impl OperatorClient {
         is_awaited: impl Fn(&ConductOverview) -> bool,
         mut progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<(Option<ConductOverview>, Vec<StatusSnapshot>), OperatorClientError> {
-        let (needed, mut found) = (self.agreement_threshold(root), None);
-        let mut answers = self.poll_status(part);
-        while answers.next(&mut progress).await {
-            let statuses = answers.filter_map_responses(|status| Some(status.clone()));
-            let overviews = statuses.iter().map(|statuses| statuses.conduct.as_ref());
-            let overviews: Vec<_> = overviews.filter(|overview| overview.is_none_or(&is_awaited)).collect();
-            let overview = find_agreed_value(&overviews, needed).map(|(overview, _)| overview.cloned());
-            let have_all_answered = answers.latest.len() == self.replica_count();
-            let is_hopeless = statuses.len() + answers.pending_count(statuses.len()) < needed;
-            found = overview.or(found.map(|(earlier, _)| earlier)).map(|overview| (overview, statuses));
-            if is_hopeless || found.is_some() && have_all_answered {
+        let agreement = Agreement::one_honest(root);
+        let needed = agreement.needed(self.replica_count());
+        let mut poll = self.poll_status(part);
+        let mut agreed = None;
+        while poll.next(&mut progress).await {
+            let tally = poll.round.tally(agreement, |_, status| {
+                let overview = status.as_ref().ok()?.conduct.as_ref();
+                overview.is_none_or(&is_awaited).then_some(overview)
+            });
+            if let Tally::Agreed(overview, _) = tally {
+                agreed = Some(overview.cloned());
+            }
+            if poll.is_hopeless(needed) || agreed.is_some() && poll.round.have_all_answered() {
                 break;
             }
         }
-        found.ok_or_else(|| OperatorClientError::NoAgreement { needed, troubles: answers.errors() })
+        let overview = agreed.ok_or_else(|| poll.no_agreement(needed))?;
+        Ok((overview, poll.responses().cloned().collect()))
     }
 
     /// Fetches the overview of all replicas' conduct, using only replicas that have already processed a given
@@ -75,19 +80,13 @@ impl OperatorClient {
         &self,
         root: &VerifiedRoot,
         (key, counter): (KeyId, u64),
-        mut progress: impl FnMut(&str, &SubmitResponse),
+        progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<ConductOverview, OperatorClientError> {
-        let needed = self.agreement_threshold(root);
-        let mut answers = self.poll_status(StatusPart::Summary);
-        while answers.next(&mut progress).await {
-            let statuses = answers.filter_map_responses(|status| {
-                (*status.counters.get(&key)? >= counter).then_some(status.conduct.clone()?)
-            });
-            if let Some((overview, _)) = find_agreed_value(&statuses, needed) {
-                return Ok(overview.clone());
-            }
-        }
-        Err(OperatorClientError::NoAgreement { needed, troubles: answers.errors() })
+        let after_request = |status: &StatusSnapshot| {
+            (*status.counters.get(&key)? >= counter).then_some(status.conduct.clone()?)
+        };
+        let mut poll = self.poll_status(StatusPart::Summary);
+        Ok(poll.agree(Agreement::one_honest(root), progress, after_request).await?.0)
     }
 
     /// Fetches a replica's case, the document with all observations and proofs about its conduct, once f + 1
@@ -99,19 +98,18 @@ impl OperatorClient {
         mut progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<VerifiedCase, OperatorClientError> {
         let needed = root.committee().size().weak_quorum();
-        let mut answers = self.poll(&format!("/v1/replicas/{replica}/case"), 0);
-        while answers.next(&mut progress).await {
-            let statuses = answers.filter_map_responses(|answer| Some(answer.body.to_vec()));
-            if let Some(case) =
-                VerifiedCase::combine_envelopes(statuses.iter().map(Vec::as_slice), root.committee())
-            {
+        let mut poll =
+            self.poll_path(&format!("/v1/replicas/{replica}/case"), Resource::Changing, RESPONSE_LIMITS);
+        while poll.next(&mut progress).await {
+            let envelopes = poll.responses().map(|response| &response.body[..]);
+            if let Some(case) = VerifiedCase::combine_envelopes(envelopes, root.committee()) {
                 return Ok(case);
             }
-            if statuses.len() + answers.pending_count(statuses.len()) < needed {
+            if poll.is_hopeless(needed) {
                 break;
             }
         }
-        Err(OperatorClientError::NoAgreement { needed, troubles: answers.errors() })
+        Err(poll.no_agreement(needed))
     }
 
     /// Submits a standby root (a pre-signed next root that switches the consensus protocol) to all replicas.
@@ -124,21 +122,19 @@ impl OperatorClient {
         root: &Envelope,
         mut progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<(), OperatorClientError> {
-        let mut handed = BTreeMap::new();
-        for (index, url) in self.replicas.iter().enumerate() {
-            let answer = post(&self.client, &self.breakers[index], url, "roots", root.to_json()).await;
-            let statuses = answer.err().unwrap_or(SubmitResponse::Taken);
-            progress(url, &statuses);
-            handed.insert(index, statuses);
+        let mut responses = Vec::new();
+        for replica in self.replicas.iter() {
+            let response =
+                replica.post(routes::NEXT_ROOT, root.to_json()).await.err().unwrap_or(SubmitResponse::Taken);
+            progress(&replica.url, &response);
+            responses.push(response);
         }
-        let any = |is_it: fn(&SubmitResponse) -> bool| handed.values().any(is_it);
-        match (
-            any(|statuses| matches!(statuses, SubmitResponse::Taken)),
-            any(|statuses| matches!(statuses, SubmitResponse::Refused(_))),
-        ) {
-            (true, _) => Ok(()),
-            (false, true) => Err(OperatorClientError::Refused(error_messages(&handed, |_| true))),
-            (false, false) => Err(OperatorClientError::Unanswered(error_messages(&handed, |_| true))),
+        if responses.contains(&SubmitResponse::Taken) {
+            Ok(())
+        } else if responses.iter().any(SubmitResponse::is_refusal) {
+            Err(OperatorClientError::Refused(error_messages(&responses)))
+        } else {
+            Err(OperatorClientError::Unanswered(error_messages(&responses)))
         }
     }
 }

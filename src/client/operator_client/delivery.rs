@@ -2,19 +2,18 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use tokio::{sync::mpsc, task::JoinSet};
-
 use super::{
-    CommittedRequest, LONG_POLL_SECONDS, MAX_RESPONSE_BYTES, OperatorClient, OperatorClientError,
-    POLL_INTERVAL, RESPONSE_TIMEOUT, SubmitResponse, error_messages, find_agreed_value, get, submit,
+    CommittedRequest, OperatorClient, OperatorClientError, SubmitResponse,
+    poll::{Endpoint, POLL_INTERVAL, RESPONSE_LIMITS, error_messages},
 };
-use quorate_api::{RequestEffect, RequestOutcome};
+use crate::round::{Agreement, Reply, ReplySender, Round, Tally};
+use quorate_api::{RequestEffect, RequestOutcome, routes};
 use quorate_documents::root::VerifiedRoot;
-use quorate_runtime::{
-    dependencies::SharedCircuitBreaker,
-    http::client::{HttpClient, ResponseLimits},
-};
+use quorate_runtime::http::client::ResponseLimits;
 use quorate_types::{Digest, Envelope};
+
+/// How long a replica holds a request for an outcome before it responds without one.
+const LONG_POLL: Duration = Duration::from_secs(2);
 
 impl OperatorClient {
     /// Submits the request to all replicas, and waits until enough of them report the same outcome. Replicas
@@ -31,98 +30,81 @@ impl OperatorClient {
         root: &VerifiedRoot,
         mut progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<CommittedRequest, OperatorClientError> {
-        let enough = self.agreement_threshold(root);
-        let (tell, mut received) = mpsc::channel(self.replica_count().max(1));
-        let mut tasks = JoinSet::new();
-        for (index, url) in self.replicas.iter().enumerate() {
-            let breaker = self.breakers[index].clone();
-            let delivery = RequestDelivery { client: self.client.clone(), breaker, url: url.clone(), digest };
-            tasks.spawn(delivery.run(index, envelope.to_json(), tell.clone()));
-        }
-        drop(tell);
-        let mut handed: BTreeMap<usize, SubmitResponse> = BTreeMap::new();
-        let mut outcomes: BTreeMap<usize, RequestOutcome> = BTreeMap::new();
-        while let Ok(Some((index, response))) = tokio::time::timeout_at(self.deadline, received.recv()).await
-        {
-            match response {
-                DeliveryUpdate::Submitted(response) if handed.get(&index) == Some(&response) => {}
-                DeliveryUpdate::Submitted(response) => {
-                    progress(&self.replicas[index], &response);
-                    handed.insert(index, response);
-                }
-                DeliveryUpdate::Outcome(outcome) => drop(outcomes.insert(index, outcome)),
+        let agreement = Agreement::one_honest(root);
+        let mut round = Round::start(self.replicas.iter().cloned(), |replica, replies| {
+            deliver_to(replica, envelope.to_json(), digest, replies)
+        });
+        round.end_by(self.deadline);
+        let mut responses: BTreeMap<usize, SubmitResponse> = BTreeMap::new();
+        while let Some((index, delivery)) = round.next().await {
+            if let Delivery::Submitted(response) = delivery
+                && responses.insert(index, response.clone()).as_ref() != Some(response)
+            {
+                progress(&self.replicas[index].url, response);
             }
-            let reported: Vec<RequestOutcome> = outcomes.values().cloned().collect();
-            if let Some((outcome, confirmed_by)) = find_agreed_value(&reported, enough) {
-                return outcome_to_result(outcome, confirmed_by);
+            if let Tally::Agreed(outcome, count) = round.tally(agreement, |_, delivery| delivery.outcome()) {
+                return outcome_to_result(outcome, count);
             }
-            if reported.len() == self.replica_count()
-                && let Some(known) = find_agreed_outcome(&reported, enough)
+            if round.final_count() == round.listed()
+                && let Some(known) = find_agreed_effect(&round, agreement)
             {
                 return known;
             }
-            let refusals = error_messages(&handed, |response| matches!(response, SubmitResponse::Refused(_)));
-            let refused =
-                handed.values().filter(|response| matches!(response, SubmitResponse::Refused(_))).count();
-            if self.replica_count() - refused < enough {
-                return Err(OperatorClientError::Refused(refusals));
+            let refusals = Vec::from_iter(responses.values().filter(|response| response.is_refusal()));
+            if round.listed() - refusals.len() < agreement.needed(round.listed()) {
+                return Err(OperatorClientError::Refused(error_messages(refusals)));
             }
         }
-        let reported: Vec<RequestOutcome> = outcomes.into_values().collect();
-        if let Some(known) = find_agreed_outcome(&reported, enough) {
+        if let Some(known) = find_agreed_effect(&round, agreement) {
             return known;
         }
-        let taken = handed.values().filter(|response| **response == SubmitResponse::Taken).count();
-        let response = error_messages(&handed, |_| true);
-        if taken == 0 {
-            return Err(OperatorClientError::Unanswered(response));
+        let errors = error_messages(responses.values());
+        match responses.values().filter(|response| **response == SubmitResponse::Taken).count() {
+            0 => Err(OperatorClientError::Unanswered(errors)),
+            taken => Err(OperatorClientError::NotCommitted { taken, given: round.listed(), said: errors }),
         }
-        Err(OperatorClientError::NotCommitted { taken, given: self.replica_count(), said: response })
     }
 }
 
-/// The task that delivers one request to one replica.
-struct RequestDelivery {
-    client: HttpClient,
-    breaker: SharedCircuitBreaker,
-    url: String,
-    digest: Digest,
-}
-
-enum DeliveryUpdate {
+/// How far a request has come at one replica.
+enum Delivery {
     Submitted(SubmitResponse),
-    Outcome(RequestOutcome),
+    Decided(RequestOutcome),
 }
 
-impl RequestDelivery {
-    /// Submits the request until the replica accepts or rejects it, then polls for its outcome. The caller
-    /// aborts the task once it has enough outcomes.
-    async fn run(self, index: usize, body: Vec<u8>, tell: mpsc::Sender<(usize, DeliveryUpdate)>) {
-        loop {
-            let handed =
-                submit(&self.client, &self.breaker, &self.url, "operator-requests", body.clone()).await;
-            let again = matches!(handed, SubmitResponse::Unanswered(_));
-            if tell.send((index, DeliveryUpdate::Submitted(handed))).await.is_err() {
-                return;
-            }
-            if !again {
-                break;
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
+impl Delivery {
+    const fn outcome(&self) -> Option<&RequestOutcome> {
+        match self {
+            Self::Submitted(_) => None,
+            Self::Decided(outcome) => Some(outcome),
         }
-        let timeout = RESPONSE_TIMEOUT + Duration::from_secs(LONG_POLL_SECONDS);
-        let bounds = ResponseLimits { timeout, body_bytes: MAX_RESPONSE_BYTES };
-        let address = format!("{}/v1/operator-requests/{}?wait={LONG_POLL_SECONDS}", self.url, self.digest);
-        loop {
-            let answer = get(&self.client, &self.breaker, &self.url, &address, bounds).await;
-            let outcome = answer.ok().and_then(|answer| serde_json::from_slice(&answer.body).ok());
-            if let Some(outcome) = outcome.filter(|outcome: &RequestOutcome| outcome.digest == self.digest) {
-                // The receiver is dropped once it has enough responses.
-                let _ = tell.send((index, DeliveryUpdate::Outcome(outcome))).await;
-                return;
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Submits the request until the replica accepts or rejects it, then polls for its outcome.
+async fn deliver_to(replica: Endpoint, body: Vec<u8>, digest: Digest, replies: ReplySender<Delivery>) {
+    loop {
+        let response = replica
+            .post(routes::OPERATOR_REQUESTS, body.clone())
+            .await
+            .err()
+            .unwrap_or(SubmitResponse::Taken);
+        let is_retried = response.is_retried();
+        replies.send(Reply { answer: Some(Delivery::Submitted(response)), is_final: false }).await;
+        if !is_retried {
+            break;
         }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    let limits = ResponseLimits { timeout: RESPONSE_LIMITS.timeout + LONG_POLL, ..RESPONSE_LIMITS };
+    let path = format!("{}/{digest}?wait={}", routes::OPERATOR_REQUESTS, LONG_POLL.as_secs());
+    loop {
+        let response = replica.get(&path, limits).await;
+        let outcome = response.ok().and_then(|response| serde_json::from_slice(&response.body).ok());
+        if let Some(outcome) = outcome.filter(|outcome: &RequestOutcome| outcome.digest == digest) {
+            return replies.send(Reply { answer: Some(Delivery::Decided(outcome)), is_final: true }).await;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -148,13 +130,14 @@ fn outcome_to_result(
 
 /// Returns a result if enough replicas agree on whether an operator's request took effect. The replicas need
 /// not agree on other details, because some may no longer store the block that contains the request.
-fn find_agreed_outcome(
-    reported: &[RequestOutcome],
-    enough: usize,
+fn find_agreed_effect(
+    round: &Round<Delivery>,
+    agreement: Agreement,
 ) -> Option<Result<CommittedRequest, OperatorClientError>> {
-    let effects: Vec<bool> = reported.iter().map(|reported| reported.outcome.took_effect()).collect();
-    let (took_effect, confirmed_by) = find_agreed_value(&effects, enough)?;
-    let one = reported.iter().find(|reported| reported.outcome.took_effect() == *took_effect)?;
-    let outcome = RequestEffect::OrderedBefore { took_effect: *took_effect };
+    let tally = round.tally(agreement, |_, delivery| Some(delivery.outcome()?.outcome.took_effect()));
+    let Tally::Agreed(took_effect, confirmed_by) = tally else { return None };
+    let mut outcomes = round.answers().filter_map(Delivery::outcome);
+    let one = outcomes.find(|reported| reported.outcome.took_effect() == took_effect)?;
+    let outcome = RequestEffect::OrderedBefore { took_effect };
     Some(outcome_to_result(&RequestOutcome { height: None, outcome, ..one.clone() }, confirmed_by))
 }

@@ -6,13 +6,14 @@ use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    OperatorClient, OperatorClientError, StatusPart, SubmitResponse, count_equal, error_messages,
-    find_agreed_value, post,
+    OperatorClient, OperatorClientError, StatusPart, SubmitResponse,
+    poll::{RESPONSE_LIMITS, Resource, error_messages},
 };
-use quorate_api::{
-    OutdatedAgents,
-    status::{PeerStatus, StatusSnapshot},
+use crate::{
+    Agreement, most_frequent,
+    roots::{ROOT_LIMITS, append_successors, root_path, successor_path},
 };
+use quorate_api::OutdatedAgents;
 use quorate_documents::root::{Roots, VerifiedRoot};
 use quorate_knowledge::log::refusal::RootRefusal;
 use quorate_runtime::http::client::HttpResponse;
@@ -29,31 +30,14 @@ pub struct ClusterTopology {
 }
 
 impl OperatorClient {
-    /// Returns the chain of roots from `pinned` to the newest root that more than half of the given replicas
-    /// serve.
+    /// Returns the chain of roots from `pinned` to the newest root that enough replicas serve.
     pub async fn fetch_root_chain(&self, pinned: VerifiedRoot) -> Roots {
-        let (majority, mut roots) = (self.replica_count() / 2 + 1, Roots::new(pinned));
-        loop {
-            let newest = roots.newest_root();
-            let next = newest.committee().epoch().next();
-            let mut answers = self.poll(&format!("/v1/roots/{next}"), 0);
-            let mut found = None;
-            while found.is_none() && answers.next(|_, _| {}).await {
-                let read = |answer: &HttpResponse| {
-                    VerifiedRoot::verify_successor(newest.as_predecessor(), &answer.body).ok()
-                };
-                let served = answers.filter_map_responses(read);
-                found = find_agreed_value(&served, majority).map(|(root, _)| root.clone());
-                let most = served.iter().map(|one| count_equal(one, &served)).max().unwrap_or(0);
-                if most + answers.pending_count(served.len()) < majority {
-                    break;
-                }
-            }
-            match found {
-                Some(next) => roots.push(next),
-                None => return roots,
-            }
-        }
+        let mut roots = Roots::new(pinned);
+        let ask = |newest: &VerifiedRoot| {
+            self.poll_path(&successor_path(newest), Resource::Immutable, ROOT_LIMITS).round
+        };
+        append_successors(&mut roots, ask).await;
+        roots
     }
 
     /// Submits the next root to all replicas and waits until its epoch has started. Returns the number of
@@ -72,7 +56,7 @@ impl OperatorClient {
         root: &VerifiedRoot,
         progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<usize, OperatorClientError> {
-        self.post_root("roots", before, root, progress).await
+        self.post_root("/v1/roots", before, root, progress).await
     }
 
     /// Submits a root like [`Self::submit_root`], even if active agents are too old for its rules version.
@@ -82,7 +66,7 @@ impl OperatorClient {
         root: &VerifiedRoot,
         progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<usize, OperatorClientError> {
-        self.post_root("roots?force=true", before, root, progress).await
+        self.post_root("/v1/roots?force=true", before, root, progress).await
     }
 
     async fn post_root(
@@ -92,14 +76,15 @@ impl OperatorClient {
         root: &VerifiedRoot,
         mut progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<usize, OperatorClientError> {
-        let (majority, mut handed) = (self.replica_count() / 2 + 1, BTreeMap::new());
-        let (mut signed, mut is_queued) = (root.clone(), false);
+        let mut responses = BTreeMap::new();
+        let mut signed = root.clone();
+        let mut is_queued = false;
         // At most two rounds. A replica that cannot submit the root to consensus until others have accepted
         // it adds its signature in the first round.
         for _ in 0..2 {
-            for (index, url) in self.replicas.iter().enumerate() {
+            for (index, replica) in self.replicas.iter().enumerate() {
                 let body = signed.envelope().to_json();
-                let response = match post(&self.client, &self.breakers[index], url, route, body).await {
+                let response = match replica.post(route, body).await {
                     Ok(answer) => {
                         let (is_ordered, more) = parse_root_response(&answer, before, &signed);
                         is_queued |= is_ordered;
@@ -108,50 +93,47 @@ impl OperatorClient {
                     }
                     Err(response) => response,
                 };
-                if handed.get(&index) != Some(&response) {
-                    progress(url, &response);
+                if responses.get(&index) != Some(&response) {
+                    progress(&replica.url, &response);
                 }
-                handed.insert(index, response);
+                responses.insert(index, response);
             }
-            let have_all_refused =
-                handed.values().all(|response| matches!(response, SubmitResponse::Refused(_)));
-            if is_queued || have_all_refused {
+            if is_queued || responses.values().all(SubmitResponse::is_refusal) {
                 break;
             }
         }
-        let count = |of: fn(&SubmitResponse) -> bool| handed.values().filter(|response| of(response)).count();
-        let (taken, refused) = (
-            count(|response| matches!(response, SubmitResponse::Taken)),
-            count(|response| matches!(response, SubmitResponse::Refused(_))),
-        );
+        let taken = responses.values().filter(|response| **response == SubmitResponse::Taken).count();
+        let mut errors = error_messages(responses.values());
         if !is_queued {
-            let mut response = error_messages(&handed, |_| true);
-            let (got, needed) =
-                (signed.count_accepting_replicas(before.committee()), before.committee().size().quorum());
-            response.extend((taken > 0).then(|| RootRefusal::TooFewAccept { got, needed }.to_string()));
-            return Err(if refused > 0 {
-                OperatorClientError::Refused(response)
+            let got = signed.count_accepting_replicas(before.committee());
+            let needed = before.committee().size().quorum();
+            errors.extend((taken > 0).then(|| RootRefusal::TooFewAccept { got, needed }.to_string()));
+            return Err(if responses.values().any(SubmitResponse::is_refusal) {
+                OperatorClientError::Refused(errors)
             } else {
-                OperatorClientError::Unanswered(response)
+                OperatorClientError::Unanswered(errors)
             });
         }
-        let mut answers = self.poll(&format!("/v1/roots/{}", root.committee().epoch()), 0);
-        while answers.next(|_, _| {}).await {
-            let is_it = |answer: &HttpResponse| {
-                let served = Envelope::from_json(&answer.body).ok()?;
-                (Digest::of(served.unverified_body()) == root.committee().root()).then_some(())
-            };
-            let served_by = answers.filter_map_responses(is_it).len();
+        let given = self.replica_count();
+        let is_root = |response: &&HttpResponse| {
+            Envelope::from_json(&response.body)
+                .is_ok_and(|served| Digest::of(served.unverified_body()) == root.committee().root())
+        };
+        let mut poll =
+            self.poll_path(&root_path(root.committee().epoch()), Resource::Immutable, RESPONSE_LIMITS);
+        while poll.next(|_, _| {}).await {
+            let served_by = poll.responses().filter(is_root).count();
             // Replicas that have left the committee no longer respond, so the root may never reach a majority
             // of the given replicas.
-            let all_that_answer = answers.latest.len() == self.replica_count()
-                && served_by + answers.pending_count(served_by) == self.replica_count();
-            if served_by >= majority || all_that_answer && served_by >= self.agreement_threshold(before) {
+            let all_that_respond =
+                poll.round.have_all_answered() && served_by + poll.pending_count() == given;
+            if served_by >= Agreement::Majority.needed(given)
+                || all_that_respond && served_by >= Agreement::one_honest(before).needed(given)
+            {
                 return Ok(served_by);
             }
         }
-        let response = error_messages(&handed, |_| true);
-        Err(OperatorClientError::NotCommitted { taken, given: self.replica_count(), said: response })
+        Err(OperatorClientError::NotCommitted { taken, given, said: errors })
     }
 
     /// Returns the active agents that do not support this rules version, merged from all replicas that
@@ -161,10 +143,14 @@ impl OperatorClient {
     /// agents that poll them. That is sufficient because a working agent polls at least one replica in every
     /// quorum.
     pub async fn fetch_outdated_agents(&self, root: &VerifiedRoot, rules: u32) -> OutdatedAgents {
-        let mut answers = self.poll(&format!("/v1/outdated-agents?rules={rules}"), 0);
-        while answers.latest.len() < self.replica_count() && answers.next(|_, _| {}).await {}
+        let mut poll = self.poll_path(
+            &format!("/v1/outdated-agents?rules={rules}"),
+            Resource::Changing,
+            RESPONSE_LIMITS,
+        );
+        while !poll.round.have_all_answered() && poll.next(|_, _| {}).await {}
         let all: Vec<OutdatedAgents> =
-            answers.filter_map_responses(|answer| serde_json::from_slice(&answer.body).ok());
+            poll.responses().filter_map(|answer| serde_json::from_slice(&answer.body).ok()).collect();
         let targets: BTreeSet<&TargetId> = all.iter().flat_map(|one| &one.targets).collect();
         OutdatedAgents {
             count: all.iter().map(|one| one.count).fold(targets.len(), usize::max),
@@ -181,26 +167,22 @@ impl OperatorClient {
         mut progress: impl FnMut(&str, &SubmitResponse),
     ) -> ClusterTopology {
         let size = root.committee().size().replicas();
-        let mut answers = self.poll_status(StatusPart::Targets);
+        let mut poll = self.poll_status(StatusPart::Targets);
         let mut addresses = vec![String::new(); size];
         let mut has_agent = BTreeMap::new();
-        while answers.next(&mut progress).await {
-            let response: Vec<&StatusSnapshot> = answers.filter_map_responses(Some);
-            for line in response.iter().flat_map(|response| &response.targets) {
+        while poll.next(&mut progress).await {
+            for line in poll.responses().flat_map(|status| &status.targets) {
                 *has_agent.entry(line.target.clone()).or_insert(false) |= line.agent_asked_ms.is_some();
             }
-            let peers: Vec<_> = response.iter().flat_map(|response| &response.peers).collect();
             for (index, address) in root.committee().replicas().zip(&mut addresses) {
-                let of_place =
-                    |peer: &&&PeerStatus| peer.replica == index.to_string() && !peer.address.is_empty();
-                let named: Vec<String> =
-                    peers.iter().filter(of_place).map(|peer| peer.address.clone()).collect();
-                if let Some(most) = named.iter().max_by_key(|one| count_equal(*one, &named)) {
-                    address.clone_from(most);
+                let mut peers = Vec::from_iter(poll.responses().flat_map(|status| &status.peers));
+                peers.retain(|peer| peer.replica == index.to_string() && !peer.address.is_empty());
+                if let Some((peer, _)) = most_frequent(&peers, |peer| &peer.address) {
+                    address.clone_from(&peer.address);
                 }
             }
-            if answers.pending_count(response.len()) == 0
-                || response.len() > 1 && addresses.iter().all(|it| !it.is_empty())
+            if poll.pending_count() == 0
+                || poll.responses().count() > 1 && !addresses.iter().any(String::is_empty)
             {
                 break;
             }

@@ -1,13 +1,12 @@
-//! Clients for the replica API. [`ReplicaClient`] reads from one replica. [`OperatorClient`] reads the
-//! current state from all replicas, submits a signed request to them, and waits for its outcome and for the
-//! certified heads that reflect it.
+//! [`OperatorClient`] reads the current state from all replicas, submits a signed request to them, and waits
+//! for its outcome and for the certified heads that reflect it.
 //!
-//! [`OperatorClient`] does not trust any single replica:
+//! It does not trust any single replica:
 //!
 //! - It accepts the current state or an outcome once f+1 replicas return the same value (or all given
 //!   replicas, if there are fewer).
 //! - It accepts a head only if the head verifies against the root.
-//! - It accepts a root that was not pinned once more than half of the given replicas serve it.
+//! - It accepts a first root that was not pinned once more than half of the given replicas serve it.
 //!
 //! Each replica is polled independently, so an unresponsive, slow or malicious replica cannot delay a result
 //! that the others agree on. The responses needed for a signed request do not grow with the fleet, unless the
@@ -17,9 +16,11 @@ mod conduct;
 mod delivery;
 mod epochs;
 pub(crate) mod pagination;
+mod poll;
 mod suspension;
 
 pub use epochs::ClusterTopology;
+pub(crate) use poll::{RESPONSE_LIMITS, error_message};
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,12 +28,13 @@ use std::{
     time::Duration,
 };
 
-use axum::http::StatusCode;
-use serde::Deserialize;
-use tokio::{sync::mpsc, task::JoinSet, time::Instant};
+use tokio::time::Instant;
 
-use self::pagination::{PageReader, StatusPart};
-use crate::ReplicaClient;
+use self::{
+    pagination::{PageReader, StatusPart},
+    poll::{Endpoint, Resource},
+};
+use crate::{Agreement, ReplicaClient, roots::root_path};
 use quorate_api::{
     HeadMark, Heads, Plans, RequestOutcome, ServedPolicies,
     status::{AwaitedApprovals, StatusSnapshot, StopStatus, TargetStatus},
@@ -47,18 +49,13 @@ use quorate_knowledge::operator_request::TargetSelection;
 use quorate_runtime::{
     circuit_breaker::CircuitBreakerLimits,
     dependencies::SharedCircuitBreaker,
-    http::client::{HttpClient, HttpResponse, ResponseLimits, record_attempt_outcome},
+    http::client::{HttpClient, HttpResponse},
 };
 use quorate_types::{
-    CycleNumber, Digest, Envelope, HeadNumber, KeyId, Millis, Shard, TargetId, UnixMillis, from_strict_json,
+    CycleNumber, Digest, Envelope, Epoch, HeadNumber, KeyId, Millis, Shard, TargetId, UnixMillis,
+    from_strict_json,
 };
 
-/// The timeout for one response from a replica, in addition to any long-poll wait.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a replica holds a long-poll request before it responds without a result, in seconds.
-const LONG_POLL_SECONDS: u64 = 2;
-/// The delay between two polls of one replica. It prevents a busy loop when the replica responds immediately.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The retry limits for a replica that did not respond or could not accept a request. The backoff is short
 /// because an operator is waiting.
 const RETRY_LIMITS: CircuitBreakerLimits = CircuitBreakerLimits {
@@ -67,16 +64,10 @@ const RETRY_LIMITS: CircuitBreakerLimits = CircuitBreakerLimits {
     longest: Millis::from_secs(2),
     longest_asked: Millis::from_secs(2),
 };
-/// The size limit for one response. Pages, heads, roots and outcomes are all smaller.
-pub(crate) const MAX_RESPONSE_BYTES: usize = 16 * 1024 * 1024;
-
 /// A client that sends an operator's queries and requests to several replicas and compares their responses.
 #[derive(Clone, Debug)]
 pub struct OperatorClient {
-    client: HttpClient,
-    replicas: Arc<[String]>,
-    /// One circuit breaker per replica.
-    breakers: Arc<[SharedCircuitBreaker]>,
+    replicas: Arc<[Endpoint]>,
     deadline: Instant,
 }
 
@@ -150,6 +141,21 @@ impl OperatorClientError {
 }
 
 impl SubmitResponse {
+    const fn is_retried(&self) -> bool {
+        matches!(self, Self::Unanswered(_))
+    }
+
+    const fn is_refusal(&self) -> bool {
+        matches!(self, Self::Refused(_))
+    }
+
+    fn error(&self) -> Option<&str> {
+        match self {
+            Self::Taken => None,
+            Self::Refused(why) | Self::Unanswered(why) => Some(why),
+        }
+    }
+
     /// Returns whether the replica rejected the request because its replay-protection counter was too low.
     /// The same operator key had already signed a request with an equal or higher counter. See
     /// [`OperatorClientError::is_stale_counter_error`].
@@ -221,16 +227,14 @@ impl OperatorClient {
     #[must_use]
     pub fn new(client: HttpClient, replicas: &[String], patience: Duration) -> Self {
         // Deduplicate, so that a replica that is listed twice counts only once.
-        let replicas: BTreeSet<String> =
-            replicas.iter().map(|url| url.trim_end_matches('/').to_owned()).collect();
-        let breakers =
-            replicas.iter().map(|url| SharedCircuitBreaker::new(url.clone(), RETRY_LIMITS)).collect();
-        Self {
-            client: client.direct(),
-            replicas: replicas.into_iter().collect(),
-            breakers,
-            deadline: Instant::now() + patience,
-        }
+        let urls: BTreeSet<&str> = replicas.iter().map(|url| url.trim_end_matches('/')).collect();
+        let client = client.direct();
+        let endpoint = |url: &str| Endpoint {
+            client: client.clone(),
+            breaker: SharedCircuitBreaker::new(url, RETRY_LIMITS),
+            url: url.to_owned(),
+        };
+        Self { replicas: urls.into_iter().map(endpoint).collect(), deadline: Instant::now() + patience }
     }
 
     /// Returns the number of replicas that this client queries.
@@ -241,7 +245,7 @@ impl OperatorClient {
 
     /// Returns a separate client for each replica.
     pub fn replica_clients(&self) -> impl Iterator<Item = ReplicaClient> {
-        self.replicas.iter().map(|url| ReplicaClient::new(self.client.clone(), url))
+        self.replicas.iter().map(|replica| ReplicaClient::new(replica.client.clone(), &replica.url))
     }
 
     /// Moves the deadline to `patience` from now, for example after waiting for a person.
@@ -255,12 +259,6 @@ impl OperatorClient {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    /// Returns the number of replicas that must agree: f+1, so that at least one is honest, or all replicas
-    /// that the client queries if there are fewer.
-    fn agreement_threshold(&self, root: &VerifiedRoot) -> usize {
-        root.committee().size().weak_quorum().min(self.replica_count())
-    }
-
     /// Fetches the root of epoch 1, as served by more than half of the given replicas. Calls `progress` for
     /// replicas that fail to respond.
     ///
@@ -268,21 +266,14 @@ impl OperatorClient {
     /// Returns [`OperatorClientError::Root`] as soon as no root can reach a majority.
     pub async fn fetch_first_root(
         &self,
-        mut progress: impl FnMut(&str, &SubmitResponse),
+        progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<ServedRoot, OperatorClientError> {
-        let majority = self.replica_count() / 2 + 1;
-        let mut answers = self.poll("/v1/roots/1", 0);
-        while answers.next(&mut progress).await {
-            let roots = answers.filter_map_responses(|answer| VerifiedRoot::verify_first(&answer.body).ok());
-            if let Some((root, served_by)) = find_agreed_value(&roots, majority) {
-                return Ok(ServedRoot { root: root.clone(), served_by });
-            }
-            let most = roots.iter().map(|one| count_equal(one, &roots)).max().unwrap_or(0);
-            if most + answers.pending_count(roots.len()) < majority {
-                break;
-            }
+        let mut poll = self.poll_path(&root_path(Epoch::new(1)), Resource::Immutable, RESPONSE_LIMITS);
+        let verify = |response: &HttpResponse| VerifiedRoot::verify_first(&response.body).ok();
+        if let Ok((root, served_by)) = poll.agree(Agreement::Majority, progress, verify).await {
+            return Ok(ServedRoot { root, served_by });
         }
-        let failures = answers.errors().join("; ");
+        let failures = poll.errors().join("; ");
         let why = format!(
             "no root is served by more than half of the {} replicas given: check their addresses \
              (--replica, or the profile), and omit the replicas that no longer exist",
@@ -305,9 +296,9 @@ impl OperatorClient {
             TargetSelection::All(_) => StatusPart::Targets,
             TargetSelection::These(names) => StatusPart::Named(Arc::new(names.clone())),
         };
-        let stops = |status: &StatusSnapshot| collect_active_stops(status, targets);
+        let stops = |status: &StatusSnapshot| Some(collect_active_stops(status, targets));
         let (stops, confirmed_by) =
-            self.await_agreement(self.poll_status(part), root, progress, stops).await?;
+            self.poll_status(part).agree(Agreement::one_honest(root), progress, stops).await?;
         if let TargetSelection::These(names) = targets
             && let Some(unknown) = names.iter().find(|name| !stops.contains_key(*name))
         {
@@ -323,9 +314,13 @@ impl OperatorClient {
         progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<BTreeMap<TargetId, Vec<KeyId>>, OperatorClientError> {
         let agents = |status: &StatusSnapshot| {
-            status.targets.iter().map(|line| (line.target.clone(), line.agents.clone())).collect()
+            Some(status.targets.iter().map(|line| (line.target.clone(), line.agents.clone())).collect())
         };
-        Ok(self.await_agreement(self.poll_status(StatusPart::Targets), root, progress, agents).await?.0)
+        Ok(self
+            .poll_status(StatusPart::Targets)
+            .agree(Agreement::one_honest(root), progress, agents)
+            .await?
+            .0)
     }
 
     /// Fetches the plans that await approval. Calls `progress` for replicas that fail to respond.
@@ -347,9 +342,13 @@ impl OperatorClient {
             // Replicas of earlier releases list targets in another order.
             let mut awaiting: Vec<AwaitingPlan> = awaiting.collect();
             awaiting.sort_by(|one, other| one.target.cmp(&other.target));
-            awaiting
+            Some(awaiting)
         };
-        Ok(self.await_agreement(self.poll_status(StatusPart::Targets), root, progress, awaiting).await?.0)
+        Ok(self
+            .poll_status(StatusPart::Targets)
+            .agree(Agreement::one_honest(root), progress, awaiting)
+            .await?
+            .0)
     }
 
     /// Fetches a plan that awaits approval. One replica's response is enough, because the plan's certificate
@@ -364,10 +363,11 @@ impl OperatorClient {
     ) -> Result<Certified<Plan>, OperatorClientError> {
         let AwaitingPlan { target, seq, plan, .. } = awaiting;
         let before = seq.number().saturating_sub(1);
-        let mut answers = self.poll(&format!("/v1/plans?target={target}&after={before}"), 0);
-        while answers.next(|_, _| {}).await {
-            let served = answers.filter_map_responses(|answer| Some(parse_certified_plans(answer, roots)));
-            if let Some(found) = served.into_iter().flatten().find(|served| served.digest() == *plan) {
+        let path = format!("/v1/plans?target={target}&after={before}");
+        let mut poll = self.poll_path(&path, Resource::Changing, RESPONSE_LIMITS);
+        while poll.next(|_, _| {}).await {
+            let mut served = poll.responses().flat_map(|answer| parse_certified_plans(answer, roots));
+            if let Some(found) = served.find(|served| served.digest() == *plan) {
                 return Ok(found);
             }
         }
@@ -384,51 +384,22 @@ impl OperatorClient {
         root: &VerifiedRoot,
         mut progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<(u64, UnixMillis), OperatorClientError> {
-        let size = root.committee().size();
-        let (needed, enough) = (size.quorum().min(self.replica_count()), self.agreement_threshold(root));
-        let mut answers = self.poll_status(StatusPart::Summary);
-        while answers.next(&mut progress).await {
-            let response: Vec<&StatusSnapshot> = answers.filter_map_responses(Some);
-            if response.len() >= needed
-                || (response.len() >= enough && answers.pending_count(response.len()) == 0)
-            {
-                let mut counters: Vec<u64> = response
-                    .iter()
-                    .map(|response| response.counters.get(&key).copied().unwrap_or_default())
-                    .collect();
-                let mut times: Vec<UnixMillis> =
-                    response.iter().map(|response| response.agreed_time_ms).collect();
-                counters.sort_unstable_by(|one, other| other.cmp(one));
-                times.sort_unstable_by(|one, other| other.cmp(one));
-                return Ok((counters[enough - 1], times[enough - 1]));
-            }
-            if response.len() + answers.pending_count(response.len()) < enough {
-                break;
+        let quorum = Agreement::Quorum(root.committee().size()).needed(self.replica_count());
+        let enough = Agreement::one_honest(root).needed(self.replica_count());
+        let mut poll = self.poll_status(StatusPart::Summary);
+        while poll.next(&mut progress).await && !poll.is_hopeless(enough) {
+            let answered = poll.responses().count();
+            if answered >= quorum || (answered >= enough && poll.pending_count() == 0) {
+                let counter =
+                    |status: &StatusSnapshot| status.counters.get(&key).copied().unwrap_or_default();
+                let mut counters = Vec::from_iter(poll.responses().map(counter));
+                let mut times = Vec::from_iter(poll.responses().map(|status| status.agreed_time_ms));
+                counters.sort_unstable();
+                times.sort_unstable();
+                return Ok((counters[answered - enough], times[answered - enough]));
             }
         }
-        Err(OperatorClientError::NoAgreement { needed: enough, troubles: answers.errors() })
-    }
-
-    /// Waits until enough replicas return responses from which the function `part` extracts the same value.
-    /// Returns that value and the number of replicas that agree.
-    async fn await_agreement<A, T: Clone + PartialEq>(
-        &self,
-        mut answers: ReplicaResponses<A>,
-        root: &VerifiedRoot,
-        mut progress: impl FnMut(&str, &SubmitResponse),
-        part: impl Fn(&A) -> T,
-    ) -> Result<(T, usize), OperatorClientError> {
-        let needed = self.agreement_threshold(root);
-        while answers.next(&mut progress).await {
-            let response = answers.filter_map_responses(|answer| Some(part(answer)));
-            if let Some((part, confirmed_by)) = find_agreed_value(&response, needed) {
-                return Ok((part.clone(), confirmed_by));
-            }
-            if response.len() + answers.pending_count(response.len()) < needed {
-                break;
-            }
-        }
-        Err(OperatorClientError::NoAgreement { needed, troubles: answers.errors() })
+        Err(poll.no_agreement(enough))
     }
 
     /// Waits until enough replicas return the same policies and pending signatures, and `is_awaited` accepts
@@ -440,17 +411,11 @@ impl OperatorClient {
         &self,
         root: &VerifiedRoot,
         is_awaited: impl Fn(&ServedPolicies) -> bool,
-        mut progress: impl FnMut(&str, &SubmitResponse),
+        progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<ServedPolicies, OperatorClientError> {
-        let needed = self.agreement_threshold(root);
-        let mut answers = self.poll_replicas_with(PageReader::fetch_policies);
-        while answers.next(&mut progress).await {
-            let response = answers.filter_map_responses(|served| is_awaited(served).then_some(served));
-            if let Some((served, _)) = find_agreed_value(&response, needed) {
-                return Ok(ServedPolicies::clone(served));
-            }
-        }
-        Err(OperatorClientError::NoAgreement { needed, troubles: answers.errors() })
+        let awaited = |served: &ServedPolicies| is_awaited(served).then(|| served.clone());
+        let mut poll = self.poll(|replica| PageReader::new(replica).fetch_policies());
+        Ok(poll.agree(Agreement::one_honest(root), progress, awaited).await?.0)
     }
 
     /// Waits, for each shard and head number in `marks`, for a certified head of that shard with at least
@@ -482,131 +447,21 @@ impl OperatorClient {
         root: &VerifiedRoot,
         may_not_exist: bool,
     ) -> Result<Option<Certified<Head>>, OperatorClientError> {
-        let mut answers = self.poll(&format!("/v1/heads?shard={}", mark.shard), 0);
+        let mut poll =
+            self.poll_path(&format!("/v1/heads?shard={}", mark.shard), Resource::Changing, RESPONSE_LIMITS);
+        let needed = Agreement::one_honest(root).needed(self.replica_count());
         let is_awaited = |head: &Certified<Head>| {
             head.document().shard == mark.shard && head.document().number >= mark.number
         };
-        while answers.next(|_, _| {}).await {
-            let served = answers.filter_map_responses(|answer| {
-                Some(parse_certified_heads(answer, root).into_iter().find(is_awaited))
-            });
-            let answered = served.len();
-            let head = served.into_iter().flatten().next();
-            if head.is_some() || may_not_exist && answered >= self.agreement_threshold(root) {
+        while poll.next(|_, _| {}).await {
+            let head =
+                poll.responses().flat_map(|answer| parse_certified_heads(answer, root)).find(is_awaited);
+            if head.is_some() || may_not_exist && poll.responses().count() >= needed {
                 return Ok(head);
             }
         }
         Err(OperatorClientError::NoHead)
     }
-
-    /// Polls `path` on every replica, each in an independent task.
-    fn poll(&self, path: &str, wait_seconds: u64) -> ReplicaResponses {
-        let bounds = ResponseLimits {
-            timeout: RESPONSE_TIMEOUT + Duration::from_secs(wait_seconds),
-            body_bytes: MAX_RESPONSE_BYTES,
-        };
-        let path: Arc<str> = path.into();
-        self.poll_replicas_with(move |reader| {
-            let path = Arc::clone(&path);
-            async move { reader.get(&path, bounds).await }
-        })
-    }
-
-    /// Polls every replica like [`Self::poll`], for a result that may need several requests.
-    fn poll_replicas_with<T: Send + 'static, F: Future<Output = Result<T, SubmitResponse>> + Send>(
-        &self,
-        read: impl Fn(PageReader) -> F + Clone + Send + 'static,
-    ) -> ReplicaResponses<T> {
-        let (tell, receiver) = mpsc::channel(self.replica_count().max(1));
-        let mut tasks = JoinSet::new();
-        for (index, url) in self.replicas.iter().enumerate() {
-            let (client, breaker, url) = (self.client.clone(), self.breakers[index].clone(), url.clone());
-            let (read, tell) = (read.clone(), tell.clone());
-            tasks.spawn(async move {
-                loop {
-                    let answer = read(PageReader::new(client.clone(), breaker.clone(), url.clone()));
-                    if tell.send((index, answer.await)).await.is_err() {
-                        break;
-                    }
-                    tokio::time::sleep(POLL_INTERVAL).await;
-                }
-            });
-        }
-        let (replicas, deadline) = (Arc::clone(&self.replicas), self.deadline);
-        ReplicaResponses { _tasks: tasks, receiver, latest: BTreeMap::new(), replicas, deadline }
-    }
-}
-
-/// The latest response of each replica to one query. Dropping it stops the polling.
-struct ReplicaResponses<A = HttpResponse> {
-    _tasks: JoinSet<()>,
-    receiver: mpsc::Receiver<(usize, Result<A, SubmitResponse>)>,
-    latest: BTreeMap<usize, Result<A, SubmitResponse>>,
-    replicas: Arc<[String]>,
-    deadline: Instant,
-}
-
-impl<A> ReplicaResponses<A> {
-    /// Waits for the next response or error from any replica. Returns `false` at the deadline. Calls
-    /// `progress` when a replica starts to fail.
-    async fn next(&mut self, mut progress: impl FnMut(&str, &SubmitResponse)) -> bool {
-        let received = tokio::time::timeout_at(self.deadline, self.receiver.recv()).await;
-        let Ok(Some((index, answer))) = received else { return false };
-        if let (Err(failure), None | Some(Ok(_))) = (&answer, self.latest.get(&index)) {
-            progress(&self.replicas[index], failure);
-        }
-        self.latest.insert(index, answer);
-        true
-    }
-
-    /// Applies `read` to each replica's latest successful response, and returns the results that are `Some`.
-    fn filter_map_responses<'a, T>(&'a self, read: impl Fn(&'a A) -> Option<T>) -> Vec<T> {
-        self.latest.values().filter_map(|response| read(response.as_ref().ok()?)).collect()
-    }
-
-    /// Returns the number of replicas that have not responded yet or will be retried. `read` is the number of
-    /// usable responses so far, and is used only in a debug assertion.
-    fn pending_count(&self, read: usize) -> usize {
-        let answered = self
-            .latest
-            .values()
-            .filter(|response| !matches!(response, Err(SubmitResponse::Unanswered(_))))
-            .count();
-        debug_assert!(read <= answered, "the usable responses are a subset of all responses");
-        self.replicas.len() - answered
-    }
-
-    fn errors(&self) -> Vec<String> {
-        let failures = self.latest.values().filter_map(|response| match response {
-            Err(SubmitResponse::Refused(why) | SubmitResponse::Unanswered(why)) => Some(why.clone()),
-            Err(SubmitResponse::Taken) | Ok(_) => None,
-        });
-        let silent = self.replicas.iter().enumerate().filter(|(index, _)| !self.latest.contains_key(index));
-        let silent = silent
-            .filter(|_| Instant::now() >= self.deadline)
-            .map(|(_, url)| format!("{url} did not respond in time"));
-        deduplicate_messages(failures.chain(silent).collect())
-    }
-}
-
-/// Returns a value that occurs at least `enough` times, and its count.
-fn find_agreed_value<T: PartialEq>(response: &[T], enough: usize) -> Option<(&T, usize)> {
-    response.iter().map(|one| (one, count_equal(one, response))).find(|(_, times)| *times >= enough)
-}
-
-fn count_equal<T: PartialEq>(one: &T, response: &[T]) -> usize {
-    response.iter().filter(|other| *other == one).count()
-}
-
-fn error_messages(
-    handed: &BTreeMap<usize, SubmitResponse>,
-    wanted: impl Fn(&SubmitResponse) -> bool,
-) -> Vec<String> {
-    let words = handed.values().filter(|response| wanted(response)).filter_map(|response| match response {
-        SubmitResponse::Taken => None,
-        SubmitResponse::Refused(why) | SubmitResponse::Unanswered(why) => Some(why.clone()),
-    });
-    deduplicate_messages(words.collect())
 }
 
 /// Returns the active operator stops of each selected target.
@@ -622,81 +477,6 @@ fn collect_active_stops(
     lines.map(|line| (line.target.clone(), line.stopped_by.clone())).collect()
 }
 
-async fn get(
-    client: &HttpClient,
-    breaker: &SharedCircuitBreaker,
-    url: &str,
-    address: &str,
-    bounds: ResponseLimits,
-) -> Result<HttpResponse, SubmitResponse> {
-    let answer = get_any_status(client, breaker, address, bounds).await?;
-    if answer.status.is_success() { Ok(answer) } else { Err(classify_error(url, &answer)) }
-}
-
-async fn get_any_status(
-    client: &HttpClient,
-    breaker: &SharedCircuitBreaker,
-    address: &str,
-    bounds: ResponseLimits,
-) -> Result<HttpResponse, SubmitResponse> {
-    let attempt = breaker.wait_and_start().await;
-    let answer = client.get(address, bounds).await;
-    record_attempt_outcome(attempt, &answer);
-    answer.map_err(|error| SubmitResponse::Unanswered(error.to_string()))
-}
-
-/// Classifies an error response. A 4xx status is permanent, except for 408 and 429. Everything else is
-/// retried.
-fn classify_error(url: &str, answer: &HttpResponse) -> SubmitResponse {
-    let words = error_message(answer);
-    let passes = matches!(answer.status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS);
-    if answer.status.is_client_error() && !passes {
-        SubmitResponse::Refused(words)
-    } else {
-        SubmitResponse::Unanswered(format!("{url}: {words}"))
-    }
-}
-
-async fn submit(
-    client: &HttpClient,
-    breaker: &SharedCircuitBreaker,
-    url: &str,
-    what: &str,
-    body: Vec<u8>,
-) -> SubmitResponse {
-    post(client, breaker, url, what, body).await.map_or_else(|response| response, |_| SubmitResponse::Taken)
-}
-
-/// Posts `body` to `/v1/{what}`, and returns the response if the replica accepted it.
-async fn post(
-    client: &HttpClient,
-    breaker: &SharedCircuitBreaker,
-    url: &str,
-    what: &str,
-    body: Vec<u8>,
-) -> Result<HttpResponse, SubmitResponse> {
-    let bounds = ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_RESPONSE_BYTES };
-    let address = format!("{url}/v1/{what}");
-    let attempt = breaker.wait_and_start().await;
-    let answer = client.post(&address, "application/json", body, bounds).await;
-    record_attempt_outcome(attempt, &answer);
-    match answer {
-        Ok(answer) if answer.status.is_success() => Ok(answer),
-        Ok(answer) => Err(classify_error(url, &answer)),
-        Err(error) => Err(SubmitResponse::Unanswered(error.to_string())),
-    }
-}
-
-/// Returns the error message in a response's body, or else its HTTP status.
-pub(crate) fn error_message(answer: &HttpResponse) -> String {
-    #[derive(Deserialize)]
-    struct ErrorResponseBody {
-        error: String,
-    }
-    let reported = serde_json::from_slice::<ErrorResponseBody>(&answer.body);
-    reported.map_or_else(|_| answer.status.to_string(), |reported| reported.error)
-}
-
 fn parse_certified_heads(answer: &HttpResponse, root: &VerifiedRoot) -> Vec<Certified<Head>> {
     let Ok(Heads { heads }) = from_strict_json(&answer.body) else { return Vec::new() };
     let verified = heads.into_iter().map(|head| Certified::verify_envelope(head, root.committee()));
@@ -707,13 +487,6 @@ fn parse_certified_plans(answer: &HttpResponse, roots: &Roots) -> Vec<Certified<
     let Ok(Plans { plans }) = from_strict_json(&answer.body) else { return Vec::new() };
     let verified = |plan: Envelope| Certified::verify_with_any_committee(&plan.to_json(), roots.committees());
     plans.into_iter().map(verified).filter_map(Result::ok).collect()
-}
-
-/// Removes duplicates, because replicas that reject a request usually return the same message.
-fn deduplicate_messages(mut words: Vec<String>) -> Vec<String> {
-    words.sort_unstable();
-    words.dedup();
-    words
 }
 
 #[cfg(test)]

@@ -5,13 +5,15 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use axum::http::StatusCode;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::{
-    MAX_RESPONSE_BYTES, OperatorClient, OperatorClientError, RESPONSE_TIMEOUT, ReplicaResponses,
-    SubmitResponse, get,
+    OperatorClient, OperatorClientError, SubmitResponse,
+    poll::{Endpoint, Poll, RESPONSE_LIMITS},
 };
+use crate::Agreement;
 use quorate_api::{
     ServedPolicies,
     on_call::{ReviewItem, ReviewPage, review_items},
@@ -19,19 +21,13 @@ use quorate_api::{
     status::StatusSnapshot,
 };
 use quorate_documents::{policy::Target, root::VerifiedRoot};
-use quorate_runtime::{
-    dependencies::SharedCircuitBreaker,
-    http::client::{HttpClient, HttpResponse, ResponseLimits},
-};
+use quorate_runtime::http::client::ResponseLimits;
 use quorate_types::{Digest, TargetId};
 
 /// The size limit and timeout for a response that lists all targets. The largest such response is about 300
 /// MB, for 20,000 targets that each have a stop from all 64 operators.
 pub(crate) const UNPAGED_RESPONSE_LIMITS: ResponseLimits =
     ResponseLimits { timeout: Duration::from_secs(60), body_bytes: 512 * 1024 * 1024 };
-
-const PAGE_LIMITS: ResponseLimits =
-    ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_RESPONSE_BYTES };
 
 /// The maximum number of target names in one query. It keeps the URL below 2,200 bytes.
 const NAMES_PER_QUERY: usize = 16;
@@ -66,17 +62,10 @@ impl OperatorClient {
     ) -> Result<Vec<Target>, OperatorClientError> {
         let client = Self { deadline: Instant::now() + self.time_left() / 2, ..self.clone() };
         let named = |removed: &Vec<Target>| {
-            removed.iter().filter(|target| names.contains(&target.id)).cloned().collect()
+            Some(removed.iter().filter(|target| names.contains(&target.id)).cloned().collect())
         };
-        Ok(client
-            .await_agreement(
-                client.poll_replicas_with(PageReader::fetch_removed_targets),
-                root,
-                |_, _| {},
-                named,
-            )
-            .await?
-            .0)
+        let mut poll = client.poll(|replica| PageReader::new(replica).fetch_removed_targets());
+        Ok(poll.agree(Agreement::one_honest(root), |_, _| {}, named).await?.0)
     }
 
     /// Fetches the motions, policy changes and plans that wait for operators.
@@ -84,8 +73,8 @@ impl OperatorClient {
         &self,
         root: &VerifiedRoot,
     ) -> Result<Vec<ReviewItem>, OperatorClientError> {
-        let answers = self.poll_replicas_with(PageReader::fetch_review_items);
-        Ok(self.await_agreement(answers, root, |_, _| {}, Vec::clone).await?.0)
+        let mut poll = self.poll(|replica| PageReader::new(replica).fetch_review_items());
+        Ok(poll.agree(Agreement::one_honest(root), |_, _| {}, |items| Some(items.clone())).await?.0)
     }
 
     /// Polls `path` until `part` extracts the same value from the responses of enough replicas. `part` gets `None`
@@ -96,31 +85,19 @@ impl OperatorClient {
         root: &VerifiedRoot,
         part: impl Fn(Option<A>) -> Option<T>,
     ) -> Result<T, OperatorClientError> {
-        let needed = self.agreement_threshold(root);
-        let mut answers =
-            self.poll_replicas_with(move |reader: PageReader| reader.fetch_if_found::<A>(path.clone()));
-        while answers.next(|_: &str, _: &SubmitResponse| {}).await {
-            let parts = answers.filter_map_responses(|answer| part(answer.clone()));
-            if let Some((agreed, _)) = super::find_agreed_value(&parts, needed) {
-                return Ok(agreed.clone());
-            }
-            let answered = answers.filter_map_responses(Some).len();
-            if answered + answers.pending_count(answered) < needed {
-                break;
-            }
-        }
-        Err(OperatorClientError::NoAgreement { needed, troubles: answers.errors() })
+        let mut poll = self.poll(move |replica| fetch_if_found::<A>(replica, path.clone()));
+        Ok(poll.agree(Agreement::one_honest(root), |_, _| {}, |answer| part(answer.clone())).await?.0)
     }
 
     /// Requests `path` from the replicas, and returns the first response that `verify` accepts. Returns `None`
     /// once every replica has failed or sent something else.
     pub async fn fetch_verified<T>(&self, path: &str, verify: impl Fn(&[u8]) -> Option<T>) -> Option<T> {
-        let bounds = ResponseLimits { body_bytes: quorate_plan::MAX_BUNDLE_BYTES, ..PAGE_LIMITS };
+        let bounds = ResponseLimits { body_bytes: quorate_plan::MAX_BUNDLE_BYTES, ..RESPONSE_LIMITS };
         // One at a time, because a response can be tens of megabytes.
-        for url in self.replicas.iter() {
-            let response = self.client.get(&format!("{url}{path}"), bounds).await.ok();
-            if let Some(verified) =
-                response.filter(|it| it.status.is_success()).and_then(|it| verify(&it.body))
+        for replica in self.replicas.iter() {
+            if let Ok(response) = replica.client.get(&format!("{}{path}", replica.url), bounds).await
+                && response.status.is_success()
+                && let Some(verified) = verify(&response.body)
             {
                 return Some(verified);
             }
@@ -129,35 +106,21 @@ impl OperatorClient {
     }
 
     /// Polls every replica for a part of its status.
-    pub(super) fn poll_status(&self, part: StatusPart) -> ReplicaResponses<StatusSnapshot> {
-        self.poll_replicas_with(move |reader| reader.fetch_status(part.clone()))
+    pub(super) fn poll_status(&self, part: StatusPart) -> Poll<StatusSnapshot> {
+        self.poll(move |replica| PageReader::new(replica).fetch_status(part.clone()))
     }
 }
 
 /// A reader that fetches one paginated result from one replica.
 pub(super) struct PageReader {
-    client: HttpClient,
-    breaker: SharedCircuitBreaker,
-    url: String,
+    replica: Endpoint,
     /// The total size of the responses so far. A faulty replica could serve pages forever.
     read_bytes: usize,
 }
 
 impl PageReader {
-    pub(super) fn url(&self) -> &str {
-        &self.url
-    }
-
-    pub(super) const fn new(client: HttpClient, breaker: SharedCircuitBreaker, url: String) -> Self {
-        Self { client, breaker, url, read_bytes: 0 }
-    }
-
-    pub(super) async fn get(
-        &self,
-        path: &str,
-        bounds: ResponseLimits,
-    ) -> Result<HttpResponse, SubmitResponse> {
-        get(&self.client, &self.breaker, &self.url, &format!("{}{path}", self.url), bounds).await
+    pub(super) const fn new(replica: Endpoint) -> Self {
+        Self { replica, read_bytes: 0 }
     }
 
     async fn fetch_json<T: DeserializeOwned>(
@@ -165,35 +128,19 @@ impl PageReader {
         path: &str,
         bounds: ResponseLimits,
     ) -> Result<T, SubmitResponse> {
-        let body = self.get(path, bounds).await?.body;
+        let body = self.replica.get(path, bounds).await?.body;
         self.read_bytes += body.len();
         if self.read_bytes > UNPAGED_RESPONSE_LIMITS.body_bytes {
-            let (url, most) = (&self.url, UNPAGED_RESPONSE_LIMITS.body_bytes);
+            let (url, most) = (&self.replica.url, UNPAGED_RESPONSE_LIMITS.body_bytes);
             return Err(SubmitResponse::Refused(format!(
                 "{url}{path}: the pages exceed the limit of {most} bytes in total"
             )));
         }
-        serde_json::from_slice(&body).map_err(|error| {
-            SubmitResponse::Refused(format!("{}{path}: the response is malformed: {error}", self.url))
-        })
-    }
-
-    async fn fetch_if_found<T: DeserializeOwned>(self, path: String) -> Result<Option<T>, SubmitResponse> {
-        let address = format!("{}{path}", self.url);
-        let answer = super::get_any_status(&self.client, &self.breaker, &address, PAGE_LIMITS).await?;
-        if answer.status == super::StatusCode::NOT_FOUND {
-            return Ok(None);
-        }
-        if !answer.status.is_success() {
-            return Err(super::classify_error(&self.url, &answer));
-        }
-        serde_json::from_slice(&answer.body).map_err(|error| {
-            SubmitResponse::Refused(format!("{address}: the response is malformed: {error}"))
-        })
+        parse_json(&self.replica, path, &body)
     }
 
     async fn fetch_status(mut self, part: StatusPart) -> Result<StatusSnapshot, SubmitResponse> {
-        let mut status: StatusSnapshot = match self.fetch_json("/v1/status/summary", PAGE_LIMITS).await {
+        let mut status: StatusSnapshot = match self.fetch_json("/v1/status/summary", RESPONSE_LIMITS).await {
             Err(SubmitResponse::Refused(_)) => {
                 return self.fetch_json("/v1/status", UNPAGED_RESPONSE_LIMITS).await;
             }
@@ -205,14 +152,16 @@ impl PageReader {
                 let names: Vec<&str> = names.iter().map(TargetId::as_str).collect();
                 for names in names.chunks(NAMES_PER_QUERY) {
                     let path = format!("/v1/status/targets?names={}", names.join(","));
-                    status.targets.extend(self.fetch_json::<TargetPage>(&path, PAGE_LIMITS).await?.targets);
+                    status
+                        .targets
+                        .extend(self.fetch_json::<TargetPage>(&path, RESPONSE_LIMITS).await?.targets);
                 }
             }
             StatusPart::Targets => {
                 let mut query = Some(String::new());
                 while let Some(cursor) = query {
                     let page: TargetPage =
-                        self.fetch_json(&format!("/v1/status/targets{cursor}"), PAGE_LIMITS).await?;
+                        self.fetch_json(&format!("/v1/status/targets{cursor}"), RESPONSE_LIMITS).await?;
                     status.targets.extend(page.targets);
                     query = page.next.map(|after| format!("?after={after}"));
                 }
@@ -225,14 +174,15 @@ impl PageReader {
     async fn fetch_review_items(mut self) -> Result<Vec<ReviewItem>, SubmitResponse> {
         let (mut items, mut query) = (Vec::new(), Some(String::new()));
         while let Some(cursor) = query {
-            let page: ReviewPage = match self.fetch_json(&format!("/v1/review{cursor}"), PAGE_LIMITS).await {
-                Err(SubmitResponse::Refused(_)) => {
-                    return Ok(review_items(&self.fetch_status(StatusPart::Targets).await?)
-                        .into_values()
-                        .collect());
-                }
-                page => page?,
-            };
+            let page: ReviewPage =
+                match self.fetch_json(&format!("/v1/review{cursor}"), RESPONSE_LIMITS).await {
+                    Err(SubmitResponse::Refused(_)) => {
+                        return Ok(review_items(&self.fetch_status(StatusPart::Targets).await?)
+                            .into_values()
+                            .collect());
+                    }
+                    page => page?,
+                };
             items.extend(page.items);
             query = page.next.map(|after| format!("?after={after}"));
         }
@@ -243,7 +193,7 @@ impl PageReader {
         let (mut removed, mut query) = (Vec::new(), Some(String::new()));
         while let Some(cursor) = query {
             let page: RemovedPage =
-                self.fetch_json(&format!("/v1/removed-targets{cursor}"), PAGE_LIMITS).await?;
+                self.fetch_json(&format!("/v1/removed-targets{cursor}"), RESPONSE_LIMITS).await?;
             removed.extend(page.targets.iter().cloned());
             query = page.next.map(|after| format!("?after={after}"));
         }
@@ -251,7 +201,7 @@ impl PageReader {
     }
 
     pub(super) async fn fetch_policies(mut self) -> Result<ServedPolicies, SubmitResponse> {
-        let mut page: PoliciesPage = match self.fetch_json("/v1/policies/text", PAGE_LIMITS).await {
+        let mut page: PoliciesPage = match self.fetch_json("/v1/policies/text", RESPONSE_LIMITS).await {
             Err(SubmitResponse::Refused(_)) => {
                 return self.fetch_json("/v1/policies", UNPAGED_RESPONSE_LIMITS).await;
             }
@@ -259,15 +209,32 @@ impl PageReader {
         };
         let mut text = std::mem::take(&mut page.text);
         while let Some(offset) = page.next {
-            page = self.fetch_json(&format!("/v1/policies/text?offset={offset}"), PAGE_LIMITS).await?;
+            page = self.fetch_json(&format!("/v1/policies/text?offset={offset}"), RESPONSE_LIMITS).await?;
             text += &page.text;
         }
         if Digest::of(text.as_bytes()) != page.digest {
             return Err(SubmitResponse::Unanswered(format!(
                 "{}: the policies changed while they were being downloaded; try again",
-                self.url
+                self.replica.url
             )));
         }
         Ok(ServedPolicies { status: page.status, text })
     }
+}
+
+async fn fetch_if_found<T: DeserializeOwned>(
+    replica: Endpoint,
+    path: String,
+) -> Result<Option<T>, SubmitResponse> {
+    let answer = replica.get_any_status(&path, RESPONSE_LIMITS).await?;
+    if answer.status == StatusCode::NOT_FOUND {
+        return Ok(None);
+    }
+    parse_json(&replica, &path, &replica.require_success(answer)?.body)
+}
+
+fn parse_json<T: DeserializeOwned>(replica: &Endpoint, path: &str, body: &[u8]) -> Result<T, SubmitResponse> {
+    serde_json::from_slice(body).map_err(|error| {
+        SubmitResponse::Refused(format!("{}{path}: the response is malformed: {error}", replica.url))
+    })
 }

@@ -5,14 +5,11 @@
 
 use axum::http::StatusCode;
 use serde::Deserialize;
-use std::sync::Arc;
 
-use super::{
-    MAX_RESPONSE_BYTES, OperatorClient, OperatorClientError, RESPONSE_TIMEOUT, StatusPart, SubmitResponse,
-    classify_error,
-};
+use super::{OperatorClient, OperatorClientError, StatusPart, SubmitResponse, poll::RESPONSE_LIMITS};
+use crate::Agreement;
+use quorate_api::{routes, status::StatusSnapshot};
 use quorate_documents::root::VerifiedRoot;
-use quorate_runtime::http::client::ResponseLimits;
 use quorate_types::{Envelope, KeyId};
 
 #[derive(Deserialize)]
@@ -27,8 +24,12 @@ impl OperatorClient {
         root: &VerifiedRoot,
         progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<Vec<String>, OperatorClientError> {
-        let answers = self.poll_status(StatusPart::Summary);
-        Ok(self.await_agreement(answers, root, progress, |status| status.suspended.clone()).await?.0)
+        let suspended = |status: &StatusSnapshot| Some(status.suspended.clone());
+        Ok(self
+            .poll_status(StatusPart::Summary)
+            .agree(Agreement::one_honest(root), progress, suspended)
+            .await?
+            .0)
     }
 
     /// Submits the signed suspension of the key `keyid`, and waits until f + 1 replicas report it as suspended.
@@ -41,41 +42,36 @@ impl OperatorClient {
         request: &Envelope,
         keyid: KeyId,
         root: &VerifiedRoot,
-        mut progress: impl FnMut(&str, &SubmitResponse),
+        progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<usize, OperatorClientError> {
-        let (client, body): (_, Arc<[u8]>) = (self.client.clone(), request.to_json().into());
-        let mut answers = self.poll_replicas_with(move |reader| {
-            let (client, body) = (client.clone(), body.to_vec());
+        let body = request.to_json();
+        let mut poll = self.poll(move |replica| {
+            let body = body.clone();
             async move {
-                let (url, limits) = (
-                    reader.url(),
-                    ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_RESPONSE_BYTES },
-                );
-                let response = client
-                    .post(&format!("{url}/v1/operator-requests"), "application/json", body, limits)
-                    .await;
+                let address = format!("{}{}", replica.url, routes::OPERATOR_REQUESTS);
+                let response = replica.client.post(&address, "application/json", body, RESPONSE_LIMITS).await;
                 let response = response.map_err(|error| SubmitResponse::Unanswered(error.to_string()))?;
                 let is_suspended = serde_json::from_slice(&response.body)
                     .is_ok_and(|SuspensionResponse { suspended }| suspended == keyid);
                 if is_suspended || response.status == StatusCode::ACCEPTED {
                     Ok(is_suspended)
                 } else {
-                    Err(classify_error(url, &response))
+                    Err(replica.classify_error(&response))
                 }
             }
         });
-        let needed = self.agreement_threshold(root);
-        while answers.next(&mut progress).await {
-            let states = answers.filter_map_responses(|is_suspended| Some(*is_suspended));
-            let confirmed = states.iter().filter(|is_suspended| **is_suspended).count();
-            if confirmed >= needed {
-                return Ok(confirmed);
+        let agreement = Agreement::one_honest(root);
+        let given = self.replica_count();
+        match poll.agree(agreement, progress, |is_suspended| is_suspended.then_some(())).await {
+            Ok(((), confirmed_by)) => Ok(confirmed_by),
+            Err(_) if poll.is_hopeless(agreement.needed(given)) => {
+                Err(OperatorClientError::Refused(poll.errors()))
             }
-            if states.len() + answers.pending_count(states.len()) < needed {
-                return Err(OperatorClientError::Refused(answers.errors()));
-            }
+            Err(_) => Err(OperatorClientError::NotCommitted {
+                taken: poll.responses().count(),
+                given,
+                said: poll.errors(),
+            }),
         }
-        let taken = answers.filter_map_responses(Some).len();
-        Err(OperatorClientError::NotCommitted { taken, given: self.replica_count(), said: answers.errors() })
     }
 }

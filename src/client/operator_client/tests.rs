@@ -344,8 +344,8 @@ async fn each_refusal_of_a_root_is_reported_once() {
 
 #[tokio::test]
 async fn an_older_replicas_unpaged_status_is_read_even_above_the_page_size_limit() {
-    let body =
-        serde_json::to_string(&snapshot()).expect("it is JSON") + &" ".repeat(super::MAX_RESPONSE_BYTES);
+    let body = serde_json::to_string(&snapshot()).expect("it is JSON")
+        + &" ".repeat(super::RESPONSE_LIMITS.body_bytes);
     let earlier = Router::new().route("/v1/status", get(body));
     let client = client(vec![earlier], TIMEOUT).await;
     let (_, time) =
@@ -389,5 +389,27 @@ async fn heads_are_read_one_shard_at_a_time() {
     for (marks, expected) in [(vec![mark(0), mark(2)], vec![0, 2]), (vec![], vec![0, 1, 2])] {
         let heads = client.await_heads(&marks, &verified_root()).await.expect("they are served");
         assert!(heads.iter().map(|head| head.document().shard).eq(expected.into_iter().map(Shard::new)));
+    }
+}
+
+#[tokio::test]
+async fn a_later_root_is_adopted_once_f_plus_one_replicas_serve_it() {
+    let serving = || {
+        let next = signed_envelope(ROOT_TYPE, next_root().to_bytes(), &owner_keys());
+        Router::new().route("/v1/roots/2", get(next))
+    };
+    let forging = || Router::new().route("/v1/roots/2", get(forged_root()));
+    let down = || Router::new().fallback(StatusCode::SERVICE_UNAVAILABLE);
+    for (replicas, epoch) in [
+        (vec![serving(), serving(), down(), down()], 2),
+        (vec![serving(), Router::new(), Router::new(), Router::new()], 1),
+        (vec![forging(), forging(), forging(), forging()], 1),
+        (vec![Router::new(), Router::new(), down(), down()], 1),
+        (vec![serving()], 2),
+    ] {
+        let client = client(replicas, TIMEOUT).await;
+        let roots = client.fetch_root_chain(verified_root()).await;
+        assert_eq!(roots.newest_root().committee().epoch(), Epoch::new(epoch));
+        assert!(!client.time_left().is_zero(), "replicas that are down must not use up the deadline");
     }
 }

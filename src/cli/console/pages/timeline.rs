@@ -11,7 +11,7 @@ use std::{
 
 use crate::{
     Failure,
-    common::replicas::{fetch_page_up_to, most_frequent, with_query},
+    common::replicas::{fetch_page_up_to, with_query},
     console::{
         context::Context,
         history::History,
@@ -24,7 +24,7 @@ use quorate_api::{
     routes,
     status::TargetStatus,
 };
-use quorate_client::ReplicaClient;
+use quorate_client::{ReplicaClient, most_frequent};
 use quorate_documents::{plan::DesiredState, policy::Policy};
 use quorate_explain::{HistoryEntry, HistoryKind, PolicyThresholds};
 use quorate_html::chart::{Chart, Mark, MarkKind, Panel, Plot, Point, Threshold};

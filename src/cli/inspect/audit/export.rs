@@ -21,7 +21,6 @@ use crate::{
     common::{
         operator::{ClusterConnection, ReplicaQueryArgs},
         replicas::fetch_page,
-        roots::fetch_chain,
     },
     output::{CliOutput, print_error},
 };
@@ -86,15 +85,13 @@ async fn export_from(
     let head =
         head.ok_or_else(|| Failure::operation_error(anyhow::anyhow!("the cluster has no head yet")))?;
     let policies = cluster.await_policies(|_| true).await?;
-    let roots = fetch_chain(replica, cluster.root.clone()).await?;
+    let roots = replica.fetch_root_chain(cluster.root.clone()).await?;
     let write = |name: &str, bytes: &[u8]| {
         let path = directory.join(name);
         let written = fs::create_dir_all(directory).and_then(|()| fs::write(&path, bytes));
         written.with_context(|| format!("cannot write {}", path.display())).map_err(Failure::operation_error)
     };
-    let oldest_first = roots.earlier_roots().iter().chain([roots.newest_root()]);
-    let lines = oldest_first.flat_map(|root| root.envelope().to_json().into_iter().chain(*b"\n"));
-    write(ROOTS_FILE, &Vec::from_iter(lines))?;
+    write(ROOTS_FILE, &quorate_client::roots::to_json_lines(&roots))?;
     write(POLICIES_FILE, policies.text.as_bytes())?;
     if has_gaps {
         write(

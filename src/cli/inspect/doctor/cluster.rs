@@ -3,7 +3,6 @@
 //! Invariant: a check that lacks its data is never reported as passed.
 
 use std::{collections::BTreeMap, time::Duration};
-use tokio::task::JoinSet;
 
 use super::report::Report;
 use crate::{
@@ -15,7 +14,7 @@ use crate::{
     operate::policy::series::served_genesis,
 };
 use quorate_api::status::{NotReadyReason, StatusSnapshot, StoreState, TargetStatus};
-use quorate_client::{OperatorClient, ReplicaClient};
+use quorate_client::{OperatorClient, ReplicaClient, Round};
 use quorate_documents::{
     genesis::{Genesis, format_truncated_names},
     root::VerifiedRoot,
@@ -69,12 +68,11 @@ fn report_failure(area: &'static str, failure: Failure, report: &mut Report) {
 }
 
 async fn fetch_statuses(connection: &Connection, report: &mut Report) -> Vec<StatusSnapshot> {
-    let mut requests = JoinSet::new();
-    for (index, url) in connection.urls.iter().enumerate() {
+    let round = Round::ask(connection.urls.iter().map(|url| {
         let replica = ReplicaClient::new(connection.client.clone(), url);
-        requests.spawn(async move { (index, replica.status().await) });
-    }
-    let responses = BTreeMap::from_iter(requests.join_all().await).into_values();
+        async move { replica.status().await }
+    }));
+    let responses = round.gather(|_| None).await.into_iter().flatten();
     let next =
         "start that replica, open its port for this machine, and check that the root has its address and key";
     responses

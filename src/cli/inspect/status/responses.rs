@@ -7,14 +7,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tokio::{
-    task::JoinSet,
-    time::{Instant, timeout_at},
-};
+use tokio::time::Instant;
 
-use crate::{ExitCode, common::replicas::escape_strings, exit::Failure};
+use crate::{ExitCode, common::replicas::escape_strings};
 use quorate_api::status::{ServiceLevel, StatusSnapshot};
-use quorate_client::ReplicaClient;
+use quorate_client::{Agreement, ReplicaClient, ReplicaClientError, Round};
 use quorate_explain::text::escape_line;
 use quorate_runtime::{causes::error_chain, dependencies::DependencyStatus, http::client::HttpClient};
 use quorate_types::TargetId;
@@ -28,42 +25,32 @@ const STRAGGLER_WAIT_AFTER_MAJORITY: Duration = Duration::from_secs(5);
 /// time out.
 const STRAGGLER_WAIT_AFTER_MINORITY: Duration = Duration::from_secs(20);
 
-pub(super) async fn fetch_all_statuses(
-    client: &HttpClient,
-    replicas: &[String],
-) -> Result<Vec<ReplicaStatusResult>, Failure> {
-    let mut asked = JoinSet::new();
-    let mut lines = Vec::new();
-    for (nth, url) in replicas.iter().enumerate() {
+pub(super) async fn fetch_all_statuses(client: &HttpClient, replicas: &[String]) -> Vec<ReplicaStatusResult> {
+    let began = Instant::now();
+    let round = Round::ask(replicas.iter().map(|url| {
         let replica = ReplicaClient::new(client.clone(), url);
-        asked.spawn(async move { (nth, replica.status().await.map_err(|error| error_chain(&error))) });
-        lines.push(ReplicaStatusResult {
-            url: url.clone(),
-            response: Err(
-                "timed out: still no response, although other replicas have already responded".to_owned()
-            ),
-        });
-    }
-    let (began, mut deadline) = (Instant::now(), None);
-    loop {
-        let next = match deadline {
-            Some(deadline) => timeout_at(deadline, asked.join_next()).await.unwrap_or(None),
-            None => asked.join_next().await,
-        };
-        let Some(next) = next else { return Ok(lines) };
-        let (nth, status) = next.map_err(Failure::operation_error)?;
-        lines[nth].response = status;
-        let answered = lines.iter().filter(|line| line.response.is_ok()).count();
-        if answered > 0 {
-            let grace = if answered * 2 > lines.len() {
+        async move { replica.status().await }
+    }));
+    let patience = |round: &Round<Result<StatusSnapshot, _>>| {
+        let grace = match round.answers().flatten().count() {
+            0 => return None,
+            answered if answered >= Agreement::Majority.needed(replicas.len()) => {
                 STRAGGLER_WAIT_AFTER_MAJORITY
-            } else {
-                STRAGGLER_WAIT_AFTER_MINORITY
-            };
-            let end = Instant::now() + began.elapsed().max(grace);
-            deadline = Some(deadline.map_or(end, |earlier: Instant| earlier.min(end)));
-        }
-    }
+            }
+            _ => STRAGGLER_WAIT_AFTER_MINORITY,
+        };
+        Some(began.elapsed().max(grace))
+    };
+    let line = |(url, response): (&String, Option<Result<_, ReplicaClientError>>)| ReplicaStatusResult {
+        url: url.clone(),
+        response: match response {
+            Some(response) => response.map_err(|error| error_chain(&error)),
+            None => {
+                Err("timed out: still no response, although other replicas have already responded".to_owned())
+            }
+        },
+    };
+    replicas.iter().zip(round.gather(patience).await).map(line).collect()
 }
 
 /// The dependency status that a relay or an agent reports.

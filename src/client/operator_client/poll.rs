@@ -1,0 +1,220 @@
+//! Polls all replicas until the client's deadline, and classifies their errors as temporary or permanent.
+//!
+//! Invariant: every request except a suspension waits for its replica's circuit breaker.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use axum::http::StatusCode;
+use serde::Deserialize;
+use tokio::time::Instant;
+
+use super::{OperatorClient, OperatorClientError, SubmitResponse};
+use crate::round::{Agreement, Reply, Round, Tally};
+use quorate_runtime::{
+    dependencies::SharedCircuitBreaker,
+    http::client::{HttpClient, HttpResponse, ResponseLimits, record_attempt_outcome},
+};
+
+/// The delay between two polls of one replica. It prevents a busy loop when the replica responds immediately.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The limits for one response. Pages, heads, roots and outcomes are all smaller.
+pub(crate) const RESPONSE_LIMITS: ResponseLimits =
+    ResponseLimits { timeout: Duration::from_secs(5), body_bytes: 16 * 1024 * 1024 };
+
+/// One replica, as the operator's client reaches it.
+#[derive(Clone, Debug)]
+pub(super) struct Endpoint {
+    pub(super) client: HttpClient,
+    pub(super) breaker: SharedCircuitBreaker,
+    pub(super) url: String,
+}
+
+impl Endpoint {
+    pub(super) async fn get(
+        &self,
+        path: &str,
+        limits: ResponseLimits,
+    ) -> Result<HttpResponse, SubmitResponse> {
+        self.require_success(self.get_any_status(path, limits).await?)
+    }
+
+    pub(super) async fn get_any_status(
+        &self,
+        path: &str,
+        limits: ResponseLimits,
+    ) -> Result<HttpResponse, SubmitResponse> {
+        let attempt = self.breaker.wait_and_start().await;
+        let answer = self.client.get(&format!("{}{path}", self.url), limits).await;
+        record_attempt_outcome(attempt, &answer);
+        answer.map_err(|error| SubmitResponse::Unanswered(error.to_string()))
+    }
+
+    pub(super) async fn post(&self, path: &str, body: Vec<u8>) -> Result<HttpResponse, SubmitResponse> {
+        let attempt = self.breaker.wait_and_start().await;
+        let answer =
+            self.client.post(&format!("{}{path}", self.url), "application/json", body, RESPONSE_LIMITS).await;
+        record_attempt_outcome(attempt, &answer);
+        self.require_success(answer.map_err(|error| SubmitResponse::Unanswered(error.to_string()))?)
+    }
+
+    pub(super) fn require_success(&self, answer: HttpResponse) -> Result<HttpResponse, SubmitResponse> {
+        if answer.status.is_success() { Ok(answer) } else { Err(self.classify_error(&answer)) }
+    }
+
+    /// Classifies an error response. A 4xx status is permanent, except for 408 and 429.
+    pub(super) fn classify_error(&self, answer: &HttpResponse) -> SubmitResponse {
+        let message = error_message(answer);
+        let is_temporary =
+            matches!(answer.status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS);
+        if answer.status.is_client_error() && !is_temporary {
+            SubmitResponse::Refused(message)
+        } else {
+            SubmitResponse::Unanswered(format!("{}: {message}", self.url))
+        }
+    }
+}
+
+/// Whether a successful response may differ from the next one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Resource {
+    Changing,
+    Immutable,
+}
+
+impl OperatorClient {
+    pub(super) fn poll_path(
+        &self,
+        path: &str,
+        resource: Resource,
+        limits: ResponseLimits,
+    ) -> Poll<HttpResponse> {
+        let path: Arc<str> = path.into();
+        self.poll_resource(resource, move |replica| {
+            let path = Arc::clone(&path);
+            async move { replica.get(&path, limits).await }
+        })
+    }
+
+    /// Polls every replica with `read`, which may send several requests.
+    pub(super) fn poll<A: Send + 'static, F: Future<Output = Result<A, SubmitResponse>> + Send>(
+        &self,
+        read: impl Fn(Endpoint) -> F + Clone + Send + 'static,
+    ) -> Poll<A> {
+        self.poll_resource(Resource::Changing, read)
+    }
+
+    fn poll_resource<A: Send + 'static, F: Future<Output = Result<A, SubmitResponse>> + Send>(
+        &self,
+        resource: Resource,
+        read: impl Fn(Endpoint) -> F + Clone + Send + 'static,
+    ) -> Poll<A> {
+        let mut round = Round::start(self.replicas.iter().cloned(), |replica, replies| {
+            let read = read.clone();
+            async move {
+                loop {
+                    let answer = read(replica.clone()).await;
+                    let is_final = match &answer {
+                        Ok(_) => resource == Resource::Immutable,
+                        Err(error) => !error.is_retried(),
+                    };
+                    replies.send(Reply { answer: Some(answer), is_final }).await;
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                }
+            }
+        });
+        round.end_by(self.deadline);
+        Poll { round, client: self.clone(), failing: BTreeSet::new() }
+    }
+}
+
+/// The newest response of each replica to one query. Dropping it stops the polling.
+pub(super) struct Poll<A> {
+    pub(super) round: Round<Result<A, SubmitResponse>>,
+    client: OperatorClient,
+    failing: BTreeSet<usize>,
+}
+
+impl<A> Poll<A> {
+    /// Waits for the next response or error from any replica. Returns `false` at the deadline. Calls
+    /// `progress` when a replica starts to fail.
+    pub(super) async fn next(&mut self, mut progress: impl FnMut(&str, &SubmitResponse)) -> bool {
+        match self.round.next().await {
+            None => return false,
+            Some((index, Ok(_))) => drop(self.failing.remove(&index)),
+            Some((index, Err(failure))) => {
+                if self.failing.insert(index) {
+                    progress(&self.client.replicas[index].url, failure);
+                }
+            }
+        }
+        true
+    }
+
+    /// Waits until `part` extracts the same value from enough responses, and returns it with their number.
+    /// `part` returns `None` to wait for that replica's next response.
+    pub(super) async fn agree<V: PartialEq>(
+        &mut self,
+        agreement: Agreement,
+        mut progress: impl FnMut(&str, &SubmitResponse),
+        part: impl Fn(&A) -> Option<V>,
+    ) -> Result<(V, usize), OperatorClientError> {
+        while self.next(&mut progress).await {
+            match self.round.tally(agreement, |_, response| part(response.as_ref().ok()?)) {
+                Tally::Agreed(value, count) => return Ok((value, count)),
+                Tally::Open => {}
+                Tally::Impossible => break,
+            }
+        }
+        Err(self.no_agreement(agreement.needed(self.round.listed())))
+    }
+
+    pub(super) fn responses(&self) -> impl Iterator<Item = &A> {
+        self.round.answers().flatten()
+    }
+
+    /// Returns the number of replicas that have not responded yet or will be retried.
+    pub(super) fn pending_count(&self) -> usize {
+        let retried =
+            |response: &&Result<A, SubmitResponse>| response.as_ref().is_err_and(SubmitResponse::is_retried);
+        self.round.listed() - self.round.answers().filter(|response| !retried(response)).count()
+    }
+
+    /// Returns whether so many replicas have refused the query that `needed` responses cannot arrive.
+    pub(super) fn is_hopeless(&self, needed: usize) -> bool {
+        self.responses().count() + self.pending_count() < needed
+    }
+
+    pub(super) fn no_agreement(&self, needed: usize) -> OperatorClientError {
+        OperatorClientError::NoAgreement { needed, troubles: self.errors() }
+    }
+
+    pub(super) fn errors(&self) -> Vec<String> {
+        let is_late = Instant::now() >= self.client.deadline;
+        let error = |(index, replica): (usize, &Endpoint)| match self.round.answer(index) {
+            Some(response) => response.as_ref().err()?.error().map(str::to_owned),
+            None => is_late.then(|| format!("{} did not respond in time", replica.url)),
+        };
+        distinct(self.client.replicas.iter().enumerate().filter_map(error))
+    }
+}
+
+/// Returns the error messages of these responses.
+pub(super) fn error_messages<'a>(responses: impl IntoIterator<Item = &'a SubmitResponse>) -> Vec<String> {
+    distinct(responses.into_iter().filter_map(SubmitResponse::error).map(str::to_owned))
+}
+
+/// Sorts and removes duplicates, because replicas that reject a request usually return the same message.
+fn distinct(messages: impl Iterator<Item = String>) -> Vec<String> {
+    BTreeSet::from_iter(messages).into_iter().collect()
+}
+
+/// Returns the error message in a response's body, or else its HTTP status.
+pub(crate) fn error_message(answer: &HttpResponse) -> String {
+    #[derive(Deserialize)]
+    struct ErrorResponseBody {
+        error: String,
+    }
+    let reported = serde_json::from_slice::<ErrorResponseBody>(&answer.body);
+    reported.map_or_else(|_| answer.status.to_string(), |reported| reported.error)
+}

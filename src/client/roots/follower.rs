@@ -1,0 +1,113 @@
+//! Finds the replicas from the root, and keeps the chain of roots in a file as the membership changes.
+//!
+//! Invariant: each replica's key is pinned before a request is sent to its address.
+
+use axum::http::StatusCode;
+use std::{fs, io, path::PathBuf};
+
+use super::{ROOT_LIMITS, append_successors, successor_path, to_json_lines};
+use crate::{Agreement, Round, operator_client::error_message};
+use quorate_documents::root::{Roots, VerifiedRoot};
+use quorate_runtime::{durable::replace_file, http::client::HttpClient};
+
+/// Pins the key of each replica for its API address, and returns the URLs in committee order. The list is empty
+/// if the root has no API addresses.
+#[must_use]
+pub fn pin_replicas(client: &HttpClient, root: &VerifiedRoot) -> Vec<String> {
+    let replicas = root.root().replicas.iter().zip(root.committee().iter());
+    let pinned = replicas.filter_map(|(replica, (_, key))| {
+        let url = format!("https://{}", replica.api.as_ref()?);
+        client.pin(&url, *key);
+        Some(url)
+    });
+    pinned.collect()
+}
+
+/// The message with which f + 1 replicas refused the client's key.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct KeyRefused(pub String);
+
+/// A client's chain of roots, from the pinned root to the newest known one.
+#[derive(Debug)]
+pub struct RootFollower {
+    client: HttpClient,
+    roots: Roots,
+    urls: Vec<String>,
+    /// The file that keeps the later roots, so that the client does not depend on the first committee.
+    file: Option<PathBuf>,
+}
+
+impl RootFollower {
+    /// Starts from `pinned` and its successors in `file`. Anything else in that file is ignored.
+    #[must_use]
+    pub fn open(client: HttpClient, pinned: VerifiedRoot, file: Option<PathBuf>) -> Self {
+        let mut urls = pin_replicas(&client, &pinned);
+        let mut roots = Roots::new(pinned);
+        let saved = file.as_ref().and_then(|file| fs::read(file).ok()).unwrap_or_default();
+        for line in saved.split(|byte| *byte == b'\n') {
+            if roots.append_successor(line).is_ok() {
+                update_urls(&client, roots.newest_root(), &mut urls);
+            }
+        }
+        Self { client: client.direct(), roots, urls, file }
+    }
+
+    /// Returns the chain of roots.
+    #[must_use]
+    pub const fn roots(&self) -> &Roots {
+        &self.roots
+    }
+
+    /// Returns the URLs of the newest committee, in its order.
+    #[must_use]
+    pub fn urls(&self) -> &[String] {
+        &self.urls
+    }
+
+    /// Adopts every later root that enough replicas serve. Returns whether there was one.
+    ///
+    /// # Errors
+    /// Returns [`KeyRefused`] if there is none, and f + 1 replicas refuse the client's key.
+    pub async fn follow(&mut self) -> Result<bool, KeyRefused> {
+        let Self { client, roots, urls, .. } = self;
+        let known = roots.newest_root().committee().epoch();
+        // The caller may cancel this future, and must then see the new roots as a change in its next call.
+        let mut chain = roots.clone();
+        let mut chain_urls = urls.clone();
+        let ask = |newest: &VerifiedRoot| {
+            if newest.committee().epoch() > known {
+                update_urls(client, newest, &mut chain_urls);
+            }
+            Round::ask(chain_urls.iter().map(|url| {
+                let client = client.clone();
+                let address = format!("{url}{}", successor_path(newest));
+                async move { client.get(&address, ROOT_LIMITS).await }
+            }))
+        };
+        let mut last_round = append_successors(&mut chain, ask).await;
+        if chain.newest_root().committee().epoch() > known {
+            *roots = chain;
+            *urls = chain_urls;
+            return Ok(true);
+        }
+        let refusal = last_round.agree(Agreement::one_honest(roots.newest_root()), |response| {
+            let response = response.as_ref().ok()?;
+            (response.status == StatusCode::UNAUTHORIZED).then(|| error_message(response))
+        });
+        refusal.await.map_or(Ok(false), |why| Err(KeyRefused(why)))
+    }
+
+    /// Writes the chain to its file, if there is one.
+    pub fn save(&self) -> io::Result<()> {
+        self.file.as_ref().map_or(Ok(()), |file| replace_file(file, &to_json_lines(&self.roots)))
+    }
+}
+
+/// Switches to the API addresses in `root`. A root without any leaves the earlier ones in use.
+fn update_urls(client: &HttpClient, root: &VerifiedRoot, urls: &mut Vec<String>) {
+    let listed = pin_replicas(client, root);
+    if !listed.is_empty() {
+        *urls = listed;
+    }
+}
