@@ -6,8 +6,11 @@
 use std::fmt;
 
 use crate::output::OutputError;
-use quorate_client::ReplicaClientError;
-use quorate_runtime::causes::error_chain;
+use quorate_client::{
+    ClientError, Diagnosis as _, ErrorKind, OperatorClientError, ReplicaClientError, describe_error,
+    policy_change::PolicyChangeError,
+};
+use quorate_config::signer::SignerError;
 
 /// The process's exit code. The numbers are part of the public interface and never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,10 +101,7 @@ impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::OutputClosed => f.write_str("standard output is closed"),
-            Self::Told { error, next, .. } => {
-                f.write_str(&error_chain(error.as_ref()))?;
-                next.as_ref().map_or(Ok(()), |next| write!(f, "\n  next: {next}"))
-            }
+            Self::Told { error, next, .. } => f.write_str(&describe_error(error.as_ref(), next.as_deref())),
         }
     }
 }
@@ -121,12 +121,27 @@ impl From<ReplicaClientError> for Failure {
     }
 }
 
-impl From<quorate_client::RootChainError> for Failure {
-    fn from(error: quorate_client::RootChainError) -> Self {
-        match error {
-            quorate_client::RootChainError::Request(error) => error.into(),
-            quorate_client::RootChainError::Invalid { .. } => Self::refusal_error(error),
+macro_rules! from_diagnosis {
+    ($($error:ty),*) => {$(
+        impl From<$error> for Failure {
+            fn from(error: $error) -> Self {
+                let code = match error.kind() {
+                    ErrorKind::Failed => ExitCode::Failed,
+                    ErrorKind::Usage => ExitCode::Usage,
+                    ErrorKind::Refused => ExitCode::Refused,
+                    ErrorKind::Configuration => ExitCode::Configuration,
+                };
+                Self::Told { code, next: error.next_step(), error: error.into() }
+            }
         }
+    )*};
+}
+
+from_diagnosis!(ClientError, OperatorClientError, PolicyChangeError);
+
+impl From<SignerError> for Failure {
+    fn from(error: SignerError) -> Self {
+        ClientError::from(error).into()
     }
 }
 

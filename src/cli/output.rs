@@ -7,12 +7,15 @@
 
 use std::{
     fmt::Display,
-    io::{self, Write},
+    io::{
+        Write, {self},
+    },
     path::Path,
 };
 
 use serde::Serialize;
 
+use quorate_client::{Progress, ProgressLevel};
 use quorate_explain::text::escape_lines;
 use quorate_runtime::clock::wall_clock;
 use quorate_types::Utc;
@@ -53,7 +56,7 @@ pub struct CliOutput {
 }
 
 impl CliOutput {
-    /// A handle that drops human-readable lines, for steps of a command that run within the console.
+    /// A handle that drops human-readable lines.
     pub(crate) const SILENT: Self = Self { format: OutputFormat::Human, is_silent: true };
 
     /// Creates a handle that writes in `format`.
@@ -101,6 +104,15 @@ impl CliOutput {
         }
     }
 
+    /// Returns the receiver that prints a client's progress.
+    pub(crate) fn progress(self) -> Progress {
+        // Printing the final result reports a closed output.
+        Progress::new(move |level, message| match level {
+            ProgressLevel::Step => drop(self.human_line(message)),
+            ProgressLevel::Warning => drop(self.warn(message)),
+        })
+    }
+
     /// Writes a record in the JSON format only.
     pub fn record<T: Serialize>(self, value: &T) -> Result<(), OutputError> {
         match self.format {
@@ -115,6 +127,11 @@ impl CliOutput {
         stdout.write_all(text.as_ref()).and_then(|()| stdout.flush()).map_err(classify_write_error)
     }
 }
+
+/// A result from another crate, for which this crate defines the human-readable form.
+#[derive(Serialize)]
+#[serde(transparent)]
+pub(crate) struct Printed<'a, T>(pub(crate) &'a T);
 
 /// Returns the current UTC time as `HH:MM:SS`.
 pub(crate) fn time_of_day() -> String {
@@ -173,7 +190,9 @@ fn classify_write_error(error: io::Error) -> OutputError {
 #[cfg(test)]
 mod tests {
     use super::{OutputError, write_json_line, write_line};
-    use std::io::{self, Write};
+    use std::io::{
+        Write, {self},
+    };
 
     struct FailingWriter(io::ErrorKind);
 

@@ -86,7 +86,6 @@ pub enum ReplicaClientError {
 
 /// The reason why one replica's chain of roots cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum RootChainError {
     #[error(transparent)]
     Request(#[from] ReplicaClientError),

@@ -119,7 +119,7 @@ impl<T: Send + 'static> Round<T> {
 
 impl<T> Round<T> {
     /// Ends the round at `deadline`, unless it already ends earlier.
-    pub fn end_by(&mut self, deadline: Instant) {
+    pub(crate) fn end_by(&mut self, deadline: Instant) {
         self.deadline = Some(self.deadline.map_or(deadline, |earlier| earlier.min(deadline)));
     }
 
@@ -212,8 +212,7 @@ impl<T> Round<T> {
         self.replies[index].answer.as_ref()
     }
 
-    /// Returns the newest answer of each replica that has one.
-    pub fn answers(&self) -> impl Iterator<Item = &T> {
+    pub(crate) fn answers(&self) -> impl Iterator<Item = &T> {
         self.replies.iter().filter_map(|reply| reply.answer.as_ref())
     }
 

@@ -12,11 +12,7 @@ use std::{
 use clap::builder::PossibleValuesParser;
 use serde::Serialize;
 
-use crate::{
-    ExitCode, Failure,
-    common::{connection::open_signer, roots::expiry_warning},
-    output::CliOutput,
-};
+use crate::{ExitCode, Failure, common::roots::expiry_warning, output::CliOutput};
 use quorate_config::{
     GenesisDefaults, IncompleteTarget, PolicyFile,
     bootstrap::check_parameters,
@@ -151,7 +147,7 @@ fn add_members(draft: &mut Draft, party: &str, arguments: &DraftArgs) -> Result<
             DraftMember { party, role, name, key: key.public(), api: api.map(String::as_str), scope };
         draft.add_member(member, |message| key.sign(message).map_err(Failure::refusal_error))
     };
-    owner.iter().try_for_each(|file| add(KeyRole::Owner, "", open_signer(file)?, None))?;
+    owner.iter().try_for_each(|file| add(KeyRole::Owner, "", Signer::open(file)?, None))?;
     for (index, (address, file)) in replica.iter().enumerate() {
         add(
             KeyRole::Replica,
@@ -160,7 +156,7 @@ fn add_members(draft: &mut Draft, party: &str, arguments: &DraftArgs) -> Result<
             api.get(index),
         )?;
     }
-    operator.iter().try_for_each(|(name, file)| add(KeyRole::Operator, name, open_signer(file)?, None))
+    operator.iter().try_for_each(|(name, file)| add(KeyRole::Operator, name, Signer::open(file)?, None))
 }
 
 /// Reads a public key. A secret key has the same form, and would be published in the draft.

@@ -26,8 +26,6 @@ use super::{
 use crate::{
     ExitCode, Failure,
     common::{
-        cluster::read_root,
-        connection::has_api_addresses,
         operator::ReplicaQueryArgs,
         protocol,
         roots::predict_rejection_reason,
@@ -36,6 +34,7 @@ use crate::{
     },
     output::CliOutput,
 };
+use quorate_client::{access::has_api_addresses, files::read_root};
 use quorate_config::{
     ReplicaFlags,
     draft::{Draft, DraftMember, KeyRole},

@@ -6,9 +6,7 @@
 use std::path::PathBuf;
 
 use crate::Failure;
-use axum::http::HeaderValue;
-use quorate_runtime::http::client::{ClientSettings, HttpClient, HttpError};
-use quorate_types::SecretKey;
+use quorate_runtime::http::client::{ClientSettings, HttpClient};
 
 /// Flags of every command that sends requests
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -34,28 +32,10 @@ impl ClientFlags {
     /// # Errors
     /// Returns [`Failure`] with code 78 if a file cannot be used, and 2 if an address is not allowed.
     pub(crate) fn client(&self, addresses: &[String]) -> Result<HttpClient, Failure> {
-        let client = HttpClient::from_settings(&self.settings()).map_err(Failure::config_error)?;
-        for address in addresses {
-            client.check_address(address).map_err(|error: HttpError| Failure::usage_error(error))?;
-        }
-        Ok(client)
+        Ok(quorate_client::access::checked_client(&self.settings(), addresses)?)
     }
 
-    /// Creates an HTTP client with these settings that also authenticates with a key.
-    pub(crate) fn client_with_key(
-        &self,
-        key: SecretKey,
-        authorization: Option<HeaderValue>,
-    ) -> Result<HttpClient, Failure> {
-        HttpClient::with_key(&self.settings(), key, authorization).map_err(Failure::config_error)
-    }
-
-    /// Returns whether a CA or a token is given.
-    pub(crate) const fn is_set(&self) -> bool {
-        self.ca.is_some() || self.token_file.is_some()
-    }
-
-    fn settings(&self) -> ClientSettings {
+    pub(crate) fn settings(&self) -> ClientSettings {
         ClientSettings {
             ca: self.ca.clone(),
             token_file: self.token_file.clone(),

@@ -1,134 +1,18 @@
-//! Describes a plan that waits for approval, with the policy and the reading that led to it.
-//!
-//! Invariant: the plan's certificate is verified, and its context comes from the bundle whose digest it names.
+//! Displays a plan that waits for approval.
 
-use serde::Serialize;
-use std::{collections::BTreeSet, fmt};
+use std::fmt;
 
-use super::{
-    operator::{ClusterConnection, operator_client_failure},
+use crate::output::Printed;
+use quorate_client::{
+    pending_plan::{PendingPlanEvent, PlanContext},
     text::{ApprovalProgress, describe_reason},
 };
-use crate::Failure;
-use quorate_api::status::AwaitedApprovals;
-use quorate_client::AwaitingPlan;
-use quorate_documents::{
-    plan::Plan,
-    policy::{Policy, Risk},
-    root::Operator,
-};
-use quorate_explain::text::{
-    describe_change, describe_condition, describe_indicator, describe_reading, describe_symptom, escape_line,
-    format_date,
-};
-use quorate_plan::EvidenceBundle;
-use quorate_types::Digest;
+use quorate_documents::policy::Risk;
+use quorate_explain::text::{describe_change, format_date};
 
-/// Fetches plans and their context. It keeps the last bundle, which all plans of one cycle share.
-#[derive(Default)]
-pub(crate) struct PlanDescriber {
-    bundle: Option<(Digest, Option<ContextsByPolicy>)>,
-}
-
-type ContextsByPolicy = Vec<(Digest, PlanContext)>;
-
-impl PlanDescriber {
-    /// Makes the next call ask again for a bundle that no replica served.
-    pub(crate) fn forget_missing_bundle(&mut self) {
-        self.bundle.take_if(|(_, contexts)| contexts.is_none());
-    }
-
-    /// Returns what a plan's policy read and found, if a replica still has the plan's evidence bundle.
-    pub(crate) async fn context(&mut self, cluster: &ClusterConnection, plan: &Plan) -> Option<PlanContext> {
-        if self.bundle.as_ref().is_none_or(|(digest, _)| *digest != plan.evidence) {
-            let verify = |bytes: &[u8]| {
-                EvidenceBundle::from_bytes(bytes).ok().filter(|_| Digest::of(bytes) == plan.evidence)
-            };
-            let bundle =
-                cluster.client.fetch_verified(&format!("/v1/bundles/{}", plan.evidence), verify).await;
-            self.bundle = Some((plan.evidence, bundle.as_ref().map(contexts_by_policy)));
-        }
-        let mut contexts = self.bundle.iter().filter_map(|(_, contexts)| contexts.as_ref()).flatten();
-        contexts.find(|(policy, _)| *policy == plan.policy).map(|(_, context)| context.clone())
-    }
-
-    /// Fetches and verifies a plan that waits for approval. `me` is the operator who is about to decide.
-    ///
-    /// # Errors
-    /// Returns [`Failure`] with code 1 if no replica serves the plan.
-    pub(crate) async fn describe(
-        &mut self,
-        cluster: &ClusterConnection,
-        awaiting: &AwaitingPlan,
-        me: Option<&Operator>,
-    ) -> Result<PendingPlanEvent, Failure> {
-        let certified = cluster
-            .client
-            .fetch_pending_plan(awaiting, &cluster.roots)
-            .await
-            .map_err(operator_client_failure)?;
-        let (plan, awaits) = (certified.document().clone(), awaiting.awaits.clone());
-        let context = self.context(cluster, &plan).await;
-        let has_approved = |owner: &str| awaits.approved_by.iter().any(|given| given.owner == owner);
-        let owners = cluster.root.operators().iter().map(|(_, operator)| &operator.owner);
-        let others = owners
-            .filter(|owner| me.is_none_or(|me| me.owner != **owner) && !has_approved(owner))
-            .cloned()
-            .collect();
-        let committee = cluster.roots.root_for_epoch(plan.epoch).map(|root| root.committee());
-        let signers: BTreeSet<_> =
-            certified.signers().iter().filter_map(|key| committee?.index_of_key_id(*key)).collect();
-        let signers = signers.iter().map(ToString::to_string).collect();
-        Ok(PendingPlanEvent { digest: awaiting.plan, plan, awaits, others, signers, context })
-    }
-}
-
-/// A policy's metric value, condition and finding in the cycle that made a plan.
-#[derive(Clone, Debug, Serialize)]
-pub(crate) struct PlanContext {
-    pub(crate) policy: String,
-    pub(crate) indicator: String,
-    pub(crate) reading: String,
-    pub(crate) condition: String,
-    pub(crate) finding: String,
-}
-
-/// Returns the context of each policy that has a finding, with the policy's digest.
-fn contexts_by_policy(bundle: &EvidenceBundle) -> ContextsByPolicy {
-    let snapshot = bundle.snapshot();
-    let context = |finding: &quorate_documents::finding::Finding| {
-        let index = snapshot.genesis.policy_index(finding.policy.as_deref()?)?;
-        let policy: &Policy = &snapshot.genesis.policies[index];
-        let context = PlanContext {
-            policy: policy.name.clone(),
-            indicator: describe_indicator(&policy.indicator),
-            reading: describe_reading(snapshot.readings.get(index)?),
-            condition: escape_line(&describe_condition(&policy.condition)).into_owned(),
-            finding: describe_symptom(policy, finding),
-        };
-        Some((Digest::of_value(policy), context))
-    };
-    bundle.findings().iter().filter_map(context).collect()
-}
-
-/// The pending plan, printed before the operator's decision is signed.
-#[derive(Debug, Serialize)]
-#[serde(tag = "event", rename = "awaiting")]
-pub(crate) struct PendingPlanEvent {
-    digest: Digest,
-    plan: Plan,
-    awaits: AwaitedApprovals,
-    /// The other owners whose operators can still approve the plan.
-    others: BTreeSet<String>,
-    /// The replicas that certified the plan.
-    signers: Vec<String>,
-    /// Absent if no replica has the plan's evidence bundle.
-    context: Option<PlanContext>,
-}
-
-impl fmt::Display for PendingPlanEvent {
+impl fmt::Display for Printed<'_, PendingPlanEvent> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { digest, plan, awaits, others, signers, context } = self;
+        let PendingPlanEvent { digest, plan, awaits, others, signers, context } = self.0;
         let risk = match plan.risk {
             Risk::Low => "low",
             Risk::Medium => "medium",

@@ -1,52 +1,11 @@
-//! Fetches proposals that f+1 replicas agree on, and displays them.
+//! Displays a proposal.
 
 use serde::Serialize;
 use std::fmt;
 
-use super::{
-    operator::{ClusterConnection, operator_client_failure},
-    replicas::with_query,
-};
-use crate::Failure;
-use quorate_api::{
-    proposals::{ProposalStatus, ProposalsPage},
-    routes,
-};
+use quorate_api::proposals::ProposalStatus;
 use quorate_knowledge::proposal::ProposalState;
-use quorate_types::{Digest, TargetId, Utc};
-
-impl ClusterConnection {
-    /// Fetches all proposals and proposers. A replica of an earlier release has none.
-    pub(crate) async fn fetch_proposals(&self) -> Result<ProposalsPage, Failure> {
-        let mut all = ProposalsPage::default();
-        loop {
-            let path =
-                with_query(routes::PROPOSALS, &[("after", all.next.as_ref().map(ToString::to_string))]);
-            let page = self
-                .client
-                .fetch_agreed(path, &self.root, |page: Option<ProposalsPage>| Some(page.unwrap_or_default()));
-            let page = page.await.map_err(operator_client_failure)?;
-            all.proposals.extend(page.proposals);
-            (all.proposers, all.next) = (page.proposers, page.next);
-            if all.next.is_none() {
-                return Ok(all);
-            }
-        }
-    }
-
-    /// Waits until the replicas agree on a status of the proposal that satisfies `is_awaited`.
-    pub(crate) async fn await_proposal(
-        &self,
-        (target, id): (&TargetId, Digest),
-        is_awaited: impl Fn(&ProposalStatus) -> bool,
-    ) -> Result<ProposalStatus, Failure> {
-        let path = with_query(routes::PROPOSALS, &[("target", Some(target.to_string()))]);
-        let find = |page: Option<ProposalsPage>| {
-            page?.proposals.into_iter().find(|it| it.proposal.id == id && is_awaited(it))
-        };
-        self.client.fetch_agreed(path, &self.root, find).await.map_err(operator_client_failure)
-    }
-}
+use quorate_types::Utc;
 
 /// A proposal in full.
 #[derive(Serialize)]

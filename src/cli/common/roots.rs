@@ -8,13 +8,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::cluster::{read_envelope, read_root};
 use crate::Failure;
-use quorate_client::ReplicaClient;
+use quorate_client::files::{read_envelope, read_root};
 use quorate_documents::root::{Root, Roots, VerifiedRoot};
 use quorate_knowledge::fold::check_succession;
 use quorate_runtime::clock::wall_clock;
-use quorate_types::{Committee, Epoch, Utc};
+use quorate_types::{Committee, Utc};
 
 /// Returns a line for each API address and each limited operator in the root.
 pub(crate) fn describe_access(root: &Root) -> Vec<String> {

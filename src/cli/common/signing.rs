@@ -3,9 +3,9 @@
 
 use std::{fmt, fs, io, path::Path};
 
-use super::{connection::open_signer, roots::expiry_warning};
+use super::roots::expiry_warning;
 use crate::Failure;
-use quorate_config::draft::Draft;
+use quorate_config::{draft::Draft, signer::Signer};
 use quorate_documents::root::{PredecessorRoot, Root};
 use quorate_runtime::{durable::replace_file, text_file};
 use quorate_types::{Digest, Envelope};
@@ -57,7 +57,7 @@ pub(crate) fn add_signature_to_file(
             ));
         }
     };
-    let key = open_signer(owner_key)?;
+    let key = Signer::open(owner_key)?;
     let signed = root.sign_with(before, earlier.as_ref(), key.public(), |message| key.sign(message));
     let envelope =
         signed.map_err(|error| invalid_file_failure(file, error))?.map_err(Failure::refusal_error)?;

@@ -9,7 +9,6 @@ use jiff::{
 use std::fmt;
 
 use quorate_explain::text::format_date;
-use quorate_knowledge::operator_request::MAX_STOP_DURATION;
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{InvalidDuration, Millis, UnixMillis, parse_duration, parse_duration_within};
 
@@ -67,11 +66,6 @@ pub(crate) fn parse_any_duration(text: &str) -> Result<Millis, InvalidDuration> 
 
 pub(crate) fn parse_positive_duration(text: &str) -> Result<Millis, InvalidDuration> {
     parse_duration_within(text, Millis::new(1)..=Millis::MAX)
-}
-
-/// Parses how long a stop or a proposal's hold lasts.
-pub(crate) fn parse_hold_duration(text: &str) -> Result<Millis, InvalidDuration> {
-    parse_duration_within(text, Millis::from_secs(1)..=MAX_STOP_DURATION)
 }
 
 /// Parses a duration of at most 100 years, so that adding it to the current time cannot overflow.

@@ -4,9 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::inspect::status::{responses::ReplicaStatusResult, summary::StatusSummary};
 use quorate_api::status::{BlockedPolicyStatus, StatusSnapshot, TargetStatus};
-use quorate_client::most_frequent;
+use quorate_client::{health::Health, most_frequent, status::ReplicaStatusResult};
 use quorate_types::{Digest, Epoch, TargetId, UnixMillis};
 
 /// The epoch, the policies in force and the time of the last change, which together identify a configuration.
@@ -34,7 +33,7 @@ impl Agreement {
         let all = Vec::from_iter(lines.iter().filter_map(|line| line.response.as_ref().ok()));
         // With fewer answers, nothing can be confirmed, and the pages label their data as claims.
         let least = needed.min(all.len());
-        let mut status = StatusSummary { lines, reasons: Vec::new() }.median()?.1.summary();
+        let mut status = Health { lines }.median()?.1.summary();
         let mut rows = BTreeMap::new();
         for versions in group(&all, |it| &it.targets, |row| &row.target).filter(|it| it.len() >= least) {
             let (row, count) = most_frequent(&versions, |row| shared_part(row))?;

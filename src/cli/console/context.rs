@@ -13,7 +13,8 @@ use super::{
     parts::{Trust, notice, prose},
     source::{Link, Source, View},
 };
-use crate::{common::pending_plan::PlanDescriber, output::CliOutput};
+use crate::output::CliOutput;
+use quorate_client::pending_plan::PlanDescriber;
 use quorate_documents::{genesis::Genesis, root::Operator};
 use quorate_html::Tone;
 

@@ -6,10 +6,8 @@ use super::{
     context::Context,
     parts::{Trust, address, empty, plan_address, prose},
 };
-use crate::{
-    Failure,
-    inspect::history::{fetch_newest, merge},
-};
+use crate::Failure;
+use quorate_client::history::{fetch_newest, merge, missing_parts};
 use quorate_explain::{HistoryEntry, HistoryKind};
 use quorate_html::{Tone, badge, date, table};
 
@@ -32,16 +30,14 @@ impl History {
         let query = Vec::from_iter(query.iter().map(|(key, value)| (*key, Some(value.clone()))));
         let ask = |replica| fetch_newest(replica, query.clone(), limit);
         let answers = context.responding().replicas.ask_all(ask, |page| page.entries.is_empty()).await?;
-        let mut pages = Vec::from_iter(answers.by_url.iter().map(|(_, page)| page));
+        let pages = Vec::from_iter(answers.by_url.iter().map(|(_, page)| page));
         let (lines, has_more) = merge(&pages, answers.needed, limit);
         let entries =
             lines.iter().map(|line| (line.entry.clone(), context.trust(line.confirmed_by))).collect();
-        pages.sort_by_key(|page| page.missing.len());
-        let missing = pages.get(answers.needed - 1).or(pages.last()).map(|page| page.missing.clone());
         Ok(Self {
             entries,
             has_more,
-            missing: missing.unwrap_or_default(),
+            missing: missing_parts(&pages, answers.needed),
             is_confirmable: pages.len() >= answers.needed,
         })
     }

@@ -2,7 +2,8 @@
 
 use maud::{Markup, Render, html};
 
-use crate::{Failure, common::replicas::with_query};
+use crate::Failure;
+use quorate_client::answers::with_query;
 use quorate_explain::text::format_count;
 use quorate_html::Tone;
 use quorate_types::CycleNumber;

@@ -9,19 +9,12 @@ use tokio::{
 };
 
 use super::agreement::{Agreement, ConfigurationKey};
-use crate::{
-    Failure,
-    common::{
-        cluster::read_root,
-        connection::{ClusterFlags, Connection},
-        operator::ClusterConnection,
-        replicas::{NoAnswer, Replicas},
-    },
-    inspect::status::responses::ReplicaStatusResult,
-    operate::policy::series::served_genesis,
-};
+use crate::{Failure, common::connection::ClusterFlags};
 use quorate_api::proposals::ProposalStatus;
-use quorate_client::{OperatorClient, ReplicaClient};
+use quorate_client::{
+    ClusterConnection, NoAnswer, OperatorClient, ReplicaClient, access::Connection, answers::Replicas,
+    files::read_root, served_genesis, status::ReplicaStatusResult,
+};
 use quorate_config::signer::Signer;
 use quorate_documents::{
     certified::Certified,
@@ -98,7 +91,7 @@ impl Link {
                 "pass --root FILE or use a profile; `quorate dev` prints the address of its own console",
             ));
         };
-        let Connection { client, urls, roots, signer } = flags.connect().await?;
+        let Connection { client, urls, roots, signer } = flags.to_access().connect().await?;
         let roots = match roots {
             Some(roots) => roots,
             None => {
@@ -158,9 +151,7 @@ impl Link {
         let mut results = BTreeMap::from_iter(patient.gather(ask).await);
         let line = |url: &String| ReplicaStatusResult {
             url: url.clone(),
-            response: results
-                .remove(url)
-                .map_or_else(|| Err("no response in time".to_owned()), |it| it.map_err(|why| why.message)),
+            response: results.remove(url).unwrap_or_else(|| Err(NoAnswer::new("no response in time"))),
         };
         self.replicas.urls.iter().map(line).collect()
     }

@@ -6,8 +6,8 @@ use super::{
     context::{Context, Loaded},
     parts::{Trust, address},
 };
-use crate::{common::text::ApprovalProgress, operate::review::has_signed};
 use quorate_api::on_call::{ReviewItem, review_items};
+use quorate_client::{operator::has_signed, text::ApprovalProgress};
 use quorate_documents::root::Operator;
 use quorate_explain::text::format_count;
 use quorate_html::{Tone, badge};

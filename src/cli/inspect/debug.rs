@@ -15,13 +15,10 @@ use serde::Serialize;
 
 use crate::{
     ExitCode, Failure,
-    common::{
-        connection::{ClusterFlags, Connection},
-        runtime::run_async,
-    },
+    common::{connection::ClusterFlags, runtime::run_async},
     output::CliOutput,
 };
-use quorate_client::ReplicaClient;
+use quorate_client::{ReplicaClient, access::Connection};
 
 const HELP_EXAMPLES: &str = "\
 Examples:
@@ -101,7 +98,7 @@ impl std::fmt::Display for BundleWrittenEvent {
 
 async fn write_debug_bundle(arguments: BundleArguments, output: CliOutput) -> Result<ExitCode, Failure> {
     let BundleArguments { out: directory, config, logs, cluster } = arguments;
-    let Connection { client, urls: replicas, .. } = cluster.connect().await?;
+    let Connection { client, urls: replicas, .. } = cluster.to_access().connect().await?;
     let unusable = |path: &Path, error: std::io::Error| {
         Failure::operation_error(anyhow::Error::new(error).context(format!("cannot use {}", path.display())))
     };

@@ -8,11 +8,8 @@ mod report;
 use std::path::PathBuf;
 
 use self::report::Report;
-use crate::{
-    ExitCode, Failure,
-    common::{cluster::read_root, connection::ClusterFlags},
-    output::CliOutput,
-};
+use crate::{ExitCode, Failure, common::connection::ClusterFlags, output::CliOutput};
+use quorate_client::files::read_root;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::{
     ExitCode, Failure,
     common::{
-        cluster::{parse_first_address, read_document},
+        cluster::parse_first_address,
         connection::AccessFlags,
         roots::{RootFiles, verify_in_any_epoch},
         runtime::run_async,
@@ -18,7 +18,7 @@ use crate::{
     output::CliOutput,
 };
 use quorate_api::status::EvidenceStatus;
-use quorate_client::ReplicaClient;
+use quorate_client::{ReplicaClient, files::read_document};
 use quorate_knowledge::evidence::{EvidenceKind, MAX_EVIDENCE_DOCUMENT_BYTES, VerifiedEvidence};
 use quorate_types::{Digest, Epoch, KeyId, Utc};
 
@@ -121,7 +121,7 @@ async fn show(arguments: ShowArguments, output: CliOutput) -> Result<ExitCode, F
 
 impl EvidenceQueryArgs {
     async fn client(&self) -> Result<ReplicaClient, Failure> {
-        self.access.connect_to_one(self.replica.as_deref()).await
+        Ok(self.access.access_to(self.replica.as_deref()).connect_to_one().await?)
     }
 }
 

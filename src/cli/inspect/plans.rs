@@ -7,18 +7,21 @@ use std::fmt;
 
 use serde::Serialize;
 
-use super::history::fetch_newest;
 use crate::{
     ExitCode, Failure,
     common::{
-        cluster::{parse_first_address, parse_target, read_root},
+        cluster::{parse_first_address, parse_target},
         connection::AccessFlags,
-        text::{ApprovalProgress, describe_reason, mode_name},
     },
     output::CliOutput,
 };
 use quorate_api::status::{AwaitedApprovals, StopStatus, TargetStatus};
-use quorate_client::{PlanHistory, ReplicaClient};
+use quorate_client::{
+    PlanHistory, ReplicaClient,
+    files::read_root,
+    history::fetch_newest,
+    text::{ApprovalProgress, describe_reason, mode_name},
+};
 use quorate_documents::{
     certified::Certified,
     head::{Head, Mode},
@@ -73,7 +76,7 @@ pub struct PlanListArgs {
 /// Returns [`Failure`] with code 1 if the replica does not respond, and 4 if a plan fails verification.
 pub async fn run(arguments: PlanListArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let root = arguments.access.root.as_deref().map(read_root).transpose()?;
-    let replica = arguments.access.connect_to_one(arguments.replica.as_deref()).await?;
+    let replica = arguments.access.access_to(arguments.replica.as_deref()).connect_to_one().await?;
     let url = replica.url();
     let mut targets = replica.status().await?.targets;
     if let Some(wanted) = &arguments.target {
@@ -84,7 +87,9 @@ pub async fn run(arguments: PlanListArgs, output: CliOutput) -> Result<ExitCode,
     }
     let heads = replica.fetch_heads().await?;
     let roots = match root {
-        Some(pinned) => Some(replica.fetch_root_chain(pinned).await?),
+        Some(pinned) => {
+            Some(replica.fetch_root_chain(pinned).await.map_err(quorate_client::ClientError::from)?)
+        }
         None => None,
     };
     let heads = parse_heads(url, heads, roots.as_ref())?;

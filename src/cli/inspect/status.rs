@@ -4,29 +4,27 @@
 //! that does not respond gets its own line.
 
 mod dependencies;
-pub(crate) mod responses;
-pub(crate) mod summary;
+mod summary;
 mod table;
 
 use std::time::Duration;
 
 use serde::Serialize;
 
-use self::{
-    dependencies::DependencyList,
-    responses::{
-        ReplicaStatusResult, ServiceDependencies, escape_texts, exit_code, fetch_all_statuses,
-        fetch_service_dependencies,
-    },
-    summary::StatusSummary,
-    table::StatusTable,
-};
+use self::{dependencies::DependencyList, summary::StatusSummary, table::StatusTable};
 use crate::{
     ExitCode, Failure,
-    common::connection::{ClusterFlags, Connection},
+    common::connection::ClusterFlags,
     output::{CliOutput, OutputFormat},
 };
-use quorate_api::status::StatusSnapshot;
+use quorate_api::status::{ServiceLevel, StatusSnapshot};
+use quorate_client::{
+    access::Connection,
+    status::{
+        ReplicaStatusResult, ServiceDependencies, escape_texts, fetch_all_statuses,
+        fetch_service_dependencies, overall_health,
+    },
+};
 use quorate_runtime::clock::Stopwatch;
 use quorate_types::Millis;
 
@@ -71,7 +69,7 @@ pub struct StatusArgs {
 
 /// Queries all replicas and prints their status.
 pub async fn run(arguments: StatusArgs, reported: CliOutput) -> Result<ExitCode, Failure> {
-    let Connection { client, urls, .. } = arguments.cluster.connect().await?;
+    let Connection { client, urls, .. } = arguments.cluster.to_access().connect().await?;
     arguments.beside.iter().try_for_each(|url| client.check_address(url)).map_err(Failure::usage_error)?;
     let mut lines = fetch_all_statuses(&client, &urls).await;
     if let Some(seconds) = arguments.wait_whole {
@@ -92,7 +90,7 @@ pub async fn run(arguments: StatusArgs, reported: CliOutput) -> Result<ExitCode,
             let text = fetch_service_dependencies(&client, &url).await;
             reported.record(&ServiceStatusRecord {
                 url: &url,
-                error: text.as_ref().err(),
+                error: text.as_ref().err().map(|error| &error.message),
                 status: text.as_ref().ok(),
             })?;
             neighbours.push((url, text));
@@ -114,6 +112,24 @@ pub async fn run(arguments: StatusArgs, reported: CliOutput) -> Result<ExitCode,
         return Ok(ExitCode::Degraded);
     }
     Ok(verdict)
+}
+
+fn exit_code(lines: &[ReplicaStatusResult]) -> ExitCode {
+    let well = |line: &ReplicaStatusResult| {
+        line.response.as_ref().is_ok_and(|status| {
+            status.is_ready()
+                && status.alarms.is_empty()
+                && status.recovery_alarm.is_none()
+                && status.evidence.is_empty()
+        })
+    };
+    if lines.iter().all(|line| line.response.is_err()) {
+        ExitCode::Failed
+    } else if lines.iter().all(well) && overall_health(lines).0 == ServiceLevel::Full {
+        ExitCode::Done
+    } else {
+        ExitCode::Degraded
+    }
 }
 
 /// The JSON record for a relay or an agent.
@@ -141,7 +157,7 @@ impl<'a> ReplicaStatusRecord<'a> {
     fn from_result(line: &'a ReplicaStatusResult) -> Self {
         let (status, error) = match &line.response {
             Ok(status) => (Some(status), None),
-            Err(error) => (None, Some(error.as_str())),
+            Err(error) => (None, Some(error.message.as_str())),
         };
         Self { url: &line.url, ready: status.is_some_and(StatusSnapshot::is_ready), error, status }
     }
@@ -150,8 +166,7 @@ impl<'a> ReplicaStatusRecord<'a> {
 #[cfg(test)]
 mod tests {
     use super::{
-        DependencyList, ReplicaStatusRecord, ReplicaStatusResult, StatusTable, exit_code,
-        responses::overall_health,
+        DependencyList, ReplicaStatusRecord, ReplicaStatusResult, StatusTable, exit_code, overall_health,
     };
     use crate::ExitCode;
     use quorate_api::{
@@ -162,13 +177,17 @@ mod tests {
         },
         testing::snapshot,
     };
+    use quorate_client::NoAnswer;
     use quorate_documents::plan::DesiredState;
     use quorate_plan::{PlanningReport, PolicyDecision, PolicyReport, QuietReason};
     use quorate_runtime::{circuit_breaker::DependencyState, dependencies::DependencyStatus};
     use quorate_types::{CycleNumber, Digest, Height, UnixMillis};
 
     fn status_result(response: Result<StatusSnapshot, String>) -> ReplicaStatusResult {
-        ReplicaStatusResult { url: "http://127.0.0.1:1".to_owned(), response }
+        ReplicaStatusResult {
+            url: "http://127.0.0.1:1".to_owned(),
+            response: response.map_err(NoAnswer::new),
+        }
     }
 
     fn not_ready_status() -> StatusSnapshot {
@@ -371,7 +390,7 @@ mod tests {
         let asked = [
             neighbour(&format!(r#"{{"version":"1","target":"pool","edges":[{engine}]}}"#)),
             neighbour(&format!(r#"{{"door":{{}},"edges":[{engine}]}}"#)),
-            ("http://127.0.0.1:3".to_owned(), Err("gone".to_owned())),
+            ("http://127.0.0.1:3".to_owned(), Err(NoAnswer::new("gone"))),
         ];
         let expected = "\nagent of pool -> engine: up; 0 of 2 attempts failed\nrelay -> engine: up; 0 of 2 attempts failed\n\
             http://127.0.0.1:3: gone";

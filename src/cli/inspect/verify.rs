@@ -8,12 +8,10 @@ use std::{fmt, path::PathBuf};
 
 use crate::{
     ExitCode, Failure,
-    common::{
-        cluster::read_envelope,
-        roots::{RootFiles, missing_roots_hint},
-    },
+    common::roots::{RootFiles, missing_roots_hint},
     output::CliOutput,
 };
+use quorate_client::files::read_envelope;
 use quorate_documents::{head::Mode, plan::DesiredState};
 use quorate_execute::offline::{DocumentsRefusal, VerifiedDocuments, verify_by};
 use quorate_types::{CycleNumber, Digest, HeadNumber, KeyId, TargetId, UnixMillis, Utc};

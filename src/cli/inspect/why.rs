@@ -10,24 +10,24 @@ use crate::{
     common::{
         connection::ClusterFlags,
         proposals::ProposalEvent,
-        replicas::{Answers, NoAnswer, fetch_page},
         time::{TypedTime, parse_time},
     },
-    output::CliOutput,
+    output::{CliOutput, Printed},
 };
-use quorate_api::{
-    on_call::{MAX_ITEMS_PER_PAGE, WhyPage},
-    proposals::{ProposalStatus, ProposalsPage, TargetOverview},
+use quorate_api::proposals::{ProposalStatus, ProposalsPage, TargetOverview};
+use quorate_client::{
+    ReplicaClient,
+    answers::{Replicas, fetch_page},
+    why::{WhyLine, fetch_all, merge},
 };
-use quorate_client::{ReplicaClient, most_frequent};
-use quorate_documents::genesis::{MAX_INSTANCES, format_truncated_names};
+use quorate_documents::genesis::format_truncated_names;
 use quorate_explain::{
     Explanation, Step,
     text::{format_count, format_date, format_elapsed, format_time},
 };
 use quorate_knowledge::proposal::ProposalState;
 use quorate_runtime::clock::wall_clock;
-use quorate_types::{TargetId, UnixMillis};
+use quorate_types::TargetId;
 
 const HELP_EXAMPLES: &str = "\
 Examples:
@@ -65,13 +65,12 @@ pub(crate) async fn run(arguments: WhyArgs, output: CliOutput) -> Result<ExitCod
         }
         output.human_line(format_args!("at {time}"))?;
     }
-    let answers = arguments
-        .replicas
-        .ask_all(|replica| fetch_all(replica, name.clone(), at), BTreeMap::is_empty)
-        .await?;
+    let replicas = arguments.replicas.to_access().connect_to_all().await?;
+    let answers =
+        replicas.ask_all(|replica| fetch_all(replica, name.clone(), at), BTreeMap::is_empty).await?;
     let lines = merge(&answers, at);
     if at.is_none() && TargetId::new(name).is_ok() {
-        show_target(&arguments.replicas, name, output).await?;
+        show_target(&replicas, name, output).await?;
     }
     if lines.is_empty() {
         output.human_line(format_args!("no policy acts on {name}"))?;
@@ -79,43 +78,13 @@ pub(crate) async fn run(arguments: WhyArgs, output: CliOutput) -> Result<ExitCod
         output.human_line(ReasonGroups(&lines))?;
         lines.iter().try_for_each(|line| output.record(line))?;
     } else {
-        lines.iter().try_for_each(|line| output.event(line))?;
+        lines.iter().try_for_each(|line| output.event(&Printed(line)))?;
     }
     Ok(ExitCode::Done)
 }
 
-/// Returns the most widely shared explanation of each policy, the most blocked first.
-pub(crate) fn merge(
-    answers: &Answers<BTreeMap<String, Explanation>>,
-    at: Option<UnixMillis>,
-) -> Vec<WhyLine<'_>> {
-    let mut by_policy: BTreeMap<&str, Vec<&Explanation>> = BTreeMap::new();
-    for (_, explanations) in &answers.by_url {
-        for (policy, explanation) in explanations {
-            by_policy.entry(policy).or_default().push(explanation);
-        }
-    }
-    let mut lines = Vec::new();
-    for versions in by_policy.values() {
-        // Prefer a version whose numbers enough replicas share. Otherwise compare all but the numbers.
-        let exact = most_frequent(versions, |it| (it.key(), it.next.clone(), it.steps.clone()))
-            .filter(|(_, count)| *count >= answers.needed);
-        lines.extend(exact.or_else(|| most_frequent(versions, |it| (it.key(), it.next.clone()))).map(
-            |(explanation, confirmed_by)| WhyLine {
-                explanation,
-                at_ms: at,
-                confirmed: confirmed_by >= answers.needed,
-                confirmed_by,
-                asked: answers.asked,
-            },
-        ));
-    }
-    lines.sort_by_key(|line| line.explanation.state());
-    lines
-}
-
 /// Shows the proposals that hold a target or wait to change it, if enough replicas agree on them.
-async fn show_target(replicas: &ClusterFlags, target: &str, output: CliOutput) -> Result<(), Failure> {
+async fn show_target(replicas: &Replicas, target: &str, output: CliOutput) -> Result<(), Failure> {
     let fetch = |replica: ReplicaClient| {
         let query = [("target", Some(target.to_owned()))];
         async move { fetch_page::<ProposalsPage>(&replica, quorate_api::routes::PROPOSALS, &query).await }
@@ -145,26 +114,6 @@ async fn show_target(replicas: &ClusterFlags, target: &str, output: CliOutput) -
     Ok(())
 }
 
-pub(crate) async fn fetch_all(
-    replica: ReplicaClient,
-    name: String,
-    at: Option<UnixMillis>,
-) -> Result<BTreeMap<String, Explanation>, NoAnswer> {
-    let (mut all, mut after) = (BTreeMap::new(), None);
-    // A faulty replica could serve pages forever.
-    for _ in 0..2 + MAX_INSTANCES / MAX_ITEMS_PER_PAGE {
-        let query =
-            [("name", Some(name.clone())), ("at", at.map(|at| at.as_millis().to_string())), ("after", after)];
-        let page: WhyPage = fetch_page(&replica, "/v1/why", &query).await?;
-        all.extend(page.explanations.into_iter().map(|it| (it.policy.clone(), it)));
-        after = page.next;
-        if after.is_none() {
-            break;
-        }
-    }
-    Ok(all)
-}
-
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "target")]
 struct TargetEvent<'a> {
@@ -179,24 +128,13 @@ impl fmt::Display for TargetEvent<'_> {
     }
 }
 
-#[derive(Serialize)]
-#[serde(tag = "event", rename = "why")]
-pub(crate) struct WhyLine<'a> {
-    #[serde(flatten)]
-    pub(crate) explanation: &'a Explanation,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    at_ms: Option<UnixMillis>,
-    confirmed: bool,
-    pub(crate) confirmed_by: usize,
-    asked: usize,
-}
-
-impl fmt::Display for WhyLine<'_> {
+impl fmt::Display for Printed<'_, WhyLine<'_>> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Explanation { policy, summary, until_ms, next, steps, reason, time_ms, .. } = self.explanation;
+        let line = self.0;
+        let Explanation { policy, summary, until_ms, next, steps, reason, time_ms, .. } = line.explanation;
         let has_acted = ["certificate", "approval", "agent", "applied", "not_applied", "evaluating"]
             .contains(&reason.as_str());
-        let outcome = match (has_acted, self.at_ms) {
+        let outcome = match (has_acted, line.at_ms) {
             (true, _) => "made a plan",
             (false, Some(_)) => "did not act",
             // The policy may have acted a moment ago, for example if it is now in its cooldown.
@@ -204,7 +142,7 @@ impl fmt::Display for WhyLine<'_> {
         };
         write!(f, "{policy} {outcome}: {summary}")?;
         if let Some(until) = *until_ms {
-            let (now, when) = self.at_ms.map_or((wall_clock(), "from now"), |at| (at, "later"));
+            let (now, when) = line.at_ms.map_or((wall_clock(), "from now"), |at| (at, "later"));
             write!(f, ", until {}", format_time(until))?;
             if until.since(now).as_millis() >= 1000 {
                 write!(f, " ({} {when})", format_elapsed(until.since(now)))?;
@@ -218,20 +156,20 @@ impl fmt::Display for WhyLine<'_> {
                 <&str>::from(link).replace('_', " ")
             )?;
         }
-        if self.explanation.stopped && reason != "stopped" {
+        if line.explanation.stopped && reason != "stopped" {
             write!(f, "\n  note: an operator has also stopped its target")?;
         }
-        if self.at_ms.is_some() {
+        if line.at_ms.is_some() {
             write!(f, "\n  this reason began at {}; the numbers are from then", format_date(*time_ms))?;
         } else if let Some(next) = next {
             write!(f, "\n  next: {next}")?;
         }
-        if !self.confirmed {
+        if !line.confirmed {
             write!(
                 f,
                 "\n  unconfirmed: only {} of {} gave this reason",
-                self.confirmed_by,
-                format_count(self.asked, "replica")
+                line.confirmed_by,
+                format_count(line.asked, "replica")
             )?;
         }
         Ok(())

@@ -9,14 +9,12 @@ use std::{collections::BTreeMap, fmt, time::Duration};
 use crate::{
     ExitCode, Failure,
     common::{
-        motion::MotionSignedEvent,
-        operator::{OperatorArguments, OperatorSession},
-        text::write_table,
-        time::parse_any_duration,
+        motion::MotionSignedEvent, operator::OperatorArguments, text::write_table, time::parse_any_duration,
     },
     output::CliOutput,
 };
 use quorate_api::status::{DrillMeasurements, DrillReport};
+use quorate_client::{Diagnosis as _, ErrorKind, OperatorSession};
 use quorate_knowledge::conduct::{ConductOverview, Drill, DrillEnd, DrillFault, Motion};
 use quorate_runtime::lifecycle::wait_for_shutdown_request;
 use quorate_types::{Digest, Millis, ReplicaIndex, format_duration};
@@ -107,12 +105,12 @@ pub(crate) async fn run(arguments: DrillArgs, status: CliOutput) -> Result<ExitC
         DrillCommand::StopRelay(drilled) => (DrillFault::StopRelay {}, drilled),
         DrillCommand::End(operator) => {
             let (request, open) =
-                OperatorSession::open(operator, status).await?.sign_motion(Motion::EndDrill {}).await?;
+                operator.open_session(status).await?.sign_motion(Motion::EndDrill {}).await?;
             status.event(&MotionSignedEvent::new(Motion::EndDrill {}, request, open))?;
             return Ok(ExitCode::Done);
         }
     };
-    let mut session = OperatorSession::open(operator, status).await?;
+    let mut session = operator.open_session(status).await?;
     session.replicas.await_conduct_overview(|_| true).await?;
     let motion = Motion::Drill {
         drill: Drill { replicas: names.into_iter().collect(), trouble: problem, lasts_ms: lasts },
@@ -140,7 +138,7 @@ pub(crate) async fn run(arguments: DrillArgs, status: CliOutput) -> Result<ExitC
         _ = interrupted => {
             session.advance_counter();
             match session.sign_motion(Motion::EndDrill {}).await {
-                Err(failure) if failure.code() != ExitCode::Refused => return Err(failure),
+                Err(error) if error.kind() != ErrorKind::Refused => return Err(error.into()),
                 // The request is refused if the drill has just ended anyway.
                 Ok(_) | Err(_) => {}
             }

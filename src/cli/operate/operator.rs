@@ -8,13 +8,13 @@ use std::{
 
 use crate::{
     ExitCode, Failure,
-    common::{
-        cluster::{read_envelope, read_root},
-        connection::{open_follower, open_signer},
-        operator::{ClusterConnection, ReplicaQueryArgs, operator_client_failure, progress_callback},
-        signing::invalid_file_failure,
-    },
+    common::{operator::ReplicaQueryArgs, signing::invalid_file_failure},
     output::CliOutput,
+};
+use quorate_client::{
+    ClusterConnection,
+    access::open_follower,
+    files::{read_envelope, read_root},
 };
 use quorate_config::signer::Signer;
 use quorate_documents::root::{OperatorScope, VerifiedRoot};
@@ -79,11 +79,8 @@ struct SuspendArgs {
 pub(crate) async fn run(arguments: OperatorCommandArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match arguments.command {
         OperatorCommand::List(replicas) => {
-            let ClusterConnection { client, root, .. } = ClusterConnection::open(replicas, output).await?;
-            let suspended = client
-                .fetch_suspended(&root, progress_callback(output))
-                .await
-                .map_err(operator_client_failure)?;
+            let ClusterConnection { client, root, .. } = replicas.connect(output).await?;
+            let suspended = client.fetch_suspended(&root, output.progress().of_responses()).await?;
             for operator in &root.root().operators {
                 let (name, owner, scope) = (&operator.name, &operator.owner, &operator.scope);
                 let keyid = KeyId::of(operator.ed25519.as_bytes());
@@ -111,7 +108,7 @@ async fn suspend(arguments: SuspendArgs, output: CliOutput) -> Result<(), Failur
         let no_root = || Failure::usage_error(anyhow::anyhow!("--out needs --root"));
         let pinned = read_root(access.root.as_deref().ok_or_else(no_root)?)?;
         let root = VerifiedRoot::clone(open_follower(HttpClient::new(), pinned).roots().newest_root());
-        let signer = open_signer(access.operator_key.as_deref().ok_or_else(no_key)?)?;
+        let signer = Signer::open(access.operator_key.as_deref().ok_or_else(no_key)?)?;
         let request = sign_suspension(&root, find_operator(&root, &name)?, &signer)?;
         create_file(&out, &request.to_json(), ReadPermission::Owner).map_err(|error| {
             Failure::operation_error(anyhow::anyhow!("cannot write {}: {error}", out.display()))
@@ -119,16 +116,14 @@ async fn suspend(arguments: SuspendArgs, output: CliOutput) -> Result<(), Failur
         let next = format!("`quorate operator suspend {name} --signed {}`", out.display());
         return Ok(output.human_line(format_args!("signed, but not yet in effect\n  next: {next}"))?);
     }
-    let ClusterConnection { client, root, signer, .. } = ClusterConnection::open(replicas, output).await?;
+    let ClusterConnection { client, root, signer, .. } = replicas.connect(output).await?;
     let keyid = find_operator(&root, &name)?;
     let request = match signed {
         Some(file) => read_suspension(&file, &root, keyid)?,
         None => sign_suspension(&root, keyid, &signer.ok_or_else(no_key)?)?,
     };
-    let confirmed_by = client
-        .submit_suspension(&request, keyid, &root, progress_callback(output))
-        .await
-        .map_err(operator_client_failure)?;
+    let confirmed_by =
+        client.submit_suspension(&request, keyid, &root, output.progress().of_responses()).await?;
     Ok(output.event(&SuspendedEvent { operator: &name, keyid, confirmed_by })?)
 }
 

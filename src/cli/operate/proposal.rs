@@ -10,12 +10,13 @@ use crate::{
     ExitCode, Failure,
     common::{
         cluster::parse_target,
-        operator::{ClusterConnection, OperatorArguments, OperatorSession, ReplicaQueryArgs},
+        operator::{OperatorArguments, ReplicaQueryArgs, submit_and_report},
         proposals::ProposalEvent,
     },
     output::CliOutput,
 };
 use quorate_api::proposals::{ProposalStatus, ProposerStatus};
+use quorate_client::OperatorSession;
 use quorate_knowledge::{operator_request::OperatorAction, proposal::ProposalAction};
 use quorate_types::{Digest, TargetId};
 
@@ -102,35 +103,34 @@ struct NamedProposer {
 }
 
 pub(crate) async fn run(arguments: ProposalArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    let (DecisionArgs { id, operator }, action): (_, fn(TargetId, Digest) -> ProposalAction) = match arguments
-        .command
-    {
-        ProposalCommand::List { target, replicas } => {
-            let mut all = ClusterConnection::open(replicas, output).await?.fetch_proposals().await?.proposals;
-            all.retain(|it| target.as_ref().is_none_or(|target| it.proposal.change.target == *target));
-            all.sort_by_key(|it| it.proposal.submitted_ms);
-            if all.is_empty() {
-                output.human_line("there are no recent proposals")?;
+    let (DecisionArgs { id, operator }, action): (_, fn(TargetId, Digest) -> ProposalAction) =
+        match arguments.command {
+            ProposalCommand::List { target, replicas } => {
+                let mut all = replicas.connect(output).await?.fetch_proposals().await?.proposals;
+                all.retain(|it| target.as_ref().is_none_or(|target| it.proposal.change.target == *target));
+                all.sort_by_key(|it| it.proposal.submitted_ms);
+                if all.is_empty() {
+                    output.human_line("there are no recent proposals")?;
+                }
+                all.iter().try_for_each(|status| output.event(&ProposalEvent { status }))?;
+                return Ok(ExitCode::Done);
             }
-            all.iter().try_for_each(|status| output.event(&ProposalEvent { status }))?;
-            return Ok(ExitCode::Done);
-        }
-        ProposalCommand::Approve(arguments) => {
-            (arguments, |target, proposal| ProposalAction::Approve { target, proposal })
-        }
-        ProposalCommand::Reject(arguments) => {
-            (arguments, |target, proposal| ProposalAction::Reject { target, proposal })
-        }
-        ProposalCommand::Release(arguments) => {
-            (arguments, |target, proposal| ProposalAction::EndHold { target, proposal })
-        }
-    };
+            ProposalCommand::Approve(arguments) => {
+                (arguments, |target, proposal| ProposalAction::Approve { target, proposal })
+            }
+            ProposalCommand::Reject(arguments) => {
+                (arguments, |target, proposal| ProposalAction::Reject { target, proposal })
+            }
+            ProposalCommand::Release(arguments) => {
+                (arguments, |target, proposal| ProposalAction::EndHold { target, proposal })
+            }
+        };
     if id.len() < MIN_ID_LENGTH {
         return Err(Failure::usage_error(anyhow!(
             "give at least {MIN_ID_LENGTH} characters of the proposal's digest"
         )));
     }
-    let session = OperatorSession::open(operator, output).await?;
+    let session = operator.open_session(output).await?;
     let mut all = session.replicas.fetch_proposals().await?.proposals;
     all.retain(|it| it.proposal.id.to_string().starts_with(&id));
     let [before] = &all[..] else {
@@ -151,7 +151,8 @@ pub(super) async fn decide(
     output: CliOutput,
 ) -> Result<(), Failure> {
     let (target, id) = (&before.proposal.change.target, before.proposal.id);
-    session.submit_and_report(OperatorAction::Proposal { action: action(target.clone(), id) }).await?;
+    submit_and_report(session, OperatorAction::Proposal { action: action(target.clone(), id) }, output)
+        .await?;
     let status = session.replicas.await_proposal((target, id), |it| it.proposal != before.proposal).await?;
     Ok(output.event(&ProposalEvent { status: &status })?)
 }
@@ -159,8 +160,7 @@ pub(super) async fn decide(
 pub(crate) async fn run_proposer(arguments: ProposerArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match arguments.command {
         ProposerCommand::List(replicas) => {
-            let proposers =
-                ClusterConnection::open(replicas, output).await?.fetch_proposals().await?.proposers;
+            let proposers = replicas.connect(output).await?.fetch_proposals().await?.proposers;
             if proposers.is_empty() {
                 output.human_line("the policy file has no [[proposer]]")?;
             }
@@ -169,19 +169,17 @@ pub(crate) async fn run_proposer(arguments: ProposerArgs, output: CliOutput) -> 
         }
         ProposerCommand::Enable(NamedProposer { name, operator }) => {
             let action = ProposalAction::Enable { proposer: name };
-            OperatorSession::open(operator, output)
-                .await?
-                .submit_and_report(OperatorAction::Proposal { action })
-                .await
+            let session = operator.open_session(output).await?;
+            submit_and_report(&session, OperatorAction::Proposal { action }, output).await
         }
         ProposerCommand::Disable(NamedProposer { name, operator }) => {
-            let (session, author) =
-                (OperatorSession::open(operator, output).await?, format!("proposer {name}"));
-            let code = session
-                .submit_and_report(OperatorAction::Proposal {
-                    action: ProposalAction::Disable { proposer: name },
-                })
-                .await?;
+            let (session, author) = (operator.open_session(output).await?, format!("proposer {name}"));
+            let code = submit_and_report(
+                &session,
+                OperatorAction::Proposal { action: ProposalAction::Disable { proposer: name } },
+                output,
+            )
+            .await?;
             // The proposer is disabled, whether or not its holds can be listed.
             let all = session.replicas.fetch_proposals().await.unwrap_or_default().proposals;
             for status in

@@ -9,12 +9,7 @@ use std::fmt;
 use crate::{
     ExitCode, Failure,
     common::{
-        cluster::parse_target,
-        operator::{OperatorArguments, OperatorSession, operator_client_failure},
-        proposals::ProposalEvent,
-        replicas::with_query,
-        text::parse_reason,
-        time::parse_hold_duration,
+        cluster::parse_target, operator::OperatorArguments, proposals::ProposalEvent, text::parse_reason,
     },
     output::CliOutput,
 };
@@ -22,6 +17,7 @@ use quorate_api::{
     proposals::{ProposalCheck, ProposalStatus},
     routes,
 };
+use quorate_client::{OperatorSession, answers::with_query, operator::parse_hold_duration};
 use quorate_documents::plan::DesiredState;
 use quorate_knowledge::{
     operator_request::OperatorAction,
@@ -117,7 +113,7 @@ impl WantedState {
 pub(crate) async fn run(arguments: ProposeArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let ProposeArgs { target, wanted, reason, hold, from, finding, dry_run, wait, operator } = arguments;
     let (to, from) = wanted.states(from.as_deref())?;
-    let session = OperatorSession::open_with_any_key(operator, output).await?;
+    let session = operator.open_session_with_any_key(output).await?;
     let json = |state| serde_json::json!(state).to_string();
     let query = [
         ("keyid", Some(session.key_id().to_string())),
@@ -134,7 +130,7 @@ pub(crate) async fn run(arguments: ProposeArgs, output: CliOutput) -> Result<Exi
     };
     let check =
         cluster.client.fetch_agreed(with_query(routes::PROPOSAL_CHECK, &query), &cluster.root, once_started);
-    let check: Option<ProposalCheck> = check.await.map_err(operator_client_failure)?;
+    let check: Option<ProposalCheck> = check.await?;
     let check = check.ok_or_else(|| {
         Failure::refusal_error(anyhow!("there is no target {target}"))
             .with_hint("`quorate plan list` shows the targets; if it is there, the replicas need an upgrade")
@@ -152,7 +148,8 @@ pub(crate) async fn run(arguments: ProposeArgs, output: CliOutput) -> Result<Exi
         return Ok(if check.refusal.is_some() { ExitCode::Refused } else { ExitCode::Done });
     }
     let request = OperatorAction::Proposal { action: ProposalAction::Submit(Box::new(change)) };
-    let (_, committed) = session.commit(request).await.map_err(|failure| {
+    let (_, committed) = session.commit(request).await.map_err(|error| {
+        let failure = Failure::from(error);
         if failure.code() == ExitCode::Refused {
             return failure;
         }

@@ -4,7 +4,7 @@ use crate::{
     ExitCode, Failure,
     common::{
         cluster::parse_target,
-        operator::{OperatorArguments, OperatorSession},
+        operator::{OperatorArguments, submit_and_report},
     },
     output::CliOutput,
 };
@@ -35,8 +35,11 @@ pub struct RelearnArgs {
 
 /// Submits the request and waits until it is committed.
 pub async fn run(arguments: RelearnArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    let session = OperatorSession::open(arguments.operator, output).await?;
-    session
-        .submit_and_report(OperatorAction::Relearn { targets: arguments.targets.into_iter().collect() })
-        .await
+    let session = arguments.operator.open_session(output).await?;
+    submit_and_report(
+        &session,
+        OperatorAction::Relearn { targets: arguments.targets.into_iter().collect() },
+        output,
+    )
+    .await
 }

@@ -11,18 +11,15 @@ use self::display::{CaseReport, ReplicaRanking};
 use crate::{
     ExitCode, Failure,
     common::{
-        cluster::read_document,
         motion::MotionSignedEvent,
-        operator::{
-            ClusterConnection, OperatorArguments, OperatorSession, ReplicaQueryArgs, operator_client_failure,
-            progress_callback,
-        },
+        operator::{OperatorArguments, ReplicaQueryArgs},
         roots::{RootFiles, verify_in_any_epoch},
         runtime::run_async,
         time::parse_long_duration,
     },
     output::CliOutput,
 };
+use quorate_client::{ClusterConnection, files::read_document};
 use quorate_knowledge::conduct::{ConductSettings, MAX_CASE_BYTES, Motion, VerifiedCase};
 use quorate_runtime::durable::replace_file;
 use quorate_types::{Millis, ReplicaIndex, Sensitivity};
@@ -172,8 +169,7 @@ pub(crate) fn run(arguments: ReplicaCommandArgs, output: CliOutput) -> Result<Ex
 }
 
 async fn list(arguments: ReplicaQueryArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    let (overview, text) =
-        ClusterConnection::open(arguments, output).await?.await_conduct_overview(|_| true).await?;
+    let (overview, text) = arguments.connect(output).await?.await_conduct_overview(|_| true).await?;
     let ranking = ReplicaRanking::new(overview, &text);
     output.event(&ranking)?;
     Ok(if ranking.is_degraded() { ExitCode::Degraded } else { ExitCode::Done })
@@ -185,7 +181,7 @@ async fn show(
     arguments: ReplicaQueryArgs,
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
-    let replicas = ClusterConnection::open(arguments, output).await?;
+    let replicas = arguments.connect(output).await?;
     let ClusterConnection { client, root, .. } = &replicas;
     if root.committee().key(replica).is_none() {
         let last = root.committee().size().replicas() - 1;
@@ -193,15 +189,12 @@ async fn show(
             "unknown replica {replica}: the replicas are r0 to r{last}"
         )));
     }
-    let case = match client.fetch_conduct_case(replica, root, progress_callback(output)).await {
+    let case = match client.fetch_conduct_case(replica, root, output.progress().of_responses()).await {
         Ok(case) => case,
         // Under rules version 1, the overview request returns a more helpful error.
         Err(error) => {
-            return Err(replicas
-                .await_conduct_overview(|_| true)
-                .await
-                .err()
-                .unwrap_or_else(|| operator_client_failure(error)));
+            replicas.await_conduct_overview(|_| true).await?;
+            return Err(error.into());
         }
     };
     if let Some(out) = &out {
@@ -230,7 +223,7 @@ async fn vote(
     motion: impl FnOnce(ConductSettings) -> Motion,
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
-    let session = OperatorSession::open(operator, output).await?;
+    let session = operator.open_session(output).await?;
     let (overview, _) = session.replicas.await_conduct_overview(|_| true).await?;
     let motion = motion(overview.settings);
     if matches!(motion, Motion::Settings { .. }) {

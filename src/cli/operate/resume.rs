@@ -3,16 +3,18 @@
 //! Invariant: it lifts only the stops that it has displayed. Plans made before those stops stay on hold, and
 //! only a plan logged afterwards may be applied.
 
-use std::collections::BTreeMap;
+use serde::Serialize;
+use std::{collections::BTreeMap, fmt};
 
 use crate::{
     ExitCode, Failure,
-    common::operator::{OperatorArguments, OperatorSession, TargetArguments},
+    common::operator::{OperatorArguments, TargetArguments, submit_and_report},
     output::CliOutput,
 };
-use quorate_client::ActiveStops;
-use quorate_knowledge::operator_request::{OperatorAction, TargetSelection};
-use quorate_types::KeyId;
+use quorate_api::status::StopStatus;
+use quorate_client::{ClusterConnection, operator::resume_request, text::mode_name};
+use quorate_explain::text::describe_stop_details;
+use quorate_types::{TargetId, Utc};
 
 const HELP_EXAMPLES: &str = "\
 Examples:
@@ -43,23 +45,44 @@ pub struct ResumeArgs {
 
 /// Submits the resume request and prints the certified head that reflects it.
 pub async fn run(arguments: ResumeArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    let session = OperatorSession::open(arguments.operator, output).await?;
+    let session = arguments.operator.open_session(output).await?;
     let targets = arguments.targets.selection();
-    let stops = session.show_active_stops(&targets).await?;
-    session.submit_and_report(resume_request(targets, &stops, session.key_id())).await
+    let ClusterConnection { client, root, progress, .. } = &session.replicas;
+    let stops = client.fetch_active_stops(&targets, root, progress.of_responses()).await?;
+    if !stops.stops.values().all(Vec::is_empty) {
+        output.event(&ActiveStopsEvent {
+            asked: client.replica_count(),
+            said_by: stops.said_by,
+            stops: &stops.stops,
+        })?;
+    }
+    submit_and_report(&session, resume_request(targets, &stops, session.key_id()), output).await
 }
 
-/// Returns the request with which the operator with this key lifts exactly these stops.
-pub(crate) fn resume_request(targets: TargetSelection, active: &ActiveStops, key: KeyId) -> OperatorAction {
-    let mut seen = BTreeMap::new();
-    for stop in active.stops.values().flatten() {
-        let newest = seen.entry(stop.keyid).or_insert(stop.counter);
-        *newest = stop.counter.max(*newest);
+/// The operator stops that are currently in force. They are printed before the operator signs a request to
+/// resume targets.
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename = "in_force")]
+struct ActiveStopsEvent<'a> {
+    asked: usize,
+    said_by: usize,
+    stops: &'a BTreeMap<TargetId, Vec<StopStatus>>,
+}
+
+impl fmt::Display for ActiveStopsEvent<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { asked, said_by: confirmed_by, stops } = self;
+        write!(f, "active stops, confirmed by {confirmed_by} of {asked} replicas:")?;
+        for (target, stops) in *stops {
+            if stops.is_empty() {
+                write!(f, "\n  {target}: not stopped")?;
+            }
+            for stop in stops {
+                let since = stop.since_ms.map_or_else(String::new, |since| format!(" since {}", Utc(since)));
+                let details = describe_stop_details(stop.until_ms, stop.reason.as_deref());
+                write!(f, "\n  {target}: {} by {}{since}{details}", mode_name(stop.mode), stop.operator)?;
+            }
+        }
+        Ok(())
     }
-    if seen.is_empty() {
-        // A request must list at least one operator's stops. No stop has counter 0, so this clears only a
-        // halt, a backoff or a conflict.
-        seen.insert(key, 0);
-    }
-    OperatorAction::Resume { targets, seen }
 }

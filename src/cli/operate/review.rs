@@ -5,19 +5,20 @@
 use serde::Serialize;
 use std::{fmt, io, time::Duration};
 
-use super::policy::pending::PendingPolicyChange;
 use crate::{
     ExitCode, Failure,
     common::{
         motion::MotionSignedEvent,
-        operator::{ClusterConnection, OperatorSession, ReplicaQueryArgs, operator_client_failure},
-        pending_plan::PlanDescriber,
+        operator::{ReplicaQueryArgs, submit_and_report},
         proposals::ProposalEvent,
     },
-    output::{CliOutput, OutputFormat, print_error},
+    output::{CliOutput, OutputFormat, Printed, print_error},
 };
 use quorate_api::{on_call::ReviewItem, proposals::ProposalStatus};
-use quorate_client::AwaitingPlan;
+use quorate_client::{
+    AwaitingPlan, ClusterConnection, OperatorSession, operator::has_signed, pending_plan::PlanDescriber,
+    policy_change::PolicyChange,
+};
 use quorate_documents::root::Operator;
 use quorate_explain::text::format_count;
 use quorate_knowledge::{
@@ -78,10 +79,10 @@ pub(crate) async fn run(
     let (timeout, is_human) = (replicas.timeout(), output.format() == OutputFormat::Human);
     let (me, reviewer) = match replicas.cluster.access.operator_key {
         Some(_) => {
-            let session = OperatorSession::open(replicas.for_signing(), output).await?;
+            let session = replicas.for_signing().open_session(output).await?;
             (session.operator().cloned(), Reviewer::Operator(Box::new(session)))
         }
-        None => (None, Reviewer::Anyone(Box::new(ClusterConnection::open(replicas, output).await?))),
+        None => (None, Reviewer::Anyone(Box::new(replicas.connect(output).await?))),
     };
     let is_interactive = me.is_some() && is_human && !list;
     let mut review = ReviewRun {
@@ -93,8 +94,7 @@ pub(crate) async fn run(
         output,
     };
     let cluster = review.cluster();
-    let mut items =
-        cluster.client.fetch_review_items(&cluster.root).await.map_err(operator_client_failure)?;
+    let mut items = cluster.client.fetch_review_items(&cluster.root).await?;
     items.retain(|item| review.me.as_ref().is_none_or(|me| !has_signed(item, &me.owner)));
     let mut proposals = review.cluster().fetch_proposals().await?.proposals;
     let me = review.me.as_ref().map(Party::from);
@@ -136,15 +136,6 @@ pub(crate) async fn run(
     Ok(code)
 }
 
-/// Returns whether an operator of `owner` has signed the item.
-pub(crate) fn has_signed(item: &ReviewItem, owner: &str) -> bool {
-    match item {
-        ReviewItem::Motion { open } => open.signed_for.contains(owner),
-        ReviewItem::PolicyChange { signatures, .. } => signatures.iter().any(|it| it.owner == owner),
-        ReviewItem::Plan { awaits, .. } => awaits.approved_by.iter().any(|it| it.owner == owner),
-    }
-}
-
 impl ReviewRun {
     fn cluster(&self) -> &ClusterConnection {
         self.reviewer.cluster()
@@ -163,27 +154,27 @@ impl ReviewRun {
         match item {
             ReviewItem::Plan { target, seq, plan, awaits } => {
                 let awaiting = AwaitingPlan { target: target.clone(), seq, plan, awaits };
-                output.event(
-                    &self.plans.describe(self.reviewer.cluster(), &awaiting, self.me.as_ref()).await?,
-                )?;
+                let described =
+                    self.plans.describe(self.reviewer.cluster(), &awaiting, self.me.as_ref()).await?;
+                output.event(&Printed(&described))?;
                 if let Some((word, session)) = self.ask(&["approve", "reject"]).await? {
                     let action = if word == "approve" {
                         OperatorAction::Approve { target, plan }
                     } else {
                         OperatorAction::Reject { target, plan }
                     };
-                    session.submit_and_report(action).await?;
+                    submit_and_report(session, action, output).await?;
                 }
             }
             ReviewItem::PolicyChange { digest, signatures } => {
-                let change = PendingPolicyChange::fetch(self.cluster(), digest).await?;
+                let change = PolicyChange::fetch_pending(self.cluster(), digest).await?;
                 let by = Vec::from_iter(signatures.iter().map(|it| it.operator.as_str())).join(", ");
                 output.human_line(format_args!("policy change {digest:?}, signed by {by}"))?;
-                output.event(&change.progress(&self.cluster().root))?;
+                output.event(&Printed(&change.progress(&self.cluster().root)))?;
                 if self.me.as_ref().is_some_and(|me| !change.needs_owner(&me.owner)) {
                     output.human_line("this change needs no signature from your owner")?;
                 } else if let Some((_, session)) = self.ask(&["sign"]).await? {
-                    change.sign(session, output).await?;
+                    output.event(&Printed(&change.sign(session).await?))?;
                 }
             }
             ReviewItem::Motion { open } => {

@@ -5,13 +5,13 @@
 use crate::{
     ExitCode, Failure,
     common::{
-        operator::{OperatorArguments, OperatorSession, TargetArguments, is_unknown_request},
+        operator::{OperatorArguments, TargetArguments, submit_and_report},
         text::parse_reason,
-        time::parse_hold_duration,
     },
     output::CliOutput,
 };
-use quorate_knowledge::operator_request::{OperatorAction, StopMode};
+use quorate_client::operator::{parse_hold_duration, stop_request};
+use quorate_knowledge::operator_request::StopMode;
 
 const HELP_EXAMPLES: &str = "\
 Examples:
@@ -54,21 +54,7 @@ pub struct StopArgs {
 /// Submits the stop request and prints the certified head that reflects it.
 pub async fn run(arguments: StopArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let mode = if arguments.revoke { StopMode::Revoked } else { StopMode::Hold };
-    let session = OperatorSession::open(arguments.operator, output).await?;
-    let (targets, reason, lasts) = (arguments.targets.selection(), arguments.reason, arguments.lasts);
-    if reason.is_none() && lasts.is_none() {
-        return session.submit_and_report(OperatorAction::Stop { targets, mode }).await;
-    }
-    // Trying is faster than asking for the cluster's rules first, and a stop is urgent.
-    match session
-        .submit_and_report(OperatorAction::StopWithDetails { targets: targets.clone(), mode, reason, lasts })
-        .await
-    {
-        Err(failure) if is_unknown_request(&failure.to_string()) => {
-            let code = session.submit_and_report(OperatorAction::Stop { targets, mode }).await?;
-            output.warn("the stop's reason and end were not recorded, because that needs rules 3; it lasts until you run `quorate resume`")?;
-            Ok(code)
-        }
-        result => result,
-    }
+    let session = arguments.operator.open_session(output).await?;
+    let request = stop_request(arguments.targets.selection(), mode, arguments.reason, arguments.lasts);
+    submit_and_report(&session, request, output).await
 }

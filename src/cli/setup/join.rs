@@ -14,9 +14,10 @@ use super::init::bind_address;
 use crate::{
     ExitCode, Failure,
     cluster::draft::draft_failure,
-    common::{cluster::read_root, roots::expiry_warning, signing::read_draft},
+    common::{roots::expiry_warning, signing::read_draft},
     output::CliOutput,
 };
+use quorate_client::files::read_root;
 use quorate_config::{
     GenesisDefaults, PolicyFile, bootstrap::ReplicaFile, key_file::read_secret_key, policy_text,
 };

@@ -6,15 +6,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{
-    ExitCode, Failure,
-    common::{
-        cluster::read_root,
-        connection::{ClusterFlags, has_api_addresses, open_signer},
-        profile::{DEFAULT_PROFILE, Profile, is_profile_file, profile_directory, profile_path},
-    },
-    output::CliOutput,
+use crate::{ExitCode, Failure, common::connection::ClusterFlags, output::CliOutput};
+use quorate_client::{
+    access::has_api_addresses,
+    files::read_root,
+    profile::{DEFAULT_PROFILE, Profile, is_profile_file, profile_directory, profile_path},
 };
+use quorate_config::signer::Signer;
 use quorate_runtime::durable::replace_file;
 use quorate_types::Digest;
 
@@ -86,7 +84,7 @@ fn create(
         return Err(Failure::refusal_error(error).with_hint("choose another name, or delete that file"));
     }
     match (
-        access.operator_key.as_deref().map(open_signer).transpose()?,
+        access.operator_key.as_deref().map(Signer::open).transpose()?,
         replicas.is_empty() && has_api_addresses(&root),
     ) {
         (Some(key), _) if root.operators().find_by_key(key.public().id()).is_none() => {

@@ -13,7 +13,6 @@ use crate::{
     ExitCode, Failure,
     cluster::{draft::draft_failure, next_root},
     common::{
-        cluster::read_envelope,
         roots::{describe_access, expiry_warning},
         signing::{
             add_signature_to_file, format_fingerprint, invalid_file_failure, parse_fingerprint, read_draft,
@@ -21,6 +20,7 @@ use crate::{
     },
     output::CliOutput,
 };
+use quorate_client::files::read_envelope;
 use quorate_documents::{
     genesis::Genesis,
     policy::Target,

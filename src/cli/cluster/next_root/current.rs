@@ -5,15 +5,11 @@ use std::{path::Path, time::Duration};
 
 use crate::{
     Failure,
-    common::{
-        cluster::read_root,
-        operator::{ClusterConnection, ReplicaQueryArgs, progress_callback},
-        runtime::run_async,
-    },
+    common::{operator::ReplicaQueryArgs, runtime::run_async},
     output::CliOutput,
 };
 use quorate_api::OutdatedAgents;
-use quorate_client::ClusterTopology;
+use quorate_client::{ClusterConnection, ClusterTopology, files::read_root};
 use quorate_config::{GenesisDefaults, PolicyFile, ReplicaConfig};
 use quorate_documents::{root::VerifiedRoot, rules::Rules};
 
@@ -39,8 +35,8 @@ pub(super) async fn fetch_root_and_peers(
     arguments: ReplicaQueryArgs,
     output: CliOutput,
 ) -> Result<(VerifiedRoot, ClusterTopology), Failure> {
-    let ClusterConnection { client, root, .. } = ClusterConnection::open(arguments, output).await?;
-    let around = client.fetch_topology(&root, progress_callback(output)).await;
+    let ClusterConnection { client, root, .. } = arguments.connect(output).await?;
+    let around = client.fetch_topology(&root, output.progress().of_responses()).await;
     Ok((root, around))
 }
 
@@ -50,8 +46,8 @@ async fn fetch_current_epoch(
     arguments: ReplicaQueryArgs,
     output: CliOutput,
 ) -> Result<CurrentEpoch, Failure> {
-    let ClusterConnection { client, root, .. } = ClusterConnection::open(arguments, output).await?;
-    let around = client.fetch_topology(&root, progress_callback(output)).await;
+    let ClusterConnection { client, root, .. } = arguments.connect(output).await?;
+    let around = client.fetch_topology(&root, output.progress().of_responses()).await;
     let mut rules = root.root().known_rules();
     if rules.is_none() {
         // Ignore errors: a cluster that has lost most of its replicas must still be able to get a new root.

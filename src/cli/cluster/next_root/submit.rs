@@ -4,17 +4,8 @@ use std::{fmt, path::Path};
 
 use serde::Serialize;
 
-use crate::{
-    ExitCode, Failure,
-    common::{
-        cluster::read_envelope,
-        operator::{
-            ClusterConnection, ReplicaQueryArgs, progress_callback, {self},
-        },
-    },
-    output::CliOutput,
-};
-use quorate_client::{OperatorClientError, SubmitResponse};
+use crate::{ExitCode, Failure, common::operator::ReplicaQueryArgs, output::CliOutput};
+use quorate_client::{ClusterConnection, OperatorClientError, SubmitResponse, files::read_envelope};
 use quorate_documents::root::{Root, VerifiedRoot};
 use quorate_knowledge::{conduct::StandbyRootSummary, fold::contains_standby_root};
 use quorate_types::{Digest, Envelope, Epoch};
@@ -26,7 +17,7 @@ pub(super) async fn submit(
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
     let bytes = read_envelope(file)?;
-    let replicas = ClusterConnection::open(arguments, output).await?;
+    let replicas = arguments.connect(output).await?;
     if let Some(envelope) = Envelope::from_json(&bytes).ok().filter(|_| contains_standby_root(&bytes)) {
         return submit_standby_root(&envelope, &replicas, output).await;
     }
@@ -50,7 +41,7 @@ pub(super) async fn submit(
     let served_by = served_by.map_err(|error| {
         let may_have_split =
             next.root().recovery.is_some() && matches!(error, OperatorClientError::NotCommitted { .. });
-        let failure = operator::operator_client_failure(error);
+        let failure = Failure::from(error);
         if may_have_split {
             failure.with_hint(
                 "run `quorate status`: the replicas that closed the epoch may have adopted this root \
@@ -80,11 +71,7 @@ async fn submit_standby_root(
     let root = serde_json::from_slice::<Root>(envelope.unverified_body()).map_err(Failure::refusal_error)?;
     let standby = StandbyRootSummary { epoch: root.epoch, protocol: root.protocol, digest };
     let mut refusals = RefusalBuffer::new(output);
-    replicas
-        .client
-        .submit_standby(envelope, refusals.buffering_callback())
-        .await
-        .map_err(operator::operator_client_failure)?;
+    replicas.client.submit_standby(envelope, refusals.buffering_callback()).await?;
     refusals.print();
     let (overview, _) = replicas
         .await_conduct_overview(|it| it.standby.contains(&standby) || it.epoch >= standby.epoch)
@@ -107,7 +94,7 @@ impl RefusalBuffer {
 
     /// Returns a progress callback that buffers refusals and prints all other responses.
     fn buffering_callback(&mut self) -> impl FnMut(&str, &SubmitResponse) {
-        let mut print = progress_callback(self.output);
+        let mut print = self.output.progress().of_responses();
         move |replica, response| match response {
             SubmitResponse::Refused(_) => self.held.push((replica.to_owned(), response.clone())),
             SubmitResponse::Taken | SubmitResponse::Unanswered(_) => print(replica, response),
@@ -115,7 +102,7 @@ impl RefusalBuffer {
     }
 
     fn print(self) {
-        let mut print = progress_callback(self.output);
+        let mut print = self.output.progress().of_responses();
         self.held.iter().for_each(|(replica, response)| print(replica, response));
     }
 }

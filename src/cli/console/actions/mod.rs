@@ -24,17 +24,17 @@ use super::{
     pages::parameters,
     parts::{notice, prose},
 };
-use crate::{
-    ExitCode, Failure,
-    common::{
-        operator::{OperatorSession, RequestCommittedEvent, is_unknown_request},
-        text::parse_reason,
-        time::parse_hold_duration,
-    },
+use crate::{ExitCode, Failure};
+use quorate_client::{
+    OperatorSession,
+    operator::{RequestCommittedEvent, parse_hold_duration, stop_request},
 };
 use quorate_html::Tone;
-use quorate_knowledge::operator_request::{OperatorAction, StopMode};
-use quorate_types::Digest;
+use quorate_knowledge::{
+    operator_request::{OperatorAction, StopMode},
+    proposal::check_reason,
+};
+use quorate_types::{Digest, InvalidDuration};
 
 /// The time limit for a signed request to be committed, and for the whole answer. The server ends a request after 20 s.
 const SIGNING_TIMEOUT: Duration = Duration::from_secs(12);
@@ -124,17 +124,17 @@ async fn check_and_sign(
         (OperatorSession::new(context.link.cluster(SIGNING_TIMEOUT), signer), context.console.output);
     // The request is seen through, and reported on the terminal, even if the browser has gone.
     let submitted = tokio::spawn(async move {
-        let result = submit(&session, request).await;
+        let result = session.submit(request).await.map_err(Failure::from);
         drop(match &result {
-            Ok((event, _)) => output.timestamped_event(event),
+            Ok(event) => output.timestamped_event(event),
             Err(failure) => output.warn(format_args!("a request from the console failed: {failure}")),
         });
         result
     });
     match submitted.await.map_err(Failure::operation_error).flatten() {
-        Ok((event, caveat)) => {
+        Ok(event) => {
             context.console.source.record_action();
-            Ok(result_page(&offer, choice.done, &event, caveat))
+            Ok(result_page(&offer, choice.done, &event))
         }
         Err(failure) if failure.code() == ExitCode::Refused => {
             Err(Box::new(Page::error(StatusCode::FORBIDDEN, "The request was refused", &failure.to_string())))
@@ -147,40 +147,25 @@ async fn check_and_sign(
     }
 }
 
-/// Adds what the operator entered to a stop. Other requests have no input.
-fn with_stop_details(request: OperatorAction, entered: &Confirmation) -> Result<OperatorAction, String> {
-    let OperatorAction::Stop { targets, .. } = request else { return Ok(request) };
-    let mode = if entered.revoke { StopMode::Revoked } else { StopMode::Hold };
-    let reason = Some(entered.reason.trim()).filter(|it| !it.is_empty()).map(parse_reason).transpose()?;
-    let lasts = Some(entered.lasts.trim())
-        .filter(|it| !it.is_empty())
-        .map(parse_hold_duration)
-        .transpose()
-        .map_err(|error| error.to_string())?;
-    Ok(if reason.is_none() && lasts.is_none() {
-        OperatorAction::Stop { targets, mode }
-    } else {
-        OperatorAction::StopWithDetails { targets, mode, reason, lasts }
-    })
+#[derive(Debug, thiserror::Error)]
+enum InvalidInput {
+    #[error("{0}")]
+    Reason(String),
+    #[error(transparent)]
+    Duration(#[from] InvalidDuration),
 }
 
-/// Submits a request. Returns its result, and what differs from what was asked for.
-async fn submit(
-    session: &OperatorSession,
+/// Adds what the operator entered to a stop. Other requests have no input.
+fn with_stop_details(
     request: OperatorAction,
-) -> Result<(RequestCommittedEvent, Option<&'static str>), Failure> {
-    match (session.submit(request.clone()).await, request) {
-        (Err(failure), OperatorAction::StopWithDetails { targets, mode, .. })
-            if is_unknown_request(&failure.to_string()) =>
-        {
-            let caveat = "The reason and the end were not recorded, because that needs rules 3. The stop lasts until it is lifted.";
-            Ok((session.submit(OperatorAction::Stop { targets, mode }).await?, Some(caveat)))
-        }
-        (result, _) => result.map(|event| {
-            let caveat = event.is_undone_stop().then_some("A target was resumed again in the meantime.");
-            (event, caveat)
-        }),
-    }
+    entered: &Confirmation,
+) -> Result<OperatorAction, InvalidInput> {
+    let OperatorAction::Stop { targets, .. } = request else { return Ok(request) };
+    let mode = if entered.revoke { StopMode::Revoked } else { StopMode::Hold };
+    let reason = Some(entered.reason.trim()).filter(|reason| !reason.is_empty());
+    reason.map(check_reason).transpose().map_err(InvalidInput::Reason)?;
+    let lasts = Some(entered.lasts.trim()).filter(|lasts| !lasts.is_empty());
+    Ok(stop_request(targets, mode, reason.map(str::to_owned), lasts.map(parse_hold_duration).transpose()?))
 }
 
 fn form(context: &Context, offer: &Offer, entered: &Confirmation, problem: &Markup) -> Page {
@@ -215,7 +200,14 @@ fn form(context: &Context, offer: &Offer, entered: &Confirmation, problem: &Mark
     Page::new(&offer.title, content)
 }
 
-fn result_page(offer: &Offer, title: &str, event: &RequestCommittedEvent, caveat: Option<&str>) -> Page {
+fn result_page(offer: &Offer, title: &str, event: &RequestCommittedEvent) -> Page {
+    let caveat = if event.lacks_stop_details {
+        Some(
+            "The reason and the end were not recorded, because that needs rules 3. The stop lasts until it is lifted.",
+        )
+    } else {
+        event.is_undone_stop().then_some("A target was resumed again in the meantime.")
+    };
     let text = event.to_string();
     let more = text.lines().count().saturating_sub(MAX_RESULT_LINES);
     let content = html! { div.narrow {

@@ -9,19 +9,19 @@ use std::{collections::BTreeMap, time::Duration};
 
 use crate::{
     Failure,
-    common::{
-        operator::{ClusterConnection, operator_client_failure},
-        text::{ApprovalProgress, mode_name},
-    },
     console::{
         context::Context,
         pages::plan::plan_cards,
         parts::{address, card, empty, named_link},
     },
-    operate::{policy::pending::PendingPolicyChange, resume::resume_request, review::has_signed},
 };
 use quorate_api::on_call::ReviewItem;
-use quorate_client::AwaitingPlan;
+use quorate_client::{
+    AwaitingPlan, ClusterConnection,
+    operator::{has_signed, resume_request},
+    policy_change::PolicyChange,
+    text::{ApprovalProgress, mode_name},
+};
 use quorate_explain::text::{describe_stop_details, format_count};
 use quorate_html::{Tone, date};
 use quorate_knowledge::{
@@ -160,11 +160,7 @@ async fn resume(
     target: Option<TargetId>,
 ) -> Result<Offer, Failure> {
     let (targets, name, back) = selection(target);
-    let active = cluster
-        .client
-        .fetch_active_stops(&targets, &cluster.root, |_, _| {})
-        .await
-        .map_err(operator_client_failure)?;
+    let active = cluster.client.fetch_active_stops(&targets, &cluster.root, |_, _| {}).await?;
     let mut stops: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for (target, stop) in
         active.stops.iter().flat_map(|(target, stops)| stops.iter().map(move |stop| (target, stop)))
@@ -207,13 +203,7 @@ async fn find_item<T>(
     cluster: &ClusterConnection,
     find: impl Fn(ReviewItem) -> Option<T>,
 ) -> Result<Option<T>, Failure> {
-    Ok(cluster
-        .client
-        .fetch_review_items(&cluster.root)
-        .await
-        .map_err(operator_client_failure)?
-        .into_iter()
-        .find_map(find))
+    Ok(cluster.client.fetch_review_items(&cluster.root).await?.into_iter().find_map(find))
 }
 
 async fn plan(
@@ -229,11 +219,7 @@ async fn plan(
         ReviewItem::Plan { .. } | ReviewItem::PolicyChange { .. } | ReviewItem::Motion { .. } => None,
     };
     let awaiting = find_item(cluster, find).await?.ok_or_else(|| gone("plan"))?;
-    let certified = cluster
-        .client
-        .fetch_pending_plan(&awaiting, &cluster.roots)
-        .await
-        .map_err(operator_client_failure)?;
+    let certified = cluster.client.fetch_pending_plan(&awaiting, &cluster.roots).await?;
     let content = html! {
         (plan_cards(context, &certified, false).await)
         (card("Approvals", &confirmed(), &html! { (ApprovalProgress(&awaiting.awaits)) }))
@@ -293,14 +279,16 @@ async fn policy_change(
         ReviewItem::Plan { .. } | ReviewItem::PolicyChange { .. } | ReviewItem::Motion { .. } => None,
     };
     let signatures = find_item(cluster, find).await?.ok_or_else(|| gone("policy change"))?;
-    let change = PendingPolicyChange::fetch(cluster, digest).await?;
+    let change = PolicyChange::fetch_pending(cluster, digest).await?;
     let class = |line: &str| {
         [("+", "good"), ("-", "bad"), ("~", "warning")]
             .into_iter()
             .find(|(sign, _)| line.starts_with(sign))
             .map(|it| it.1)
     };
-    let diff = html! { pre { @for line in change.diff().lines() { span class=[class(line)] { (line) } } } };
+    let coverage = change.coverage_report().map(|report| format!("\n\n{report}"));
+    let text = format!("{}{}", change.diff, coverage.unwrap_or_default());
+    let diff = html! { pre { @for line in text.lines() { span class=[class(line)] { (line) } } } };
     let signed = html! { ul.list { @for it in &signatures { li { (it.operator) " for " (it.owner) ", valid until " (date(it.until_ms)) } } } };
     let content = html! {
         (card("Differences from the policies in force", &html! { (crate::console::parts::Trust::Verified) }, &diff))
@@ -317,7 +305,7 @@ async fn policy_change(
             })
         } else {
             let is_needed = change.needs_owner(&me.owner) && signatures.iter().all(|it| it.owner != me.owner);
-            is_needed.then(|| Choice::sign(change.request()))
+            is_needed.then(|| Choice::sign(change.build_request()))
         }
     });
     Ok(Offer {

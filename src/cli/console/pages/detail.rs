@@ -14,15 +14,17 @@ use super::{
 };
 use crate::{
     Failure,
-    common::text::mode_name,
     console::{
         context::{Context, Loaded, Page},
         history::History,
         parts::{Trust, address, card, empty, named_link, notice, or_failure, plan_address, prose},
     },
-    inspect::why::{WhyLine, fetch_all, merge},
 };
 use quorate_api::status::TargetStatus;
+use quorate_client::{
+    text::mode_name,
+    why::{WhyLine, fetch_all, merge},
+};
 use quorate_documents::policy::{Policy, Target};
 use quorate_explain::{
     Explanation, PolicyThresholds, Step, StepState,

@@ -3,15 +3,12 @@
 use axum::response::Response;
 use maud::html;
 
-use crate::{
-    common::replicas::fetch_page_up_to,
-    console::{
-        context::{Context, Page},
-        parts::{empty, or_failure},
-    },
+use crate::console::{
+    context::{Context, Page},
+    parts::{empty, or_failure},
 };
 use quorate_api::{charts::HazardsPage, routes};
-use quorate_client::ReplicaClient;
+use quorate_client::{ReplicaClient, answers::fetch_page_up_to};
 use quorate_html::hazard::hazard_card;
 use quorate_lineage::Hazard;
 

@@ -9,14 +9,12 @@ use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::parameters;
-use crate::{
-    console::{
-        context::{Context, Loaded, Page},
-        parts::{Trust, empty, named_link, paged, plan_address},
-    },
-    inspect::status::summary::{firing_policies, lacks_data},
+use crate::console::{
+    context::{Context, Loaded, Page},
+    parts::{Trust, empty, named_link, paged, plan_address},
 };
 use quorate_api::status::{BlockedPolicyStatus, TargetStatus};
+use quorate_client::health::{firing_policies, lacks_data};
 use quorate_documents::{
     head::Mode,
     policy::{Policy, PolicyMode},

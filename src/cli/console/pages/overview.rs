@@ -3,19 +3,17 @@
 use axum::response::Response;
 use maud::{Markup, html};
 
-use crate::{
-    console::{
-        context::{Context, Loaded, Page},
-        history::History,
-        parts::{Trust, card, empty, named_link, or_failure, prose},
-        waiting::{items_to_review, review_table},
-    },
-    inspect::status::{
-        responses::overall_health,
-        summary::{Problem, StatusSummary, firing_policies, review_problem},
-    },
+use crate::console::{
+    context::{Context, Loaded, Page},
+    history::History,
+    parts::{Trust, card, empty, named_link, or_failure, prose},
+    waiting::{items_to_review, review_table},
 };
 use quorate_api::status::{ServiceLevel, StatusSnapshot};
+use quorate_client::{
+    health::{Health, Problem, firing_policies, review_problem},
+    status::overall_health,
+};
 use quorate_explain::text::{format_elapsed, format_time};
 use quorate_html::Tone;
 
@@ -29,7 +27,7 @@ pub(crate) async fn show(context: Context) -> Response {
 
 async fn build(context: &Context) -> Result<Page, Box<Page>> {
     let loaded @ Loaded { view, agreement, .. } = context.loaded()?;
-    let summary = StatusSummary { lines: &view.statuses, reasons: Vec::new() };
+    let summary = Health { lines: &view.statuses };
     let mut problems = summary.problems(&agreement.status);
     let (mut headline, level) =
         (summary.headline(&agreement.status, &problems), overall_health(&view.statuses).0);

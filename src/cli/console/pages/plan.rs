@@ -13,7 +13,6 @@ use std::collections::BTreeSet;
 use super::{detail::buttons, missing, parameters};
 use crate::{
     Failure,
-    common::{pending_plan::PlanContext, replicas::NoAnswer, text::describe_reason},
     console::{
         context::{Context, Page},
         history::History,
@@ -22,7 +21,7 @@ use crate::{
     },
 };
 use quorate_api::{Plans, routes};
-use quorate_client::ReplicaClient;
+use quorate_client::{NoAnswer, ReplicaClient, pending_plan::PlanContext, text::describe_reason};
 use quorate_documents::{certified::Certified, plan::Plan, policy::Risk};
 use quorate_explain::text::{describe_change, describe_limits};
 use quorate_html::date;

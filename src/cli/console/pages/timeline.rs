@@ -11,7 +11,6 @@ use std::{
 
 use crate::{
     Failure,
-    common::replicas::{fetch_page_up_to, with_query},
     console::{
         context::Context,
         history::History,
@@ -24,7 +23,11 @@ use quorate_api::{
     routes,
     status::TargetStatus,
 };
-use quorate_client::{ReplicaClient, most_frequent};
+use quorate_client::{
+    ReplicaClient,
+    answers::{fetch_page_up_to, with_query},
+    most_frequent,
+};
 use quorate_documents::{plan::DesiredState, policy::Policy};
 use quorate_explain::{HistoryEntry, HistoryKind, PolicyThresholds};
 use quorate_html::chart::{Chart, Mark, MarkKind, Panel, Plot, Point, Threshold};

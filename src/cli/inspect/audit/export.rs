@@ -18,14 +18,11 @@ use super::{
 };
 use crate::{
     ExitCode, Failure,
-    common::{
-        operator::{ClusterConnection, ReplicaQueryArgs},
-        replicas::fetch_page,
-    },
+    common::operator::ReplicaQueryArgs,
     output::{CliOutput, print_error},
 };
 use quorate_api::on_call::AuditPage;
-use quorate_client::ReplicaClient;
+use quorate_client::{ClusterConnection, ReplicaClient, answers::fetch_page};
 
 /// How often the export tries a replica again whose database is behind the head, once a second.
 const RETRIES: usize = 10;
@@ -50,7 +47,7 @@ pub(super) async fn run(
         let error = anyhow::anyhow!("{} is not empty", directory.display());
         return Err(Failure::usage_error(error).with_hint("name a new directory"));
     }
-    let cluster = ClusterConnection::open(replicas, output).await?;
+    let cluster = replicas.connect(output).await?;
     let mut replicas = list_replicas(&cluster).await?.into_iter().peekable();
     loop {
         let (replica, has_gaps) =
@@ -85,7 +82,8 @@ async fn export_from(
     let head =
         head.ok_or_else(|| Failure::operation_error(anyhow::anyhow!("the cluster has no head yet")))?;
     let policies = cluster.await_policies(|_| true).await?;
-    let roots = replica.fetch_root_chain(cluster.root.clone()).await?;
+    let roots =
+        replica.fetch_root_chain(cluster.root.clone()).await.map_err(quorate_client::ClientError::from)?;
     let write = |name: &str, bytes: &[u8]| {
         let path = directory.join(name);
         let written = fs::create_dir_all(directory).and_then(|()| fs::write(&path, bytes));

@@ -11,11 +11,8 @@ use std::{
 };
 
 use super::layout::{GAPS_FILE, HEAD_FILE, POLICIES_FILE, ROOTS_FILE};
-use crate::{
-    ExitCode, Failure,
-    common::cluster::{read_envelope, read_root},
-    output::CliOutput,
-};
+use crate::{ExitCode, Failure, output::CliOutput};
+use quorate_client::files::{read_envelope, read_root};
 use quorate_config::{GenesisDefaults, PolicyFile};
 use quorate_documents::{
     certified::Certified,

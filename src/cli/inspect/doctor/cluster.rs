@@ -5,16 +5,11 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use super::report::Report;
-use crate::{
-    Failure,
-    common::{
-        cluster::read_root,
-        connection::{ClusterFlags, Connection},
-    },
-    operate::policy::series::served_genesis,
-};
+use crate::{Failure, common::connection::ClusterFlags};
 use quorate_api::status::{NotReadyReason, StatusSnapshot, StoreState, TargetStatus};
-use quorate_client::{OperatorClient, ReplicaClient, Round};
+use quorate_client::{
+    OperatorClient, ReplicaClient, Round, access::Connection, files::read_root, served_genesis,
+};
 use quorate_documents::{
     genesis::{Genesis, format_truncated_names},
     root::VerifiedRoot,
@@ -32,9 +27,9 @@ const CLOCK_TOLERANCE: Millis = Millis::from_secs(5);
 const EXPIRY_WARNING: Millis = Millis::from_secs(30 * 86_400);
 
 pub(super) async fn check(flags: &ClusterFlags, report: &mut Report) {
-    let connection = match flags.connect().await {
+    let connection = match flags.to_access().connect().await {
         Ok(connection) => connection,
-        Err(failure) => return report_failure("access", failure, report),
+        Err(error) => return report_failure("access", error.into(), report),
     };
     let statuses = fetch_statuses(&connection, report).await;
     if statuses.is_empty() {

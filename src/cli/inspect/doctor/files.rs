@@ -6,8 +6,8 @@ use std::{
 };
 
 use super::report::Report;
-use crate::common::cluster::read_root;
 use quorate_api::listener::ApiListener;
+use quorate_client::files::read_root;
 use quorate_config::{ReplicaConfig, ReplicaFlags, key_file::read_secret_key};
 use quorate_explain::text::format_count;
 use quorate_runtime::{causes::error_chain, secret_file::open_secret};

@@ -6,13 +6,10 @@
 use super::source::PlanName;
 use crate::{
     ExitCode, Failure,
-    common::{
-        operator::{OperatorArguments, OperatorSession},
-        pending_plan::PlanDescriber,
-    },
-    output::CliOutput,
+    common::operator::{OperatorArguments, submit_and_report},
+    output::{CliOutput, Printed},
 };
-use quorate_client::AwaitingPlan;
+use quorate_client::{AwaitingPlan, pending_plan::PlanDescriber};
 use quorate_knowledge::operator_request::OperatorAction;
 
 /// An operator's decision on a pending plan.
@@ -35,23 +32,26 @@ pub(super) async fn run(
     arguments: OperatorArguments,
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
-    let mut session = OperatorSession::open(arguments, output).await?;
+    let mut session = arguments.open_session(output).await?;
     let awaiting = session.plans_awaiting_approval().await?;
     let (named, others): (Vec<AwaitingPlan>, Vec<AwaitingPlan>) =
         awaiting.into_iter().partition(|awaiting| name.matches_plan(awaiting.seq, awaiting.plan));
     let [awaiting] = named.as_slice() else { return Err(no_unique_match_error(&name, &named, &others)) };
     // The plan's context is optional, so waiting for it must not use up the time for signing.
     let time_left = session.replicas.client.time_left();
-    output
-        .event(&PlanDescriber::default().describe(&session.replicas, awaiting, session.operator()).await?)?;
+    let plan = PlanDescriber::default().describe(&session.replicas, awaiting, session.operator()).await?;
+    output.event(&Printed(&plan))?;
     session.replicas.client.restart_deadline(time_left);
     let (target, plan) = (awaiting.target.clone(), awaiting.plan);
-    session
-        .submit_and_report(match word {
+    submit_and_report(
+        &session,
+        match word {
             ApprovalDecision::Approve => OperatorAction::Approve { target, plan },
             ApprovalDecision::Reject => OperatorAction::Reject { target, plan },
-        })
-        .await
+        },
+        output,
+    )
+    .await
 }
 
 fn no_unique_match_error(name: &PlanName, named: &[AwaitingPlan], others: &[AwaitingPlan]) -> Failure {

@@ -9,15 +9,12 @@ use std::{
 };
 
 use super::super::plans;
-use crate::common::connection::AccessFlags;
 use crate::{
     ExitCode, Failure,
-    common::{
-        cluster::{parse_first_address, read_document},
-        runtime::run_async,
-    },
+    common::{cluster::parse_first_address, connection::AccessFlags, runtime::run_async},
     output::{CliOutput, is_stdout},
 };
+use quorate_client::files::read_document;
 use quorate_documents::plan::Plan;
 use quorate_plan::{EvidenceBundle, MAX_BUNDLE_BYTES};
 use quorate_types::{CycleNumber, Digest, Envelope, MAX_ENVELOPE_BYTES, from_strict_json};
@@ -149,7 +146,7 @@ pub(super) async fn fetch_plan_and_bundle(source: &BundleSource) -> Result<Loade
             "no plan selected: pass a digest prefix, a cycle number or --bundle FILE"
         ))
     })?;
-    let replica = source.access.connect_to_one(source.replica.as_deref()).await?;
+    let replica = source.access.access_to(source.replica.as_deref()).connect_to_one().await?;
     let url = replica.url();
     let (plans, advice) = (plans::fetch_recent_plans(&replica).await?, replica.fetch_shadow_plans().await?);
     let mut meant = Vec::new();

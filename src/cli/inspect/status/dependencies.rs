@@ -5,14 +5,14 @@
 
 use std::fmt;
 
-use super::responses::{ReplicaStatusResult, ServiceDependencies};
+use quorate_client::status::{ReplicaStatusResult, ServiceDependencies};
 use quorate_runtime::{circuit_breaker::DependencyState, dependencies::DependencyStatus};
 use quorate_types::Utc;
 
 /// Displays the dependencies of each queried replica, relay and agent.
 pub(super) struct DependencyList<'a>(
     pub(super) &'a [ReplicaStatusResult],
-    pub(super) &'a [(String, Result<ServiceDependencies, String>)],
+    pub(super) &'a [(String, Result<ServiceDependencies, quorate_client::NoAnswer>)],
 );
 
 impl fmt::Display for DependencyList<'_> {

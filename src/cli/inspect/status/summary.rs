@@ -2,31 +2,21 @@
 //!
 //! Invariant: it has at most 24 lines, whatever the size of the fleet.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-};
+use std::fmt;
 
-use super::{
-    responses::{ReplicaStatusResult, overall_health},
-    table::EXPIRY_WARNING_PERIOD,
+use quorate_api::{on_call::WhyPage, status::StatusSnapshot};
+use quorate_client::{
+    ReplicaClient,
+    answers::fetch_page,
+    health::{Health, Problem, SEE_DETAILS, firing_policies},
+    status::ReplicaStatusResult,
 };
-use crate::common::replicas::fetch_page;
-use quorate_api::{
-    on_call::{ReviewItem, WhyPage, review_items},
-    status::{BlockedPolicyStatus, NotReadyReason, ServiceLevel, SourceStatus, StatusSnapshot, TargetStatus},
-};
-use quorate_client::ReplicaClient;
 use quorate_documents::head::Mode;
-use quorate_explain::text::{describe_stop_details, format_count, format_date};
+use quorate_explain::text::format_count;
 use quorate_runtime::http::client::HttpClient;
-use quorate_types::UnixMillis;
 
 /// The number of problems that are listed. Each takes two lines.
 const MAX_PROBLEMS: usize = 7;
-
-/// The number of problems of one kind that are listed.
-const MAX_PER_KIND: usize = 2;
 
 /// The number of firing policies whose reason is shown.
 const MAX_REASONS: usize = 3;
@@ -34,32 +24,16 @@ const MAX_REASONS: usize = 3;
 /// The length at which a line is cut.
 const MAX_LINE_CHARS: usize = 160;
 
-const SEE_DETAILS: &str = "`quorate status --details`";
-
-pub(crate) struct StatusSummary<'a> {
-    pub(crate) lines: &'a [ReplicaStatusResult],
+pub(super) struct StatusSummary<'a> {
+    pub(super) lines: &'a [ReplicaStatusResult],
     /// For some of the firing policies, why they do not act or how far their plan has come.
-    pub(crate) reasons: Vec<String>,
-}
-
-/// A problem with its next step.
-pub(crate) struct Problem {
-    pub(crate) text: String,
-    pub(crate) next: String,
-    /// The number of replicas that report it, if it is about those replicas themselves.
-    pub(crate) reporters: Option<usize>,
-}
-
-impl Problem {
-    pub(crate) const fn new(text: String, next: String) -> Self {
-        Self { text, next, reporters: None }
-    }
+    pub(super) reasons: Vec<String>,
 }
 
 impl<'a> StatusSummary<'a> {
     pub(super) async fn fetch(lines: &'a [ReplicaStatusResult], client: &HttpClient) -> Self {
         let mut summary = Self { lines, reasons: Vec::new() };
-        let Some((url, status)) = summary.median() else { return summary };
+        let Some((url, status)) = (Health { lines }).median() else { return summary };
         let replica = ReplicaClient::new(client.clone(), url);
         for policy in firing_policies(status).take(MAX_REASONS) {
             let page = fetch_page::<WhyPage>(&replica, "/v1/why", &[("name", Some(policy.to_owned()))]).await;
@@ -73,274 +47,6 @@ impl<'a> StatusSummary<'a> {
         }
         summary
     }
-
-    fn statuses(&self) -> impl Iterator<Item = &'a StatusSnapshot> + use<'a> {
-        self.lines.iter().filter_map(|line| line.response.as_ref().ok())
-    }
-
-    /// Returns the replica with the median progress, and its address. Neither lagging nor claiming to be ahead
-    /// makes a replica the source of the summary.
-    pub(crate) fn median(&self) -> Option<(&'a str, &'a StatusSnapshot)> {
-        let answered =
-            self.lines.iter().filter_map(|line| Some((line.url.as_str(), line.response.as_ref().ok()?)));
-        let mut answered = Vec::from_iter(answered);
-        answered.sort_by_key(|(_, status)| (status.epoch, status.cycle));
-        answered.get(answered.len() / 2).copied()
-    }
-
-    /// Returns one problem for each distinct text that `texts` gives for the replicas, with those replicas.
-    fn grouped(&self, next: &str, texts: impl Fn(&StatusSnapshot) -> Vec<String>) -> Vec<Problem> {
-        let mut replicas: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-        for status in self.statuses() {
-            BTreeSet::from_iter(texts(status))
-                .into_iter()
-                .for_each(|text| replicas.entry(text).or_default().push(&status.replica));
-        }
-        let problem = |(text, replicas): (String, Vec<&str>)| Problem {
-            text: format!("{}: {text}", shorten(&replicas)),
-            next: next.to_owned(),
-            reporters: Some(replicas.len()),
-        };
-        // A few lines of each kind, the most widely reported first, so that one replica cannot fill the screen.
-        let mut replicas = Vec::from_iter(replicas);
-        replicas.sort_by_key(|(_, replicas)| std::cmp::Reverse(replicas.len()));
-        let omitted = replicas.len().saturating_sub(MAX_PER_KIND);
-        let mut problems = Vec::from_iter(replicas.into_iter().take(MAX_PER_KIND).map(problem));
-        if let Some(Problem { next, .. }) = problems.last_mut().filter(|_| omitted > 0) {
-            *next += &format!("; --details lists {omitted} more of this kind");
-        }
-        problems
-    }
-
-    /// Returns the overall health in one line.
-    pub(crate) fn headline(&self, median: &StatusSnapshot, problems: &[Problem]) -> String {
-        let blind = median.hindered.iter().filter(|it| lacks_data(it)).count();
-        match overall_health(self.lines).0 {
-            ServiceLevel::Holding => "holding: no new plans are certified".to_owned(),
-            ServiceLevel::Blind => "blind: telemetry is missing".to_owned(),
-            ServiceLevel::Degraded => "degraded: the loop runs, but something is unavailable".to_owned(),
-            ServiceLevel::Full if blind > 0 => {
-                format!("running, but without data for {}", format_count(blind, "policy"))
-            }
-            ServiceLevel::Full if problems.is_empty() => "full: everything works".to_owned(),
-            ServiceLevel::Full => "running, but something needs attention".to_owned(),
-        }
-    }
-
-    /// Returns the problems, the most urgent first.
-    pub(crate) fn problems(&self, median: &StatusSnapshot) -> Vec<Problem> {
-        let not_ready = |is_quorum: bool| {
-            move |status: &StatusSnapshot| {
-                let reasons =
-                    status.not_ready.iter().filter(|it| (it.reason == NotReadyReason::NoQuorum) == is_quorum);
-                reasons.map(|it| format!("not ready: {}", it.detail)).collect()
-            }
-        };
-        let mut problems = self.grouped(
-            "start or reconnect the missing replicas; docs/recovery.md covers a lost quorum",
-            not_ready(true),
-        );
-        problems.extend(self.grouped("`quorate status --details`, then docs/runbooks.md", |status| {
-            let alarms = status
-                .alarms
-                .iter()
-                .map(|it| format!("alarm {} caused by {}: {}", it.kind.as_str(), it.replica, it.detail));
-            alarms.chain(status.recovery_alarm.iter().map(|it| format!("alarm: {it}"))).collect()
-        }));
-        problems.extend(self.grouped("`quorate evidence list`", |status| {
-            status
-                .evidence
-                .iter()
-                .map(|it| format!("holds evidence against {}: {}", it.replica, it.kind.as_str()))
-                .collect()
-        }));
-        let silent = self.lines.iter().filter_map(|line| Some((&line.url, line.response.as_ref().err()?)));
-        problems.extend(silent.map(|(url, error)| {
-            Problem::new(
-                format!("{url}: {error}"),
-                "check that this replica runs and is reachable".to_owned(),
-            )
-        }));
-        problems.extend(self.grouped("docs/runbooks.md has the steps for each cause", not_ready(false)));
-        // Targets, policies and replicas that are not ready have their own, more specific lines.
-        let is_covered = |what: &&String| {
-            ["the agent", "a receipt", "control of", "the policy", "a usable reading"]
-                .iter()
-                .any(|start| what.starts_with(start))
-        };
-        problems.extend(self.grouped(SEE_DETAILS, |status| {
-            let lacking = status.without.iter().skip(status.not_ready.len()).filter(|what| !is_covered(what));
-            lacking.map(|what| format!("lacks {what}")).collect()
-        }));
-        problems.extend(self.grouped("`quorate replica list`", conduct_problems));
-        problems.extend(target_problems(median));
-        problems.extend(policy_problems(median));
-        problems.extend(review_problem(median));
-        problems.extend(self.grouped(SEE_DETAILS, |status| {
-            let sources = status.sources.iter().flat_map(|it| {
-                it.quota_loss()
-                    .map(|loss| loss.to_string())
-                    .into_iter()
-                    .chain(SourceStatus::rejected_points_warning(it))
-            });
-            let gap = status
-                .store
-                .gap
-                .map(|gap| format!("its database lacks heights {} to {}", gap.first, gap.last));
-            sources.chain(status.vitals.iter().filter_map(|vital| vital.warning.clone())).chain(gap).collect()
-        }));
-        problems.extend(self.grouped("renew it; see docs/operations.md", |status| {
-            let is_known = status.agreed_time_ms != UnixMillis::ZERO;
-            let soon = status
-                .expires
-                .iter()
-                .filter(|it| is_known && it.at_ms.since(status.agreed_time_ms) <= EXPIRY_WARNING_PERIOD);
-            let verb = |at| if at <= status.agreed_time_ms { "expired" } else { "expires" };
-            soon.map(|it| format!("the {} {} on {}", it.what, verb(it.at_ms), format_date(it.at_ms)))
-                .collect()
-        }));
-        problems
-    }
-}
-
-fn conduct_problems(status: &StatusSnapshot) -> Vec<String> {
-    let Some(conduct) = &status.conduct else { return Vec::new() };
-    let level = conduct.threat.level;
-    let mut problems = Vec::from_iter(
-        (level > quorate_knowledge::conduct::ThreatLevel::Low)
-            .then(|| format!("the threat level is {level}")),
-    );
-    problems.extend(conduct.reach.problems());
-    let answered = conduct.replicas.iter().filter(|it| !it.responses.is_empty());
-    problems.extend(
-        answered
-            .map(|it| format!("replica {}: {}", it.replica, it.format_responses(conduct.settings.respond))),
-    );
-    let drill = conduct.drill.as_ref().filter(|record| record.end.is_none());
-    problems.extend(drill.map(|record| format!("a drill is running: {}", record.drill)));
-    problems
-}
-
-pub(crate) fn firing_policies(status: &StatusSnapshot) -> impl Iterator<Item = &str> {
-    let findings = status
-        .findings
-        .iter()
-        .filter(|it| !["capacity", "unconfirmed", "disputed"].contains(&it.symptom.as_str()));
-    findings.filter_map(|it| it.policy.as_deref())
-}
-
-/// Lists the first two names, and counts the others.
-fn shorten(names: &[&str]) -> String {
-    match names {
-        [first, second, rest @ ..] if rest.len() > 2 => format!("{first}, {second} and {} more", rest.len()),
-        _ => names.join(", "),
-    }
-}
-
-fn target_problems(status: &StatusSnapshot) -> impl Iterator<Item = Problem> {
-    type TargetRule = (fn(&TargetStatus) -> bool, [&'static str; 2], &'static str);
-    const STOPPED: [&str; 2] = ["is stopped", "are stopped"];
-    let rules: [TargetRule; 7] = [
-        (
-            |it| it.unreadable_since_ms.is_some(),
-            ["cannot be read by its agent", "cannot be read by their agents"],
-            "read the agent's log",
-        ),
-        (
-            |it| it.agent_silent_since_ms.is_some() && it.unreadable_since_ms.is_none(),
-            ["has no live agent", "have no live agent"],
-            "start the agent, or read its log",
-        ),
-        (
-            |it| it.unapplied_since_ms.is_some(),
-            ["has a plan without a receipt", "have plans without a receipt"],
-            "`quorate why NAME`",
-        ),
-        (
-            |it| it.backoff_until_ms.is_some(),
-            ["is in backoff after a failed plan", "are in backoff after failed plans"],
-            "`quorate history --target NAME`",
-        ),
-        (
-            |it| it.contested.is_some(),
-            ["keeps being reset from outside", "keep being reset from outside"],
-            "remove the cause, then `quorate resume --target NAME`",
-        ),
-        (
-            |it| it.contradicted_since_ms.is_some(),
-            ["is contradicted by its metrics", "are contradicted by their metrics"],
-            "`quorate why NAME`",
-        ),
-        (|it| !it.stopped_by.is_empty(), STOPPED, "`quorate resume --target NAME` when it is safe"),
-    ];
-    rules.into_iter().filter_map(|(applies, texts, next)| {
-        let targets = Vec::from_iter(status.targets.iter().filter(|it| applies(it)));
-        let names = Vec::from_iter(targets.iter().map(|it| it.target.as_str()));
-        let next = next.replace("NAME", names.first()?);
-        let text = texts[usize::from(names.len() > 1)];
-        let stops = targets.iter().filter(|_| texts == STOPPED).flat_map(|it| &it.stopped_by);
-        let stops = stops.filter(|stop| stop.reason.is_some() || stop.until_ms.is_some());
-        let details: BTreeSet<String> = stops
-            .map(|stop| {
-                format!(
-                    "; by {}{}",
-                    stop.operator,
-                    describe_stop_details(stop.until_ms, stop.reason.as_deref())
-                )
-            })
-            .collect();
-        let details: String = details.into_iter().take(3).collect();
-        Some(Problem::new(
-            format!("{} {text}: {}{details}", format_count(names.len(), "target"), shorten(&names)),
-            next,
-        ))
-    })
-}
-
-/// Returns whether a policy cannot see its symptom, because it has no usable reading.
-pub(crate) fn lacks_data(policy: &BlockedPolicyStatus) -> bool {
-    policy.prevents_detection() || ["never_seen", "no_samples"].contains(&policy.by.as_str())
-}
-
-fn policy_problems(status: &StatusSnapshot) -> impl Iterator<Item = Problem> {
-    let mut groups: BTreeMap<&str, Vec<&BlockedPolicyStatus>> = BTreeMap::new();
-    for policy in &status.hindered {
-        let what = match policy.by.as_str() {
-            _ if lacks_data(policy) => "blind",
-            "halted" | "keeps_failing" => "suspended",
-            "bottleneck" | "at_maximum" => "limited",
-            _ => continue,
-        };
-        groups.entry(what).or_default().push(policy);
-    }
-    groups.into_iter().map(|(what, policies)| {
-        let names = Vec::from_iter(policies.iter().map(|it| it.policy.as_str()));
-        let text = match policies[..] {
-            [one] => format!("policy {} is {what}: {}", one.policy, one.detail),
-            _ => format!("{} policies are {what}: {}", names.len(), shorten(&names)),
-        };
-        Problem::new(text, format!("`quorate why {}`", names[0]))
-    })
-}
-
-pub(crate) fn review_problem(status: &StatusSnapshot) -> Option<Problem> {
-    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    for item in review_items(status).values() {
-        let noun = match item {
-            ReviewItem::Motion { .. } => "motion",
-            ReviewItem::PolicyChange { .. } => "policy change",
-            ReviewItem::Plan { .. } => "plan",
-        };
-        *counts.entry(noun).or_default() += 1;
-    }
-    counts.extend((status.waiting_proposals > 0).then_some(("proposal", status.waiting_proposals)));
-    let counts = Vec::from_iter(counts.into_iter().map(|(noun, count)| format_count(count, noun))).join(", ");
-    (!counts.is_empty()).then(|| {
-        Problem::new(
-            format!("waiting for operators: {counts}"),
-            "`quorate review --operator-key FILE`".to_owned(),
-        )
-    })
 }
 
 impl fmt::Display for StatusSummary<'_> {
@@ -349,7 +55,8 @@ impl fmt::Display for StatusSummary<'_> {
             Some(_) => writeln!(f, "{}...", String::from_iter(line.chars().take(MAX_LINE_CHARS - 3))),
             None => writeln!(f, "{line}"),
         };
-        let Some((_, median)) = self.median() else {
+        let health = Health { lines: self.lines };
+        let Some((_, median)) = health.median() else {
             let errors = self
                 .lines
                 .iter()
@@ -357,8 +64,8 @@ impl fmt::Display for StatusSummary<'_> {
             errors.take(2 * MAX_PROBLEMS).try_for_each(|line| writeln!(f, "{line}"))?;
             return f.write_str("no replica answers");
         };
-        let problems = self.problems(median);
-        write(self.headline(median, &problems))?;
+        let problems = health.problems(median);
+        write(health.headline(median, &problems))?;
         for Problem { text, next, .. } in problems.iter().take(MAX_PROBLEMS) {
             write(format!("! {text}"))?;
             write(format!("    next: {next}"))?;
@@ -366,7 +73,7 @@ impl fmt::Display for StatusSummary<'_> {
         if let more @ 1.. = problems.len().saturating_sub(MAX_PROBLEMS) {
             write(format!("! {}: see {SEE_DETAILS}", format_count(more, "more problem")))?;
         }
-        let ready = self.statuses().filter(|status| status.is_ready()).count();
+        let ready = health.statuses().filter(|status| status.is_ready()).count();
         let (asked, StatusSnapshot { quorum, replicas, epoch, cycle, targets, .. }) =
             (self.lines.len(), median);
         write(format!(

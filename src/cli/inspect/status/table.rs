@@ -5,8 +5,7 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use super::responses::{ReplicaStatusResult, overall_health};
-use crate::common::text::{ApprovalProgress, mode_name, write_table};
+use crate::common::text::write_table;
 use quorate_api::{
     listener::Expiry,
     status::{
@@ -15,14 +14,15 @@ use quorate_api::{
         SourceStatus, StatusSnapshot, StopStatus, StoreState, TargetStatus,
     },
 };
+use quorate_client::{
+    health::EXPIRY_WARNING_PERIOD,
+    status::{ReplicaStatusResult, overall_health},
+    text::{ApprovalProgress, mode_name},
+};
 use quorate_documents::head::Mode;
 use quorate_knowledge::conduct::ThreatLevel;
 use quorate_replica::finding_details;
 use quorate_types::{Digest, Millis, UnixMillis, Utc};
-
-/// How long before a TLS certificate, a token or the root expires the status starts to warn about it. This
-/// leaves enough time to get a new one.
-pub(super) const EXPIRY_WARNING_PERIOD: Millis = Millis::from_secs(21 * 86_400);
 
 /// Displays the status of all replicas as a table.
 pub(super) struct StatusTable<'a>(pub(super) &'a [ReplicaStatusResult]);

@@ -5,14 +5,18 @@
 //! series is a warning, not an error, because an engine may not have sent it yet.
 
 use serde::Serialize;
-use std::{collections::BTreeMap, collections::BTreeSet, fmt, path::PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    path::PathBuf,
+};
 
-use crate::common::connection::AccessFlags;
-use crate::{ExitCode, Failure, output::CliOutput};
+use crate::{ExitCode, Failure, common::connection::AccessFlags, output::CliOutput};
 use quorate_analyze::series::DetectionMethod;
-use quorate_api::{SeriesList, ServedHistogram, ServedPolicies, ServedSeries};
+use quorate_api::{SeriesList, ServedHistogram, ServedSeries};
+use quorate_client::served_genesis;
 use quorate_config::{
-    GenesisDefaults, PolicyFile, attribute_text,
+    PolicyFile, attribute_text,
     coverage::{CoverageReport, TemplateCoverage},
     time_zones::{next_periods, time_zone_warnings},
 };
@@ -123,7 +127,7 @@ async fn fetch_series_and_policies(
     warnings: &mut Vec<String>,
 ) -> Result<Option<(Option<Genesis>, SeriesList)>, Failure> {
     let from = async |replica: Option<&str>| {
-        let client = arguments.access.connect_to_one(replica).await?;
+        let client = arguments.access.access_to(replica).connect_to_one().await?;
         let in_force =
             if needs_policies { Some(served_genesis(&client.fetch_policies().await?)?) } else { None };
         Ok::<_, Failure>(Some((in_force, client.fetch_series().await?)))
@@ -133,9 +137,11 @@ async fn fetch_series_and_policies(
     }
     let mut last_failure = None;
     let listed = arguments.listed.iter().filter(|it| !it.is_empty()).map(|it| Some(it.as_str()));
-    for replica in listed
-        .chain((arguments.listed.is_empty() && arguments.access.has_key_and_addresses()).then_some(None))
-    {
+    for replica in listed.chain(
+        (arguments.listed.is_empty()
+            && arguments.access.access_to(&arguments.listed).has_key_and_addresses())
+        .then_some(None),
+    ) {
         match from(replica).await {
             Ok(fetched) => return Ok(fetched),
             Err(failure) => last_failure = Some(failure.to_string()),
@@ -146,12 +152,6 @@ async fn fetch_series_and_policies(
         format!("the series were not checked, because no replica in QUORATE_REPLICAS responded: {why}")
     }));
     Ok(None)
-}
-
-/// Parses the genesis from the policy text that a replica serves.
-pub(crate) fn served_genesis(served: &ServedPolicies) -> Result<Genesis, Failure> {
-    let text = PolicyFile::parse("the policies in force", &served.text).map_err(Failure::operation_error)?;
-    text.genesis(&GenesisDefaults::default()).map_err(Failure::operation_error)
 }
 
 /// Returns the warnings for a policy or for the instances of a template. A problem that affects many

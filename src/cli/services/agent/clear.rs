@@ -7,12 +7,9 @@
 use serde::Serialize;
 use std::{fmt, path::PathBuf};
 
-use crate::{
-    ExitCode, Failure,
-    common::cluster::{parse_target, read_root},
-    output::CliOutput,
-};
+use crate::{ExitCode, Failure, common::cluster::parse_target, output::CliOutput};
 use quorate_agent::{AgentStateDir, StateFile, StateFileError};
+use quorate_client::files::read_root;
 use quorate_execute::agent::Equivocation;
 use quorate_types::{Digest, TargetId};
 

@@ -10,7 +10,7 @@ use std::{
 
 use crate::{
     ExitCode, Failure,
-    common::operator::{OperatorArguments, OperatorSession, operator_client_failure, progress_callback},
+    common::operator::{OperatorArguments, submit_and_report},
     output::CliOutput,
 };
 use quorate_agent::config::TargetPattern;
@@ -76,18 +76,15 @@ pub(super) async fn run(arguments: AgentEnrollArgs, output: CliOutput) -> Result
         bind: what.agent_key.as_deref().map(load_public_key).transpose()?,
         unbind: what.unbind.or(replaces),
     };
-    let mut session = OperatorSession::open(operator, output).await?;
+    let mut session = operator.open_session(output).await?;
     let requests = if let [pattern] = &targets[..]
         && let Some(target) = pattern.literal_target()
     {
         Vec::from_iter(keys.into_request(target))
     } else {
         let replicas = &session.replicas;
-        let bound = replicas
-            .client
-            .fetch_agent_keys(&replicas.root, progress_callback(output))
-            .await
-            .map_err(operator_client_failure)?;
+        let bound =
+            replicas.client.fetch_agent_keys(&replicas.root, output.progress().of_responses()).await?;
         let in_force =
             PolicyFile::parse("the policies in force", &replicas.await_policies(|_| true).await?.text);
         let rules = in_force
@@ -101,7 +98,7 @@ pub(super) async fn run(arguments: AgentEnrollArgs, output: CliOutput) -> Result
         output.human_line("nothing to do: these targets already have the requested keys")?;
     }
     for request in requests {
-        session.submit_and_report(request).await?;
+        submit_and_report(&session, request, output).await?;
         session.advance_counter();
     }
     Ok(ExitCode::Done)

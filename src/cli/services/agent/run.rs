@@ -17,11 +17,7 @@ use super::{
     clear::state_failure,
     show::print_agent_events,
 };
-use crate::{
-    ClientFlags, ExitCode, Failure,
-    common::cluster::{parse_target, read_root},
-    output::CliOutput,
-};
+use crate::{ClientFlags, ExitCode, Failure, common::cluster::parse_target, output::CliOutput};
 use quorate_agent::{
     Agent, AgentError, AgentReplicaClient, AgentSettings, AgentStatusHandle, AgentTrace, FleetAgent,
     FleetSettings,
@@ -29,13 +25,16 @@ use quorate_agent::{
     config::{AgentFile, ConfiguredTargets},
 };
 use quorate_api::listener::{ApiListener, ListenerFlags};
+use quorate_client::files::read_root;
 use quorate_config::key_file::read_secret_key;
 use quorate_documents::root::Roots;
 use quorate_execute::agent::TrustConfig;
 use quorate_runtime::{
-    http::server,
+    http::{client::HttpClient, server},
     lifecycle::{notify_ready, wait_for_shutdown_request},
-    telemetry::{self, TelemetryConfig},
+    telemetry::{
+        TelemetryConfig, {self},
+    },
 };
 use quorate_types::{Millis, Shard, TargetId};
 
@@ -235,7 +234,9 @@ impl AgentRunArgs {
         let key = read_secret_key(&path(&self.key, &file.key_file, "--key, or `key_file`")?)
             .map_err(Failure::refusal_error)?;
         let replicas = if addresses.is_empty() {
-            AgentReplicaClient::from_root(reach.client_with_key(key.clone(), None)?, &root).ok_or_else(|| {
+            let client =
+                HttpClient::with_key(&reach.settings(), key.clone(), None).map_err(Failure::config_error)?;
+            AgentReplicaClient::from_root(client, &root).ok_or_else(|| {
                 Failure::usage_error(anyhow::anyhow!("the root has no API addresses, so the agent needs --replica <URL>, or `replicas` in its config file"))
             })?
         } else {

@@ -9,11 +9,9 @@ use serde_json::Value;
 use std::{collections::BTreeSet, fs::File, io::Write as _};
 
 use super::wrap::wrap_text;
-use crate::{
-    common::cluster::DEV_REPLICA_URLS,
-    output::{CliOutput, OutputError, OutputFormat, terminal_width, time_of_day},
-};
+use crate::output::{CliOutput, OutputError, OutputFormat, terminal_width, time_of_day};
 use quorate_agent::{AgentEvent, TargetEvent};
+use quorate_client::access::DEV_REPLICA_URLS;
 use quorate_dev::{DevClusterUpdate, ReadyInfo};
 use quorate_knowledge::conduct::ConductFact;
 use quorate_replica::ReplicaEvent;

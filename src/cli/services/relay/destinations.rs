@@ -2,11 +2,8 @@
 
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
-use crate::{
-    ClientFlags, Failure,
-    common::{cluster::read_root, connection::has_api_addresses},
-};
-use quorate_client::roots::RootFollower;
+use crate::{ClientFlags, Failure};
+use quorate_client::{access::has_api_addresses, files::read_root, roots::RootFollower};
 use quorate_config::key_file::read_secret_key;
 use quorate_relay::RelayDestination;
 use quorate_runtime::http::client::HttpClient;
@@ -46,7 +43,8 @@ impl Destinations {
                 .with_hint("use a root that has them, or list the replicas with --to"));
         }
         let key = read_secret_key(key).map_err(Failure::refusal_error)?;
-        let client = ClientFlags::default().client_with_key(key, None)?;
+        let client = HttpClient::with_key(&ClientFlags::default().settings(), key, None)
+            .map_err(Failure::config_error)?;
         let follower = RootFollower::open(client.clone(), pinned, Some(queue.join(ROOTS_FILE)));
         Ok(Self { client, replicas: list_replicas(&follower), follower: Some(follower) })
     }

@@ -10,16 +10,13 @@ use std::{
 };
 
 use super::replays::{MAX_PERIOD, Replays};
-use crate::{
-    Failure,
-    common::{connection::ClusterFlags, replicas::fetch_raw_page},
-};
+use crate::{Failure, common::connection::ClusterFlags};
 use quorate_api::on_call::{StoredSeries, StoredWindow, WindowsPage};
 use quorate_backtest::recorded::{
     declared_name,
     stored::{StoredStatistics, find_unanswerable, needed_statistics},
 };
-use quorate_client::ReplicaClient;
+use quorate_client::{ReplicaClient, answers::fetch_raw_page};
 use quorate_documents::{
     finding::Interval,
     genesis::{Genesis, format_truncated_names},
@@ -70,7 +67,7 @@ pub(super) async fn replay(
     let selectors = geneses.iter().flat_map(|genesis| &genesis.policies).flat_map(Policy::selectors);
     let statistics: BTreeSet<Statistic> =
         geneses.iter().flat_map(|genesis| needed_statistics(genesis)).collect();
-    let connection = flags.connect().await?;
+    let connection = flags.to_access().connect().await?;
     let mut reader = HistoryReader {
         replicas: connection
             .urls

@@ -15,10 +15,11 @@ use std::{
 };
 
 use super::replays::Replays;
-use crate::{Failure, common::replicas::with_query, output::print_error};
+use crate::{Failure, output::print_error};
 use quorate_backtest::recorded::prometheus::{
     MappingError, MetricQuery, NameMapping, RangeSeries, SamplePage, plan_queries, to_classic_name,
 };
+use quorate_client::answers::with_query;
 use quorate_documents::policy::Policy;
 use quorate_explain::text::{escape_line, format_count, format_date};
 use quorate_knowledge::windows::selection::SeriesSelection;

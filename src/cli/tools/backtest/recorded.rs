@@ -11,17 +11,17 @@ use super::{
     replays::{MAX_PERIOD, Replays},
     report,
 };
-use crate::common::connection::ClusterFlags;
 use crate::{
     ExitCode, Failure,
     common::{
-        operator::{ClusterConnection, ReplicaQueryArgs},
+        connection::ClusterFlags,
+        operator::ReplicaQueryArgs,
         time::{TypedTime, parse_time},
     },
-    operate::policy::series::served_genesis,
     output::CliOutput,
 };
 use quorate_backtest::{OWNER_NAME, agent_key};
+use quorate_client::{ClusterConnection, served_genesis};
 use quorate_config::{GenesisDefaults, PolicyFile};
 use quorate_documents::{genesis::Genesis, rules::Rules};
 use quorate_explain::text::format_date;

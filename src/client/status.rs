@@ -1,4 +1,4 @@
-//! Fetches the replicas' status responses, and derives the overall health and the exit code from them.
+//! Fetches the replicas' status responses, and derives the overall health from them.
 //!
 //! Status responses are unsigned, so they are only displayed and never acted on.
 
@@ -9,10 +9,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::{ExitCode, common::replicas::escape_strings};
+use crate::{Agreement, NoAnswer, ReplicaClient, ReplicaClientError, Round, answers::escape_strings};
 use quorate_api::status::{ServiceLevel, StatusSnapshot};
-use quorate_client::{Agreement, ReplicaClient, ReplicaClientError, Round};
-use quorate_explain::text::escape_line;
 use quorate_runtime::{causes::error_chain, dependencies::DependencyStatus, http::client::HttpClient};
 use quorate_types::TargetId;
 
@@ -25,7 +23,7 @@ const STRAGGLER_WAIT_AFTER_MAJORITY: Duration = Duration::from_secs(5);
 /// time out.
 const STRAGGLER_WAIT_AFTER_MINORITY: Duration = Duration::from_secs(20);
 
-pub(super) async fn fetch_all_statuses(client: &HttpClient, replicas: &[String]) -> Vec<ReplicaStatusResult> {
+pub async fn fetch_all_statuses(client: &HttpClient, replicas: &[String]) -> Vec<ReplicaStatusResult> {
     let began = Instant::now();
     let round = Round::ask(replicas.iter().map(|url| {
         let replica = ReplicaClient::new(client.clone(), url);
@@ -44,10 +42,10 @@ pub(super) async fn fetch_all_statuses(client: &HttpClient, replicas: &[String])
     let line = |(url, response): (&String, Option<Result<_, ReplicaClientError>>)| ReplicaStatusResult {
         url: url.clone(),
         response: match response {
-            Some(response) => response.map_err(|error| error_chain(&error)),
-            None => {
-                Err("timed out: still no response, although other replicas have already responded".to_owned())
-            }
+            Some(response) => response.map_err(|error| NoAnswer::unescaped(error_chain(&error))),
+            None => Err(NoAnswer::unescaped(
+                "timed out: still no response, although other replicas have already responded",
+            )),
         },
     };
     replicas.iter().zip(round.gather(patience).await).map(line).collect()
@@ -55,68 +53,57 @@ pub(super) async fn fetch_all_statuses(client: &HttpClient, replicas: &[String])
 
 /// The dependency status that a relay or an agent reports.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct ServiceDependencies {
+pub struct ServiceDependencies {
     /// The agent's target. `None` for a relay.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) target: Option<TargetId>,
-    pub(super) edges: Vec<DependencyStatus>,
+    pub target: Option<TargetId>,
+    pub edges: Vec<DependencyStatus>,
 }
 
 /// Fetches the dependency status of a relay or an agent.
-pub(super) async fn fetch_service_dependencies(
+pub async fn fetch_service_dependencies(
     client: &HttpClient,
     url: &str,
-) -> Result<ServiceDependencies, String> {
-    ReplicaClient::new(client.clone(), url).fetch_status_as().await.map_err(|error| error_chain(&error))
+) -> Result<ServiceDependencies, NoAnswer> {
+    ReplicaClient::new(client.clone(), url)
+        .fetch_status_as()
+        .await
+        .map_err(|error| NoAnswer::unescaped(error_chain(&error)))
 }
 
-pub(crate) struct ReplicaStatusResult {
-    pub(crate) url: String,
-    pub(crate) response: Result<StatusSnapshot, String>,
+/// One replica's unverified status, or the error from requesting it.
+#[derive(Debug)]
+pub struct ReplicaStatusResult {
+    pub url: String,
+    pub response: Result<StatusSnapshot, NoAnswer>,
 }
 
 impl ReplicaStatusResult {
     /// Returns whether the replica is ready and has seen a complete window since it started. If so, another
     /// replica can be restarted safely.
-    pub(super) fn is_fully_ready(&self) -> bool {
+    pub fn is_fully_ready(&self) -> bool {
         self.response.as_ref().is_ok_and(|status| status.is_ready() && status.windows.whole.is_some())
     }
 }
 
 /// Returns a copy in which no text has control characters. Much of it comes from telemetry and from peers.
-pub(super) fn escape_texts(lines: &[ReplicaStatusResult]) -> Vec<ReplicaStatusResult> {
+pub fn escape_texts(lines: &[ReplicaStatusResult]) -> Vec<ReplicaStatusResult> {
     let escape = |status: &StatusSnapshot| {
         let mut value = serde_json::to_value(status)?;
         escape_strings(&mut value);
         serde_json::from_value(value)
     };
     let escaped = |line: &ReplicaStatusResult| match &line.response {
-        Ok(status) => escape(status).map_err(|error| format!("its status is malformed: {error}")),
-        Err(error) => Err(escape_line(error).into_owned()),
+        Ok(status) => {
+            escape(status).map_err(|error| NoAnswer::new(format_args!("its status is malformed: {error}")))
+        }
+        Err(error) => Err(NoAnswer::new(error)),
     };
     lines.iter().map(|line| ReplicaStatusResult { url: line.url.clone(), response: escaped(line) }).collect()
 }
 
-pub(super) fn exit_code(lines: &[ReplicaStatusResult]) -> ExitCode {
-    let well = |line: &ReplicaStatusResult| {
-        line.response.as_ref().is_ok_and(|status| {
-            status.is_ready()
-                && status.alarms.is_empty()
-                && status.recovery_alarm.is_none()
-                && status.evidence.is_empty()
-        })
-    };
-    if lines.iter().all(|line| line.response.is_err()) {
-        ExitCode::Failed
-    } else if lines.iter().all(well) && overall_health(lines).0 == ServiceLevel::Full {
-        ExitCode::Done
-    } else {
-        ExitCode::Degraded
-    }
-}
-
 /// Returns the overall health according to these replicas, and the components that are unavailable.
-pub(crate) fn overall_health(lines: &[ReplicaStatusResult]) -> (ServiceLevel, BTreeSet<String>) {
+pub fn overall_health(lines: &[ReplicaStatusResult]) -> (ServiceLevel, BTreeSet<String>) {
     let status: Vec<_> = lines.iter().filter_map(|line| line.response.as_ref().ok()).collect();
     let silent = lines.iter().filter(|line| line.response.is_err());
     let mut without: BTreeSet<String> = silent.map(|line| format!("the replica at {}", line.url)).collect();

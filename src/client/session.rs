@@ -13,7 +13,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::Failure;
+use crate::ClientError;
 use quorate_api::keys::SessionGrant;
 use quorate_config::{key_file::random_secret_key, signer::Signer};
 use quorate_documents::root::VerifiedRoot;
@@ -33,10 +33,10 @@ struct CachedSession {
 }
 
 /// Returns the key for TLS and, if it is a session key, the header with its grant.
-pub(super) fn connection_key(
+pub(crate) fn connection_key(
     signer: &Signer,
     root: &VerifiedRoot,
-) -> Result<(SecretKey, Option<HeaderValue>), Failure> {
+) -> Result<(SecretKey, Option<HeaderValue>), ClientError> {
     if let Some(key) = signer.secret_key() {
         return Ok((key.clone(), None));
     }
@@ -52,15 +52,15 @@ pub(super) fn connection_key(
     {
         return Ok((key, Some(header)));
     }
-    let key = random_secret_key().map_err(Failure::operation_error)?;
+    let key = random_secret_key().map_err(ClientError::SessionKey)?;
     let grant = SessionGrant {
         cluster,
         holder: Digest::from_bytes(holder.to_bytes()),
         session: key.public().id(),
         expires_at: now.plus(SESSION_LIFETIME),
     };
-    let authorization = grant.sign_with(|message| signer.sign(message)).map_err(Failure::refusal_error)?;
-    let header = HeaderValue::try_from(&authorization).map_err(Failure::operation_error)?;
+    let authorization = grant.sign_with(|message| signer.sign(message))?;
+    let header = HeaderValue::try_from(&authorization).expect("base64 is a valid header value");
     if let Some(file) = file {
         let session = CachedSession { seed: Digest::from_bytes(key.to_seed()), authorization };
         // Without the cache, the signer is only asked more often.
@@ -75,7 +75,7 @@ fn read_session(file: &Path) -> Option<(SecretKey, HeaderValue)> {
 }
 
 /// Returns the path of a file in this user's cache directory, or `None` if that cannot be created.
-pub(super) fn cache_file(name: &str) -> Option<PathBuf> {
+pub(crate) fn cache_file(name: &str) -> Option<PathBuf> {
     let directory = user_directory("XDG_CACHE_HOME", ".cache")?;
     DirBuilder::new().recursive(true).mode(0o700).create(&directory).ok()?;
     Some(directory.join(name))

@@ -2,34 +2,20 @@
 //!
 //! Invariant: the change that is shown and signed has the digest that f+1 replicas list as pending.
 
-use serde::Serialize;
-use std::fmt::Display;
-
-use super::{PolicyProgress, RequestedPolicyChange, series::served_genesis, sign_change};
-use crate::{
-    ExitCode, Failure,
-    common::operator::{ClusterConnection, OperatorSession},
-    output::CliOutput,
-};
-use quorate_api::{ServedPolicies, on_call::PendingChange};
+use super::{PolicyChange, PolicyChangeError};
+use crate::{ClusterConnection, served_genesis};
+use quorate_api::on_call::PendingChange;
 use quorate_config::{PolicyFile, policy_text};
-use quorate_documents::{genesis::Genesis, policy::TargetKind, root::VerifiedRoot};
+use quorate_documents::{genesis::Genesis, policy::TargetKind};
 use quorate_knowledge::operator_request::{OperatorAction, VerifiedOperatorRequest};
 use quorate_types::Digest;
 
-/// A pending change, verified and compared with the policies in force.
-pub(crate) struct PendingPolicyChange {
-    file: PolicyFile,
-    served: ServedPolicies,
-    wanted: RequestedPolicyChange,
-}
-
-impl PendingPolicyChange {
-    /// Fetches the change with this digest.
-    ///
-    /// # Errors
-    /// Returns [`Failure`] with code 1 if no replica has a valid request for it.
-    pub(crate) async fn fetch(cluster: &ClusterConnection, digest: Digest) -> Result<Self, Failure> {
+impl PolicyChange {
+    /// Fetches the pending change with this digest.
+    pub async fn fetch_pending(
+        cluster: &ClusterConnection,
+        digest: Digest,
+    ) -> Result<Self, PolicyChangeError> {
         let served = cluster.await_policies(|_| true).await?;
         let in_force = served_genesis(&served)?;
         for replica in cluster.client.replica_clients() {
@@ -37,47 +23,13 @@ impl PendingPolicyChange {
             let Some(file) = response.ok().and_then(|body| rebuild_file(&body, cluster, &in_force)) else {
                 continue;
             };
-            if let Ok(wanted) = RequestedPolicyChange::fetch(&file, &served, cluster).await
+            if let Ok(wanted) = Self::compare(file, served.clone(), cluster).await
                 && wanted.digest == digest
             {
-                return Ok(Self { file, served, wanted });
+                return Ok(wanted);
             }
         }
-        let error = anyhow::anyhow!(
-            "no replica has a request for the policy change {digest:?} that applies to the policies in force"
-        );
-        Err(Failure::operation_error(error)
-            .with_hint("ask an operator who signed it to run `quorate policy apply` again"))
-    }
-
-    /// Returns the diff and the signatures, for display.
-    pub(crate) fn progress(&self, root: &VerifiedRoot) -> impl Display + Serialize {
-        PolicyProgress::new(&self.wanted, &self.served, root)
-    }
-
-    /// Returns the differences from the policies in force, and what the change would cover.
-    pub(crate) fn diff(&self) -> String {
-        let coverage = self.wanted.coverage_report().map(|report| format!("\n\n{report}"));
-        format!("{}{}", self.wanted.diff, coverage.unwrap_or_default())
-    }
-
-    /// Returns the request that signs this change.
-    pub(crate) fn request(&self) -> OperatorAction {
-        self.wanted.build_request()
-    }
-
-    /// Returns whether a signature for `owner` would count towards the change.
-    pub(crate) fn needs_owner(&self, owner: &str) -> bool {
-        let (must_sign, needed) = self.wanted.required_owners(self.served.status.owners_needed);
-        needed > 0 || must_sign.contains(owner)
-    }
-
-    pub(crate) async fn sign(
-        self,
-        session: &OperatorSession,
-        output: CliOutput,
-    ) -> Result<ExitCode, Failure> {
-        sign_change(session, &self.file, self.served, self.wanted, output).await
+        Err(PolicyChangeError::NotPending(digest))
     }
 }
 

@@ -8,12 +8,11 @@ use serde_json::Value;
 use std::{collections::BTreeSet, fmt::Display, time::Duration};
 use tokio::time::Instant;
 
-use super::{
-    cluster::read_root,
-    connection::{ClusterFlags, Connection},
+use crate::{
+    ClientError, ReplicaClient, ReplicaClientError, Round,
+    access::{ClusterAccess, Connection},
+    files::read_root,
 };
-use crate::Failure;
-use quorate_client::{ReplicaClient, ReplicaClientError, Round};
 use quorate_explain::text::{escape_line, escape_lines};
 use quorate_runtime::{causes::error_chain, http::client::HttpClient};
 
@@ -27,66 +26,52 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 const STRAGGLER_WAIT: Duration = Duration::from_secs(3);
 
 /// The reason why a request to a replica returned no result.
-#[derive(Clone, Debug)]
-pub(crate) struct NoAnswer {
-    pub(crate) message: String,
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct NoAnswer {
+    pub message: String,
     /// Whether the replica responded that it has no such thing.
-    is_definite: bool,
+    pub(crate) is_definite: bool,
 }
 
 /// The answers of the replicas that gave one.
-pub(crate) struct Answers<T> {
-    pub(crate) by_url: Vec<(String, T)>,
-    pub(crate) asked: usize,
+#[derive(Debug)]
+pub struct Answers<T> {
+    pub by_url: Vec<(String, T)>,
+    pub asked: usize,
     /// The number of equal answers that include an honest one.
-    pub(crate) needed: usize,
+    pub needed: usize,
 }
 
-impl ClusterFlags {
-    /// Runs `ask` for every replica at once. A few empty answers do not outweigh the errors of the others.
-    ///
-    /// # Errors
-    /// Returns [`Failure`] with code 1 if no replica answers.
-    pub(crate) async fn ask_all<T, F>(
-        &self,
-        ask: impl Fn(ReplicaClient) -> F,
-        is_empty: impl Fn(&T) -> bool,
-    ) -> Result<Answers<T>, Failure>
-    where
-        T: Send + 'static,
-        F: Future<Output = Result<T, NoAnswer>> + Send + 'static,
-    {
+impl ClusterAccess {
+    /// Connects, and returns the replicas with the time limits of a command.
+    pub async fn connect_to_all(&self) -> Result<Replicas, ClientError> {
         let Connection { client, urls, roots, .. } = self.connect().await?;
         let urls: BTreeSet<&str> = urls.iter().map(|url| url.trim_end_matches('/')).collect();
-        let needed = match (roots, &self.access.root) {
+        let needed = match (roots, &self.root) {
             (Some(roots), _) => roots.newest_root().committee().size().weak_quorum(),
             (None, Some(path)) => read_root(path)?.committee().size().weak_quorum(),
             (None, None) => urls.len().div_ceil(3),
         };
         let urls = urls.into_iter().map(str::to_owned).collect();
-        Replicas { client, urls, needed, straggler_wait: STRAGGLER_WAIT, timeout: TIMEOUT }
-            .ask_all(ask, is_empty)
-            .await
+        Ok(Replicas { client, urls, needed, straggler_wait: STRAGGLER_WAIT, timeout: TIMEOUT })
     }
 }
 
 /// The replicas that a question goes to.
-#[derive(Clone)]
-pub(crate) struct Replicas {
-    pub(crate) client: HttpClient,
-    pub(crate) urls: BTreeSet<String>,
+#[derive(Clone, Debug)]
+pub struct Replicas {
+    pub client: HttpClient,
+    pub urls: BTreeSet<String>,
     /// The number of equal answers that include an honest one.
-    pub(crate) needed: usize,
-    pub(crate) straggler_wait: Duration,
-    pub(crate) timeout: Duration,
+    pub needed: usize,
+    pub straggler_wait: Duration,
+    pub timeout: Duration,
 }
 
 impl Replicas {
     /// Runs `ask` for every replica at once. Returns the results that arrived in time, sorted by URL.
-    pub(crate) async fn gather<T, F>(
-        &self,
-        ask: impl Fn(ReplicaClient) -> F,
-    ) -> Vec<(String, Result<T, NoAnswer>)>
+    pub async fn gather<T, F>(&self, ask: impl Fn(ReplicaClient) -> F) -> Vec<(String, Result<T, NoAnswer>)>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, NoAnswer>> + Send + 'static,
@@ -102,19 +87,19 @@ impl Replicas {
         results.filter_map(|(url, result)| Some((url, result?))).collect()
     }
 
-    /// Like [`ClusterFlags::ask_all`], for these replicas.
-    pub(crate) async fn ask_all<T, F>(
+    /// Runs `ask` for every replica at once. A few empty answers do not outweigh the errors of the others.
+    pub async fn ask_all<T, F>(
         &self,
         ask: impl Fn(ReplicaClient) -> F,
         is_empty: impl Fn(&T) -> bool,
-    ) -> Result<Answers<T>, Failure>
+    ) -> Result<Answers<T>, ClientError>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, NoAnswer>> + Send + 'static,
     {
         let (results, urls, needed) = (self.gather(ask).await, &self.urls, self.needed);
         if results.is_empty() {
-            return Err(Failure::operation_error(anyhow::anyhow!("no replica has answered in time")));
+            return Err(ClientError::NoAnswerInTime);
         }
         let errors = results.iter().filter_map(|(_, result)| result.as_ref().err());
         let is_denied = errors.clone().filter(|error| error.is_definite).count() >= needed;
@@ -124,20 +109,14 @@ impl Replicas {
         let is_outvoted =
             is_denied && by_url.len() < needed && by_url.iter().all(|(_, answer)| is_empty(answer));
         match clearest.filter(|_| by_url.is_empty() || is_outvoted) {
-            Some(NoAnswer { message, is_definite: true }) => {
-                Err(Failure::operation_error(anyhow::anyhow!(message)))
-            }
-            Some(NoAnswer { message, is_definite: false }) => Err(Failure::operation_error(anyhow::anyhow!(
-                message
-            ))
-            .with_hint("check the addresses in --replica or QUORATE_REPLICAS, and see `quorate status`")),
+            Some(error) => Err(ClientError::NoAnswer(error)),
             None => Ok(Answers { by_url, asked: urls.len(), needed }),
         }
     }
 }
 
 /// Fetches one page. Its texts are escaped, so that a replica cannot forge lines of output.
-pub(crate) async fn fetch_page<T: DeserializeOwned>(
+pub async fn fetch_page<T: DeserializeOwned>(
     replica: &ReplicaClient,
     path: &str,
     query: &[(&str, Option<String>)],
@@ -146,7 +125,7 @@ pub(crate) async fn fetch_page<T: DeserializeOwned>(
 }
 
 /// Like [`fetch_page`], for a path with its query whose honest response has at most this many bytes.
-pub(crate) async fn fetch_page_up_to<T: DeserializeOwned>(
+pub async fn fetch_page_up_to<T: DeserializeOwned>(
     replica: &ReplicaClient,
     path: &str,
     bytes: usize,
@@ -161,7 +140,7 @@ pub(crate) async fn fetch_page_up_to<T: DeserializeOwned>(
 }
 
 /// Fetches the body of one page as it is.
-pub(crate) async fn fetch_raw_page(
+pub async fn fetch_raw_page(
     replica: &ReplicaClient,
     path: &str,
     query: &[(&str, Option<String>)],
@@ -173,7 +152,7 @@ pub(crate) async fn fetch_raw_page(
 }
 
 /// Appends the query parameters that have a value to a path or URL.
-pub(crate) fn with_query(path: &str, query: &[(&str, Option<String>)]) -> String {
+pub fn with_query(path: &str, query: &[(&str, Option<String>)]) -> String {
     let pairs = query.iter().filter_map(|(key, value)| {
         Some(format!("{key}={}", utf8_percent_encode(value.as_ref()?, NON_ALPHANUMERIC)))
     });
@@ -181,8 +160,13 @@ pub(crate) fn with_query(path: &str, query: &[(&str, Option<String>)]) -> String
 }
 
 impl NoAnswer {
-    pub(crate) fn new(message: impl Display) -> Self {
-        Self { message: escape_line(&message.to_string()).into_owned(), is_definite: false }
+    pub fn new(message: impl Display) -> Self {
+        Self::unescaped(escape_line(&message.to_string()))
+    }
+
+    /// Keeps control characters, for a message that is escaped later or encoded as JSON.
+    pub fn unescaped(message: impl Into<String>) -> Self {
+        Self { message: message.into(), is_definite: false }
     }
 }
 

@@ -7,11 +7,11 @@
 
 use std::time::Duration;
 
-use super::{
-    ClusterConnection, OperatorSession, is_unknown_request, operator_client_failure, progress_callback,
+use super::OperatorSession;
+use crate::{
+    ClientError, ClusterConnection, CommittedRequest, Progress, ProgressLevel, SubmitResponse,
+    error::is_unknown_request,
 };
-use crate::{Failure, output::CliOutput};
-use quorate_client::{CommittedRequest, SubmitResponse};
 use quorate_config::{PolicyFile, signer::PORTABLE_MESSAGE_BYTES};
 use quorate_documents::rules::Rules;
 use quorate_knowledge::{
@@ -38,15 +38,11 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
 impl OperatorSession {
     /// Signs the request, sends it to all replicas and waits until it is committed.
-    ///
-    /// # Errors
-    /// [`Failure`] with code 4 when it is refused, and 1 when no replica accepted it or it was not committed
-    /// in time.
-    pub(crate) async fn commit(
+    pub async fn commit(
         &self,
         request: OperatorAction,
-    ) -> Result<(OperatorRequest, CommittedRequest), Failure> {
-        let ClusterConnection { client, root, .. } = &self.replicas;
+    ) -> Result<(OperatorRequest, CommittedRequest), ClientError> {
+        let ClusterConnection { client, root, progress, .. } = &self.replicas;
         let may_retry = self.counter.is_none()
             && matches!(
                 request,
@@ -61,7 +57,7 @@ impl OperatorSession {
         let (mut backoff, mut refused_counter) = (FIRST_BACKOFF, 0);
         loop {
             let (signed, envelope) = self.sign(request.clone(), refused_counter).await?;
-            let (digest, mut print) = (Digest::of(&signed.to_bytes()), progress_callback(self.output));
+            let (digest, mut print) = (Digest::of(&signed.to_bytes()), progress.of_responses());
             let print_unless_retried = |replica: &str, response: &SubmitResponse| {
                 let is_expected = has_fallback
                     && matches!(response, SubmitResponse::Refused(why) if is_unknown_request(why));
@@ -72,10 +68,10 @@ impl OperatorSession {
             match client.deliver_request(&envelope, digest, root, print_unless_retried).await {
                 Err(error) if may_retry && error.is_stale_counter_error() && client.time_left() > backoff => {
                 }
-                delivered => return Ok((signed, delivered.map_err(operator_client_failure)?)),
+                delivered => return Ok((signed, delivered?)),
             }
-            // A closed output must not cancel a stop.
-            let _ = self.output.human_line(
+            progress.report(
+                ProgressLevel::Step,
                 "another request signed with this key was committed first; retrying with a higher \
                      counter (the key's request sequence number)",
             );
@@ -91,14 +87,12 @@ impl OperatorSession {
         &self,
         request: OperatorAction,
         refused_counter: u64,
-    ) -> Result<(OperatorRequest, Envelope), Failure> {
-        let ClusterConnection { client, root, .. } = &self.replicas;
+    ) -> Result<(OperatorRequest, Envelope), ClientError> {
+        let ClusterConnection { client, root, progress, .. } = &self.replicas;
         let committee = root.committee();
-        let (newest, agreed) = client
-            .fetch_counter_and_time(self.key.public().id(), root, progress_callback(self.output))
-            .await
-            .map_err(operator_client_failure)?;
-        let now = request_time(agreed, wall_clock(), self.output)?;
+        let (newest, agreed) =
+            client.fetch_counter_and_time(self.key.public().id(), root, progress.of_responses()).await?;
+        let now = request_time(agreed, wall_clock(), progress);
         let lifetime = match &request {
             OperatorAction::Conduct { motion: Motion::Drill { .. } | Motion::EndDrill {} } => {
                 REQUEST_LIFETIME
@@ -134,23 +128,17 @@ impl OperatorSession {
             request,
         };
         let by_digest = self.should_sign_by_digest(&signed).await?;
-        let envelope = signed
-            .sign_with(self.key_id(), by_digest, |message| self.key.sign(message))
-            .map_err(Failure::refusal_error)?;
+        let envelope = signed.sign_with(self.key_id(), by_digest, |message| self.key.sign(message))?;
         let bytes = envelope.to_json().len();
         if bytes > MAX_TARGET_CHANGE_BYTES {
-            let error = anyhow::anyhow!(
-                "the request has {bytes} bytes, but replicas accept at most {MAX_TARGET_CHANGE_BYTES}"
-            );
-            return Err(Failure::refusal_error(error)
-                .with_hint("change some of the targets first, and then the rest in a second request"));
+            return Err(ClientError::RequestTooLarge(bytes));
         }
         Ok((signed, envelope))
     }
 
     /// Returns whether the request may be too long for an external signer, and the cluster accepts a signature
     /// over its digest (FOLD-O25).
-    async fn should_sign_by_digest(&self, request: &OperatorRequest) -> Result<bool, Failure> {
+    async fn should_sign_by_digest(&self, request: &OperatorRequest) -> Result<bool, ClientError> {
         let length = encode_pae(OPERATOR_REQUEST_TYPE, &request.to_bytes()).len();
         if self.key.secret_key().is_some() || length <= PORTABLE_MESSAGE_BYTES {
             return Ok(false);
@@ -177,18 +165,21 @@ const CLOCK_TOLERANCE: Millis = Millis::from_secs(120);
 
 /// Returns the time from which a request's expiry is computed. It is normally the local time `wall`. If the
 /// local clock is far from the cluster's agreed time, it is `agreed` instead.
-fn request_time(agreed: UnixMillis, wall: UnixMillis, output: CliOutput) -> Result<UnixMillis, Failure> {
+fn request_time(agreed: UnixMillis, wall: UnixMillis, progress: &Progress) -> UnixMillis {
     let (ahead, behind) = (wall.since(agreed), agreed.since(wall));
     if agreed == UnixMillis::ZERO || ahead.max(behind) <= CLOCK_TOLERANCE {
-        return Ok(wall);
+        return wall;
     }
     let (by, way) = if ahead > behind { (ahead, "ahead of") } else { (behind, "behind") };
     let seconds = by.as_millis() / 1000;
-    output.human_line(format_args!(
-        "this machine's clock is {seconds} s {way} the cluster's agreed time; using the agreed time \
+    progress.report(
+        ProgressLevel::Step,
+        format_args!(
+            "this machine's clock is {seconds} s {way} the cluster's agreed time; using the agreed time \
          for the request"
-    ))?;
-    Ok(agreed)
+        ),
+    );
+    agreed
 }
 
 #[cfg(test)]
@@ -206,13 +197,10 @@ mod tests {
     };
     use serde_json::json;
 
-    use super::{
-        CliOutput, ClusterConnection, Digest, Envelope, OperatorAction, OperatorRequest, OperatorSession,
-    };
-    use crate::ExitCode;
+    use super::{Digest, Envelope, OperatorAction, OperatorRequest, OperatorSession};
+    use crate::{ClusterConnection, Diagnosis as _, ErrorKind, OperatorClient};
     use quorate_api::testing::snapshot;
-    use quorate_client::OperatorClient;
-    use quorate_documents::fixtures::{operator_keys, roots, verified_root};
+    use quorate_documents::fixtures::{operator_keys, roots};
     use quorate_knowledge::{
         log::refusal::OperatorRefusal,
         operator_request::{AllTargets, StopMode, TargetSelection},
@@ -227,7 +215,7 @@ mod tests {
     async fn commit_stop_with_refusals(
         why: &OperatorRefusal,
         counter: Option<u64>,
-    ) -> (Result<(), ExitCode>, Vec<u64>) {
+    ) -> (Result<(), ErrorKind>, Vec<u64>) {
         let counters = Arc::new(Mutex::new(Vec::new()));
         let (sent, text) = (Arc::clone(&counters), why.to_string());
         let receive = post(async move |Json(envelope): Json<Envelope>| {
@@ -260,18 +248,10 @@ mod tests {
         let url = format!("http://{}", listener.local_addr().expect("it is bound"));
         tokio::spawn(axum::serve(listener, routes).into_future());
 
-        let output = CliOutput::new(crate::output::OutputFormat::Jsonl);
         let client = OperatorClient::new(HttpClient::new(), &[url], Duration::from_secs(60));
-        let replicas = ClusterConnection {
-            client,
-            root: verified_root(),
-            roots: roots(),
-            served_by: None,
-            signer: None,
-            output,
-        };
-        let session = OperatorSession { replicas, key: operator_keys()[0].clone().into(), counter, output };
-        let result = session.commit(STOP_ACTION).await.map(drop).map_err(|failure| failure.code());
+        let replicas = ClusterConnection::with_roots(client, roots());
+        let session = OperatorSession { replicas, key: operator_keys()[0].clone().into(), counter };
+        let result = session.commit(STOP_ACTION).await.map(drop).map_err(|error| error.kind());
         (result, counters.lock().expect("no panic").clone())
     }
 
@@ -290,7 +270,7 @@ mod tests {
             (OperatorRefusal::CounterAhead { got: 2, most: 1 }, None),
         ] {
             let (result, counters) = commit_stop_with_refusals(&why, counter).await;
-            assert_eq!((result, counters.len()), (Err(ExitCode::Refused), 1), "{why}");
+            assert_eq!((result, counters.len()), (Err(ErrorKind::Refused), 1), "{why}");
         }
     }
 }

@@ -1,0 +1,128 @@
+//! Decides which replicas a client asks, and how it authenticates: with the operator's key at the API addresses
+//! in the root, or with a certificate authority and a token at the given URLs.
+
+use std::{path::PathBuf, time::Duration};
+
+use crate::{
+    ClientError, ReplicaClient,
+    files::read_root,
+    roots::RootFollower,
+    session::{cache_file, connection_key},
+};
+use quorate_config::signer::Signer;
+use quorate_documents::root::{Roots, VerifiedRoot};
+use quorate_explain::text::escape_line;
+use quorate_runtime::http::client::{ClientSettings, HttpClient, ResponseLimits};
+
+/// The default addresses of the replicas that `quorate dev` starts.
+pub const DEV_REPLICA_URLS: [&str; 4] =
+    ["http://127.0.0.1:7101", "http://127.0.0.1:7103", "http://127.0.0.1:7105", "http://127.0.0.1:7107"];
+
+/// The limits for finding a replica that responds.
+const PROBE_LIMITS: ResponseLimits = ResponseLimits { timeout: Duration::from_secs(3), body_bytes: 4_096 };
+
+/// The cluster and the operator, as the user has named them.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterAccess {
+    /// The replicas' URLs. If there are none, those in the root apply, or else those of `quorate dev`.
+    pub replicas: Vec<String>,
+    /// The file with the pinned root, or a profile.
+    pub root: Option<PathBuf>,
+    pub operator_key: Option<PathBuf>,
+    pub settings: ClientSettings,
+}
+
+/// A client, and the replicas that it asks.
+#[derive(Debug)]
+pub struct Connection {
+    pub client: HttpClient,
+    pub urls: Vec<String>,
+    /// The roots up to the current one, if the client authenticates with its key.
+    pub roots: Option<Roots>,
+    pub signer: Option<Signer>,
+}
+
+impl ClusterAccess {
+    /// Creates the client. With a key, it first follows the roots to the current committee.
+    pub async fn connect(&self) -> Result<Connection, ClientError> {
+        let given = &self.replicas[..];
+        let signer = self.operator_key.as_deref().map(Signer::open).transpose()?;
+        let may_use_key = given.is_empty()
+            || (signer.is_some()
+                && self.settings == ClientSettings::default()
+                && given.iter().all(|url| url.starts_with("https://")));
+        let root = match self.root.as_deref().filter(|_| may_use_key).map(read_root) {
+            Some(Err(error)) if signer.is_some() => return Err(error),
+            // A command that needs the root for more than its addresses reports the error itself.
+            root => root.and_then(Result::ok).filter(has_api_addresses),
+        };
+        let Some(root) = root else {
+            let urls =
+                if given.is_empty() { DEV_REPLICA_URLS.map(str::to_owned).to_vec() } else { given.to_vec() };
+            return Ok(Connection {
+                client: checked_client(&self.settings, &urls)?,
+                urls,
+                roots: None,
+                signer,
+            });
+        };
+        let key = signer.as_ref().ok_or(ClientError::KeyRequired)?;
+        let (key, authorization) =
+            connection_key(key, open_follower(HttpClient::new(), root.clone()).roots().newest_root())?;
+        let client = HttpClient::with_key(&self.settings, key, authorization)?;
+        let mut follower = open_follower(client.clone(), root);
+        match follower.follow().await {
+            // The file is only a cache.
+            Ok(true) => drop(follower.save()),
+            Ok(false) => {}
+            // The given URLs may belong to another listener, which does not need the key.
+            Err(_) if given.iter().any(|url| !follower.urls().contains(url)) => {}
+            Err(refused) => return Err(ClientError::KeyRefused(escape_line(&refused.0).into_owned())),
+        }
+        check_addresses(&client, given)?;
+        let urls = if given.is_empty() { follower.urls() } else { given }.to_vec();
+        Ok(Connection { client, urls, roots: Some(follower.roots().clone()), signer })
+    }
+
+    /// Creates a client for the given replica, or else for the first one in the root that responds.
+    pub async fn connect_to_one(&self) -> Result<ReplicaClient, ClientError> {
+        let Connection { client, urls, roots, .. } = self.connect().await?;
+        for url in urls.iter().filter(|_| self.replicas.is_empty() && roots.is_some()) {
+            if client.get(&format!("{url}/livez"), PROBE_LIMITS).await.is_ok_and(|it| it.status.is_success())
+            {
+                return Ok(ReplicaClient::new(client, url));
+            }
+        }
+        Ok(ReplicaClient::new(client, &urls[0]))
+    }
+
+    /// Returns whether the key and the root are enough to find and reach the replicas without their URLs.
+    pub fn has_key_and_addresses(&self) -> bool {
+        self.operator_key.is_some()
+            && self
+                .root
+                .as_deref()
+                .is_some_and(|path| read_root(path).is_ok_and(|root| has_api_addresses(&root)))
+    }
+}
+
+/// Returns the chain from `pinned` to the newest root that an earlier command has seen.
+pub fn open_follower(client: HttpClient, pinned: VerifiedRoot) -> RootFollower {
+    let file = cache_file(&format!("{:.32}.roots", pinned.committee().root().to_string()));
+    RootFollower::open(client, pinned, file)
+}
+
+pub fn has_api_addresses(root: &VerifiedRoot) -> bool {
+    root.root().replicas.iter().any(|replica| replica.api.is_some())
+}
+
+/// Creates an HTTP client, and checks that it may send requests to all of `urls`.
+pub fn checked_client(settings: &ClientSettings, urls: &[String]) -> Result<HttpClient, ClientError> {
+    let client = HttpClient::from_settings(settings)?;
+    check_addresses(&client, urls)?;
+    Ok(client)
+}
+
+fn check_addresses(client: &HttpClient, urls: &[String]) -> Result<(), ClientError> {
+    urls.iter().try_for_each(|url| client.check_address(url)).map_err(ClientError::Address)
+}

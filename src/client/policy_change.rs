@@ -1,0 +1,207 @@
+//! Compares a policy file with the policies in force, and signs the difference.
+//!
+//! Invariant: the request that is signed has exactly the changes in [`PolicyChange::diff`], against policies that
+//! f + 1 replicas confirm.
+
+mod error;
+mod pending;
+mod progress;
+
+pub use error::PolicyChangeError;
+pub use progress::PolicyProgress;
+
+use std::collections::BTreeSet;
+
+use crate::{ClusterConnection, Diagnosis as _, ErrorKind, OperatorSession, served_genesis};
+use quorate_api::ServedPolicies;
+use quorate_config::{PolicyDiff, PolicyFile, coverage::CoverageReport};
+use quorate_documents::{genesis::Genesis, root::VerifiedRoot};
+use quorate_knowledge::{
+    fold::requested_change_digest,
+    operator_request::{
+        OperatorAction,
+        policy_list::PolicyList,
+        source_owners::SourceChange,
+        target_list::{RequiredOwners, TargetChange},
+        times_change::TimingChange,
+    },
+};
+use quorate_types::Digest;
+
+/// The change that a policy file requests, relative to the active policies.
+#[derive(Debug)]
+pub struct PolicyChange {
+    file: PolicyFile,
+    served: ServedPolicies,
+    in_force: Genesis,
+    /// The configuration after the change.
+    pub genesis: Genesis,
+    /// The changes to targets, if any.
+    targets: Option<TargetChange>,
+    /// The changes to source owners, if any.
+    sources: Option<SourceChange>,
+    /// The changes to timing parameters, if any.
+    times: Option<TimingChange>,
+    /// The digest that identifies this change. Signatures for the same change have the same digest.
+    digest: Digest,
+    pub diff: PolicyDiff,
+    /// Whether the file adds targets, and the replicas could not report which of those targets existed before
+    /// and were removed.
+    lacks_removed: bool,
+}
+
+impl PolicyChange {
+    /// Fetches the policies in force, and compares the file with them.
+    pub async fn from_file(file: PolicyFile, cluster: &ClusterConnection) -> Result<Self, PolicyChangeError> {
+        Self::compare(file, cluster.await_policies(|_| true).await?, cluster).await
+    }
+
+    pub fn progress(&self, root: &VerifiedRoot) -> PolicyProgress {
+        PolicyProgress::new(self, root)
+    }
+
+    /// Returns whether a signature for `owner` would count towards the change.
+    pub fn needs_owner(&self, owner: &str) -> bool {
+        let (must_sign, needed) = self.required_owners();
+        needed > 0 || must_sign.contains(owner)
+    }
+
+    /// Signs the change, and returns how many signatures it still needs, without repeating the change itself.
+    pub async fn sign(self, session: &OperatorSession) -> Result<PolicyProgress, PolicyChangeError> {
+        session.commit(self.build_request()).await.map_err(|error| {
+            if self.lacks_removed && error.kind() == ErrorKind::Refused {
+                PolicyChangeError::RefusedWithoutRemovedTargets(error)
+            } else {
+                error.into()
+            }
+        })?;
+        let me = session.operator().map_or("", |operator| &operator.name);
+        // Replicas that have not applied the request yet still serve the previous state.
+        let is_reported = |served: &ServedPolicies| {
+            let mut signatures = served.status.waiting.iter();
+            served.text != self.served.text
+                || signatures.any(|one| one.operator == me && one.policies == self.digest)
+        };
+        let served = session.replicas.await_policies(is_reported).await?;
+        let is_changed = served.text != self.served.text;
+        let after = if is_changed { Self::new(self.file, served)? } else { Self { served, ..self } };
+        let progress = after.progress(&session.replicas.root);
+        if is_changed && !progress.in_force {
+            return Err(PolicyChangeError::Overtaken);
+        }
+        Ok(PolicyProgress { changes: None, coverage: None, warnings: Vec::new(), ..progress })
+    }
+
+    /// Compares the file with the active policies, including the entries of removed targets that the file
+    /// adds again.
+    ///
+    /// The policy text that replicas serve omits removed targets, but the digests that identify a change
+    /// include them (FOLD-O17).
+    async fn compare(
+        file: PolicyFile,
+        served: ServedPolicies,
+        replicas: &ClusterConnection,
+    ) -> Result<Self, PolicyChangeError> {
+        let wanted = Self::new(file, served)?;
+        let Self { file, in_force, genesis, sources, times, .. } = &wanted;
+        let added: BTreeSet<_> = file.targets().filter(|id| in_force.target(id).is_none()).collect();
+        if added.is_empty() {
+            return Ok(wanted);
+        }
+        // Replicas of earlier releases do not support this query. A target with a new name can still be
+        // added.
+        let Ok(removed) = replicas.client.fetch_removed_targets(&added, &replicas.root).await else {
+            return Ok(Self { lacks_removed: true, ..wanted });
+        };
+        let entries = in_force.targets.iter().cloned().chain(removed).collect();
+        let before = Genesis {
+            relays: in_force.relays.clone(),
+            governance: in_force.governance.clone(),
+            ..Genesis::new(in_force.rules, in_force.parameters, entries, in_force.sources.clone())
+        };
+        let targets = TargetChange::from_difference(&before.targets, &genesis.targets);
+        let list = targets.as_ref().map(|change| &change.targets);
+        let digest = requested_change_digest(genesis, list, sources.as_ref(), times.as_ref(), &before);
+        Ok(Self { targets, digest, ..wanted })
+    }
+
+    /// Compares the file with the active policies.
+    fn new(file: PolicyFile, served: ServedPolicies) -> Result<Self, PolicyChangeError> {
+        let in_force = served_genesis(&served)?;
+        if !in_force.rules.reconfigures_within_an_epoch()
+            && let Some(unknown) = file.targets().find(|target| in_force.target(target).is_none())
+        {
+            return Err(PolicyChangeError::UnknownTarget(unknown.clone()));
+        }
+        let genesis = file.genesis_with_defaults_from(&in_force)?;
+        genesis.check()?;
+        let diff = PolicyDiff::compute(&in_force, &genesis);
+        if !diff.fixed.is_empty() {
+            return Err(PolicyChangeError::FixedSettings(diff.fixed, in_force.rules));
+        }
+        let targets = TargetChange::from_difference(&in_force.targets, &genesis.targets);
+        let list = targets.as_ref().map(|change| &change.targets);
+        if let Some(why) = list.and_then(|list| list.apply_to(&in_force.targets).err()) {
+            return Err(PolicyChangeError::InvalidTargets(why));
+        }
+        let sources = SourceChange::from_geneses(&in_force, &genesis);
+        let times = TimingChange::from_difference(&in_force.parameters, &genesis.parameters);
+        let digest = requested_change_digest(&genesis, list, sources.as_ref(), times.as_ref(), &in_force);
+        Ok(Self {
+            file,
+            served,
+            targets,
+            sources,
+            times,
+            digest,
+            in_force,
+            genesis,
+            diff,
+            lacks_removed: false,
+        })
+    }
+
+    /// Returns the targets that the file's templates would cover, or `None` if there is nothing to report.
+    pub fn coverage_report(&self) -> Option<CoverageReport> {
+        Some(CoverageReport::from_genesis(&self.genesis, Some(&self.in_force)))
+            .filter(|coverage| !coverage.is_empty())
+    }
+
+    /// Builds the request that the operator signs for this policy change.
+    pub fn build_request(&self) -> OperatorAction {
+        OperatorAction::ChangePolicies {
+            in_force: self.in_force.policies_digest(),
+            policies: PolicyList::from_difference(
+                &self.in_force.declared_policies(),
+                &self.genesis.declared_policies(),
+            )
+            .with_governance(&self.in_force.governance, &self.genesis.governance),
+            targets: self.targets.clone(),
+            sources: self.sources.clone().map(Box::new),
+            times: self.times.clone().map(Box::new),
+        }
+    }
+
+    /// Returns the owners whose approval of this change is mandatory, and the minimum total number of owners
+    /// that must approve it. An owner approves through the signature of one of its operators.
+    fn required_owners(&self) -> (BTreeSet<String>, usize) {
+        let asked =
+            self.targets.as_ref().map(|change| change.targets.required_owners(&self.in_force.targets));
+        let RequiredOwners { mut of_wider, of_narrower } = asked.unwrap_or_default();
+        let sources = self.sources.as_ref().map(|change| change.all_required_owners(&self.in_force));
+        of_wider.extend(sources.into_iter().flatten());
+        of_wider.extend(
+            self.genesis
+                .governance
+                .owners_of_changed_proposers(&self.in_force.governance, &self.genesis.targets),
+        );
+        let only_less = of_wider.is_empty() && !of_narrower.is_empty();
+        if only_less
+            && self.genesis.policies_digest() == self.in_force.policies_digest()
+            && self.times.is_none()
+        {
+            return (of_narrower, 0);
+        }
+        (of_wider, self.served.status.owners_needed)
+    }
+}

@@ -1,0 +1,82 @@
+//! Works out who has signed a policy change, and who still must.
+
+use serde::Serialize;
+use std::collections::BTreeSet;
+
+use super::PolicyChange;
+use quorate_config::{PolicyDiff, coverage::CoverageReport, time_zones::time_zone_warnings};
+use quorate_documents::root::VerifiedRoot;
+use quorate_runtime::clock::wall_clock;
+use quorate_types::{Digest, UnixMillis};
+
+/// The approval progress of the change in a policy file.
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename = "policies")]
+pub struct PolicyProgress {
+    /// The digest of the requested policies.
+    pub policies: Digest,
+    pub in_force: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub changes: Option<PolicyDiff>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub coverage: Option<CoverageReport>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+    /// The operators who have signed the change.
+    pub signed_by: Vec<String>,
+    /// The number of additional owners whose operators must sign.
+    pub owners_missing: usize,
+    /// The owners whose operators must sign because their targets or sources change.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub must_sign: Vec<String>,
+    /// The operators who can still sign, because their owner has no signature yet.
+    pub may_sign: Vec<String>,
+    /// The time at which the earliest of the signatures expires.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub until_ms: Option<UnixMillis>,
+}
+
+impl PolicyProgress {
+    pub(super) fn new(wanted: &PolicyChange, root: &VerifiedRoot) -> Self {
+        let status = &wanted.served.status;
+        let policies = wanted.digest;
+        let settled = Self {
+            policies,
+            in_force: true,
+            changes: None,
+            coverage: None,
+            warnings: time_zone_warnings(&wanted.genesis.governance, wall_clock()),
+            signed_by: status.signed_by.clone(),
+            owners_missing: 0,
+            must_sign: Vec::new(),
+            may_sign: Vec::new(),
+            until_ms: None,
+        };
+        if wanted.diff.is_empty() {
+            return Self { policies: status.in_force, ..settled };
+        }
+        let now = wall_clock();
+        let signatures = status.waiting.iter().filter(|one| one.policies == policies && one.until_ms >= now);
+        let owners: BTreeSet<&str> = signatures.clone().map(|one| one.owner.as_str()).collect();
+        let (mut must_sign, needed) = wanted.required_owners();
+        must_sign.retain(|owner| !owners.contains(owner.as_str()));
+        let may_sign =
+            |key| root.operators().scope_of(key).allows(quorate_documents::root::RequestKind::Policies);
+        let others = root.operators().iter().filter(|(key, _)| may_sign(*key)).map(|(_, operator)| operator);
+        // If only specific owners must sign, signatures from other owners do not count.
+        let helps = |owner: &String| needed > 0 || must_sign.contains(owner);
+        let others = others.filter(|one| helps(&one.owner) && !owners.contains(one.owner.as_str()));
+        let may_sign = others.map(|operator| format!("{} ({})", operator.name, operator.owner)).collect();
+        Self {
+            in_force: false,
+            changes: Some(wanted.diff.clone()),
+            coverage: wanted.coverage_report(),
+            signed_by: signatures.clone().map(|one| one.operator.clone()).collect(),
+            owners_missing: needed.saturating_sub(owners.len()).max(must_sign.len()),
+            must_sign: must_sign.into_iter().collect(),
+            may_sign,
+            until_ms: signatures.map(|one| one.until_ms).min(),
+            ..settled
+        }
+    }
+}

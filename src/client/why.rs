@@ -1,0 +1,75 @@
+//! Fetches and merges the replicas' explanations of why a policy does not act.
+//!
+//! Invariant: a reason that too few replicas share is marked as unconfirmed.
+
+use serde::Serialize;
+use std::collections::BTreeMap;
+
+use crate::{
+    NoAnswer, ReplicaClient,
+    answers::{Answers, fetch_page},
+    most_frequent,
+};
+use quorate_api::on_call::{MAX_ITEMS_PER_PAGE, WhyPage};
+use quorate_documents::genesis::MAX_INSTANCES;
+use quorate_explain::Explanation;
+use quorate_types::UnixMillis;
+
+#[derive(Debug, Serialize)]
+#[serde(tag = "event", rename = "why")]
+pub struct WhyLine<'a> {
+    #[serde(flatten)]
+    pub explanation: &'a Explanation,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub at_ms: Option<UnixMillis>,
+    pub confirmed: bool,
+    pub confirmed_by: usize,
+    pub asked: usize,
+}
+
+pub async fn fetch_all(
+    replica: ReplicaClient,
+    name: String,
+    at: Option<UnixMillis>,
+) -> Result<BTreeMap<String, Explanation>, NoAnswer> {
+    let (mut all, mut after) = (BTreeMap::new(), None);
+    // A faulty replica could serve pages forever.
+    for _ in 0..2 + MAX_INSTANCES / MAX_ITEMS_PER_PAGE {
+        let query =
+            [("name", Some(name.clone())), ("at", at.map(|at| at.as_millis().to_string())), ("after", after)];
+        let page: WhyPage = fetch_page(&replica, "/v1/why", &query).await?;
+        all.extend(page.explanations.into_iter().map(|it| (it.policy.clone(), it)));
+        after = page.next;
+        if after.is_none() {
+            break;
+        }
+    }
+    Ok(all)
+}
+
+/// Returns the most widely shared explanation of each policy, the most blocked first.
+pub fn merge(answers: &Answers<BTreeMap<String, Explanation>>, at: Option<UnixMillis>) -> Vec<WhyLine<'_>> {
+    let mut by_policy: BTreeMap<&str, Vec<&Explanation>> = BTreeMap::new();
+    for (_, explanations) in &answers.by_url {
+        for (policy, explanation) in explanations {
+            by_policy.entry(policy).or_default().push(explanation);
+        }
+    }
+    let mut lines = Vec::new();
+    for versions in by_policy.values() {
+        // Prefer a version whose numbers enough replicas share. Otherwise compare all but the numbers.
+        let exact = most_frequent(versions, |it| (it.key(), it.next.clone(), it.steps.clone()))
+            .filter(|(_, count)| *count >= answers.needed);
+        lines.extend(exact.or_else(|| most_frequent(versions, |it| (it.key(), it.next.clone()))).map(
+            |(explanation, confirmed_by)| WhyLine {
+                explanation,
+                at_ms: at,
+                confirmed: confirmed_by >= answers.needed,
+                confirmed_by,
+                asked: answers.asked,
+            },
+        ));
+    }
+    lines.sort_by_key(|line| line.explanation.state());
+    lines
+}
