@@ -7,8 +7,8 @@ use std::fmt;
 
 use crate::output::OutputError;
 use quorate_client::{
-    ClientError, Diagnosis as _, ErrorKind, OperatorClientError, ReplicaClientError, describe_error,
-    policy_change::PolicyChangeError,
+    ClientError, Diagnosis as _, ErrorKind, OperatorClientError, ReplicaClientError, audit::ExportError,
+    describe_error, policy_change::PolicyChangeError,
 };
 use quorate_config::signer::SignerError;
 
@@ -137,7 +137,7 @@ macro_rules! from_diagnosis {
     )*};
 }
 
-from_diagnosis!(ClientError, OperatorClientError, PolicyChangeError);
+from_diagnosis!(ClientError, ExportError, OperatorClientError, PolicyChangeError);
 
 impl From<SignerError> for Failure {
     fn from(error: SignerError) -> Self {

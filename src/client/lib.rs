@@ -20,6 +20,7 @@
 pub mod access;
 mod aliases;
 pub mod answers;
+pub mod audit;
 mod connection;
 mod error;
 pub mod files;
