@@ -11,6 +11,7 @@ use quorate_client::{
     describe_error, policy_change::PolicyChangeError,
 };
 use quorate_config::signer::SignerError;
+use quorate_console::ConsoleError;
 
 /// The process's exit code. The numbers are part of the public interface and never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -137,7 +138,7 @@ macro_rules! from_diagnosis {
     )*};
 }
 
-from_diagnosis!(ClientError, ExportError, OperatorClientError, PolicyChangeError);
+from_diagnosis!(ClientError, ConsoleError, ExportError, OperatorClientError, PolicyChangeError);
 
 impl From<SignerError> for Failure {
     fn from(error: SignerError) -> Self {

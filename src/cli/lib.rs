@@ -7,7 +7,6 @@
 mod aliases;
 pub mod cluster;
 mod common;
-mod console;
 mod exit;
 mod help;
 pub mod inspect;
@@ -20,7 +19,7 @@ pub mod tools;
 pub use common::client_flags::ClientFlags;
 pub use exit::{ExitCode, Failure};
 use inspect::{api, audit, debug, doctor, evidence, history, plan, plans, status, verify, version, why};
-use operate::{drill, operator, policy, replica, resume, review, stop, targets};
+use operate::{console, drill, operator, policy, replica, resume, review, stop, targets};
 use services::{agent, dev, relay, run};
 use setup::{config, init, join, key, profile, root, token};
 use tools::{analyze, backtest, bench, hazards, inspect_otlp, replay_otlp};

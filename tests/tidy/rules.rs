@@ -16,6 +16,7 @@ pub(crate) const IO_ALLOWED_FILES: &[&str] = &[
     "src/client/",
     "src/config/",
     "src/consensus/io/",
+    "src/console/",
     "src/dev/",
     "src/disk/direct.rs",
     "src/disk/files.rs",

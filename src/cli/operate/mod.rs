@@ -1,5 +1,6 @@
 //! Commands with which operators change a running cluster.
 
+pub(super) mod console;
 pub(super) mod drill;
 pub(super) mod operator;
 pub mod policy;

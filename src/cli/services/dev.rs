@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 
 use crate::{
     ExitCode, Failure,
-    common::connection::{AccessFlags, ClusterFlags},
-    console::{self, ConsoleArgs, RunningConsole},
-    output::CliOutput,
+    console::{self},
+    output::{CliOutput, Printed},
 };
+use quorate_client::ClusterAccess;
 use quorate_config::{ReplaySpeed, bootstrap::ClusterLayout};
+use quorate_console::RunningConsole;
 use quorate_dev::{
     DatabaseTemplate, DevCluster, DevClusterUpdate, DevConfig, DevDirectory, DevError, DevOptions,
     DevSettingsError, ReadyInfo,
@@ -206,14 +207,18 @@ async fn run_cluster(
 async fn start_console(directory: &Path, info: &ReadyInfo, output: CliOutput) -> Option<RunningConsole> {
     let operator_key =
         Some(ClusterLayout::new(directory.to_owned()).operator_key_path(0)).filter(|key| key.exists());
-    let access = AccessFlags { root: Some(info.root.clone()), operator_key, ..AccessFlags::default() };
-    let cluster = ClusterFlags { replicas: info.replicas.clone(), access };
+    let access = ClusterAccess {
+        replicas: info.replicas.clone(),
+        root: Some(info.root.clone()),
+        operator_key,
+        ..ClusterAccess::default()
+    };
     let start = async {
-        let console = console::start(ConsoleArgs { port: 0, read_only: false, cluster }, output).await?;
+        let console = console::start(access, 0, false, output).await?;
         // The address lets its reader sign, so it is kept out of the ready file, which everyone can read.
         replace_private_file(&directory.join("console.url"), format!("{}\n", console.url).as_bytes())
             .map_err(Failure::operation_error)?;
-        output.event(&console)?;
+        output.event(&Printed(&console))?;
         Ok::<_, Failure>(console)
     };
     start

@@ -9,27 +9,27 @@ use quorate_client::{health::Health, most_frequent, status::ReplicaStatusResult}
 use quorate_types::{Digest, Epoch, TargetId, UnixMillis};
 
 /// The epoch, the policies in force and the time of the last change, which together identify a configuration.
-pub(super) type ConfigurationKey = (Epoch, Digest, Option<UnixMillis>);
+pub(crate) type ConfigurationKey = (Epoch, Digest, Option<UnixMillis>);
 
 /// The cluster status, combined from the responses of several replicas.
-pub(super) struct Agreement {
+pub(crate) struct Agreement {
     /// A status whose targets, findings, blocked policies, policy signatures, conduct and evidence are the most
     /// widely shared ones. Its other fields are the claims of the replica with the median progress.
-    pub(super) status: StatusSnapshot,
+    pub(crate) status: StatusSnapshot,
     /// For each target, its index in `status.targets` and the number of replicas that share that row.
     rows: BTreeMap<TargetId, (usize, usize)>,
     /// The number of replicas that answered.
-    pub(super) answered: usize,
+    pub(crate) answered: usize,
     /// The number of replicas that share `status.policies`, `status.conduct` and `status.margin`.
-    pub(super) policies_shared_by: usize,
-    pub(super) conduct_shared_by: usize,
-    pub(super) margin_shared_by: usize,
-    pub(super) configuration: Option<ConfigurationKey>,
+    pub(crate) policies_shared_by: usize,
+    pub(crate) conduct_shared_by: usize,
+    pub(crate) margin_shared_by: usize,
+    pub(crate) configuration: Option<ConfigurationKey>,
 }
 
 impl Agreement {
     /// Combines the replicas' statuses. Returns `None` if no replica answered.
-    pub(super) fn new(lines: &[ReplicaStatusResult], needed: usize) -> Option<Self> {
+    pub(crate) fn new(lines: &[ReplicaStatusResult], needed: usize) -> Option<Self> {
         let all = Vec::from_iter(lines.iter().filter_map(|line| line.response.as_ref().ok()));
         // With fewer answers, nothing can be confirmed, and the pages label their data as claims.
         let least = needed.min(all.len());
@@ -77,7 +77,7 @@ impl Agreement {
     }
 
     /// Returns a target's row, and the number of replicas that share it.
-    pub(super) fn target(&self, target: &TargetId) -> Option<(&TargetStatus, usize)> {
+    pub(crate) fn target(&self, target: &TargetId) -> Option<(&TargetStatus, usize)> {
         self.rows.get(target).map(|(index, count)| (&self.status.targets[*index], *count))
     }
 }

@@ -3,7 +3,7 @@
 use axum::response::Response;
 use maud::{Markup, html};
 
-use crate::console::{
+use crate::{
     agreement::Agreement,
     context::{Context, Page},
     parts::{Trust, card, empty, prose},

@@ -12,16 +12,15 @@ use std::collections::BTreeSet;
 
 use super::{detail::buttons, missing, parameters};
 use crate::{
-    Failure,
-    console::{
-        context::{Context, Page},
-        history::History,
-        parts::{Trust, address, card, named_link, or_failure},
-        source::QUERY_TIMEOUT,
-    },
+    context::{Context, Page},
+    history::History,
+    parts::{Trust, address, card, named_link, or_failure},
+    source::QUERY_TIMEOUT,
 };
 use quorate_api::{Plans, routes};
-use quorate_client::{NoAnswer, ReplicaClient, pending_plan::PlanContext, text::describe_reason};
+use quorate_client::{
+    ClientError, NoAnswer, ReplicaClient, pending_plan::PlanContext, text::describe_reason,
+};
 use quorate_documents::{certified::Certified, plan::Plan, policy::Risk};
 use quorate_explain::text::{describe_change, describe_limits};
 use quorate_html::date;
@@ -93,7 +92,7 @@ async fn fetch_plan(context: &Context, target: &TargetId, seq: u64) -> Option<Ce
 }
 
 /// Fetches the entries about a plan. Replicas of earlier releases cannot select them.
-async fn fetch_outcome(context: &Context, target: &TargetId, seq: u64) -> Result<History, Failure> {
+async fn fetch_outcome(context: &Context, target: &TargetId, seq: u64) -> Result<History, ClientError> {
     let filter = |key, value| [("target", target.to_string()), (key, value)];
     if let Ok(history) = History::fetch(context, &filter("plan", seq.to_string()), MAX_ENTRIES).await {
         return Ok(history);

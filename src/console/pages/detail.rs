@@ -13,15 +13,13 @@ use super::{
     timeline::{Span, timeline},
 };
 use crate::{
-    Failure,
-    console::{
-        context::{Context, Loaded, Page},
-        history::History,
-        parts::{Trust, address, card, empty, named_link, notice, or_failure, plan_address, prose},
-    },
+    context::{Context, Loaded, Page},
+    history::History,
+    parts::{Trust, address, card, empty, named_link, notice, or_failure, plan_address, prose},
 };
 use quorate_api::status::TargetStatus;
 use quorate_client::{
+    ClientError,
     text::mode_name,
     why::{WhyLine, fetch_all, merge},
 };
@@ -179,7 +177,7 @@ fn target_facts(loaded: Loaded<'_>, target: &Target, row: &TargetStatus) -> Mark
     } }
 }
 
-async fn reasons(context: &Context, name: &str, policies: &[&Policy]) -> Result<Markup, Failure> {
+async fn reasons(context: &Context, name: &str, policies: &[&Policy]) -> Result<Markup, ClientError> {
     let ask = |replica| fetch_all(replica, name.to_owned(), None);
     let answers = context.responding().replicas.ask_all(ask, std::collections::BTreeMap::is_empty).await?;
     let mut lines = merge(&answers, None);

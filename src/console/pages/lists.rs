@@ -9,7 +9,7 @@ use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::parameters;
-use crate::console::{
+use crate::{
     context::{Context, Loaded, Page},
     parts::{Trust, empty, named_link, paged, plan_address},
 };

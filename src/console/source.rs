@@ -9,11 +9,11 @@ use tokio::{
 };
 
 use super::agreement::{Agreement, ConfigurationKey};
-use crate::{Failure, common::connection::ClusterFlags};
+use crate::ConsoleError;
 use quorate_api::proposals::ProposalStatus;
 use quorate_client::{
-    ClusterConnection, NoAnswer, OperatorClient, ReplicaClient, access::Connection, answers::Replicas,
-    files::read_root, served_genesis, status::ReplicaStatusResult,
+    ClusterAccess, ClusterConnection, NoAnswer, OperatorClient, ReplicaClient, access::Connection,
+    answers::Replicas, files::read_root, served_genesis, status::ReplicaStatusResult,
 };
 use quorate_config::signer::Signer;
 use quorate_documents::{
@@ -26,7 +26,7 @@ use quorate_runtime::{causes::error_chain, clock::wall_clock};
 use quorate_types::{Shard, TargetId, UnixMillis};
 
 /// The time limit of one question to the replicas.
-pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(8);
+pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long to wait for the last f replicas.
 const STRAGGLER_WAIT: Duration = Duration::from_secs(1);
 /// The shortest pause between two fetches. It grows with the time that a fetch takes, up to the longest.
@@ -43,55 +43,50 @@ const EPOCH_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The verified roots, and the means to reach their replicas.
 #[derive(Clone)]
-pub(super) struct Link {
-    pub(super) replicas: Replicas,
-    pub(super) roots: Roots,
-    pub(super) signer: Option<Signer>,
+pub(crate) struct Link {
+    pub(crate) replicas: Replicas,
+    pub(crate) roots: Roots,
+    pub(crate) signer: Option<Signer>,
     opened_at: Instant,
 }
 
 /// The state of the cluster at one time.
-pub(super) struct View {
-    pub(super) link: Arc<Link>,
-    pub(super) fetched_ms: UnixMillis,
+pub(crate) struct View {
+    pub(crate) link: Arc<Link>,
+    pub(crate) fetched_ms: UnixMillis,
     fetched_at: Instant,
     /// Each replica's unverified status, or the error from requesting it.
-    pub(super) statuses: Vec<ReplicaStatusResult>,
-    pub(super) agreement: Option<Agreement>,
+    pub(crate) statuses: Vec<ReplicaStatusResult>,
+    pub(crate) agreement: Option<Agreement>,
     /// The targets and policies that enough replicas confirmed most recently.
-    pub(super) configuration: Option<(ConfigurationKey, Arc<Genesis>)>,
-    pub(super) heads: Option<VerifiedHeads>,
+    pub(crate) configuration: Option<(ConfigurationKey, Arc<Genesis>)>,
+    pub(crate) heads: Option<VerifiedHeads>,
     /// The proposals that are open or hold a target. `None` if too few replicas agree on them.
-    pub(super) proposals: Option<Vec<ProposalStatus>>,
+    pub(crate) proposals: Option<Vec<ProposalStatus>>,
 }
 
 /// The newest certified head of each shard.
-pub(super) struct VerifiedHeads {
+pub(crate) struct VerifiedHeads {
     /// The time of the oldest of them, and its number of signatures.
-    pub(super) time: UnixMillis,
-    pub(super) signers: usize,
-    pub(super) entries: BTreeMap<TargetId, HeadEntry>,
+    pub(crate) time: UnixMillis,
+    pub(crate) signers: usize,
+    pub(crate) entries: BTreeMap<TargetId, HeadEntry>,
 }
 
 /// The handle to the background task.
-pub(super) struct Source {
+pub(crate) struct Source {
     latest: watch::Receiver<(Arc<Link>, Option<Arc<View>>)>,
     demand: Arc<Notify>,
-    flags: ClusterFlags,
+    access: ClusterAccess,
     /// The time of the last request that this console got committed.
     acted_at: watch::Sender<Instant>,
 }
 
 impl Link {
     /// Connects, and follows the roots from the pinned one, or from the newest one that is `known`.
-    pub(super) async fn open(flags: &ClusterFlags, known: Option<&Roots>) -> Result<Self, Failure> {
-        let Some(pinned) = &flags.access.root else {
-            let error = anyhow::anyhow!("the console verifies what it shows, so it needs the cluster's root");
-            return Err(Failure::usage_error(error).with_hint(
-                "pass --root FILE or use a profile; `quorate dev` prints the address of its own console",
-            ));
-        };
-        let Connection { client, urls, roots, signer } = flags.to_access().connect().await?;
+    pub(crate) async fn open(access: &ClusterAccess, known: Option<&Roots>) -> Result<Self, ConsoleError> {
+        let pinned = access.root.as_ref().ok_or(ConsoleError::NoRoot)?;
+        let Connection { client, urls, roots, signer } = access.connect().await?;
         let roots = match roots {
             Some(roots) => roots,
             None => {
@@ -113,24 +108,21 @@ impl Link {
     }
 
     /// Checks that the console has the addresses of enough replicas for at least one to be honest.
-    pub(super) fn check_replica_count(&self) -> Result<(), Failure> {
+    pub(crate) fn check_replica_count(&self) -> Result<(), ConsoleError> {
         let Replicas { urls, needed, .. } = &self.replicas;
-        (urls.len() >= *needed).then_some(()).ok_or_else(|| {
-            Failure::usage_error(anyhow::anyhow!(
-                "the console needs at least {needed} replicas to confirm anything, but has only {}",
-                urls.len()
-            ))
-            .with_hint("pass --replica for every replica")
-        })
+        if urls.len() < *needed {
+            return Err(ConsoleError::TooFewReplicas { needed: *needed, listed: urls.len() });
+        }
+        Ok(())
     }
 
     /// Returns the operator whose key the console has.
-    pub(super) fn operator(&self) -> Option<&Operator> {
+    pub(crate) fn operator(&self) -> Option<&Operator> {
         self.roots.newest_root().operators().find_by_key(self.signer.as_ref()?.public().id())
     }
 
     /// Returns a client for all replicas, whose calls share one deadline.
-    pub(super) fn cluster(&self, patience: Duration) -> ClusterConnection {
+    pub(crate) fn cluster(&self, patience: Duration) -> ClusterConnection {
         let urls = Vec::from_iter(self.replicas.urls.iter().cloned());
         ClusterConnection::with_roots(
             OperatorClient::new(self.replicas.client.clone(), &urls, patience),
@@ -197,25 +189,25 @@ impl View {
     }
 
     /// Returns a link to the replicas that sent their status, so that a page does not wait for one that is down.
-    pub(super) fn responding(&self) -> Link {
+    pub(crate) fn responding(&self) -> Link {
         let mut link = Link::clone(&self.link);
         link.replicas.urls =
             self.statuses.iter().filter(|it| it.response.is_ok()).map(|it| it.url.clone()).collect();
         link
     }
 
-    pub(super) fn genesis(&self) -> Option<&Genesis> {
+    pub(crate) fn genesis(&self) -> Option<&Genesis> {
         self.configuration.as_ref().map(|(_, genesis)| &**genesis)
     }
 
     /// Returns whether the replicas that agree most widely count fewer working replicas than a quorum.
-    pub(super) fn lacks_quorum(&self) -> bool {
+    pub(crate) fn lacks_quorum(&self) -> bool {
         self.agreement
             .as_ref()
             .is_some_and(|it| it.status.margin.as_ref().is_some_and(|margin| margin.failures < 0))
     }
 
-    pub(super) fn is_outdated(&self) -> bool {
+    pub(crate) fn is_outdated(&self) -> bool {
         self.fetched_at.elapsed() > 2 * MAX_AGE
     }
 
@@ -259,11 +251,11 @@ impl Link {
 }
 
 impl Source {
-    pub(super) fn start(flags: ClusterFlags, link: Link) -> Self {
+    pub(crate) fn start(access: ClusterAccess, link: Link) -> Self {
         let (mut link, demand) = (Arc::new(link), Arc::new(Notify::new()));
         let (sender, latest) = watch::channel((Arc::clone(&link), None));
         let (acted_at, mut actions) = watch::channel(Instant::now());
-        let this = Self { acted_at, latest, demand: Arc::clone(&demand), flags: flags.clone() };
+        let this = Self { acted_at, latest, demand: Arc::clone(&demand), access: access.clone() };
         tokio::spawn(async move {
             let mut view: Option<Arc<View>> = None;
             while !sender.is_closed() {
@@ -271,7 +263,7 @@ impl Source {
                 let started = Instant::now();
                 let mut fetched = View::fetch(Arc::clone(&link), view.as_deref()).await;
                 if fetched.needs_new_link() {
-                    let reopened = Link::open(&flags, Some(&link.roots)).await;
+                    let reopened = Link::open(&access, Some(&link.roots)).await;
                     link = Arc::new(
                         reopened.unwrap_or_else(|_| Link { opened_at: Instant::now(), ..Link::clone(&link) }),
                     );
@@ -288,29 +280,29 @@ impl Source {
     }
 
     /// Returns the newest link and view at once, and starts fetching the next view.
-    pub(super) fn latest(&self) -> (Arc<Link>, Option<Arc<View>>) {
+    pub(crate) fn latest(&self) -> (Arc<Link>, Option<Arc<View>>) {
         self.demand.notify_one();
         self.latest.borrow().clone()
     }
 
     /// Returns the link to sign with. The newest view may be from before an epoch change.
-    pub(super) async fn link_for_signing(&self) -> Arc<Link> {
+    pub(crate) async fn link_for_signing(&self) -> Arc<Link> {
         let link = self.latest().0;
         let cluster = link.cluster(EPOCH_CHECK_TIMEOUT);
         if cluster.client.fetch_root_chain(cluster.root.clone()).await.earlier_roots().is_empty() {
             return link;
         }
-        Link::open(&self.flags, Some(&link.roots)).await.map_or(link, Arc::new)
+        Link::open(&self.access, Some(&link.roots)).await.map_or(link, Arc::new)
     }
 
     /// Makes the next pages wait for a view that shows the effect of a request.
-    pub(super) fn record_action(&self) {
+    pub(crate) fn record_action(&self) {
         self.acted_at.send_replace(Instant::now());
         self.demand.notify_one();
     }
 
     /// Like [`Self::latest`], but first waits briefly if the view is missing, old, or from before the last action.
-    pub(super) async fn fresh(&self) -> (Arc<Link>, Option<Arc<View>>) {
+    pub(crate) async fn fresh(&self) -> (Arc<Link>, Option<Arc<View>>) {
         let (mut changes, acted_at) = (self.latest.clone(), *self.acted_at.borrow());
         let is_fresh = |view: &Arc<View>| view.fetched_at >= acted_at && view.fetched_at.elapsed() <= MAX_AGE;
         self.demand.notify_one();

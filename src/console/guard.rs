@@ -26,7 +26,7 @@ const RESPONSE_HEADERS: [(HeaderName, &str); 6] = [
 ];
 
 /// `secret` is the digest of the secret, so the time that the comparison takes reveals nothing about it.
-pub(super) async fn check(State(secret): State<Digest>, request: Request, next: Next) -> Response {
+pub(crate) async fn check(State(secret): State<Digest>, request: Request, next: Next) -> Response {
     let mut response = match refusal(secret, &request) {
         Some(why) => (StatusCode::FORBIDDEN, why).into_response(),
         None => next.run(request).await,

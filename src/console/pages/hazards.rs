@@ -3,7 +3,7 @@
 use axum::response::Response;
 use maud::html;
 
-use crate::console::{
+use crate::{
     context::{Context, Page},
     parts::{empty, or_failure},
 };

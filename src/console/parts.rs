@@ -2,8 +2,7 @@
 
 use maud::{Markup, Render, html};
 
-use crate::Failure;
-use quorate_client::answers::with_query;
+use quorate_client::{ClientError, Diagnosis as _, answers::with_query};
 use quorate_explain::text::format_count;
 use quorate_html::Tone;
 use quorate_types::CycleNumber;
@@ -13,7 +12,7 @@ const PAGE_ROWS: usize = 100;
 
 /// How far something that is shown can be trusted.
 #[derive(Clone, Copy)]
-pub(super) enum Trust {
+pub(crate) enum Trust {
     /// This process checked signatures against the pinned root.
     Verified,
     /// `count` replicas gave this unsigned answer. `needed` of them include an honest one.
@@ -21,7 +20,7 @@ pub(super) enum Trust {
 }
 
 impl Trust {
-    pub(super) const fn is_claim(self) -> bool {
+    pub(crate) const fn is_claim(self) -> bool {
         matches!(self, Self::Reported { count, needed, .. } if count < needed)
     }
 }
@@ -44,7 +43,7 @@ impl Render for Trust {
 }
 
 /// Returns text from the command-line interface, with what it has in backticks as code.
-pub(super) fn prose(text: &str) -> Markup {
+pub(crate) fn prose(text: &str) -> Markup {
     let is_balanced = text.matches('`').count().is_multiple_of(2);
     html! {
         @for (index, part) in text.splitn(if is_balanced { usize::MAX } else { 1 }, '`').enumerate() {
@@ -53,40 +52,40 @@ pub(super) fn prose(text: &str) -> Markup {
     }
 }
 
-pub(super) fn notice(tone: Tone, content: &Markup) -> Markup {
+pub(crate) fn notice(tone: Tone, content: &Markup) -> Markup {
     html! { p.notice.(tone.class()) { (content) } }
 }
 
 /// Returns a section with a heading. `beside` is shown beside the heading.
-pub(super) fn card(title: &str, beside: &Markup, content: &Markup) -> Markup {
+pub(crate) fn card(title: &str, beside: &Markup, content: &Markup) -> Markup {
     html! { section.card { header { h2 { (title) } (beside) } (content) } }
 }
 
-pub(super) fn empty(text: &str) -> Markup {
+pub(crate) fn empty(text: &str) -> Markup {
     html! { p.empty { (prose(text)) } }
 }
 
 /// Returns a section's content, or why it could not be fetched.
-pub(super) fn or_failure(content: Result<Markup, &Failure>) -> Markup {
-    content.unwrap_or_else(|failure| notice(Tone::Warning, &prose(&failure.to_string())))
+pub(crate) fn or_failure(content: Result<Markup, &ClientError>) -> Markup {
+    content.unwrap_or_else(|error| notice(Tone::Warning, &prose(&error.describe())))
 }
 
 /// Returns the relative address of a page with these parameters.
-pub(super) fn address(path: &str, query: &[(&str, &str)]) -> String {
+pub(crate) fn address(path: &str, query: &[(&str, &str)]) -> String {
     with_query(path, &Vec::from_iter(query.iter().map(|(key, value)| (*key, Some((*value).to_owned())))))
 }
 
 /// Returns a link to the page of a `target` or a `policy`.
-pub(super) fn named_link(path: &str, name: &str) -> Markup {
+pub(crate) fn named_link(path: &str, name: &str) -> Markup {
     html! { a href=(address(path, &[("name", name)])) { (name) } }
 }
 
-pub(super) fn plan_address(target: &str, seq: CycleNumber) -> String {
+pub(crate) fn plan_address(target: &str, seq: CycleNumber) -> String {
     address("plan", &[("target", target), ("seq", &seq.to_string())])
 }
 
 /// Returns the rows of one page of a list, and the links to the others.
-pub(super) fn paged<'a, T>(
+pub(crate) fn paged<'a, T>(
     rows: &'a [T],
     page: usize,
     path: &str,

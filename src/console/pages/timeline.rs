@@ -10,12 +10,9 @@ use std::{
 };
 
 use crate::{
-    Failure,
-    console::{
-        context::Context,
-        history::History,
-        parts::{Trust, named_link, or_failure, plan_address},
-    },
+    context::Context,
+    history::History,
+    parts::{Trust, named_link, or_failure, plan_address},
 };
 use quorate_api::{
     charts::{ReadingPoint, ReadingsPage, ThresholdPeriod},
@@ -24,7 +21,7 @@ use quorate_api::{
     status::TargetStatus,
 };
 use quorate_client::{
-    ReplicaClient,
+    ClientError, ReplicaClient,
     answers::{fetch_page_up_to, with_query},
     most_frequent,
 };
@@ -143,7 +140,7 @@ async fn reading_panel(
     policy: &Policy,
     period: &Range<UnixMillis>,
     step: u64,
-) -> Result<Panel, Failure> {
+) -> Result<Panel, ClientError> {
     let times = [("since", period.start.as_millis()), ("until", period.end.as_millis()), ("step", step)];
     let query = times.map(|(key, value)| (key, Some(value.to_string())));
     let path = with_query(routes::READINGS, &[&query[..], &[("policy", Some(policy.name.clone()))]].concat());

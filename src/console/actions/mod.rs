@@ -16,7 +16,7 @@ use axum::{
 };
 use maud::{Markup, html};
 use serde::Deserialize;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use self::offers::{Offer, Subject};
 use super::{
@@ -24,9 +24,9 @@ use super::{
     pages::parameters,
     parts::{notice, prose},
 };
-use crate::{ExitCode, Failure};
+use crate::ConsoleError;
 use quorate_client::{
-    OperatorSession,
+    Diagnosis as _, ErrorKind, OperatorSession, ProgressLevel,
     operator::{RequestCommittedEvent, parse_hold_duration, stop_request},
 };
 use quorate_html::Tone;
@@ -88,10 +88,10 @@ fn respond(context: &Context, page: Result<Page, Box<Page>>) -> Response {
     context.respond("", Ok(Page { is_live: false, ..page.unwrap_or_else(|page| *page) }))
 }
 
-fn cannot_show(failure: &Failure) -> Box<Page> {
+fn cannot_show(error: &ConsoleError) -> Box<Page> {
     let status =
-        if failure.code() == ExitCode::Refused { StatusCode::GONE } else { StatusCode::SERVICE_UNAVAILABLE };
-    Box::new(Page::error(status, "Nothing was signed", &failure.to_string()))
+        if error.kind() == ErrorKind::Refused { StatusCode::GONE } else { StatusCode::SERVICE_UNAVAILABLE };
+    Box::new(Page::error(status, "Nothing was signed", &error.describe()))
 }
 
 async fn check_and_sign(
@@ -120,30 +120,36 @@ async fn check_and_sign(
     })?;
     let request = with_stop_details(choice.request.clone(), &entered)
         .map_err(|why| again(StatusCode::BAD_REQUEST, &format!("Nothing was signed: {why}")))?;
-    let (session, output) =
-        (OperatorSession::new(context.link.cluster(SIGNING_TIMEOUT), signer), context.console.output);
+    let session = OperatorSession::new(context.link.cluster(SIGNING_TIMEOUT), signer);
+    let console = Arc::clone(&context.console);
     // The request is seen through, and reported on the terminal, even if the browser has gone.
     let submitted = tokio::spawn(async move {
-        let result = session.submit(request).await.map_err(Failure::from);
-        drop(match &result {
-            Ok(event) => output.timestamped_event(event),
-            Err(failure) => output.warn(format_args!("a request from the console failed: {failure}")),
-        });
+        let result = session.submit(request).await;
+        match &result {
+            Ok(event) => (console.on_commit)(event),
+            Err(error) => {
+                let warning = format!("a request from the console failed: {}", error.describe());
+                console.progress.report(ProgressLevel::Warning, warning);
+            }
+        }
         result
     });
-    match submitted.await.map_err(Failure::operation_error).flatten() {
+    let unconfirmed = |why: String| {
+        Box::new(Page::error(
+            StatusCode::BAD_GATEWAY,
+            "The request is not confirmed",
+            &format!("{UNKNOWN_OUTCOME}\n\n{why}"),
+        ))
+    };
+    match submitted.await.map_err(|error| unconfirmed(error.to_string()))? {
         Ok(event) => {
             context.console.source.record_action();
             Ok(result_page(&offer, choice.done, &event))
         }
-        Err(failure) if failure.code() == ExitCode::Refused => {
-            Err(Box::new(Page::error(StatusCode::FORBIDDEN, "The request was refused", &failure.to_string())))
+        Err(error) if error.kind() == ErrorKind::Refused => {
+            Err(Box::new(Page::error(StatusCode::FORBIDDEN, "The request was refused", &error.describe())))
         }
-        Err(failure) => Err(Box::new(Page::error(
-            StatusCode::BAD_GATEWAY,
-            "The request is not confirmed",
-            &format!("{UNKNOWN_OUTCOME}\n\n{failure}"),
-        ))),
+        Err(error) => Err(unconfirmed(error.describe())),
     }
 }
 

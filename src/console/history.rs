@@ -6,27 +6,29 @@ use super::{
     context::Context,
     parts::{Trust, address, empty, plan_address, prose},
 };
-use crate::Failure;
-use quorate_client::history::{fetch_newest, merge, missing_parts};
+use quorate_client::{
+    ClientError,
+    history::{fetch_newest, merge, missing_parts},
+};
 use quorate_explain::{HistoryEntry, HistoryKind};
 use quorate_html::{Tone, badge, date, table};
 
 /// History entries that were merged from the replicas.
-pub(super) struct History {
+pub(crate) struct History {
     /// The entries, oldest first.
-    pub(super) entries: Vec<(HistoryEntry, Trust)>,
-    pub(super) has_more: bool,
+    pub(crate) entries: Vec<(HistoryEntry, Trust)>,
+    pub(crate) has_more: bool,
     /// Descriptions of the history that too many replicas are missing.
     missing: Vec<String>,
     is_confirmable: bool,
 }
 
 impl History {
-    pub(super) async fn fetch(
+    pub(crate) async fn fetch(
         context: &Context,
         query: &[(&'static str, String)],
         limit: usize,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, ClientError> {
         let query = Vec::from_iter(query.iter().map(|(key, value)| (*key, Some(value.clone()))));
         let ask = |replica| fetch_newest(replica, query.clone(), limit);
         let answers = context.responding().replicas.ask_all(ask, |page| page.entries.is_empty()).await?;
@@ -43,19 +45,19 @@ impl History {
     }
 
     /// Returns whether no entry other than an expired finding is missing, and enough replicas answered to confirm them.
-    pub(super) fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         !self.has_more
             && self.missing.iter().all(|it| it.starts_with("findings before"))
             && self.is_confirmable
     }
 
     /// Returns the entries that enough replicas confirm, oldest first.
-    pub(super) fn confirmed(&self) -> impl Iterator<Item = &HistoryEntry> {
+    pub(crate) fn confirmed(&self) -> impl Iterator<Item = &HistoryEntry> {
         self.entries.iter().filter(|(_, trust)| !trust.is_claim()).map(|(entry, _)| entry)
     }
 
     /// Returns the newest `limit` confirmed entries as a table, with a few of the claims among them.
-    pub(super) fn table(&self, limit: usize, if_empty: &str) -> Markup {
+    pub(crate) fn table(&self, limit: usize, if_empty: &str) -> Markup {
         const MAX_CLAIMS: usize = 5;
         let most_claims = if self.confirmed().next().is_some() { MAX_CLAIMS } else { limit };
         let (mut claims, mut confirmed) = (0, 0);

@@ -8,12 +8,10 @@ use serde::Deserialize;
 use std::{collections::BTreeMap, time::Duration};
 
 use crate::{
-    Failure,
-    console::{
-        context::Context,
-        pages::plan::plan_cards,
-        parts::{address, card, empty, named_link},
-    },
+    ConsoleError,
+    context::Context,
+    pages::plan::plan_cards,
+    parts::{address, card, empty, named_link},
 };
 use quorate_api::on_call::ReviewItem;
 use quorate_client::{
@@ -95,7 +93,7 @@ impl Offer {
     pub(super) async fn build(
         context: &Context,
         Subject { action, target, digest }: &Subject,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, ConsoleError> {
         let cluster = context.link.cluster(TIMEOUT);
         if !matches!(action, Kind::Stop) {
             context.link.check_replica_count()?;
@@ -109,7 +107,7 @@ impl Offer {
             }
             (Kind::Policies, None, Some(digest)) => policy_change(context, &cluster, digest).await?,
             (Kind::Motion, None, Some(digest)) => motion(context, &cluster, digest).await?,
-            _ => return Err(Failure::refusal_error(anyhow::anyhow!("This address is not valid."))),
+            _ => return Err(ConsoleError::InvalidAddress),
         };
         offer.choices.retain(|_| context.operator().is_some());
         Ok(offer)
@@ -121,12 +119,6 @@ impl Offer {
         let requests = serde_json::to_string(&requests).expect("a request has a JSON form");
         Digest::of_value(&(&self.title, &self.content.0, requests, context.operator().map(|it| &it.name)))
     }
-}
-
-fn gone(what: &str) -> Failure {
-    Failure::refusal_error(anyhow::anyhow!(
-        "This {what} no longer waits for a signature. It was decided, replaced or has expired."
-    ))
 }
 
 /// Returns the selection, its name, and the address of its page.
@@ -158,7 +150,7 @@ async fn resume(
     context: &Context,
     cluster: &ClusterConnection,
     target: Option<TargetId>,
-) -> Result<Offer, Failure> {
+) -> Result<Offer, ConsoleError> {
     let (targets, name, back) = selection(target);
     let active = cluster.client.fetch_active_stops(&targets, &cluster.root, |_, _| {}).await?;
     let mut stops: BTreeMap<String, Vec<&str>> = BTreeMap::new();
@@ -202,7 +194,7 @@ fn confirmed() -> Markup {
 async fn find_item<T>(
     cluster: &ClusterConnection,
     find: impl Fn(ReviewItem) -> Option<T>,
-) -> Result<Option<T>, Failure> {
+) -> Result<Option<T>, ConsoleError> {
     Ok(cluster.client.fetch_review_items(&cluster.root).await?.into_iter().find_map(find))
 }
 
@@ -211,14 +203,14 @@ async fn plan(
     cluster: &ClusterConnection,
     target: TargetId,
     digest: Digest,
-) -> Result<Offer, Failure> {
+) -> Result<Offer, ConsoleError> {
     let find = |item| match item {
         ReviewItem::Plan { target: own, seq, plan, awaits } if (&own, plan) == (&target, digest) => {
             Some(AwaitingPlan { target: own, seq, plan, awaits })
         }
         ReviewItem::Plan { .. } | ReviewItem::PolicyChange { .. } | ReviewItem::Motion { .. } => None,
     };
-    let awaiting = find_item(cluster, find).await?.ok_or_else(|| gone("plan"))?;
+    let awaiting = find_item(cluster, find).await?.ok_or(ConsoleError::Gone("plan"))?;
     let certified = cluster.client.fetch_pending_plan(&awaiting, &cluster.roots).await?;
     let content = html! {
         (plan_cards(context, &certified, false).await)
@@ -241,11 +233,11 @@ async fn proposal(
     cluster: &ClusterConnection,
     target: TargetId,
     id: Digest,
-) -> Result<Offer, Failure> {
+) -> Result<Offer, ConsoleError> {
     let mut proposals = cluster.fetch_proposals().await?.proposals.into_iter().map(|it| it.proposal);
     let found = proposals
         .find(|it| (&it.change.target, it.id) == (&target, id) && it.state == ProposalState::Waiting);
-    let proposal = found.ok_or_else(|| gone("proposal"))?;
+    let proposal = found.ok_or(ConsoleError::Gone("proposal"))?;
     let change = &proposal.change;
     let facts = html! { dl.facts {
         dt { "Target" } dd { (named_link("target", target.as_str())) }
@@ -273,12 +265,12 @@ async fn policy_change(
     context: &Context,
     cluster: &ClusterConnection,
     digest: Digest,
-) -> Result<Offer, Failure> {
+) -> Result<Offer, ConsoleError> {
     let find = |item| match item {
         ReviewItem::PolicyChange { digest: own, signatures } if own == digest => Some(signatures),
         ReviewItem::Plan { .. } | ReviewItem::PolicyChange { .. } | ReviewItem::Motion { .. } => None,
     };
-    let signatures = find_item(cluster, find).await?.ok_or_else(|| gone("policy change"))?;
+    let signatures = find_item(cluster, find).await?.ok_or(ConsoleError::Gone("policy change"))?;
     let change = PolicyChange::fetch_pending(cluster, digest).await?;
     let class = |line: &str| {
         [("+", "good"), ("-", "bad"), ("~", "warning")]
@@ -291,7 +283,7 @@ async fn policy_change(
     let diff = html! { pre { @for line in text.lines() { span class=[class(line)] { (line) } } } };
     let signed = html! { ul.list { @for it in &signatures { li { (it.operator) " for " (it.owner) ", valid until " (date(it.until_ms)) } } } };
     let content = html! {
-        (card("Differences from the policies in force", &html! { (crate::console::parts::Trust::Verified) }, &diff))
+        (card("Differences from the policies in force", &html! { (crate::parts::Trust::Verified) }, &diff))
         (card("Signatures", &confirmed(), &signed))
     };
     let choice = context.operator().and_then(|me| {
@@ -316,13 +308,17 @@ async fn policy_change(
     })
 }
 
-async fn motion(context: &Context, cluster: &ClusterConnection, digest: Digest) -> Result<Offer, Failure> {
+async fn motion(
+    context: &Context,
+    cluster: &ClusterConnection,
+    digest: Digest,
+) -> Result<Offer, ConsoleError> {
     let find = |item: ReviewItem| {
         let is_signed = context.operator().is_some_and(|me| has_signed(&item, &me.owner));
         let ReviewItem::Motion { open } = item else { return None };
         (Digest::of_value(&open.motion) == digest).then_some((open, is_signed))
     };
-    let (open, is_signed) = find_item(cluster, find).await?.ok_or_else(|| gone("motion"))?;
+    let (open, is_signed) = find_item(cluster, find).await?.ok_or(ConsoleError::Gone("motion"))?;
     let facts = html! { dl.facts {
         dt { "Motion" } dd { strong { (open.motion) } }
         dt { "Signed for" } dd { (comma_separated(&open.signed_for)) }

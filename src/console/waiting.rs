@@ -15,24 +15,24 @@ use quorate_knowledge::proposal::{Party, Proposal, ProposalState};
 use quorate_types::Digest;
 
 /// One line of the list.
-pub(super) struct Waiting {
+pub(crate) struct Waiting {
     kind: &'static str,
     title: String,
     progress: String,
     /// The address of its confirmation page.
     link: String,
     /// Whether the console's operator can add a signature.
-    pub(super) needs_me: bool,
+    pub(crate) needs_me: bool,
     /// The number of replicas that report it, unless it is known to be confirmed.
     shared_by: Option<usize>,
 }
 
 /// Returns what waits for `me`, or for any operator.
-pub(super) fn items_to_review(loaded: Loaded<'_>, me: Option<&Operator>) -> Vec<Waiting> {
+pub(crate) fn items_to_review(loaded: Loaded<'_>, me: Option<&Operator>) -> Vec<Waiting> {
     all_items(loaded, me).into_iter().filter(|item| item.needs_me).collect()
 }
 
-pub(super) fn all_items(Loaded { view, agreement, .. }: Loaded<'_>, me: Option<&Operator>) -> Vec<Waiting> {
+pub(crate) fn all_items(Loaded { view, agreement, .. }: Loaded<'_>, me: Option<&Operator>) -> Vec<Waiting> {
     let link = |action: &str, target: Option<&str>, digest: Digest| {
         let digest = digest.to_string();
         address(
@@ -91,7 +91,7 @@ pub(super) fn all_items(Loaded { view, agreement, .. }: Loaded<'_>, me: Option<&
     proposals.map(proposal).chain(review_items(&agreement.status).into_values().map(listed)).collect()
 }
 
-pub(super) fn review_table(context: &Context, items: &[Waiting]) -> Markup {
+pub(crate) fn review_table(context: &Context, items: &[Waiting]) -> Markup {
     html! { ul.list { @for item in items { li {
         (badge(Tone::Active, item.kind)) " " a href=(item.link) { (item.title) } " "
         @if let Some(trust) = item.shared_by.map(|count| context.trust(count)).filter(|it| Trust::is_claim(*it)) { (trust) }

@@ -23,7 +23,7 @@ const SECTIONS: [(&str, &str); 6] = [
 
 impl Context {
     /// Puts the frame around a page. `section` is the path of the section that it belongs to.
-    pub(super) fn respond(&self, section: &str, page: Result<Page, Box<Page>>) -> Response {
+    pub(crate) fn respond(&self, section: &str, page: Result<Page, Box<Page>>) -> Response {
         let Page { title, fixed, content, status, is_live } = page.unwrap_or_else(|page| *page);
         let head = html! {
             link rel="stylesheet" href="style.css";
@@ -56,7 +56,7 @@ impl Context {
         (status, Html(document(&title, &head, &body))).into_response()
     }
 
-    pub(super) fn quorum_warning(&self) -> Markup {
+    pub(crate) fn quorum_warning(&self) -> Markup {
         html! { @if self.view.as_ref().is_some_and(|view| view.lacks_quorum()) {
             (notice(Tone::Bad, &html! { "The replicas report that the quorum is lost. Until it is back, no plan, stop or approval can be committed." }))
         } }

@@ -8,7 +8,7 @@ use maud::html;
 use serde::Deserialize;
 
 use super::parameters;
-use crate::console::{
+use crate::{
     context::{Context, Page},
     parts::{card, empty, notice, paged},
     waiting::{Waiting, all_items, review_table},

@@ -3,7 +3,7 @@
 use axum::response::Response;
 use maud::{Markup, html};
 
-use crate::console::{
+use crate::{
     context::{Context, Loaded, Page},
     history::History,
     parts::{Trust, card, empty, named_link, or_failure, prose},
