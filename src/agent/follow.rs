@@ -143,8 +143,10 @@ impl HeadFollower {
 
     /// Polls the replicas for new heads, and returns whether anything changed.
     async fn poll_new_heads(&mut self) -> Result<bool, AgentError> {
-        let (common, question) = (Arc::clone(&self.context), Arc::new(self.build_request()));
-        let (wanted, mut signs) = (&self.subscription, RejectedHeadSignals::default());
+        let common = Arc::clone(&self.context);
+        let question = Arc::new(self.build_request());
+        let wanted = &self.subscription;
+        let mut signs = RejectedHeadSignals::default();
         let round = common.replicas.poll_heads(
             &mut self.pending_requests,
             &question,
@@ -271,9 +273,11 @@ impl HeadFollower {
         round: &RequestRoundResult<CertifiedHeads>,
     ) -> Result<(), AgentError> {
         self.context.add_rejected_head_count(self.context.emit_faults(round).await?);
-        let (answered, needed) = (round.answered, self.context.replicas.required_responses());
+        let answered = round.answered;
+        let needed = self.context.replicas.required_responses();
         let before = self.answered.replace(answered);
-        let (enough, was_enough) = (answered >= needed, before.is_none_or(|reported| reported >= needed));
+        let enough = answered >= needed;
+        let was_enough = before.is_none_or(|reported| reported >= needed);
         if enough != was_enough || (!enough && before != Some(answered)) {
             self.context.emit(None, AgentEvent::Answers { answered, needed }).await?;
         }
@@ -370,7 +374,9 @@ impl HeadResponseValidator<'_> {
     /// Validates a response with the heads of all shards. One invalid head invalidates the whole response.
     /// Otherwise the replica would count as having responded for a shard for which it sent no valid head.
     fn validate_for_all_shards(&mut self, envelopes: &[Envelope]) -> HeadValidation<CertifiedHeads> {
-        let (mut news, mut without_news, mut last) = (Vec::new(), HeadValidation::NoNews, None);
+        let mut news = Vec::new();
+        let mut without_news = HeadValidation::NoNews;
+        let mut last = None;
         for envelope in envelopes {
             let head = match verify_head(&self.view.roots, &envelope.to_json()) {
                 Ok(head) => head,

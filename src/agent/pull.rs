@@ -470,7 +470,7 @@ impl AgentReplicaClient {
                 }
             }
             let replica = Arc::clone(&peer.address);
-            if response.as_ref().is_ok_and(|it| it.status == StatusCode::UNAUTHORIZED) {
+            if response.as_ref().is_ok_and(|response| response.status == StatusCode::UNAUTHORIZED) {
                 round.unauthorized.insert(Arc::clone(&replica));
             }
             let heads = response.and_then(|response| parse_response::<Heads>(&response));
@@ -507,8 +507,10 @@ impl AgentReplicaClient {
         }
         let Some(attempt) = peer.breaker.try_start() else { return };
         questions.in_flight.insert(Arc::clone(&peer.address));
-        let (client, peer) = (self.client.clone(), peer.clone());
-        let (request, (path, headers, bounds)) = (Arc::clone(question), question.to_http_request());
+        let client = self.client.clone();
+        let peer = peer.clone();
+        let request = Arc::clone(question);
+        let (path, headers, bounds) = question.to_http_request();
         let url = format!("{}{path}", peer.address);
         questions.responses.spawn(async move {
             let answer = client.send(Method::GET, &url, headers, Bytes::new(), bounds).await;

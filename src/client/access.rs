@@ -88,7 +88,10 @@ impl ClusterAccess {
     pub async fn connect_to_one(&self) -> Result<ReplicaClient, ClientError> {
         let Connection { client, urls, roots, .. } = self.connect().await?;
         for url in urls.iter().filter(|_| self.replicas.is_empty() && roots.is_some()) {
-            if client.get(&format!("{url}/livez"), PROBE_LIMITS).await.is_ok_and(|it| it.status.is_success())
+            if client
+                .get(&format!("{url}/livez"), PROBE_LIMITS)
+                .await
+                .is_ok_and(|response| response.status.is_success())
             {
                 return Ok(ReplicaClient::new(client, url));
             }

@@ -97,7 +97,9 @@ impl Replicas {
         T: Send + 'static,
         F: Future<Output = Result<T, NoAnswer>> + Send + 'static,
     {
-        let (results, urls, needed) = (self.gather(ask).await, &self.urls, self.needed);
+        let results = self.gather(ask).await;
+        let urls = &self.urls;
+        let needed = self.needed;
         if results.is_empty() {
             return Err(ClientError::NoAnswerInTime);
         }

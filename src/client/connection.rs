@@ -116,7 +116,7 @@ impl ClusterConnection {
     ) -> Result<ProposalStatus, ClientError> {
         let path = with_query(routes::PROPOSALS, &[("target", Some(target.to_string()))]);
         let find = |page: Option<ProposalsPage>| {
-            page?.proposals.into_iter().find(|it| it.proposal.id == id && is_awaited(it))
+            page?.proposals.into_iter().find(|status| status.proposal.id == id && is_awaited(status))
         };
         Ok(self.client.fetch_agreed(path, &self.root, find).await?)
     }

@@ -83,7 +83,7 @@ impl<'a> Health<'a> {
 
     /// Returns the overall health in one line.
     pub fn headline(&self, median: &StatusSnapshot, problems: &[Problem]) -> String {
-        let blind = median.hindered.iter().filter(|it| lacks_data(it)).count();
+        let blind = median.hindered.iter().filter(|policy| lacks_data(policy)).count();
         match overall_health(self.lines).0 {
             ServiceLevel::Holding => "holding: no new plans are certified".to_owned(),
             ServiceLevel::Blind => "blind: telemetry is missing".to_owned(),
@@ -100,9 +100,11 @@ impl<'a> Health<'a> {
     pub fn problems(&self, median: &StatusSnapshot) -> Vec<Problem> {
         let not_ready = |is_quorum: bool| {
             move |status: &StatusSnapshot| {
-                let reasons =
-                    status.not_ready.iter().filter(|it| (it.reason == NotReadyReason::NoQuorum) == is_quorum);
-                reasons.map(|it| format!("not ready: {}", it.detail)).collect()
+                let reasons = status
+                    .not_ready
+                    .iter()
+                    .filter(|cause| (cause.reason == NotReadyReason::NoQuorum) == is_quorum);
+                reasons.map(|cause| format!("not ready: {}", cause.detail)).collect()
             }
         };
         let mut problems = self.grouped(
@@ -110,17 +112,16 @@ impl<'a> Health<'a> {
             not_ready(true),
         );
         problems.extend(self.grouped("`quorate status --details`, then docs/runbooks.md", |status| {
-            let alarms = status
-                .alarms
-                .iter()
-                .map(|it| format!("alarm {} caused by {}: {}", it.kind.as_str(), it.replica, it.detail));
-            alarms.chain(status.recovery_alarm.iter().map(|it| format!("alarm: {it}"))).collect()
+            let alarms = status.alarms.iter().map(|alarm| {
+                format!("alarm {} caused by {}: {}", alarm.kind.as_str(), alarm.replica, alarm.detail)
+            });
+            alarms.chain(status.recovery_alarm.iter().map(|alarm| format!("alarm: {alarm}"))).collect()
         }));
         problems.extend(self.grouped("`quorate evidence list`", |status| {
             status
                 .evidence
                 .iter()
-                .map(|it| format!("holds evidence against {}: {}", it.replica, it.kind.as_str()))
+                .map(|proof| format!("holds evidence against {}: {}", proof.replica, proof.kind.as_str()))
                 .collect()
         }));
         let silent = self.lines.iter().filter_map(|line| Some((&line.url, line.response.as_ref().err()?)));
@@ -146,11 +147,12 @@ impl<'a> Health<'a> {
         problems.extend(policy_problems(median));
         problems.extend(review_problem(median));
         problems.extend(self.grouped(SEE_DETAILS, |status| {
-            let sources = status.sources.iter().flat_map(|it| {
-                it.quota_loss()
+            let sources = status.sources.iter().flat_map(|source| {
+                source
+                    .quota_loss()
                     .map(|loss| loss.to_string())
                     .into_iter()
-                    .chain(SourceStatus::rejected_points_warning(it))
+                    .chain(SourceStatus::rejected_points_warning(source))
             });
             let gap = status
                 .store
@@ -158,18 +160,20 @@ impl<'a> Health<'a> {
                 .map(|gap| format!("its database lacks heights {} to {}", gap.first, gap.last));
             sources.chain(status.vitals.iter().filter_map(|vital| vital.warning.clone())).chain(gap).collect()
         }));
-        problems.extend(self.grouped("renew it; see docs/operations.md", |status| {
-            let is_known = status.agreed_time_ms != UnixMillis::ZERO;
-            let soon = status
-                .expires
-                .iter()
-                .filter(|it| is_known && it.at_ms.since(status.agreed_time_ms) <= EXPIRY_WARNING_PERIOD);
-            let verb = |at| if at <= status.agreed_time_ms { "expired" } else { "expires" };
-            soon.map(|it| format!("the {} {} on {}", it.what, verb(it.at_ms), format_date(it.at_ms)))
-                .collect()
-        }));
+        problems.extend(self.grouped("renew it; see docs/operations.md", expiry_problems));
         problems
     }
+}
+
+fn expiry_problems(status: &StatusSnapshot) -> Vec<String> {
+    let is_known = status.agreed_time_ms != UnixMillis::ZERO;
+    let soon = status
+        .expires
+        .iter()
+        .filter(|expiry| is_known && expiry.at_ms.since(status.agreed_time_ms) <= EXPIRY_WARNING_PERIOD);
+    let verb = |at| if at <= status.agreed_time_ms { "expired" } else { "expires" };
+    soon.map(|expiry| format!("the {} {} on {}", expiry.what, verb(expiry.at_ms), format_date(expiry.at_ms)))
+        .collect()
 }
 
 fn conduct_problems(status: &StatusSnapshot) -> Vec<String> {
@@ -180,11 +184,10 @@ fn conduct_problems(status: &StatusSnapshot) -> Vec<String> {
             .then(|| format!("the threat level is {level}")),
     );
     problems.extend(conduct.reach.problems());
-    let answered = conduct.replicas.iter().filter(|it| !it.responses.is_empty());
-    problems.extend(
-        answered
-            .map(|it| format!("replica {}: {}", it.replica, it.format_responses(conduct.settings.respond))),
-    );
+    let answered = conduct.replicas.iter().filter(|summary| !summary.responses.is_empty());
+    problems.extend(answered.map(|summary| {
+        format!("replica {}: {}", summary.replica, summary.format_responses(conduct.settings.respond))
+    }));
     let drill = conduct.drill.as_ref().filter(|record| record.end.is_none());
     problems.extend(drill.map(|record| format!("a drill is running: {}", record.drill)));
     problems
@@ -194,8 +197,8 @@ pub fn firing_policies(status: &StatusSnapshot) -> impl Iterator<Item = &str> {
     let findings = status
         .findings
         .iter()
-        .filter(|it| !["capacity", "unconfirmed", "disputed"].contains(&it.symptom.as_str()));
-    findings.filter_map(|it| it.policy.as_deref())
+        .filter(|finding| !["capacity", "unconfirmed", "disputed"].contains(&finding.symptom.as_str()));
+    findings.filter_map(|finding| finding.policy.as_deref())
 }
 
 /// Lists the first two names, and counts the others.
@@ -211,43 +214,43 @@ fn target_problems(status: &StatusSnapshot) -> impl Iterator<Item = Problem> {
     const STOPPED: [&str; 2] = ["is stopped", "are stopped"];
     let rules: [TargetRule; 7] = [
         (
-            |it| it.unreadable_since_ms.is_some(),
+            |target| target.unreadable_since_ms.is_some(),
             ["cannot be read by its agent", "cannot be read by their agents"],
             "read the agent's log",
         ),
         (
-            |it| it.agent_silent_since_ms.is_some() && it.unreadable_since_ms.is_none(),
+            |target| target.agent_silent_since_ms.is_some() && target.unreadable_since_ms.is_none(),
             ["has no live agent", "have no live agent"],
             "start the agent, or read its log",
         ),
         (
-            |it| it.unapplied_since_ms.is_some(),
+            |target| target.unapplied_since_ms.is_some(),
             ["has a plan without a receipt", "have plans without a receipt"],
             "`quorate why NAME`",
         ),
         (
-            |it| it.backoff_until_ms.is_some(),
+            |target| target.backoff_until_ms.is_some(),
             ["is in backoff after a failed plan", "are in backoff after failed plans"],
             "`quorate history --target NAME`",
         ),
         (
-            |it| it.contested.is_some(),
+            |target| target.contested.is_some(),
             ["keeps being reset from outside", "keep being reset from outside"],
             "remove the cause, then `quorate resume --target NAME`",
         ),
         (
-            |it| it.contradicted_since_ms.is_some(),
+            |target| target.contradicted_since_ms.is_some(),
             ["is contradicted by its metrics", "are contradicted by their metrics"],
             "`quorate why NAME`",
         ),
-        (|it| !it.stopped_by.is_empty(), STOPPED, "`quorate resume --target NAME` when it is safe"),
+        (|target| !target.stopped_by.is_empty(), STOPPED, "`quorate resume --target NAME` when it is safe"),
     ];
     rules.into_iter().filter_map(|(applies, texts, next)| {
-        let targets = Vec::from_iter(status.targets.iter().filter(|it| applies(it)));
-        let names = Vec::from_iter(targets.iter().map(|it| it.target.as_str()));
+        let targets = Vec::from_iter(status.targets.iter().filter(|target| applies(target)));
+        let names = Vec::from_iter(targets.iter().map(|target| target.target.as_str()));
         let next = next.replace("NAME", names.first()?);
         let text = texts[usize::from(names.len() > 1)];
-        let stops = targets.iter().filter(|_| texts == STOPPED).flat_map(|it| &it.stopped_by);
+        let stops = targets.iter().filter(|_| texts == STOPPED).flat_map(|target| &target.stopped_by);
         let stops = stops.filter(|stop| stop.reason.is_some() || stop.until_ms.is_some());
         let details: BTreeSet<String> = stops
             .map(|stop| {
@@ -283,7 +286,7 @@ fn policy_problems(status: &StatusSnapshot) -> impl Iterator<Item = Problem> {
         groups.entry(what).or_default().push(policy);
     }
     groups.into_iter().map(|(what, policies)| {
-        let names = Vec::from_iter(policies.iter().map(|it| it.policy.as_str()));
+        let names = Vec::from_iter(policies.iter().map(|policy| policy.policy.as_str()));
         let text = match policies[..] {
             [one] => format!("policy {} is {what}: {}", one.policy, one.detail),
             _ => format!("{} policies are {what}: {}", names.len(), shorten(&names)),

@@ -53,7 +53,7 @@ pub fn merge<'a>(pages: &[&'a HistoryPage], needed: usize, limit: usize) -> (Vec
     }
     let chosen = versions.values().filter_map(|versions| {
         let (entry, confirmed_by) =
-            most_frequent(versions, |it| HistoryEntry { ordinal: 0, ..(*it).clone() })?;
+            most_frequent(versions, |entry| HistoryEntry { ordinal: 0, ..(*entry).clone() })?;
         Some(HistoryLine { entry, confirmed: confirmed_by >= needed, confirmed_by })
     });
     let mut lines: Vec<HistoryLine<'_>> = chosen.collect();
@@ -90,8 +90,8 @@ mod tests {
 
     #[test]
     fn one_replica_can_neither_confirm_an_entry_nor_hide_others() {
-        let (honest, liar) =
-            (page(&[(1, "old"), (2, "b"), (3, "c")]), page(&[(4, "lie"), (4, "lie"), (5, "lie")]));
+        let honest = page(&[(1, "old"), (2, "b"), (3, "c")]);
+        let liar = page(&[(4, "lie"), (4, "lie"), (5, "lie")]);
         let (lines, has_more) = merge(&[&liar, &honest, &honest], 2, 2);
         let shown: Vec<_> = lines.iter().map(|line| (line.entry.what.as_str(), line.confirmed)).collect();
         assert_eq!(shown, [("b", true), ("c", true), ("lie", false), ("lie", false), ("lie", false)]);

@@ -50,7 +50,8 @@ impl PlanDescriber {
         me: Option<&Operator>,
     ) -> Result<PendingPlanEvent, ClientError> {
         let certified = cluster.client.fetch_pending_plan(awaiting, &cluster.roots).await?;
-        let (plan, awaits) = (certified.document().clone(), awaiting.awaits.clone());
+        let plan = certified.document().clone();
+        let awaits = awaiting.awaits.clone();
         let context = self.context(cluster, &plan).await;
         let has_approved = |owner: &str| awaits.approved_by.iter().any(|given| given.owner == owner);
         let owners = cluster.root.operators().iter().map(|(_, operator)| &operator.owner);

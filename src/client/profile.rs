@@ -55,8 +55,10 @@ pub fn profile_path(name: &Path) -> Result<PathBuf, ClientError> {
     if is_profile_file(name) {
         return Ok(name.to_owned());
     }
-    let is_plain =
-        |name: &&str| !name.is_empty() && name.chars().all(|it| it.is_alphanumeric() || "._-".contains(it));
+    let is_plain = |name: &&str| {
+        !name.is_empty()
+            && name.chars().all(|character| character.is_alphanumeric() || "._-".contains(character))
+    };
     let invalid = || ClientError::InvalidProfileName(name.to_owned());
     Ok(profile_directory()?.join(format!("{}.toml", name.to_str().filter(is_plain).ok_or_else(invalid)?)))
 }

@@ -175,7 +175,8 @@ impl ReplicaClient {
         target: &TargetId,
         limit: usize,
     ) -> Result<PlanHistory, ReplicaClientError> {
-        let (mut history, mut before) = (PlanHistory::default(), CycleNumber::new(u64::MAX));
+        let mut history = PlanHistory::default();
+        let mut before = CycleNumber::new(u64::MAX);
         while history.plans.len() < limit {
             let path = format!("/v1/plans?target={target}&before={before}");
             let PlanPage { plans, unavailable } = self

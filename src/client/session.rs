@@ -40,7 +40,9 @@ pub(crate) fn connection_key(
     if let Some(key) = signer.secret_key() {
         return Ok((key.clone(), None));
     }
-    let (cluster, holder, now) = (root.committee().cluster(), signer.public(), wall_clock());
+    let cluster = root.committee().cluster();
+    let holder = signer.public();
+    let now = wall_clock();
     let file = cache_file(&format!("{:.16}-{:.16}.session", cluster.to_string(), holder.id().to_string()));
     let file = file.filter(|_| root.operators().find_by_key(holder.id()).is_some());
     let is_valid = |(key, header): &(SecretKey, HeaderValue), at: UnixMillis| {
@@ -48,7 +50,7 @@ pub(crate) fn connection_key(
     };
     let cached = file.as_deref().and_then(read_session);
     if let Some((key, header)) =
-        cached.filter(|it| is_valid(it, now) && is_valid(it, now.plus(MIN_REMAINING)))
+        cached.filter(|session| is_valid(session, now) && is_valid(session, now.plus(MIN_REMAINING)))
     {
         return Ok((key, Some(header)));
     }

@@ -32,13 +32,16 @@ pub async fn fetch_all(
     name: String,
     at: Option<UnixMillis>,
 ) -> Result<BTreeMap<String, Explanation>, NoAnswer> {
-    let (mut all, mut after) = (BTreeMap::new(), None);
+    let mut all = BTreeMap::new();
+    let mut after = None;
     // A faulty replica could serve pages forever.
     for _ in 0..2 + MAX_INSTANCES / MAX_ITEMS_PER_PAGE {
         let query =
             [("name", Some(name.clone())), ("at", at.map(|at| at.as_millis().to_string())), ("after", after)];
         let page: WhyPage = fetch_page(&replica, "/v1/why", &query).await?;
-        all.extend(page.explanations.into_iter().map(|it| (it.policy.clone(), it)));
+        all.extend(
+            page.explanations.into_iter().map(|explanation| (explanation.policy.clone(), explanation)),
+        );
         after = page.next;
         if after.is_none() {
             break;
@@ -58,17 +61,20 @@ pub fn merge(answers: &Answers<BTreeMap<String, Explanation>>, at: Option<UnixMi
     let mut lines = Vec::new();
     for versions in by_policy.values() {
         // Prefer a version whose numbers enough replicas share. Otherwise compare all but the numbers.
-        let exact = most_frequent(versions, |it| (it.key(), it.next.clone(), it.steps.clone()))
-            .filter(|(_, count)| *count >= answers.needed);
-        lines.extend(exact.or_else(|| most_frequent(versions, |it| (it.key(), it.next.clone()))).map(
-            |(explanation, confirmed_by)| WhyLine {
-                explanation,
-                at_ms: at,
-                confirmed: confirmed_by >= answers.needed,
-                confirmed_by,
-                asked: answers.asked,
-            },
-        ));
+        let exact =
+            most_frequent(versions, |version| (version.key(), version.next.clone(), version.steps.clone()))
+                .filter(|(_, count)| *count >= answers.needed);
+        lines.extend(
+            exact.or_else(|| most_frequent(versions, |version| (version.key(), version.next.clone()))).map(
+                |(explanation, confirmed_by)| WhyLine {
+                    explanation,
+                    at_ms: at,
+                    confirmed: confirmed_by >= answers.needed,
+                    confirmed_by,
+                    asked: answers.asked,
+                },
+            ),
+        );
     }
     lines.sort_by_key(|line| line.explanation.state());
     lines

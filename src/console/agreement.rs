@@ -35,36 +35,45 @@ impl Agreement {
         let least = needed.min(all.len());
         let mut status = Health { lines }.median()?.1.summary();
         let mut rows = BTreeMap::new();
-        for versions in group(&all, |it| &it.targets, |row| &row.target).filter(|it| it.len() >= least) {
+        for versions in group(&all, |status| &status.targets, |row| &row.target)
+            .filter(|versions| versions.len() >= least)
+        {
             let (row, count) = most_frequent(&versions, |row| shared_part(row))?;
             rows.insert(row.target.clone(), (status.targets.len(), count));
             status.targets.push(TargetStatus::clone(row));
         }
-        status.findings = confirmed(&all, least, |it| &it.findings, |it| (&it.policy, &it.symptom));
-        let blocked =
-            group(&all, |it| &it.hindered, |it| (&it.policy, &it.by)).filter(|it| it.len() >= least);
+        status.findings =
+            confirmed(&all, least, |status| &status.findings, |finding| (&finding.policy, &finding.symptom));
+        let blocked = group(&all, |status| &status.hindered, |blocked| (&blocked.policy, &blocked.by))
+            .filter(|versions| versions.len() >= least);
         for versions in blocked {
-            let (policy, count) = most_frequent(&versions, |it| *it)?;
+            let (policy, count) = most_frequent(&versions, |version| *version)?;
             let detail = if count >= least { &policy.detail } else { "the replicas give different details" };
             status.hindered.push(BlockedPolicyStatus {
                 detail: detail.to_owned(),
                 ..BlockedPolicyStatus::clone(policy)
             });
         }
-        status.evidence =
-            confirmed(&all, least, |it| &it.evidence, |it| (it.digest, &it.replica, &it.about, it.kind));
-        let (with_policies, policies_shared_by) = most_frequent(&all, |it| &it.policies)?;
+        status.evidence = confirmed(
+            &all,
+            least,
+            |status| &status.evidence,
+            |proof| (proof.digest, &proof.replica, &proof.about, proof.kind),
+        );
+        let (with_policies, policies_shared_by) = most_frequent(&all, |status| &status.policies)?;
         status.policies = with_policies.policies.clone();
-        status.waiting_proposals = most_frequent(&all, |it| it.waiting_proposals)?.0.waiting_proposals;
-        let (with_conduct, conduct_shared_by) = most_frequent(&all, |it| &it.conduct)?;
-        let (with_margin, margin_shared_by) = most_frequent(&all, |it| &it.margin)?;
+        status.waiting_proposals =
+            most_frequent(&all, |status| status.waiting_proposals)?.0.waiting_proposals;
+        let (with_conduct, conduct_shared_by) = most_frequent(&all, |status| &status.conduct)?;
+        let (with_margin, margin_shared_by) = most_frequent(&all, |status| &status.margin)?;
         (status.conduct, status.margin) = (with_conduct.conduct.clone(), with_margin.margin.clone());
-        let mut times = Vec::from_iter(all.iter().map(|it| it.agreed_time_ms));
+        let mut times = Vec::from_iter(all.iter().map(|status| status.agreed_time_ms));
         times.sort_unstable();
         status.agreed_time_ms = times[times.len() - least];
-        let key = |it: &&StatusSnapshot| (it.epoch, it.policies.in_force, it.policies.since_ms);
+        let key =
+            |status: &&StatusSnapshot| (status.epoch, status.policies.in_force, status.policies.since_ms);
         let configuration =
-            most_frequent(&all, key).filter(|(_, count)| *count >= needed).map(|(it, _)| key(it));
+            most_frequent(&all, key).filter(|(_, count)| *count >= needed).map(|(status, _)| key(status));
         Some(Self {
             status,
             rows,
@@ -116,7 +125,7 @@ fn confirmed<'a, T: Clone + PartialEq + 'a, K: Ord + Clone>(
     key: impl Fn(&'a T) -> K,
 ) -> Vec<T> {
     let shared = group(all, items, key).filter(|versions| versions.len() >= least);
-    shared.filter_map(|versions| Some(T::clone(most_frequent(&versions, |it| *it)?.0))).collect()
+    shared.filter_map(|versions| Some(T::clone(most_frequent(&versions, |version| *version)?.0))).collect()
 }
 
 #[cfg(test)]
@@ -127,12 +136,15 @@ mod tests {
 
     #[test]
     fn one_replica_in_any_position_changes_nothing_even_by_repeating_itself() {
-        let (honest, mut liar) = (snapshot(), snapshot());
+        let honest = snapshot();
+        let mut liar = snapshot();
         let row = honest.targets[0].clone();
         let invented = TargetStatus { target: TargetId::new("invented").unwrap(), ..row.clone() };
         let altered = TargetStatus { mode: Mode::Revoked, ..row.clone() };
         liar.targets = [vec![invented; 5], vec![altered; 5]].concat();
-        let (policy, by, detail) = ("a".to_owned(), "halted".to_owned(), String::new());
+        let policy = "a".to_owned();
+        let by = "halted".to_owned();
+        let detail = String::new();
         liar.hindered = vec![BlockedPolicyStatus { policy, by, detail }; 5];
         liar.waiting_proposals = 9;
         for position in 0..4 {

@@ -89,7 +89,7 @@ impl Context {
     /// Returns a link to the replicas that last sent their status, or to all if none did.
     pub(crate) fn responding(&self) -> Link {
         let responding = self.view.as_ref().map(|view| view.responding());
-        responding.filter(|it| !it.replicas.urls.is_empty()).unwrap_or_else(|| Link::clone(&self.link))
+        responding.filter(|link| !link.replicas.urls.is_empty()).unwrap_or_else(|| Link::clone(&self.link))
     }
 
     /// Returns the view, or a placeholder page while it is still loading.
@@ -105,7 +105,7 @@ impl Context {
         let view = self.view()?;
         let loaded = view.agreement.as_ref().zip(view.genesis());
         loaded.map(|(agreement, genesis)| Loaded { view, agreement, genesis }).ok_or_else(|| {
-            let errors = view.statuses.iter().filter_map(|it| Some(format!("\n{}: {}", it.url, it.response.as_ref().err()?)));
+            let errors = view.statuses.iter().filter_map(|line| Some(format!("\n{}: {}", line.url, line.response.as_ref().err()?)));
             let message = format!(
                 "Fewer than {} replicas give the same answer. The console keeps trying. Check their addresses, or run `quorate doctor`.\n{}",
                 self.link.replicas.needed,

@@ -47,7 +47,7 @@ impl History {
     /// Returns whether no entry other than an expired finding is missing, and enough replicas answered to confirm them.
     pub(crate) fn is_complete(&self) -> bool {
         !self.has_more
-            && self.missing.iter().all(|it| it.starts_with("findings before"))
+            && self.missing.iter().all(|missing| missing.starts_with("findings before"))
             && self.is_confirmable
     }
 
@@ -60,7 +60,8 @@ impl History {
     pub(crate) fn table(&self, limit: usize, if_empty: &str) -> Markup {
         const MAX_CLAIMS: usize = 5;
         let most_claims = if self.confirmed().next().is_some() { MAX_CLAIMS } else { limit };
-        let (mut claims, mut confirmed) = (0, 0);
+        let mut claims = 0;
+        let mut confirmed = 0;
         let shown = self.entries.iter().rev().filter(|(_, trust)| {
             let (count, most) =
                 if trust.is_claim() { (&mut claims, most_claims) } else { (&mut confirmed, limit) };

@@ -65,7 +65,7 @@ impl Context {
     /// Returns the notices that apply to everything on a page.
     fn warnings(&self) -> Markup {
         let Some(view) = &self.view else { return html! {} };
-        let answered = view.agreement.as_ref().map_or(0, |it| it.answered);
+        let answered = view.agreement.as_ref().map_or(0, |agreement| agreement.answered);
         html! {
             (self.quorum_warning())
             @if view.is_outdated() {

@@ -151,10 +151,11 @@ impl Link {
 
 impl View {
     async fn fetch(link: Arc<Link>, before: Option<&Self>) -> Self {
-        let (fetched_ms, fetched_at) = (wall_clock(), Instant::now());
+        let fetched_ms = wall_clock();
+        let fetched_at = Instant::now();
         let statuses = link.fetch_statuses().await;
         let agreement = Agreement::new(&statuses, link.replicas.needed);
-        let configuration = before.and_then(|it| it.configuration.clone());
+        let configuration = before.and_then(|view| view.configuration.clone());
         let mut view = Self {
             link,
             fetched_ms,
@@ -170,11 +171,12 @@ impl View {
         if responding.replicas.urls.len() < responding.replicas.needed {
             return view;
         }
-        let (cluster, key) =
-            (responding.cluster(QUERY_TIMEOUT), view.agreement.as_ref().and_then(|it| it.configuration));
+        let cluster = responding.cluster(QUERY_TIMEOUT);
+        let key = view.agreement.as_ref().and_then(|agreement| agreement.configuration);
         if let Some(key) = key.filter(|key| view.configuration.as_ref().is_none_or(|(known, _)| known != key))
-            && let Ok(served) =
-                cluster.await_policies(|it| (it.status.in_force, it.status.since_ms) == (key.1, key.2)).await
+            && let Ok(served) = cluster
+                .await_policies(|served| (served.status.in_force, served.status.since_ms) == (key.1, key.2))
+                .await
             && let Ok(genesis) = served_genesis(&served)
         {
             view.configuration = Some((key, Arc::new(genesis)));
@@ -182,7 +184,7 @@ impl View {
         view.proposals = cluster.fetch_proposals().await.ok().map(|page| {
             page.proposals
                 .into_iter()
-                .filter(|it| it.proposal.is_open() || it.proposal.holds_target())
+                .filter(|status| status.proposal.is_open() || status.proposal.holds_target())
                 .collect()
         });
         view
@@ -192,7 +194,7 @@ impl View {
     pub(crate) fn responding(&self) -> Link {
         let mut link = Link::clone(&self.link);
         link.replicas.urls =
-            self.statuses.iter().filter(|it| it.response.is_ok()).map(|it| it.url.clone()).collect();
+            self.statuses.iter().filter(|line| line.response.is_ok()).map(|line| line.url.clone()).collect();
         link
     }
 
@@ -202,9 +204,9 @@ impl View {
 
     /// Returns whether the replicas that agree most widely count fewer working replicas than a quorum.
     pub(crate) fn lacks_quorum(&self) -> bool {
-        self.agreement
-            .as_ref()
-            .is_some_and(|it| it.status.margin.as_ref().is_some_and(|margin| margin.failures < 0))
+        self.agreement.as_ref().is_some_and(|agreement| {
+            agreement.status.margin.as_ref().is_some_and(|margin| margin.failures < 0)
+        })
     }
 
     pub(crate) fn is_outdated(&self) -> bool {
@@ -213,9 +215,9 @@ impl View {
 
     fn needs_new_link(&self) -> bool {
         let epoch = self.link.roots.newest_root().committee().epoch();
-        let mut epochs = self.statuses.iter().filter_map(|it| Some(it.response.as_ref().ok()?.epoch));
+        let mut epochs = self.statuses.iter().filter_map(|line| Some(line.response.as_ref().ok()?.epoch));
         let may_have_changed =
-            epochs.clone().count() < self.link.replicas.needed || epochs.any(|it| it > epoch);
+            epochs.clone().count() < self.link.replicas.needed || epochs.any(|other| other > epoch);
         self.link.opened_at.elapsed()
             >= if may_have_changed { MIN_RECONNECT_INTERVAL } else { RECONNECT_INTERVAL }
     }
@@ -229,13 +231,13 @@ impl Link {
         let mut newest: BTreeMap<Shard, Certified<Head>> = BTreeMap::new();
         while let Some(envelope) = envelopes.pop() {
             let is_known =
-                newest.values().any(|it| it.envelope().unverified_body() == envelope.unverified_body());
+                newest.values().any(|known| known.envelope().unverified_body() == envelope.unverified_body());
             if !is_known
                 && let Ok(head) =
                     Certified::<Head>::verify_envelope(envelope, self.roots.newest_root().committee())
                 && newest
                     .get(&head.document().shard)
-                    .is_none_or(|it| it.document().number < head.document().number)
+                    .is_none_or(|known| known.document().number < head.document().number)
             {
                 newest.insert(head.document().shard, head);
             }
@@ -252,7 +254,8 @@ impl Link {
 
 impl Source {
     pub(crate) fn start(access: ClusterAccess, link: Link) -> Self {
-        let (mut link, demand) = (Arc::new(link), Arc::new(Notify::new()));
+        let mut link = Arc::new(link);
+        let demand = Arc::new(Notify::new());
         let (sender, latest) = watch::channel((Arc::clone(&link), None));
         let (acted_at, mut actions) = watch::channel(Instant::now());
         let this = Self { acted_at, latest, demand: Arc::clone(&demand), access: access.clone() };
@@ -303,7 +306,8 @@ impl Source {
 
     /// Like [`Self::latest`], but first waits briefly if the view is missing, old, or from before the last action.
     pub(crate) async fn fresh(&self) -> (Arc<Link>, Option<Arc<View>>) {
-        let (mut changes, acted_at) = (self.latest.clone(), *self.acted_at.borrow());
+        let mut changes = self.latest.clone();
+        let acted_at = *self.acted_at.borrow();
         let is_fresh = |view: &Arc<View>| view.fetched_at >= acted_at && view.fetched_at.elapsed() <= MAX_AGE;
         self.demand.notify_one();
         let _ = timeout(FRESH_VIEW_WAIT, changes.wait_for(|(_, view)| view.as_ref().is_some_and(is_fresh)))

@@ -38,7 +38,9 @@ pub(crate) fn all_items(Loaded { view, agreement, .. }: Loaded<'_>, me: Option<&
         address(
             "confirm",
             &Vec::from_iter(
-                [("action", action), ("digest", &digest)].into_iter().chain(target.map(|it| ("target", it))),
+                [("action", action), ("digest", &digest)]
+                    .into_iter()
+                    .chain(target.map(|target| ("target", target))),
             ),
         )
     };
@@ -58,7 +60,7 @@ pub(crate) fn all_items(Loaded { view, agreement, .. }: Loaded<'_>, me: Option<&
                 title: format!("Policy change {:.12}", digest.to_string()),
                 progress: format!(
                     "signed by {}",
-                    Vec::from_iter(signatures.iter().map(|it| it.operator.as_str())).join(", ")
+                    Vec::from_iter(signatures.iter().map(|signature| signature.operator.as_str())).join(", ")
                 ),
                 link: link("policies", None, digest),
                 needs_me,
@@ -74,27 +76,27 @@ pub(crate) fn all_items(Loaded { view, agreement, .. }: Loaded<'_>, me: Option<&
             },
         }
     };
-    let proposal = |it: &Proposal| Waiting {
+    let proposal = |proposal: &Proposal| Waiting {
         kind: "proposal",
-        title: it.change.to_string(),
-        progress: it.to_string(),
-        link: link("proposal", Some(it.change.target.as_str()), it.id),
-        needs_me: me.is_none_or(|me| it.needs_approval_from(&Party::from(me))),
+        title: proposal.change.to_string(),
+        progress: proposal.to_string(),
+        link: link("proposal", Some(proposal.change.target.as_str()), proposal.id),
+        needs_me: me.is_none_or(|me| proposal.needs_approval_from(&Party::from(me))),
         shared_by: None,
     };
     let proposals = view
         .proposals
         .iter()
         .flatten()
-        .map(|it| &it.proposal)
-        .filter(|it| it.state == ProposalState::Waiting);
+        .map(|status| &status.proposal)
+        .filter(|proposal| proposal.state == ProposalState::Waiting);
     proposals.map(proposal).chain(review_items(&agreement.status).into_values().map(listed)).collect()
 }
 
 pub(crate) fn review_table(context: &Context, items: &[Waiting]) -> Markup {
     html! { ul.list { @for item in items { li {
         (badge(Tone::Active, item.kind)) " " a href=(item.link) { (item.title) } " "
-        @if let Some(trust) = item.shared_by.map(|count| context.trust(count)).filter(|it| Trust::is_claim(*it)) { (trust) }
+        @if let Some(trust) = item.shared_by.map(|count| context.trust(count)).filter(|trust| Trust::is_claim(*trust)) { (trust) }
         small { (item.progress) }
     } } } }
 }

@@ -168,7 +168,8 @@ impl Relay {
         }
         let origins = SharedOrigins::load(&config.folder);
         let ticks = tokio::spawn({
-            let (writer, saving) = (writer.clone(), origins.clone().save_on_change(config.folder.clone()));
+            let writer = writer.clone();
+            let saving = origins.clone().save_on_change(config.folder.clone());
             let ticking = async move {
                 let mut tick = tokio::time::interval(MAINTENANCE_INTERVAL);
                 loop {
@@ -305,7 +306,8 @@ impl RelayStatusSource {
     }
 
     pub(crate) fn status(&self) -> RelayStatus {
-        let (now, queue) = (wall_clock(), self.writer.status());
+        let now = wall_clock();
+        let queue = self.writer.status();
         let senders = self.config.replicas.iter().zip(&*self.senders).zip(&queue.lanes);
         let replica = |((replica, (window, breaker)), sender): (
             (&RelayDestination, &(SharedSenderState, SharedCircuitBreaker)),

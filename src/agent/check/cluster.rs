@@ -26,7 +26,8 @@ pub(super) async fn fetch_targets(
     roots: &mut Roots,
     results: &mut Vec<CheckResult>,
 ) -> Option<ListedTargets> {
-    let (before, mut attempts) = (results.len(), 1);
+    let before = results.len();
+    let mut attempts = 1;
     loop {
         results.truncate(before);
         let heads = fetch_heads(&settings.replicas, roots, results).await?;
@@ -50,7 +51,8 @@ async fn fetch_heads(
     results: &mut Vec<CheckResult>,
 ) -> Option<Vec<Certified<Head>>> {
     while append_next_root(replicas, roots).await {}
-    let (mut by_shard, mut valid) = (BTreeMap::<Shard, Vec<_>>::new(), 0);
+    let mut by_shard = BTreeMap::<Shard, Vec<_>>::new();
+    let mut valid = 0;
     for (address, response) in replicas.probe_heads().await {
         match response.and_then(|envelopes| verify_heads(roots, &envelopes)) {
             Ok(heads) => {
@@ -139,7 +141,8 @@ fn check_head_times(
     heads: &[Certified<Head>],
 ) -> Option<CheckResult> {
     let head = heads.iter().map(Certified::document).max_by_key(|head| head.time)?;
-    let (now, tolerance) = (wall_clock(), settings.clock_tolerance);
+    let now = wall_clock();
+    let tolerance = settings.clock_tolerance;
     // A healthy cluster can take up to `stale_after` to issue its next head.
     let max_age = tolerance.plus(head.stale_after.unwrap_or(settings.stale_after));
     let clock =

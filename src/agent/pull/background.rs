@@ -30,7 +30,8 @@ impl AgentReplicaClient {
     pub(crate) async fn fetch_roster(&self, shard: Shard, digest: Option<Digest>) -> FetchedRoster {
         let bounds = ResponseLimits { timeout: 5 * RESPONSE_TIMEOUT, body_bytes: MAX_ROSTER_BYTES };
         let mut asked = self.ask(&self.endpoints().background, &format!("/v1/rosters/{shard}"), None, bounds);
-        let (mut served, mut unsupported) = (BTreeMap::<Digest, usize>::new(), 0);
+        let mut served = BTreeMap::<Digest, usize>::new();
+        let mut unsupported = 0;
         while let Some((_, answer)) = asked.next().await {
             let Ok(answer) = answer else { continue };
             // Earlier releases return 403 to an agent's token on any unknown route.

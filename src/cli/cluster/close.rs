@@ -44,7 +44,8 @@ pub(crate) fn close_epoch(
     let mut draft = draft.unwrap_or_else(|| new_draft(&member.root, &member.addresses(&config), Some(rules)));
     draft.add_closing_statement(&closing, &member.root);
     draft.write(file).map_err(draft_failure)?;
-    let (replica, height) = (closing.vote.voter.to_string(), closing.vote.checkpoint.height);
+    let replica = closing.vote.voter.to_string();
+    let height = closing.vote.checkpoint.height;
     output.event(&EpochClosedEvent { epoch, replica, height, file: file.display().to_string() })?;
     Ok(ExitCode::Done)
 }

@@ -75,7 +75,7 @@ pub struct DraftArgs {
     #[arg(long, value_name = "NAME=KEY", requires = "party", value_parser = parse_name_and_file)]
     operator: Vec<(String, PathBuf)>,
     /// Limit these operators to some kinds of request, or to reading with `none` [default: all]
-    #[arg(long, value_name = "KIND", requires = "operator", value_delimiter = ',', value_parser = PossibleValuesParser::new(RequestKind::ALL.iter().map(|it| it.as_str()).chain(["none"])))]
+    #[arg(long, value_name = "KIND", requires = "operator", value_delimiter = ',', value_parser = PossibleValuesParser::new(RequestKind::ALL.iter().map(|kind| kind.as_str()).chain(["none"])))]
     may: Vec<String>,
     /// Limit these operators to the targets that match this pattern; repeat for each pattern [default: all]
     #[arg(long, value_name = "PATTERN", requires = "operator")]
@@ -92,7 +92,7 @@ pub struct DraftArgs {
     agent: Vec<(String, PathBuf)>,
 }
 
-fn parse_name_and_file(text: &str) -> Result<(String, PathBuf), String> {
+fn parse_name_and_file(text: &str) -> Result<(String, PathBuf), &'static str> {
     let (name, file) = text.split_once('=').ok_or("expected NAME=FILE")?;
     Ok((name.to_owned(), PathBuf::from(file)))
 }

@@ -186,8 +186,8 @@ fn read_draft_rules_version(file: &Path) -> Option<u32> {
 }
 
 fn replica_key(replica: &str, root: &VerifiedRoot) -> Result<Digest, Failure> {
-    let (index, replicas) =
-        (replica.strip_prefix('r').and_then(|it| it.parse::<usize>().ok()), &root.root().replicas);
+    let index = replica.strip_prefix('r').and_then(|number| number.parse::<usize>().ok());
+    let replicas = &root.root().replicas;
     let unknown = || {
         Failure::usage_error(anyhow::anyhow!(
             "unknown replica {replica}: the replicas are r0 to r{}",
@@ -197,7 +197,7 @@ fn replica_key(replica: &str, root: &VerifiedRoot) -> Result<Digest, Failure> {
     Ok(index.and_then(|index| replicas.get(index)).ok_or_else(unknown)?.ed25519)
 }
 
-fn parse_address_and_key(text: &str) -> Result<(String, PathBuf), String> {
+fn parse_address_and_key(text: &str) -> Result<(String, PathBuf), &'static str> {
     let (address, file) = text.split_once('=').ok_or("expected HOST:PORT=KEY")?;
     Ok((address.to_owned(), PathBuf::from(file)))
 }

@@ -33,8 +33,8 @@ pub(crate) fn apply_profile(command: Command) -> Result<Command, Failure> {
     let is_global = |word: &OsString| ["-o", "--output", "--profile"].iter().any(|flag| word == flag);
     let names = words.iter().enumerate().filter(|(index, _)| !words[..*index].last().is_some_and(is_global));
     let names: String = names
-        .filter_map(|(_, word)| word.to_str().filter(|it| !it.starts_with('-')))
-        .flat_map(|it| [it, " "])
+        .filter_map(|(_, word)| word.to_str().filter(|word| !word.starts_with('-')))
+        .flat_map(|name| [name, " "])
         .collect();
     if SERVICES.iter().chain(&WITHOUT_PROFILE).any(|name| names.starts_with(&format!("{name} "))) {
         return Ok(command);
@@ -43,7 +43,8 @@ pub(crate) fn apply_profile(command: Command) -> Result<Command, Failure> {
         let path = profile_path(Path::new(&name))?;
         (path.clone(), Profile::read(&path)?)
     } else {
-        let (root, replicas) = (given("--root", "QUORATE_ROOT"), given("--replica", "QUORATE_REPLICAS"));
+        let root = given("--root", "QUORATE_ROOT");
+        let replicas = given("--replica", "QUORATE_REPLICAS");
         let applies = |path: &PathBuf| {
             let lists_any = |urls: &OsString| {
                 Profile::read(path).is_ok_and(|profile| profile.lists_any(&urls.to_string_lossy()))
@@ -75,7 +76,7 @@ pub(crate) fn apply_profile(command: Command) -> Result<Command, Failure> {
 /// Sets the default of each flag that is read from one of these environment variables.
 fn set_defaults(command: Command, defaults: &[(&str, Option<OsString>)]) -> Command {
     let command = command.mut_args(|flag| {
-        match defaults.iter().find(|(variable, _)| flag.get_env().is_some_and(|it| it == *variable)) {
+        match defaults.iter().find(|(variable, _)| flag.get_env().is_some_and(|own| own == *variable)) {
             Some((_, Some(value))) => {
                 flag.default_value(value.clone()).hide_default_value(true).required(false)
             }

@@ -34,7 +34,7 @@ impl fmt::Display for ProposalEvent<'_> {
             write!(
                 f,
                 "\n  approved   {}",
-                Vec::from_iter(proposal.approved_by.iter().map(|it| it.name.as_str())).join(", ")
+                Vec::from_iter(proposal.approved_by.iter().map(|party| party.name.as_str())).join(", ")
             )?;
         }
         proposal

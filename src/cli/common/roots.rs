@@ -17,11 +17,13 @@ use quorate_types::{Committee, Utc};
 
 /// Returns a line for each API address and each limited operator in the root.
 pub(crate) fn describe_access(root: &Root) -> Vec<String> {
-    let addresses = root.replicas.iter().filter_map(|it| {
-        Some(format!("API of the replica at {}: {}", it.address.as_ref()?, it.api.as_ref()?))
+    let addresses = root.replicas.iter().filter_map(|replica| {
+        Some(format!("API of the replica at {}: {}", replica.address.as_ref()?, replica.api.as_ref()?))
     });
-    let limited = root.operators.iter().filter(|it| !it.scope.is_unlimited());
-    addresses.chain(limited.map(|it| format!("scope of operator {}: {}", it.name, it.scope))).collect()
+    let limited = root.operators.iter().filter(|operator| !operator.scope.is_unlimited());
+    addresses
+        .chain(limited.map(|operator| format!("scope of operator {}: {}", operator.name, operator.scope)))
+        .collect()
 }
 
 /// The root files for offline verification.
@@ -82,7 +84,8 @@ pub(crate) fn verify_in_any_epoch<T, E: fmt::Display>(
 
 /// Returns the hint to print if a document does not verify against any of these roots.
 pub(crate) fn missing_roots_hint(roots: &Roots) -> String {
-    let (oldest, newest) = (roots.oldest_root().committee().epoch(), roots.newest_root().committee().epoch());
+    let oldest = roots.oldest_root().committee().epoch();
+    let newest = roots.newest_root().committee().epoch();
     let given =
         if oldest == newest { format!("epoch {newest}") } else { format!("epochs {oldest} to {newest}") };
     format!(
@@ -106,7 +109,7 @@ pub(crate) fn predict_rejection_reason(before: &VerifiedRoot, next: &Root) -> Op
         Ok(())
             if next.recovery.is_some()
                 || before.root().replicas.len() == 1
-                || next.replicas.iter().all(|it| it.api.is_none()) =>
+                || next.replicas.iter().all(|replica| replica.api.is_none()) =>
         {
             None
         }
@@ -117,10 +120,10 @@ pub(crate) fn predict_rejection_reason(before: &VerifiedRoot, next: &Root) -> Op
 
 /// Returns a warning if clients that follow the roots could not learn of the root `next`.
 pub(crate) fn stranded_clients_warning(before: &VerifiedRoot, next: &Root) -> Option<String> {
-    let known: Vec<_> = before.root().replicas.iter().filter(|it| it.api.is_some()).collect();
+    let known: Vec<_> = before.root().replicas.iter().filter(|replica| replica.api.is_some()).collect();
     let stay = known
         .iter()
-        .filter(|old| next.replicas.iter().any(|it| (it.keyid, &it.api) == (old.keyid, &old.api)))
+        .filter(|old| next.replicas.iter().any(|new| (new.keyid, &new.api) == (old.keyid, &old.api)))
         .count();
     let needed = before.committee().size().weak_quorum();
     (!known.is_empty() && stay < needed).then(|| {

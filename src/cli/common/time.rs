@@ -31,16 +31,14 @@ impl fmt::Display for TypedTime {
 }
 
 /// Parses a time. One without an offset is in this machine's zone, unless it ends in `UTC`.
-pub(crate) fn parse_time(text: &str) -> Result<TypedTime, String> {
+pub(crate) fn parse_time(text: &str) -> Result<TypedTime, &'static str> {
     parse_in_zone(text, wall_clock(), TimeZone::try_system().ok())
 }
 
-fn parse_in_zone(text: &str, now: UnixMillis, zone: Option<TimeZone>) -> Result<TypedTime, String> {
+fn parse_in_zone(text: &str, now: UnixMillis, zone: Option<TimeZone>) -> Result<TypedTime, &'static str> {
     let text = text.trim();
     let from_timestamp = |time: Timestamp| {
-        u64::try_from(time.as_millisecond())
-            .map(UnixMillis::new)
-            .map_err(|_| "the time is before 1970".to_owned())
+        u64::try_from(time.as_millisecond()).map(UnixMillis::new).map_err(|_| "the time is before 1970")
     };
     if let Some(ago) = parse_age(text) {
         return Ok(TypedTime { at: now.minus(ago), local: None });
@@ -52,8 +50,8 @@ fn parse_in_zone(text: &str, now: UnixMillis, zone: Option<TimeZone>) -> Result<
         Some(text) => (text.trim_end(), TimeZone::UTC),
         None => (text, zone.ok_or("this machine's time zone is unknown; add UTC to the time, or set TZ")?),
     };
-    let now =
-        Timestamp::from_millisecond(now.as_millis().cast_signed()).map_err(|error| error.to_string())?;
+    let now = Timestamp::from_millisecond(now.as_millis().cast_signed())
+        .map_err(|_| "this machine's clock is out of range")?;
     let time = parse_civil(text, &now.to_zoned_datetime(zone)).ok_or(EXPECTED)?;
     let local = (!time.offset().is_zero()).then(|| time.strftime("%Y-%m-%d %H:%M:%S %Z").to_string());
     Ok(TypedTime { at: from_timestamp(time.timestamp())?, local })
@@ -101,7 +99,8 @@ mod tests {
     #[test]
     fn times_are_read_as_people_type_them_and_show_their_zone() {
         // 2023-11-14 22:13:20 UTC.
-        let (now, zone) = (UnixMillis::new(1_700_000_000_000), TimeZone::posix("CET-1").ok());
+        let now = UnixMillis::new(1_700_000_000_000);
+        let zone = TimeZone::posix("CET-1").ok();
         let parse = |text| parse_in_zone(text, now, zone.clone()).map(|time| time.to_string());
         for (text, expected) in [
             ("2h ago", "2023-11-14 20:13:20 UTC"),

@@ -281,7 +281,9 @@ mod tests {
             ],
         };
         behind.hindered = BlockedPolicyStatus::list_without_data(&report).collect();
-        let (policy, by, detail) = ("goal".to_owned(), "bottleneck".to_owned(), "it is full".to_owned());
+        let policy = "goal".to_owned();
+        let by = "bottleneck".to_owned();
+        let detail = "it is full".to_owned();
         behind.hindered.push(BlockedPolicyStatus { policy, by, detail });
         behind.store.gap = Some(GapStatus { first: Height::new(1), last: Height::new(512) });
         behind
@@ -332,7 +334,8 @@ mod tests {
             let without = if without.is_empty() { Vec::new() } else { vec![without.to_owned()] };
             status_result(Ok(StatusSnapshot { works, without, ..snapshot() }))
         };
-        let (full, degraded) = (|| says(ServiceLevel::Full, ""), |what| says(ServiceLevel::Degraded, what));
+        let full = || says(ServiceLevel::Full, "");
+        let degraded = |what| says(ServiceLevel::Degraded, what);
         let holding = || says(ServiceLevel::Holding, "a quorum");
         let rows = [
             (vec![full(), full(), full(), full()], ServiceLevel::Full, ""),
@@ -432,7 +435,9 @@ mod tests {
     #[test]
     fn a_bottleneck_is_a_problem_in_the_summary() {
         let mut status = snapshot();
-        let (policy, by, detail) = ("goal".to_owned(), "bottleneck".to_owned(), "it is full".to_owned());
+        let policy = "goal".to_owned();
+        let by = "bottleneck".to_owned();
+        let detail = "it is full".to_owned();
         status.hindered.push(BlockedPolicyStatus { policy, by, detail });
         let text =
             super::StatusSummary { lines: &[status_result(Ok(status))], reasons: Vec::new() }.to_string();

@@ -104,7 +104,8 @@ struct HeadReport {
 
 impl VerifiedPlanReport {
     fn from_documents(verified: &VerifiedDocuments) -> Self {
-        let (root, plan) = (verified.root.root(), verified.plan.document());
+        let root = verified.root.root();
+        let plan = verified.plan.document();
         let owner_of = |key: &KeyId| {
             let owner = root.replicas.iter().find(|replica| replica.keyid == *key);
             owner.map_or_else(String::new, |replica| replica.owner.clone())
@@ -181,7 +182,8 @@ mod tests {
 
     #[test]
     fn the_report_shows_signers_change_times_and_mode() {
-        let (root, plan) = (verified_root().envelope().to_json(), certified_plan(&plan()));
+        let root = verified_root().envelope().to_json();
+        let plan = certified_plan(&plan());
         let head = certified_head(&head(7, Mode::Hold)).envelope().to_json();
         let verified = verify_documents(&root, &plan.envelope().to_json(), Some(&head));
         let account =

@@ -58,7 +58,8 @@ pub(crate) struct WhyArgs {
 }
 
 pub(crate) async fn run(arguments: WhyArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    let (name, at) = (&arguments.name, arguments.at.as_ref().map(|time| time.at));
+    let name = &arguments.name;
+    let at = arguments.at.as_ref().map(|time| time.at);
     if let Some(time) = &arguments.at {
         if time.at > wall_clock() {
             return Err(Failure::usage_error(anyhow::anyhow!("{time} is in the future")));
@@ -93,8 +94,9 @@ async fn show_target(replicas: &Replicas, target: &str, output: CliOutput) -> Re
     let Ok(answers) = replicas.ask_all(fetch, |_| false).await else { return Ok(()) };
     let pages: Vec<&ProposalsPage> = answers.by_url.iter().map(|(_, page)| page).collect();
     let overviews: Vec<&TargetOverview> = pages.iter().filter_map(|page| page.target.as_ref()).collect();
-    let is_confirmed =
-        |it: &&&TargetOverview| overviews.iter().filter(|other| other == it).count() >= answers.needed;
+    let is_confirmed = |overview: &&&TargetOverview| {
+        overviews.iter().filter(|other| other == overview).count() >= answers.needed
+    };
     let Some(overview) = overviews.iter().find(is_confirmed) else { return Ok(()) };
     output.event(&TargetEvent { overview })?;
     let is_current = |ProposalStatus { proposal, .. }: &&ProposalStatus| {
@@ -190,7 +192,9 @@ impl fmt::Display for ReasonGroups<'_> {
         }
         writeln!(f, "{} policies, by reason:", self.0.len())?;
         for ((state, reason, confirmed), policies) in groups {
-            let (state, reason, count) = (<&str>::from(state), reason.replace('_', " "), policies.len());
+            let state = <&str>::from(state);
+            let reason = reason.replace('_', " ");
+            let count = policies.len();
             let doubt = if *confirmed { "" } else { " (unconfirmed)" };
             writeln!(f, "  {state:<8} {count:>5}  {reason}{doubt}: {}", format_truncated_names(policies))?;
         }

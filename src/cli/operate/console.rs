@@ -2,7 +2,11 @@
 
 use std::fmt;
 
-use crate::{ExitCode, Failure, common::connection::ClusterFlags, output::{CliOutput, Printed}};
+use crate::{
+    ExitCode, Failure,
+    common::connection::ClusterFlags,
+    output::{CliOutput, Printed},
+};
 use quorate_client::ClusterAccess;
 use quorate_console::{ConsoleSettings, RunningConsole};
 use quorate_runtime::lifecycle::wait_for_shutdown_request;
@@ -44,7 +48,12 @@ pub(crate) async fn run(arguments: ConsoleArgs, output: CliOutput) -> Result<Exi
 }
 
 /// Starts a console that prints the result of each request that it signs.
-pub(crate) async fn start(access: ClusterAccess, port: u16, is_read_only: bool, output: CliOutput) -> Result<RunningConsole, Failure> {
+pub(crate) async fn start(
+    access: ClusterAccess,
+    port: u16,
+    is_read_only: bool,
+    output: CliOutput,
+) -> Result<RunningConsole, Failure> {
     let settings = ConsoleSettings { access, port, is_read_only, progress: output.progress() };
     Ok(RunningConsole::start(settings, move |event| drop(output.timestamped_event(event))).await?)
 }

@@ -159,12 +159,12 @@ const DRILL_END_GRACE: Duration = Duration::from_secs(120);
 
 async fn await_report(session: &OperatorSession, request: Digest) -> Result<DrillSummary, Failure> {
     let is_over = |overview: &ConductOverview| {
-        overview.drill.as_ref().is_some_and(|it| it.request == request && it.end.is_some())
+        overview.drill.as_ref().is_some_and(|record| record.request == request && record.end.is_some())
     };
     let (overview, status) = session.replicas.await_conduct_overview(is_over).await?;
-    let measured = status
-        .into_iter()
-        .filter_map(|status| Some((status.replica, status.drill.filter(|it| it.request == request)?)));
+    let measured = status.into_iter().filter_map(|status| {
+        Some((status.replica, status.drill.filter(|report| report.request == request)?))
+    });
     Ok(DrillSummary {
         request,
         end: overview.drill.and_then(|record| record.end),
@@ -191,8 +191,8 @@ impl fmt::Display for DrillSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let row = |(replica, DrillReport { before, during, .. }): (&String, &DrillReport)| {
             let both = |figure: fn(&DrillMeasurements) -> Option<u64>| {
-                let [before, during] =
-                    [before, during].map(|pace| figure(pace).map_or("-".to_owned(), |it| it.to_string()));
+                let [before, during] = [before, during]
+                    .map(|pace| figure(pace).map_or("-".to_owned(), |value| value.to_string()));
                 format!("{before} -> {during}")
             };
             vec![

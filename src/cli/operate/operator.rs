@@ -82,7 +82,9 @@ pub(crate) async fn run(arguments: OperatorCommandArgs, output: CliOutput) -> Re
             let ClusterConnection { client, root, .. } = replicas.connect(output).await?;
             let suspended = client.fetch_suspended(&root, output.progress().of_responses()).await?;
             for operator in &root.root().operators {
-                let (name, owner, scope) = (&operator.name, &operator.owner, &operator.scope);
+                let name = &operator.name;
+                let owner = &operator.owner;
+                let scope = &operator.scope;
                 let keyid = KeyId::of(operator.ed25519.as_bytes());
                 output.event(&OperatorLine {
                     name,
@@ -130,13 +132,15 @@ async fn suspend(arguments: SuspendArgs, output: CliOutput) -> Result<(), Failur
 fn find_operator(root: &VerifiedRoot, name: &str) -> Result<KeyId, Failure> {
     let found = root.operators().iter().find(|(_, operator)| operator.name == name);
     found.map(|(keyid, _)| keyid).ok_or_else(|| {
-        let near = suggestion_suffix(name, root.operators().iter().map(|(_, it)| it.name.as_str()));
+        let near =
+            suggestion_suffix(name, root.operators().iter().map(|(_, operator)| operator.name.as_str()));
         Failure::refusal_error(anyhow::anyhow!("the root has no operator named {name}{near}"))
     })
 }
 
 fn sign_suspension(root: &VerifiedRoot, keyid: KeyId, signer: &Signer) -> Result<Envelope, Failure> {
-    let (operators, by) = (root.operators(), signer.public().id());
+    let operators = root.operators();
+    let by = signer.public().id();
     let owner = operators.find_by_key(keyid).map_or("", |operator| &operator.owner);
     if by != keyid && operators.find_owner(by).is_none_or(|(name, _)| name != owner) {
         let error =

@@ -107,8 +107,10 @@ pub(crate) async fn run(arguments: ProposalArgs, output: CliOutput) -> Result<Ex
         match arguments.command {
             ProposalCommand::List { target, replicas } => {
                 let mut all = replicas.connect(output).await?.fetch_proposals().await?.proposals;
-                all.retain(|it| target.as_ref().is_none_or(|target| it.proposal.change.target == *target));
-                all.sort_by_key(|it| it.proposal.submitted_ms);
+                all.retain(|status| {
+                    target.as_ref().is_none_or(|target| status.proposal.change.target == *target)
+                });
+                all.sort_by_key(|status| status.proposal.submitted_ms);
                 if all.is_empty() {
                     output.human_line("there are no recent proposals")?;
                 }
@@ -132,7 +134,7 @@ pub(crate) async fn run(arguments: ProposalArgs, output: CliOutput) -> Result<Ex
     }
     let session = operator.open_session(output).await?;
     let mut all = session.replicas.fetch_proposals().await?.proposals;
-    all.retain(|it| it.proposal.id.to_string().starts_with(&id));
+    all.retain(|status| status.proposal.id.to_string().starts_with(&id));
     let [before] = &all[..] else {
         let count = if all.is_empty() { "no" } else { "more than one" };
         return Err(Failure::refusal_error(anyhow!(
@@ -150,10 +152,12 @@ pub(super) async fn decide(
     action: fn(TargetId, Digest) -> ProposalAction,
     output: CliOutput,
 ) -> Result<(), Failure> {
-    let (target, id) = (&before.proposal.change.target, before.proposal.id);
+    let target = &before.proposal.change.target;
+    let id = before.proposal.id;
     submit_and_report(session, OperatorAction::Proposal { action: action(target.clone(), id) }, output)
         .await?;
-    let status = session.replicas.await_proposal((target, id), |it| it.proposal != before.proposal).await?;
+    let status =
+        session.replicas.await_proposal((target, id), |status| status.proposal != before.proposal).await?;
     Ok(output.event(&ProposalEvent { status: &status })?)
 }
 
@@ -173,7 +177,8 @@ pub(crate) async fn run_proposer(arguments: ProposerArgs, output: CliOutput) -> 
             submit_and_report(&session, OperatorAction::Proposal { action }, output).await
         }
         ProposerCommand::Disable(NamedProposer { name, operator }) => {
-            let (session, author) = (operator.open_session(output).await?, format!("proposer {name}"));
+            let session = operator.open_session(output).await?;
+            let author = format!("proposer {name}");
             let code = submit_and_report(
                 &session,
                 OperatorAction::Proposal { action: ProposalAction::Disable { proposer: name } },
@@ -182,8 +187,9 @@ pub(crate) async fn run_proposer(arguments: ProposerArgs, output: CliOutput) -> 
             .await?;
             // The proposer is disabled, whether or not its holds can be listed.
             let all = session.replicas.fetch_proposals().await.unwrap_or_default().proposals;
-            for status in
-                all.iter().filter(|it| it.proposal.author.name == author && it.proposal.holds_target())
+            for status in all
+                .iter()
+                .filter(|status| status.proposal.author.name == author && status.proposal.holds_target())
             {
                 output.event(&ProposalEvent { status })?;
             }

@@ -125,8 +125,8 @@ pub(crate) async fn run(arguments: ProposeArgs, output: CliOutput) -> Result<Exi
     ];
     let cluster = &session.replicas;
     let once_started = |check: Option<ProposalCheck>| {
-        let refusal = check.as_ref().and_then(|it| it.refusal.as_ref());
-        refusal.is_none_or(|it| it.limit != "starting").then_some(check)
+        let refusal = check.as_ref().and_then(|check| check.refusal.as_ref());
+        refusal.is_none_or(|refusal| refusal.limit != "starting").then_some(check)
     };
     let check =
         cluster.client.fetch_agreed(with_query(routes::PROPOSAL_CHECK, &query), &cluster.root, once_started);
@@ -184,11 +184,11 @@ async fn follow(
         }
         let delay = status.delay.as_ref().map_or_else(String::new, |delay| format!(": {delay}"));
         output.human_line(format_args!("{}{delay}", status.proposal))?;
-        let progress = |it: &ProposalStatus| {
-            (it.proposal.plan.is_some(), it.proposal.approved_by.len(), !it.proposal.is_open())
+        let progress = |status: &ProposalStatus| {
+            (status.proposal.plan.is_some(), status.proposal.approved_by.len(), !status.proposal.is_open())
         };
         // A replica that is behind still has an earlier state.
-        let is_newer = |it: &ProposalStatus| *it != status && progress(it) >= progress(&status);
+        let is_newer = |newer: &ProposalStatus| *newer != status && progress(newer) >= progress(&status);
         if let Ok(newer) = session.replicas.await_proposal(proposal, is_newer).await {
             status = newer;
             continue;

@@ -134,12 +134,12 @@ fn parse_sensitivity(name: &str) -> Result<Sensitivity, &'static str> {
 impl SettingFlags {
     fn apply_to(&self, settings: ConductSettings) -> ConductSettings {
         ConductSettings {
-            respond: self.respond.map_or(settings.respond, |it| it == OnOffFlag::On),
+            respond: self.respond.map_or(settings.respond, |flag| flag == OnOffFlag::On),
             witnesses: self.witnesses.unwrap_or(settings.witnesses),
             sensitivity: self.sensitivity.unwrap_or(settings.sensitivity),
             quarantine_ms: self.quarantine.unwrap_or(settings.quarantine_ms),
             retention_ms: self.retention.unwrap_or(settings.retention_ms),
-            switch: self.switch.map_or(settings.switch, |it| it == OnOffFlag::On),
+            switch: self.switch.map_or(settings.switch, |flag| flag == OnOffFlag::On),
             switch_pause_ms: self.switch_pause.unwrap_or(settings.switch_pause_ms),
         }
     }
@@ -210,7 +210,8 @@ async fn show(
 }
 
 fn verify(file: &Path, roots: &RootFiles, output: CliOutput) -> Result<ExitCode, Failure> {
-    let (document, roots) = (read_document(file, MAX_CASE_BYTES)?, roots.read()?);
+    let document = read_document(file, MAX_CASE_BYTES)?;
+    let roots = roots.read()?;
     let case = verify_in_any_epoch(&roots, file, |committee| VerifiedCase::verify(&document, committee))?;
     output.event(&CaseReport::from_case(&case))?;
     Ok(ExitCode::Done)

@@ -76,7 +76,8 @@ pub(crate) async fn run(
     ReviewArgs { list, replicas }: ReviewArgs,
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
-    let (timeout, is_human) = (replicas.timeout(), output.format() == OutputFormat::Human);
+    let timeout = replicas.timeout();
+    let is_human = output.format() == OutputFormat::Human;
     let (me, reviewer) = match replicas.cluster.access.operator_key {
         Some(_) => {
             let session = replicas.for_signing().open_session(output).await?;
@@ -98,18 +99,19 @@ pub(crate) async fn run(
     items.retain(|item| review.me.as_ref().is_none_or(|me| !has_signed(item, &me.owner)));
     let mut proposals = review.cluster().fetch_proposals().await?.proposals;
     let me = review.me.as_ref().map(Party::from);
-    proposals.retain(|it| {
-        it.proposal.state == ProposalState::Waiting
-            && me.as_ref().is_none_or(|me| it.proposal.needs_approval_from(me))
+    proposals.retain(|status| {
+        status.proposal.state == ProposalState::Waiting
+            && me.as_ref().is_none_or(|me| status.proposal.needs_approval_from(me))
     });
     let items: Vec<_> = items
         .into_iter()
         .map(Item::Listed)
-        .chain(proposals.into_iter().map(|it| Item::Proposal(Box::new(it))))
+        .chain(proposals.into_iter().map(|status| Item::Proposal(Box::new(status))))
         .collect();
     let whom = review.me.as_ref().map_or("operators", |me| &me.name);
     output.human_line(format_args!("waiting for {whom}: {}", format_count(items.len(), "item")))?;
-    let (mut code, total) = (ExitCode::Done, items.len());
+    let mut code = ExitCode::Done;
+    let total = items.len();
     for (index, item) in items.into_iter().enumerate() {
         if is_human && !review.is_asking && (is_interactive || index == MAX_LISTED) {
             output.human_line(format_args!(
@@ -168,7 +170,8 @@ impl ReviewRun {
             }
             ReviewItem::PolicyChange { digest, signatures } => {
                 let change = PolicyChange::fetch_pending(self.cluster(), digest).await?;
-                let by = Vec::from_iter(signatures.iter().map(|it| it.operator.as_str())).join(", ");
+                let by =
+                    Vec::from_iter(signatures.iter().map(|signature| signature.operator.as_str())).join(", ");
                 output.human_line(format_args!("policy change {digest:?}, signed by {by}"))?;
                 output.event(&Printed(&change.progress(&self.cluster().root)))?;
                 if self.me.as_ref().is_some_and(|me| !change.needs_owner(&me.owner)) {

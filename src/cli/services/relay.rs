@@ -164,7 +164,7 @@ pub async fn run(arguments: RelayArgs, output: CliOutput) -> Result<ExitCode, Fa
         log_recovery(relay.recovery());
         let (stop, stopped) = watch::channel(false);
         let listeners: Result<_, _> =
-            sockets.iter().map(|it| it.try_clone().and_then(TcpListener::from_std)).collect();
+            sockets.iter().map(|socket| socket.try_clone().and_then(TcpListener::from_std)).collect();
         let listeners = listeners.map_err(Failure::operation_error)?;
         let server = tokio::spawn(api.clone().serve_all(listeners, relay.routes(api.metrics()), stopped));
         output.event(&RelayListeningEvent {

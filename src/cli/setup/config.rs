@@ -92,7 +92,8 @@ fn check_config_file(path: &Path) -> Result<ConfigCheckReport, Failure> {
             return Ok(ConfigCheckReport::new(path, "replica", Vec::new(), replica_warnings(path)));
         }
     };
-    let (targets, policies) = (policy.targets().count(), policy.placeholder_genesis().declarations().count());
+    let targets = policy.targets().count();
+    let policies = policy.placeholder_genesis().declarations().count();
     let mut warnings = CoverageReport::from_genesis(policy.placeholder_genesis(), None).warnings;
     warnings.extend(policy.conflict_warnings());
     if targets == 0 && policies == 0 {
@@ -153,7 +154,7 @@ fn replica_warnings(path: &Path) -> Vec<String> {
 /// Returns whether two listeners would compete for the same port. Port 0 selects any free port.
 fn addresses_conflict(one: SocketAddr, other: SocketAddr) -> bool {
     let includes =
-        |all: SocketAddr, it: SocketAddr| all.ip().is_unspecified() && all.is_ipv4() == it.is_ipv4();
+        |all: SocketAddr, single: SocketAddr| all.ip().is_unspecified() && all.is_ipv4() == single.is_ipv4();
     let overlap = one.ip() == other.ip() || includes(one, other) || includes(other, one);
     overlap && one.port() == other.port() && one.port() != 0
 }

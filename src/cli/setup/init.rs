@@ -62,7 +62,8 @@ fn parse_replica_addresses(text: &str) -> Result<(String, SocketAddr), String> {
         text.split_once('=').ok_or("expected PEER=HTTP, such as 10.0.0.1:7100=10.0.0.1:8100")?;
     let is_mistyped_ip = |text: &str| {
         let host = text.rsplit_once(':').unwrap_or_default().0;
-        let is_numeric = host.contains([':', '[']) || host.chars().all(|it| it.is_ascii_digit() || it == '.');
+        let is_numeric = host.contains([':', '['])
+            || host.chars().all(|character| character.is_ascii_digit() || character == '.');
         is_numeric && text.parse::<SocketAddr>().is_err()
     };
     match [peer, http].into_iter().find(|text| !is_address(text) || is_mistyped_ip(text)) {

@@ -128,8 +128,8 @@ impl JoinInputs {
             let error = anyhow::anyhow!("{}: this draft does not match the root", file.display());
             return Err(Failure::refusal_error(error).with_hint("use the draft that the owners signed"));
         }
-        let (peers, genesis) =
-            (draft.addresses().map(str::to_owned).collect(), draft.parse_genesis().map_err(draft_failure)?);
+        let peers = draft.addresses().map(str::to_owned).collect();
+        let genesis = draft.parse_genesis().map_err(draft_failure)?;
         root.check_genesis(&genesis).map_err(Failure::refusal_error)?;
         Ok(Self { next: None, peers, genesis: policy_text(&genesis) })
     }
@@ -148,7 +148,8 @@ impl JoinInputs {
             Failure::refusal_error(anyhow::anyhow!("{}: {error}", genesis.display()))
                 .with_hint("copy genesis.toml unchanged from another replica")
         })?;
-        let peers = root.root().replicas.iter().map(|it| it.address.clone().unwrap_or_default()).collect();
+        let peers =
+            root.root().replicas.iter().map(|replica| replica.address.clone().unwrap_or_default()).collect();
         let genesis = text_file::read(genesis).map_err(Failure::operation_error)?;
         Ok(Self { next: Some(root), peers, genesis })
     }

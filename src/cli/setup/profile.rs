@@ -57,7 +57,7 @@ pub(crate) fn run(arguments: ProfileArgs, output: CliOutput) -> Result<ExitCode,
         ProfileCommand::List => {
             let entries = fs::read_dir(profile_directory()?).into_iter().flatten().flatten();
             let mut files: Vec<PathBuf> =
-                entries.map(|entry| entry.path()).filter(|it| is_profile_file(it)).collect();
+                entries.map(|entry| entry.path()).filter(|path| is_profile_file(path)).collect();
             files.sort();
             if files.is_empty() {
                 output.human_line("no profiles; create one with `quorate profile new`")?;
@@ -122,7 +122,8 @@ fn create(
 }
 
 fn describe(file: &Path) -> Result<ProfileLine, Failure> {
-    let (cluster, operator_key) = (read_root(file)?.committee().cluster(), Profile::read(file)?.operator_key);
+    let cluster = read_root(file)?.committee().cluster();
+    let operator_key = Profile::read(file)?.operator_key;
     let name = file.file_stem().unwrap_or_default().to_string_lossy().into_owned();
     Ok(ProfileLine { name, file: file.to_owned(), cluster, operator_key })
 }

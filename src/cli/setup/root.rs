@@ -122,14 +122,14 @@ fn sign_root(
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
     let draft = read_draft(draft)?;
-    let (root, genesis) =
-        (draft.build_first_root().map_err(draft_failure)?, draft.parse_genesis().map_err(draft_failure)?);
+    let root = draft.build_first_root().map_err(draft_failure)?;
+    let genesis = draft.parse_genesis().map_err(draft_failure)?;
     let envelope = add_signature_to_file(file, &root, fingerprint, (None, owner_key))?;
     let mut status = RootSignatureStatus::new(file, &root, &envelope);
     for owner in genesis
         .owners_of_relayed_sources()
         .into_iter()
-        .filter(|it| !status.signed_by.iter().any(|by| by == it))
+        .filter(|owner| !status.signed_by.iter().any(|by| by == owner))
         .collect::<Vec<_>>()
     {
         output.human_line(format_args!("{owner} must sign too, because a relay carries its source"))?;
@@ -184,7 +184,8 @@ impl RootSignatureStatus {
 impl fmt::Display for RootSignatureStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { file, signed_by, needed, is_enough, is_first } = self;
-        let (owners, by) = (format_count(signed_by.len(), "owner"), signed_by.join(", "));
+        let owners = format_count(signed_by.len(), "owner");
+        let by = signed_by.join(", ");
         write!(f, "{file}: signed by {owners} ({by}); the root needs signatures from {needed}")?;
         match (is_enough, is_first) {
             (false, _) => f.write_str("\n  next: send the file to the next owner to sign"),
@@ -230,8 +231,8 @@ struct RootSummaryEntry {
 impl RootSummary {
     fn new(root: &Root, draft: Option<(Vec<String>, &Genesis)>, signed_by: Vec<String>) -> Self {
         let (addresses, genesis) = draft.unzip();
-        let addresses: Vec<String> =
-            addresses.unwrap_or_else(|| root.replicas.iter().filter_map(|it| it.address.clone()).collect());
+        let addresses: Vec<String> = addresses
+            .unwrap_or_else(|| root.replicas.iter().filter_map(|replica| replica.address.clone()).collect());
         let member =
             |name: &str, owner: &str| RootSummaryEntry { name: name.to_owned(), owner: owner.to_owned() };
         let replica = |(index, owner): (usize, &str)| match addresses.get(index) {
@@ -241,13 +242,23 @@ impl RootSummary {
         let target = |target: &Target| member(target.id.as_str(), &target.owner);
         Self {
             fingerprint: format_fingerprint(&Digest::of(&root.to_bytes()).to_string()),
-            replicas: root.replicas.iter().map(|it| it.owner.as_str()).enumerate().map(replica).collect(),
+            replicas: root
+                .replicas
+                .iter()
+                .map(|replica| replica.owner.as_str())
+                .enumerate()
+                .map(replica)
+                .collect(),
             owners: root.owners.iter().map(|owner| owner.name.clone()).collect(),
             owners_needed: root.owner_threshold,
-            operators: root.operators.iter().map(|it| member(&it.name, &it.owner)).collect(),
+            operators: root
+                .operators
+                .iter()
+                .map(|operator| member(&operator.name, &operator.owner))
+                .collect(),
             targets: genesis.map_or_else(Vec::new, |genesis| genesis.targets.iter().map(target).collect()),
-            policies: genesis.map_or_else(Vec::new, |it| {
-                it.declarations().map(|(policy, _)| policy.name.clone()).collect()
+            policies: genesis.map_or_else(Vec::new, |genesis| {
+                genesis.declarations().map(|(policy, _)| policy.name.clone()).collect()
             }),
             access: describe_access(root)
                 .into_iter()
@@ -276,7 +287,7 @@ fn describe_relays_and_proposers(genesis: &Genesis) -> impl Iterator<Item = Stri
             let sources = relay
                 .sources
                 .iter()
-                .map(|it| format!("{it} ({})", genesis.source_owner(it).unwrap_or_default()));
+                .map(|source| format!("{source} ({})", genesis.source_owner(source).unwrap_or_default()));
             format!(
                 "relay {}, key {:.8}, may carry: {}",
                 relay.name,
@@ -289,12 +300,12 @@ fn describe_relays_and_proposers(genesis: &Genesis) -> impl Iterator<Item = Stri
 
 /// Describes who may propose changes without an operator's key, and warns about the calendars' time zones.
 fn describe_proposers(genesis: &Genesis) -> impl Iterator<Item = String> {
-    let proposers = genesis.governance.proposers.iter().map(|(name, it)| {
+    let proposers = genesis.governance.proposers.iter().map(|(name, proposer)| {
         format!(
             "proposer {name}, key {:.8}, may propose changes to {:?} with {} approvals",
-            it.ed25519.to_string(),
-            it.targets,
-            it.approvals
+            proposer.ed25519.to_string(),
+            proposer.targets,
+            proposer.approvals
         )
     });
     let warnings = quorate_config::time_zones::time_zone_warnings(
@@ -307,7 +318,8 @@ fn describe_proposers(genesis: &Genesis) -> impl Iterator<Item = String> {
 impl fmt::Display for RootSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Ok(size) = CommitteeSize::new(self.replicas.len()) {
-            let (quorum, faulty) = (size.quorum(), size.max_faults());
+            let quorum = size.quorum();
+            let faulty = size.max_faults();
             writeln!(f, "{} replicas; quorum {quorum}, tolerates {faulty} faulty", self.replicas.len())?;
         }
         for RootSummaryEntry { name, owner } in &self.replicas {
@@ -323,7 +335,11 @@ impl fmt::Display for RootSummary {
             writeln!(f, "  {owner} runs enough replicas to stop the cluster alone")?;
         }
         let list = |members: &[RootSummaryEntry]| {
-            members.iter().map(|it| format!("{} ({})", it.name, it.owner)).collect::<Vec<_>>().join(", ")
+            members
+                .iter()
+                .map(|member| format!("{} ({})", member.name, member.owner))
+                .collect::<Vec<_>>()
+                .join(", ")
         };
         writeln!(f, "operators: {}", list(&self.operators))?;
         self.access.iter().try_for_each(|line| writeln!(f, "{line}"))?;

@@ -83,8 +83,8 @@ struct TokenRevokeArgs {
     name: TokenName,
 }
 
-fn parse_source(name: &str) -> Result<SourceId, String> {
-    SourceId::new(name).map_err(|error| error.to_string())
+fn parse_source(name: &str) -> Result<SourceId, quorate_types::InvalidName> {
+    SourceId::new(name)
 }
 
 /// Runs `quorate token`.

@@ -157,7 +157,8 @@ async fn export_from(
 
 /// Returns the replicas with a database, and whether that database lacks blocks. Complete ones come first.
 async fn list_replicas(cluster: &ClusterConnection) -> Result<Vec<(ReplicaClient, bool)>, ExportError> {
-    let (mut found, mut errors) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut errors = Vec::new();
     for replica in cluster.client.replica_clients() {
         match fetch_page::<AuditPage>(&replica, "/v1/audit/receipts", &[]).await {
             Ok(page) => found.push((replica, page.has_gaps)),
@@ -182,7 +183,9 @@ async fn copy_documents(
 ) -> Result<u64, ExportError> {
     let path = directory.join(format!("{kind}.jsonl"));
     let failed = |error| ExportError::Unwritable(path.clone(), error);
-    let (mut file, mut count, mut after) = (BufWriter::new(File::create(&path).map_err(failed)?), 0, None);
+    let mut file = BufWriter::new(File::create(&path).map_err(failed)?);
+    let mut count = 0;
+    let mut after = None;
     loop {
         let page =
             fetch_page::<AuditPage>(replica, &format!("/v1/audit/{kind}"), &[("after", after.clone())])

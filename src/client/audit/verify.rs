@@ -77,7 +77,8 @@ pub fn verify_export(
     let roots = read_roots(&directory.join(ROOTS_FILE), pinned)?;
     let head = Certified::<Head>::verify(head, roots.newest_root().committee()).map_err(VerifyError::Head)?;
     let Head { log_size, log_root, time, epoch, cluster, .. } = *head.document();
-    let (mut log, mut digests) = (MerkleTree::default(), BTreeSet::new());
+    let mut log = MerkleTree::default();
+    let mut digests = BTreeSet::new();
     for_each_line(&directory.join("plans.jsonl"), |line| {
         let plan = Certified::<Plan>::verify_with_any_committee(line, roots.committees())?;
         if !digests.insert(plan.digest()) {
@@ -86,7 +87,8 @@ pub fn verify_export(
         log.append(plan.envelope().unverified_body());
         Ok(())
     })?;
-    let (plans, complete) = (log.size(), log.size() == log_size && log.root() == log_root);
+    let plans = log.size();
+    let complete = log.size() == log_size && log.root() == log_root;
     if !complete && (plans >= log_size || !directory.join(GAPS_FILE).exists()) {
         return Err(if plans == log_size {
             VerifyError::LogRoot
@@ -95,8 +97,10 @@ pub fn verify_export(
         });
     }
     let genesis = PolicyFile::read(&directory.join(POLICIES_FILE))?.genesis(&GenesisDefaults::default())?;
-    let mut keys: AgentKeys = genesis.targets.iter().map(|it| (it.id.clone(), vec![it.agent])).collect();
-    let (mut proposers, mut proposals_of_unknown_keys) = (genesis.governance, 0);
+    let mut keys: AgentKeys =
+        genesis.targets.iter().map(|target| (target.id.clone(), vec![target.agent])).collect();
+    let mut proposers = genesis.governance;
+    let mut proposals_of_unknown_keys = 0;
     let requests = for_each_line(&directory.join("requests.jsonl"), |line| {
         let verified = verify_request(line, &roots, &mut keys, &mut proposers);
         // A proposer from the genesis that was removed since is in neither the policies nor a request.
@@ -142,7 +146,8 @@ fn read_roots(path: &Path, pinned: &VerifiedRoot) -> Result<Roots, VerifyError> 
         }
         Ok(())
     })?;
-    let has_pinned = |roots: &Roots| roots.committees().any(|it| it.root() == pinned.committee().root());
+    let has_pinned =
+        |roots: &Roots| roots.committees().any(|committee| committee.root() == pinned.committee().root());
     roots.filter(has_pinned).ok_or_else(|| VerifyError::OtherRoots(path.to_owned()))
 }
 
@@ -154,7 +159,8 @@ fn verify_request(
     proposers: &mut Governance,
 ) -> Result<(), OperatorRequestError> {
     let verify = |root: &VerifiedRoot| {
-        let (cluster, epoch) = (root.committee().cluster(), root.committee().epoch());
+        let cluster = root.committee().cluster();
+        let epoch = root.committee().epoch();
         VerifiedOperatorRequest::verify_with_proposers(
             Rules::NEWEST,
             line,
@@ -170,8 +176,8 @@ fn verify_request(
     let parse = |raw: &Digest| PublicKey::from_bytes(raw.as_bytes()).ok();
     let action = &request.request().request;
     if let OperatorAction::ChangePolicies { policies, .. } = action {
-        let named = policies.governance().into_iter().flat_map(|it| it.proposers.values());
-        proposers.proposers.extend(named.map(|it| (it.ed25519.to_string(), it.clone())));
+        let named = policies.governance().into_iter().flat_map(|governance| governance.proposers.values());
+        proposers.proposers.extend(named.map(|proposer| (proposer.ed25519.to_string(), proposer.clone())));
     }
     if let OperatorAction::BindAgent { target, ed25519, .. } = action {
         bind(target, parse(ed25519));
@@ -187,9 +193,9 @@ fn verify_request(
 fn is_proposal(line: &[u8]) -> bool {
     let request = Envelope::from_json(line)
         .ok()
-        .and_then(|it| serde_json::from_slice::<OperatorRequest>(it.unverified_body()).ok());
-    request.is_some_and(|it| {
-        matches!(it.request, OperatorAction::Proposal { action: ProposalAction::Submit(_) })
+        .and_then(|envelope| serde_json::from_slice::<OperatorRequest>(envelope.unverified_body()).ok());
+    request.is_some_and(|signed| {
+        matches!(signed.request, OperatorAction::Proposal { action: ProposalAction::Submit(_) })
     })
 }
 

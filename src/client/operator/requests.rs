@@ -48,8 +48,10 @@ pub fn resume_request(targets: TargetSelection, active: &ActiveStops, key: KeyId
 pub fn has_signed(item: &ReviewItem, owner: &str) -> bool {
     match item {
         ReviewItem::Motion { open } => open.signed_for.contains(owner),
-        ReviewItem::PolicyChange { signatures, .. } => signatures.iter().any(|it| it.owner == owner),
-        ReviewItem::Plan { awaits, .. } => awaits.approved_by.iter().any(|it| it.owner == owner),
+        ReviewItem::PolicyChange { signatures, .. } => {
+            signatures.iter().any(|signature| signature.owner == owner)
+        }
+        ReviewItem::Plan { awaits, .. } => awaits.approved_by.iter().any(|approval| approval.owner == owner),
     }
 }
 

@@ -54,10 +54,12 @@ impl OperatorSession {
                     }
             );
         let has_fallback = matches!(request, OperatorAction::StopWithDetails { .. });
-        let (mut backoff, mut refused_counter) = (FIRST_BACKOFF, 0);
+        let mut backoff = FIRST_BACKOFF;
+        let mut refused_counter = 0;
         loop {
             let (signed, envelope) = self.sign(request.clone(), refused_counter).await?;
-            let (digest, mut print) = (Digest::of(&signed.to_bytes()), progress.of_responses());
+            let digest = Digest::of(&signed.to_bytes());
+            let mut print = progress.of_responses();
             let print_unless_retried = |replica: &str, response: &SubmitResponse| {
                 let is_expected = has_fallback
                     && matches!(response, SubmitResponse::Refused(why) if is_unknown_request(why));
@@ -149,7 +151,7 @@ impl OperatorSession {
                 let served = self.replicas.await_policies(|_| true).await?;
                 PolicyFile::parse("the policies in force", &served.text)
                     .ok()
-                    .map(|it| it.placeholder_genesis().rules)
+                    .map(|file| file.placeholder_genesis().rules)
             }
         };
         Ok(rules.is_some_and(Rules::authenticates_by_key))
@@ -166,7 +168,8 @@ const CLOCK_TOLERANCE: Millis = Millis::from_secs(120);
 /// Returns the time from which a request's expiry is computed. It is normally the local time `wall`. If the
 /// local clock is far from the cluster's agreed time, it is `agreed` instead.
 fn request_time(agreed: UnixMillis, wall: UnixMillis, progress: &Progress) -> UnixMillis {
-    let (ahead, behind) = (wall.since(agreed), agreed.since(wall));
+    let ahead = wall.since(agreed);
+    let behind = agreed.since(wall);
     if agreed == UnixMillis::ZERO || ahead.max(behind) <= CLOCK_TOLERANCE {
         return wall;
     }
@@ -217,7 +220,8 @@ mod tests {
         counter: Option<u64>,
     ) -> (Result<(), ErrorKind>, Vec<u64>) {
         let counters = Arc::new(Mutex::new(Vec::new()));
-        let (sent, text) = (Arc::clone(&counters), why.to_string());
+        let sent = Arc::clone(&counters);
+        let text = why.to_string();
         let receive = post(async move |Json(envelope): Json<Envelope>| {
             let request: OperatorRequest =
                 serde_json::from_slice(envelope.unverified_body()).expect("a request");
@@ -228,7 +232,9 @@ mod tests {
                 Json(json!({"error": text})),
             )
         });
-        let (sent, reason, text) = (Arc::clone(&counters), why.as_str(), why.to_string());
+        let sent = Arc::clone(&counters);
+        let reason = why.as_str();
+        let text = why.to_string();
         let outcome = get(async move |Path(digest): Path<Digest>| {
             match sent.lock().expect("no panic").len() {
                 0 | 1 => Err(StatusCode::NOT_FOUND),

@@ -208,8 +208,9 @@ fn parse_root_response(
     let Ok(SubmitRootResponse { status, envelope }) = serde_json::from_slice(&answer.body) else {
         return (false, None);
     };
-    let signed =
-        envelope.and_then(|it| VerifiedRoot::verify_successor(before.as_predecessor(), &it.to_json()).ok());
+    let signed = envelope.and_then(|envelope| {
+        VerifiedRoot::verify_successor(before.as_predecessor(), &envelope.to_json()).ok()
+    });
     let more = |root: &VerifiedRoot| root.count_accepting_replicas(before.committee());
     let is_it = |root: &VerifiedRoot| root.committee().root() == next.committee().root();
     (status != "accepted", signed.filter(|signed| is_it(signed) && more(signed) > more(next)))

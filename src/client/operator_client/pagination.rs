@@ -131,7 +131,8 @@ impl PageReader {
         let body = self.replica.get(path, bounds).await?.body;
         self.read_bytes += body.len();
         if self.read_bytes > UNPAGED_RESPONSE_LIMITS.body_bytes {
-            let (url, most) = (&self.replica.url, UNPAGED_RESPONSE_LIMITS.body_bytes);
+            let url = &self.replica.url;
+            let most = UNPAGED_RESPONSE_LIMITS.body_bytes;
             return Err(SubmitResponse::Refused(format!(
                 "{url}{path}: the pages exceed the limit of {most} bytes in total"
             )));
@@ -172,7 +173,8 @@ impl PageReader {
     }
 
     async fn fetch_review_items(mut self) -> Result<Vec<ReviewItem>, SubmitResponse> {
-        let (mut items, mut query) = (Vec::new(), Some(String::new()));
+        let mut items = Vec::new();
+        let mut query = Some(String::new());
         while let Some(cursor) = query {
             let page: ReviewPage =
                 match self.fetch_json(&format!("/v1/review{cursor}"), RESPONSE_LIMITS).await {
@@ -190,7 +192,8 @@ impl PageReader {
     }
 
     async fn fetch_removed_targets(mut self) -> Result<Vec<Target>, SubmitResponse> {
-        let (mut removed, mut query) = (Vec::new(), Some(String::new()));
+        let mut removed = Vec::new();
+        let mut query = Some(String::new());
         while let Some(cursor) = query {
             let page: RemovedPage =
                 self.fetch_json(&format!("/v1/removed-targets{cursor}"), RESPONSE_LIMITS).await?;

@@ -318,7 +318,8 @@ async fn policies_are_returned_once_enough_replicas_serve_the_awaited_version() 
     let serving =
         |served: ServedPolicies| Router::new().route("/v1/policies", get(async move || Json(served)));
     // One replica is malicious, and one has not applied the change yet.
-    let (new, old) = (served(b"new"), served(b"old"));
+    let new = served(b"new");
+    let old = served(b"old");
     let replicas =
         vec![serving(served(b"a lie")), serving(new.clone()), serving(old.clone()), serving(new.clone())];
     let client = client(replicas, TIMEOUT).await;
@@ -332,11 +333,12 @@ async fn each_refusal_of_a_root_is_reported_once() {
     let answering =
         |status: StatusCode, body: Value| Router::new().route("/v1/roots", post((status, Json(body))));
     let refusing = || answering(StatusCode::CONFLICT, json!({"error": "an agent is too old"}));
-    let (before, envelope) =
-        (verified_root(), signed_envelope(ROOT_TYPE, next_root().to_bytes(), &owner_keys()));
+    let before = verified_root();
+    let envelope = signed_envelope(ROOT_TYPE, next_root().to_bytes(), &owner_keys());
     let next = VerifiedRoot::verify_successor(before.as_predecessor(), &envelope).expect("it follows");
     for other in [refusing(), answering(StatusCode::OK, json!({"status": "accepted"}))] {
-        let (client, mut reports) = (client(vec![refusing(), other], TIMEOUT).await, 0);
+        let client = client(vec![refusing(), other], TIMEOUT).await;
+        let mut reports = 0;
         client.submit_root(&before, &next, |_, _| reports += 1).await.expect_err("no replica queues it");
         assert_eq!(reports, 2);
     }

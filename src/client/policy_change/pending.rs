@@ -41,7 +41,8 @@ fn rebuild_file(response: &[u8], cluster: &ClusterConnection, in_force: &Genesis
     let PendingChange { request } = serde_json::from_slice(response).ok()?;
     // A signature outlives the epoch in which it was made.
     let request = cluster.roots.iter().find_map(|root| {
-        let (id, epoch) = (root.committee().cluster(), root.committee().epoch());
+        let id = root.committee().cluster();
+        let epoch = root.committee().epoch();
         VerifiedOperatorRequest::verify_with_rules(
             in_force.rules,
             request.as_bytes(),
@@ -55,9 +56,10 @@ fn rebuild_file(response: &[u8], cluster: &ClusterConnection, in_force: &Genesis
     else {
         return None;
     };
-    let mut targets = targets
-        .as_ref()
-        .map_or_else(|| Some(in_force.targets.clone()), |it| it.targets.apply_to(&in_force.targets).ok())?;
+    let mut targets = targets.as_ref().map_or_else(
+        || Some(in_force.targets.clone()),
+        |change| change.targets.apply_to(&in_force.targets).ok(),
+    )?;
     targets.retain(|target| target.kind != TargetKind::Removed);
     let relays = sources.as_ref().map_or(&in_force.relays, |change| &change.relays).clone();
     let sources = sources.as_ref().map_or_else(|| in_force.sources.clone(), |change| change.sources());

@@ -57,7 +57,8 @@ pub(super) struct Confirmation {
 
 pub(super) async fn show(context: Context, subject: Result<Query<Subject>, QueryRejection>) -> Response {
     let build = async {
-        let offer = Offer::build(&context, &parameters(subject)?).await.map_err(|it| cannot_show(&it))?;
+        let offer =
+            Offer::build(&context, &parameters(subject)?).await.map_err(|error| cannot_show(&error))?;
         Ok(form(&context, &offer, &Confirmation::default(), &html! {}))
     };
     respond(&context, build.await)
@@ -103,14 +104,14 @@ async fn check_and_sign(
     let signer = context.link.signer.clone().filter(|_| context.operator().is_some());
     let signer = signer.ok_or_else(|| refuse(StatusCode::FORBIDDEN, "This console is read-only."))?;
     let Form(entered) = entered.map_err(|error| refuse(StatusCode::BAD_REQUEST, &error.body_text()))?;
-    let offer = Offer::build(context, &parameters(subject)?).await.map_err(|it| cannot_show(&it))?;
+    let offer = Offer::build(context, &parameters(subject)?).await.map_err(|error| cannot_show(&error))?;
     let again = |status, message: &str| {
         Box::new(Page { status, ..form(context, &offer, &entered, &notice(Tone::Warning, &prose(message))) })
     };
     let choice = offer
         .choices
         .iter()
-        .find(|it| it.label == entered.choice)
+        .find(|choice| choice.label == entered.choice)
         .filter(|_| entered.shown == Some(offer.digest(context)));
     let choice = choice.ok_or_else(|| {
         again(
@@ -175,9 +176,9 @@ fn with_stop_details(
 }
 
 fn form(context: &Context, offer: &Offer, entered: &Confirmation, problem: &Markup) -> Page {
-    let is_stop = offer.choices.iter().any(|it| matches!(it.request, OperatorAction::Stop { .. }));
+    let is_stop = offer.choices.iter().any(|choice| matches!(choice.request, OperatorAction::Stop { .. }));
     let has_stop_details =
-        !context.loaded().is_ok_and(|it| it.genesis.rules < quorate_documents::rules::Rules::Three);
+        !context.loaded().is_ok_and(|loaded| loaded.genesis.rules < quorate_documents::rules::Rules::Three);
     let content = html! { div.narrow {
         h1 { (offer.title) }
         (context.quorum_warning())

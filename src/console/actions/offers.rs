@@ -115,9 +115,9 @@ impl Offer {
 
     /// Returns the digest of what is shown, of the requests, and of who would sign them.
     pub(super) fn digest(&self, context: &Context) -> Digest {
-        let requests = Vec::from_iter(self.choices.iter().map(|it| (it.label, &it.request)));
+        let requests = Vec::from_iter(self.choices.iter().map(|choice| (choice.label, &choice.request)));
         let requests = serde_json::to_string(&requests).expect("a request has a JSON form");
-        Digest::of_value(&(&self.title, &self.content.0, requests, context.operator().map(|it| &it.name)))
+        Digest::of_value(&(&self.title, &self.content.0, requests, context.operator().map(|me| &me.name)))
     }
 }
 
@@ -125,7 +125,8 @@ impl Offer {
 fn selection(target: Option<TargetId>) -> (TargetSelection, String, String) {
     match target {
         Some(target) => {
-            let (name, back) = (target.to_string(), address("target", &[("name", target.as_str())]));
+            let name = target.to_string();
+            let back = address("target", &[("name", target.as_str())]);
             (TargetSelection::These([target].into()), name, back)
         }
         None => (TargetSelection::All(AllTargets::All), "all targets".to_owned(), "targets".to_owned()),
@@ -139,7 +140,7 @@ fn stop(context: &Context, target: Option<TargetId>) -> Offer {
         context.operator().map(|me| context.link.roots.newest_root().operators().scope_of(me.key.id()));
     let content = html! { section.card {
         "This stops " strong { (name) } ". Agents then apply no new plans until the stop is lifted. Earlier changes stay in place."
-        @if let Some(scope) = scope.filter(|it| it.targets.is_some()) { p { "Only the targets in your scope are stopped: " (scope) } }
+        @if let Some(scope) = scope.filter(|scope| scope.targets.is_some()) { p { "Only the targets in your scope are stopped: " (scope) } }
     } };
     let request = OperatorAction::Stop { targets, mode: quorate_knowledge::operator_request::StopMode::Hold };
     let choices = vec![Choice { label: "Stop", done: "Stopped", tone: Tone::Bad, request }];
@@ -181,8 +182,8 @@ async fn resume(
         tone: Tone::Active,
         request: resume_request(targets, &active, me.key.id()),
     };
-    let (content, choices) =
-        (card("Active stops", &confirmed(), &list), Vec::from_iter(context.operator().map(choice)));
+    let content = card("Active stops", &confirmed(), &list);
+    let choices = Vec::from_iter(context.operator().map(choice));
     Ok(Offer { title: format!("Resume {name}"), content, choices, back })
 }
 
@@ -216,12 +217,15 @@ async fn plan(
         (plan_cards(context, &certified, false).await)
         (card("Approvals", &confirmed(), &html! { (ApprovalProgress(&awaiting.awaits)) }))
     };
-    let (title, back) = (format!("Plan {} for {target}", awaiting.seq), "review".to_owned());
+    let title = format!("Plan {} for {target}", awaiting.seq);
+    let back = "review".to_owned();
     let mut choices = Choice::approve_or_reject(
         OperatorAction::Approve { target: target.clone(), plan: digest },
         OperatorAction::Reject { target, plan: digest },
     );
-    if context.operator().is_some_and(|me| awaiting.awaits.approved_by.iter().any(|it| it.owner == me.owner))
+    if context
+        .operator()
+        .is_some_and(|me| awaiting.awaits.approved_by.iter().any(|approval| approval.owner == me.owner))
     {
         choices.remove(0);
     }
@@ -234,9 +238,10 @@ async fn proposal(
     target: TargetId,
     id: Digest,
 ) -> Result<Offer, ConsoleError> {
-    let mut proposals = cluster.fetch_proposals().await?.proposals.into_iter().map(|it| it.proposal);
-    let found = proposals
-        .find(|it| (&it.change.target, it.id) == (&target, id) && it.state == ProposalState::Waiting);
+    let mut proposals = cluster.fetch_proposals().await?.proposals.into_iter().map(|status| status.proposal);
+    let found = proposals.find(|proposal| {
+        (&proposal.change.target, proposal.id) == (&target, id) && proposal.state == ProposalState::Waiting
+    });
     let proposal = found.ok_or(ConsoleError::Gone("proposal"))?;
     let change = &proposal.change;
     let facts = html! { dl.facts {
@@ -276,18 +281,18 @@ async fn policy_change(
         [("+", "good"), ("-", "bad"), ("~", "warning")]
             .into_iter()
             .find(|(sign, _)| line.starts_with(sign))
-            .map(|it| it.1)
+            .map(|pair| pair.1)
     };
     let coverage = change.coverage_report().map(|report| format!("\n\n{report}"));
     let text = format!("{}{}", change.diff, coverage.unwrap_or_default());
     let diff = html! { pre { @for line in text.lines() { span class=[class(line)] { (line) } } } };
-    let signed = html! { ul.list { @for it in &signatures { li { (it.operator) " for " (it.owner) ", valid until " (date(it.until_ms)) } } } };
+    let signed = html! { ul.list { @for signature in &signatures { li { (signature.operator) " for " (signature.owner) ", valid until " (date(signature.until_ms)) } } } };
     let content = html! {
         (card("Differences from the policies in force", &html! { (crate::parts::Trust::Verified) }, &diff))
         (card("Signatures", &confirmed(), &signed))
     };
     let choice = context.operator().and_then(|me| {
-        if signatures.iter().any(|it| it.operator == me.name) {
+        if signatures.iter().any(|signature| signature.operator == me.name) {
             let request = OperatorAction::WithdrawPolicies {};
             Some(Choice {
                 label: "Withdraw my signature",
@@ -296,7 +301,8 @@ async fn policy_change(
                 request,
             })
         } else {
-            let is_needed = change.needs_owner(&me.owner) && signatures.iter().all(|it| it.owner != me.owner);
+            let is_needed = change.needs_owner(&me.owner)
+                && signatures.iter().all(|signature| signature.owner != me.owner);
             is_needed.then(|| Choice::sign(change.build_request()))
         }
     });

@@ -19,7 +19,7 @@ pub(crate) async fn show(context: Context) -> Response {
         let agreement = view.agreement.as_ref();
         let content = html! {
             h1 { "Committee" }
-            @if let Some((agreement, margin)) = agreement.and_then(|it| Some((it, it.status.margin.as_ref()?))) {
+            @if let Some((agreement, margin)) = agreement.and_then(|agreement| Some((agreement, agreement.status.margin.as_ref()?))) {
                 @let tone = match margin.failures.min(margin.liars) { ..0 => Tone::Bad, 0 => Tone::Warning, 1.. => Tone::Good };
                 p.notice.(tone.class()) { "Margin: " (margin) " " (context.trust(agreement.margin_shared_by)) }
             }
@@ -34,17 +34,17 @@ pub(crate) async fn show(context: Context) -> Response {
 
 fn members(context: &Context, agreement: Option<&Agreement>) -> Markup {
     let root = context.link.roots.newest_root();
-    let conduct = agreement.and_then(|it| it.status.conduct.as_ref());
+    let conduct = agreement.and_then(|agreement| agreement.status.conduct.as_ref());
     let rows = html! { @for (index, replica) in root.committee().size().indices().zip(&root.root().replicas) { tr {
         td { strong { (index) } }
         td.fit { (replica.owner) }
         td.fit { code { (format!("{:.12}", replica.keyid.to_string())) } }
-        @match conduct.and_then(|it| Some((it.replicas.iter().find(|it| it.replica == index)?, it.settings.respond))) {
+        @match conduct.and_then(|conduct| Some((conduct.replicas.iter().find(|summary| summary.replica == index)?, conduct.settings.respond))) {
             Some((summary, respond)) => {
                 td.number { (summary.standing) }
                 td.wide {
                     @if summary.patterns.is_empty() && summary.responses.is_empty() { (badge(Tone::Good, "no faults seen")) }
-                    @if !summary.patterns.is_empty() { (badge(Tone::Warning, &comma_separated(summary.patterns.iter().map(|it| it.pattern)))) " " }
+                    @if !summary.patterns.is_empty() { (badge(Tone::Warning, &comma_separated(summary.patterns.iter().map(|found| found.pattern)))) " " }
                     @if !summary.responses.is_empty() { (summary.format_responses(respond)) }
                 }
             },
@@ -57,7 +57,8 @@ fn members(context: &Context, agreement: Option<&Agreement>) -> Markup {
             span.muted { "Threat level " (conduct.threat.level) ". Standing and conduct:" } (context.trust(agreement.conduct_shared_by))
         }
     };
-    let operators = root.operators().iter().map(|(_, it)| format!("{} ({})", it.name, it.owner));
+    let operators =
+        root.operators().iter().map(|(_, operator)| format!("{} ({})", operator.name, operator.owner));
     let content = html! {
         (table(&["Replica", "Owner", "Key", "Standing", "Conduct"], &rows))
         p.muted {
@@ -100,7 +101,7 @@ fn claims(view: &View) -> Markup {
 }
 
 fn evidence(agreement: Option<&Agreement>) -> Markup {
-    let content = match agreement.map(|it| &it.status.evidence[..]) {
+    let content = match agreement.map(|agreement| &agreement.status.evidence[..]) {
         None => empty("No replica answers."),
         Some([]) => empty("No replica has been proven to break a rule."),
         Some(proofs) => html! {

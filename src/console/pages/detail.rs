@@ -52,7 +52,8 @@ pub(crate) async fn policy(context: Context, query: Parameters) -> Response {
 }
 
 async fn build_target(context: &Context, query: Parameters) -> Result<Page, Box<Page>> {
-    let (query, loaded) = (parameters(query)?, context.loaded()?);
+    let query = parameters(query)?;
+    let loaded = context.loaded()?;
     let id = TargetId::new(&query.name).ok();
     let found = id.and_then(|id| loaded.genesis.target(&id).zip(loaded.agreement.target(&id)));
     let (target, (row, _)) =
@@ -70,7 +71,8 @@ async fn build_target(context: &Context, query: Parameters) -> Result<Page, Box<
 }
 
 async fn build_policy(context: &Context, query: Parameters) -> Result<Page, Box<Page>> {
-    let (query, loaded) = (parameters(query)?, context.loaded()?);
+    let query = parameters(query)?;
+    let loaded = context.loaded()?;
     let Some(policy) = loaded.genesis.policy(&query.name) else {
         if loaded.genesis.declarations().all(|(declared, _)| declared.name != query.name) {
             return Err(missing(&format!("No policy is named {:?}. It may have been removed.", query.name)));
@@ -81,7 +83,8 @@ async fn build_policy(context: &Context, query: Parameters) -> Result<Page, Box<
     };
     let row =
         policy.action.as_ref().and_then(|action| loaded.agreement.target(&action.target)).map(|(row, _)| row);
-    let (states, described) = (PolicyStates::new(loaded), PolicyThresholds::from_policy(policy));
+    let states = PolicyStates::new(loaded);
+    let described = PolicyThresholds::from_policy(policy);
     let (tone, state) = states.state(policy);
     let facts = html! { dl.facts {
         dt { "Reads" } dd { (described.indicator) }
@@ -91,7 +94,7 @@ async fn build_policy(context: &Context, query: Parameters) -> Result<Page, Box<
             dt { "Target" } dd { (named_link("target", action.target.as_str())) }
             dt { "Cooldown" } dd { (format_duration(action.cooldown)) }
         }
-        @if let Some(record) = row.and_then(|row| row.records.iter().find(|it| it.policy == policy.name)) {
+        @if let Some(record) = row.and_then(|row| row.records.iter().find(|record| record.policy == policy.name)) {
             dt { "Effects" } dd { (record.better) " better, " (record.worse) " worse, " (record.inconclusive) " inconclusive" }
         }
     } };
@@ -117,8 +120,8 @@ async fn sections(
         reasons(context, name, policies),
         History::fetch(context, &filter, MAX_ENTRIES)
     );
-    let spans = html! { div.actions { @for it in Span::ALL {
-        a.button.small href=(address(kind, &[("name", name), ("span", it.name())])) aria-current=[(it == *span).then_some("true")] { (it.name()) }
+    let spans = html! { div.actions { @for option in Span::ALL {
+        a.button.small href=(address(kind, &[("name", name), ("span", option.name())])) aria-current=[(option == *span).then_some("true")] { (option.name()) }
     } } };
     html! {
         (card("Timeline", &spans, &chart))
@@ -126,7 +129,7 @@ async fn sections(
             (card("Why", &html! {}, &or_failure(reasons.as_ref().map(Markup::clone))))
             (card("Details", &html! {}, facts))
         }
-        (card("History", &html! {}, &or_failure(history.as_ref().map(|it| it.table(MAX_ENTRIES, "Nothing has happened yet.")))))
+        (card("History", &html! {}, &or_failure(history.as_ref().map(|history| history.table(MAX_ENTRIES, "Nothing has happened yet.")))))
     }
 }
 
@@ -147,8 +150,8 @@ fn restrictions(loaded: Loaded<'_>, row: &TargetStatus) -> Markup {
         .proposals
         .iter()
         .flatten()
-        .map(|it| &it.proposal)
-        .filter(|it| it.change.target == row.target);
+        .map(|status| &status.proposal)
+        .filter(|proposal| proposal.change.target == row.target);
     html! {
         @for stop in &row.stopped_by {
             (notice(Tone::Bad, &html! {

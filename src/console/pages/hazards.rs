@@ -26,13 +26,13 @@ pub(crate) async fn show(context: Context) -> Response {
     let list = answers.as_ref().map(|answers| {
         let pages = Vec::from_iter(answers.by_url.iter().map(|(_, page)| &page.hazards[..page.hazards.len().min(MAX_HAZARDS)]));
         let mut hazards: Vec<(&Hazard, usize)> = Vec::new();
-        for hazard in pages.iter().copied().flatten().filter(|it| it.timeline.len() <= MAX_TIMELINE_ENTRIES) {
+        for hazard in pages.iter().copied().flatten().filter(|hazard| hazard.timeline.len() <= MAX_TIMELINE_ENTRIES) {
             if hazards.iter().all(|(known, _)| *known != hazard) {
                 hazards.push((hazard, pages.iter().filter(|page| page.contains(hazard)).count()));
             }
         }
         // Claims come last, so that one replica cannot push confirmed hazards out of view.
-        hazards.sort_by_key(|(it, count)| (*count < answers.needed, std::cmp::Reverse(it.timeline.last().map(|last| last.at_ms))));
+        hazards.sort_by_key(|(hazard, count)| (*count < answers.needed, std::cmp::Reverse(hazard.timeline.last().map(|last| last.at_ms))));
         html! {
             @if hazards.is_empty() { section.card {
                 (empty("No races or deadlocks since the replicas started. They are found in OpenLineage events, which docs/hazards.md shows how to send."))

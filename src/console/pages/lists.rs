@@ -73,7 +73,7 @@ impl ListQuery {
         };
         let content = html! { section.card {
             @if !rows.is_empty() {
-                (table(headings, &html! { @for it in shown { (row(it)) } })) (links)
+                (table(headings, &html! { @for item in shown { (row(item)) } })) (links)
             } @else if self.q.is_empty() && self.show.is_empty() {
                 (empty(&format!("The cluster has no {path}. Add some with `quorate policy apply`.")))
             } @else {
@@ -86,7 +86,8 @@ impl ListQuery {
 
 pub(crate) async fn targets(context: Context, query: Result<Query<ListQuery>, QueryRejection>) -> Response {
     let build = || {
-        let (query, loaded) = (parameters(query)?, context.loaded()?);
+        let query = parameters(query)?;
+        let loaded = context.loaded()?;
         let is_shown = |row: &&TargetStatus| {
             let passes = match query.show.as_str() {
                 "attention" => target_state(row).0 <= Tone::Warning,
@@ -156,11 +157,12 @@ pub(super) struct PolicyStates<'a> {
 impl<'a> PolicyStates<'a> {
     pub(super) fn new(loaded: Loaded<'a>) -> Self {
         let status = &loaded.agreement.status;
-        let blocked = status.hindered.iter().filter(|it| it.by != BlockedPolicyStatus::INSIDE_BUCKET);
+        let blocked =
+            status.hindered.iter().filter(|blocked| blocked.by != BlockedPolicyStatus::INSIDE_BUCKET);
         Self {
             loaded,
             firing: firing_policies(status).collect(),
-            blocked: blocked.map(|it| (it.policy.as_str(), it)).collect(),
+            blocked: blocked.map(|blocked| (blocked.policy.as_str(), blocked)).collect(),
         }
     }
 
@@ -186,7 +188,7 @@ impl<'a> PolicyStates<'a> {
         let Some(action) = &policy.action else { return "only watches" };
         let genesis = self.loaded.genesis;
         let acts = action.controls.mode == PolicyMode::Act
-            && genesis.target(&action.target).is_some_and(|it| it.mode == PolicyMode::Act)
+            && genesis.target(&action.target).is_some_and(|target| target.mode == PolicyMode::Act)
             && quorate_plan::check_witness_independence(policy, action, genesis).is_ok();
         if acts { "acts" } else { "shadow" }
     }
@@ -194,7 +196,8 @@ impl<'a> PolicyStates<'a> {
 
 pub(crate) async fn policies(context: Context, query: Result<Query<ListQuery>, QueryRejection>) -> Response {
     let build = || {
-        let (query, loaded) = (parameters(query)?, context.loaded()?);
+        let query = parameters(query)?;
+        let loaded = context.loaded()?;
         let states = PolicyStates::new(loaded);
         let is_shown = |policy: &&Policy| {
             let passes = match query.show.as_str() {

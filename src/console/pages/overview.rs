@@ -29,8 +29,8 @@ async fn build(context: &Context) -> Result<Page, Box<Page>> {
     let loaded @ Loaded { view, agreement, .. } = context.loaded()?;
     let summary = Health { lines: &view.statuses };
     let mut problems = summary.problems(&agreement.status);
-    let (mut headline, level) =
-        (summary.headline(&agreement.status, &problems), overall_health(&view.statuses).0);
+    let mut headline = summary.headline(&agreement.status, &problems);
+    let level = overall_health(&view.statuses).0;
     let mut tone = match level {
         ServiceLevel::Holding | ServiceLevel::Blind => Tone::Bad,
         ServiceLevel::Full if problems.is_empty() => Tone::Good,
@@ -48,16 +48,16 @@ async fn build(context: &Context) -> Result<Page, Box<Page>> {
             (tone, headline) = (Tone::Bad, "no recent head is certified, so agents apply nothing".to_owned());
         }
     }
-    let (history, waiting) =
-        (History::fetch(context, &[], MAX_ENTRIES).await, items_to_review(loaded, context.operator()));
+    let history = History::fetch(context, &[], MAX_ENTRIES).await;
+    let waiting = items_to_review(loaded, context.operator());
     let whom = if context.operator().is_some() { "Waiting for you" } else { "Waiting for operators" };
     let to_review = html! {
         @if waiting.is_empty() { (empty("Nothing needs a signature.")) } @else { (review_table(context, &waiting[..waiting.len().min(MAX_LISTED)])) }
         @if waiting.len() > MAX_LISTED { p { a href="review" { "All " (waiting.len()) " items" } } }
     };
-    let activity = history
-        .as_ref()
-        .map(|it| it.table(MAX_ENTRIES, "Nothing has happened yet. Findings and plans will appear here."));
+    let activity = history.as_ref().map(|history| {
+        history.table(MAX_ENTRIES, "Nothing has happened yet. Findings and plans will appear here.")
+    });
     let has_stops = agreement.status.targets.iter().any(|row| !row.stopped_by.is_empty());
     let resume = html! { @if has_stops && context.operator().is_some() {
         div.actions { a.button.small href="confirm?action=resume" { "Resume all" } }

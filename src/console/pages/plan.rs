@@ -51,9 +51,9 @@ async fn build(
         missing(&format!("No replica serves a plan {seq} for {target} with a valid certificate."))
     })?;
     let row = context.loaded().ok().and_then(|loaded| loaded.agreement.target(&target));
-    let outcome = history
-        .as_ref()
-        .map(|it| it.table(MAX_ENTRIES, "The replicas have no record of what became of this plan."));
+    let outcome = history.as_ref().map(|history| {
+        history.table(MAX_ENTRIES, "The replicas have no record of what became of this plan.")
+    });
     let content = html! {
         div.heading {
             h1 { "Plan " (seq) " for " (named_link("target", target.as_str())) }
@@ -66,7 +66,8 @@ async fn build(
 }
 
 async fn fetch_plan(context: &Context, target: &TargetId, seq: u64) -> Option<Certified<Plan>> {
-    let (after, before) = (seq.saturating_sub(1).to_string(), seq.saturating_add(1).to_string());
+    let after = seq.saturating_sub(1).to_string();
+    let before = seq.saturating_add(1).to_string();
     let query = [("target", target.as_str()), ("after", &after), ("before", &before)];
     // Replicas of earlier releases reject `before`.
     let paths = [&query[..], &query[..2]].map(|query| address(routes::PLANS, query));
@@ -83,12 +84,13 @@ async fn fetch_plan(context: &Context, target: &TargetId, seq: u64) -> Option<Ce
         context.responding().replicas.gather(ask).await.into_iter().filter_map(|(_, body)| body.ok());
     let envelopes = bodies
         .filter_map(|body| serde_json::from_slice::<Plans>(&body).ok())
-        .flat_map(|it| it.plans.into_iter().take(MAX_ENTRIES));
+        .flat_map(|history| history.plans.into_iter().take(MAX_ENTRIES));
     envelopes
-        .filter_map(|it| {
-            Certified::<Plan>::verify_with_any_committee(&it.to_json(), context.link.roots.committees()).ok()
+        .filter_map(|envelope| {
+            Certified::<Plan>::verify_with_any_committee(&envelope.to_json(), context.link.roots.committees())
+                .ok()
         })
-        .find(|it| (&it.document().target, it.document().seq) == (target, CycleNumber::new(seq)))
+        .find(|plan| (&plan.document().target, plan.document().seq) == (target, CycleNumber::new(seq)))
 }
 
 /// Fetches the entries about a plan. Replicas of earlier releases cannot select them.
@@ -109,7 +111,8 @@ pub(crate) async fn plan_cards(
     certified: &Certified<Plan>,
     names_signers: bool,
 ) -> Markup {
-    let (plan, cluster) = (certified.document(), context.responding().cluster(QUERY_TIMEOUT));
+    let plan = certified.document();
+    let cluster = context.responding().cluster(QUERY_TIMEOUT);
     let cause = {
         let mut plans = context.console.plans.lock().await;
         plans.forget_missing_bundle();

@@ -23,9 +23,10 @@ pub(crate) struct ReviewQuery {
 
 pub(crate) async fn show(context: Context, query: Result<Query<ReviewQuery>, QueryRejection>) -> Response {
     let build = || {
-        let (query, loaded) = (parameters(query)?, context.loaded()?);
+        let query = parameters(query)?;
+        let loaded = context.loaded()?;
         let (mine, others): (Vec<_>, Vec<_>) =
-            all_items(loaded, context.operator()).into_iter().partition(|it| it.needs_me);
+            all_items(loaded, context.operator()).into_iter().partition(|item| item.needs_me);
         let list = |items: &[Waiting]| {
             let (shown, links) = paged(items, query.page, "review", &[]);
             html! { @if items.is_empty() { (empty("Nothing needs a signature.")) } @else { (review_table(&context, shown)) (links) } }

@@ -78,7 +78,7 @@ pub(super) async fn timeline(
     // Whole steps give the same points in every request.
     let period = UnixMillis::new(end.minus(span.length()).as_millis() / step * step)..end;
     let subject = row.map_or_else(
-        || ("policy", policies.first().map(|it| it.name.clone()).unwrap_or_default()),
+        || ("policy", policies.first().map(|policy| policy.name.clone()).unwrap_or_default()),
         |row| ("target", row.target.to_string()),
     );
     let filter = [subject, ("since", period.start.as_millis().to_string())];
@@ -92,13 +92,13 @@ pub(super) async fn timeline(
     let (panels, history) = tokio::join!(readings, History::fetch(context, &filter, MAX_ITEMS_PER_PAGE - 1));
     let failure = panels
         .iter()
-        .find_map(|it| it.as_ref().err())
+        .find_map(|panel| panel.as_ref().err())
         .or(history.as_ref().err())
-        .map(|it| or_failure(Err(it)));
+        .map(|error| or_failure(Err(error)));
     let mut panels = Vec::from_iter(panels.into_iter().flatten());
     let entries = Vec::from_iter(history.iter().flat_map(History::confirmed));
-    let start = fit_start(&panels, entries.first().map(|it| it.time_ms), &period, step);
-    let has_more = history.as_ref().is_ok_and(|it| it.has_more);
+    let start = fit_start(&panels, entries.first().map(|entry| entry.time_ms), &period, step);
+    let has_more = history.as_ref().is_ok_and(|history| history.has_more);
     if let Some(row) = row {
         let is_known_from_start = history.as_ref().is_ok_and(History::is_complete);
         let caption = html! { "State of " (named_link("target", row.target.as_str())) span.muted { " as its agent reported it" } };
@@ -128,7 +128,7 @@ fn fit_start(
     step: u64,
 ) -> UnixMillis {
     let first_point = |panel: &Panel| match &panel.plot {
-        Plot::Readings(points, _) => points.first().map(|it| it.at),
+        Plot::Readings(points, _) => points.first().map(|point| point.at),
         Plot::States(_) => None,
     };
     let start = panels.iter().filter_map(first_point).chain(first_event).min().unwrap_or(period.start);
@@ -149,24 +149,22 @@ async fn reading_panel(
         async move { fetch_page_up_to::<ReadingsPage>(&replica, &path, MAX_PAGE_BYTES).await }
     };
     let answers = context.responding().replicas.ask_all(ask, |page| page.points.is_empty()).await?;
-    let (pages, least) = (
-        Vec::from_iter(answers.by_url.iter().map(|(_, page)| page)),
-        answers.needed.min(answers.by_url.len()),
-    );
+    let pages = Vec::from_iter(answers.by_url.iter().map(|(_, page)| page));
+    let least = answers.needed.min(answers.by_url.len());
     let (points, shared_by) = agreed_points(&pages, least);
     let thresholds = agreed_thresholds(&pages, least, period.end);
     let trust: Trust = context.trust(shared_by);
-    let point = |it: &ReadingPoint| Point {
-        at: it.at_ms,
-        low: it.low.unwrap_or(f64::NEG_INFINITY),
-        median: it.median,
-        high: it.high.unwrap_or(f64::INFINITY),
+    let point = |reading: &ReadingPoint| Point {
+        at: reading.at_ms,
+        low: reading.low.unwrap_or(f64::NEG_INFINITY),
+        median: reading.median,
+        high: reading.high.unwrap_or(f64::INFINITY),
     };
-    let threshold = |(period, it): (Range<UnixMillis>, &ThresholdPeriod)| {
-        Some(Threshold { period, starts_at: it.starts_at?, ends_at: it.ends_at? })
+    let threshold = |(period, limits): (Range<UnixMillis>, &ThresholdPeriod)| {
+        Some(Threshold { period, starts_at: limits.starts_at?, ends_at: limits.ends_at? })
     };
     let indicator = PolicyThresholds::from_policy(policy).indicator;
-    let has_changed = thresholds.iter().any(|(_, it)| it.indicator != indicator);
+    let has_changed = thresholds.iter().any(|(_, limits)| limits.indicator != indicator);
     let caption = html! {
         (named_link("policy", &policy.name)) span.muted { " " (indicator) @if has_changed { " (it read something else earlier in this period)" } }
         @if !points.is_empty() { " " (trust) }
@@ -182,13 +180,13 @@ async fn reading_panel(
 fn agreed_points<'a>(pages: &[&'a ReadingsPage], least: usize) -> (Vec<&'a ReadingPoint>, usize) {
     let mut by_time = BTreeMap::<_, Vec<&ReadingPoint>>::new();
     for page in pages {
-        for (at, point) in BTreeMap::from_iter(page.points.iter().map(|it| (it.at_ms, it))) {
+        for (at, point) in BTreeMap::from_iter(page.points.iter().map(|point| (point.at_ms, point))) {
             by_time.entry(at).or_default().push(point);
         }
     }
-    let chosen = by_time.values().filter_map(|versions| most_frequent(versions, |it| *it));
+    let chosen = by_time.values().filter_map(|versions| most_frequent(versions, |version| *version));
     let (points, counts): (Vec<_>, Vec<_>) =
-        chosen.filter(|(_, count)| *count >= least).map(|(it, count)| (*it, count)).unzip();
+        chosen.filter(|(_, count)| *count >= least).map(|(point, count)| (*point, count)).unzip();
     (points, counts.into_iter().min().unwrap_or(0))
 }
 
@@ -200,14 +198,16 @@ fn agreed_thresholds<'a>(
     end: UnixMillis,
 ) -> Vec<(Range<UnixMillis>, &'a ThresholdPeriod)> {
     let periods = |page: &&'a ReadingsPage| page.thresholds.iter().take(MAX_THRESHOLDS);
-    let content = |it: &'a ThresholdPeriod| (&it.indicator, it.starts_at, it.ends_at);
-    let times = pages.iter().flat_map(periods).flat_map(|it| [it.since_ms, it.until_ms.unwrap_or(end)]);
+    let content = |limits: &'a ThresholdPeriod| (&limits.indicator, limits.starts_at, limits.ends_at);
+    let times =
+        pages.iter().flat_map(periods).flat_map(|limits| [limits.since_ms, limits.until_ms.unwrap_or(end)]);
     let mut agreed: Vec<(Range<UnixMillis>, &ThresholdPeriod)> = Vec::new();
     for pair in Vec::from_iter(BTreeSet::from_iter(times.map(|at| at.min(end)))).windows(2) {
-        let covers = |it: &&ThresholdPeriod| (it.since_ms..it.until_ms.unwrap_or(end)).contains(&pair[0]);
+        let covers =
+            |limits: &&ThresholdPeriod| (limits.since_ms..limits.until_ms.unwrap_or(end)).contains(&pair[0]);
         let versions = Vec::from_iter(pages.iter().filter_map(|page| periods(page).find(covers)));
         let Some((chosen, _)) =
-            most_frequent(&versions, |it| content(it)).filter(|(_, count)| *count >= least)
+            most_frequent(&versions, |version| content(version)).filter(|(_, count)| *count >= least)
         else {
             continue;
         };
@@ -266,7 +266,9 @@ mod tests {
     #[test]
     fn a_threshold_is_drawn_from_the_time_at_which_enough_replicas_have_it() {
         let page = |(since, value): (u64, f64)| {
-            let (since_ms, indicator, condition) = (UnixMillis::new(since), String::new(), String::new());
+            let since_ms = UnixMillis::new(since);
+            let indicator = String::new();
+            let condition = String::new();
             let period = ThresholdPeriod {
                 since_ms,
                 until_ms: None,

@@ -488,7 +488,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_response_is_returned_in_full_for_any_status() {
-        let (client, server) = (HttpClient::new(), start_test_server().await);
+        let client = HttpClient::new();
+        let server = start_test_server().await;
         let answer = client.get(&format!("{server}/small"), TEST_LIMITS).await.expect("it answers");
         assert_eq!((answer.status, answer.body.as_ref()), (StatusCode::OK, b"small".as_ref()));
         let answer = client.post(&format!("{server}/small"), "text/plain", "echo", TEST_LIMITS).await;
@@ -501,7 +502,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_user_agent_is_set_unless_the_request_has_one() {
-        let (client, server) = (HttpClient::new(), start_test_server().await);
+        let client = HttpClient::new();
+        let server = start_test_server().await;
         let address = format!("{server}/agent");
         let own = client.get(&address, TEST_LIMITS).await.expect("it answers");
         assert_eq!(own.body.as_ref(), concat!("quorate/", env!("CARGO_PKG_VERSION")).as_bytes());
@@ -580,7 +582,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_response_that_exceeds_the_size_limit_or_timeout_fails() {
-        let (client, server) = (HttpClient::new(), start_test_server().await);
+        let client = HttpClient::new();
+        let server = start_test_server().await;
         let answer = client.get(&format!("{server}/large"), TEST_LIMITS).await;
         assert!(matches!(answer, Err(HttpError::TooLarge { most: 100, .. })));
         let bounds = ResponseLimits { timeout: Duration::from_millis(10), ..TEST_LIMITS };

@@ -97,10 +97,18 @@ impl CommitteeSummary {
             may_fail: size.map_or(0, CommitteeSize::max_faults),
             owners: root.owners.iter().map(|owner| owner.name.clone()).collect(),
             owners_needed: root.owner_threshold,
-            operators: root.operators.iter().map(|it| format!("{} ({})", it.name, it.owner)).collect(),
+            operators: root
+                .operators
+                .iter()
+                .map(|operator| format!("{} ({})", operator.name, operator.owner))
+                .collect(),
             access: describe_access(root),
-            keys: (root.owners.iter().map(|it| (format!("owner {}", it.name), it.ed25519)))
-                .chain(root.operators.iter().map(|it| (format!("operator {}", it.name), it.ed25519)))
+            keys: (root.owners.iter().map(|owner| (format!("owner {}", owner.name), owner.ed25519)))
+                .chain(
+                    root.operators
+                        .iter()
+                        .map(|operator| (format!("operator {}", operator.name), operator.ed25519)),
+                )
                 .collect(),
             protocol: root.protocol,
             parameters: root.parameters,

@@ -80,7 +80,8 @@ pub(super) fn load_current_epoch(
 ) -> Result<CurrentEpoch, Failure> {
     let Some(after) = after else { return run_async(fetch_current_epoch(wanted, replicas, output)) };
     let root = read_root(after)?;
-    let stated = || root.root().replicas.iter().map(|it| it.address.clone().unwrap_or_default()).collect();
+    let stated =
+        || root.root().replicas.iter().map(|replica| replica.address.clone().unwrap_or_default()).collect();
     let addresses = configured_addresses(after, &root).unwrap_or_else(stated);
     // A first root does not record its rules version. It does contain the digest of the genesis, which `init`
     // writes to the same directory.

@@ -31,7 +31,8 @@ const MAX_TARGETS_IN_WARNING: usize = 10;
 
 /// Checks that the cluster can move from its current rules version, if known, to the requested one.
 pub(super) fn check_rules(requested: u32, in_force: Option<u32>) -> anyhow::Result<()> {
-    let (oldest, newest) = (Rules::OLDEST.number(), Rules::NEWEST.number());
+    let oldest = Rules::OLDEST.number();
+    let newest = Rules::NEWEST.number();
     anyhow::ensure!(
         Rules::from_number(requested).is_some(),
         "rules version {requested} is unknown: this version of quorate supports rules {oldest} to \
@@ -85,8 +86,8 @@ pub(super) fn propose(file: &Path, current: CurrentEpoch, output: CliOutput) -> 
 /// lost ones.
 fn lost_replicas_warning(still_open: &[String], next: &Root) -> Option<String> {
     next.recovery.filter(|_| !still_open.is_empty())?;
-    let (others, quorum) =
-        (next.replicas.len() - still_open.len(), CommitteeSize::new(next.replicas.len()).ok()?.quorum());
+    let others = next.replicas.len() - still_open.len();
+    let quorum = CommitteeSize::new(next.replicas.len()).ok()?.quorum();
     let consequence = if others < quorum { "have no quorum" } else { "tolerate fewer faults" };
     Some(format!(
         "the draft keeps replicas that have not closed the epoch: {}. If they are lost, replace or remove \
@@ -98,7 +99,8 @@ fn lost_replicas_warning(still_open: &[String], next: &Root) -> Option<String> {
 /// Returns a warning if the next root changes the number of owners, and its signature threshold differs from
 /// the default for the new number of owners.
 fn signature_threshold_warning(before: &Root, next: &Root) -> Option<String> {
-    let (owners, needed) = (next.owners.len(), next.owner_threshold);
+    let owners = next.owners.len();
+    let needed = next.owner_threshold;
     let usual = Draft::default_threshold(owners);
     (owners != before.owners.len() && needed != usual).then(|| {
         format!(
@@ -148,12 +150,12 @@ impl RootProposal {
         // the draft.
         let address = |(index, old): (usize, &RootReplica)| {
             let drafted = || next.replicas.iter().find(|new| new.ed25519 == old.ed25519)?.address.clone();
-            let known = known.get(index).filter(|it| !it.is_empty()).cloned();
+            let known = known.get(index).filter(|address| !address.is_empty()).cloned();
             old.address.clone().or(known).or_else(drafted).unwrap_or_default()
         };
         let addresses: Vec<String> = before.replicas.iter().enumerate().map(address).collect();
-        let (before, after) =
-            (CommitteeSummary::from_root(before, &addresses), CommitteeSummary::from_root(next, &[]));
+        let before = CommitteeSummary::from_root(before, &addresses);
+        let after = CommitteeSummary::from_root(next, &[]);
         let mut changes = describe_changes(&before, &after);
         if let Some((old, new)) = rules_in_force.zip(next.rules).filter(|(old, new)| old != new) {
             changes.insert(0, format!("rules: {old} -> {new}"));
@@ -166,7 +168,8 @@ impl RootProposal {
                 .to_owned()
         }));
         let begins_at = next.recovery.map(|recovery| recovery.height);
-        let (file, unheard) = (file.display().to_string(), Vec::new());
+        let file = file.display().to_string();
+        let unheard = Vec::new();
         Self {
             file,
             fingerprint,
@@ -354,7 +357,8 @@ mod tests {
             let next = Root { rules: Some(rules), ..next_root() };
             RootProposal::new(Path::new("next.toml"), &root(), &[], in_force, &next).to_string()
         };
-        let (kept, moved) = (text(Some(2), 2), text(Some(2), 3));
+        let kept = text(Some(2), 2);
+        let moved = text(Some(2), 3);
         assert!(kept.contains("propose next.toml --rules 3") && !kept.contains("  rules: "), "{kept}");
         assert!(moved.contains("  rules: 2 -> 3") && !moved.contains("--rules"), "{moved}");
         assert!(text(None, 2).contains("the rules in force are unknown"));

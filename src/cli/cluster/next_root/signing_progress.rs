@@ -28,10 +28,12 @@ impl RootSigningProgress {
             });
             owners.map(|owner| owner.name.clone()).collect()
         };
-        let (present, coming) = (signed(before.root()), signed(next));
+        let present = signed(before.root());
+        let coming = signed(next);
         let missing =
             |root: &Root, signed: &[String]| (root.owner_threshold as usize).saturating_sub(signed.len());
-        let (missing, missing_next) = (missing(before.root(), &present), missing(next, &coming));
+        let missing_next = missing(next, &coming);
+        let missing = missing(before.root(), &present);
         let signed_by: BTreeSet<String> = present.into_iter().chain(coming).collect();
         Self {
             file: file.display().to_string(),

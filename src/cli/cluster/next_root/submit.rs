@@ -23,7 +23,7 @@ pub(super) async fn submit(
     }
     let ClusterConnection { client, root, .. } = replicas;
     let next = if Envelope::from_json(&bytes)
-        .is_ok_and(|it| Digest::of(it.unverified_body()) == root.committee().root())
+        .is_ok_and(|submitted| Digest::of(submitted.unverified_body()) == root.committee().root())
     {
         root.clone()
     } else {
@@ -74,7 +74,9 @@ async fn submit_standby_root(
     replicas.client.submit_standby(envelope, refusals.buffering_callback()).await?;
     refusals.print();
     let (overview, _) = replicas
-        .await_conduct_overview(|it| it.standby.contains(&standby) || it.epoch >= standby.epoch)
+        .await_conduct_overview(|overview| {
+            overview.standby.contains(&standby) || overview.epoch >= standby.epoch
+        })
         .await?;
     output.event(&StandbyRootEvent { standby, has_begun: overview.epoch >= standby.epoch })?;
     Ok(ExitCode::Done)

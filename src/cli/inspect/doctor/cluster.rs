@@ -115,8 +115,11 @@ fn check_replicas(statuses: &[&StatusSnapshot], root: &VerifiedRoot, report: &mu
     let problems = |status: &StatusSnapshot| {
         let has_own_check =
             |reason| matches!(reason, NotReadyReason::ClockOff | NotReadyReason::StoreFailing);
-        let not_ready =
-            status.not_ready.iter().filter(|it| !has_own_check(it.reason)).map(|it| it.detail.clone());
+        let not_ready = status
+            .not_ready
+            .iter()
+            .filter(|cause| !has_own_check(cause.reason))
+            .map(|cause| cause.detail.clone());
         let foreign =
             (status.cluster != committee.cluster()).then(|| "it belongs to another cluster".to_owned());
         let epoch = (status.epoch != committee.epoch())
@@ -124,7 +127,7 @@ fn check_replicas(statuses: &[&StatusSnapshot], root: &VerifiedRoot, report: &mu
         not_ready
             .chain(foreign)
             .chain(epoch)
-            .chain(status.alarms.iter().map(|it| format!("alarm: {}", it.detail)))
+            .chain(status.alarms.iter().map(|alarm| format!("alarm: {}", alarm.detail)))
             .collect()
     };
     for (replicas, problem) in group(statuses, problems) {
@@ -134,7 +137,8 @@ fn check_replicas(statuses: &[&StatusSnapshot], root: &VerifiedRoot, report: &mu
             "docs/runbooks.md has the steps for each cause",
         );
     }
-    let (count, all) = (statuses.len(), committee.size().replicas());
+    let count = statuses.len();
+    let all = committee.size().replicas();
     report.otherwise_pass(
         "replicas",
         format_args!("{count} of {all} respond and are ready, in epoch {}", committee.epoch()),
@@ -147,10 +151,12 @@ fn check_operators(
     (root, genesis): (&VerifiedRoot, &Genesis),
     report: &mut Report,
 ) {
-    let (operators, needed) = (root.operators(), root.committee().size().weak_quorum().min(statuses.len()));
+    let operators = root.operators();
+    let needed = root.committee().size().weak_quorum().min(statuses.len());
     let is_suspended =
         |name| statuses.iter().filter(|status| status.suspended.contains(name)).count() >= needed;
-    let suspended = operators.iter().filter(|(_, it)| is_suspended(&it.name)).map(|(key, _)| key).collect();
+    let suspended =
+        operators.iter().filter(|(_, operator)| is_suspended(&operator.name)).map(|(key, _)| key).collect();
     let uncontrolled =
         genesis.targets.iter().filter(|target| !operators.can_stop_and_resume(target, &suspended));
     let names = format_truncated_names(uncontrolled.map(|target| &target.id));
@@ -180,8 +186,8 @@ fn check_clocks(statuses: &[&StatusSnapshot], genesis: &Genesis, report: &mut Re
         status
             .not_ready
             .iter()
-            .filter(|it| it.reason == NotReadyReason::ClockOff)
-            .map(|it| it.detail.clone())
+            .filter(|cause| cause.reason == NotReadyReason::ClockOff)
+            .map(|cause| cause.detail.clone())
             .collect()
     };
     group(statuses, off)
@@ -189,8 +195,8 @@ fn check_clocks(statuses: &[&StatusSnapshot], genesis: &Genesis, report: &mut Re
         .for_each(|(replicas, detail)| report.fail("clock", format_args!("{replicas}: {detail}"), next));
     let mut times: Vec<_> = statuses
         .iter()
-        .filter(|it| it.not_ready.is_empty() && it.agreed_time_ms.as_millis() > 0)
-        .map(|it| it.agreed_time_ms)
+        .filter(|status| status.not_ready.is_empty() && status.agreed_time_ms.as_millis() > 0)
+        .map(|status| status.agreed_time_ms)
         .collect();
     times.sort_unstable();
     let Some(agreed) = times.get(times.len() / 2) else {
@@ -200,7 +206,8 @@ fn check_clocks(statuses: &[&StatusSnapshot], genesis: &Genesis, report: &mut Re
             "run this again when they are ready",
         );
     };
-    let (now, delay) = (wall_clock(), genesis.parameters.window.plus(genesis.parameters.deadline));
+    let now = wall_clock();
+    let delay = genesis.parameters.window.plus(genesis.parameters.deadline);
     if agreed.since(now) > CLOCK_TOLERANCE {
         report.fail(
             "clock",
@@ -232,7 +239,10 @@ fn check_databases(statuses: &[&StatusSnapshot], report: &mut Report) {
         );
     }
     let names = format_truncated_names(
-        statuses.iter().filter(|it| it.store.state == StoreState::Absent).map(|it| &it.replica),
+        statuses
+            .iter()
+            .filter(|status| status.store.state == StoreState::Absent)
+            .map(|status| &status.replica),
     );
     if !names.is_empty() {
         let next = "set `database_url_file` in replica.toml, to keep the history and to use the dashboards";
@@ -249,7 +259,8 @@ fn check_links(statuses: &[&StatusSnapshot], report: &mut Report) {
     let mut blocked: BTreeMap<&str, std::collections::BTreeSet<&str>> = BTreeMap::new();
     for status in statuses {
         for peer in status.peers.iter().filter(|peer| !peer.connected) {
-            let (own, other) = (&status.replica, &peer.replica);
+            let own = &status.replica;
+            let other = &peer.replica;
             let (from, to) = if peer.only_outbound == Some(true) { (other, own) } else { (own, other) };
             blocked.entry(to).or_default().insert(from);
         }
@@ -273,10 +284,9 @@ fn check_telemetry(statuses: &[&StatusSnapshot], genesis: &Genesis, report: &mut
     let named = genesis.named_sources();
     let missing = |status: &StatusSnapshot| {
         let has_series = |source| {
-            status
-                .sources
-                .iter()
-                .any(|it| it.source.as_ref() == Some(source) && it.series + it.unselected > 0)
+            status.sources.iter().any(|received| {
+                received.source.as_ref() == Some(source) && received.series + received.unselected > 0
+            })
         };
         let names = format_truncated_names(named.iter().filter(|source| !has_series(**source)));
         Vec::from_iter((!names.is_empty()).then_some(names))
@@ -286,10 +296,9 @@ fn check_telemetry(statuses: &[&StatusSnapshot], genesis: &Genesis, report: &mut
         report.fail("telemetry", format_args!("{replicas}: no telemetry from {sources}"), next);
     }
     let losses = |status: &StatusSnapshot| {
-        let losses = status
-            .sources
-            .iter()
-            .filter_map(|it| it.unknown_silence_message().or_else(|| it.rejected_points_warning()));
+        let losses = status.sources.iter().filter_map(|source| {
+            source.unknown_silence_message().or_else(|| source.rejected_points_warning())
+        });
         losses.take(2).collect()
     };
     for (replicas, loss) in group(statuses, losses) {
@@ -315,8 +324,8 @@ fn check_agents(statuses: &[&StatusSnapshot], report: &mut Report) {
     // An agent needs only f + 1 replicas, so it is missing only if no replica sees it.
     let everywhere = |has_problem: fn(&TargetStatus) -> bool| {
         let mut counts = BTreeMap::new();
-        let targets = statuses.iter().flat_map(|status| &status.targets).filter(|it| has_problem(it));
-        targets.for_each(|it| *counts.entry(&it.target).or_insert(0) += 1);
+        let targets = statuses.iter().flat_map(|status| &status.targets).filter(|target| has_problem(target));
+        targets.for_each(|target| *counts.entry(&target.target).or_insert(0) += 1);
         format_truncated_names(
             counts.into_iter().filter(|(_, count)| *count >= statuses.len()).map(|(target, _)| target),
         )
@@ -324,9 +333,9 @@ fn check_agents(statuses: &[&StatusSnapshot], report: &mut Report) {
     let checks = [
         (
             "no agent serves",
-            everywhere(|it| it.agent_silent_since_ms.is_some() || it.agent_asked_ms.is_none()),
+            everywhere(|target| target.agent_silent_since_ms.is_some() || target.agent_asked_ms.is_none()),
         ),
-        ("the agent cannot read", everywhere(|it| it.unreadable_since_ms.is_some())),
+        ("the agent cannot read", everywhere(|target| target.unreadable_since_ms.is_some())),
     ];
     for (problem, names) in checks.into_iter().filter(|(_, names)| !names.is_empty()) {
         report.fail(
@@ -344,7 +353,7 @@ fn check_agents(statuses: &[&StatusSnapshot], report: &mut Report) {
 fn check_versions_and_expiry(statuses: &[&StatusSnapshot], root: &VerifiedRoot, report: &mut Report) {
     let own = env!("CARGO_PKG_VERSION");
     for (replicas, version) in
-        group(statuses, |status| vec![status.version.clone()]).iter().filter(|(_, it)| it != own)
+        group(statuses, |status| vec![status.version.clone()]).iter().filter(|(_, version)| version != own)
     {
         report.warn(
             "versions",
@@ -353,7 +362,8 @@ fn check_versions_and_expiry(statuses: &[&StatusSnapshot], root: &VerifiedRoot, 
         );
     }
     report.otherwise_pass("versions", format_args!("this program and the replicas are version {own}"));
-    let (soon, until) = (wall_clock().plus(EXPIRY_WARNING), root.root().not_after);
+    let soon = wall_clock().plus(EXPIRY_WARNING);
+    let until = root.root().not_after;
     if until < soon {
         report.warn(
             "expiry",
@@ -362,8 +372,11 @@ fn check_versions_and_expiry(statuses: &[&StatusSnapshot], root: &VerifiedRoot, 
         );
     }
     let expiring = |status: &StatusSnapshot| {
-        let expiring = status.expires.iter().filter(|it| it.at_ms < soon && it.what != "root");
-        expiring.take(3).map(|it| format!("the {} expires on {}", it.what, format_date(it.at_ms))).collect()
+        let expiring = status.expires.iter().filter(|expiry| expiry.at_ms < soon && expiry.what != "root");
+        expiring
+            .take(3)
+            .map(|expiry| format!("the {} expires on {}", expiry.what, format_date(expiry.at_ms)))
+            .collect()
     };
     for (replicas, what) in group(statuses, expiring) {
         report.warn(

@@ -17,7 +17,9 @@ const SECRET_EXTENSIONS: [&str; 4] = ["key", "token", "password", "url"];
 fn list_secret_files(directory: &Path) -> std::io::Result<Vec<PathBuf>> {
     let is_secret = |path: &PathBuf| {
         path.is_file()
-            && path.extension().is_some_and(|it| SECRET_EXTENSIONS.iter().any(|known| it == *known))
+            && path
+                .extension()
+                .is_some_and(|extension| SECRET_EXTENSIONS.iter().any(|known| extension == *known))
     };
     let mut files: Vec<PathBuf> =
         fs::read_dir(directory)?.flatten().map(|entry| entry.path()).filter(is_secret).collect();
@@ -59,8 +61,8 @@ pub(super) fn check_replica_file(file: &Path, report: &mut Report) -> Option<Rep
     }
     config.warnings().iter().for_each(|warning| report.warn("config", warning, next));
     report.otherwise_pass("config", format_args!("{} and the files that it names are valid", file.display()));
-    let (root, beside) =
-        (read_root(&config.root_file).ok(), config.key_file.parent().filter(|it| !it.as_os_str().is_empty()));
+    let root = read_root(&config.root_file).ok();
+    let beside = config.key_file.parent().filter(|parent| !parent.as_os_str().is_empty());
     for key in list_secret_files(beside.unwrap_or(Path::new("."))).unwrap_or_default() {
         if root
             .as_ref()

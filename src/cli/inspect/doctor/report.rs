@@ -59,7 +59,8 @@ impl Report {
     pub(super) fn print(&self, output: CliOutput) -> Result<ExitCode, Failure> {
         self.0.iter().try_for_each(|check| output.event(check))?;
         let count = |outcome| self.0.iter().filter(|check| check.outcome == outcome).count();
-        let (failed, warnings) = (count(Outcome::Failed), count(Outcome::Warning));
+        let failed = count(Outcome::Failed);
+        let warnings = count(Outcome::Warning);
         output.human_line(format_args!(
             "{}, {}",
             format_count(failed, "failure"),

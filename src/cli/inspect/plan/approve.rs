@@ -42,7 +42,8 @@ pub(super) async fn run(
     let plan = PlanDescriber::default().describe(&session.replicas, awaiting, session.operator()).await?;
     output.event(&Printed(&plan))?;
     session.replicas.client.restart_deadline(time_left);
-    let (target, plan) = (awaiting.target.clone(), awaiting.plan);
+    let target = awaiting.target.clone();
+    let plan = awaiting.plan;
     submit_and_report(
         &session,
         match word {

@@ -41,10 +41,12 @@ pub(super) fn run(
     targets: Option<&str>,
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
-    let (snapshot, findings) = (gathered.bundle.snapshot(), gathered.bundle.findings());
+    let snapshot = gathered.bundle.snapshot();
+    let findings = gathered.bundle.findings();
     let planned = gathered.bundle.replay();
     output.event(&CycleExplanation::new(&snapshot, findings, gathered.bundle.digest()))?;
-    let (policies, certified) = (&snapshot.genesis.policies, gathered.certified.as_deref());
+    let policies = &snapshot.genesis.policies;
+    let certified = gathered.certified.as_deref();
     let indices: BTreeMap<Digest, usize> = policies.iter().map(Digest::of_value).zip(0..).collect();
     let advised = planned.advice.values().map(|advice| ("advice", advice.plan()));
     let plans = planned.plans.iter().map(|plan| ("plan", plan)).chain(advised);
@@ -67,8 +69,8 @@ pub(super) fn run(
         output.event(&PolicyExplanation::new(index, policy, decision, &snapshot, &findings))?;
     }
     counted.iter().try_for_each(|instances| output.event(instances))?;
-    let (facts, mut passed_over) =
-        (CheckContext::from_snapshot(&snapshot, findings), overridden_policies(&planned.report));
+    let facts = CheckContext::from_snapshot(&snapshot, findings);
+    let mut passed_over = overridden_policies(&planned.report);
     for (event, plan) in
         plans.filter(|(_, plan)| indices.get(&plan.policy).is_none_or(|index| !hidden.contains(index)))
     {
@@ -76,7 +78,7 @@ pub(super) fn run(
             .get(&plan.policy)
             .and_then(|index| passed_over.remove(&policies[*index].name))
             .unwrap_or_default();
-        for proposal in snapshot.restraints.proposals.due.iter().filter(|it| it.id == plan.policy) {
+        for proposal in snapshot.restraints.proposals.due.iter().filter(|due| due.id == plan.policy) {
             output.event(&ProposalEvent {
                 status: &ProposalStatus { proposal: proposal.clone(), delay: None },
             })?;
@@ -195,7 +197,7 @@ impl PolicyExplanation {
                     .map_or_else(String::new, |over| format!(", over the last {}", format_duration(over))),
             condition: policy
                 .calendar_condition()
-                .map_or_else(|| describe_condition(&policy.condition), |it| it.to_string()),
+                .map_or_else(|| describe_condition(&policy.condition), |condition| condition.to_string()),
             saw: describe_inputs(policy, |input, _| {
                 readings.get(input).map_or_else(|| "nothing".to_owned(), describe_reading)
             }),

@@ -37,7 +37,8 @@ pub(super) fn select_instances_to_omit(
     let own = meant.and_then(|policy| Some(split_instance_name(&policy.name)?.1));
     let pattern = pattern.or(own).or_else(|| Some(meant?.action.as_ref()?.target.as_str()));
     let is_quiet = |index: &usize| matches!(report.policies[*index].decision, PolicyDecision::Quiet { .. });
-    let (mut all, mut reported) = (BTreeSet::new(), Vec::new());
+    let mut all = BTreeSet::new();
+    let mut reported = Vec::new();
     for template in genesis.templates() {
         let hidden = template.places.clone().zip(&template.targets).filter(|(index, target)| {
             pattern.map_or_else(

@@ -62,10 +62,8 @@ fn check_plans_identical(replayed: &[u8], certified: &[u8]) -> Result<(), Failur
         return Ok(());
     }
     let fields = |body: &[u8]| serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(body);
-    let (replayed, certified) = (
-        fields(replayed).map_err(Failure::refusal_error)?,
-        fields(certified).map_err(Failure::refusal_error)?,
-    );
+    let replayed = fields(replayed).map_err(Failure::refusal_error)?;
+    let certified = fields(certified).map_err(Failure::refusal_error)?;
     let differs = certified.iter().find(|(field, value)| replayed.get(*field) != Some(value));
     let reported = match differs {
         Some((field, value)) => {

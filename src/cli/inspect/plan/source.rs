@@ -148,7 +148,8 @@ pub(super) async fn fetch_plan_and_bundle(source: &BundleSource) -> Result<Loade
     })?;
     let replica = source.access.access_to(source.replica.as_deref()).connect_to_one().await?;
     let url = replica.url();
-    let (plans, advice) = (plans::fetch_recent_plans(&replica).await?, replica.fetch_shadow_plans().await?);
+    let plans = plans::fetch_recent_plans(&replica).await?;
+    let advice = replica.fetch_shadow_plans().await?;
     let mut meant = Vec::new();
     // The body of an advice is the plan that it proposes.
     for envelope in plans.into_iter().chain(advice) {

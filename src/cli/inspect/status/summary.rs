@@ -41,8 +41,8 @@ impl<'a> StatusSummary<'a> {
             summary.reasons.extend(
                 explanations
                     .iter()
-                    .find(|it| it.policy == policy)
-                    .map(|it| format!("{policy}: {}", it.summary)),
+                    .find(|explanation| explanation.policy == policy)
+                    .map(|explanation| format!("{policy}: {}", explanation.summary)),
             );
         }
         summary
@@ -74,12 +74,12 @@ impl fmt::Display for StatusSummary<'_> {
             write(format!("! {}: see {SEE_DETAILS}", format_count(more, "more problem")))?;
         }
         let ready = health.statuses().filter(|status| status.is_ready()).count();
-        let (asked, StatusSnapshot { quorum, replicas, epoch, cycle, targets, .. }) =
-            (self.lines.len(), median);
+        let asked = self.lines.len();
+        let StatusSnapshot { quorum, replicas, epoch, cycle, targets, .. } = median;
         write(format!(
             "replicas  {ready} of {asked} ready; the quorum is {quorum} of {replicas}; epoch {epoch}, cycle {cycle}"
         ))?;
-        let active = targets.iter().filter(|it| it.mode == Mode::Act).count();
+        let active = targets.iter().filter(|target| target.mode == Mode::Act).count();
         write(format!("targets   {}, of which {active} neither stopped nor waiting", targets.len()))?;
         write(format!(
             "policies  {}, of which {} firing",

@@ -62,8 +62,8 @@ impl fmt::Display for StatusTable<'_> {
             let (word, without) = overall_health(self.0);
             let mut without = Vec::from_iter(without);
             // List quorum and replica problems first, so that a long list of targets cannot hide them.
-            without.sort_by_key(|it| {
-                !["a quorum", "replica ", "the replica "].iter().any(|first| it.starts_with(first))
+            without.sort_by_key(|missing| {
+                !["a quorum", "replica ", "the replica "].iter().any(|first| missing.starts_with(first))
             });
             let without = without.join("; without ");
             let separator = if without.is_empty() { "" } else { ", without " };
@@ -119,7 +119,8 @@ fn write_problems(f: &mut fmt::Formatter<'_>, status: &StatusSnapshot) -> fmt::R
         writeln!(f, "alarm at replica {}: {detail}", status.replica)?;
     }
     for alarm in &status.alarms {
-        let (kind, times) = (alarm.kind.as_str(), if alarm.count == 1 { "time" } else { "times" });
+        let kind = alarm.kind.as_str();
+        let times = if alarm.count == 1 { "time" } else { "times" };
         writeln!(
             f,
             "alarm at replica {}: {kind} caused by {}, raised {} {times}, most recently at {}: {}",
@@ -141,7 +142,8 @@ fn write_expiries(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> 
             if status.agreed_time_ms == UnixMillis::ZERO || left > EXPIRY_WARNING_PERIOD {
                 continue;
             }
-            let (replica, days) = (&status.replica, left.as_millis() / 86_400_000);
+            let replica = &status.replica;
+            let days = left.as_millis() / 86_400_000;
             if left == Millis::ZERO {
                 writeln!(f, "{replica}: the {what} expired on {}", Utc(*at_ms))?;
             } else {
@@ -192,8 +194,8 @@ fn write_findings(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> 
     for ((about, symptom, since), (finding, replicas)) in findings {
         let by = if finding.policy.is_some() { "found by" } else { "found for" };
         let seen = finding_details(symptom, finding.observed.as_deref(), finding.against.as_deref());
-        let (about, only) =
-            (about.unwrap_or("the control loop itself"), format_replica_subset_suffix(&replicas, lines));
+        let about = about.unwrap_or("the control loop itself");
+        let only = format_replica_subset_suffix(&replicas, lines);
         writeln!(f, "{by} {about}: {symptom} since {}{seen}{only}", Utc(since))?;
     }
     Ok(())
@@ -209,7 +211,8 @@ fn write_evidence(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> 
     }
     for (digest, (proof, replicas)) in proofs {
         let EvidenceStatus { replica, kind, about, .. } = proof;
-        let (kind, only) = (kind.as_str(), format_replica_subset_suffix(&replicas, lines));
+        let kind = kind.as_str();
+        let only = format_replica_subset_suffix(&replicas, lines);
         writeln!(f, "evidence {digest} against {replica}: {kind}, {about}{only}")?;
     }
     Ok(())
@@ -228,9 +231,9 @@ fn write_conduct(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
                     .then(|| format!("cluster-wide threat level {level}; see `quorate replica list`")),
             );
             facts.extend(conduct.reach.problems());
-            let answered = conduct.replicas.iter().filter(|it| !it.responses.is_empty());
-            facts.extend(answered.map(|it| {
-                format!("replica {}: {}", it.replica, it.format_responses(conduct.settings.respond))
+            let answered = conduct.replicas.iter().filter(|summary| !summary.responses.is_empty());
+            facts.extend(answered.map(|summary| {
+                format!("replica {}: {}", summary.replica, summary.format_responses(conduct.settings.respond))
             }));
             let drill = conduct.drill.as_ref().filter(|record| record.end.is_none());
             facts.extend(drill.map(|record| format!("a drill is running: {}", record.drill)));
@@ -277,7 +280,8 @@ fn write_targets(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
             .for_each(|((.., mode), _)| *unlisted.entry(mode).or_default() += 1);
     }
     for ((name, seq, _), (target, replicas)) in targets {
-        let (only, mode) = (format_replica_subset_suffix(&replicas, lines), describe_target_mode(target));
+        let only = format_replica_subset_suffix(&replicas, lines);
+        let mode = describe_target_mode(target);
         if seq == 0 {
             writeln!(f, "target {name}: {mode}, no plan yet{only}")?;
             continue;
@@ -408,10 +412,14 @@ fn describe_target_mode(target: &TargetStatus) -> String {
 /// up-to-date replica.
 fn write_agents(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     let Some(newest) = most_up_to_date_status(lines) else { return Ok(()) };
-    let mut targets = newest.targets.iter().filter(|it| {
-        let times =
-            [it.unreadable_since_ms, it.agent_silent_since_ms, it.backoff_until_ms, it.contradicted_since_ms];
-        it.contested.is_some() || times.iter().any(Option::is_some)
+    let mut targets = newest.targets.iter().filter(|target| {
+        let times = [
+            target.unreadable_since_ms,
+            target.agent_silent_since_ms,
+            target.backoff_until_ms,
+            target.contradicted_since_ms,
+        ];
+        target.contested.is_some() || times.iter().any(Option::is_some)
     });
     for target in targets.by_ref().take(MAX_SECTION_LINES) {
         let name = &target.target;
@@ -488,7 +496,8 @@ fn write_plan_outcomes(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]
 fn write_refused_documents(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     for status in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
         for RefusedStatus { document, stage, reason, count } in &status.refused {
-            let (document, plural) = (document.replace('_', " "), if *count == 1 { "" } else { "s" });
+            let document = document.replace('_', " ");
+            let plural = if *count == 1 { "" } else { "s" };
             let where_ = if stage == "api" { "at its API" } else { "after consensus" };
             writeln!(f, "{} refused {count} {document}{plural} {where_}: {reason}", status.replica)?;
         }

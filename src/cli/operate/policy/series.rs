@@ -64,7 +64,10 @@ pub(super) struct PolicyCheckArgs {
 pub(super) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let file = PolicyFile::read(&arguments.file).map_err(Failure::config_error)?;
     let genesis = file.placeholder_genesis();
-    let (mut series, mut in_force, mut warnings, mut instances) = (None, None, Vec::new(), Vec::new());
+    let mut series = None;
+    let mut in_force = None;
+    let mut warnings = Vec::new();
+    let mut instances = Vec::new();
     if let Some((served, list)) =
         fetch_series_and_policies(&arguments, !genesis.templates().is_empty(), &mut warnings).await?
     {
@@ -104,7 +107,7 @@ pub(super) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result
             .governance
             .calendars
             .iter()
-            .map(|(name, it)| (name.clone(), next_periods(it, wall_clock(), PERIODS_LISTED)))
+            .map(|(name, calendar)| (name.clone(), next_periods(calendar, wall_clock(), PERIODS_LISTED)))
             .collect(),
         notes: file.advisory_notes(),
         warnings: [
@@ -136,7 +139,7 @@ async fn fetch_series_and_policies(
         return from(Some(replica)).await;
     }
     let mut last_failure = None;
-    let listed = arguments.listed.iter().filter(|it| !it.is_empty()).map(|it| Some(it.as_str()));
+    let listed = arguments.listed.iter().filter(|url| !url.is_empty()).map(|url| Some(url.as_str()));
     for replica in listed.chain(
         (arguments.listed.is_empty()
             && arguments.access.access_to(&arguments.listed).has_key_and_addresses())
@@ -189,13 +192,12 @@ fn bucket_warning(
     histograms: &[ServedHistogram],
 ) -> Option<String> {
     let Selector { source, name: metric, .. } = &policy.indicator.selector;
-    let is_read = |it: &&ServedHistogram| {
-        it.name == *metric && source.as_ref().is_none_or(|source| *source == it.source)
+    let is_read = |histogram: &&ServedHistogram| {
+        histogram.name == *metric && source.as_ref().is_none_or(|source| *source == histogram.source)
     };
-    let why = histograms
-        .iter()
-        .filter(is_read)
-        .find_map(|it| quorate_monitor::explain_undecidable_threshold(policy, rules, &it.bounds))?;
+    let why = histograms.iter().filter(is_read).find_map(|histogram| {
+        quorate_monitor::explain_undecidable_threshold(policy, rules, &histogram.bounds)
+    })?;
     Some(format!("policy {name}: {why}"))
 }
 
@@ -301,7 +303,8 @@ fn missing_statistic_warnings(
             .flat_map(|posted| &posted.statistics)
             .map(String::as_str)
             .collect();
-        let (name, statistic) = (&selector.name, statistic.as_str());
+        let name = &selector.name;
+        let statistic = statistic.as_str();
         let lacks = !has.is_empty() && !has.contains(statistic);
         let has = has.into_iter().collect::<Vec<_>>().join(", ");
         lacks.then(|| {
@@ -315,7 +318,8 @@ fn missing_statistic_warnings(
 fn sample_interval_warning(what: &str, policy: &Policy, known: &ReportedSeriesIndex<'_>) -> Option<String> {
     let selector = &policy.indicator.selector;
     let apart = known.matching_series(selector).filter_map(|posted| posted.apart).min()?;
-    let (name, seconds) = (&selector.name, apart.as_millis() / 1000);
+    let name = &selector.name;
+    let seconds = apart.as_millis() / 1000;
     match &policy.condition {
         Condition::Threshold { hold, .. } if (Millis::new(1)..apart).contains(hold) => Some(format!(
             "{what} acts after {seconds} s, regardless of `for`: the policy needs a second sample to \
@@ -481,7 +485,9 @@ mod tests {
         let series = [queue_series(&["last"])];
         let known = ReportedSeriesIndex::new(Rules::NEWEST, &series);
         for (seconds, is_reported) in [(0, false), (30, true), (60, false)] {
-            let (enter, leave, hold) = (Quantity::ONE, Quantity::ZERO, Millis::from_secs(seconds));
+            let enter = Quantity::ONE;
+            let leave = Quantity::ZERO;
+            let hold = Millis::from_secs(seconds);
             let condition = Condition::Threshold { side: ThresholdSide::Above, enter, leave, hold };
             let policy = Policy { condition, ..policy_without_action("waiting") };
             let reported = sample_interval_warning("it", &policy, &known);

@@ -26,7 +26,8 @@ pub(super) fn run(
     ZonesArgs { file: path, until }: &ZonesArgs,
     output: CliOutput,
 ) -> Result<ExitCode, Failure> {
-    let (now, file) = (wall_clock(), path.display().to_string());
+    let now = wall_clock();
+    let file = path.display().to_string();
     let today =
         Timestamp::from_millisecond(now.as_millis().cast_signed()).map_err(Failure::operation_error)?;
     let today = TimeZone::UTC.to_datetime(today).date();

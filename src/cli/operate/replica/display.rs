@@ -67,7 +67,8 @@ impl fmt::Display for ReplicaRanking {
         let row = |summary: &ReplicaSummary| {
             let kinds: BTreeSet<_> = summary.offences.iter().map(|offence| offence.kind.as_str()).collect();
             let patterns = comma_separated(summary.patterns.iter().map(|noted| noted.pattern));
-            let (replica, standing) = (summary.replica.to_string(), summary.standing.to_string());
+            let replica = summary.replica.to_string();
+            let standing = summary.standing.to_string();
             vec![
                 replica,
                 summary.owner.clone(),
@@ -217,7 +218,7 @@ impl fmt::Display for CaseReport<'_> {
             let counts = [merged]
                 .into_iter()
                 .chain(observed.values())
-                .map(|it| it.get(counter).unwrap_or(&0).to_string());
+                .map(|counts| counts.get(counter).unwrap_or(&0).to_string());
             [<&str>::from(counter).to_owned()].into_iter().chain(counts).collect()
         };
         write_table(f, &heading, counters.into_iter().map(row))?;

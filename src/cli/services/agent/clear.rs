@@ -128,7 +128,8 @@ mod tests {
     #[test]
     fn conflicting_documents_are_cleared_only_if_their_digest_is_given() {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let (root, state_dir) = (directory.path().join("root.json"), directory.path().join("state"));
+        let root = directory.path().join("root.json");
+        let state_dir = directory.path().join("state");
         std::fs::write(&root, verified_root().envelope().to_json()).expect("the directory is writable");
         let proof = Equivocation {
             kept: certified_head(&head(7, Mode::Act)).envelope().clone(),
@@ -139,7 +140,8 @@ mod tests {
                 .expect("the state file belongs to this agent")
         };
         let code = |contradiction| {
-            let (root, state_dir) = (root.clone(), state_dir.clone());
+            let root = root.clone();
+            let state_dir = state_dir.clone();
             match run(
                 &AgentClearArgs { root, target: Some(target()), state_dir, contradiction },
                 CliOutput::default(),

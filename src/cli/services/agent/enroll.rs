@@ -199,7 +199,8 @@ mod tests {
 
     #[test]
     fn targets_are_batched_and_already_enrolled_targets_are_skipped() {
-        let (raw, old) = (Digest::of(b"new"), Digest::of(b"old"));
+        let raw = Digest::of(b"new");
+        let old = Digest::of(b"old");
         let requests = |bind, unbind, pattern: &str, rules| {
             let bound = (0..1000).map(|number| {
                 let key = if number < 10 { Digest::of(raw.as_bytes()) } else { old };

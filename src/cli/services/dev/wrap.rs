@@ -14,7 +14,8 @@ fn wrap_line(line: &str, width: usize) -> String {
     if line.chars().count() <= width {
         return line.to_owned();
     }
-    let (mut lines, mut current) = (String::new(), String::new());
+    let mut lines = String::new();
+    let mut current = String::new();
     let mut length = 0;
     // Leading and repeated spaces are preserved, so that table columns stay aligned.
     for word in line.split_inclusive(' ') {

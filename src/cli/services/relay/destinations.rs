@@ -81,7 +81,7 @@ fn list_replicas(follower: &RootFollower) -> Vec<RelayDestination> {
     let destination = |(replica, url): (&quorate_documents::root::RootReplica, &String)| RelayDestination {
         name: format!(
             "{:.32}-{:.8}",
-            replica.owner.replace(|it: char| !it.is_ascii_alphanumeric(), "-"),
+            replica.owner.replace(|character: char| !character.is_ascii_alphanumeric(), "-"),
             replica.keyid.to_string()
         ),
         address: format!("{url}/v1/metrics"),

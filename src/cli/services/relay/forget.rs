@@ -4,6 +4,7 @@ use serde::Serialize;
 use std::{fmt, time::Duration};
 
 use crate::{ExitCode, Failure, output::CliOutput};
+use quorate_client::NoAnswer;
 use quorate_documents::genesis::format_truncated_names;
 use quorate_ingest::relays::{FORGET_RELAY_PATH, ForgetRelay, ForgetRelayResponse};
 use quorate_relay::RelayDestination;
@@ -28,7 +29,8 @@ pub(super) async fn run(
 ) -> Result<ExitCode, Failure> {
     let body =
         serde_json::to_vec(&ForgetRelay { relay: relay.to_owned() }).map_err(Failure::operation_error)?;
-    let (mut errors, mut was_known) = (Vec::new(), false);
+    let mut errors = Vec::new();
+    let mut was_known = false;
     for replica in replicas {
         match send_forget_request(replica, body.clone(), client).await {
             Ok(forgotten) => {
@@ -60,16 +62,16 @@ async fn send_forget_request(
     replica: &RelayDestination,
     body: Vec<u8>,
     client: &HttpClient,
-) -> Result<ForgetRelayResponse, String> {
+) -> Result<ForgetRelayResponse, NoAnswer> {
     let address = replica.url_for_path(FORGET_RELAY_PATH);
     let answer = client
         .post(&address, "application/json", body, REQUEST_LIMITS)
         .await
-        .map_err(|error| error_chain(&error))?;
+        .map_err(|error| NoAnswer::unescaped(error_chain(&error)))?;
     serde_json::from_slice(&answer.body).map_err(|_| {
         let message: String =
             String::from_utf8_lossy(&answer.body).trim().chars().take(MAX_ERROR_MESSAGE_CHARS).collect();
-        format!("{address} returned {}: {message:?}", answer.status)
+        NoAnswer::unescaped(format!("{address} returned {}: {message:?}", answer.status))
     })
 }
 
