@@ -108,6 +108,37 @@ fn start_cluster() -> DevTestCluster {
 }
 
 #[test]
+fn the_webhook_and_the_trace_exporter_use_the_proxy() {
+    let proxy = TcpListener::bind("127.0.0.1:0").expect("the setup works");
+    let proxy_url = format!("http://{}", proxy.local_addr().expect("the setup works"));
+    let requests = Arc::new(Mutex::new(String::new()));
+    let received = Arc::clone(&requests);
+    std::thread::spawn(move || {
+        for stream in proxy.incoming().flatten() {
+            let line = BufReader::new(stream).lines().next().and_then(Result::ok);
+            received.lock().expect("no panic").push_str(&line.unwrap_or_default());
+        }
+    });
+    let mut cluster = start_cluster();
+    let config = cluster.replica_file(3);
+    fs::write(config.with_file_name("webhook.url"), "https://chat.invalid/hook").expect("the setup works");
+    let settings = fs::read_to_string(&config).expect("the setup works");
+    fs::write(&config, format!("webhook_url_file = \"webhook.url\"\n{settings}")).expect("the setup works");
+    cluster.kill(&[3]);
+    let mut replica = quorate_command();
+    replica.args(["run", "--otlp-traces", "https://collector.invalid:4318", "--config"]).arg(config);
+    replica.env("HTTPS_PROXY", proxy_url).env("NO_PROXY", "chat.invalid:8443");
+    cluster.replace_replica(3, replica);
+    cluster.wait_for("the restarted replica to answer", || cluster.status(3));
+
+    let engine = cluster.start_engine();
+    engine.set_backlog(30);
+    for tunnel in ["CONNECT chat.invalid:443 ", "CONNECT collector.invalid:4318 "] {
+        cluster.wait_for(tunnel, || requests.lock().expect("no panic").contains(tunnel).then_some(()));
+    }
+}
+
+#[test]
 fn an_incident_can_be_explained_reviewed_and_audited() {
     let mut cluster = start_cluster();
     let (url, messages) = start_chat_server();
