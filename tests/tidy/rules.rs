@@ -22,6 +22,7 @@ pub(crate) const IO_ALLOWED_FILES: &[&str] = &[
     "src/disk/files.rs",
     "src/disk/lock.rs",
     "src/disk/platform.rs",
+    "src/engines/",
     "src/knowledge/store/",
     "src/monitor/ingest/origins.rs",
     "src/monitor/ingest/recording.rs",

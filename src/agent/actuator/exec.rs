@@ -8,26 +8,22 @@
 //! The actuator makes no decisions based on the output. Invariant: on a timeout the command's whole process
 //! group is killed, so it cannot change the target afterwards.
 
-use std::{process::Stdio, time::Duration};
+use std::time::Duration;
 
-use tokio::{
-    io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _},
-    process::{Child, Command},
-};
+use tokio::process::Command;
 
 use super::{Actuator, ActuatorError};
 use quorate_documents::{
     certified::Certified,
     plan::{DesiredState, Plan},
 };
+use quorate_engines::run_command;
 use quorate_execute::agent::{ApplyGoal, PlanAttempt};
 use quorate_types::from_strict_json;
 
 /// The maximum number of bytes kept from standard output. A state is about 30 bytes, and the rest allows for
 /// whitespace.
 const MAX_STDOUT_BYTES: u64 = 4 * 1024;
-/// The maximum number of bytes kept from standard error for the error message.
-const MAX_STDERR_BYTES: u64 = 4 * 1024;
 
 /// An actuator that runs an operator-supplied command.
 #[derive(Clone, Debug)]
@@ -52,33 +48,6 @@ impl ExecActuator {
     }
 }
 
-/// Runs a command, which is called `name` in errors, and returns the first `max_output` bytes of its output.
-pub(super) async fn run_command(
-    mut command: Command,
-    name: &str,
-    input: &[u8],
-    timeout: Duration,
-    max_output: u64,
-) -> Result<Vec<u8>, ActuatorError> {
-    let failed = |source| ActuatorError::Command { command: name.to_owned(), source };
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.process_group(0).kill_on_drop(true).spawn().map_err(failed)?;
-    let group = child.id();
-    let Ok(ended) = tokio::time::timeout(timeout, write_input_and_wait(&mut child, input, max_output)).await
-    else {
-        kill_process_group(group);
-        child.wait().await.map_err(failed)?;
-        return Err(ActuatorError::Timeout { command: name.to_owned(), seconds: timeout.as_secs() });
-    };
-    let (status, output, complaint) = ended.map_err(failed)?;
-    if status.success() {
-        Ok(output)
-    } else {
-        let complaint = String::from_utf8_lossy(&complaint).trim().to_owned();
-        Err(ActuatorError::Failed { command: name.to_owned(), status, complaint })
-    }
-}
-
 impl Actuator for ExecActuator {
     async fn read(&self, _: &Plan) -> Result<DesiredState, ActuatorError> {
         let output = self.run("read", b"").await?;
@@ -94,47 +63,6 @@ impl Actuator for ExecActuator {
             ApplyGoal::Rollback | ApplyGoal::Revert => "rollback",
         };
         self.run(verb, plan.envelope().unverified_body()).await.map(drop)
-    }
-}
-
-/// Writes the input, reads both outputs and waits for the process to exit. These run concurrently so that a
-/// full pipe cannot block.
-async fn write_input_and_wait(
-    child: &mut Child,
-    input: &[u8],
-    max_output: u64,
-) -> std::io::Result<(std::process::ExitStatus, Vec<u8>, Vec<u8>)> {
-    let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
-    let write = async {
-        if let Some(mut stdin) = stdin {
-            // Ignore a broken pipe: the command is not required to read its input.
-            let _ = stdin.write_all(input).await;
-        }
-    };
-    let ((), output, complaint, status) = tokio::join!(
-        write,
-        read_truncated(stdout, max_output),
-        read_truncated(stderr, MAX_STDERR_BYTES),
-        child.wait()
-    );
-    Ok((status?, output?, complaint?))
-}
-
-/// Reads the pipe to the end and returns the first `keep` bytes.
-async fn read_truncated(pipe: Option<impl AsyncRead + Unpin>, keep: u64) -> std::io::Result<Vec<u8>> {
-    let mut kept = Vec::new();
-    if let Some(mut pipe) = pipe {
-        (&mut pipe).take(keep).read_to_end(&mut kept).await?;
-        tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await?;
-    }
-    Ok(kept)
-}
-
-fn kill_process_group(group: Option<u32>) {
-    let pid = group.and_then(|id| i32::try_from(id).ok()).and_then(rustix::process::Pid::from_raw);
-    if let Some(pid) = pid {
-        // This fails only if the whole group has already exited, which is the goal.
-        let _ = rustix::process::kill_process_group(pid, rustix::process::Signal::KILL);
     }
 }
 

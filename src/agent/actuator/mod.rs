@@ -10,26 +10,16 @@ mod exec;
 mod http;
 mod keda;
 mod kubernetes;
-mod secret;
 mod worker_pool;
 
-pub use airflow::{
-    AirflowActuator, AirflowLogin, AirflowSettings, AirflowSettingsError, AirflowTarget, PASSWORD_VARIABLE,
-};
+pub use airflow::{AirflowActuator, AirflowSettings, AirflowSettingsError, AirflowTarget, PASSWORD_VARIABLE};
 pub use any::AnyActuator;
 pub use exec::ExecActuator;
-pub use http::{HttpActuator, HttpFile, percent_encode_value};
+pub use http::{HttpActuator, HttpFile};
 pub use keda::KedaActuator;
-pub use kubernetes::{
-    KubernetesActuator, KubernetesApi, KubernetesCluster, KubernetesResource, KubernetesSettings,
-    check_kubeconfig,
-};
-pub use secret::{Secret, SecretError, SecretSource};
+pub use kubernetes::{KubernetesActuator, KubernetesCluster};
+pub use quorate_engines::{ActuatorError, SecretError, SecretSource, airflow::AirflowLogin};
 pub use worker_pool::{PoolMetrics, WorkerPool, WorkerPoolError, WorkerPoolSettings};
-
-use std::{future::Future, time::Duration};
-
-use axum::http::StatusCode;
 
 use crate::engine::EngineLimiter;
 use quorate_documents::{
@@ -37,7 +27,6 @@ use quorate_documents::{
     plan::{DesiredState, Limits, Plan},
 };
 use quorate_execute::agent::{ApplyGoal, PlanAttempt};
-use quorate_runtime::http::client::{HttpError, HttpResponse};
 use quorate_types::{Millis, UnixMillis};
 
 /// Reads and sets the state of one target.
@@ -95,144 +84,6 @@ pub struct ListedTargetState {
     pub at: UnixMillis,
 }
 
-/// An error from reading or setting a target.
-#[derive(Debug, thiserror::Error)]
-pub enum ActuatorError {
-    /// The command could not be started, or I/O with it failed.
-    #[error("cannot run {command}")]
-    Command {
-        /// The command that was run.
-        command: String,
-        /// The underlying I/O error.
-        #[source]
-        source: std::io::Error,
-    },
-    /// The command timed out and was killed.
-    #[error("{command} timed out after {seconds} s and was killed")]
-    Timeout {
-        /// The command that was run.
-        command: String,
-        /// The timeout in seconds.
-        seconds: u64,
-    },
-    /// The command exited with a failure status.
-    #[error("{command} failed ({status}): {complaint}")]
-    Failed {
-        /// The command that was run.
-        command: String,
-        /// The command's exit status.
-        status: std::process::ExitStatus,
-        /// The first 4 KiB of the command's standard error.
-        complaint: String,
-    },
-    /// The command's output is not a valid state.
-    #[error("{command} printed no valid state: {error}")]
-    NoState {
-        /// The command that was run.
-        command: String,
-        /// The parse error.
-        error: String,
-    },
-    /// The engine did not respond.
-    #[error("cannot {doing}")]
-    NoAnswer {
-        /// The operation that failed, including the engine's address.
-        doing: String,
-        /// The underlying HTTP error.
-        #[source]
-        source: HttpError,
-    },
-    /// The engine responded with an error status.
-    #[error("cannot {doing}: the engine returned {status}: {said}; {next}")]
-    EngineRefused {
-        /// The operation that failed, including the engine's address.
-        doing: String,
-        /// The HTTP status of the response.
-        status: StatusCode,
-        /// The start of the response body, on one line and with secrets redacted.
-        said: String,
-        /// The suggested next step for the operator.
-        next: &'static str,
-        /// The delay requested by the engine's `Retry-After` header.
-        retry_after: Option<Duration>,
-    },
-    /// The engine's response does not have the expected content.
-    #[error("cannot {doing}: {problem}")]
-    WrongAnswer {
-        /// The operation that failed.
-        doing: String,
-        /// The problem with the response.
-        problem: String,
-    },
-    /// The plan is for a different kind of target than this actuator handles.
-    #[error(
-        "the plan is for {plan}, but this agent is configured for {actuator}: compare the target in \
-         the policy file with the agent's flags or config file"
-    )]
-    OtherKind {
-        /// The kind of target that the plan is for.
-        plan: &'static str,
-        /// The kind of target that the agent is configured for.
-        actuator: String,
-    },
-    /// The change would affect more tasks than the plan allows.
-    #[error(
-        "cannot {doing}: {found} tasks exceed the plan's limit of {most}; next: retry them manually, \
-             or raise `most` for this target in the policy file"
-    )]
-    TooMany {
-        /// The operation that was refused.
-        doing: String,
-        /// The number of tasks that would be affected.
-        found: u64,
-        /// The maximum number of tasks that the plan allows.
-        most: u32,
-    },
-    /// A multi-step change failed after some of its steps had completed.
-    #[error("retried {done} of {of} failed tasks before this error: {source}")]
-    Halfway {
-        /// The number of tasks that were retried.
-        done: u64,
-        /// The number of tasks that should have been retried.
-        of: u64,
-        /// The error that interrupted the change.
-        #[source]
-        source: Box<ActuatorError>,
-    },
-    /// A secret could not be read.
-    #[error(transparent)]
-    Secret(#[from] SecretError),
-    /// A secret or other value contains characters that are invalid in an HTTP header.
-    #[error(
-        "cannot {doing}: the value of the header {header} contains characters that are not allowed in HTTP \
-         headers"
-    )]
-    Header {
-        /// The operation that failed, including the engine's address.
-        doing: String,
-        /// The name of the header.
-        header: String,
-    },
-    /// The worker pool has stopped or cannot save its state.
-    #[error("worker pool error: {0}")]
-    Pool(String),
-}
-
-impl ActuatorError {
-    /// Returns whether the engine made no change, because the target was no longer as the request assumed.
-    pub(crate) const fn is_conflict(&self) -> bool {
-        matches!(
-            self,
-            Self::EngineRefused { status: StatusCode::CONFLICT | StatusCode::PRECONDITION_FAILED, .. }
-        )
-    }
-
-    /// Returns the delay requested by the engine's `Retry-After` header, if any.
-    pub(crate) fn retry_after(&self) -> Option<Duration> {
-        if let Self::EngineRefused { retry_after, .. } = self { *retry_after } else { None }
-    }
-}
-
 /// Describes the plan's kind of target for error messages.
 const fn describe_target_kind(plan: &Plan) -> &'static str {
     match &plan.limits {
@@ -242,37 +93,6 @@ const fn describe_target_kind(plan: &Plan) -> &'static str {
         Limits::Number { .. } => "a number",
         Limits::Choice { .. } => "a choice between named values",
         Limits::Notice {} => "a notification",
-    }
-}
-
-/// The maximum number of characters of a response body to quote in an error.
-const MAX_EXCERPT_CHARS: usize = 200;
-
-/// Returns the start of an engine's response body, on one line and with secrets redacted.
-pub fn response_excerpt<'a>(answer: &HttpResponse, secrets: impl IntoIterator<Item = &'a Secret>) -> String {
-    redacted_excerpt(String::from_utf8_lossy(&answer.body).into_owned(), secrets)
-}
-
-/// Returns the start of `text`, on one line and with secrets redacted.
-fn redacted_excerpt<'a>(text: String, secrets: impl IntoIterator<Item = &'a Secret>) -> String {
-    let hidden = secrets.into_iter().fold(text, |text, secret| secret.redact(&text));
-    let line = hidden.trim().chars().map(|character| if character.is_control() { ' ' } else { character });
-    let excerpt: String = line.take(MAX_EXCERPT_CHARS).collect();
-    if excerpt.is_empty() { "nothing".to_owned() } else { excerpt }
-}
-
-/// Returns a troubleshooting hint for the operator, given an engine's HTTP error status.
-const fn next_step_for_status(status: StatusCode) -> &'static str {
-    match status {
-        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
-            "next: check the user, the password or token, and the user's permissions"
-        }
-        StatusCode::NOT_FOUND => "next: check the name of the resource and the engine's URL",
-        StatusCode::TOO_MANY_REQUESTS
-        | StatusCode::BAD_GATEWAY
-        | StatusCode::SERVICE_UNAVAILABLE
-        | StatusCode::GATEWAY_TIMEOUT => "next: wait; the agent retries while the plan is valid",
-        _ => "next: check that this version of the engine supports the request",
     }
 }
 

@@ -28,10 +28,8 @@ use self::{
         RawAgentFile, RawAirflowConfig, RawEngineConfig, RawPoolMetricsConfig, RawTargetConfig, StringOrList,
     },
 };
-use crate::actuator::{
-    AirflowLogin, AirflowSettings, AirflowTarget, KubernetesResource, KubernetesSettings, PASSWORD_VARIABLE,
-    SecretSource,
-};
+use crate::actuator::{AirflowLogin, AirflowSettings, AirflowTarget, PASSWORD_VARIABLE, SecretSource};
+use quorate_engines::kubernetes::{KubernetesResource, KubernetesSettings};
 use quorate_runtime::config_file::{ConfigError, ConfigText, DurationText};
 use quorate_types::{Millis, ShortName, TargetId};
 

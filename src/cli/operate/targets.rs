@@ -17,9 +17,12 @@ use std::{
 
 use self::engines::{EngineClient, EngineKind, UnknownNamespace};
 use crate::{ExitCode, Failure, output::CliOutput};
-use quorate_agent::actuator::{KubernetesApi, KubernetesSettings, SecretSource};
 use quorate_config::{DiscoveredState, DiscoveryProposal, PolicyFile, coverage::CoverageReport};
 use quorate_documents::{genesis::format_truncated_names, policy::matches_glob};
+use quorate_engines::{
+    SecretSource,
+    kubernetes::{KubernetesApi, KubernetesSettings},
+};
 use quorate_runtime::{
     config_file::ConfigText,
     durable::replace_file,

@@ -13,7 +13,6 @@ use crate::{
     telemetry::NOW,
     world::CLUSTER,
 };
-use quorate_agent::actuator::check_kubeconfig;
 use quorate_api::{
     keys::SessionGrant,
     tokens::{TokenScope, parse_tokens, required_scopes},
@@ -23,6 +22,7 @@ use quorate_config::{
     draft::{Draft, KeyRole},
     key_file::parse_public_key,
 };
+use quorate_engines::kubernetes::check_kubeconfig;
 use quorate_runtime::{config_file::ConfigText, text_file::to_utf8};
 use quorate_types::{Digest, Millis};
 

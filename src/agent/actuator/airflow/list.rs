@@ -10,12 +10,12 @@ use axum::http::Method;
 use serde::{Deserialize, de::IgnoredAny};
 use tokio::{sync::Mutex, time::Instant};
 
-use super::api::AirflowApi;
 use crate::{
     actuator::{ActuatorError, ListedTargetState},
     engine::EngineLimiter,
 };
 use quorate_documents::plan::DesiredState;
+use quorate_engines::airflow::AirflowApi;
 use quorate_runtime::{causes::error_chain, clock::wall_clock};
 use quorate_types::{Millis, UnixMillis};
 

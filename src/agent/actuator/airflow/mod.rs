@@ -29,7 +29,6 @@
 //!
 //! Invariant: a request that fails authentication is retried at most once, with a new token.
 
-mod api;
 mod list;
 
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
@@ -38,16 +37,17 @@ use axum::http::Method;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use self::{api::AirflowApi, list::AirflowListCache};
-use super::{
-    Actuator, ActuatorError, ListedTargetState, SecretSource, describe_target_kind,
-    http::percent_encode_value,
-};
+use self::list::AirflowListCache;
+use super::{Actuator, ActuatorError, ListedTargetState, describe_target_kind};
 use crate::engine::EngineLimiter;
 use quorate_documents::{
     certified::Certified,
     genesis::MAX_RETRIED_TASKS,
     plan::{DesiredState, Limits, Plan},
+};
+use quorate_engines::{
+    airflow::{AirflowApi, AirflowLogin},
+    percent_encode_value,
 };
 use quorate_execute::agent::{ApplyGoal, PlanAttempt};
 use quorate_runtime::{
@@ -87,20 +87,6 @@ pub struct AirflowSettings {
     pub target: AirflowTarget,
     /// The timeout for one request.
     pub timeout: Duration,
-}
-
-/// The way an agent authenticates to Airflow.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AirflowLogin {
-    /// A user name and password, which `POST /auth/token` exchanges for a token.
-    Password {
-        /// The Airflow user name.
-        user: String,
-        /// The source of the password.
-        password: SecretSource,
-    },
-    /// A token that an external process keeps up to date.
-    Token(SecretSource),
 }
 
 /// The Airflow resource that a target refers to.

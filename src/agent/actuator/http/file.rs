@@ -14,10 +14,8 @@ use axum::http::{HeaderName, HeaderValue, Method, StatusCode, header};
 use serde::Deserialize;
 use toml::Spanned;
 
-use super::{
-    super::secret::{Secret, SecretSource},
-    template::{AllowedPlaceholders, Placeholder, PlaceholderValues, TextTemplate, ValueEscaping},
-};
+use super::template::{AllowedPlaceholders, Placeholder, PlaceholderValues, TextTemplate, ValueEscaping};
+use quorate_engines::{Secret, SecretSource};
 use quorate_runtime::{
     causes::error_chain,
     config_file::{ConfigError, ConfigText, DurationText},

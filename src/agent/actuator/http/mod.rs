@@ -8,7 +8,6 @@ mod file;
 mod template;
 
 pub use file::HttpFile;
-pub use template::percent_encode_value;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -22,14 +21,12 @@ use self::{
     file::{HttpTargetSpec, RequestTemplate},
     template::{Placeholder, PlaceholderValues, ValueEscaping},
 };
-use super::{
-    Actuator, ActuatorError, Secret, describe_target_kind, next_step_for_status, redacted_excerpt,
-    response_excerpt,
-};
+use super::{Actuator, ActuatorError, describe_target_kind};
 use quorate_documents::{
     certified::Certified,
     plan::{DesiredState, Plan},
 };
+use quorate_engines::{Secret, next_step_for_status, redacted_excerpt, response_excerpt};
 use quorate_execute::agent::{ApplyGoal, PlanAttempt};
 use quorate_runtime::http::client::{HttpClient, HttpError, HttpResponse, ResponseLimits, is_confidential};
 use quorate_types::{Digest, ShortName, Utc};

@@ -3,10 +3,9 @@
 //! This module does no I/O. Invariant: a template uses only placeholders that have a value in its request, so
 //! rendering cannot fail. A rendered value cannot break out of the string, header or path that contains it.
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::collections::BTreeMap;
 
-use super::super::secret::{REDACTION_MARKER, Secret};
+use quorate_engines::{REDACTION_MARKER, Secret, percent_encode_value};
 use quorate_runtime::config_file::closest_name;
 
 /// A built-in placeholder.
@@ -254,13 +253,6 @@ fn push_escaped_value(text: &mut String, value: &str, form: ValueEscaping) {
             text.push_str(&quoted[1..quoted.len() - 1]);
         }
     }
-}
-
-/// Percent-encodes a value for use as one path segment or query value.
-pub fn percent_encode_value(value: &str) -> String {
-    /// Everything but the unreserved characters of RFC 3986.
-    const CHARS_TO_ESCAPE: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-    utf8_percent_encode(value, CHARS_TO_ESCAPE).to_string()
 }
 
 #[cfg(test)]

@@ -473,7 +473,7 @@ async fn a_response_that_does_not_match_the_request_file_is_reported() {
     let directory = dir_with_token();
     for (answer, message) in rows {
         let timeout = if answer == "never" { "50ms" } else { "60s" };
-        let path = super::percent_encode_value(answer);
+        let path = quorate_engines::percent_encode_value(answer);
         let text = POOL_REQUEST_FILE
             .replace(
                 "GET\"\nurl = \"SERVER/api/v2/pools/extract_pool",

@@ -9,12 +9,16 @@ use axum::http::StatusCode;
 use serde::Deserialize;
 use tokio::{sync::Mutex, time::Instant};
 
-use super::{KubernetesApi, KubernetesObject, KubernetesResource, resource::Control};
+use super::KubernetesObject;
 use crate::{
-    actuator::{ActuatorError, ListedTargetState, percent_encode_value},
+    actuator::{ActuatorError, ListedTargetState},
     engine::EngineLimiter,
 };
 use quorate_documents::plan::DesiredState;
+use quorate_engines::{
+    kubernetes::{Control, KubernetesApi, KubernetesResource},
+    percent_encode_value,
+};
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{Millis, UnixMillis};
 

@@ -4,14 +4,7 @@
 //! Invariant: a change is a compare-and-set. It is made only if the value is still the one that the agent
 //! read when it decided to apply the plan.
 
-mod api;
-mod kubeconfig;
 mod list;
-mod resource;
-
-pub use api::{KubernetesApi, KubernetesSettings};
-pub use kubeconfig::check_kubeconfig;
-pub use resource::KubernetesResource;
 
 use std::{
     collections::BTreeMap,
@@ -22,13 +15,14 @@ use axum::http::StatusCode;
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::json;
 
-use self::{list::ListCache, resource::Control};
+use self::list::ListCache;
 use super::{Actuator, ActuatorError, ListedTargetState, describe_target_kind};
 use crate::engine::EngineLimiter;
 use quorate_documents::{
     certified::Certified,
     plan::{DesiredState, Limits, Plan},
 };
+use quorate_engines::kubernetes::{Control, KubernetesApi, KubernetesResource, KubernetesSettings};
 use quorate_execute::agent::{ApplyGoal, PlanAttempt};
 use quorate_types::Millis;
 

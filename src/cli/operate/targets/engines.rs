@@ -13,8 +13,8 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, time::Duration};
 
-use quorate_agent::actuator::{Secret, response_excerpt};
 use quorate_config::{DiscoveredState, EngineListing, MetricLabel};
+use quorate_engines::{Secret, response_excerpt};
 use quorate_runtime::http::client::{HttpClient, ResponseLimits};
 
 /// The limits on a response from an engine's API. They are generous because a page of Kubernetes Deployments

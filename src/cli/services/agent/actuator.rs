@@ -13,9 +13,10 @@ use std::{
 use crate::Failure;
 use quorate_agent::actuator::{
     ActuatorError, AirflowActuator, AirflowLogin, AirflowSettings, AirflowSettingsError, AirflowTarget,
-    AnyActuator, ExecActuator, HttpActuator, HttpFile, KedaActuator, KubernetesCluster, KubernetesResource,
-    KubernetesSettings, PASSWORD_VARIABLE, PoolMetrics, SecretSource, WorkerPool, WorkerPoolSettings,
+    AnyActuator, ExecActuator, HttpActuator, HttpFile, KedaActuator, KubernetesCluster, PASSWORD_VARIABLE,
+    PoolMetrics, SecretSource, WorkerPool, WorkerPoolSettings,
 };
+use quorate_engines::kubernetes::{KubernetesResource, KubernetesSettings};
 use quorate_runtime::{causes::error_chain, http::client::HttpClient};
 use quorate_types::TargetId;
 

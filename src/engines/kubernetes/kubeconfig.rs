@@ -13,7 +13,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::actuator::Secret;
+use crate::Secret;
 use quorate_runtime::{causes::error_chain, secret_file::open_secret, text_file};
 
 /// The directory in which Kubernetes mounts a pod's service account.

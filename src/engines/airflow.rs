@@ -13,19 +13,30 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use tokio::sync::{Semaphore, watch};
 
-use super::{
-    super::{ActuatorError, next_step_for_status, response_excerpt, secret::Secret},
-    AirflowLogin,
-};
+use crate::{ActuatorError, Secret, SecretSource, next_step_for_status, response_excerpt};
 use quorate_runtime::http::client::{HttpClient, HttpResponse, ResponseLimits};
 
 /// The maximum response size. A task instance or DAG takes about 1.5 KB in a list, plus descriptions and
 /// tags, and a request asks for at most a few hundred.
 const MAX_RESPONSE_BYTES: usize = 4 * 1024 * 1024;
 
+/// The way an agent authenticates to Airflow.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AirflowLogin {
+    /// A user name and password, which `POST /auth/token` exchanges for a token.
+    Password {
+        /// The Airflow user name.
+        user: String,
+        /// The source of the password.
+        password: SecretSource,
+    },
+    /// A token that an external process keeps up to date.
+    Token(SecretSource),
+}
+
 /// The API client and credentials for one Airflow.
 #[derive(Debug)]
-pub(super) struct AirflowApi {
+pub struct AirflowApi {
     client: HttpClient,
     url: String,
     login: AirflowLogin,
@@ -42,14 +53,15 @@ struct AirflowTokenResponse {
 }
 
 impl AirflowApi {
-    pub(super) fn new(client: HttpClient, url: String, login: AirflowLogin, timeout: Duration) -> Self {
+    /// Creates a client. `url` has no trailing slash, and `timeout` applies to each request.
+    pub fn new(client: HttpClient, url: String, login: AirflowLogin, timeout: Duration) -> Self {
         let bounds = ResponseLimits { timeout, body_bytes: MAX_RESPONSE_BYTES };
         Self { client, url, login, bounds, token: watch::Sender::new(None), login_lock: Semaphore::new(1) }
     }
 
     /// Sends a request and parses the response. If Airflow rejects the token, renews it once. A 401 means
     /// that the token has expired, and a 403 that the API server restarted with a different key.
-    pub(super) async fn call<T: DeserializeOwned>(
+    pub async fn call<T: DeserializeOwned>(
         &self,
         doing: &str,
         method: Method,

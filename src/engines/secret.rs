@@ -19,7 +19,7 @@ const MAX_SECRET_BYTES: u64 = 16 * 1024;
 const MIN_REDACTED_PART_LENGTH: usize = 8;
 
 /// The text that replaces a redacted secret.
-pub(super) const REDACTION_MARKER: &str = "(secret)";
+pub const REDACTION_MARKER: &str = "(secret)";
 
 /// The location that a secret is read from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -101,7 +101,7 @@ impl Secret {
 
     /// Redacts this secret from `text`, in case an engine echoed it. If the secret is a URL, its long
     /// components are redacted too.
-    pub(super) fn redact(&self, text: &str) -> String {
+    pub(crate) fn redact(&self, text: &str) -> String {
         let text = text.replace(&self.0, REDACTION_MARKER);
         let parts = self.0.split(['/', '?', '&', '=']).filter(|part| part.len() >= MIN_REDACTED_PART_LENGTH);
         parts.filter(|part| *part != self.0).fold(text, |text, part| text.replace(part, REDACTION_MARKER))

@@ -18,7 +18,7 @@ const MAX_NAME_LENGTH: usize = 253;
 
 /// The part of an object that the agent reads and changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Control {
+pub enum Control {
     /// `spec.replicas` of the `scale` subresource.
     Scale,
     /// `spec.suspend`.
@@ -30,14 +30,16 @@ pub(super) enum Control {
 pub struct KubernetesResource {
     text: String,
     /// The path that lists all objects of this kind in the namespace.
-    pub(super) collection: String,
-    pub(super) name: String,
+    pub collection: String,
+    /// The last segment of the object's path.
+    pub name: String,
     /// How this kind is changed. It is `None` for other kinds, where the target's kind decides.
-    pub(super) control: Option<Control>,
+    pub control: Option<Control>,
 }
 
 impl KubernetesResource {
-    pub(super) fn path(&self, control: Control) -> String {
+    /// Returns the path at which `control` is read and changed.
+    pub fn path(&self, control: Control) -> String {
         let subresource = if control == Control::Scale { "/scale" } else { "" };
         format!("{}/{}{subresource}", self.collection, self.name)
     }

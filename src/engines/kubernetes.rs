@@ -2,6 +2,12 @@
 //!
 //! Invariant: all targets share one set of credentials, so an exec plugin runs once for all of them.
 
+mod kubeconfig;
+mod resource;
+
+pub use kubeconfig::check_kubeconfig;
+pub use resource::{Control, KubernetesResource};
+
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
@@ -9,10 +15,8 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 use tokio::{process::Command, sync::Mutex, time::Instant};
 
-use super::kubeconfig::{ClusterAccess, Credential, ExecPlugin};
-use crate::actuator::{
-    ActuatorError, Secret, exec::run_command, next_step_for_status, redacted_excerpt, response_excerpt,
-};
+use self::kubeconfig::{ClusterAccess, Credential, ExecPlugin};
+use crate::{ActuatorError, Secret, next_step_for_status, redacted_excerpt, response_excerpt, run_command};
 use quorate_runtime::{
     causes::error_chain,
     clock::wall_clock,
@@ -107,7 +111,7 @@ impl KubernetesApi {
     }
 
     /// Sends a GET request, or a merge patch if `patch` is given. `action` describes the request in errors.
-    pub(super) async fn call<T: DeserializeOwned>(
+    pub async fn call<T: DeserializeOwned>(
         &self,
         action: &str,
         path: &str,
@@ -262,3 +266,6 @@ impl PluginCredentials {
         Some(Duration::from_millis(remaining / 10 * 8))
     }
 }
+
+#[cfg(test)]
+mod tests;

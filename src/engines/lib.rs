@@ -1,0 +1,15 @@
+//! Clients for the engines that quorate controls, shared by the agent's actuators and by discovery.
+//!
+//! This crate reads no plans and makes no decisions. Invariant: no error or log contains a secret.
+
+pub mod airflow;
+mod command;
+mod error;
+mod http;
+pub mod kubernetes;
+mod secret;
+
+pub use command::run_command;
+pub use error::ActuatorError;
+pub use http::{next_step_for_status, percent_encode_value, redacted_excerpt, response_excerpt};
+pub use secret::{REDACTION_MARKER, Secret, SecretError, SecretSource};
