@@ -4,6 +4,7 @@
 
 pub mod airflow;
 mod command;
+pub mod discovery;
 mod error;
 mod http;
 pub mod kubernetes;

@@ -4,8 +4,6 @@
 //! It contacts no replica. Invariant: it changes only the file, so adding or removing a target still needs
 //! operators' signatures.
 
-mod engines;
-
 use anyhow::{Context as _, anyhow};
 use serde::Serialize;
 use std::{
@@ -15,12 +13,12 @@ use std::{
     time::Duration,
 };
 
-use self::engines::{EngineClient, EngineKind, UnknownNamespace};
 use crate::{ExitCode, Failure, output::CliOutput};
 use quorate_config::{DiscoveredState, DiscoveryProposal, PolicyFile, coverage::CoverageReport};
 use quorate_documents::{genesis::format_truncated_names, policy::matches_glob};
 use quorate_engines::{
     SecretSource,
+    discovery::{self, EngineClient, EngineKind, UnknownNamespace},
     kubernetes::{KubernetesApi, KubernetesSettings},
 };
 use quorate_runtime::{
@@ -211,7 +209,7 @@ fn listing_failure(error: anyhow::Error, access: &EngineConnectionArgs) -> Failu
         Some(quorate_runtime::http::client::HttpError::Untrusted { .. }) => {
             "the flag for the CA file is --engine-ca"
         }
-        _ if engines::is_forbidden_list(&error) => {
+        _ if discovery::is_forbidden_list(&error) => {
             "grant `list` on deployments, or pass a --namespace in which this account has it"
         }
         _ if access.url.is_none() => {

@@ -13,8 +13,8 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, time::Duration};
 
+use crate::{Secret, response_excerpt};
 use quorate_config::{DiscoveredState, EngineListing, MetricLabel};
-use quorate_engines::{Secret, response_excerpt};
 use quorate_runtime::http::client::{HttpClient, ResponseLimits};
 
 /// The limits on a response from an engine's API. They are generous because a page of Kubernetes Deployments
@@ -40,7 +40,7 @@ type DiscoveredItems = BTreeMap<Vec<String>, DiscoveredState>;
 /// An engine in which targets can be discovered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, strum::IntoStaticStr)]
 #[strum(serialize_all = "lowercase")]
-pub(super) enum EngineKind {
+pub enum EngineKind {
     /// DAGs and pools of Airflow 3: airflow/dag/{dag_id}, airflow/pool/{pool}
     Airflow,
     /// Work pools of Prefect 3: prefect/work-pool/{work_pool}
@@ -55,7 +55,7 @@ pub(super) enum EngineKind {
 /// The namespace that the user named does not exist.
 #[derive(Debug, thiserror::Error)]
 #[error("the namespace {0:?} does not exist")]
-pub(super) struct UnknownNamespace(String);
+pub struct UnknownNamespace(String);
 
 /// A response that reports a failure.
 #[derive(Debug, thiserror::Error)]
@@ -67,7 +67,8 @@ struct ErrorResponse {
 }
 
 /// A client for an engine's API.
-pub(super) struct EngineClient {
+#[derive(Debug)]
+pub struct EngineClient {
     engine: EngineKind,
     client: HttpClient,
     url: String,
@@ -77,7 +78,8 @@ pub(super) struct EngineClient {
 }
 
 impl EngineClient {
-    pub(super) fn new(engine: EngineKind, client: HttpClient, url: &str) -> Self {
+    /// Creates a client without credentials.
+    pub fn new(engine: EngineKind, client: HttpClient, url: &str) -> Self {
         let headers =
             HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
         Self { engine, client, url: url.trim_end_matches('/').to_owned(), headers, secrets: Vec::new() }
@@ -85,7 +87,7 @@ impl EngineClient {
 
     /// Sets the credentials for later requests. `secret` is the password if `user` is given, and a bearer
     /// token otherwise.
-    pub(super) async fn log_in(&mut self, user: Option<&str>, secret: Secret) -> anyhow::Result<()> {
+    pub async fn log_in(&mut self, user: Option<&str>, secret: Secret) -> anyhow::Result<()> {
         self.secrets.push(secret.clone());
         let (scheme, credential) = match user {
             None => ("Bearer", secret.expose().to_owned()),
@@ -110,7 +112,7 @@ impl EngineClient {
 
     /// Lists the resources of every kind that `may_match` accepts. Target names start with `prefix`. What was
     /// left out for lack of permission is described in `warnings`.
-    pub(super) async fn list(
+    pub async fn list(
         &self,
         prefix: &str,
         namespace: Option<&str>,
@@ -235,7 +237,7 @@ impl EngineClient {
 }
 
 /// Returns whether Kubernetes refused to list workloads for lack of permission.
-pub(super) fn is_forbidden_list(error: &anyhow::Error) -> bool {
+pub fn is_forbidden_list(error: &anyhow::Error) -> bool {
     error.downcast_ref().is_some_and(|it: &ErrorResponse| {
         it.status == StatusCode::FORBIDDEN && it.address.contains("/apis/apps/")
     })
@@ -309,7 +311,7 @@ mod tests {
     use quorate_documents::{observation::AttributeValue, policy::Policy};
     use quorate_runtime::config_file::ConfigText;
 
-    const POLICY_TEMPLATE: &str = include_str!("../../../../examples/policies/fleet-pools.toml");
+    const POLICY_TEMPLATE: &str = include_str!("../../examples/policies/fleet-pools.toml");
 
     fn discover(text: &str, pools: &[&str], metric_label: Option<MetricLabel>) -> DiscoveryProposal {
         let found = pools.iter().map(|pool| (vec![(*pool).to_owned()], DiscoveredState::Slots(2))).collect();

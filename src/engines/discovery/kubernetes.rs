@@ -11,9 +11,9 @@ use super::{
     DiscoveredItems, EngineClient, MAX_PAGES, PAGE_SIZE, UnknownNamespace, deserialize_field, error_status,
     extract_pools, too_many_pages_error,
 };
+use crate::percent_encode_value;
 use quorate_api::routes;
 use quorate_config::{DiscoveredState, EngineListing};
-use quorate_engines::percent_encode_value;
 
 const IN_SYSTEM_NAMESPACE: &str =
     "not added, because it is in a system namespace; to add it, pass --namespace";
