@@ -5,8 +5,8 @@
 mod kubeconfig;
 mod resource;
 
-pub use kubeconfig::check_kubeconfig;
-pub use resource::{Control, KubernetesResource};
+pub use kubeconfig::{KubeconfigError, check_kubeconfig};
+pub use resource::{Control, KubernetesResource, ResourceNameError};
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -18,7 +18,6 @@ use tokio::{process::Command, sync::Mutex, time::Instant};
 use self::kubeconfig::{ClusterAccess, Credential, ExecPlugin};
 use crate::{ActuatorError, Secret, next_step_for_status, redacted_excerpt, response_excerpt, run_command};
 use quorate_runtime::{
-    causes::error_chain,
     clock::wall_clock,
     http::client::{HttpClient, HttpError, HttpResponse, ResponseLimits, is_confidential},
 };
@@ -62,7 +61,7 @@ pub struct KubernetesApi {
 /// The result of the latest attempt to get credentials.
 #[derive(Debug)]
 struct Login {
-    result: Result<Arc<Connection>, String>,
+    result: Result<Arc<Connection>, KubeconfigError>,
     at: Instant,
     lifetime: Duration,
 }
@@ -84,14 +83,14 @@ struct PluginCredentials {
 
 impl KubernetesApi {
     /// Reads the kubeconfig and the files that it names. Sends no request and runs no plugin.
-    pub fn open(settings: &KubernetesSettings) -> Result<Self, String> {
+    pub fn open(settings: &KubernetesSettings) -> Result<Self, KubeconfigError> {
         let mut access = ClusterAccess::find(settings.kubeconfig.as_deref(), settings.context.as_deref())?;
         access.authority = settings.ca_file.clone().map(Credential::File).or(access.authority);
         let api = Self { access, timeout: settings.timeout, login: Mutex::default() };
         let Connection { client, token } = api.connect(PluginCredentials::default())?;
-        client.check_address(api.server()).map_err(|error| error.to_string())?;
+        client.check_address(api.server()).map_err(KubeconfigError::from_cause)?;
         if (token.is_some() || api.access.plugin.is_some()) && !is_confidential(api.server()) {
-            return Err(HttpError::TokenInClear(api.access.server).to_string());
+            return Err(KubeconfigError::from_cause(HttpError::TokenInClear(api.access.server)));
         }
         Ok(api)
     }
@@ -103,10 +102,7 @@ impl KubernetesApi {
     }
 
     /// Returns an HTTP client and a bearer token for a short series of requests.
-    ///
-    /// # Errors
-    /// Returns a message if a file cannot be read or the exec plugin fails.
-    pub async fn credentials(&self) -> Result<(HttpClient, Option<Secret>), String> {
+    pub async fn credentials(&self) -> Result<(HttpClient, Option<Secret>), KubeconfigError> {
         self.connection(None).await.map(|connection| (connection.client.clone(), connection.token.clone()))
     }
 
@@ -119,10 +115,11 @@ impl KubernetesApi {
     ) -> Result<T, ActuatorError> {
         let doing = || format!("{action} at {}", self.server());
         let invalid = |problem| ActuatorError::WrongAnswer { doing: doing(), problem };
-        let mut connection = self.connection(None).await.map_err(invalid)?;
+        let no_login = |error: KubeconfigError| invalid(error.0);
+        let mut connection = self.connection(None).await.map_err(no_login)?;
         let mut response = self.send(&connection, path, patch, &doing).await?;
         if response.status == StatusCode::UNAUTHORIZED {
-            connection = self.connection(Some(&connection)).await.map_err(invalid)?;
+            connection = self.connection(Some(&connection)).await.map_err(no_login)?;
             response = self.send(&connection, path, patch, &doing).await?;
         }
         if response.status.is_success() {
@@ -182,12 +179,18 @@ impl KubernetesApi {
     }
 
     /// Returns the cached credentials, after renewing them if they are old or are the `rejected` ones.
-    async fn connection(&self, rejected: Option<&Arc<Connection>>) -> Result<Arc<Connection>, String> {
+    async fn connection(
+        &self,
+        rejected: Option<&Arc<Connection>>,
+    ) -> Result<Arc<Connection>, KubeconfigError> {
         let cooldown = if self.access.plugin.is_some() { PLUGIN_COOLDOWN } else { Duration::ZERO };
+        let is_usable =
+            |used: &Arc<Connection>| !rejected.is_some_and(|rejected| Arc::ptr_eq(rejected, used));
         let mut latest = self.login.lock().await;
         if let Some(Login { result, at, lifetime }) = &*latest {
-            let is_good = result.as_ref().is_ok_and(|used| !rejected.is_some_and(|it| Arc::ptr_eq(it, used)));
-            if at.elapsed() < if is_good { cooldown.max(*lifetime) } else { cooldown } {
+            let max_age =
+                if result.as_ref().is_ok_and(is_usable) { cooldown.max(*lifetime) } else { cooldown };
+            if at.elapsed() < max_age {
                 return result.clone();
             }
         }
@@ -201,18 +204,19 @@ impl KubernetesApi {
         };
         let result = issued.and_then(|issued| self.connect(issued)).map(Arc::new);
         if let (Err(error), Some(Login { result: Ok(used), at, lifetime })) = (&result, &mut *latest)
-            && !rejected.is_some_and(|it| Arc::ptr_eq(it, used))
+            && is_usable(used)
         {
             // Credentials are renewed early, so the old ones are used until the server rejects them.
-            tracing::warn!(target: LOG_TARGET, error, "cannot renew the Kubernetes credentials; using the previous ones");
-            (*at, *lifetime) = (Instant::now(), FILE_LIFETIME);
+            tracing::warn!(target: LOG_TARGET, error = error.0, "cannot renew the Kubernetes credentials; using the previous ones");
+            *at = Instant::now();
+            *lifetime = FILE_LIFETIME;
             return Ok(Arc::clone(used));
         }
         latest.insert(Login { result, at: Instant::now(), lifetime }).result.clone()
     }
 
     /// Builds a client from a plugin's credentials, or else from those in the kubeconfig.
-    fn connect(&self, issued: PluginCredentials) -> Result<Connection, String> {
+    fn connect(&self, issued: PluginCredentials) -> Result<Connection, KubeconfigError> {
         let ClusterAccess { authority, certificate, key, token, .. } = &self.access;
         let secret = |issued: Option<String>, configured: &Option<Credential>| {
             let issued = issued.filter(|text| !text.is_empty()).map(Secret::from_network);
@@ -226,18 +230,19 @@ impl KubernetesApi {
             .transpose()?;
         let key = secret(issued.client_key_data, key)?;
         if certificate.is_some() != key.is_some() {
-            return Err("the kubeconfig's user needs both a client certificate and its key".to_owned());
+            let problem = "the kubeconfig's user needs both a client certificate and its key";
+            return Err(KubeconfigError(problem.to_owned()));
         }
         let identity = certificate.as_deref().zip(key.as_ref().map(Secret::expose));
         Ok(Connection {
-            client: HttpClient::for_engine(authority.as_deref(), identity)?,
+            client: HttpClient::for_engine(authority.as_deref(), identity).map_err(KubeconfigError)?,
             token: secret(issued.token, token)?,
         })
     }
 }
 
 impl ExecPlugin {
-    async fn run(&self) -> Result<PluginCredentials, String> {
+    async fn run(&self) -> Result<PluginCredentials, KubeconfigError> {
         #[derive(Deserialize)]
         struct Output {
             status: PluginCredentials,
@@ -249,11 +254,13 @@ impl ExecPlugin {
             .args(&self.arguments)
             .envs(self.environment.iter().map(|(name, value)| (name, value.expose())));
         let output = run_command(command, &name, b"", PLUGIN_TIMEOUT, MAX_PLUGIN_OUTPUT_BYTES).await;
-        let output = serde_json::from_slice::<Output>(&output.map_err(|error| error_chain(&error))?);
-        let issued = output.ok().map(|output| output.status);
-        issued
-            .filter(|issued| issued.token.is_some() || issued.client_key_data.is_some())
-            .ok_or_else(|| format!("{name} printed no ExecCredential with a token or a client certificate"))
+        let output = serde_json::from_slice::<Output>(&output.map_err(KubeconfigError::from_cause)?);
+        match output {
+            Ok(Output { status }) if status.token.is_some() || status.client_key_data.is_some() => Ok(status),
+            Ok(_) | Err(_) => Err(KubeconfigError(format!(
+                "{name} printed no ExecCredential with a token or a client certificate"
+            ))),
+        }
     }
 }
 

@@ -235,7 +235,7 @@ fn check_kubernetes_object(object: &str, has_cluster: bool) -> Result<(), String
     }
     let parts = object.split('/').map(|part| if part.contains("{target.") { "deployment" } else { part });
     let example = parts.collect::<Vec<_>>().join("/");
-    example.parse::<KubernetesResource>().map(drop).map_err(|why| why.replace(&example, object))
+    example.parse::<KubernetesResource>().map(drop).map_err(|why| why.to_string().replace(&example, object))
 }
 
 struct AgentFileValidator<'a> {

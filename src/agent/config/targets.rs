@@ -21,6 +21,7 @@ use crate::{
     fleet::TargetProvider,
     state_file::target_file_path,
 };
+use quorate_engines::kubernetes::ResourceNameError;
 use quorate_runtime::{causes::error_chain, config_file::ConfigError, http::client::HttpClient};
 use quorate_types::TargetId;
 
@@ -101,7 +102,8 @@ fn open_engine(table: &EngineConfig) -> Result<Vec<EngineTargetTable>, String> {
     let metrics = table.pool_metrics.as_ref().map(|metrics| {
         PoolMetrics::start(metrics.otlp.clone(), Duration::from_millis(metrics.every.0.as_millis()))
     });
-    let cluster = table.kubernetes.as_ref().map(KubernetesCluster::open).transpose()?;
+    let cluster = table.kubernetes.as_ref().map(KubernetesCluster::open).transpose();
+    let cluster = cluster.map_err(|error| error.to_string())?;
     let mut tables: Vec<EngineTargetTable> = Vec::new();
     for (cover, through) in &table.targets {
         let prototype = match through {
@@ -200,7 +202,8 @@ impl ActuatorPrototype {
                 airflow.for_target(own).map(AnyActuator::Airflow).map_err(|error| error_chain(&error))
             }
             Self::Kubernetes(cluster, object) => {
-                Ok(AnyActuator::Kubernetes(cluster.actuator(fill(object).parse()?)))
+                let resource = fill(object).parse().map_err(|error: ResourceNameError| error.to_string())?;
+                Ok(AnyActuator::Kubernetes(cluster.actuator(resource)))
             }
             Self::Keda { is_read_only } => {
                 Ok(AnyActuator::Keda(KedaActuator::new(state_directory, target, *is_read_only)))

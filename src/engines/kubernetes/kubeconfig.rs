@@ -5,7 +5,9 @@
 
 use std::{
     collections::BTreeMap,
-    env, fs,
+    env,
+    fmt::Display,
+    fs, io,
     path::{Path, PathBuf},
 };
 
@@ -29,6 +31,26 @@ const UNSUPPORTED_KEYS: [(&str, &str); 7] = [
     ("as", "use that user's own credentials instead"),
     ("as-groups", "use that user's own credentials instead"),
 ];
+
+/// A problem with a kubeconfig, or with the credentials that it names. It holds text instead of its cause,
+/// because a failed login is cached and returned to every target.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct KubeconfigError(pub(super) String);
+
+impl KubeconfigError {
+    pub(super) fn from_cause(cause: impl std::error::Error + 'static) -> Self {
+        Self(error_chain(&cause))
+    }
+
+    fn in_file(file: impl Display, problem: impl Display) -> Self {
+        Self(format!("{file}: {problem}"))
+    }
+
+    fn unreadable(path: &Path, error: &io::Error) -> Self {
+        Self(format!("cannot read {}: {error}", path.display()))
+    }
+}
 
 /// An API server and the way to authenticate to it.
 #[derive(Debug, Default)]
@@ -74,25 +96,22 @@ struct Entry<'a> {
 impl ClusterAccess {
     /// Uses `kubeconfig` if it is given, and otherwise the first of these that exists: the files in
     /// `KUBECONFIG`, the pod's service account, and `~/.kube/config`.
-    pub(super) fn find(kubeconfig: Option<&Path>, context: Option<&str>) -> Result<Self, String> {
+    pub(super) fn find(kubeconfig: Option<&Path>, context: Option<&str>) -> Result<Self, KubeconfigError> {
         let variable = |name| env::var(name).ok().filter(|value| !value.is_empty());
         let paths = if let Some(path) = kubeconfig {
             vec![path.to_owned()]
         } else if let Some(list) = variable("KUBECONFIG") {
             env::split_paths(&list).filter(|path| path.exists()).collect()
         } else if let (Some(host), None) = (variable("KUBERNETES_SERVICE_HOST"), context) {
-            return Ok(Self::in_cluster(
-                &host,
-                variable("KUBERNETES_SERVICE_PORT").as_deref().unwrap_or("443"),
-            ));
+            let port = variable("KUBERNETES_SERVICE_PORT");
+            return Ok(Self::in_cluster(&host, port.as_deref().unwrap_or("443")));
         } else {
             Vec::from_iter(env::home_dir().map(|home| home.join(".kube/config")).filter(|path| path.exists()))
         };
         if paths.is_empty() {
-            return Err(
-                "found no kubeconfig file and no service account; name a kubeconfig file, or run in a pod"
-                    .to_owned(),
-            );
+            let problem =
+                "found no kubeconfig file and no service account; name a kubeconfig file, or run in a pod";
+            return Err(KubeconfigError(problem.to_owned()));
         }
         Self::from_files(&paths, context)
     }
@@ -108,40 +127,38 @@ impl ClusterAccess {
     }
 
     /// Reads several files as kubectl does: the first file that defines a name is used.
-    pub(super) fn from_files(paths: &[PathBuf], context: Option<&str>) -> Result<Self, String> {
-        let files: Vec<_> =
-            paths.iter().map(|path| Ok((path.as_path(), read_file(path)?))).collect::<Result<_, String>>()?;
-        Self::from_parsed(&files, context, |path| {
-            open_secret(path).map(drop).map_err(|error| error_chain(&error))
-        })
+    pub(super) fn from_files(paths: &[PathBuf], context: Option<&str>) -> Result<Self, KubeconfigError> {
+        let mut files = Vec::new();
+        for path in paths {
+            let text = text_file::read(path).map_err(|error| KubeconfigError::unreadable(path, &error))?;
+            files.push((path.as_path(), parse_file(path, &text)?));
+        }
+        Self::from_parsed(&files, context, check_private_file)
     }
 
     /// Calls `check_private` with the user's file if that file contains a secret.
     fn from_parsed(
         files: &[(&Path, Kubeconfig)],
         context: Option<&str>,
-        check_private: fn(&Path) -> Result<(), String>,
-    ) -> Result<Self, String> {
+        check_private: fn(&Path) -> Result<(), KubeconfigError>,
+    ) -> Result<Self, KubeconfigError> {
         let names = files.iter().map(|(path, _)| path.display().to_string()).collect::<Vec<_>>().join(", ");
         let find = |kind: &str, list: fn(&Kubeconfig) -> &Option<Vec<Value>>, name: &str| {
-            let found = files.iter().find_map(|(file, config)| {
-                let entry = list(config).iter().flatten().find(|entry| entry["name"] == name)?;
-                Some(Entry { file, settings: &entry[kind] })
-            });
-            let known = files
-                .iter()
-                .flat_map(|(_, config)| list(config).iter().flatten().filter_map(|it| it["name"].as_str()));
-            found
-                .ok_or_else(|| {
-                    format!("{names}: there is no {kind} {name:?}, only {:?}", Vec::from_iter(known))
-                })
-                .and_then(Entry::check_support)
+            let mut known = Vec::new();
+            for (file, config) in files {
+                for entry in list(config).iter().flatten() {
+                    if entry["name"] == name {
+                        return Entry { file, settings: &entry[kind] }.check_support();
+                    }
+                    known.extend(entry["name"].as_str());
+                }
+            }
+            Err(KubeconfigError::in_file(&names, format!("there is no {kind} {name:?}, only {known:?}")))
         };
-        let current = files
-            .iter()
-            .find_map(|(_, config)| config.current_context.as_deref().filter(|it| !it.is_empty()));
-        let context =
-            context.or(current).ok_or_else(|| format!("{names}: there is no current context; name one"))?;
+        let mut current = files.iter().filter_map(|(_, config)| config.current_context.as_deref());
+        let Some(context) = context.or(current.find(|name| !name.is_empty())) else {
+            return Err(KubeconfigError::in_file(&names, "there is no current context; name one"));
+        };
         let context = find("context", |config| &config.contexts, context)?;
         let cluster =
             find("cluster", |config| &config.clusters, context.text("cluster").unwrap_or_default())?;
@@ -168,26 +185,26 @@ impl ClusterAccess {
 
 /// Checks the current context in the text of a kubeconfig file, without checking the file's permissions.
 #[doc(hidden)]
-pub fn check_kubeconfig(path: &Path, text: &str) -> Result<(), String> {
+pub fn check_kubeconfig(path: &Path, text: &str) -> Result<(), KubeconfigError> {
     ClusterAccess::from_parsed(&[(path, parse_file(path, text)?)], None, |_| Ok(())).map(drop)
 }
 
-fn read_file(path: &Path) -> Result<Kubeconfig, String> {
-    let text = text_file::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-    parse_file(path, &text)
+fn check_private_file(path: &Path) -> Result<(), KubeconfigError> {
+    open_secret(path).map(drop).map_err(KubeconfigError::from_cause)
 }
 
-fn parse_file(path: &Path, text: &str) -> Result<Kubeconfig, String> {
+fn parse_file(path: &Path, text: &str) -> Result<Kubeconfig, KubeconfigError> {
     let parsed = yaml_serde::from_str::<Option<Kubeconfig>>(text).map_err(|error| {
         let line = error.location().map_or(1, |location| location.line());
-        format!("{}:{line}: not a valid kubeconfig; check it with `kubectl config view`", path.display())
+        let place = format!("{}:{line}", path.display());
+        KubeconfigError::in_file(place, "not a valid kubeconfig; check it with `kubectl config view`")
     })?;
     Ok(parsed.unwrap_or_default())
 }
 
 impl<'a> Entry<'a> {
-    fn error(&self, problem: &str) -> String {
-        format!("{}: {problem}", self.file.display())
+    fn error(&self, problem: &str) -> KubeconfigError {
+        KubeconfigError::in_file(self.file.display(), problem)
     }
 
     fn text(&self, key: &str) -> Option<&'a str> {
@@ -202,7 +219,7 @@ impl<'a> Entry<'a> {
         self.text(key).map(|path| self.resolve(path))
     }
 
-    fn check_support(self) -> Result<Self, String> {
+    fn check_support(self) -> Result<Self, KubeconfigError> {
         let unset = [Value::Null, json!(false), json!(""), json!([])];
         match UNSUPPORTED_KEYS.iter().find(|(key, _)| !unset.contains(&self.settings[key])) {
             Some((key, remedy)) => Err(self.error(&format!("`{key}` is not supported; {remedy}"))),
@@ -211,7 +228,7 @@ impl<'a> Entry<'a> {
     }
 
     /// Returns the PEM text in `KEY-data`, or else the file in `KEY`.
-    fn pem(&self, key: &str) -> Result<Option<Credential>, String> {
+    fn pem(&self, key: &str) -> Result<Option<Credential>, KubeconfigError> {
         let Some(data) = self.text(&format!("{key}-data")) else {
             return Ok(self.path(key).map(Credential::File));
         };
@@ -223,7 +240,7 @@ impl<'a> Entry<'a> {
         Ok(Some(Credential::Inline(Secret::from_network(pem))))
     }
 
-    fn plugin(&self, cluster: &Self) -> Result<Option<ExecPlugin>, String> {
+    fn plugin(&self, cluster: &Self) -> Result<Option<ExecPlugin>, KubeconfigError> {
         #[derive(Deserialize)]
         #[serde(rename_all = "camelCase")]
         struct Exec {
@@ -253,10 +270,11 @@ impl<'a> Entry<'a> {
         if exec.provide_cluster_info == Some(true) {
             let authority = cluster.pem("certificate-authority")?.map(|pem| pem.read_public()).transpose()?;
             let mut extensions = cluster.settings["extensions"].as_array().into_iter().flatten();
+            let own = extensions.find(|entry| entry["name"] == "client.authentication.k8s.io/exec");
             request["spec"]["cluster"] = json!({
                 "server": cluster.text("server"),
                 "certificate-authority-data": authority.map(|pem| STANDARD.encode(pem)),
-                "config": extensions.find(|it| it["name"] == "client.authentication.k8s.io/exec").map(|it| &it["extension"]),
+                "config": own.map(|entry| &entry["extension"]),
             });
         }
         let variables = exec.env.into_iter().flatten().map(|variable| (variable.name, variable.value));
@@ -276,19 +294,19 @@ impl<'a> Entry<'a> {
 
 impl Credential {
     /// Returns the text of a certificate, whose file anyone may read.
-    pub(super) fn read_public(&self) -> Result<String, String> {
+    pub(super) fn read_public(&self) -> Result<String, KubeconfigError> {
         match self {
             Self::Inline(text) => Ok(text.expose().to_owned()),
             Self::File(path) => {
-                fs::read_to_string(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+                fs::read_to_string(path).map_err(|error| KubeconfigError::unreadable(path, &error))
             }
         }
     }
 
     /// Returns the text of a key or token, whose file must be private.
-    pub(super) fn read_secret(&self) -> Result<Secret, String> {
+    pub(super) fn read_secret(&self) -> Result<Secret, KubeconfigError> {
         if let Self::File(path) = self {
-            open_secret(path).map_err(|error| error_chain(&error))?;
+            check_private_file(path)?;
         }
         self.read_public().map(|text| Secret::from_network(text.trim().to_owned()))
     }

@@ -37,6 +37,21 @@ pub struct KubernetesResource {
     pub control: Option<Control>,
 }
 
+/// A text that does not name a [`KubernetesResource`].
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum ResourceNameError {
+    #[error("{0:?} is not KIND/NAMESPACE/NAME, such as deployment/data/workers")]
+    Form(String),
+    #[error("{part:?} in {text:?} is not a Kubernetes name; use lowercase letters, digits, - and .")]
+    Part { part: String, text: String },
+    #[error(
+        "unknown kind {0:?}; use {known}, or PLURAL.VERSION.GROUP such as rollouts.v1alpha1.argoproj.io",
+        known = KNOWN_KINDS.map(|(short, ..)| short).join(", ")
+    )]
+    Kind(String),
+}
+
 impl KubernetesResource {
     /// Returns the path at which `control` is read and changed.
     pub fn path(&self, control: Control) -> String {
@@ -46,16 +61,14 @@ impl KubernetesResource {
 }
 
 impl FromStr for KubernetesResource {
-    type Err = String;
+    type Err = ResourceNameError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
         let [kind, namespace, name] = text.split('/').collect::<Vec<_>>()[..] else {
-            return Err(format!("{text:?} is not KIND/NAMESPACE/NAME, such as deployment/data/workers"));
+            return Err(ResourceNameError::Form(text.to_owned()));
         };
         if let Some(part) = [kind, namespace, name].into_iter().find(|part| !is_dns_name(part)) {
-            return Err(format!(
-                "{part:?} in {text:?} is not a Kubernetes name; use lowercase letters, digits, - and ."
-            ));
+            return Err(ResourceNameError::Part { part: part.to_owned(), text: text.to_owned() });
         }
         let known = KNOWN_KINDS.iter().find(|(short, ..)| *short == kind.strip_suffix('s').unwrap_or(kind));
         let (api, plural) = match (known, &kind.splitn(3, '.').collect::<Vec<_>>()[..]) {
@@ -64,12 +77,7 @@ impl FromStr for KubernetesResource {
                 (format!("apis/{group}/{version}"), (*plural).to_owned())
             }
             (None, [plural, "v1"]) => ("api/v1".to_owned(), (*plural).to_owned()),
-            (None, _) => {
-                return Err(format!(
-                    "unknown kind {kind:?}; use {}, or PLURAL.VERSION.GROUP such as rollouts.v1alpha1.argoproj.io",
-                    KNOWN_KINDS.map(|(short, ..)| short).join(", ")
-                ));
-            }
+            (None, _) => return Err(ResourceNameError::Kind(kind.to_owned())),
         };
         Ok(Self {
             text: text.to_owned(),
@@ -120,7 +128,7 @@ mod tests {
             ("rollouts.argoproj.io/a/b", "unknown kind"),
             ("pod/a/b", "unknown kind"),
         ] {
-            assert!(path(text).is_err_and(|error| error.contains(problem)), "{text}");
+            assert!(path(text).is_err_and(|error| error.to_string().contains(problem)), "{text}");
         }
     }
 }

@@ -124,8 +124,9 @@ fn a_kubeconfig_that_cannot_be_followed_exactly_is_refused_without_showing_secre
             "needs a terminal",
         ),
     ] {
-        let error =
-            KubernetesApi::open(&write_kubeconfig(directory.path(), cluster, &user)).expect_err(problem);
+        let error = KubernetesApi::open(&write_kubeconfig(directory.path(), cluster, &user))
+            .expect_err(problem)
+            .to_string();
         assert!(error.contains(problem) && !error.contains("sesame"), "{error}");
     }
     KubernetesApi::open(&write_kubeconfig(directory.path(), &secure, &certificate(key("local.key"))))
@@ -147,6 +148,6 @@ fn the_first_kubeconfig_that_defines_a_name_is_used() {
     assert_eq!(ClusterAccess::from_files(&paths, None).expect("both are valid").server, "https://first");
     assert!(
         ClusterAccess::from_files(&paths, Some("other"))
-            .is_err_and(|error| error.contains("no context \"other\""))
+            .is_err_and(|error| error.to_string().contains("no context \"other\""))
     );
 }

@@ -47,7 +47,7 @@ pub fn fuzz_credentials(bytes: &[u8]) {
         2 => return check_public_key(&text),
         // `provideClusterInfo` makes the parser read the certificate file that the input names.
         3 if text.contains("provideClusterInfo") || text.matches('*').count() > MAX_ALIASES => return,
-        3 => check_kubeconfig(path, &text),
+        3 => check_kubeconfig(path, &text).map_err(|error| error.to_string()),
         _ => parse_draft(&text).map(|draft| check_draft(&draft)),
     };
     if let Err(error) = result {

@@ -22,7 +22,9 @@ use quorate_documents::{
     certified::Certified,
     plan::{DesiredState, Limits, Plan},
 };
-use quorate_engines::kubernetes::{Control, KubernetesApi, KubernetesResource, KubernetesSettings};
+use quorate_engines::kubernetes::{
+    Control, KubeconfigError, KubernetesApi, KubernetesResource, KubernetesSettings,
+};
 use quorate_execute::agent::{ApplyGoal, PlanAttempt};
 use quorate_types::Millis;
 
@@ -86,7 +88,7 @@ impl ObjectSpec {
 
 impl KubernetesCluster {
     /// Opens a cluster. See [`KubernetesApi::open`].
-    pub fn open(settings: &KubernetesSettings) -> Result<Self, String> {
+    pub fn open(settings: &KubernetesSettings) -> Result<Self, KubeconfigError> {
         Ok(Self { api: Arc::new(KubernetesApi::open(settings)?), lists: Arc::default() })
     }
 

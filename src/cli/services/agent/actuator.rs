@@ -236,7 +236,7 @@ impl ActuatorArguments {
                     ca_file: self.engine.engine_ca,
                     timeout: Duration::from_secs(kube_timeout),
                 });
-                let cluster = cluster.map_err(|why| Failure::config_error(anyhow::anyhow!(why)))?;
+                let cluster = cluster.map_err(Failure::config_error)?;
                 Ok(AnyActuator::Kubernetes(cluster.actuator(kubernetes.expect("the parser requires it"))))
             }
             ActuatorKind::Keda => Ok(AnyActuator::Keda(KedaActuator::new(state_dir, target, false))),
