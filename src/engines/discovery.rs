@@ -5,17 +5,27 @@
 //! removal.
 
 mod kubernetes;
+mod scope;
 
-use anyhow::{Context as _, ensure};
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+pub use scope::DiscoveryScope;
+
+use axum::http::{
+    HeaderMap, HeaderValue, Method, StatusCode,
+    header::{self, InvalidHeaderValue},
+};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::{Secret, response_excerpt};
+use self::kubernetes::KubernetesSearch;
+use crate::{
+    Secret,
+    kubernetes::{KubeconfigError, KubernetesApi},
+    response_excerpt,
+};
 use quorate_config::{DiscoveredState, EngineListing, MetricLabel};
-use quorate_runtime::http::client::{HttpClient, ResponseLimits};
+use quorate_runtime::http::client::{HttpClient, HttpError, ResponseLimits};
 
 /// The limits on a response from an engine's API. They are generous because a page of Kubernetes Deployments
 /// includes all their pod templates.
@@ -27,8 +37,6 @@ const PAGE_SIZE: usize = 100;
 /// supports.
 const MAX_PAGES: usize = 1000;
 
-const LIST_CHANGED_MESSAGE: &str =
-    "the engine's list of resources changed while it was read; run the command again";
 const DAGSTER_POOLS_QUERY: &str = "{ instance { concurrencyLimits { concurrencyKey limit } } }";
 
 /// The `pool_name` label, which holds an Airflow pool's name as it appears in metrics. Most pools do not need
@@ -52,18 +60,33 @@ pub enum EngineKind {
     Kubernetes,
 }
 
-/// The namespace that the user named does not exist.
+/// The reason why an engine's objects could not be listed completely.
 #[derive(Debug, thiserror::Error)]
-#[error("the namespace {0:?} does not exist")]
-pub struct UnknownNamespace(String);
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum ListError {
+    #[error(transparent)]
+    Http(#[from] HttpError),
+    #[error(transparent)]
+    Kubeconfig(#[from] KubeconfigError),
+    #[error(transparent)]
+    Credential(#[from] InvalidHeaderValue),
+    #[error("{address} returned {status}: {excerpt}")]
+    Refused { address: String, status: StatusCode, excerpt: String },
+    #[error("the namespace {0:?} does not exist")]
+    UnknownNamespace(String),
+    #[error("the engine's list of resources changed while it was read; run the command again")]
+    Changed,
+    #[error("the engine's list of resources does not end after {MAX_PAGES} pages")]
+    TooManyPages,
+    #[error("unexpected response for this engine: {0:?} is missing or invalid")]
+    Malformed(String),
+}
 
-/// A response that reports a failure.
-#[derive(Debug, thiserror::Error)]
-#[error("{address} returned {status}: {excerpt}")]
-struct ErrorResponse {
-    address: String,
-    status: StatusCode,
-    excerpt: String,
+impl ListError {
+    /// Returns whether Kubernetes refused to list workloads for lack of permission.
+    pub fn is_forbidden_workload_list(&self) -> bool {
+        matches!(self, Self::Refused { status: StatusCode::FORBIDDEN, address, .. } if address.contains("/apis/apps/"))
+    }
 }
 
 /// A client for an engine's API.
@@ -85,9 +108,19 @@ impl EngineClient {
         Self { engine, client, url: url.trim_end_matches('/').to_owned(), headers, secrets: Vec::new() }
     }
 
+    /// Creates a client with a Kubernetes cluster's current credentials, which it does not renew.
+    pub async fn for_cluster(cluster: &KubernetesApi) -> Result<Self, ListError> {
+        let (client, token) = cluster.credentials().await?;
+        let mut api = Self::new(EngineKind::Kubernetes, client, cluster.server());
+        if let Some(token) = token {
+            api.log_in(None, token).await?;
+        }
+        Ok(api)
+    }
+
     /// Sets the credentials for later requests. `secret` is the password if `user` is given, and a bearer
     /// token otherwise.
-    pub async fn log_in(&mut self, user: Option<&str>, secret: Secret) -> anyhow::Result<()> {
+    pub async fn log_in(&mut self, user: Option<&str>, secret: Secret) -> Result<(), ListError> {
         self.secrets.push(secret.clone());
         let (scheme, credential) = match user {
             None => ("Bearer", secret.expose().to_owned()),
@@ -110,15 +143,13 @@ impl EngineClient {
         Ok(())
     }
 
-    /// Lists the resources of every kind that `may_match` accepts. Target names start with `prefix`. What was
-    /// left out for lack of permission is described in `warnings`.
+    /// Lists the objects of every kind that `scope` can include. What was left out for lack of permission is
+    /// described in `warnings`.
     pub async fn list(
         &self,
-        prefix: &str,
-        namespace: Option<&str>,
-        may_match: impl Fn(&str) -> bool,
+        scope: &DiscoveryScope,
         warnings: &mut Vec<String>,
-    ) -> anyhow::Result<Vec<EngineListing>> {
+    ) -> Result<Vec<EngineListing>, ListError> {
         let kinds: &[(&str, &'static [&str])] = match self.engine {
             EngineKind::Airflow => &[("dag", &["dag_id"]), ("pool", &["pool"])],
             EngineKind::Prefect => &[("work-pool", &["work_pool"])],
@@ -128,69 +159,70 @@ impl EngineClient {
                 ("statefulset", &["namespace", "statefulset"]),
             ],
         };
-        let kinds = Vec::from_iter(kinds.iter().filter(|(kind, _)| may_match(&format!("{prefix}/{kind}/"))));
+        let kinds = Vec::from_iter(kinds.iter().filter(|(kind, _)| scope.may_include_kind(kind)));
+        let mut search = KubernetesSearch::default();
         if self.engine == EngineKind::Kubernetes && !kinds.is_empty() {
-            return self.list_kubernetes(prefix, &kinds, namespace, warnings).await;
+            search = self.prepare_kubernetes_search(scope.namespace.as_deref(), warnings).await?;
         }
         let mut listings = Vec::new();
         for (kind, labels) in kinds {
             let found = match self.engine {
                 EngineKind::Airflow if *kind == "dag" => self.list_airflow_dags().await?,
-                EngineKind::Airflow => extract_pools(
-                    &self.list_airflow_resources("pools", "order_by=id").await?,
-                    &["/name"],
-                    "/slots",
-                )?,
-                EngineKind::Prefect => {
-                    extract_pools(&self.list_prefect_work_pools().await?, &["/name"], "/concurrency_limit")?
-                }
-                EngineKind::Dagster => {
-                    extract_pools(&self.list_dagster_pools().await?, &["/concurrencyKey"], "/limit")?
-                }
-                EngineKind::Kubernetes => continue,
+                EngineKind::Airflow => self.list_airflow_pools().await?,
+                EngineKind::Prefect => self.list_prefect_work_pools().await?,
+                EngineKind::Dagster => self.list_dagster_pools().await?,
+                EngineKind::Kubernetes => match self.list_kubernetes_workloads(kind, &search).await {
+                    // Earlier releases needed only the permission for Deployments, which are listed first.
+                    Err(ListError::Refused { status: StatusCode::FORBIDDEN, .. }) if !listings.is_empty() => {
+                        warnings.push(format!("skipped {kind}s, because this account may not list them"));
+                        continue;
+                    }
+                    listed => listed?,
+                },
             };
             let is_airflow_pool = self.engine == EngineKind::Airflow && *kind == "pool";
             let metric_label = is_airflow_pool.then_some(AIRFLOW_POOL_NAME_LABEL);
-            listings.push(EngineListing { prefix: format!("{prefix}/{kind}"), labels, metric_label, found });
+            let prefix = format!("{}/{kind}", scope.prefix);
+            listings.push(EngineListing { prefix, labels, metric_label, found });
         }
         Ok(listings)
     }
 
-    async fn list_airflow_dags(&self) -> anyhow::Result<DiscoveredItems> {
+    async fn list_airflow_dags(&self) -> Result<DiscoveredItems, ListError> {
         let mut found = DiscoveredItems::new();
         for dag in self.list_airflow_resources("dags", "order_by=dag_id&exclude_stale=false").await? {
             let Some(state) = dag_state(&dag) else { continue };
-            ensure!(
-                found.insert(vec![deserialize_field(&dag, "/dag_id")?], state).is_none(),
-                LIST_CHANGED_MESSAGE
-            );
+            if found.insert(vec![deserialize_field(&dag, "/dag_id")?], state).is_some() {
+                return Err(ListError::Changed);
+            }
         }
         Ok(found)
     }
 
-    async fn list_airflow_resources(&self, what: &str, query: &str) -> anyhow::Result<Vec<Value>> {
-        let (mut all, mut first_total) = (Vec::new(), None);
+    async fn list_airflow_pools(&self) -> Result<DiscoveredItems, ListError> {
+        extract_pools(&self.list_airflow_resources("pools", "order_by=id").await?, &["/name"], "/slots")
+    }
+
+    async fn list_airflow_resources(&self, what: &str, query: &str) -> Result<Vec<Value>, ListError> {
+        let mut all = Vec::new();
+        let mut first_total = None;
         for _ in 0..MAX_PAGES {
-            let answer = self
-                .call(&format!("/api/v2/{what}?{query}&limit={PAGE_SIZE}&offset={}", all.len()), None)
-                .await?;
-            let (total, page): (usize, Vec<Value>) = (
-                deserialize_field(&answer, "/total_entries")?,
-                deserialize_field(&answer, &format!("/{what}"))?,
-            );
-            ensure!(
-                *first_total.get_or_insert(total) == total && (total == 0 || !page.is_empty()),
-                LIST_CHANGED_MESSAGE
-            );
+            let path = format!("/api/v2/{what}?{query}&limit={PAGE_SIZE}&offset={}", all.len());
+            let answer = self.call(&path, None).await?;
+            let total: usize = deserialize_field(&answer, "/total_entries")?;
+            let page: Vec<Value> = deserialize_field(&answer, &format!("/{what}"))?;
+            if *first_total.get_or_insert(total) != total || (total > 0 && page.is_empty()) {
+                return Err(ListError::Changed);
+            }
             all.extend(page);
             if all.len() >= total {
                 return Ok(all);
             }
         }
-        Err(too_many_pages_error())
+        Err(ListError::TooManyPages)
     }
 
-    async fn list_prefect_work_pools(&self) -> anyhow::Result<Vec<Value>> {
+    async fn list_prefect_work_pools(&self) -> Result<DiscoveredItems, ListError> {
         // Prefect's own API URL setting already contains /api, optionally followed by a workspace path.
         let api = if self.url.split('/').skip(3).any(|part| part == "api") { "" } else { "/api" };
         let mut all = Vec::new();
@@ -200,23 +232,24 @@ impl EngineClient {
             let page =
                 self.call(&format!("{api}/work_pools/filter"), Some(json!({ "offset": all.len() }))).await?;
             let page: Vec<Value> = deserialize_field(&page, "")?;
-            if page.is_empty() {
-                ensure!(all.len() == total, LIST_CHANGED_MESSAGE);
-                return Ok(all);
+            match page.is_empty() {
+                true if all.len() == total => return extract_pools(&all, &["/name"], "/concurrency_limit"),
+                true => return Err(ListError::Changed),
+                false => all.extend(page),
             }
-            all.extend(page);
         }
-        Err(too_many_pages_error())
+        Err(ListError::TooManyPages)
     }
 
-    async fn list_dagster_pools(&self) -> anyhow::Result<Vec<Value>> {
+    async fn list_dagster_pools(&self) -> Result<DiscoveredItems, ListError> {
         let path = if self.url.ends_with("/graphql") { "" } else { "/graphql" };
         let answer = self.call(path, Some(json!({ "query": DAGSTER_POOLS_QUERY }))).await?;
-        deserialize_field(&answer, "/data/instance/concurrencyLimits")
+        let pools: Vec<Value> = deserialize_field(&answer, "/data/instance/concurrencyLimits")?;
+        extract_pools(&pools, &["/concurrencyKey"], "/limit")
     }
 
     /// Sends a GET request to `path`, or a POST if there is a body, and returns the JSON response.
-    async fn call(&self, path: &str, body: Option<Value>) -> anyhow::Result<Value> {
+    async fn call(&self, path: &str, body: Option<Value>) -> Result<Value, ListError> {
         let address = format!("{}{path}", self.url);
         let (method, body) =
             body.map_or((Method::GET, String::new()), |body| (Method::POST, body.to_string()));
@@ -230,21 +263,10 @@ impl EngineClient {
                 let message = parsed.ok().and_then(|it| Some(it["message"].as_str()?.to_owned()));
                 answer.body = message.map_or(answer.body, Into::into);
                 let excerpt = response_excerpt(&answer, self.secrets.iter());
-                Err(ErrorResponse { address, status: answer.status, excerpt }.into())
+                Err(ListError::Refused { address, status: answer.status, excerpt })
             }
         }
     }
-}
-
-/// Returns whether Kubernetes refused to list workloads for lack of permission.
-pub fn is_forbidden_list(error: &anyhow::Error) -> bool {
-    error.downcast_ref().is_some_and(|it: &ErrorResponse| {
-        it.status == StatusCode::FORBIDDEN && it.address.contains("/apis/apps/")
-    })
-}
-
-fn error_status(error: &anyhow::Error) -> Option<StatusCode> {
-    error.downcast_ref().map(|ErrorResponse { status, .. }| *status)
 }
 
 /// Returns the state of an Airflow DAG, or `None` if its file no longer exists.
@@ -267,37 +289,37 @@ fn airflow_metric_name(name: &str) -> String {
     name.replace(|letter: char| !letter.is_ascii_alphanumeric() && !"_.-".contains(letter), "_")
 }
 
-fn too_many_pages_error() -> anyhow::Error {
-    anyhow::anyhow!("the engine's list of resources does not end after {MAX_PAGES} pages")
+/// Deserializes the value at a JSON pointer.
+fn deserialize_field<T: DeserializeOwned>(value: &Value, pointer: &str) -> Result<T, ListError> {
+    let found = value.pointer(pointer).and_then(|found| T::deserialize(found).ok());
+    found.ok_or_else(|| ListError::Malformed(pointer.to_owned()))
 }
 
-/// Deserializes the value at a JSON pointer.
-fn deserialize_field<T: DeserializeOwned>(value: &Value, pointer: &str) -> anyhow::Result<T> {
-    let found = value.pointer(pointer).and_then(|found| T::deserialize(found).ok());
-    found.with_context(|| format!("unexpected response for this engine: {pointer:?} is missing or invalid"))
+fn extract_labels(item: &Value, pointers: &[&str]) -> Result<Vec<String>, ListError> {
+    pointers.iter().map(|pointer| deserialize_field(item, pointer)).collect()
 }
 
 /// Extracts each pool's labels and slot count at the given JSON pointers. Engines use -1 or null for an
 /// unlimited pool.
-fn extract_pools(items: &[Value], labels: &[&str], slots: &str) -> anyhow::Result<DiscoveredItems> {
+fn extract_pools(items: &[Value], labels: &[&str], slots: &str) -> Result<DiscoveredItems, ListError> {
     let mut found = DiscoveredItems::new();
     for item in items {
-        let values = labels.iter().map(|label| deserialize_field(item, label)).collect::<Result<_, _>>()?;
+        let values = extract_labels(item, labels)?;
         let size = item.pointer(slots);
+        let is_unlimited =
+            size.is_some_and(|size| size.is_null() || size.as_i64().is_some_and(i64::is_negative));
         let state = match size.and_then(Value::as_u64).and_then(|size| u32::try_from(size).ok()) {
             Some(size) => DiscoveredState::Slots(size),
-            None if size
-                .is_some_and(|size| size.is_null() || size.as_i64().is_some_and(i64::is_negative)) =>
-            {
-                DiscoveredState::Unfit(
-                    "not added, because it has no limit; set a concurrency limit for it in the engine",
-                )
-            }
+            None if is_unlimited => DiscoveredState::Unfit(
+                "not added, because it has no limit; set a concurrency limit for it in the engine",
+            ),
             None => DiscoveredState::Unfit(
                 "not added, because its size is missing or not a whole number up to 4294967295",
             ),
         };
-        ensure!(found.insert(values, state).is_none(), LIST_CHANGED_MESSAGE);
+        if found.insert(values, state).is_some() {
+            return Err(ListError::Changed);
+        }
     }
     Ok(found)
 }

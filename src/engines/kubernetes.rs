@@ -102,7 +102,7 @@ impl KubernetesApi {
     }
 
     /// Returns an HTTP client and a bearer token for a short series of requests.
-    pub async fn credentials(&self) -> Result<(HttpClient, Option<Secret>), KubeconfigError> {
+    pub(crate) async fn credentials(&self) -> Result<(HttpClient, Option<Secret>), KubeconfigError> {
         self.connection(None).await.map(|connection| (connection.client.clone(), connection.token.clone()))
     }
 

@@ -15,16 +15,16 @@ use std::{
 
 use crate::{ExitCode, Failure, output::CliOutput};
 use quorate_config::{DiscoveredState, DiscoveryProposal, PolicyFile, coverage::CoverageReport};
-use quorate_documents::{genesis::format_truncated_names, policy::matches_glob};
+use quorate_documents::genesis::format_truncated_names;
 use quorate_engines::{
     SecretSource,
-    discovery::{self, EngineClient, EngineKind, UnknownNamespace},
+    discovery::{DiscoveryScope, EngineClient, EngineKind, ListError},
     kubernetes::{KubernetesApi, KubernetesSettings},
 };
 use quorate_runtime::{
     config_file::ConfigText,
     durable::replace_file,
-    http::client::{HttpClient, is_confidential},
+    http::client::{HttpClient, HttpError, is_confidential},
     text_file,
 };
 use quorate_types::{Digest, TargetId};
@@ -122,11 +122,7 @@ struct EngineConnectionArgs {
     in_clear: bool,
 }
 
-/// Runs `quorate targets discover`.
-///
-/// # Errors
-/// Returns a [`Failure`] if the engine does not return a complete list, or the file is or would become
-/// invalid. The file is then unchanged.
+/// Runs `quorate targets discover`. The file is unchanged if it fails.
 pub async fn run(arguments: TargetsArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let TargetsCommand::Discover(asked) = arguments.command;
     if asked.namespace.is_some() && asked.engine != EngineKind::Kubernetes {
@@ -136,28 +132,27 @@ pub async fn run(arguments: TargetsArgs, output: CliOutput) -> Result<ExitCode, 
     }
     let before = PolicyFile::read(&asked.file).map_err(Failure::config_error)?;
     let api = asked.access.open(asked.engine).await?;
-    let (may_match, mut warnings) = (|start: &str| asked.may_match_prefix(start), Vec::new());
-    let listed = api.list(asked.target_prefix(), asked.namespace.as_deref(), may_match, &mut warnings).await;
+    let scope = asked.scope();
+    let mut warnings = Vec::new();
+    let listed = api.list(&scope, &mut warnings).await;
     let listings = listed.map_err(|error| listing_failure(error, &asked.access))?;
     warnings.iter().try_for_each(|warning| output.warn(warning))?;
     if listings.is_empty() {
         let error = anyhow!(
             "--only must match full target names, which start with {}/ followed by the kind of target",
-            asked.target_prefix()
+            scope.prefix
         );
         return Err(Failure::usage_error(error)
             .with_hint("`quorate targets discover --help` lists the formats of target names"));
     }
     let file = asked.file.display().to_string();
     let mut text = text_file::read(&asked.file).context(file.clone()).map_err(Failure::config_error)?;
-    let (mut after, mut loses_most) = (before.clone(), false);
+    let mut after = before.clone();
+    let mut loses_most = false;
     for listing in listings {
-        let proposal = listing.propose_target_changes(
-            ConfigText { file: &file, text: &text },
-            |id| asked.is_in_scope(id),
-            &asked.owner_and_agent_toml(),
-        );
-        let proposal = proposal.map_err(Failure::config_error)?;
+        let source = ConfigText { file: &file, text: &text };
+        let proposal =
+            scope.propose(&listing, source, &asked.owner_and_agent_toml()).map_err(Failure::config_error)?;
         output.event(&DiscoveryReport::from_proposal(&listing.prefix, &proposal))?;
         loses_most |= proposal.removed.len() > proposal.unchanged;
         text = proposal.text;
@@ -197,50 +192,36 @@ pub async fn run(arguments: TargetsArgs, output: CliOutput) -> Result<ExitCode, 
     Ok(ExitCode::Done)
 }
 
-fn listing_failure(error: anyhow::Error, access: &EngineConnectionArgs) -> Failure {
-    if error.is::<UnknownNamespace>() {
+fn listing_failure(error: ListError, access: &EngineConnectionArgs) -> Failure {
+    if let ListError::UnknownNamespace(_) = error {
         return Failure::usage_error(error)
             .with_hint("check the name; to remove the targets of a deleted namespace, omit --namespace");
     }
-    let hint = match error.downcast_ref() {
-        Some(quorate_runtime::http::client::HttpError::Untrusted { .. }) if access.engine_ca.is_some() => {
-            return Failure::operation_error(error);
-        }
-        Some(quorate_runtime::http::client::HttpError::Untrusted { .. }) => {
-            "the flag for the CA file is --engine-ca"
-        }
-        _ if discovery::is_forbidden_list(&error) => {
-            "grant `list` on deployments, or pass a --namespace in which this account has it"
-        }
-        _ if access.url.is_none() => {
-            "check that `kubectl get deployments` works with the same kubeconfig and context"
-        }
-        _ => "check --url and the login: --engine-token-file, or --user with --password-file",
+    let is_untrusted = matches!(error, ListError::Http(HttpError::Untrusted { .. }));
+    if matches!(error, ListError::Kubeconfig(_)) || (is_untrusted && access.engine_ca.is_some()) {
+        return Failure::operation_error(error);
+    }
+    let hint = if is_untrusted {
+        "the flag for the CA file is --engine-ca"
+    } else if error.is_forbidden_workload_list() {
+        "grant `list` on deployments, or pass a --namespace in which this account has it"
+    } else if access.url.is_none() {
+        "check that `kubectl get deployments` works with the same kubeconfig and context"
+    } else {
+        "check --url and the login: --engine-token-file, or --user with --password-file"
     };
     Failure::operation_error(error).with_hint(hint)
 }
 
 impl DiscoverArgs {
-    fn target_prefix(&self) -> &str {
+    fn scope(&self) -> DiscoveryScope {
         let engine: &'static str = self.engine.into();
-        self.prefix.as_ref().map_or(engine, TargetId::as_str)
-    }
-
-    /// Returns whether an `--only` pattern can match a target name that begins with `start`. If none can,
-    /// targets of that kind are not requested from the engine, so the engine account needs no access to them.
-    fn may_match_prefix(&self, start: &str) -> bool {
-        self.only.iter().any(|pattern| {
-            pattern.starts_with(start)
-                || pattern.split_once('*').is_some_and(|(fixed, _)| start.starts_with(fixed))
-        })
-    }
-
-    fn is_in_scope(&self, id: &TargetId) -> bool {
-        let any = |patterns: &[String]| patterns.iter().any(|pattern| matches_glob(pattern, id));
-        // A workload's name is PREFIX/KIND/NAMESPACE/NAME.
-        let after_prefix = id.as_str().strip_prefix(self.target_prefix()).unwrap_or_default();
-        let is_within = |namespace: &String| after_prefix.split('/').nth(2) == Some(namespace);
-        any(&self.only) && !any(&self.except) && self.namespace.as_ref().is_none_or(is_within)
+        DiscoveryScope {
+            prefix: self.prefix.as_ref().map_or(engine, TargetId::as_str).to_owned(),
+            namespace: self.namespace.clone(),
+            only: self.only.clone(),
+            except: self.except.clone(),
+        }
     }
 
     fn owner_and_agent_toml(&self) -> String {
@@ -274,14 +255,8 @@ impl EngineConnectionArgs {
             ca_file: self.engine_ca.clone(),
             timeout: Duration::from_secs(60),
         });
-        let cluster = cluster.map_err(|why| Failure::config_error(anyhow!(why)))?;
-        let (client, token) =
-            cluster.credentials().await.map_err(|why| Failure::operation_error(anyhow!(why)))?;
-        let mut api = EngineClient::new(EngineKind::Kubernetes, client, cluster.server());
-        if let Some(token) = token {
-            api.log_in(None, token).await.map_err(|error| listing_failure(error, self))?;
-        }
-        Ok(api)
+        let cluster = cluster.map_err(Failure::config_error)?;
+        EngineClient::for_cluster(&cluster).await.map_err(|error| listing_failure(error, self))
     }
 }
 

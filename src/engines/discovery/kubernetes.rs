@@ -8,12 +8,14 @@ use axum::http::StatusCode;
 use serde_json::Value;
 
 use super::{
-    DiscoveredItems, EngineClient, MAX_PAGES, PAGE_SIZE, UnknownNamespace, deserialize_field, error_status,
-    extract_pools, too_many_pages_error,
+    DiscoveredItems, EngineClient, ListError, MAX_PAGES, PAGE_SIZE, deserialize_field, extract_labels,
+    extract_pools,
 };
 use crate::percent_encode_value;
 use quorate_api::routes;
-use quorate_config::{DiscoveredState, EngineListing};
+use quorate_config::DiscoveredState;
+
+const NAME_POINTERS: [&str; 2] = ["/metadata/namespace", "/metadata/name"];
 
 const IN_SYSTEM_NAMESPACE: &str =
     "not added, because it is in a system namespace; to add it, pass --namespace";
@@ -26,7 +28,7 @@ const SCALED_BY_KEDA: &str = "unsuitable as a target, because KEDA scales it and
 
 /// The part of a cluster that is searched, and the autoscalers in it.
 #[derive(Default)]
-struct Scope {
+pub(super) struct KubernetesSearch {
     /// The path segments that select one namespace. It is empty for all namespaces.
     within: String,
     /// The note for each workload that has an autoscaler, by lowercase kind, namespace and name.
@@ -34,93 +36,68 @@ struct Scope {
 }
 
 impl EngineClient {
-    pub(super) async fn list_kubernetes(
-        &self,
-        prefix: &str,
-        kinds: &[&(&str, &'static [&'static str])],
-        namespace: Option<&str>,
-        warnings: &mut Vec<String>,
-    ) -> anyhow::Result<Vec<EngineListing>> {
-        let scope = self.read_kubernetes_scope(namespace, warnings).await?;
-        let mut listings = Vec::new();
-        for (kind, labels) in kinds {
-            match self.list_kubernetes_workloads(kind, &scope).await {
-                Ok(found) => listings.push(EngineListing {
-                    prefix: format!("{prefix}/{kind}"),
-                    labels,
-                    metric_label: None,
-                    found,
-                }),
-                // Earlier releases needed only the permission for Deployments, which are listed first.
-                Err(error) if error_status(&error) == Some(StatusCode::FORBIDDEN) && !listings.is_empty() => {
-                    warnings.push(format!("skipped {kind}s, because this account may not list them"));
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(listings)
-    }
-
-    async fn read_kubernetes_scope(
+    pub(super) async fn prepare_kubernetes_search(
         &self,
         namespace: Option<&str>,
         warnings: &mut Vec<String>,
-    ) -> anyhow::Result<Scope> {
-        let mut scope = Scope::default();
+    ) -> Result<KubernetesSearch, ListError> {
+        let mut search = KubernetesSearch::default();
         if let Some(name) = namespace {
-            scope.within = format!("/namespaces/{}", percent_encode_value(name));
+            search.within = format!("/namespaces/{}", percent_encode_value(name));
             // A list in a missing namespace is empty and successful, which would remove all of its targets.
-            match self.call(&format!("/api/v1{}", scope.within), None).await {
-                Err(error) if error_status(&error) == Some(StatusCode::NOT_FOUND) => {
-                    return Err(UnknownNamespace(name.to_owned()).into());
+            match self.call(&format!("/api/v1{}", search.within), None).await {
+                Err(ListError::Refused { status: StatusCode::NOT_FOUND, .. }) => {
+                    return Err(ListError::UnknownNamespace(name.to_owned()));
                 }
-                Err(error) if error_status(&error) != Some(StatusCode::FORBIDDEN) => return Err(error),
-                Ok(_) | Err(_) => {}
+                Ok(_) | Err(ListError::Refused { status: StatusCode::FORBIDDEN, .. }) => {}
+                Err(error) => return Err(error),
             }
         }
         for (api, plural) in
             [("autoscaling/v2", "horizontalpodautoscalers"), ("keda.sh/v1alpha1", "scaledobjects")]
         {
-            let path = format!("/apis/{api}{}/{plural}", scope.within);
+            let path = format!("/apis/{api}{}/{plural}", search.within);
             let listed = self.read_kubernetes_pages(&path, |autoscalers| {
-                autoscalers.iter().for_each(|autoscaler| scope.add_autoscaler(autoscaler));
+                autoscalers.iter().for_each(|autoscaler| search.add_autoscaler(autoscaler));
                 Ok(())
             });
-            let Err(error) = listed.await else { continue };
-            match error_status(&error) {
-                Some(StatusCode::NOT_FOUND) => {}
-                Some(StatusCode::FORBIDDEN) => warnings.push(format!(
-                    "this account may not list {plural}; check by hand that none of them scales a target"
-                )),
-                Some(status) if status.is_server_error() => warnings.push(format!(
-                    "cannot list {plural}: {status}; check by hand that none of them scales a target"
-                )),
-                _ => return Err(error),
-            }
+            let problem = match listed.await {
+                Ok(()) | Err(ListError::Refused { status: StatusCode::NOT_FOUND, .. }) => continue,
+                Err(ListError::Refused { status: StatusCode::FORBIDDEN, .. }) => {
+                    format!("this account may not list {plural}")
+                }
+                Err(ListError::Refused { status, .. }) if status.is_server_error() => {
+                    format!("cannot list {plural}: {status}")
+                }
+                Err(error) => return Err(error),
+            };
+            warnings.push(format!("{problem}; check by hand that none of them scales a target"));
         }
-        Ok(scope)
+        Ok(search)
     }
 
-    async fn list_kubernetes_workloads(&self, kind: &str, scope: &Scope) -> anyhow::Result<DiscoveredItems> {
+    pub(super) async fn list_kubernetes_workloads(
+        &self,
+        kind: &str,
+        search: &KubernetesSearch,
+    ) -> Result<DiscoveredItems, ListError> {
         let mut found = DiscoveredItems::new();
-        self.read_kubernetes_pages(&format!("/apis/apps/v1{}/{kind}s", scope.within), |items| {
-            found.extend(extract_pools(items, &["/metadata/namespace", "/metadata/name"], "/spec/replicas")?);
+        self.read_kubernetes_pages(&format!("/apis/apps/v1{}/{kind}s", search.within), |items| {
+            found.extend(extract_pools(items, &NAME_POINTERS, "/spec/replicas")?);
             for item in items.iter().filter(|item| has_controller(item)) {
-                let labels = vec![
-                    deserialize_field(item, "/metadata/namespace")?,
-                    deserialize_field(item, "/metadata/name")?,
-                ];
-                found.insert(labels, DiscoveredState::Contested(OWNED_BY_CONTROLLER));
+                found.insert(
+                    extract_labels(item, &NAME_POINTERS)?,
+                    DiscoveredState::Contested(OWNED_BY_CONTROLLER),
+                );
             }
-
             Ok(())
         })
         .await?;
         for (labels, state) in &mut found {
             let [namespace, name] = &labels[..] else { continue };
-            if let Some(note) = scope.autoscaled.get(&[kind, namespace, name].map(str::to_owned)) {
+            if let Some(note) = search.autoscaled.get(&[kind, namespace, name].map(str::to_owned)) {
                 *state = DiscoveredState::Contested(note);
-            } else if scope.within.is_empty() && is_system_namespace(namespace) {
+            } else if search.within.is_empty() && is_system_namespace(namespace) {
                 *state = DiscoveredState::Unfit(IN_SYSTEM_NAMESPACE);
             }
         }
@@ -130,8 +107,8 @@ impl EngineClient {
     async fn read_kubernetes_pages(
         &self,
         path: &str,
-        mut on_page: impl FnMut(&[Value]) -> anyhow::Result<()>,
-    ) -> anyhow::Result<()> {
+        mut on_page: impl FnMut(&[Value]) -> Result<(), ListError>,
+    ) -> Result<(), ListError> {
         let mut next = String::new();
         for _ in 0..MAX_PAGES {
             let page = self.call(&format!("{path}?limit={PAGE_SIZE}&continue={next}"), None).await?;
@@ -141,11 +118,11 @@ impl EngineClient {
                 return Ok(());
             }
         }
-        Err(too_many_pages_error())
+        Err(ListError::TooManyPages)
     }
 }
 
-impl Scope {
+impl KubernetesSearch {
     /// Adds a `HorizontalPodAutoscaler` or a `ScaledObject`. The latter must be added last.
     fn add_autoscaler(&mut self, autoscaler: &Value) {
         let text = |pointer| autoscaler.pointer(pointer).and_then(Value::as_str);
@@ -174,11 +151,8 @@ impl Scope {
 }
 
 fn has_controller(workload: &Value) -> bool {
-    workload["metadata"]["ownerReferences"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .any(|owner| owner["controller"] == true)
+    let owners = workload["metadata"]["ownerReferences"].as_array();
+    owners.into_iter().flatten().any(|owner| owner["controller"] == true)
 }
 
 fn is_system_namespace(name: &str) -> bool {
