@@ -7,18 +7,26 @@ use std::time::Duration;
 
 use axum::{
     body::Bytes,
-    http::{HeaderMap, HeaderValue, Method, StatusCode, header},
+    http::{HeaderValue, Method, StatusCode, header},
 };
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use tokio::sync::{Semaphore, watch};
 
-use crate::{ActuatorError, Secret, SecretSource, next_step_for_status, response_excerpt};
+use crate::{ActuatorError, Secret, SecretSource, http::bearer_headers, refusal_error, response_excerpt};
 use quorate_runtime::http::client::{HttpClient, HttpResponse, ResponseLimits};
 
 /// The maximum response size. A task instance or DAG takes about 1.5 KB in a list, plus descriptions and
 /// tags, and a request asks for at most a few hundred.
 const MAX_RESPONSE_BYTES: usize = 4 * 1024 * 1024;
+
+/// The number of entries per page of a list, which is Airflow's default `maximum_page_limit`.
+const PAGE_SIZE: usize = 100;
+
+/// The path and query that list all DAGs, including those whose files have errors.
+pub const DAG_LIST: &str = "/api/v2/dags?order_by=dag_id&exclude_stale=false";
+/// The path and query that list all pools.
+pub const POOL_LIST: &str = "/api/v2/pools?order_by=id";
 
 /// The way an agent authenticates to Airflow.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,7 +89,7 @@ impl AirflowApi {
             token = self.renew_token(&doing, &tokens).await?;
             answer = self.send_request(&doing, method, path, body, Some(&token)).await?;
         }
-        parse_response(&doing, &answer, &[&token])
+        parse_response(&doing, &answer, &token)
     }
 
     /// Returns an Airflow access token that is newer than the last one read from the channel `seen`. Logs in
@@ -106,7 +114,7 @@ impl AirflowApi {
                 let doing = format!("log in as {user} to {doing}");
                 let answer =
                     self.send_request(&doing, Method::POST, "/auth/token", Some(&body), None).await?;
-                let AirflowTokenResponse { access_token } = parse_response(&doing, &answer, &[&password])?;
+                let AirflowTokenResponse { access_token } = parse_response(&doing, &answer, &password)?;
                 Secret::from_network(access_token)
             }
         };
@@ -122,14 +130,7 @@ impl AirflowApi {
         body: Option<&Value>,
         token: Option<&Secret>,
     ) -> Result<HttpResponse, ActuatorError> {
-        let mut headers = HeaderMap::new();
-        if let Some(token) = token {
-            let mut value = HeaderValue::from_str(&format!("Bearer {}", token.expose())).map_err(|_| {
-                ActuatorError::Header { doing: doing.to_owned(), header: header::AUTHORIZATION.to_string() }
-            })?;
-            value.set_sensitive(true);
-            headers.insert(header::AUTHORIZATION, value);
-        }
+        let mut headers = bearer_headers(token, doing)?;
         let body = match body {
             None => Bytes::new(),
             Some(body) => {
@@ -145,24 +146,23 @@ impl AirflowApi {
     }
 }
 
+/// Returns the path of the page of [`DAG_LIST`] or [`POOL_LIST`] that starts at `offset`.
+pub fn page_path(list: &str, offset: usize) -> String {
+    format!("{list}&limit={PAGE_SIZE}&offset={offset}")
+}
+
 /// Parses the response body as JSON, or returns an error if the status is not a success.
 fn parse_response<T: DeserializeOwned>(
     doing: &str,
     answer: &HttpResponse,
-    secrets: &[&Secret],
+    secret: &Secret,
 ) -> Result<T, ActuatorError> {
-    let excerpt = || response_excerpt(answer, secrets.iter().copied());
     if !answer.status.is_success() {
-        return Err(ActuatorError::EngineRefused {
-            doing: doing.to_owned(),
-            status: answer.status,
-            said: excerpt(),
-            next: next_step_for_status(answer.status),
-            retry_after: answer.retry_after,
-        });
+        return Err(refusal_error(doing.to_owned(), answer, [secret]));
     }
-    serde_json::from_slice(&answer.body).map_err(|error| ActuatorError::WrongAnswer {
-        doing: doing.to_owned(),
-        problem: format!("the response is not in the format of Airflow 3 ({error}): {}", excerpt()),
+    serde_json::from_slice(&answer.body).map_err(|error| {
+        let excerpt = response_excerpt(answer, [secret]);
+        let problem = format!("the response is not in the format of Airflow 3 ({error}): {excerpt}");
+        ActuatorError::WrongAnswer { doing: doing.to_owned(), problem }
     })
 }

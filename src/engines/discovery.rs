@@ -21,8 +21,10 @@ use std::{collections::BTreeMap, time::Duration};
 use self::kubernetes::KubernetesSearch;
 use crate::{
     Secret,
+    airflow::{DAG_LIST, POOL_LIST, page_path},
+    http::message_excerpt,
     kubernetes::{KubeconfigError, KubernetesApi},
-    response_excerpt,
+    sensitive_header,
 };
 use quorate_config::{DiscoveredState, EngineListing, MetricLabel};
 use quorate_runtime::http::client::{HttpClient, HttpError, ResponseLimits};
@@ -31,8 +33,6 @@ use quorate_runtime::http::client::{HttpClient, HttpError, ResponseLimits};
 /// includes all their pod templates.
 const REQUEST_LIMITS: ResponseLimits =
     ResponseLimits { timeout: Duration::from_secs(60), body_bytes: 64 * 1024 * 1024 };
-/// The number of items requested per page from an engine's API. It equals Airflow's default maximum.
-const PAGE_SIZE: usize = 100;
 /// The page limit, which guards against endless pagination. It allows far more targets than one cluster
 /// supports.
 const MAX_PAGES: usize = 1000;
@@ -130,14 +130,10 @@ impl EngineClient {
             }
             Some(user) => ("Basic", STANDARD.encode(format!("{user}:{}", secret.expose()))),
         };
-        let mut value = HeaderValue::from_str(&format!("{scheme} {credential}"))?;
-        value.set_sensitive(true);
-        self.headers.insert(header::AUTHORIZATION, value);
+        self.headers.insert(header::AUTHORIZATION, sensitive_header(&format!("{scheme} {credential}"))?);
         if self.engine == EngineKind::Dagster && user.is_none() {
             // Dagster+ reads this header, and a proxy in front of a self-hosted Dagster reads the other.
-            let mut token = HeaderValue::from_str(&credential)?;
-            token.set_sensitive(true);
-            self.headers.insert("dagster-cloud-api-token", token);
+            self.headers.insert("dagster-cloud-api-token", sensitive_header(&credential)?);
         }
         self.secrets.push(Secret::from_network(credential));
         Ok(())
@@ -190,7 +186,7 @@ impl EngineClient {
 
     async fn list_airflow_dags(&self) -> Result<DiscoveredItems, ListError> {
         let mut found = DiscoveredItems::new();
-        for dag in self.list_airflow_resources("dags", "order_by=dag_id&exclude_stale=false").await? {
+        for dag in self.list_airflow_resources(DAG_LIST, "/dags").await? {
             let Some(state) = dag_state(&dag) else { continue };
             if found.insert(vec![deserialize_field(&dag, "/dag_id")?], state).is_some() {
                 return Err(ListError::Changed);
@@ -200,17 +196,16 @@ impl EngineClient {
     }
 
     async fn list_airflow_pools(&self) -> Result<DiscoveredItems, ListError> {
-        extract_pools(&self.list_airflow_resources("pools", "order_by=id").await?, &["/name"], "/slots")
+        extract_pools(&self.list_airflow_resources(POOL_LIST, "/pools").await?, &["/name"], "/slots")
     }
 
-    async fn list_airflow_resources(&self, what: &str, query: &str) -> Result<Vec<Value>, ListError> {
+    async fn list_airflow_resources(&self, list: &str, entries: &str) -> Result<Vec<Value>, ListError> {
         let mut all = Vec::new();
         let mut first_total = None;
         for _ in 0..MAX_PAGES {
-            let path = format!("/api/v2/{what}?{query}&limit={PAGE_SIZE}&offset={}", all.len());
-            let answer = self.call(&path, None).await?;
+            let answer = self.call(&page_path(list, all.len()), None).await?;
             let total: usize = deserialize_field(&answer, "/total_entries")?;
-            let page: Vec<Value> = deserialize_field(&answer, &format!("/{what}"))?;
+            let page: Vec<Value> = deserialize_field(&answer, entries)?;
             if *first_total.get_or_insert(total) != total || (total > 0 && page.is_empty()) {
                 return Err(ListError::Changed);
             }
@@ -253,16 +248,13 @@ impl EngineClient {
         let address = format!("{}{path}", self.url);
         let (method, body) =
             body.map_or((Method::GET, String::new()), |body| (Method::POST, body.to_string()));
-        let mut answer =
+        let answer =
             self.client.send(method, &address, self.headers.clone(), body.into(), REQUEST_LIMITS).await?;
         match serde_json::from_slice::<Value>(&answer.body) {
             // GraphQL can return status 200 with errors and partial data.
             Ok(value) if answer.status.is_success() && value["errors"][0].is_null() => Ok(value),
-            parsed => {
-                // Kubernetes explains a failure in `message`.
-                let message = parsed.ok().and_then(|it| Some(it["message"].as_str()?.to_owned()));
-                answer.body = message.map_or(answer.body, Into::into);
-                let excerpt = response_excerpt(&answer, self.secrets.iter());
+            Ok(_) | Err(_) => {
+                let excerpt = message_excerpt(&answer, &self.secrets);
                 Err(ListError::Refused { address, status: answer.status, excerpt })
             }
         }

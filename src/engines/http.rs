@@ -1,9 +1,12 @@
 //! The parts of requests and responses that are the same for every engine.
 
-use axum::http::StatusCode;
+use axum::http::{
+    HeaderMap, HeaderValue, StatusCode,
+    header::{self, InvalidHeaderValue},
+};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::Secret;
+use crate::{ActuatorError, Secret};
 use quorate_runtime::http::client::HttpResponse;
 
 /// The maximum number of characters of a response body to quote in an error.
@@ -12,6 +15,18 @@ const MAX_EXCERPT_CHARS: usize = 200;
 /// Returns the start of an engine's response body, on one line and with secrets redacted.
 pub fn response_excerpt<'a>(answer: &HttpResponse, secrets: impl IntoIterator<Item = &'a Secret>) -> String {
     redacted_excerpt(String::from_utf8_lossy(&answer.body).into_owned(), secrets)
+}
+
+/// Like [`response_excerpt`], but prefers the body's `message`, in which Kubernetes explains a failure.
+pub(crate) fn message_excerpt<'a>(
+    answer: &HttpResponse,
+    secrets: impl IntoIterator<Item = &'a Secret>,
+) -> String {
+    let body: serde_json::Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+    match body["message"].as_str() {
+        Some(message) => redacted_excerpt(message.to_owned(), secrets),
+        None => response_excerpt(answer, secrets),
+    }
 }
 
 /// Returns the start of `text`, on one line and with secrets redacted.
@@ -23,7 +38,7 @@ pub fn redacted_excerpt<'a>(text: String, secrets: impl IntoIterator<Item = &'a 
 }
 
 /// Returns a troubleshooting hint for the operator, given an engine's HTTP error status.
-pub const fn next_step_for_status(status: StatusCode) -> &'static str {
+pub(crate) const fn next_step_for_status(status: StatusCode) -> &'static str {
     match status {
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
             "next: check the user, the password or token, and the user's permissions"
@@ -42,4 +57,35 @@ pub fn percent_encode_value(value: &str) -> String {
     /// Everything but the unreserved characters of RFC 3986.
     const CHARS_TO_ESCAPE: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
     utf8_percent_encode(value, CHARS_TO_ESCAPE).to_string()
+}
+
+/// Returns a header value that is hidden in debug output.
+pub fn sensitive_header(text: &str) -> Result<HeaderValue, InvalidHeaderValue> {
+    let mut value = HeaderValue::from_str(text)?;
+    value.set_sensitive(true);
+    Ok(value)
+}
+
+/// Returns the headers that present `token`, if there is one. `doing` describes the request in errors.
+pub(crate) fn bearer_headers(token: Option<&Secret>, doing: &str) -> Result<HeaderMap, ActuatorError> {
+    let Some(token) = token else { return Ok(HeaderMap::new()) };
+    let value = sensitive_header(&format!("Bearer {}", token.expose())).map_err(|_| {
+        ActuatorError::Header { doing: doing.to_owned(), header: header::AUTHORIZATION.to_string() }
+    })?;
+    Ok(HeaderMap::from_iter([(header::AUTHORIZATION, value)]))
+}
+
+/// Returns the error for a response whose status reports a failure.
+pub fn refusal_error<'a>(
+    doing: String,
+    answer: &HttpResponse,
+    secrets: impl IntoIterator<Item = &'a Secret>,
+) -> ActuatorError {
+    ActuatorError::EngineRefused {
+        doing,
+        status: answer.status,
+        said: response_excerpt(answer, secrets),
+        next: next_step_for_status(answer.status),
+        retry_after: answer.retry_after,
+    }
 }

@@ -10,13 +10,17 @@ pub use resource::{Control, KubernetesResource, ResourceNameError};
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use axum::http::{HeaderValue, Method, StatusCode, header};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 use tokio::{process::Command, sync::Mutex, time::Instant};
 
 use self::kubeconfig::{ClusterAccess, Credential, ExecPlugin};
-use crate::{ActuatorError, Secret, next_step_for_status, redacted_excerpt, response_excerpt, run_command};
+use crate::{
+    ActuatorError, Secret,
+    http::{bearer_headers, message_excerpt, next_step_for_status},
+    response_excerpt, run_command,
+};
 use quorate_runtime::{
     clock::wall_clock,
     http::client::{HttpClient, HttpError, HttpResponse, ResponseLimits, is_confidential},
@@ -113,8 +117,8 @@ impl KubernetesApi {
         path: &str,
         patch: Option<&Value>,
     ) -> Result<T, ActuatorError> {
-        let doing = || format!("{action} at {}", self.server());
-        let invalid = |problem| ActuatorError::WrongAnswer { doing: doing(), problem };
+        let doing = format!("{action} at {}", self.server());
+        let invalid = |problem| ActuatorError::WrongAnswer { doing: doing.clone(), problem };
         let no_login = |error: KubeconfigError| invalid(error.0);
         let mut connection = self.connection(None).await.map_err(no_login)?;
         let mut response = self.send(&connection, path, patch, &doing).await?;
@@ -127,14 +131,10 @@ impl KubernetesApi {
                 invalid(format!("unexpected response: {}", response_excerpt(&response, &connection.token)))
             });
         }
-        let status: Value = serde_json::from_slice(&response.body).unwrap_or_default();
         Err(ActuatorError::EngineRefused {
-            doing: doing(),
+            doing,
             status: response.status,
-            said: match status["message"].as_str() {
-                Some(message) => redacted_excerpt(message.to_owned(), &connection.token),
-                None => response_excerpt(&response, &connection.token),
-            },
+            said: message_excerpt(&response, &connection.token),
             next: match response.status {
                 StatusCode::UNAUTHORIZED => "next: renew the token or client certificate",
                 StatusCode::FORBIDDEN => {
@@ -154,17 +154,10 @@ impl KubernetesApi {
         connection: &Connection,
         path: &str,
         patch: Option<&Value>,
-        doing: &(impl Fn() -> String + Sync),
+        doing: &str,
     ) -> Result<HttpResponse, ActuatorError> {
-        let mut headers =
-            HeaderMap::from_iter([(header::ACCEPT, HeaderValue::from_static("application/json"))]);
-        if let Some(token) = &connection.token {
-            let mut value = HeaderValue::from_str(&format!("Bearer {}", token.expose())).map_err(|_| {
-                ActuatorError::Header { doing: doing(), header: header::AUTHORIZATION.to_string() }
-            })?;
-            value.set_sensitive(true);
-            headers.insert(header::AUTHORIZATION, value);
-        }
+        let mut headers = bearer_headers(connection.token.as_ref(), doing)?;
+        headers.insert(header::ACCEPT, HeaderValue::from_static("application/json"));
         let (method, body) = patch.map_or((Method::GET, String::new()), |patch| {
             headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/merge-patch+json"));
             (Method::PATCH, patch.to_string())
@@ -173,7 +166,7 @@ impl KubernetesApi {
         let url = format!("{}{path}", self.server());
         let response = connection.client.send(method, &url, headers, body.into(), limits).await;
         response.map_err(|error| ActuatorError::NoAnswer {
-            doing: doing(),
+            doing: doing.to_owned(),
             source: error.with_address(self.server()),
         })
     }

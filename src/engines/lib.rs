@@ -12,5 +12,5 @@ mod secret;
 
 pub use command::run_command;
 pub use error::ActuatorError;
-pub use http::{next_step_for_status, percent_encode_value, redacted_excerpt, response_excerpt};
+pub use http::{percent_encode_value, redacted_excerpt, refusal_error, response_excerpt, sensitive_header};
 pub use secret::{REDACTION_MARKER, Secret, SecretError, SecretSource};

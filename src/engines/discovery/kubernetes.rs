@@ -8,13 +8,14 @@ use axum::http::StatusCode;
 use serde_json::Value;
 
 use super::{
-    DiscoveredItems, EngineClient, ListError, MAX_PAGES, PAGE_SIZE, deserialize_field, extract_labels,
-    extract_pools,
+    DiscoveredItems, EngineClient, ListError, MAX_PAGES, deserialize_field, extract_labels, extract_pools,
 };
 use crate::percent_encode_value;
 use quorate_api::routes;
 use quorate_config::DiscoveredState;
 
+/// The number of objects per page.
+const PAGE_SIZE: usize = 100;
 const NAME_POINTERS: [&str; 2] = ["/metadata/namespace", "/metadata/name"];
 
 const IN_SYSTEM_NAMESPACE: &str =

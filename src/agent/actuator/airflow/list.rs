@@ -15,12 +15,9 @@ use crate::{
     engine::EngineLimiter,
 };
 use quorate_documents::plan::DesiredState;
-use quorate_engines::airflow::AirflowApi;
+use quorate_engines::airflow::{AirflowApi, page_path};
 use quorate_runtime::{causes::error_chain, clock::wall_clock};
 use quorate_types::{Millis, UnixMillis};
-
-/// Airflow's default `maximum_page_limit`.
-const PAGE_SIZE: usize = 100;
 
 /// The maximum number of DAGs or pools to read from Airflow: five times the number of targets in the largest
 /// supported fleet.
@@ -85,12 +82,8 @@ enum AirflowListEntry {
 }
 
 impl AirflowListCache {
-    pub(super) fn new_dag_cache() -> Self {
-        Self { path: "/api/v2/dags?order_by=dag_id&exclude_stale=false", scans: Mutex::default() }
-    }
-
-    pub(super) fn new_pool_cache() -> Self {
-        Self { path: "/api/v2/pools?order_by=id", scans: Mutex::default() }
+    pub(super) fn new(path: &'static str) -> Self {
+        Self { path, scans: Mutex::default() }
     }
 
     /// Returns the state of the DAG or pool called `name`. `what` describes that DAG or pool in error
@@ -148,7 +141,7 @@ impl AirflowListCache {
         read: &mut ListScan,
     ) -> Result<bool, ActuatorError> {
         let _turn = engine.acquire_for_periodic_read().await;
-        let path = format!("{}&limit={PAGE_SIZE}&offset={}", self.path, read.offset);
+        let path = page_path(self.path, read.offset);
         let AirflowListPage { entries, total_entries } =
             api.call("read the list of pools or DAGs", Method::GET, &path, None).await?;
         read.has_shifted |= read.total.replace(total_entries).is_some_and(|before| before != total_entries);

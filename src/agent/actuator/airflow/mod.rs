@@ -46,7 +46,7 @@ use quorate_documents::{
     plan::{DesiredState, Limits, Plan},
 };
 use quorate_engines::{
-    airflow::{AirflowApi, AirflowLogin},
+    airflow::{AirflowApi, AirflowLogin, DAG_LIST, POOL_LIST},
     percent_encode_value,
 };
 use quorate_execute::agent::{ApplyGoal, PlanAttempt};
@@ -170,7 +170,7 @@ impl AirflowActuator {
         target.check()?;
         let (AirflowLogin::Password { password: secret, .. } | AirflowLogin::Token(secret)) = &login;
         secret.read()?;
-        let lists = Arc::new([AirflowListCache::new_dag_cache(), AirflowListCache::new_pool_cache()]);
+        let lists = Arc::new([DAG_LIST, POOL_LIST].map(AirflowListCache::new));
         Ok(Self {
             api: Arc::new(AirflowApi::new(client, url, login, timeout)),
             lists,

@@ -11,10 +11,7 @@ pub use file::HttpFile;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use axum::{
-    body::Bytes,
-    http::{HeaderMap, HeaderValue},
-};
+use axum::{body::Bytes, http::HeaderMap};
 use serde_json::Value;
 
 use self::{
@@ -26,7 +23,7 @@ use quorate_documents::{
     certified::Certified,
     plan::{DesiredState, Plan},
 };
-use quorate_engines::{Secret, next_step_for_status, redacted_excerpt, response_excerpt};
+use quorate_engines::{Secret, redacted_excerpt, refusal_error, response_excerpt, sensitive_header};
 use quorate_execute::agent::{ApplyGoal, PlanAttempt};
 use quorate_runtime::http::client::{HttpClient, HttpError, HttpResponse, ResponseLimits, is_confidential};
 use quorate_types::{Digest, ShortName, Utc};
@@ -91,9 +88,8 @@ impl HttpActuator {
         }
         let mut headers = HeaderMap::new();
         for (name, value) in &request.headers {
-            let mut value = HeaderValue::from_str(&value.render(&values, ValueEscaping::Plain))
+            let value = sensitive_header(&value.render(&values, ValueEscaping::Plain))
                 .map_err(|_| ActuatorError::Header { doing: doing(), header: name.to_string() })?;
-            value.set_sensitive(true);
             headers.append(name.clone(), value);
         }
         let body =
@@ -110,13 +106,7 @@ impl HttpActuator {
         if request.is_success(answer.status) {
             Ok((answer, values.secrets))
         } else {
-            Err(ActuatorError::EngineRefused {
-                doing: doing(),
-                status: answer.status,
-                said: response_excerpt(&answer, values.secrets.values()),
-                next: next_step_for_status(answer.status),
-                retry_after: answer.retry_after,
-            })
+            Err(refusal_error(doing(), &answer, values.secrets.values()))
         }
     }
 }
