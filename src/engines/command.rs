@@ -48,7 +48,7 @@ async fn write_input_and_wait(
     input: &[u8],
     max_output: u64,
 ) -> std::io::Result<(std::process::ExitStatus, Vec<u8>, Vec<u8>)> {
-    let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
+    let stdin = child.stdin.take();
     let write = async {
         if let Some(mut stdin) = stdin {
             // Ignore a broken pipe: the command is not required to read its input.
@@ -57,8 +57,8 @@ async fn write_input_and_wait(
     };
     let ((), output, complaint, status) = tokio::join!(
         write,
-        read_truncated(stdout, max_output),
-        read_truncated(stderr, MAX_STDERR_BYTES),
+        read_truncated(child.stdout.take(), max_output),
+        read_truncated(child.stderr.take(), MAX_STDERR_BYTES),
         child.wait()
     );
     Ok((status?, output?, complaint?))

@@ -7,59 +7,35 @@ use axum::http::StatusCode;
 use crate::SecretError;
 use quorate_runtime::http::client::HttpError;
 
-/// An error from reading or setting a target.
+/// An error from reading or setting a target. `doing` describes the operation, with the engine's address if
+/// a request was sent.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the fields")]
 pub enum ActuatorError {
     /// The command could not be started, or I/O with it failed.
     #[error("cannot run {command}")]
-    Command {
-        /// The command that was run.
-        command: String,
-        /// The underlying I/O error.
-        #[source]
-        source: std::io::Error,
-    },
+    Command { command: String, source: std::io::Error },
     /// The command timed out and was killed.
     #[error("{command} timed out after {seconds} s and was killed")]
-    Timeout {
-        /// The command that was run.
-        command: String,
-        /// The timeout in seconds.
-        seconds: u64,
-    },
+    Timeout { command: String, seconds: u64 },
     /// The command exited with a failure status.
     #[error("{command} failed ({status}): {complaint}")]
     Failed {
-        /// The command that was run.
         command: String,
-        /// The command's exit status.
         status: std::process::ExitStatus,
         /// The first 4 KiB of the command's standard error.
         complaint: String,
     },
     /// The command's output is not a valid state.
     #[error("{command} printed no valid state: {error}")]
-    NoState {
-        /// The command that was run.
-        command: String,
-        /// The parse error.
-        error: String,
-    },
+    NoState { command: String, error: String },
     /// The engine did not respond.
     #[error("cannot {doing}")]
-    NoAnswer {
-        /// The operation that failed, including the engine's address.
-        doing: String,
-        /// The underlying HTTP error.
-        #[source]
-        source: HttpError,
-    },
+    NoAnswer { doing: String, source: HttpError },
     /// The engine responded with an error status.
     #[error("cannot {doing}: the engine returned {status}: {said}; {next}")]
     EngineRefused {
-        /// The operation that failed, including the engine's address.
         doing: String,
-        /// The HTTP status of the response.
         status: StatusCode,
         /// The start of the response body, on one line and with secrets redacted.
         said: String,
@@ -70,47 +46,22 @@ pub enum ActuatorError {
     },
     /// The engine's response does not have the expected content.
     #[error("cannot {doing}: {problem}")]
-    WrongAnswer {
-        /// The operation that failed.
-        doing: String,
-        /// The problem with the response.
-        problem: String,
-    },
+    WrongAnswer { doing: String, problem: String },
     /// The plan is for a different kind of target than this actuator handles.
     #[error(
         "the plan is for {plan}, but this agent is configured for {actuator}: compare the target in \
          the policy file with the agent's flags or config file"
     )]
-    OtherKind {
-        /// The kind of target that the plan is for.
-        plan: &'static str,
-        /// The kind of target that the agent is configured for.
-        actuator: String,
-    },
+    OtherKind { plan: &'static str, actuator: String },
     /// The change would affect more tasks than the plan allows.
     #[error(
         "cannot {doing}: {found} tasks exceed the plan's limit of {most}; next: retry them manually, \
              or raise `most` for this target in the policy file"
     )]
-    TooMany {
-        /// The operation that was refused.
-        doing: String,
-        /// The number of tasks that would be affected.
-        found: u64,
-        /// The maximum number of tasks that the plan allows.
-        most: u32,
-    },
+    TooMany { doing: String, found: u64, most: u32 },
     /// A multi-step change failed after some of its steps had completed.
     #[error("retried {done} of {of} failed tasks before this error: {source}")]
-    Halfway {
-        /// The number of tasks that were retried.
-        done: u64,
-        /// The number of tasks that should have been retried.
-        of: u64,
-        /// The error that interrupted the change.
-        #[source]
-        source: Box<ActuatorError>,
-    },
+    Halfway { done: u64, of: u64, source: Box<ActuatorError> },
     /// A secret could not be read.
     #[error(transparent)]
     Secret(#[from] SecretError),
@@ -119,12 +70,7 @@ pub enum ActuatorError {
         "cannot {doing}: the value of the header {header} contains characters that are not allowed in HTTP \
          headers"
     )]
-    Header {
-        /// The operation that failed, including the engine's address.
-        doing: String,
-        /// The name of the header.
-        header: String,
-    },
+    Header { doing: String, header: String },
     /// The worker pool has stopped or cannot save its state.
     #[error("worker pool error: {0}")]
     Pool(String),

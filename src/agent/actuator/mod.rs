@@ -84,6 +84,10 @@ pub struct ListedTargetState {
     pub at: UnixMillis,
 }
 
+const fn switch_state(is_paused: bool) -> DesiredState {
+    if is_paused { DesiredState::Paused {} } else { DesiredState::Running {} }
+}
+
 /// Describes the plan's kind of target for error messages.
 const fn describe_target_kind(plan: &Plan) -> &'static str {
     match &plan.limits {

@@ -10,8 +10,9 @@ use axum::http::Method;
 use serde::{Deserialize, de::IgnoredAny};
 use tokio::{sync::Mutex, time::Instant};
 
+use super::AirflowTarget;
 use crate::{
-    actuator::{ActuatorError, ListedTargetState},
+    actuator::{ActuatorError, ListedTargetState, switch_state},
     engine::EngineLimiter,
 };
 use quorate_documents::plan::DesiredState;
@@ -86,12 +87,12 @@ impl AirflowListCache {
         Self { path, scans: Mutex::default() }
     }
 
-    /// Returns the state of the DAG or pool called `name`. `what` describes that DAG or pool in error
-    /// messages.
+    /// Returns the state of the DAG or pool called `name`. `target` describes it in errors.
     pub(super) async fn find_target_state(
         &self,
         api: &AirflowApi,
-        (name, what): (&str, String),
+        name: &str,
+        target: &AirflowTarget,
         engine: &EngineLimiter,
         max_age: Millis,
     ) -> Result<ListedTargetState, ActuatorError> {
@@ -130,7 +131,7 @@ impl AirflowListCache {
                     .to_owned()
             }
         };
-        Err(ActuatorError::WrongAnswer { doing: format!("read {what}"), problem })
+        Err(ActuatorError::WrongAnswer { doing: format!("read {target}"), problem })
     }
 
     /// Fetches the next page of the DAG or pool list, and returns whether it was the last page.
@@ -145,15 +146,11 @@ impl AirflowListCache {
         let AirflowListPage { entries, total_entries } =
             api.call("read the list of pools or DAGs", Method::GET, &path, None).await?;
         read.has_shifted |= read.total.replace(total_entries).is_some_and(|before| before != total_entries);
-        (read.offset, read.failures) = (read.offset + entries.len(), 0);
+        read.offset += entries.len();
+        read.failures = 0;
         let is_last = entries.is_empty() || read.offset >= total_entries.min(MAX_LIST_ENTRIES);
         read.states.extend(entries.into_iter().filter_map(|entry| match entry {
-            AirflowListEntry::Dag { dag_id, is_paused: true } => {
-                Some((dag_id, Some(DesiredState::Paused {})))
-            }
-            AirflowListEntry::Dag { dag_id, is_paused: false } => {
-                Some((dag_id, Some(DesiredState::Running {})))
-            }
+            AirflowListEntry::Dag { dag_id, is_paused } => Some((dag_id, Some(switch_state(is_paused)))),
             AirflowListEntry::Pool { name, slots } => {
                 Some((name, u32::try_from(slots).ok().map(|slots| DesiredState::Slots { slots })))
             }

@@ -38,7 +38,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use self::list::AirflowListCache;
-use super::{Actuator, ActuatorError, ListedTargetState, describe_target_kind};
+use super::{Actuator, ActuatorError, ListedTargetState, describe_target_kind, switch_state};
 use crate::engine::EngineLimiter;
 use quorate_documents::{
     certified::Certified,
@@ -157,9 +157,6 @@ pub struct AirflowActuator {
 
 impl AirflowActuator {
     /// Validates the settings and checks that the secret is readable. Sends no request.
-    ///
-    /// # Errors
-    /// Returns [`AirflowSettingsError`] if a setting is invalid or the secret cannot be read.
     pub fn new(settings: AirflowSettings, client: HttpClient) -> Result<Self, AirflowSettingsError> {
         let AirflowSettings { url, in_clear, login, target, timeout } = settings;
         let url = url.trim_end_matches('/').to_owned();
@@ -180,9 +177,6 @@ impl AirflowActuator {
     }
 
     /// Creates an actuator for another target of the same Airflow, sharing the connections and token.
-    ///
-    /// # Errors
-    /// Returns [`AirflowSettingsError::Name`] if the pool or DAG name is invalid.
     pub fn for_target(&self, target: AirflowTarget) -> Result<Self, AirflowSettingsError> {
         target.check()?;
         Ok(Self {
@@ -194,10 +188,6 @@ impl AirflowActuator {
     }
 
     /// Reads the Airflow version and the target once, to verify the URL, credentials and name at startup.
-    ///
-    /// # Errors
-    /// Returns [`ActuatorError`] if a read fails, or if the Airflow version is not supported for this kind of
-    /// target.
     pub async fn check(&self) -> Result<(), ActuatorError> {
         self.check_version_support().await?;
         match &self.target {
@@ -223,15 +213,13 @@ impl AirflowActuator {
     /// agent reads the result back. It is rejected for task retries, because their result cannot be read
     /// back.
     pub async fn check_version_support(&self) -> Result<(), ActuatorError> {
-        self.find_version_warning()
-            .await
-            .map(|warning| warning.iter().for_each(|it| tracing::warn!(target: LOG_TARGET, "{it}")))
+        if let Some(warning) = self.find_version_warning().await? {
+            tracing::warn!(target: LOG_TARGET, "{warning}");
+        }
+        Ok(())
     }
 
     /// Checks the version like [`Self::check_version_support`], and returns the warning about an untested one.
-    ///
-    /// # Errors
-    /// Returns [`ActuatorError`] if the login fails, or the version does not support this kind of target.
     pub async fn find_version_warning(&self) -> Result<Option<String>, ActuatorError> {
         if let AirflowTarget::Dag(id) = &self.target {
             tracing::warn!(
@@ -344,7 +332,8 @@ impl AirflowActuator {
         for task in &failed {
             runs.entry(&task.dag_run_id).or_default().push(task.to_task_ids_entry());
         }
-        let (mut found, mut planned) = (0, Vec::new());
+        let mut found = 0;
+        let mut planned = Vec::new();
         for (run, tasks) in runs {
             let mut body = clear_request_body(run, &tasks);
             body["dry_run"] = true.into();
@@ -367,9 +356,8 @@ impl AirflowActuator {
             if tasks.is_empty() {
                 continue;
             }
-            if let Err(error) =
-                self.send_clear_request(id, run, &clear_request_body(run, &to_task_ids_entries(&tasks))).await
-            {
+            let body = clear_request_body(run, &to_task_ids_entries(&tasks));
+            if let Err(error) = self.send_clear_request(id, run, &body).await {
                 return Err(self.partial_retry_error(id, span, &failed, run, error).await);
             }
         }
@@ -546,11 +534,11 @@ impl Actuator for AirflowActuator {
             }
             (DesiredState::Paused {} | DesiredState::Running {}, AirflowTarget::Dag(id)) => {
                 let AirflowDagResponse { is_paused } = self.get_dag(id).await?;
-                Ok(if is_paused { DesiredState::Paused {} } else { DesiredState::Running {} })
+                Ok(switch_state(is_paused))
             }
             (DesiredState::Retried { after, until }, AirflowTarget::FailedTasks(id)) => {
-                let failed =
-                    self.list_failed_tasks(id, self.wait_for_recorded_failures(after, until).await).await?;
+                let period = self.wait_for_recorded_failures(after, until).await;
+                let failed = self.list_failed_tasks(id, period).await?;
                 // This plan does not cover failures before its period, so only two states are possible.
                 Ok(if failed.total_entries == 0 { plan.desired } else { plan.preconditions.state })
             }
@@ -573,7 +561,7 @@ impl Actuator for AirflowActuator {
             (Limits::Slots { .. }, AirflowTarget::Pool(name)) => (pools, name),
             (_, _) => return None,
         };
-        Some(list.find_target_state(&self.api, (name, self.target.to_string()), engine, max_age).await)
+        Some(list.find_target_state(&self.api, name, &self.target, engine, max_age).await)
     }
 
     async fn set(&self, plan: &Certified<Plan>, aim: ApplyGoal, _: PlanAttempt) -> Result<(), ActuatorError> {
@@ -585,12 +573,8 @@ impl Actuator for AirflowActuator {
             (DesiredState::Retried { after, until }, AirflowTarget::FailedTasks(id)) => {
                 match (aim, &document.limits) {
                     (ApplyGoal::Desired, Limits::Tasks { most, .. }) => {
-                        self.retry_failed_tasks(
-                            id,
-                            self.wait_for_recorded_failures(after, until).await,
-                            *most,
-                        )
-                        .await
+                        let period = self.wait_for_recorded_failures(after, until).await;
+                        self.retry_failed_tasks(id, period, *most).await
                     }
                     // A retry cannot be rolled back.
                     (ApplyGoal::Rollback | ApplyGoal::Revert, Limits::Tasks { .. }) => Ok(()),

@@ -205,11 +205,11 @@ impl RawStateConfig {
             (value.is_boolean(), "true or false")
         } else if self.choice.is_some() {
             (
-                value.as_str().is_some_and(|it| quorate_types::ShortName::new(it).is_ok()),
+                value.as_str().is_some_and(|name| quorate_types::ShortName::new(name).is_ok()),
                 "the name of a choice",
             )
         } else {
-            (value.as_u64().is_some_and(|it| u32::try_from(it).is_ok()), "a whole number")
+            (value.as_u64().is_some_and(|number| u32::try_from(number).is_ok()), "a whole number")
         };
         if is_valid {
             Ok(Some(value.clone()))
@@ -277,7 +277,8 @@ impl RawHttpFile {
                 return Err(source.error(bytes.span(), message));
             }
         };
-        let (mut secrets, mut contents) = (BTreeMap::new(), BTreeMap::new());
+        let mut secrets = BTreeMap::new();
+        let mut contents = BTreeMap::new();
         for (name, secret) in self.secret {
             let (source_of_secret, content) = checking.load_secret(&name, secret)?;
             contents.insert(name.get_ref().clone(), content);

@@ -18,7 +18,7 @@ use self::{
     file::{HttpTargetSpec, RequestTemplate},
     template::{Placeholder, PlaceholderValues, ValueEscaping},
 };
-use super::{Actuator, ActuatorError, describe_target_kind};
+use super::{Actuator, ActuatorError, describe_target_kind, switch_state};
 use quorate_documents::{
     certified::Certified,
     plan::{DesiredState, Plan},
@@ -191,7 +191,7 @@ impl Actuator for HttpActuator {
                 Ok(DesiredState::Chosen { choice: found.as_choice()? })
             }
             (DesiredState::Paused {} | DesiredState::Running {}, HttpTargetSpec::Switch { .. }) => {
-                Ok(if found.as_bool()? { DesiredState::Paused {} } else { DesiredState::Running {} })
+                Ok(switch_state(found.as_bool()?))
             }
             (_, _) => Err(self.kind_mismatch_error(plan)),
         }

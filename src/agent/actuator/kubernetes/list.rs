@@ -104,8 +104,9 @@ impl Snapshot {
             let page: Page =
                 api.call("list objects", &format!("{collection}?limit={PAGE_SIZE}{next}"), None).await?;
             // Only the scale subresource omits a count of zero. Here, a missing count is unknown.
-            let known =
-                page.items.into_iter().filter(|it| control == Control::Suspend || it.spec.replicas.is_some());
+            let is_known =
+                |object: &KubernetesObject| control == Control::Suspend || object.spec.replicas.is_some();
+            let known = page.items.into_iter().filter(is_known);
             self.states.extend(known.map(|object| (object.metadata.name, object.spec.state(control))));
             if page.metadata.next.is_empty() {
                 break;

@@ -16,7 +16,7 @@ use serde::{Deserialize, de::IgnoredAny};
 use serde_json::json;
 
 use self::list::ListCache;
-use super::{Actuator, ActuatorError, ListedTargetState, describe_target_kind};
+use super::{Actuator, ActuatorError, ListedTargetState, describe_target_kind, switch_state};
 use crate::engine::EngineLimiter;
 use quorate_documents::{
     certified::Certified,
@@ -80,8 +80,7 @@ impl ObjectSpec {
     fn state(&self, control: Control) -> DesiredState {
         match control {
             Control::Scale => DesiredState::Slots { slots: self.replicas.unwrap_or(0) },
-            Control::Suspend if self.suspend == Some(true) => DesiredState::Paused {},
-            Control::Suspend => DesiredState::Running {},
+            Control::Suspend => switch_state(self.suspend == Some(true)),
         }
     }
 }
@@ -105,24 +104,15 @@ impl KubernetesCluster {
 
 impl KubernetesActuator {
     fn control_for(&self, plan: &Plan) -> Result<Control, ActuatorError> {
-        let wanted = match plan.limits {
-            Limits::Slots { .. } => Some(Control::Scale),
-            Limits::Switch {} => Some(Control::Suspend),
-            Limits::Tasks { .. } | Limits::Number { .. } | Limits::Choice { .. } | Limits::Notice {} => None,
+        let kind = match (&plan.limits, self.resource.control) {
+            (Limits::Slots { .. }, None | Some(Control::Scale)) => return Ok(Control::Scale),
+            (Limits::Switch {}, None | Some(Control::Suspend)) => return Ok(Control::Suspend),
+            (_, Some(Control::Scale)) => "a pool",
+            (_, Some(Control::Suspend)) => "a switch",
+            (_, None) => "a pool or a switch",
         };
-        wanted.filter(|wanted| self.resource.control.is_none_or(|control| control == *wanted)).ok_or_else(
-            || {
-                let kind = match self.resource.control {
-                    Some(Control::Scale) => "a pool",
-                    Some(Control::Suspend) => "a switch",
-                    None => "a pool or a switch",
-                };
-                ActuatorError::OtherKind {
-                    plan: describe_target_kind(plan),
-                    actuator: format!("{}, which is {kind}", self.resource),
-                }
-            },
-        )
+        let actuator = format!("{}, which is {kind}", self.resource);
+        Err(ActuatorError::OtherKind { plan: describe_target_kind(plan), actuator })
     }
 
     async fn get(&self, control: Control) -> Result<VersionedState, ActuatorError> {
@@ -152,10 +142,8 @@ impl Actuator for KubernetesActuator {
 
     async fn check_permission(&self, probe: &Plan) -> Result<(), ActuatorError> {
         let path = format!("{}?dryRun=All", self.resource.path(self.control_for(probe)?));
-        self.api
-            .call::<IgnoredAny>(&format!("change {} in a dry run", self.resource), &path, Some(&json!({})))
-            .await
-            .map(drop)
+        let action = format!("change {} in a dry run", self.resource);
+        self.api.call::<IgnoredAny>(&action, &path, Some(&json!({}))).await.map(drop)
     }
 
     async fn set(&self, plan: &Certified<Plan>, aim: ApplyGoal, _: PlanAttempt) -> Result<(), ActuatorError> {
