@@ -14,28 +14,21 @@ mod replays;
 mod report;
 mod scaling;
 
+use anyhow::{Context as _, anyhow};
 use serde::Serialize;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-    path::PathBuf,
-    sync::Arc,
-};
+use std::{fmt, path::PathBuf, sync::Arc};
 
-use self::{
-    charts::BacktestCharts,
-    scaling::{BottleneckLine, SentSeries},
-};
+use self::{charts::BacktestCharts, compare::ComparisonRow, scaling::RunObserver};
 use crate::{
     ExitCode, Failure,
     common::{
         cluster::parse_target, report::parse_report_path, runtime::run_async, table_file,
         time::parse_positive_duration,
     },
-    output::CliOutput,
+    output::{CliOutput, print_error, terminal_width},
 };
 use quorate_backtest::{
-    BacktestEndReason, BacktestEvent, BacktestResult, BacktestSettings,
+    BacktestEndReason, BacktestEvent, BacktestResult, BacktestSettings, SettingsError,
     arrivals::{self, JobDurationModel, WorkloadJob},
     baseline::BaselineScenario,
     protocol::{CostAndViolations, OrderedTargetState, PlantAnswer},
@@ -50,7 +43,6 @@ use quorate_documents::{
     policy::{Target, TargetKind},
     rules::Rules,
 };
-use quorate_plan::{PolicyDecision, PolicyReport};
 use quorate_runtime::lifecycle::wait_for_shutdown_request;
 use quorate_types::{Digest, Millis, TargetId};
 
@@ -169,12 +161,8 @@ fn parse_job_time(text: &str) -> Result<JobTime, String> {
 /// Runs `quorate backtest`.
 pub fn run(arguments: &BacktestArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let Some(plant) = &arguments.plant else {
-        return run_async(recorded::run(
-            &arguments.policy,
-            &arguments.recorded,
-            arguments.report.as_deref(),
-            output,
-        ));
+        let report = arguments.report.as_deref();
+        return run_async(recorded::run(&arguments.policy, &arguments.recorded, report, output));
     };
     let file = PolicyFile::read(&arguments.policy).map_err(Failure::config_error)?;
     file.policy_notes().chain(file.conflict_warnings()).try_for_each(|note| output.human_line(note))?;
@@ -190,13 +178,11 @@ pub fn run(arguments: &BacktestArgs, output: CliOutput) -> Result<ExitCode, Fail
     if arguments.queue.arrivals.is_some() || arguments.queue.compare {
         let what =
             "--arrivals and --compare work only with the built-in simulated system: pass --plant queue";
-        return Err(Failure::usage_error(anyhow::anyhow!(what)));
+        return Err(Failure::usage_error(anyhow!(what)));
     }
-    let mut plant = ProcessPlant::start(plant, arguments.time_out).map_err(|error| {
-        Failure::operation_error(
-            anyhow::Error::new(error).context("cannot start a shell to run the --plant command"),
-        )
-    })?;
+    let mut plant = ProcessPlant::start(plant, arguments.time_out)
+        .context("cannot start a shell to run the --plant command")
+        .map_err(Failure::operation_error)?;
     let stopper = plant.stop_handle();
     std::thread::spawn(move || {
         run_async(async {
@@ -235,45 +221,35 @@ fn run_and_print_plans(
     plant: &mut impl quorate_backtest::BacktestPlant,
     output: CliOutput,
 ) -> Result<BacktestOutcome, Failure> {
-    let (mut reported, mut limited, mut sent) = (Ok(()), BTreeSet::new(), SentSeries::default());
-    let mut decisions: BTreeMap<String, PolicyDecision> = BTreeMap::new();
-    let mut planned: BTreeSet<String> = BTreeSet::new();
+    let mut reported = Ok(());
+    let mut observer = RunObserver::default();
     let mut watch = |event: BacktestEvent<'_>| match event {
-        BacktestEvent::Logged(after, plan) if reported.is_ok() => {
-            reported = output.event(&PlanLine::from_plan(after, plan)).map_err(Failure::from);
-        }
+        _ if reported.is_err() => {}
+        BacktestEvent::Logged(after, plan) => reported = output.event(&PlanLine::from_plan(after, plan)),
         BacktestEvent::Decided(after, decided) => {
-            for line in BottleneckLine::find(after, &decided.findings, genesis, &mut limited) {
-                reported = std::mem::replace(&mut reported, Ok(())).and_then(|()| Ok(output.event(&line)?));
-            }
-            for PolicyReport { policy, decision } in &decided.report.policies {
-                if matches!(decision, PolicyDecision::Fired { .. } | PolicyDecision::TookBack { .. }) {
-                    planned.insert(policy.clone());
-                }
-                // Keep the last action or attempt, which is more informative than a later quiet decision.
-                let is_quiet = |decision: &PolicyDecision| matches!(decision, PolicyDecision::Quiet { .. });
-                if !is_quiet(decision) || decisions.get(policy).is_none_or(is_quiet) {
-                    decisions.insert(policy.clone(), decision.clone());
-                }
-            }
+            observer.record_decisions(&decided.report.policies);
+            let mut lines = decided
+                .findings
+                .iter()
+                .filter_map(|finding| observer.record_finding(after, finding, genesis));
+            reported = lines.try_for_each(|line| output.event(&line));
         }
-        BacktestEvent::Answered(_, answer) => sent.record(answer),
-        BacktestEvent::Logged(..) => {}
+        BacktestEvent::Answered(_, answer) => observer.record_answer(answer),
     };
     let mut charts = arguments.report.as_ref().map(|path| (path, BacktestCharts::new(genesis)));
     let mut on_change = |change: &_| charts.iter_mut().for_each(|(_, charts)| charts.record(change));
-    let finished = run_with_changes(genesis, settings, plant, &mut watch, &mut on_change)
-        .map_err(Failure::config_error)?;
+    let finished = run_with_changes(genesis, settings, plant, &mut watch, &mut on_change)?;
     reported?;
-    let idle = decisions.into_iter().filter(|(policy, _)| !planned.contains(policy));
-    let idle = idle.map(|(policy, decision)| IdlePolicy { policy, why: decision.to_string() }).collect();
-    let outcome = BacktestOutcome { finished, idle, warnings: sent.warnings(genesis) };
+    let idle = observer
+        .idle_policies()
+        .map(|(policy, decision)| IdlePolicy { policy: policy.clone(), why: decision.to_string() });
+    let outcome = BacktestOutcome { finished, idle: idle.collect(), warnings: observer.warnings(genesis) };
     if let Some((path, charts)) = charts {
         let summary = maud::html! {
             "The times are those of the simulation."
             pre { (BacktestEndRecord::from_outcome(&outcome)) }
         };
-        if let Err(failure) = charts.write(path, &arguments.policy, &summary) {
+        if let Err(failure) = report::write_charts(path, &arguments.policy, &charts, &summary) {
             report_outcome(&outcome, output)?;
             return Err(failure);
         }
@@ -318,15 +294,33 @@ fn run_queue(
         step: arguments.step,
         at_most: settings.at_most,
     };
-    let own = compare::collect_queue_result(&plant, &followed.finished);
-    compare::print_policy_rows(own, (genesis, settings), &fresh, output)?;
-    compare::print_baseline_rows(
+    let print_row = |row: ComparisonRow| output.event(&row).map_err(Failure::from);
+    output.human_line(ComparisonRow::TABLE_HEADER)?;
+    print_row(ComparisonRow::from_run("quorate".to_owned(), &plant, &followed.finished))?;
+    compare::measure_export_intervals(genesis, settings, &fresh, print_progress, print_row)?;
+    let bounds = (pool.min, pool.max);
+    compare::measure_baselines(
         &world,
-        (pool.initial, (pool.min, pool.max)),
+        pool.initial,
+        bounds,
         &flags.tracking_target,
-        output,
+        print_progress,
+        print_row,
     )?;
     ended
+}
+
+/// Prints which part of a comparison is running if the output is a terminal, because it can take a minute.
+fn print_progress(rule: &str) {
+    if terminal_width().is_some() {
+        print_error(format_args!("... {rule}"));
+    }
+}
+
+impl From<SettingsError> for Failure {
+    fn from(error: SettingsError) -> Self {
+        Self::config_error(error)
+    }
 }
 
 /// The pool target that represents the queue's workers.
@@ -354,14 +348,12 @@ impl QueuePoolTarget {
         let mut pools: Vec<Self> = genesis.targets.iter().filter(is_meant).filter_map(pool).collect();
         match (pools.pop(), pools.len()) {
             (Some(pool), 0) => Ok(pool),
-            (Some(_), _) => Err(Failure::usage_error(anyhow::anyhow!(
+            (Some(_), _) => Err(Failure::usage_error(anyhow!(
                 "the policy file has several pools; select the queue's pool with --target"
             ))),
             (None, _) => {
                 let named = named.map_or("pool".to_owned(), |named| format!("pool {named}"));
-                Err(Failure::usage_error(anyhow::anyhow!(
-                    "the policy file has no {named} for the queue's workers"
-                )))
+                Err(Failure::usage_error(anyhow!("the policy file has no {named} for the queue's workers")))
             }
         }
     }
@@ -369,12 +361,10 @@ impl QueuePoolTarget {
 
 fn read_jobs(flags: &QueueFlags) -> Result<Arc<[WorkloadJob]>, Failure> {
     let Some(path) = &flags.arrivals else {
-        return Err(Failure::usage_error(anyhow::anyhow!("--plant queue needs --arrivals FILE")));
+        return Err(Failure::usage_error(anyhow!("--plant queue needs --arrivals FILE")));
     };
     if flags.job_time.is_empty() {
-        return Err(Failure::usage_error(anyhow::anyhow!(
-            "--plant queue needs --job-time: how long a job takes"
-        )));
+        return Err(Failure::usage_error(anyhow!("--plant queue needs --job-time: how long a job takes")));
     }
     let mut work = JobDurationModel::default();
     for time in &flags.job_time {
@@ -385,7 +375,7 @@ fn read_jobs(flags: &QueueFlags) -> Result<Arc<[WorkloadJob]>, Failure> {
     }
     let bytes = table_file::read(path).map_err(Failure::operation_error)?;
     let jobs = arrivals::parse(&bytes, &work)
-        .map_err(|error| Failure::config_error(anyhow::anyhow!("{}: {error}", path.display())))?;
+        .map_err(|error| Failure::config_error(anyhow!("{}: {error}", path.display())))?;
     Ok(jobs.into())
 }
 
@@ -484,14 +474,14 @@ impl fmt::Display for BacktestEndRecord<'_> {
         };
         write!(f, "{ended} after {} s, {} plans logged", self.after_ms / 1000, self.plans)?;
         if let Some(account) = &self.account {
-            let (minutes, hours) = (account.violation_minutes, compare::millis_to_hours(account.worker_ms));
-            write!(f, "\n  {minutes} violation minutes, {hours:.2} worker-hours")?;
+            let hours = compare::millis_to_hours(account.worker_ms);
+            write!(f, "\n  {} violation minutes, {hours:.2} worker-hours", account.violation_minutes)?;
         }
-        write_list(f, "targets", self.desired, |it| format!("{}: {}", it.target, it.state))?;
+        write_list(f, "targets", self.desired, |order| format!("{}: {}", order.target, order.state))?;
         let samples = self.last.map_or(&[][..], |answer| &answer.samples);
-        write_list(f, "samples", samples, |it| format!("{} = {}", it.name, it.value))?;
-        write_list(f, "policies", self.without_a_plan, |it| {
-            format!("policy {} made no plan; {}", it.policy, it.why)
+        write_list(f, "samples", samples, |sample| format!("{} = {}", sample.name, sample.value))?;
+        write_list(f, "policies", self.without_a_plan, |idle| {
+            format!("policy {} made no plan; {}", idle.policy, idle.why)
         })?;
         self.warnings.iter().try_for_each(|warning| write!(f, "\n  warning: {warning}"))?;
         write!(f, "\n  digest {}", self.digest)

@@ -3,12 +3,8 @@
 //! Invariant: the memory for readings is bounded, whatever the length of the run.
 
 use maud::{Markup, html};
-use std::{collections::BTreeMap, ops::Range, path::Path};
+use std::{collections::BTreeMap, ops::Range};
 
-use crate::{
-    Failure,
-    common::report::{file_name, write_report},
-};
 use quorate_documents::{genesis::Genesis, plan::DesiredState};
 use quorate_explain::{
     PolicyThresholds,
@@ -25,17 +21,26 @@ const MAX_TOTAL_POINTS: usize = 1_000_000;
 const MAX_CHARTS: usize = 20;
 const MAX_READINGS: usize = 6;
 
-pub(super) struct BacktestCharts {
+/// The data of a report, collected from the changes of the replicated state.
+#[derive(Debug)]
+pub(crate) struct BacktestCharts {
     genesis: Genesis,
     period: Option<Range<UnixMillis>>,
     /// The main reading of each policy.
     readings: Vec<Series>,
-    /// The time of each plan, with the states before and after it.
-    plans: BTreeMap<TargetId, Vec<(UnixMillis, DesiredState, DesiredState)>>,
+    plans: BTreeMap<TargetId, Vec<PlanStep>>,
+}
+
+#[derive(Debug)]
+struct PlanStep {
+    at: UnixMillis,
+    from: DesiredState,
+    to: DesiredState,
 }
 
 impl BacktestCharts {
-    pub(super) fn new(genesis: &Genesis) -> Self {
+    /// Creates empty charts for the policies of `genesis`.
+    pub(crate) fn new(genesis: &Genesis) -> Self {
         let series = Series::new(MAX_POINTS.min(MAX_TOTAL_POINTS / genesis.policies.len().max(1)));
         Self {
             genesis: genesis.clone(),
@@ -45,7 +50,8 @@ impl BacktestCharts {
         }
     }
 
-    pub(super) fn record(&mut self, change: &FoldChange) {
+    /// Adds a closed window's readings or a logged plan. Other changes are ignored.
+    pub(crate) fn record(&mut self, change: &FoldChange) {
         if let FoldChange::WindowClosed(window) = change {
             let start = window.window.start(self.genesis.parameters.window);
             self.period.get_or_insert(start..start).end = window.closed_at;
@@ -54,46 +60,35 @@ impl BacktestCharts {
             }
         } else if let FoldChange::PlanLogged(certified) = change {
             let plan = certified.document();
-            self.plans.entry(plan.target.clone()).or_default().push((
-                plan.issued_at,
-                plan.preconditions.state,
-                plan.desired,
-            ));
+            let step = PlanStep { at: plan.issued_at, from: plan.preconditions.state, to: plan.desired };
+            self.plans.entry(plan.target.clone()).or_default().push(step);
         }
     }
 
-    /// Writes the report for the policy file at `policy`. `summary` is shown above the charts.
-    pub(super) fn write(&self, path: &Path, policy: &Path, summary: &Markup) -> Result<(), Failure> {
+    /// Returns the content of the report, with `summary` above the charts.
+    pub(crate) fn render(&self, summary: &Markup) -> Markup {
         let mut groups: BTreeMap<(Option<&TargetId>, &str), Vec<usize>> = BTreeMap::new();
         for (index, policy) in self.genesis.policies.iter().enumerate() {
             let target = policy.action.as_ref().map(|action| &action.target);
-            groups
-                .entry((target, target.map_or(policy.name.as_str(), TargetId::as_str)))
-                .or_default()
-                .push(index);
+            let name = target.map_or(policy.name.as_str(), TargetId::as_str);
+            groups.entry((target, name)).or_default().push(index);
         }
         let plans = |target: Option<&TargetId>| {
-            target.and_then(|it| self.plans.get(it)).map_or(&[][..], Vec::as_slice)
+            target.and_then(|id| self.plans.get(id)).map_or(&[][..], Vec::as_slice)
         };
         let mut groups = Vec::from_iter(groups);
         groups.sort_by_key(|((target, _), _)| std::cmp::Reverse(plans(*target).len()));
-        let content = html! {
+        html! {
             section.card { (summary) }
             @for ((target, name), policies) in groups.iter().take(MAX_CHARTS) { section.card {
                 header { h2 { (name) } @if target.is_some() { span.muted { (format_count(plans(*target).len(), "plan")) } } }
                 (self.chart(*target, policies, plans(*target)).render())
             } }
             @if groups.len() > MAX_CHARTS { p.muted { "Only the " (MAX_CHARTS) " targets with the most plans are shown." } }
-        };
-        write_report(path, &format!("Backtest of {}", file_name(policy)), &content)
+        }
     }
 
-    fn chart(
-        &self,
-        target: Option<&TargetId>,
-        policies: &[usize],
-        plans: &[(UnixMillis, DesiredState, DesiredState)],
-    ) -> Chart {
+    fn chart(&self, target: Option<&TargetId>, policies: &[usize], plans: &[PlanStep]) -> Chart {
         let period = self.period.clone().unwrap_or_default();
         let reading = |index: &usize| {
             let PolicyThresholds { policy, indicator, condition, bounds, .. } =
@@ -107,15 +102,15 @@ impl BacktestCharts {
             Panel { caption, plot: Plot::Readings(self.readings[*index].points(), Vec::from_iter(threshold)) }
         };
         let mut panels = Vec::from_iter(policies.iter().take(MAX_READINGS).map(reading));
-        if let Some(target) = target.and_then(|it| self.genesis.target(it)) {
+        if let Some(target) = target.and_then(|id| self.genesis.target(id)) {
             let states = std::iter::once((period.start, target.kind.initial_state()))
-                .chain(plans.iter().map(|(at, _, to)| (*at, *to)));
+                .chain(plans.iter().map(|plan| (plan.at, plan.to)));
             panels.push(Panel { caption: html! { "Planned state" }, plot: Plot::States(states.collect()) });
         }
-        let mark = |(at, from, to): &(UnixMillis, DesiredState, DesiredState)| Mark {
-            at: *at,
+        let mark = |plan: &PlanStep| Mark {
+            at: plan.at,
             kind: MarkKind::Plan,
-            text: describe_change(*from, *to, None),
+            text: describe_change(plan.from, plan.to, None),
             link: None,
         };
         Chart { period, panels, marks: plans.iter().map(mark).collect() }

@@ -1,25 +1,21 @@
-//! `quorate backtest --compare`: the table that compares a policy with other scaling rules on the built-in queue.
+//! The table that compares a policy with other scaling rules on the built-in queue.
 
 use serde::Serialize;
 use std::fmt;
 
-use crate::{
-    Failure,
-    output::{CliOutput, print_error, terminal_width},
-};
 use quorate_backtest::{
-    BacktestEndReason, BacktestResult, BacktestSettings,
+    BacktestEndReason, BacktestResult, BacktestSettings, SettingsError,
     baseline::{BaselineResult, BaselineScenario, TargetTrackingAutoscaler},
     queue::QueuePlant,
 };
 use quorate_documents::genesis::Genesis;
 use quorate_types::Millis;
 
-/// The metric export intervals that `--compare` tries, in seconds. These are the defaults of common SDKs and
+/// The metric export intervals that a comparison tries, in seconds. These are the defaults of common SDKs and
 /// scrapers.
 const EXPORT_INTERVALS_S: [u64; 3] = [10, 30, 60];
 
-/// The largest pool size that `--compare` tries when it searches for a fixed-size pool in which no job waits
+/// The largest pool size that a comparison tries when it searches for a fixed-size pool in which no job waits
 /// too long. This size is allowed to exceed the target's `max`.
 const MAX_STATIC_WORKERS: u32 = 10_000;
 
@@ -28,70 +24,53 @@ const MAX_STATIC_WORKERS: u32 = 10_000;
 const MAX_FORESIGHT_JOBS: usize = 30_000;
 const MAX_FORESIGHT_MS: u64 = 2 * 3_600_000;
 
-/// Prints the header, the policy's result `own`, and its results with other export intervals.
-pub(super) fn print_policy_rows(
-    own: BaselineResult,
-    (genesis, settings): (&Genesis, BacktestSettings),
+/// Measures the policies with other export intervals, on copies of the unused queue `fresh`. `on_progress`
+/// receives the name of each slow measurement before it starts.
+pub(crate) fn measure_export_intervals<E: From<SettingsError>>(
+    genesis: &Genesis,
+    settings: BacktestSettings,
     fresh: &QueuePlant,
-    output: CliOutput,
-) -> Result<(), Failure> {
-    output.human_line(ComparisonRow::TABLE_HEADER)?;
-    output.event(&ComparisonRow::new("quorate".to_owned(), Ok(own)))?;
+    on_progress: fn(&str),
+    on_row: impl Fn(ComparisonRow) -> Result<(), E>,
+) -> Result<(), E> {
     for seconds in EXPORT_INTERVALS_S {
         let rule = format!("quorate, metrics every {seconds} s");
-        print_progress(&rule);
+        on_progress(&rule);
         let mut plant = fresh.clone().with_export_interval(Millis::from_secs(seconds));
-        let finished = quorate_backtest::run(genesis, settings, &mut plant, &mut |_| {})
-            .map_err(Failure::config_error)?;
-        output.event(&ComparisonRow::new(rule, Ok(collect_queue_result(&plant, &finished))))?;
+        let finished = quorate_backtest::run(genesis, settings, &mut plant, &mut |_| {})?;
+        on_row(ComparisonRow::from_run(rule, &plant, &finished))?;
     }
     Ok(())
 }
 
-pub(super) fn collect_queue_result(queue: &QueuePlant, finished: &BacktestResult) -> BaselineResult {
-    BaselineResult {
-        account: queue.cost_and_violations(),
-        totals: *queue.totals(),
-        is_done: finished.ended == BacktestEndReason::Done,
-        ended_ms: finished.after.as_millis(),
-    }
-}
-
-/// Prints which part of the strategy comparison is running if the output is a terminal, because a comparison
-/// can take a minute.
-fn print_progress(rule: &str) {
-    if terminal_width().is_some() {
-        print_error(format_args!("... {rule}"));
-    }
-}
-
-/// Prints one comparison row for each baseline: target tracking, queue length, static pools, a schedule
-/// with perfect foresight, and the total job time without any idle workers.
-pub(super) fn print_baseline_rows(
+/// Measures each baseline: target tracking, queue length, static pools, a schedule with perfect foresight, and
+/// the total job time without any idle workers.
+pub(crate) fn measure_baselines<E>(
     world: &BaselineScenario,
-    (initial, bounds): (u32, (u32, u32)),
-    targets: &[u8],
-    output: CliOutput,
-) -> Result<(), Failure> {
-    let tell = |rule: String, measured| output.event(&ComparisonRow::new(rule, measured));
-    for percent in targets {
+    initial: u32,
+    bounds: (u32, u32),
+    tracking_percents: &[u8],
+    on_progress: fn(&str),
+    on_row: impl Fn(ComparisonRow) -> Result<(), E>,
+) -> Result<(), E> {
+    let report = |rule: String, measured| on_row(ComparisonRow::new(rule, measured));
+    for percent in tracking_percents {
         let mut rule = TargetTrackingAutoscaler::new(u64::from(*percent), initial, bounds);
-        let measured = world.measure(initial, &mut rule);
-        tell(format!("target tracking {percent} %"), Ok(measured))?;
+        report(format!("target tracking {percent} %"), Ok(world.measure(initial, &mut rule)))?;
     }
-    print_progress("the best target for the queue-length rule");
+    on_progress("the best target for the queue-length rule");
     let (jobs, measured) = world.tune_queue_length_rule(initial, bounds);
-    tell(format!("queue length, tuned: {jobs} per worker"), Ok(measured))?;
+    report(format!("queue length, tuned: {jobs} per worker"), Ok(measured))?;
     let mean = world.mean_workers();
-    tell(format!("static, the mean: {mean}"), Ok(world.measure_fixed_pool(mean)))?;
-    print_progress("the smallest static pool without violations");
+    report(format!("static, the mean: {mean}"), Ok(world.measure_fixed_pool(mean)))?;
+    on_progress("the smallest static pool without violations");
     let smallest = world.find_smallest_fixed_pool(MAX_STATIC_WORKERS);
     let workers = smallest.map_or_else(|| "none".to_owned(), |(workers, _)| workers.to_string());
     let serves = smallest
         .map(|(_, measured)| measured)
         .ok_or("no static pool size meets the service level in every step");
-    tell(format!("static, the smallest that serves: {workers}"), serves)?;
-    print_progress("foresight");
+    report(format!("static, the smallest that serves: {workers}"), serves)?;
+    on_progress("foresight");
     let most = smallest.map_or(bounds.1, |(workers, _)| workers);
     let is_short = world.jobs.len() <= MAX_FORESIGHT_JOBS
         && world.jobs.last().is_none_or(|job| job.at_ms <= MAX_FORESIGHT_MS);
@@ -100,22 +79,21 @@ pub(super) fn print_baseline_rows(
     } else {
         Err("left out, because the search takes too long above 2 hours or 30,000 jobs")
     };
-    tell("foresight".to_owned(), foresight)?;
-    output.event(&ComparisonRow {
+    report("foresight".to_owned(), foresight)?;
+    on_row(ComparisonRow {
         rule: "the work alone".to_owned(),
         violation_minutes: None,
         worker_hours: millis_to_hours(world.total_work_ms()),
         longest_wait_s: None,
         changes: None,
         why: None,
-    })?;
-    Ok(())
+    })
 }
 
 /// One row of the comparison table.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "row")]
-struct ComparisonRow {
+pub(crate) struct ComparisonRow {
     rule: String,
     violation_minutes: Option<u64>,
     worker_hours: f64,
@@ -127,8 +105,20 @@ struct ComparisonRow {
 }
 
 impl ComparisonRow {
-    const TABLE_HEADER: &'static str =
+    /// The line above the rows.
+    pub(crate) const TABLE_HEADER: &'static str =
         "rule                                 violation minutes   worker-hours   longest wait s   changes";
+
+    /// Creates the row for a backtest that has run against `queue`.
+    pub(crate) fn from_run(rule: String, queue: &QueuePlant, finished: &BacktestResult) -> Self {
+        let measured = BaselineResult {
+            account: queue.cost_and_violations(),
+            totals: *queue.totals(),
+            is_done: finished.ended == BacktestEndReason::Done,
+            ended_ms: finished.after.as_millis(),
+        };
+        Self::new(rule, Ok(measured))
+    }
 
     fn new(rule: String, measured: Result<BaselineResult, &'static str>) -> Self {
         let unfinished = "jobs remained at the time limit; increase --max-time";
@@ -151,20 +141,18 @@ impl ComparisonRow {
 impl fmt::Display for ComparisonRow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let number = |value: Option<u64>| value.map_or_else(|| "-".to_owned(), |value| value.to_string());
-        let (minutes, wait) = (number(self.violation_minutes), number(self.longest_wait_s));
+        let minutes = number(self.violation_minutes);
+        let wait = number(self.longest_wait_s);
+        let changes = number(self.changes);
         let is_missing = self.why.is_some() && self.violation_minutes.is_none();
         let hours = if is_missing { "-".to_owned() } else { format!("{:.2}", self.worker_hours) };
-        write!(
-            f,
-            "{:<36} {minutes:>17}   {hours:>12}   {wait:>14}   {:>7}",
-            self.rule,
-            number(self.changes)
-        )?;
+        write!(f, "{:<36} {minutes:>17}   {hours:>12}   {wait:>14}   {changes:>7}", self.rule)?;
         self.why.map_or(Ok(()), |why| write!(f, "   ({why})"))
     }
 }
 
+/// Converts worker time for display.
 #[expect(clippy::cast_precision_loss, reason = "the value is only displayed, and is far below 2^53")]
-pub(super) fn millis_to_hours(worker_ms: u64) -> f64 {
+pub(crate) fn millis_to_hours(worker_ms: u64) -> f64 {
     worker_ms as f64 / 3_600_000.0
 }

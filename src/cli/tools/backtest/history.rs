@@ -6,17 +6,20 @@
 use serde_json::Value;
 use std::{
     collections::{BTreeMap, BTreeSet},
+    error::Error,
     ops::Range,
 };
 
 use super::replays::{MAX_PERIOD, Replays};
-use crate::{Failure, common::connection::ClusterFlags};
 use quorate_api::on_call::{StoredSeries, StoredWindow, WindowsPage};
-use quorate_backtest::recorded::{
-    declared_name,
-    stored::{StoredStatistics, find_unanswerable, needed_statistics},
+use quorate_backtest::{
+    SettingsError,
+    recorded::{
+        declared_name,
+        stored::{StoredStatistics, find_unanswerable, needed_statistics},
+    },
 };
-use quorate_client::{ReplicaClient, answers::fetch_raw_page};
+use quorate_client::ReplicaClient;
 use quorate_documents::{
     finding::Interval,
     genesis::{Genesis, format_truncated_names},
@@ -34,9 +37,30 @@ const MAX_NAME_BYTES_PER_REQUEST: usize = 2_000;
 const MAX_ATTEMPTS: u32 = 3;
 const RETRY_BACKOFF: std::time::Duration = std::time::Duration::from_secs(1);
 
-const OTHER_INPUT: &str = "use --prometheus, which reads raw samples";
+/// The reason why a cluster's stored windows could not be replayed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HistoryError {
+    #[error(transparent)]
+    Settings(#[from] SettingsError),
+    #[error("the policies have a `window` of {}, but the cluster stores windows of {}", format_duration(*wanted), format_duration(*stored))]
+    OtherWindow { wanted: Millis, stored: Millis },
+    #[error("the window stored for {} does not have the policies' length of {}", format_date(*start), format_duration(*wanted))]
+    WindowChanged { start: UnixMillis, wanted: Millis },
+    #[error("the stored statistics are not enough to evaluate policy {policy}: {why}")]
+    Unanswerable { policy: String, why: String },
+    #[error("the cluster stored nothing in this period; {available}")]
+    Empty { available: String },
+    #[error("a replica sent a malformed value")]
+    MalformedValue,
+    #[error("no replica serves its stored windows: {}", .0.join("; "))]
+    Unavailable(Vec<String>),
+}
 
-struct HistoryReader {
+type Query<'a> = [(&'a str, Option<String>)];
+type PageBody = Result<Vec<u8>, Box<dyn Error>>;
+
+struct HistoryReader<F> {
+    fetch_page: F,
     /// The replicas that have not failed yet. The last one is asked.
     replicas: Vec<ReplicaClient>,
     statistics: String,
@@ -48,33 +72,24 @@ struct HistoryReader {
 
 /// Replays the requested period, and returns a description of the input. If `is_open_ended`, the period ends
 /// with the newest stored window, whatever this machine's clock shows.
-pub(super) async fn replay(
-    flags: &ClusterFlags,
-    in_force: Option<&Genesis>,
+pub(crate) async fn replay(
+    replicas: impl DoubleEndedIterator<Item = ReplicaClient>,
+    fetch_page: impl AsyncFn(&ReplicaClient, &str, &Query<'_>) -> PageBody,
+    in_force: &Genesis,
     is_open_ended: bool,
     replays: &mut Replays,
-) -> Result<String, Failure> {
-    let (geneses, window) = (replays.geneses(), replays.file.parameters.window);
-    let stored = in_force.map_or(window, |in_force| in_force.parameters.window);
-    if let Some(other) = geneses.iter().map(|genesis| genesis.parameters.window).find(|it| *it != stored) {
-        let error = anyhow::anyhow!(
-            "the policies have a `window` of {}, but the cluster stores windows of {}",
-            format_duration(other),
-            format_duration(stored)
-        );
-        return Err(Failure::refusal_error(error).with_hint(OTHER_INPUT));
+) -> Result<String, HistoryError> {
+    let geneses = replays.geneses();
+    let window = in_force.parameters.window;
+    if let Some(other) = geneses.iter().find(|genesis| genesis.parameters.window != window) {
+        return Err(HistoryError::OtherWindow { wanted: other.parameters.window, stored: window });
     }
     let selectors = geneses.iter().flat_map(|genesis| &genesis.policies).flat_map(Policy::selectors);
     let statistics: BTreeSet<Statistic> =
         geneses.iter().flat_map(|genesis| needed_statistics(genesis)).collect();
-    let connection = flags.to_access().connect().await?;
     let mut reader = HistoryReader {
-        replicas: connection
-            .urls
-            .iter()
-            .rev()
-            .map(|url| ReplicaClient::new(connection.client.clone(), url))
-            .collect(),
+        fetch_page,
+        replicas: replicas.rev().collect(),
         statistics: Vec::from_iter(statistics.into_iter().map(Statistic::as_str)).join(","),
         selection: SeriesSelection::new(selectors),
         window,
@@ -88,7 +103,9 @@ pub(super) async fn replay(
         replays.requested.end = empty.newest_ms.unwrap_or_default().plus(window).min(latest);
     }
     let until = WindowIndex::from_time(replays.requested.end, window).start(window);
-    let (mut next, mut count, mut doubtful) = (Some(replays.requested.start), 0, 0);
+    let mut next = Some(replays.requested.start);
+    let mut count = 0;
+    let mut doubtful = 0;
     while let Some(since) = next {
         let mut windows = BTreeMap::new();
         next = reader.read_page(&groups[0], since..until, &mut windows).await?;
@@ -112,24 +129,20 @@ pub(super) async fn replay(
         let available = reader.stored.map_or("it has none yet".to_owned(), |(oldest, newest)| {
             format!("it has windows from {} to {}", format_date(oldest), format_date(newest.plus(window)))
         });
-        return Err(Failure::operation_error(anyhow::anyhow!(
-            "the cluster stored nothing in this period; {available}"
-        )));
+        return Err(HistoryError::Empty { available });
     };
     let missing = (replayed.end.since(replayed.start).as_millis() / window.as_millis()).saturating_sub(count);
     warn_about_unknown_windows(replays, usize::try_from(missing).unwrap_or(usize::MAX), doubtful);
-    if let Some(in_force) = in_force {
-        warn_about_unselected_series(replays, in_force);
-    }
+    warn_about_unselected_series(replays, in_force);
     Ok(format!("the history of {}", reader.replicas.last().map_or("", ReplicaClient::url)))
 }
 
 fn warn_about_unknown_windows(replays: &mut Replays, missing: usize, doubtful: usize) {
     if missing > 0 {
         let windows = format_count(missing, "window");
-        replays
-            .warnings
-            .push(format!("the history lacks {windows} of this period; policies read unknown values there"));
+        let warning =
+            format!("the history lacks {windows} of this period; policies read unknown values there");
+        replays.warnings.push(warning);
     }
     if doubtful > 0 {
         let windows = format_count(doubtful, "window");
@@ -152,13 +165,9 @@ fn group_metric_names(selectors: &[Selector]) -> Vec<String> {
     groups
 }
 
-fn check_answerable(replays: &mut Replays, window: &StoredStatistics) -> Result<(), Failure> {
+fn check_answerable(replays: &mut Replays, window: &StoredStatistics) -> Result<(), HistoryError> {
     if let Some((policy, why)) = find_unanswerable(&replays.file, window).first() {
-        let error =
-            anyhow::anyhow!("the stored statistics are not enough to evaluate policy {}: {why}", policy.name);
-        let hint =
-            format!("select a single series, or set `combine` to \"max\" or \"min\"; or {OTHER_INPUT}");
-        return Err(Failure::refusal_error(error).with_hint(hint));
+        return Err(HistoryError::Unanswerable { policy: policy.name.clone(), why: why.to_string() });
     }
     for (policy, why) in replays.baseline.iter().flat_map(|baseline| find_unanswerable(baseline, window)) {
         let name = declared_name(&policy.name);
@@ -186,11 +195,8 @@ fn warn_about_unselected_series(replays: &mut Replays, in_force: &Genesis) {
         None => stored.selectors().binary_search(selector).is_ok(),
     };
     let coverage = replays.coverage.by_selector(&replays.file);
-    let uncovered: Vec<String> = coverage
-        .iter()
-        .filter(|it| !is_covered(it.selector))
-        .map(|it| describe_selector(it.selector))
-        .collect();
+    let selectors = coverage.iter().map(|covered| covered.selector);
+    let uncovered = Vec::from_iter(selectors.filter(|selector| !is_covered(selector)).map(describe_selector));
     if !uncovered.is_empty() {
         replays.warnings.push(format!(
             "the cluster stores only the series that its policies read, so the history may lack some or all of \
@@ -200,7 +206,7 @@ fn warn_about_unselected_series(replays: &mut Replays, in_force: &Genesis) {
     }
 }
 
-impl HistoryReader {
+impl<F: AsyncFn(&ReplicaClient, &str, &Query<'_>) -> PageBody> HistoryReader<F> {
     /// Adds one page to `windows`, which also counts the pages that had each window. Returns the start of the
     /// next page.
     async fn read_page(
@@ -208,7 +214,7 @@ impl HistoryReader {
         metrics: &str,
         period: Range<UnixMillis>,
         windows: &mut BTreeMap<UnixMillis, (StoredStatistics, usize)>,
-    ) -> Result<Option<UnixMillis>, Failure> {
+    ) -> Result<Option<UnixMillis>, HistoryError> {
         let page = self.fetch(metrics, &period).await?;
         self.stored = page.oldest_ms.zip(page.newest_ms);
         let keys = page
@@ -221,27 +227,18 @@ impl HistoryReader {
         for StoredWindow { start_ms, index, missed, has_unknown, values } in page.windows {
             let window = WindowIndex::new(index);
             if window.start(self.window) != start_ms || !period.contains(&start_ms) {
-                let error = anyhow::anyhow!(
-                    "the window stored for {} does not have the policies' length of {}",
-                    format_date(start_ms),
-                    format_duration(self.window)
-                );
-                let hint =
-                    "if an epoch changed `window`, set --since to a time after it: see `quorate history`";
-                return Err(Failure::refusal_error(error).with_hint(hint));
+                return Err(HistoryError::WindowChanged { start: start_ms, wanted: self.window });
             }
             let empty = || (StoredStatistics { window, series: BTreeMap::new(), missed, has_unknown }, 0);
             let (stored, pages) = windows.entry(start_ms).or_insert_with(empty);
             *pages += 1;
             for (id, statistic, median, low, high) in values {
                 let Some(key) = keys.get(&id) else { continue };
-                let malformed =
-                    || Failure::operation_error(anyhow::anyhow!("a replica sent a malformed value"));
-                let statistic =
-                    Statistic::ALL.into_iter().find(|it| it.as_str() == statistic).ok_or_else(malformed)?;
-                let median: Quantity = median.parse().map_err(|_| malformed())?;
-                let end =
-                    |end: Option<String>| end.map_or(Ok(median), |end| end.parse().map_err(|_| malformed()));
+                let parse = |text: String| text.parse::<Quantity>().map_err(|_| HistoryError::MalformedValue);
+                let statistic = Statistic::ALL.into_iter().find(|known| known.as_str() == statistic);
+                let statistic = statistic.ok_or(HistoryError::MalformedValue)?;
+                let median = parse(median)?;
+                let end = |end: Option<String>| end.map_or(Ok(median), parse);
                 let value = Interval { low: end(low)?, median, high: end(high)? };
                 stored.series.entry(key.clone()).or_default().insert(statistic, value);
             }
@@ -250,7 +247,11 @@ impl HistoryReader {
     }
 
     /// Fetches a page from the first replica that can serve it.
-    async fn fetch(&mut self, metrics: &str, period: &Range<UnixMillis>) -> Result<WindowsPage, Failure> {
+    async fn fetch(
+        &mut self,
+        metrics: &str,
+        period: &Range<UnixMillis>,
+    ) -> Result<WindowsPage, HistoryError> {
         let query = [
             ("metrics", Some(metrics.to_owned())),
             ("statistics", Some(self.statistics.clone())),
@@ -261,10 +262,8 @@ impl HistoryReader {
         let mut attempts = 0;
         while let Some(replica) = self.replicas.last() {
             attempts += 1;
-            match fetch_raw_page(replica, "/v1/windows", &query)
-                .await
-                .map(|body| serde_json::from_slice(&body))
-            {
+            let body = (self.fetch_page)(replica, "/v1/windows", &query).await;
+            match body.map(|body| serde_json::from_slice(&body)) {
                 Ok(Ok(page)) => return Ok(page),
                 Ok(Err(error)) => {
                     errors.push(format!("{}: the response is malformed: {error}", replica.url()));
@@ -273,14 +272,12 @@ impl HistoryReader {
                     tokio::time::sleep(RETRY_BACKOFF).await;
                     continue;
                 }
-                Err(error) => errors.push(error.message),
+                Err(error) => errors.push(error.to_string()),
             }
             self.replicas.pop();
         }
         errors.dedup();
-        let error = anyhow::anyhow!("no replica serves its stored windows: {}", errors.join("; "));
-        Err(Failure::operation_error(error)
-            .with_hint("--history needs a running replica with a database; see `quorate status`"))
+        Err(HistoryError::Unavailable(errors))
     }
 }
 

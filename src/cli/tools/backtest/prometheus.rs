@@ -7,26 +7,21 @@ use axum::{
     body::Bytes,
     http::{HeaderMap, HeaderName, HeaderValue, Method},
 };
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, de::DeserializeOwned};
-use std::{
-    io::Read as _,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{error::Error, io::Read as _, ops::Range, path::Path, time::Duration};
 
 use super::replays::Replays;
-use crate::{Failure, output::print_error};
 use quorate_backtest::recorded::prometheus::{
     MappingError, MetricQuery, NameMapping, RangeSeries, SamplePage, plan_queries, to_classic_name,
 };
-use quorate_client::answers::with_query;
 use quorate_documents::policy::Policy;
 use quorate_explain::text::{escape_line, format_count, format_date};
 use quorate_knowledge::windows::selection::SeriesSelection;
 use quorate_runtime::{
     causes::error_chain,
-    config_file::{closest_name, suggestion_suffix},
-    http::client::{HttpClient, HttpError, ResponseLimits, is_confidential},
+    config_file::{ConfigError, closest_name, suggestion_suffix},
+    http::client::{HttpClient, HttpError, HttpResponse, ResponseLimits, is_confidential},
     secret_file::open_secret,
 };
 use quorate_types::{Millis, UnixMillis, WindowIndex};
@@ -49,41 +44,42 @@ const MAX_RETRY_WAIT: Duration = Duration::from_secs(60);
 
 const MAX_HEADER_FILE_BYTES: u64 = 64 * 1024;
 
-/// The flags for `--prometheus`.
-#[derive(Debug, clap::Args)]
-pub(super) struct PrometheusFlags {
-    /// Read a policy's metric from these Prometheus series; repeat for each metric [default: the same name,
-    /// with the source as `job`]
-    #[arg(long, value_name = "[SOURCE:]METRIC=SELECTOR", value_parser = parse_pair)]
-    map: Vec<(String, String)>,
-    /// Read a policy's attribute from this Prometheus label; repeat for each attribute
-    #[arg(long, value_name = "ATTRIBUTE=LABEL", value_parser = parse_pair)]
-    map_label: Vec<(String, String)>,
-    /// A file with one `Name: value` line for each header to send, such as Authorization or X-Scope-OrgID
-    #[arg(long, value_name = "FILE")]
-    prometheus_headers: Option<PathBuf>,
-    /// CA certificates (PEM) for verifying the server [default: the system's trust store]
-    #[arg(long, value_name = "FILE")]
-    prometheus_ca: Option<PathBuf>,
+/// The reason why a server's samples could not be replayed. Texts from the server are escaped and shortened.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PrometheusError {
+    #[error("the --prometheus URL must not contain a user name, a password, a query or a fragment")]
+    UrlHasExtras,
+    #[error(transparent)]
+    Address(#[from] HttpError),
+    /// The CA file, the header file or the policies are invalid.
+    #[error(transparent)]
+    Config(Box<dyn Error + Send + Sync>),
+    #[error("cannot use the mapping: {error}{suggestion}")]
+    Mapping { error: MappingError, suggestion: String },
+    #[error("{1}")]
+    Request(RequestFailure, String),
+    #[error("{url} has no samples for any policy from {} to {}", format_date(period.start), format_date(period.end))]
+    NoSamples { url: String, period: Range<UnixMillis>, suggestions: Vec<String> },
 }
 
-fn parse_pair(text: &str) -> Result<(String, String), String> {
-    let pair = text.split_once('=').map(|(ours, theirs)| (ours.trim().to_owned(), theirs.trim().to_owned()));
-    pair.filter(|(ours, theirs)| !ours.is_empty() && !theirs.is_empty())
-        .ok_or_else(|| "expected NAME_IN_THE_POLICY=NAME_IN_PROMETHEUS".to_owned())
+/// The cause of a failed request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RequestFailure {
+    Unreachable,
+    NotPrometheus,
+    Unauthorized,
+    InvalidQuery,
+    TooLarge,
+    Overloaded,
 }
 
-struct Server {
+/// A client for one Prometheus-compatible server.
+#[derive(Debug)]
+pub(crate) struct PrometheusReader {
     client: HttpClient,
     url: String,
     headers: HeaderMap,
     has_answered: bool,
-}
-
-enum QueryError {
-    /// The request may succeed for a shorter period.
-    TooLarge(String),
-    Failed(Failure),
 }
 
 #[derive(Deserialize)]
@@ -100,111 +96,87 @@ struct Matrix {
     result: Vec<RangeSeries>,
 }
 
-/// Replays the requested period, and returns a description of the input.
-pub(super) async fn replay(
-    url: &str,
-    flags: &PrometheusFlags,
-    replays: &mut Replays,
-) -> Result<String, Failure> {
-    let mut server = Server::new(url, flags)?;
-    let geneses = replays.geneses();
-    let selection =
-        SeriesSelection::new(geneses.iter().flat_map(|it| &it.policies).flat_map(Policy::selectors));
-    let mapping = NameMapping { metrics: flags.map.clone(), labels: flags.map_label.clone() };
-    let queries = plan_queries(&geneses, &mapping).map_err(|error| mapping_failure(&error, &selection))?;
-    // A step must lie within one window of each replay.
-    let step = Millis::new(
-        geneses.iter().map(|it| it.parameters.window.as_millis()).fold(0, greatest_common_divisor),
-    );
-    let [mut next, end] = [replays.requested.start, replays.requested.end]
-        .map(|time| WindowIndex::from_time(time, step).index());
-    let (mut steps, mut most_steps, mut skipped) = (FIRST_PAGE_STEPS, MAX_PAGE_STEPS, 0);
-    while next < end {
-        steps = steps.min(end - next);
-        let [from, to] = [next, next + steps].map(|index| WindowIndex::new(index).start(step));
-        let results = match server.query_all(&queries, from, to, replays).await {
-            Ok(results) => results,
-            Err(QueryError::TooLarge(_)) if steps > 1 => {
-                steps /= 2;
-                most_steps = steps;
-                continue;
-            }
-            Err(QueryError::TooLarge(message)) => {
-                let error =
-                    anyhow::anyhow!("{} rejects the query even for one window: {message}", server.url);
-                return Err(Failure::operation_error(error).with_hint("select fewer series with --map"));
-            }
-            Err(QueryError::Failed(failure)) => return Err(failure),
-        };
-        let mut page = SamplePage::new(&selection, from, step, usize::try_from(steps).unwrap_or(usize::MAX));
-        queries
-            .iter()
-            .zip(results)
-            .for_each(|(query, results)| page.add(query, &results, &mut replays.coverage));
-        (next, skipped) = (next + steps, skipped + page.skipped);
-        steps = match page.fetched {
-            fetched if fetched < SAMPLES_PER_PAGE / 2 => most_steps.min(2 * steps),
-            fetched if fetched > 2 * SAMPLES_PER_PAGE => steps.div_ceil(2),
-            _ => steps,
-        };
-        for recorded in page.into_steps() {
-            if replays.replayed.is_some() || !recorded.batch.is_empty() {
-                replays.feed(&recorded, step)?;
-            }
-        }
-        replays.show_progress(to);
-    }
-    if skipped > 0 {
-        let samples = format_count(skipped, "sample");
-        replays.warnings.push(format!(
-            "left out {samples}: not finite, native histograms, or histograms without all buckets or `_sum`"
-        ));
-    }
-    let hints = server.suggest_mappings(&queries, replays).await;
-    if replays.replayed.is_none() {
-        let (since, until) = (format_date(replays.requested.start), format_date(replays.requested.end));
-        let error = anyhow::anyhow!("{} has no samples for any policy from {since} to {until}", server.url);
-        return Err(Failure::operation_error(error).with_hint(hints.join("\n        ")));
-    }
-    replays.warnings.extend(hints);
-    Ok(server.url)
-}
-
-fn greatest_common_divisor(one: u64, other: u64) -> u64 {
-    if other == 0 { one } else { greatest_common_divisor(other, one % other) }
-}
-
-fn mapping_failure(error: &MappingError, selection: &SeriesSelection) -> Failure {
-    let selectors = selection.selectors().iter();
-    let suggestion = match error {
-        MappingError::UnknownMetric(name) => suggestion_suffix(name, selectors.map(|it| it.name.as_str())),
-        MappingError::UnknownAttribute(name) => {
-            suggestion_suffix(name, selectors.flat_map(|it| it.attributes.keys()).map(String::as_str))
-        }
-        MappingError::AmbiguousMetric(_)
-        | MappingError::ConflictingTypes(_)
-        | MappingError::Duplicate(_)
-        | MappingError::NotASelector(_) => String::new(),
-    };
-    Failure::usage_error(anyhow::anyhow!("cannot use the mapping: {error}{suggestion}"))
-}
-
-impl Server {
-    fn new(url: &str, flags: &PrometheusFlags) -> Result<Self, Failure> {
+impl PrometheusReader {
+    /// Reads the files of CA certificates and of `Name: value` headers. Sends no request.
+    pub(crate) fn new(url: &str, ca: Option<&Path>, headers: Option<&Path>) -> Result<Self, PrometheusError> {
         if url.contains(['@', '?', '#']) {
-            let error = anyhow::anyhow!(
-                "the --prometheus URL must not contain a user name, a password, a query or a fragment"
-            );
-            return Err(Failure::usage_error(error)
-                .with_hint("put `Authorization: Basic ...` into --prometheus-headers"));
+            return Err(PrometheusError::UrlHasExtras);
         }
-        let client = HttpClient::with_ca(flags.prometheus_ca.as_deref()).map_err(Failure::config_error)?;
-        client.check_address(url).map_err(Failure::usage_error)?;
-        let headers = flags.prometheus_headers.as_deref().map(read_headers).transpose()?.unwrap_or_default();
+        let client = HttpClient::with_ca(ca).map_err(config_error)?;
+        client.check_address(url)?;
+        let headers = headers.map(read_headers).transpose()?.unwrap_or_default();
         if headers.contains_key("authorization") && !is_confidential(url) {
-            return Err(Failure::usage_error(HttpError::TokenInClear(url.to_owned())));
+            return Err(HttpError::TokenInClear(url.to_owned()).into());
         }
         Ok(Self { client, url: url.trim_end_matches('/').to_owned(), headers, has_answered: false })
+    }
+
+    /// Replays the requested period, and returns a description of the input.
+    pub(crate) async fn replay(
+        mut self,
+        mapping: &NameMapping,
+        replays: &mut Replays,
+    ) -> Result<String, PrometheusError> {
+        let geneses = replays.geneses();
+        let policies = geneses.iter().flat_map(|genesis| &genesis.policies);
+        let selection = SeriesSelection::new(policies.flat_map(Policy::selectors));
+        let queries = plan_queries(&geneses, mapping).map_err(|error| mapping_error(error, &selection))?;
+        // A step must lie within one window of each replay.
+        let windows = geneses.iter().map(|genesis| genesis.parameters.window.as_millis());
+        let step = Millis::new(windows.fold(0, greatest_common_divisor));
+        let mut next = WindowIndex::from_time(replays.requested.start, step).index();
+        let end = WindowIndex::from_time(replays.requested.end, step).index();
+        let mut steps = FIRST_PAGE_STEPS;
+        let mut most_steps = MAX_PAGE_STEPS;
+        let mut skipped = 0;
+        while next < end {
+            steps = steps.min(end - next);
+            let from = WindowIndex::new(next).start(step);
+            let to = WindowIndex::new(next + steps).start(step);
+            let results = match self.query_all(&queries, from, to, replays).await {
+                Err(PrometheusError::Request(RequestFailure::TooLarge, _)) if steps > 1 => {
+                    steps /= 2;
+                    most_steps = steps;
+                    continue;
+                }
+                Err(PrometheusError::Request(failure @ RequestFailure::TooLarge, why)) => {
+                    let message = format!("{} rejects the query even for one window: {why}", self.url);
+                    return Err(PrometheusError::Request(failure, message));
+                }
+                results => results?,
+            };
+            let mut page =
+                SamplePage::new(&selection, from, step, usize::try_from(steps).unwrap_or(usize::MAX));
+            for (query, series) in queries.iter().zip(results) {
+                page.add(query, &series, &mut replays.coverage);
+            }
+            next += steps;
+            skipped += page.skipped;
+            steps = match page.fetched {
+                fetched if fetched < SAMPLES_PER_PAGE / 2 => most_steps.min(2 * steps),
+                fetched if fetched > 2 * SAMPLES_PER_PAGE => steps.div_ceil(2),
+                _ => steps,
+            };
+            for recorded in page.into_steps() {
+                if replays.replayed.is_some() || !recorded.batch.is_empty() {
+                    replays.feed(&recorded, step).map_err(config_error)?;
+                }
+            }
+            replays.show_progress(to);
+        }
+        if skipped > 0 {
+            let samples = format_count(skipped, "sample");
+            replays.warnings.push(format!(
+                "left out {samples}: not finite, native histograms, or histograms without all buckets or `_sum`"
+            ));
+        }
+        let suggestions = self.suggest_mappings(&queries, replays).await;
+        if replays.replayed.is_none() {
+            let period = replays.requested.clone();
+            return Err(PrometheusError::NoSamples { url: self.url, period, suggestions });
+        }
+        replays.warnings.extend(suggestions);
+        Ok(self.url)
     }
 
     /// Returns each query's samples from `from` to `to`, and possibly a few from just outside.
@@ -214,7 +186,7 @@ impl Server {
         from: UnixMillis,
         to: UnixMillis,
         replays: &mut Replays,
-    ) -> Result<Vec<Vec<RangeSeries>>, QueryError> {
+    ) -> Result<Vec<Vec<RangeSeries>>, PrometheusError> {
         // Whole seconds work with every server.
         let time = to.as_millis().div_ceil(1000);
         let range = time + 1 - from.as_millis() / 1000;
@@ -222,9 +194,10 @@ impl Server {
         for query in queries {
             let mut series = Vec::new();
             for selector in &query.selectors {
+                let expression = format!("{selector}[{range}s]");
                 let parameters =
-                    [("query", Some(format!("{selector}[{range}s]"))), ("time", Some(time.to_string()))];
-                let response: Response<Matrix> = self.get("/api/v1/query", &parameters).await?;
+                    format!("query={}&time={time}", utf8_percent_encode(&expression, NON_ALPHANUMERIC));
+                let response: Response<Matrix> = self.get("/api/v1/query", &parameters, replays).await?;
                 let partial = response.is_partial.then(|| "a response is partial".to_owned());
                 for warning in response.warnings.into_iter().chain(partial) {
                     replays.warn(format!("samples may be missing; the server warns: {}", shorten(&warning)));
@@ -239,66 +212,46 @@ impl Server {
     async fn get<T: DeserializeOwned>(
         &mut self,
         path: &str,
-        query: &[(&str, Option<String>)],
-    ) -> Result<T, QueryError> {
-        let (shown, mut retries) = (format!("{}{path}", self.url), 0);
-        let failed = |message: String, hint| {
-            QueryError::Failed(Failure::operation_error(anyhow::anyhow!(message)).with_hint(hint))
-        };
-        let check_url =
-            "--prometheus takes the URL without /api/v1, such as http://HOST:9090 or https://HOST/prometheus";
+        query: &str,
+        replays: &Replays,
+    ) -> Result<T, PrometheusError> {
+        let shown = format!("{}{path}", self.url);
+        let address = format!("{shown}?{query}");
+        let mut retries = 0;
         loop {
-            let address = with_query(&shown, query);
-            let response =
-                self.client.send(Method::GET, &address, self.headers.clone(), Bytes::new(), RESPONSE_LIMITS);
-            let (message, wait) = match response.await.map_err(|error| error.with_address(&shown)) {
+            let response = self
+                .client
+                .send(Method::GET, &address, self.headers.clone(), Bytes::new(), RESPONSE_LIMITS)
+                .await;
+            let retry_after = response.as_ref().ok().and_then(|response| response.retry_after);
+            let (failure, message) = match response.map_err(|error| error.with_address(&shown)) {
                 Ok(response) if response.status.is_success() => {
                     self.has_answered = true;
-                    return serde_json::from_slice(&response.body).map_err(|error| {
-                        failed(
-                            format!(
-                                "{shown} does not respond like Prometheus: {}",
-                                shorten(&error.to_string())
-                            ),
-                            check_url,
-                        )
-                    });
+                    let why = match serde_json::from_slice(&response.body) {
+                        Ok(parsed) => return Ok(parsed),
+                        Err(error) => shorten(&error.to_string()),
+                    };
+                    (
+                        RequestFailure::NotPrometheus,
+                        format!("{shown} does not respond like Prometheus: {why}"),
+                    )
                 }
-                Ok(response) => {
-                    let body: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
-                    let text = String::from_utf8_lossy(&response.body);
-                    let why = shorten(body["error"].as_str().unwrap_or(text.trim()));
-                    let is_limit = body["errorType"] == "timeout"
-                        || ["limit", "exceed", "too many"].iter().any(|it| why.contains(it));
-                    let message = format!("{shown} responds with {}: {why}", response.status);
-                    match response.status.as_u16() {
-                        413 | 422 | 504 => return Err(QueryError::TooLarge(message)),
-                        400 | 500 | 503 if is_limit => return Err(QueryError::TooLarge(message)),
-                        429 | 500 | 502 | 503 => (message, response.retry_after),
-                        400 => return Err(failed(message, "check the selectors in --map")),
-                        401 | 403 => {
-                            return Err(failed(message, "pass credentials with --prometheus-headers"));
-                        }
-                        _ => return Err(failed(message, check_url)),
-                    }
-                }
+                Ok(response) => classify_refusal(&shown, &response),
                 Err(error @ (HttpError::Timeout { .. } | HttpError::TooLarge { .. }))
                     if self.has_answered =>
                 {
-                    return Err(QueryError::TooLarge(error.to_string()));
+                    (RequestFailure::TooLarge, error.to_string())
                 }
                 Err(error @ HttpError::Unreachable { .. }) if self.has_answered => {
-                    (error_chain(&error), None)
+                    (RequestFailure::Overloaded, error_chain(&error))
                 }
-                Err(error) => {
-                    return Err(failed(error_chain(&error), "check --prometheus and --prometheus-ca"));
-                }
+                Err(error) => (RequestFailure::Unreachable, error_chain(&error)),
             };
-            if retries == MAX_RETRIES {
-                return Err(failed(message, "check that the server is running and not overloaded"));
+            if failure != RequestFailure::Overloaded || retries == MAX_RETRIES {
+                return Err(PrometheusError::Request(failure, message));
             }
-            let wait = wait.unwrap_or(Duration::from_secs(1 << retries)).min(MAX_RETRY_WAIT);
-            print_error(format_args!("... {message}; retrying in {} s", wait.as_secs()));
+            let wait = retry_after.unwrap_or(Duration::from_secs(1 << retries)).min(MAX_RETRY_WAIT);
+            (replays.on_progress)(format_args!("{message}; retrying in {} s", wait.as_secs()));
             tokio::time::sleep(wait).await;
             retries += 1;
         }
@@ -309,30 +262,26 @@ impl Server {
         const MAX_SUGGESTIONS: usize = 10;
         let coverage = replays.coverage.by_selector(&replays.file);
         let is_missing = |query: &&MetricQuery| {
-            let counts = coverage.iter().filter(|it| it.selector.name == query.metric).map(|it| it.series);
-            counts.max() == Some(0)
+            let of_metric = coverage.iter().filter(|covered| covered.selector.name == query.metric);
+            of_metric.map(|covered| covered.series).max() == Some(0)
         };
         let missing: Vec<_> = queries.iter().filter(is_missing).take(MAX_SUGGESTIONS).collect();
         if missing.is_empty() {
             return Vec::new();
         }
         // The names only improve the hints, so a failure to list them is not an error.
-        let names: Vec<String> = self
-            .get::<Response<_>>("/api/v1/label/__name__/values", &[])
-            .await
-            .map(|it| it.data)
-            .unwrap_or_default();
+        let response = self.get::<Response<Vec<String>>>("/api/v1/label/__name__/values", "", replays).await;
+        let names = response.map(|response| response.data).unwrap_or_default();
+        let names = || names.iter().map(String::as_str);
         let suggest = |query: &MetricQuery| {
-            let (metric, asked) = (&query.metric, &query.selectors[0]);
+            let metric = &query.metric;
+            let asked = &query.selectors[0];
             let classic = to_classic_name(metric);
-            let longer = names
-                .iter()
-                .find(|name| **name == classic)
-                .or_else(|| names.iter().find(|name| name.starts_with(&classic)));
-            match longer
-                .map(String::as_str)
-                .or_else(|| closest_name(&classic, names.iter().map(String::as_str)))
-            {
+            let closest = names()
+                .find(|name| *name == classic)
+                .or_else(|| names().find(|name| name.starts_with(&classic)))
+                .or_else(|| closest_name(&classic, names()));
+            match closest {
                 Some(name) if asked.contains(&format!("\"{name}\"")) => format!(
                     "nothing matches {asked}, but the server has {metric} with other labels or at other times; check \
                      --since, --until, --map and --map-label",
@@ -346,19 +295,55 @@ impl Server {
     }
 }
 
+fn classify_refusal(shown: &str, response: &HttpResponse) -> (RequestFailure, String) {
+    let body: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
+    let text = String::from_utf8_lossy(&response.body);
+    let why = shorten(body["error"].as_str().unwrap_or(text.trim()));
+    let is_limit = body["errorType"] == "timeout"
+        || ["limit", "exceed", "too many"].iter().any(|word| why.contains(word));
+    let failure = match response.status.as_u16() {
+        413 | 422 | 504 => RequestFailure::TooLarge,
+        400 | 500 | 503 if is_limit => RequestFailure::TooLarge,
+        429 | 500 | 502 | 503 => RequestFailure::Overloaded,
+        400 => RequestFailure::InvalidQuery,
+        401 | 403 => RequestFailure::Unauthorized,
+        _ => RequestFailure::NotPrometheus,
+    };
+    (failure, format!("{shown} responds with {}: {why}", response.status))
+}
+
+fn greatest_common_divisor(one: u64, other: u64) -> u64 {
+    if other == 0 { one } else { greatest_common_divisor(other, one % other) }
+}
+
+fn config_error(error: impl Error + Send + Sync + 'static) -> PrometheusError {
+    PrometheusError::Config(Box::new(error))
+}
+
+fn mapping_error(error: MappingError, selection: &SeriesSelection) -> PrometheusError {
+    let metrics = selection.selectors().iter().map(|selector| selector.name.as_str());
+    let attributes = selection.selectors().iter().flat_map(|selector| selector.attributes.keys());
+    let suggestion = match &error {
+        MappingError::UnknownMetric(name) => suggestion_suffix(name, metrics),
+        MappingError::UnknownAttribute(name) => suggestion_suffix(name, attributes.map(String::as_str)),
+        MappingError::AmbiguousMetric(_)
+        | MappingError::ConflictingTypes(_)
+        | MappingError::Duplicate(_)
+        | MappingError::NotASelector(_) => String::new(),
+    };
+    PrometheusError::Mapping { error, suggestion }
+}
+
 /// Returns the start of a server's message as one line.
 fn shorten(text: &str) -> String {
     escape_line(&text.chars().take(300).collect::<String>()).into_owned()
 }
 
-fn read_headers(path: &Path) -> Result<HeaderMap, Failure> {
-    let invalid = |why: String| Failure::config_error(anyhow::anyhow!("{}: {why}", path.display()));
+fn read_headers(path: &Path) -> Result<HeaderMap, PrometheusError> {
+    let invalid = |why: String| config_error(ConfigError::for_whole_file(&path.display().to_string(), why));
     let mut text = String::new();
-    let file = open_secret(path).map_err(Failure::config_error)?;
-    let length = file
-        .take(MAX_HEADER_FILE_BYTES + 1)
-        .read_to_string(&mut text)
-        .map_err(|error| invalid(error.to_string()))?;
+    let mut file = open_secret(path).map_err(config_error)?.take(MAX_HEADER_FILE_BYTES + 1);
+    let length = file.read_to_string(&mut text).map_err(|error| invalid(error.to_string()))?;
     if length as u64 > MAX_HEADER_FILE_BYTES {
         return Err(invalid("the file is larger than 64 KiB".to_owned()));
     }

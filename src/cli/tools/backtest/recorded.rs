@@ -1,13 +1,18 @@
 //! `quorate backtest --prometheus` and `--history`: replays recorded metrics through a policy file, and through
 //! the policies that it is compared with.
 
+use anyhow::anyhow;
 use std::{
     ops::Range,
     path::{Path, PathBuf},
 };
 
 use super::{
-    history, prometheus,
+    charts::BacktestCharts,
+    history::{
+        HistoryError, {self},
+    },
+    prometheus::{PrometheusError, PrometheusReader, RequestFailure},
     replays::{MAX_PERIOD, Replays},
     report,
 };
@@ -18,14 +23,13 @@ use crate::{
         operator::ReplicaQueryArgs,
         time::{TypedTime, parse_time},
     },
-    output::CliOutput,
+    output::{CliOutput, print_error},
 };
-use quorate_backtest::{OWNER_NAME, agent_key};
-use quorate_client::{ClusterConnection, served_genesis};
+use quorate_backtest::{OWNER_NAME, agent_key, recorded::prometheus::NameMapping};
+use quorate_client::{ReplicaClient, answers::fetch_raw_page, served_genesis};
 use quorate_config::{GenesisDefaults, PolicyFile};
 use quorate_documents::{genesis::Genesis, rules::Rules};
 use quorate_explain::text::format_date;
-use quorate_plan::check_witness_independence;
 use quorate_runtime::clock::wall_clock;
 use quorate_types::{Millis, UnixMillis};
 
@@ -62,9 +66,33 @@ pub(super) struct MetricsReplayFlags {
     #[arg(long, value_name = "COUNT", default_value_t = 50)]
     limit: usize,
     #[command(flatten)]
-    server: prometheus::PrometheusFlags,
+    server: PrometheusFlags,
     #[command(flatten)]
     replicas: ClusterFlags,
+}
+
+/// The flags for `--prometheus`.
+#[derive(Debug, clap::Args)]
+struct PrometheusFlags {
+    /// Read a policy's metric from these Prometheus series; repeat for each metric [default: the same name,
+    /// with the source as `job`]
+    #[arg(long, value_name = "[SOURCE:]METRIC=SELECTOR", value_parser = parse_pair)]
+    map: Vec<(String, String)>,
+    /// Read a policy's attribute from this Prometheus label; repeat for each attribute
+    #[arg(long, value_name = "ATTRIBUTE=LABEL", value_parser = parse_pair)]
+    map_label: Vec<(String, String)>,
+    /// A file with one `Name: value` line for each header to send, such as Authorization or X-Scope-OrgID
+    #[arg(long, value_name = "FILE")]
+    prometheus_headers: Option<PathBuf>,
+    /// CA certificates (PEM) for verifying the server [default: the system's trust store]
+    #[arg(long, value_name = "FILE")]
+    prometheus_ca: Option<PathBuf>,
+}
+
+fn parse_pair(text: &str) -> Result<(String, String), String> {
+    let pair = text.split_once('=').map(|(ours, theirs)| (ours.trim().to_owned(), theirs.trim().to_owned()));
+    pair.filter(|(ours, theirs)| !ours.is_empty() && !theirs.is_empty())
+        .ok_or_else(|| "expected NAME_IN_THE_POLICY=NAME_IN_PROMETHEUS".to_owned())
 }
 
 pub(super) async fn run(
@@ -78,52 +106,108 @@ pub(super) async fn run(
     let other = flags.compare_with.as_deref().filter(|path| *path != Path::new(CLUSTER));
     let other_file = other.map(PolicyFile::read).transpose().map_err(Failure::config_error)?;
     let in_force = if flags.history || (flags.compare_with.is_some() && other.is_none()) {
-        let cluster = ClusterConnection::open(
-            ReplicaQueryArgs { cluster: flags.replicas.clone(), timeout: CLUSTER_TIMEOUT_S },
-            output,
-        )
-        .await?;
+        let query = ReplicaQueryArgs { cluster: flags.replicas.clone(), timeout: CLUSTER_TIMEOUT_S };
+        let cluster = ClusterConnection::open(query, output).await?;
         Some(served_genesis(&cluster.await_policies(|_| true).await?)?)
     } else {
         None
     };
     let baseline = other_file.map(|file| build_genesis(&file, in_force.as_ref())).transpose()?;
-    let (file, baseline) = (build_genesis(&file, in_force.as_ref())?, baseline.or_else(|| in_force.clone()));
-    let mut replays = Replays::new(file, baseline, requested);
-    replays.charts = report_path.map(|_| super::charts::BacktestCharts::new(&replays.file));
+    let baseline = baseline.or_else(|| in_force.clone());
+    let file = build_genesis(&file, in_force.as_ref())?;
+    let requested_start = requested.start;
+    let mut replays = Replays::new(file, baseline, requested, |line| print_error(format_args!("... {line}")));
+    replays.charts = report_path.map(|_| BacktestCharts::new(&replays.file));
     if replays.file.policies.is_empty() {
-        let error = anyhow::anyhow!("{} has no policies to test", path.display());
+        let error = anyhow!("{} has no policies to test", path.display());
         return Err(Failure::config_error(error).with_hint(
             "a policy with `for_each` needs targets that match it; see `quorate targets discover`",
         ));
     }
-    let input = match (&flags.prometheus, &in_force) {
-        (Some(url), _) => prometheus::replay(url, &flags.server, &mut replays).await?,
-        (None, in_force) => {
-            history::replay(&flags.replicas, in_force.as_ref(), flags.until.is_none(), &mut replays).await?
-        }
+    let input = if let Some(url) = &flags.prometheus {
+        replay_prometheus(url, &flags.server, &mut replays).await.map_err(prometheus_failure)?
+    } else {
+        let in_force = in_force.expect("without --prometheus, the parser requires --history");
+        replay_history(flags, &in_force, &mut replays).await?
     };
-    if let Some(replayed) = replays.replayed.as_ref().filter(|_| flags.since.is_some())
-        && replayed.start.since(replays.requested.start) > replays.file.parameters.longest_hold
-    {
-        let start = format_date(replayed.start);
-        replays
-            .warnings
-            .push(format!("nothing was recorded between --since and {start}, so the replay starts there"));
+    let start = replays.period().start;
+    if flags.since.is_some() && start.since(requested_start) > replays.file.parameters.longest_hold {
+        let start = format_date(start);
+        let warning = format!("nothing was recorded between --since and {start}, so the replay starts there");
+        replays.warnings.push(warning);
     }
-    warn_about_witnesses(&mut replays);
     let outcomes = replays.finish();
     if let Some((report_path, charts)) = report_path.zip(replays.charts.as_ref()) {
-        charts.write(report_path, path, &report::html_summary(&replays, outcomes.first()))?;
+        report::write_charts(report_path, path, charts, &report::html_summary(&replays, &outcomes[0]))?;
     }
     let baseline = other.map_or("the policies in force".to_owned(), |path| path.display().to_string());
-    report::print(
-        &replays,
-        outcomes,
-        report::ReportSettings { input: &input, baseline: &baseline, limit: flags.limit },
-        output,
-    )?;
+    let settings = report::ReportSettings { input: &input, baseline: &baseline, limit: flags.limit };
+    report::print(&replays, outcomes, settings, output)?;
     Ok(ExitCode::Done)
+}
+
+async fn replay_prometheus(
+    url: &str,
+    flags: &PrometheusFlags,
+    replays: &mut Replays,
+) -> Result<String, PrometheusError> {
+    let reader =
+        PrometheusReader::new(url, flags.prometheus_ca.as_deref(), flags.prometheus_headers.as_deref())?;
+    reader.replay(&NameMapping { metrics: flags.map.clone(), labels: flags.map_label.clone() }, replays).await
+}
+
+fn prometheus_failure(error: PrometheusError) -> Failure {
+    let hint = match &error {
+        PrometheusError::UrlHasExtras => {
+            return Failure::usage_error(error)
+                .with_hint("put `Authorization: Basic ...` into --prometheus-headers");
+        }
+        PrometheusError::Address(_) | PrometheusError::Mapping { .. } => return Failure::usage_error(error),
+        PrometheusError::Config(_) => return Failure::config_error(error),
+        PrometheusError::NoSamples { suggestions, .. } => &suggestions.join("\n        "),
+        PrometheusError::Request(failure, _) => match failure {
+            RequestFailure::Unreachable => "check --prometheus and --prometheus-ca",
+            RequestFailure::NotPrometheus => {
+                "--prometheus takes the URL without /api/v1, such as http://HOST:9090 or https://HOST/prometheus"
+            }
+            RequestFailure::Unauthorized => "pass credentials with --prometheus-headers",
+            RequestFailure::InvalidQuery => "check the selectors in --map",
+            RequestFailure::TooLarge => "select fewer series with --map",
+            RequestFailure::Overloaded => "check that the server is running and not overloaded",
+        },
+    };
+    Failure::operation_error(error).with_hint(hint)
+}
+
+async fn replay_history(
+    flags: &MetricsReplayFlags,
+    in_force: &Genesis,
+    replays: &mut Replays,
+) -> Result<String, Failure> {
+    let connection = flags.replicas.connect().await?;
+    let replicas = connection.urls.iter().map(|url| ReplicaClient::new(connection.client.clone(), url));
+    let fetch_page = async |replica: &ReplicaClient, path: &str, query: &[(&str, Option<String>)]| {
+        fetch_raw_page(replica, path, query).await.map_err(|error| error.message.into())
+    };
+    history::replay(replicas, fetch_page, in_force, flags.until.is_none(), replays)
+        .await
+        .map_err(history_failure)
+}
+
+fn history_failure(error: HistoryError) -> Failure {
+    const OTHER_INPUT: &str = "use --prometheus, which reads raw samples";
+    match error {
+        HistoryError::Settings(_) => Failure::config_error(error),
+        HistoryError::OtherWindow { .. } => Failure::refusal_error(error).with_hint(OTHER_INPUT),
+        HistoryError::WindowChanged { .. } => Failure::refusal_error(error)
+            .with_hint("if an epoch changed `window`, set --since to a time after it: see `quorate history`"),
+        HistoryError::Unanswerable { .. } => Failure::refusal_error(error).with_hint(format!(
+            "select a single series, or set `combine` to \"max\" or \"min\"; or {OTHER_INPUT}"
+        )),
+        HistoryError::Empty { .. } | HistoryError::MalformedValue => Failure::operation_error(error),
+        HistoryError::Unavailable(_) => Failure::operation_error(error)
+            .with_hint("--history needs a running replica with a database; see `quorate status`"),
+    }
 }
 
 fn requested_period(flags: &MetricsReplayFlags, output: CliOutput) -> Result<Range<UnixMillis>, Failure> {
@@ -134,12 +218,10 @@ fn requested_period(flags: &MetricsReplayFlags, output: CliOutput) -> Result<Ran
     let until = flags.until.as_ref().map_or(now, |until| until.at.min(now));
     let since = flags.since.as_ref().map_or(until.minus(DEFAULT_PERIOD), |since| since.at);
     if since >= until {
-        return Err(Failure::usage_error(anyhow::anyhow!("--since must be before {}", format_date(until))));
+        return Err(Failure::usage_error(anyhow!("--since must be before {}", format_date(until))));
     }
     if until.since(since) > MAX_PERIOD {
-        return Err(Failure::usage_error(anyhow::anyhow!(
-            "the period is longer than 366 days; set a later --since"
-        )));
+        return Err(Failure::usage_error(anyhow!("the period is longer than 366 days; set a later --since")));
     }
     Ok(since..until)
 }
@@ -163,15 +245,4 @@ fn build_genesis(file: &PolicyFile, in_force: Option<&Genesis>) -> Result<Genesi
     }
     genesis.check().map_err(Failure::config_error)?;
     Ok(genesis)
-}
-
-fn warn_about_witnesses(replays: &mut Replays) {
-    let genesis = &replays.file;
-    let unwitnessed = genesis.declarations().filter_map(|(declared, instances)| {
-        let why = genesis.policies[instances]
-            .iter()
-            .find_map(|policy| check_witness_independence(policy, policy.action.as_ref()?, genesis).err())?;
-        Some(format!("in a cluster, policy {} would stay in shadow mode: {why}", declared.name))
-    });
-    replays.warnings.extend(unwitnessed);
 }

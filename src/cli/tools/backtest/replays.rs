@@ -1,61 +1,129 @@
 //! The state of a backtest on recorded metrics, which both inputs feed.
 
-use std::{collections::BTreeSet, ops::Range, time::Duration};
+use std::{collections::BTreeSet, fmt, ops::Range, time::Duration};
 use tokio::time::Instant;
 
-use crate::{Failure, output::print_error};
-use quorate_backtest::recorded::{Coverage, RecordedStep, Replay, ReplayOutcome};
-use quorate_documents::genesis::Genesis;
-use quorate_explain::text::format_date;
+use super::charts::BacktestCharts;
+use quorate_backtest::{
+    SettingsError,
+    recorded::{Coverage, RecordedStep, Replay, ReplayOutcome, declared_name},
+};
+use quorate_documents::genesis::{Genesis, format_truncated_names};
+use quorate_explain::text::{format_date, format_elapsed};
+use quorate_plan::check_witness_independence;
 use quorate_types::{Millis, UnixMillis};
 
 /// The longest period. A year of 10 s windows takes many minutes, so a longer one is most likely a typing error.
-pub(super) const MAX_PERIOD: Millis = Millis::from_secs(366 * 86_400);
+pub(crate) const MAX_PERIOD: Millis = Millis::from_secs(366 * 86_400);
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The replays of the policy file and of its baseline, which start with the first recorded data.
-pub(super) struct Replays {
-    pub(super) file: Genesis,
+#[derive(Debug)]
+pub(crate) struct Replays {
+    /// The policies under test.
+    pub(crate) file: Genesis,
     /// The policies that the file is compared with.
-    pub(super) baseline: Option<Genesis>,
+    pub(crate) baseline: Option<Genesis>,
+    /// The series that were read so far.
+    pub(crate) coverage: Coverage,
+    /// The reasons why the result may differ from that of a cluster.
+    pub(crate) warnings: Vec<String>,
+    /// The charts of the policy file, if a report was asked for.
+    pub(crate) charts: Option<BacktestCharts>,
     /// The policies of the baseline that the recorded data cannot answer.
     pub(super) not_compared: BTreeSet<String>,
-    pub(super) coverage: Coverage,
     pub(super) requested: Range<UnixMillis>,
-    /// The period that was replayed so far.
     pub(super) replayed: Option<Range<UnixMillis>>,
-    pub(super) warnings: Vec<String>,
-    /// The charts of the policy file, if a report was asked for.
-    pub(super) charts: Option<super::charts::BacktestCharts>,
+    pub(super) on_progress: fn(fmt::Arguments<'_>),
     running: Vec<Replay>,
     last_progress: Instant,
 }
 
 impl Replays {
-    pub(super) fn new(file: Genesis, baseline: Option<Genesis>, requested: Range<UnixMillis>) -> Self {
+    /// Prepares the replays. `on_progress` receives a line for people every few seconds, and before each retry.
+    pub(crate) fn new(
+        file: Genesis,
+        baseline: Option<Genesis>,
+        requested: Range<UnixMillis>,
+        on_progress: fn(fmt::Arguments<'_>),
+    ) -> Self {
         Self {
             file,
             baseline,
-            not_compared: BTreeSet::new(),
             coverage: Coverage::default(),
-            requested,
-            replayed: None,
             warnings: Vec::new(),
             charts: None,
+            not_compared: BTreeSet::new(),
+            requested,
+            replayed: None,
+            on_progress,
             running: Vec::new(),
             last_progress: Instant::now(),
         }
     }
 
-    /// Ends the replays. Returns the outcome of the policy file, and then that of the baseline, if any.
-    pub(super) fn finish(&mut self) -> Vec<ReplayOutcome> {
+    /// Returns the period that was replayed so far, or the requested one if there was no data yet.
+    pub(crate) fn period(&self) -> &Range<UnixMillis> {
+        self.replayed.as_ref().unwrap_or(&self.requested)
+    }
+
+    /// Ends the replays. Returns the outcomes of the policy file and of the baseline, which is empty if there is none.
+    pub(crate) fn finish(&mut self) -> [ReplayOutcome; 2] {
+        self.warn_about_witnesses();
         let mut charts = self.charts.as_mut();
-        let finish = |replay: Replay| {
+        let mut outcomes = self.running.drain(..).map(|replay| {
             let mut charts = charts.take();
-            replay.finish_with_changes(&mut |change| charts.iter_mut().for_each(|it| it.record(change)))
-        };
-        self.running.drain(..).map(finish).collect()
+            replay
+                .finish_with_changes(&mut |change| charts.iter_mut().for_each(|charts| charts.record(change)))
+        });
+        let file = outcomes.next().unwrap_or_default();
+        let mut baseline = outcomes.next().unwrap_or_default();
+        baseline.totals.retain(|name, _| !self.not_compared.contains(name));
+        baseline.events.retain(|event| !self.not_compared.contains(declared_name(&event.policy)));
+        [file, baseline]
+    }
+
+    /// Returns warnings about series that were not recorded, or only in part.
+    pub(crate) fn coverage_warnings(&self) -> Vec<String> {
+        let all = self.coverage.by_selector(&self.file);
+        let baseline = self.baseline.iter().flat_map(|baseline| self.coverage.by_selector(baseline));
+        let missing = all.iter().cloned().chain(baseline).filter(|coverage| coverage.series == 0);
+        let missing: BTreeSet<_> = missing.map(|coverage| coverage.text).collect();
+        let replayed = self.period();
+        let hold = self.file.parameters.longest_hold;
+        // Series export at different times, so only a larger part of the period is worth a warning.
+        let slack = Millis::new(replayed.end.since(replayed.start).as_millis() / 10).max(hold);
+        let partial = all.iter().filter_map(|coverage| {
+            let (first, last) = coverage.first_ms.zip(coverage.last_ms)?;
+            (first.since(replayed.start) > slack || replayed.end.since(last) > slack)
+                .then(|| format!("{} ({} to {})", coverage.text, format_date(first), format_date(last)))
+        });
+        let sparse = all.iter().filter(|coverage| coverage.longest_gap_ms > hold);
+        let sparse = sparse.map(|gap| format!("{} (up to {})", gap.text, format_elapsed(gap.longest_gap_ms)));
+        let hold = format_elapsed(hold);
+        let gaps =
+            format!("policies read no value where samples are further apart than `longest_hold` ({hold})");
+        let lists = [
+            ("not recorded", format_truncated_names(missing)),
+            ("recorded for only a part of the period", format_truncated_names(partial)),
+            (&gaps, format_truncated_names(sparse)),
+        ];
+        let listed = lists.iter().filter(|(_, names)| !names.is_empty());
+        listed.map(|(what, names)| format!("{what}: {names}")).collect()
+    }
+
+    fn warn_about_witnesses(&mut self) {
+        let genesis = &self.file;
+        for (declared, instances) in genesis.declarations() {
+            let problem = genesis.policies[instances].iter().find_map(|policy| {
+                check_witness_independence(policy, policy.action.as_ref()?, genesis).err()
+            });
+            let name = &declared.name;
+            self.warnings.extend(
+                problem.map(|why| format!("in a cluster, policy {name} would stay in shadow mode: {why}")),
+            );
+        }
     }
 
     /// Returns the policy file and the baseline.
@@ -64,32 +132,33 @@ impl Replays {
     }
 
     /// Runs both replays to the end of `step`, whose length is `length`.
-    pub(super) fn feed(&mut self, step: &RecordedStep, length: Millis) -> Result<(), Failure> {
+    pub(super) fn feed(&mut self, step: &RecordedStep, length: Millis) -> Result<(), SettingsError> {
         let start = self.replayed.as_ref().map_or(step.end.minus(length), |replayed| replayed.start);
         if self.running.is_empty() {
             let create = |genesis| Replay::new(genesis, start, step.stored.is_some());
-            let running: Result<_, _> = self.geneses().into_iter().map(create).collect();
-            self.running = running.map_err(Failure::config_error)?;
+            self.running = self.geneses().into_iter().map(create).collect::<Result<_, _>>()?;
         }
         // The first replay is that of the policy file.
         let mut charts = self.charts.as_mut();
         for replay in &mut self.running {
             let mut charts = charts.take();
-            replay.feed_with_changes(step, &mut |change| charts.iter_mut().for_each(|it| it.record(change)));
+            replay.feed_with_changes(step, &mut |change| {
+                charts.iter_mut().for_each(|charts| charts.record(change))
+            });
         }
         self.replayed = Some(start..step.end);
         self.show_progress(step.end);
         Ok(())
     }
 
-    /// Prints how far the backtest is, unless it did so recently.
+    /// Reports how far the backtest is, unless it did so recently.
     pub(super) fn show_progress(&mut self, reached: UnixMillis) {
         if self.last_progress.elapsed() >= PROGRESS_INTERVAL {
             self.last_progress = Instant::now();
-            let start = self.replayed.as_ref().unwrap_or(&self.requested).start;
+            let start = self.period().start;
             let percent =
                 100 * reached.since(start).as_millis() / self.requested.end.since(start).as_millis().max(1);
-            print_error(format_args!("... {percent}%, at {}", format_date(reached)));
+            (self.on_progress)(format_args!("{percent}%, at {}", format_date(reached)));
         }
     }
 

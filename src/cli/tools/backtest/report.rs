@@ -1,14 +1,17 @@
 //! Prints the result of a backtest on recorded metrics: the timeline, the totals, and what was not recorded.
 
 use serde::Serialize;
-use std::{collections::BTreeSet, fmt};
+use std::{collections::BTreeSet, fmt, path::Path};
 
-use super::replays::Replays;
-use crate::output::{CliOutput, OutputError, OutputFormat};
-use quorate_backtest::recorded::{
-    PolicyTotals, ReplayEvent, ReplayEventKind, ReplayOutcome, SelectorCoverage, Side, compare, declared_name,
+use super::{charts::BacktestCharts, replays::Replays};
+use crate::{
+    Failure,
+    common::report::{file_name, write_report},
+    output::{CliOutput, OutputError, OutputFormat},
 };
-use quorate_documents::genesis::format_truncated_names;
+use quorate_backtest::recorded::{
+    PolicyTotals, ReplayEvent, ReplayEventKind, ReplayOutcome, SelectorCoverage, Side, compare,
+};
 use quorate_explain::text::{format_count, format_date, format_elapsed};
 use quorate_types::{Millis, UnixMillis};
 
@@ -25,17 +28,13 @@ pub(super) struct ReportSettings<'a> {
     pub(super) limit: usize,
 }
 
-/// Prints the report. `outcomes` has that of the policy file, and then that of the baseline, if any.
+/// Prints the report.
 pub(super) fn print(
     replays: &Replays,
-    outcomes: Vec<ReplayOutcome>,
+    [file, baseline]: [ReplayOutcome; 2],
     settings: ReportSettings<'_>,
     output: CliOutput,
 ) -> Result<(), OutputError> {
-    let mut outcomes = outcomes.into_iter();
-    let (file, mut baseline) = (outcomes.next().unwrap_or_default(), outcomes.next().unwrap_or_default());
-    baseline.totals.retain(|name, _| !replays.not_compared.contains(name));
-    baseline.events.retain(|event| !replays.not_compared.contains(declared_name(&event.policy)));
     let compared_with = replays.baseline.as_ref().map(|_| settings.baseline);
     let timeline = compare(file.events, baseline.events);
     if let Some(baseline) = compared_with.filter(|_| !timeline.is_empty()) {
@@ -45,24 +44,23 @@ pub(super) fn print(
     }
     print_timeline(&timeline, compared_with.is_some(), settings.limit, output)?;
     for policy in file.totals.keys().chain(baseline.totals.keys()).collect::<BTreeSet<_>>() {
-        let (file, baseline) = (file.totals.get(policy), baseline.totals.get(policy));
+        let file = file.totals.get(policy);
+        let baseline = baseline.totals.get(policy);
         output.event(&TotalsLine { policy, file, baseline, is_compared: compared_with.is_some() })?;
     }
-    let mut warnings = report_coverage(replays, output)?;
+    for coverage in &replays.coverage.by_selector(&replays.file) {
+        output.record(&CoverageRecord { coverage })?;
+    }
+    let mut warnings = replays.coverage_warnings();
     warnings.extend(replays.warnings.iter().cloned());
     warnings.extend(file.refused.map(|why| format!("a replica would refuse some samples: {why}")));
     warnings.iter().try_for_each(|warning| output.warn(warning))?;
-    let plans = |side| {
-        timeline
-            .iter()
-            .filter(|(it, event)| *it == side && matches!(event.kind, ReplayEventKind::Plan { .. }))
-            .count()
-    };
-    let replayed = replays.replayed.as_ref().unwrap_or(&replays.requested);
+    let planned = timeline.iter().filter(|(_, event)| matches!(event.kind, ReplayEventKind::Plan { .. }));
+    let plans = |wanted| planned.clone().filter(|(side, _)| *side == wanted).count();
     output.event(&EndLine {
         input: settings.input,
-        since_ms: replayed.start,
-        until_ms: replayed.end,
+        since_ms: replays.period().start,
+        until_ms: replays.period().end,
         series: replays.coverage.series_count(),
         plans: plans(Side::File) + plans(Side::Both) + plans(Side::Shifted),
         comparison: compared_with.map(|with| Comparison {
@@ -78,15 +76,25 @@ pub(super) fn print(
 }
 
 /// Returns the totals of the policy file and the warnings, for the top of an HTML report.
-pub(super) fn html_summary(replays: &Replays, outcome: Option<&ReplayOutcome>) -> maud::Markup {
-    let coverage = report_coverage(replays, CliOutput::SILENT).unwrap_or_default();
+pub(super) fn html_summary(replays: &Replays, outcome: &ReplayOutcome) -> maud::Markup {
+    let coverage = replays.coverage_warnings();
     maud::html! {
         (NO_REACTION)
-        pre { @for (policy, totals) in outcome.iter().flat_map(|it| &it.totals) {
+        pre { @for (policy, totals) in &outcome.totals {
             span { (TotalsLine { policy, file: Some(totals), baseline: None, is_compared: false }) }
         } }
         @for warning in coverage.iter().chain(&replays.warnings) { p { (quorate_html::badge(quorate_html::Tone::Warning, "warning")) " " (warning) } }
     }
+}
+
+/// Writes the HTML report for the policy file at `policy`.
+pub(super) fn write_charts(
+    path: &Path,
+    policy: &Path,
+    charts: &BacktestCharts,
+    summary: &maud::Markup,
+) -> Result<(), Failure> {
+    write_report(path, &format!("Backtest of {}", file_name(policy)), &charts.render(summary))
 }
 
 fn print_timeline(
@@ -104,54 +112,18 @@ fn print_timeline(
     for (side, event) in &shown {
         output.event(&TimelineLine { side: is_compared.then_some(*side), event })?;
     }
-    match timeline.len() - shown.len() {
-        0 => Ok(()),
-        hidden => output.human_line(format_args!(
-            "... and {}; raise --limit to see all",
-            format_count(hidden, "other event")
-        )),
-    }?;
+    if shown.len() < timeline.len() {
+        let hidden = format_count(timeline.len() - shown.len(), "other event");
+        output.human_line(format_args!("... and {hidden}; raise --limit to see all"))?;
+    }
     if timeline.is_empty() { Ok(()) } else { output.human_line("") }
 }
 
-/// Writes a record for each selector of the policy file, and returns warnings about missing data.
-fn report_coverage(replays: &Replays, output: CliOutput) -> Result<Vec<String>, OutputError> {
-    #[derive(Serialize)]
-    #[serde(tag = "event", rename = "series")]
-    struct CoverageRecord<'a> {
-        #[serde(flatten)]
-        coverage: &'a SelectorCoverage<'a>,
-    }
-    let all = replays.coverage.by_selector(&replays.file);
-    all.iter().try_for_each(|coverage| output.record(&CoverageRecord { coverage }))?;
-    let baseline = replays.baseline.iter().flat_map(|baseline| replays.coverage.by_selector(baseline));
-    let missing: BTreeSet<_> =
-        all.iter().cloned().chain(baseline).filter(|it| it.series == 0).map(|it| it.text).collect();
-    let replayed = replays.replayed.as_ref().unwrap_or(&replays.requested);
-    let hold = replays.file.parameters.longest_hold;
-    // Series export at different times, so only a larger part of the period is worth a warning.
-    let slack = Millis::new(replayed.end.since(replayed.start).as_millis() / 10).max(hold);
-    let partial = all.iter().filter_map(|it| {
-        let (first, last) = it.first_ms.zip(it.last_ms)?;
-        (first.since(replayed.start) > slack || replayed.end.since(last) > slack)
-            .then(|| format!("{} ({} to {})", it.text, format_date(first), format_date(last)))
-    });
-    let sparse = all.iter().filter(|it| it.longest_gap_ms > hold);
-    let sparse = sparse.map(|it| format!("{} (up to {})", it.text, format_elapsed(it.longest_gap_ms)));
-    let gaps = format!(
-        "policies read no value where samples are further apart than `longest_hold` ({})",
-        format_elapsed(hold)
-    );
-    let lists = [
-        ("not recorded", format_truncated_names(missing)),
-        ("recorded for only a part of the period", format_truncated_names(partial)),
-        (&gaps, format_truncated_names(sparse)),
-    ];
-    Ok(lists
-        .iter()
-        .filter(|(_, names)| !names.is_empty())
-        .map(|(what, names)| format!("{what}: {names}"))
-        .collect())
+#[derive(Serialize)]
+#[serde(tag = "event", rename = "series")]
+struct CoverageRecord<'a> {
+    #[serde(flatten)]
+    coverage: &'a SelectorCoverage<'a>,
 }
 
 #[derive(Serialize)]
@@ -197,8 +169,8 @@ impl fmt::Display for TotalsLine<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let describe = |totals: &PolicyTotals| {
             let count = |count, noun| format_count(usize::try_from(count).unwrap_or(usize::MAX), noun);
-            let (plans, lasted) =
-                (count(totals.plans, "plan"), format_elapsed(Millis::new(totals.firing_ms)));
+            let plans = count(totals.plans, "plan");
+            let lasted = format_elapsed(Millis::new(totals.firing_ms));
             match (totals.fired, totals.plans) {
                 (0, 0) => "never fired".to_owned(),
                 (0, _) => plans,
@@ -242,8 +214,9 @@ struct Comparison<'a> {
 impl fmt::Display for EndLine<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { input, since_ms, until_ms, series, plans, comparison, note, .. } = self;
-        let (since, until, plans) =
-            (format_date(*since_ms), format_date(*until_ms), format_count(*plans, "plan"));
+        let since = format_date(*since_ms);
+        let until = format_date(*until_ms);
+        let plans = format_count(*plans, "plan");
         write!(f, "\n{plans} from {since} to {until}, with {series} series from {input}")?;
         if let Some(Comparison { with, same_plans, shifted_plans, new_plans, dropped_plans }) = comparison {
             write!(

@@ -1,5 +1,5 @@
-//! Backtest results for policies that size a pool: bottlenecks, and series that the simulated system did not
-//! send.
+//! Explains a backtest against a plant: policies that made no plan, bottlenecks of pools, and series that the
+//! plant did not send. It has no influence on the run.
 
 use serde::Serialize;
 use std::{
@@ -11,9 +11,10 @@ use quorate_backtest::protocol::PlantAnswer;
 use quorate_documents::{
     finding::{Finding, Symptom},
     genesis::Genesis,
-    policy::{ActionKind, Statistic},
+    policy::{ActionKind, Policy, Statistic},
 };
 use quorate_explain::text::describe_symptom;
+use quorate_plan::{PolicyDecision, PolicyReport};
 use quorate_runtime::config_file::suggestion_suffix;
 use quorate_types::{Millis, Quantity, UnixMillis, format_duration};
 
@@ -23,34 +24,10 @@ const MAX_SILENCE: Millis = Millis::from_secs(300);
 /// A pool that is kept below the size that its load needs, because more workers did not help.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "bottleneck")]
-pub(super) struct BottleneckLine {
+pub(crate) struct BottleneckLine {
     after_ms: u64,
     policy: String,
     text: String,
-}
-
-impl BottleneckLine {
-    /// Returns a line for each policy that is limited now and is not in `limited` yet, and updates that set.
-    pub(super) fn find(
-        after: Millis,
-        findings: &[Finding],
-        genesis: &Genesis,
-        limited: &mut BTreeSet<String>,
-    ) -> Vec<Self> {
-        let line = |finding: &Finding| {
-            let policy = genesis
-                .policy(finding.policy.as_ref()?)
-                .filter(|it| it.action.as_ref().is_some_and(|it| it.change == ActionKind::Scale))?;
-            if finding.symptom == Symptom::Capacity && finding.against > Some(Quantity::ZERO) {
-                let (policy, text) = (policy.name.clone(), describe_symptom(policy, finding));
-                limited.insert(policy.clone()).then_some(Self { after_ms: after.as_millis(), policy, text })
-            } else {
-                limited.remove(&policy.name);
-                None
-            }
-        };
-        findings.iter().filter_map(line).collect()
-    }
 }
 
 impl fmt::Display for BottleneckLine {
@@ -60,42 +37,80 @@ impl fmt::Display for BottleneckLine {
     }
 }
 
-/// The metrics that a plant has sent, by name.
-#[derive(Default)]
-pub(super) struct SentSeries {
+/// What the policies and the plant have done so far.
+#[derive(Debug, Default)]
+pub(crate) struct RunObserver {
+    /// Each policy's last action or attempt, which is more informative than a later quiet decision.
+    decisions: BTreeMap<String, PolicyDecision>,
+    planned: BTreeSet<String>,
+    /// The policies whose pool has a bottleneck now.
+    limited: BTreeSet<String>,
     /// The time of each metric's last sample, and its longest pause before that.
     times: BTreeMap<String, (UnixMillis, Millis)>,
     now: UnixMillis,
 }
 
-impl SentSeries {
-    pub(super) fn record(&mut self, answer: &PlantAnswer) {
-        let now = answer.now_ms;
-        self.now = now;
-        for sample in &answer.samples {
-            match self.times.get_mut(&sample.name) {
-                Some((last, pause)) => (*last, *pause) = (now, now.since(*last).max(*pause)),
-                None => drop(self.times.insert(sample.name.clone(), (now, Millis::ZERO))),
+impl RunObserver {
+    /// Records the decisions of one cycle.
+    pub(crate) fn record_decisions(&mut self, reports: &[PolicyReport]) {
+        let is_quiet = |decision: &PolicyDecision| matches!(decision, PolicyDecision::Quiet { .. });
+        for PolicyReport { policy, decision } in reports {
+            if matches!(decision, PolicyDecision::Fired { .. } | PolicyDecision::TookBack { .. }) {
+                self.planned.insert(policy.clone());
+            }
+            if !is_quiet(decision) || self.decisions.get(policy).is_none_or(is_quiet) {
+                self.decisions.insert(policy.clone(), decision.clone());
             }
         }
     }
 
-    /// Returns a warning for each series that a pool is sized by and that is missing, or is a gauge that paused.
-    pub(super) fn warnings(&self, genesis: &Genesis) -> Vec<String> {
-        let mut warnings = Vec::new();
-        for (policy, _) in genesis.declarations() {
-            if policy.action.as_ref().is_none_or(|it| it.change != ActionKind::Scale) {
-                continue;
+    /// Records a finding, and returns a line if a bottleneck starts with it.
+    pub(crate) fn record_finding(
+        &mut self,
+        after: Millis,
+        finding: &Finding,
+        genesis: &Genesis,
+    ) -> Option<BottleneckLine> {
+        let policy = genesis.policy(finding.policy.as_ref()?).filter(|policy| sizes_a_pool(policy))?;
+        if finding.symptom != Symptom::Capacity || finding.against <= Some(Quantity::ZERO) {
+            self.limited.remove(&policy.name);
+            return None;
+        }
+        self.limited.insert(policy.name.clone()).then(|| BottleneckLine {
+            after_ms: after.as_millis(),
+            policy: policy.name.clone(),
+            text: describe_symptom(policy, finding),
+        })
+    }
+
+    /// Records which metrics the plant sent in one step.
+    pub(crate) fn record_answer(&mut self, answer: &PlantAnswer) {
+        self.now = answer.now_ms;
+        for sample in &answer.samples {
+            if let Some((last, pause)) = self.times.get_mut(&sample.name) {
+                *pause = self.now.since(*last).max(*pause);
+                *last = self.now;
+            } else {
+                self.times.insert(sample.name.clone(), (self.now, Millis::ZERO));
             }
-            for indicator in
-                std::iter::once(&policy.indicator).chain(policy.condition.additional_indicators())
-            {
-                let (policy, name) = (&policy.name, &indicator.selector.name);
-                let (pause, text) = (
-                    self.times.get(name).map(|(last, pause)| self.now.since(*last).max(*pause)),
-                    name.escape_debug(),
-                );
-                match pause {
+        }
+    }
+
+    /// Returns each policy that made no plan, with what it last did or tried to do.
+    pub(crate) fn idle_policies(&self) -> impl Iterator<Item = (&String, &PolicyDecision)> {
+        self.decisions.iter().filter(|(policy, _)| !self.planned.contains(*policy))
+    }
+
+    /// Returns a warning for each series that a pool is sized by and that is missing, or is a gauge that paused.
+    pub(crate) fn warnings(&self, genesis: &Genesis) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (policy, _) in genesis.declarations().filter(|(policy, _)| sizes_a_pool(policy)) {
+            let additional = policy.condition.additional_indicators();
+            for indicator in std::iter::once(&policy.indicator).chain(additional) {
+                let policy = &policy.name;
+                let name = &indicator.selector.name;
+                let text = name.escape_debug();
+                match self.times.get(name).map(|(last, pause)| self.now.since(*last).max(*pause)) {
                     None => warnings.push(format!(
                         "policy {policy} reads {text}, which the plant never sent{}",
                         suggestion_suffix(name, self.times.keys().map(String::as_str))
@@ -113,4 +128,8 @@ impl SentSeries {
         }
         warnings
     }
+}
+
+fn sizes_a_pool(policy: &Policy) -> bool {
+    policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Scale)
 }
