@@ -14,7 +14,9 @@ const MAX_POINTS: usize = 2000;
 /// The number of incidents that are marked and listed.
 const MAX_INCIDENTS: usize = 1000;
 
-pub(super) struct RecordingChart {
+/// A series and its incidents, in bounded memory.
+#[derive(Debug)]
+pub(crate) struct RecordingChart {
     series: Series,
     /// The first finding of each run of findings, with the run's number of samples.
     incidents: Vec<(Mark, usize)>,
@@ -23,8 +25,8 @@ pub(super) struct RecordingChart {
     end: UnixMillis,
 }
 
-impl RecordingChart {
-    pub(super) const fn new() -> Self {
+impl Default for RecordingChart {
+    fn default() -> Self {
         Self {
             series: Series::new(MAX_POINTS),
             incidents: Vec::new(),
@@ -33,8 +35,11 @@ impl RecordingChart {
             end: UnixMillis::ZERO,
         }
     }
+}
 
-    pub(super) fn record(&mut self, sample: SeriesSample, verdict: &DetectorVerdict) {
+impl RecordingChart {
+    /// Adds the next sample.
+    pub(crate) fn record(&mut self, sample: SeriesSample, verdict: &DetectorVerdict) {
         self.series.push(sample.at, Interval::point(sample.value));
         self.end = sample.at;
         let was_in_incident = std::mem::replace(&mut self.is_in_incident, verdict.finding.is_some());
@@ -50,7 +55,8 @@ impl RecordingChart {
         }
     }
 
-    pub(super) fn render(&self, summary: &str) -> Markup {
+    /// Returns the content of the report, with `summary` as the caption.
+    pub(crate) fn render(&self, summary: &str) -> Markup {
         let points = self.series.points();
         let period = points.first().map_or(self.end, |first| first.at)..self.end;
         let panels = vec![Panel { caption: html! { (summary) }, plot: Plot::Readings(points, Vec::new()) }];

@@ -1,90 +1,42 @@
-//! Defines the arguments of `quorate analyze`, and scores one recording with one detector.
+//! Scores recorded series with one detector.
 //!
 //! The whole recording is read before any output is written, so an invalid line never leaves a partial
 //! result. The detector still receives one sample at a time, with no lookahead. Invariant: there is one
 //! output row per input row, in the same order.
 
 use std::{
-    fmt,
+    collections::BTreeMap,
+    fmt, fs,
     path::{Path, PathBuf},
+    thread,
 };
 
-use anyhow::Context as _;
 use serde::Serialize;
 
 use super::series_table;
-use crate::{
-    Failure,
-    common::{report::parse_report_path, table_file},
-};
-use quorate_analyze::series::{
-    AutoDetector, BurnRate, DEFAULT_HORIZON, DetectionMethod, DetectorVerdict, IncidentDetector, LevelShift,
-    LimitForecast, Outlier, SeriesDetector, SeriesSample, Stall,
-};
-use quorate_types::{Quantity, Sensitivity, Utc};
+use crate::common::table_file::{self, FileError, cannot};
+use quorate_analyze::series::{DetectionMethod, DetectorVerdict, SeriesDetector, SeriesSample};
+use quorate_tables::TableError;
+use quorate_types::Utc;
 
-const EXAMPLES: &str = "\
-Examples:
-  quorate analyze --in latency.csv --out found.csv
-      find sudden changes and unusual values
-  quorate analyze --in disk.csv --out found.csv --detector limit --limit 500e9
-      find when a 500 GB disk is predicted to fill within four hours
-  quorate analyze --in errors.csv --out found.csv --detector burn-rate --objective 0.999
-      find when the error ratio burns the objective's error budget too fast
-  quorate analyze --in latency.csv --suggest
-      show what each detector would have found, at each sensitivity
-  quorate analyze --in recordings --out scores
-      score every .csv file in a directory, on all cores
-
-A recording is a CSV file, optionally gzipped, as exported by spreadsheets and dashboards. It has the columns \
-`timestamp` and `value`, and one sample per row, oldest first. A timestamp is a date such as 2026-12-01 14:30:00 (UTC \
-unless it has an offset), or seconds or milliseconds since 1970. The result has the header \
-`timestamp,anomaly_score,finding` and one row per input row, with a score from 0 to 1. At 0.5 and above, the finding \
-gives the observation, its baseline and its start time. `-` means standard input or output. docs/detectors.md \
-describes the detectors.
-Exit codes: 0 success, with or without findings; 1 the recording is invalid or a file cannot be read or written; \
-2 usage error.";
-
-/// Run a detector over a recorded series
-#[derive(Clone, Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
-pub struct AnalyzeArgs {
-    /// The recorded series: a CSV file, or a directory of CSV files
-    #[arg(long = "in", value_name = "FILE.csv")]
-    pub(super) input: PathBuf,
-    /// The output CSV file or directory; existing files are overwritten
-    #[arg(long, value_name = "FILE.csv", required_unless_present_any = ["suggest", "report"])]
-    pub(super) out: Option<PathBuf>,
-    /// Write a chart of the recording with its findings to a self-contained page
-    #[arg(long, value_name = "FILE.html", value_parser = parse_report_path, conflicts_with = "suggest")]
-    pub(super) report: Option<PathBuf>,
-    /// Show what each detector would have found at each sensitivity, instead of writing scores
-    #[arg(long, conflicts_with = "out")]
-    pub(super) suggest: bool,
-    /// Number of threads for scoring a directory [default: one per core]
-    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=1024))]
-    pub(super) threads: Option<u16>,
-    /// The detector to run
-    #[arg(long, value_name = "NAME", value_enum, default_value = "auto")]
-    pub(super) detector: DetectionMethod,
-    /// Sensitivity of the `auto`, `novelty` and `outlier` detectors
-    #[arg(long, value_name = "HOW", value_enum, default_value = "normal")]
-    pub(super) sensitivity: Sensitivity,
-    /// The upper limit that the series must not reach, for the `limit` detector
-    #[arg(long, value_name = "VALUE", allow_negative_numbers = true, value_parser = parse_quantity, required_if_eq("detector", "limit"))]
-    pub(super) limit: Option<Quantity>,
-    /// The success ratio objective (SLO), for the `burn-rate` detector
-    #[arg(long, value_name = "SHARE", value_parser = parse_quantity, default_value = "0.999")]
-    pub(super) objective: Quantity,
+/// The reason why a recording, or a directory of them, could not be scored.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ScoringError {
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error("{} is not a recording", .0.display())]
+    Invalid(PathBuf, #[source] TableError),
+    #[error("--in and --out are the same directory: the results would overwrite the recordings")]
+    SameDirectory,
+    #[error("{} exists both compressed and uncompressed; keep only one", .0.display())]
+    Duplicate(PathBuf),
+    #[error("{} has no .csv or .csv.gz file", .0.display())]
+    NoRecording(PathBuf),
 }
 
-fn parse_quantity(text: &str) -> Result<Quantity, String> {
-    let number: f64 = text.parse().map_err(|_| "expected a decimal number such as 0.5 or 2e9".to_owned())?;
-    Quantity::from_f64(number).map_err(|error| error.to_string())
-}
-
+/// The counts of one recording's rows and findings.
 #[derive(Debug, Serialize)]
-pub(super) struct ScoringSummary {
+pub(crate) struct ScoringSummary {
     recording: PathBuf,
     detector: &'static str,
     rows: usize,
@@ -123,14 +75,15 @@ impl fmt::Display for ScoringSummary {
 }
 
 /// Scores a recording, and returns the CSV table of scores with a summary. `on_sample` receives each sample.
-pub(super) fn score_to_csv(
-    arguments: &AnalyzeArgs,
+pub(crate) fn score_to_csv(
+    method: DetectionMethod,
     mut detector: SeriesDetector,
     input: &Path,
     mut on_sample: impl FnMut(SeriesSample, &DetectorVerdict),
-) -> anyhow::Result<(Vec<u8>, ScoringSummary)> {
+) -> Result<(Vec<u8>, ScoringSummary), ScoringError> {
     let bytes = table_file::read(input)?;
-    let (mut table, mut findings) = (csv::Writer::from_writer(Vec::new()), 0);
+    let mut table = csv::Writer::from_writer(Vec::new());
+    let mut findings = 0;
     let mut write = |row: [&str; 3]| table.write_record(row).expect("writing to memory cannot fail");
     write(["timestamp", "anomaly_score", "finding"]);
     let counted = series_table::parse_csv_samples(&bytes, |written, sample| {
@@ -140,36 +93,67 @@ pub(super) fn score_to_csv(
         let finding = verdict.finding.map(|finding| format!("{finding}; since {}", Utc(finding.since)));
         write([written, &verdict.score.to_string(), &finding.unwrap_or_default()]);
     });
-    let counted = counted.with_context(|| format!("{} is not a recording", input.display()))?;
+    let counted = counted.map_err(|error| ScoringError::Invalid(input.to_owned(), error))?;
     let done = ScoringSummary {
         recording: input.to_owned(),
-        detector: arguments.detector.name(),
+        detector: method.name(),
         rows: counted.rows,
         findings,
         empty: counted.empty,
         older: counted.older,
-        learned_from: arguments.detector.warm_up_samples(),
+        learned_from: method.warm_up_samples(),
     };
     Ok((table.into_inner().expect("writing to memory cannot fail"), done))
 }
 
-pub(super) fn build_detector(arguments: &AnalyzeArgs) -> Result<SeriesDetector, Failure> {
-    Ok(match arguments.detector {
-        DetectionMethod::Novelty => {
-            SeriesDetector::Incidents(Box::new(IncidentDetector::new(arguments.sensitivity)))
+/// Scores every recording in `directory` into a file of the same name in `out`. Returns the result for each,
+/// sorted by name. The results do not depend on the number of threads.
+pub(crate) fn score_directory(
+    method: DetectionMethod,
+    detector: &SeriesDetector,
+    directory: &Path,
+    out: &Path,
+    threads: usize,
+) -> Result<Vec<Result<ScoringSummary, ScoringError>>, ScoringError> {
+    let inputs = list_recordings(directory, out)?;
+    fs::create_dir_all(out).map_err(cannot("create the directory", out.display()))?;
+    let score = |input: &Path, result: &Path| {
+        let (table, done) = score_to_csv(method, detector.clone(), input, |_, _| {})?;
+        fs::write(result, table).map_err(cannot("write", result.display()))?;
+        Ok(done)
+    };
+    let score_share = |first: usize| {
+        let share = inputs.iter().skip(first).step_by(threads);
+        Vec::from_iter(share.map(|(result, input)| (result, score(input, result))))
+    };
+    let results: BTreeMap<_, _> = thread::scope(|scope| {
+        let shares = 0..threads.min(inputs.len());
+        let started: Vec<_> = shares.map(|first| scope.spawn(move || score_share(first))).collect();
+        started
+            .into_iter()
+            .flat_map(|thread| thread.join().expect("no recording makes a detector panic"))
+            .collect()
+    });
+    Ok(results.into_values().collect())
+}
+
+/// Returns each `.csv` or `.csv.gz` file in the directory, by the path of its result.
+fn list_recordings(directory: &Path, out: &Path) -> Result<BTreeMap<PathBuf, PathBuf>, ScoringError> {
+    let unreadable = cannot("read the directory", directory.display());
+    let mut inputs = BTreeMap::new();
+    for entry in fs::read_dir(directory).map_err(&unreadable)? {
+        let input = entry.map_err(&unreadable)?.path();
+        let is_packed = input.extension().is_some_and(|end| end == "gz");
+        let plain = if is_packed { input.with_extension("") } else { input.clone() };
+        let is_table = plain.extension().is_some_and(|end| end == "csv");
+        let Some(name) = plain.file_name().filter(|_| is_table) else { continue };
+        let result = out.join(name);
+        if result.exists() && fs::canonicalize(&result).ok() == fs::canonicalize(&input).ok() {
+            return Err(ScoringError::SameDirectory);
         }
-        DetectionMethod::Outlier => SeriesDetector::Outlier(Box::new(Outlier::new(arguments.sensitivity))),
-        DetectionMethod::Auto => SeriesDetector::Auto(Box::new(AutoDetector::new(arguments.sensitivity))),
-        DetectionMethod::LevelShift => SeriesDetector::LevelShift(LevelShift::new()),
-        DetectionMethod::BurnRate => {
-            SeriesDetector::BurnRate(BurnRate::new(arguments.objective).map_err(|error| {
-                Failure::usage_error(anyhow::anyhow!("--objective {}: {error}", arguments.objective))
-            })?)
+        if let Some(other) = inputs.insert(result, input) {
+            return Err(ScoringError::Duplicate(other));
         }
-        DetectionMethod::Limit => {
-            let limit = arguments.limit.expect("the parser requires it with this detector");
-            SeriesDetector::Limit(LimitForecast::new(limit, DEFAULT_HORIZON))
-        }
-        DetectionMethod::Stall => SeriesDetector::Stall(Stall::new()),
-    })
+    }
+    if inputs.is_empty() { Err(ScoringError::NoRecording(directory.to_owned())) } else { Ok(inputs) }
 }

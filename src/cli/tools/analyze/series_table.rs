@@ -12,7 +12,7 @@ const VALUE_COLUMN: &str = "value";
 
 /// The row counts of a recording.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct RowCounts {
+pub(crate) struct RowCounts {
     pub(super) rows: usize,
     /// The number of rows without a value.
     pub(super) empty: usize,
@@ -23,21 +23,23 @@ pub(super) struct RowCounts {
 
 /// Parses a CSV recording, and calls `each` with every row's original timestamp text and its sample (`None`
 /// if the row has no value). On error, the caller must discard the rows that it has received.
-pub(super) fn parse_csv_samples(
+pub(crate) fn parse_csv_samples(
     bytes: &[u8],
     mut each: impl FnMut(&str, Option<SeriesSample>),
 ) -> Result<RowCounts, TableError> {
     let table = CsvTable::parse(bytes, &[VALUE_COLUMN], &[])?;
     let column = value_column(&table)?;
     let mut counted = RowCounts::default();
-    let (mut newest, mut newest_line) = (UnixMillis::ZERO, table.header_line());
+    let mut newest = UnixMillis::ZERO;
+    let mut newest_line = table.header_line();
     for row in table.rows() {
         let row = row?;
         let (written, at) = row.parse_time()?;
         if at < newest {
             counted.older += 1;
         } else {
-            (newest, newest_line) = (at, row.line());
+            newest = at;
+            newest_line = row.line();
         }
         let value = row.normalized_number(column)?.map(|number| {
             let value = number.parse().ok().and_then(|value: f64| Quantity::from_f64(value).ok());

@@ -1,0 +1,158 @@
+//! Reads recorded OpenLineage events from files and directories, with the ingest endpoint's decoder.
+//!
+//! Invariant: a line that is not a valid event is counted, and reading continues.
+
+use serde_json::value::RawValue;
+use std::{
+    collections::BTreeSet,
+    fmt::Display,
+    fs,
+    io::{self, BufRead as _, Read as _},
+    path::{Path, PathBuf},
+};
+
+use crate::common::table_file::{self, FileError, cannot};
+use quorate_lineage::{Flaw, Flaws, LineageEvent};
+use quorate_runtime::text_file;
+
+/// The maximum size of one line, or of a file that is a single pretty-printed document.
+const MAX_DOCUMENT_BYTES: u64 = 256 * 1024 * 1024;
+
+#[derive(serde::Deserialize)]
+struct MarquezPage<'a> {
+    #[serde(borrow)]
+    events: &'a RawValue,
+}
+
+/// The contents of the files that were read so far.
+#[derive(Debug, Default)]
+pub(crate) struct LineageRecording {
+    /// The valid run events.
+    pub(crate) events: Vec<LineageEvent>,
+    /// The lines and files that are not events.
+    pub(crate) skipped: Flaws,
+    /// The directories already visited. Symbolic links can lead to a directory twice or form a cycle.
+    directories: BTreeSet<PathBuf>,
+}
+
+impl LineageRecording {
+    /// Reads a file or a directory. By default OpenLineage's file transport writes a file for each event.
+    pub(crate) fn read_recursively(&mut self, path: &Path) -> Result<(), FileError> {
+        let unreadable = cannot("read", path.display());
+        if !path.is_dir() {
+            return self.read_event_file(path).map_err(unreadable);
+        }
+        if !self.directories.insert(path.canonicalize().map_err(&unreadable)?) {
+            return Ok(());
+        }
+        let entries = fs::read_dir(path).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+        let entries: BTreeSet<PathBuf> = entries.map_err(&unreadable)?;
+        for entry in entries {
+            if entry.is_dir() || entry.is_file() {
+                self.read_recursively(&entry)?;
+            } else {
+                self.skipped
+                    .record(Flaw::BadEvent, format_args!("{}: it is not a regular file", entry.display()));
+            }
+        }
+        Ok(())
+    }
+
+    fn read_event_file(&mut self, path: &Path) -> io::Result<()> {
+        let mut input = table_file::open(path)?;
+        match input.fill_buf()? {
+            [0xef, 0xbb, 0xbf, ..] => input.consume(3),
+            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => {
+                let mut bounded = input.take(MAX_DOCUMENT_BYTES);
+                let text = text_file::read_from(&mut bounded);
+                if bounded.limit() == 0 {
+                    return Err(io::Error::other(
+                        "the file is UTF-16 and larger than 256 MiB; save it as UTF-8",
+                    ));
+                }
+                input = Box::new(io::Cursor::new(text?));
+            }
+            _ => {}
+        }
+        let mut text = Vec::new();
+        let mut is_first = true;
+        for line in 1_u64.. {
+            text.clear();
+            let mut bounded = input.by_ref().take(MAX_DOCUMENT_BYTES);
+            if bounded.read_until(b'\n', &mut text)? == 0 {
+                break;
+            }
+            let is_indented = is_first && matches!(text.trim_ascii().last(), Some(b'{' | b'[' | b','));
+            if is_indented {
+                bounded.read_to_end(&mut text)?;
+            }
+            if bounded.limit() == 0 {
+                return Err(io::Error::other(format!(
+                    "line {line} starts a document of more than 256 MiB; write one event per line"
+                )));
+            }
+            is_first &= text.trim_ascii().is_empty();
+            let stream = serde_json::Deserializer::from_slice(&text).into_iter::<&RawValue>();
+            match is_indented.then(|| stream.collect::<Result<Vec<_>, _>>().ok()).flatten() {
+                Some(documents) => {
+                    for document in documents {
+                        self.add_events_from_document(document.get().as_bytes(), &path.display());
+                    }
+                }
+                // Parse line by line. This also handles a truncated first line that looked like the start of
+                // a document.
+                None => {
+                    for (line, text) in (line..).zip(text.split(|byte| *byte == b'\n')) {
+                        self.add_events_from_document(text, &format_args!("{}:{line}", path.display()));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn add_events_from_document(&mut self, document: &[u8], location: &dyn Display) {
+        if document.trim_ascii().is_empty() {
+            return;
+        }
+        let mut skip =
+            |why: &dyn Display| self.skipped.record(Flaw::BadEvent, format_args!("{location}: {why}"));
+        // Marquez wraps the event list in an object.
+        let page = document
+            .trim_ascii_start()
+            .starts_with(b"{")
+            .then(|| serde_json::from_slice::<MarquezPage<'_>>(document).ok());
+        let document = page.flatten().map_or(document, |page| page.events.get().as_bytes());
+        let events = quorate_lineage::decode(document).inspect_err(|why| skip(why)).unwrap_or_default();
+        self.events.extend(events.into_iter().filter_map(|event| event.inspect_err(|why| skip(why)).ok()?));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::{Flaw, LineageRecording, fs};
+
+    #[test]
+    fn event_files_are_read_recursively_and_skipped_entries_are_counted() {
+        let home = tempfile::tempdir().expect("a directory for the test");
+        let top = home.path();
+        let below = top.join("2026/03");
+        let event = json!({"eventTime": "2026-03-01T12:00:00Z", "run": {"runId": "a"}, "job": {"namespace": "n", "name": "j"}});
+        let list = format!("\u{feff}{:#}", json!([event, event]));
+        fs::create_dir_all(&below).expect("the directory is writable");
+        for (path, bytes) in [
+            (below.join("list.json"), list.clone().into_bytes()),
+            (below.join("utf16.json"), list.encode_utf16().flat_map(u16::to_le_bytes).collect()),
+            (top.join("marquez.json"), json!({"events": [event], "totalCount": 1}).to_string().into_bytes()),
+        ] {
+            fs::write(path, bytes).expect("the directory is writable");
+        }
+        std::os::unix::fs::symlink(top, below.join("circle")).expect("the directory is writable");
+        std::os::unix::fs::symlink("nowhere", top.join("broken")).expect("the directory is writable");
+        let mut recording = LineageRecording::default();
+        recording.read_recursively(top).expect("it can be read");
+        assert_eq!((recording.events.len(), recording.skipped.count(Flaw::BadEvent)), (5, 1));
+    }
+}
