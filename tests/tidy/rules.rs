@@ -11,6 +11,7 @@ pub(crate) const IO_ALLOWED_FILES: &[&str] = &[
     "src/main.rs",
     "src/agent/",
     "src/api/",
+    "src/backtest/io/",
     "src/bench/",
     "src/cli/",
     "src/client/",

@@ -13,6 +13,5 @@ pub(crate) mod report;
 pub(super) mod roots;
 pub(super) mod runtime;
 pub(crate) mod signing;
-pub(super) mod table_file;
 pub(super) mod text;
 pub(super) mod time;

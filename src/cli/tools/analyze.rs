@@ -2,10 +2,6 @@
 //!
 //! Invariant: the scores never overwrite the input recording.
 
-mod chart;
-mod scoring;
-mod series_table;
-
 use std::{
     fmt, fs,
     num::NonZero,
@@ -17,21 +13,19 @@ use anyhow::{Context as _, anyhow};
 use serde::Serialize;
 use strum::VariantArray as _;
 
-use self::{
-    chart::RecordingChart,
-    scoring::{score_directory, score_to_csv},
-};
 use crate::{
     ExitCode, Failure,
-    common::{
-        report::{file_name, parse_report_path, write_report},
-        table_file,
-    },
+    common::report::{file_name, parse_report_path, write_report},
     output::{CliOutput, is_stdout, print_error},
 };
 use quorate_analyze::series::{
     AutoDetector, BurnRate, DEFAULT_HORIZON, DetectionMethod, IncidentDetector, LevelShift, LimitForecast,
     Outlier, SeriesDetector, SeriesSample, Stall,
+};
+use quorate_backtest_io::{
+    scoring::{score_directory, score_to_csv},
+    series_chart::RecordingChart,
+    series_table, table_file,
 };
 use quorate_runtime::causes::error_chain;
 use quorate_types::{Quantity, Sensitivity, UnixMillis, Utc};

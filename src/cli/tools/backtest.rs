@@ -5,25 +5,17 @@
 //! The loop is in [`quorate_backtest`]. This module handles flags, files and output. Invariant: the plant's
 //! final state is always reported, however the run ends.
 
-mod charts;
-mod compare;
-mod history;
-mod prometheus;
 mod recorded;
-mod replays;
 mod report;
-mod scaling;
 
 use anyhow::{Context as _, anyhow};
 use serde::Serialize;
 use std::{fmt, path::PathBuf, sync::Arc};
 
-use self::{charts::BacktestCharts, compare::ComparisonRow, scaling::RunObserver};
 use crate::{
     ExitCode, Failure,
     common::{
-        cluster::parse_target, report::parse_report_path, runtime::run_async, table_file,
-        time::parse_positive_duration,
+        cluster::parse_target, report::parse_report_path, runtime::run_async, time::parse_positive_duration,
     },
     output::{CliOutput, print_error, terminal_width},
 };
@@ -34,6 +26,12 @@ use quorate_backtest::{
     protocol::{CostAndViolations, OrderedTargetState, PlantAnswer},
     queue::{QueuePlant, QueueSettings},
     run_with_changes,
+};
+use quorate_backtest_io::{
+    charts::BacktestCharts,
+    compare::{self, ComparisonRow},
+    observer::RunObserver,
+    table_file,
 };
 use quorate_config::PolicyFile;
 use quorate_dev::plant::ProcessPlant;

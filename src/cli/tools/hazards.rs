@@ -2,19 +2,17 @@
 //!
 //! It sends nothing. Invariant: input that had to be skipped is always reported.
 
-mod lineage;
-
 use anyhow::anyhow;
 use maud::html;
 use serde_json::json;
 use std::path::PathBuf;
 
-use self::lineage::LineageRecording;
 use crate::{
     ExitCode, Failure,
     common::report::{parse_report_path, write_report},
     output::CliOutput,
 };
+use quorate_backtest_io::lineage::LineageRecording;
 use quorate_html::hazard::hazard_card;
 use quorate_lineage::{Confidence, Flaw, RecordingAnalysis};
 

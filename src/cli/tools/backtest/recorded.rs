@@ -7,15 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{
-    charts::BacktestCharts,
-    history::{
-        HistoryError, {self},
-    },
-    prometheus::{PrometheusError, PrometheusReader, RequestFailure},
-    replays::{MAX_PERIOD, Replays},
-    report,
-};
+use super::report;
 use crate::{
     ExitCode, Failure,
     common::{
@@ -26,6 +18,12 @@ use crate::{
     output::{CliOutput, print_error},
 };
 use quorate_backtest::{OWNER_NAME, agent_key, recorded::prometheus::NameMapping};
+use quorate_backtest_io::{
+    charts::BacktestCharts,
+    history::{self, HistoryError},
+    prometheus::{PrometheusError, PrometheusReader, RequestFailure},
+    replays::{MAX_PERIOD, Replays},
+};
 use quorate_client::{ReplicaClient, answers::fetch_raw_page, served_genesis};
 use quorate_config::{GenesisDefaults, PolicyFile};
 use quorate_documents::{genesis::Genesis, rules::Rules};

@@ -3,7 +3,6 @@
 use serde::Serialize;
 use std::{collections::BTreeSet, fmt, path::Path};
 
-use super::{charts::BacktestCharts, replays::Replays};
 use crate::{
     Failure,
     common::report::{file_name, write_report},
@@ -12,6 +11,7 @@ use crate::{
 use quorate_backtest::recorded::{
     PolicyTotals, ReplayEvent, ReplayEventKind, ReplayOutcome, SelectorCoverage, Side, compare,
 };
+use quorate_backtest_io::{charts::BacktestCharts, replays::Replays};
 use quorate_explain::text::{format_count, format_date, format_elapsed};
 use quorate_types::{Millis, UnixMillis};
 

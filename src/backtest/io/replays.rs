@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, fmt, ops::Range, time::Duration};
 use tokio::time::Instant;
 
-use super::charts::BacktestCharts;
+use crate::charts::BacktestCharts;
 use quorate_backtest::{
     SettingsError,
     recorded::{Coverage, RecordedStep, Replay, ReplayOutcome, declared_name},
@@ -14,35 +14,35 @@ use quorate_plan::check_witness_independence;
 use quorate_types::{Millis, UnixMillis};
 
 /// The longest period. A year of 10 s windows takes many minutes, so a longer one is most likely a typing error.
-pub(crate) const MAX_PERIOD: Millis = Millis::from_secs(366 * 86_400);
+pub const MAX_PERIOD: Millis = Millis::from_secs(366 * 86_400);
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The replays of the policy file and of its baseline, which start with the first recorded data.
 #[derive(Debug)]
-pub(crate) struct Replays {
+pub struct Replays {
     /// The policies under test.
-    pub(crate) file: Genesis,
+    pub file: Genesis,
     /// The policies that the file is compared with.
-    pub(crate) baseline: Option<Genesis>,
+    pub baseline: Option<Genesis>,
     /// The series that were read so far.
-    pub(crate) coverage: Coverage,
+    pub coverage: Coverage,
     /// The reasons why the result may differ from that of a cluster.
-    pub(crate) warnings: Vec<String>,
+    pub warnings: Vec<String>,
     /// The charts of the policy file, if a report was asked for.
-    pub(crate) charts: Option<BacktestCharts>,
+    pub charts: Option<BacktestCharts>,
     /// The policies of the baseline that the recorded data cannot answer.
-    pub(super) not_compared: BTreeSet<String>,
-    pub(super) requested: Range<UnixMillis>,
-    pub(super) replayed: Option<Range<UnixMillis>>,
-    pub(super) on_progress: fn(fmt::Arguments<'_>),
+    pub(crate) not_compared: BTreeSet<String>,
+    pub(crate) requested: Range<UnixMillis>,
+    pub(crate) replayed: Option<Range<UnixMillis>>,
+    pub(crate) on_progress: fn(fmt::Arguments<'_>),
     running: Vec<Replay>,
     last_progress: Instant,
 }
 
 impl Replays {
     /// Prepares the replays. `on_progress` receives a line for people every few seconds, and before each retry.
-    pub(crate) fn new(
+    pub fn new(
         file: Genesis,
         baseline: Option<Genesis>,
         requested: Range<UnixMillis>,
@@ -64,12 +64,12 @@ impl Replays {
     }
 
     /// Returns the period that was replayed so far, or the requested one if there was no data yet.
-    pub(crate) fn period(&self) -> &Range<UnixMillis> {
+    pub fn period(&self) -> &Range<UnixMillis> {
         self.replayed.as_ref().unwrap_or(&self.requested)
     }
 
     /// Ends the replays. Returns the outcomes of the policy file and of the baseline, which is empty if there is none.
-    pub(crate) fn finish(&mut self) -> [ReplayOutcome; 2] {
+    pub fn finish(&mut self) -> [ReplayOutcome; 2] {
         self.warn_about_witnesses();
         let mut charts = self.charts.as_mut();
         let mut outcomes = self.running.drain(..).map(|replay| {
@@ -85,7 +85,7 @@ impl Replays {
     }
 
     /// Returns warnings about series that were not recorded, or only in part.
-    pub(crate) fn coverage_warnings(&self) -> Vec<String> {
+    pub fn coverage_warnings(&self) -> Vec<String> {
         let all = self.coverage.by_selector(&self.file);
         let baseline = self.baseline.iter().flat_map(|baseline| self.coverage.by_selector(baseline));
         let missing = all.iter().cloned().chain(baseline).filter(|coverage| coverage.series == 0);
@@ -127,12 +127,12 @@ impl Replays {
     }
 
     /// Returns the policy file and the baseline.
-    pub(super) fn geneses(&self) -> Vec<&Genesis> {
+    pub(crate) fn geneses(&self) -> Vec<&Genesis> {
         std::iter::once(&self.file).chain(&self.baseline).collect()
     }
 
     /// Runs both replays to the end of `step`, whose length is `length`.
-    pub(super) fn feed(&mut self, step: &RecordedStep, length: Millis) -> Result<(), SettingsError> {
+    pub(crate) fn feed(&mut self, step: &RecordedStep, length: Millis) -> Result<(), SettingsError> {
         let start = self.replayed.as_ref().map_or(step.end.minus(length), |replayed| replayed.start);
         if self.running.is_empty() {
             let create = |genesis| Replay::new(genesis, start, step.stored.is_some());
@@ -143,7 +143,7 @@ impl Replays {
         for replay in &mut self.running {
             let mut charts = charts.take();
             replay.feed_with_changes(step, &mut |change| {
-                charts.iter_mut().for_each(|charts| charts.record(change))
+                charts.iter_mut().for_each(|charts| charts.record(change));
             });
         }
         self.replayed = Some(start..step.end);
@@ -152,7 +152,7 @@ impl Replays {
     }
 
     /// Reports how far the backtest is, unless it did so recently.
-    pub(super) fn show_progress(&mut self, reached: UnixMillis) {
+    pub(crate) fn show_progress(&mut self, reached: UnixMillis) {
         if self.last_progress.elapsed() >= PROGRESS_INTERVAL {
             self.last_progress = Instant::now();
             let start = self.period().start;
@@ -163,7 +163,7 @@ impl Replays {
     }
 
     /// Adds a warning from a server to the report, unless it is there already.
-    pub(super) fn warn(&mut self, warning: String) {
+    pub(crate) fn warn(&mut self, warning: String) {
         // A server can put the time into each warning.
         const MAX_WARNINGS: usize = 20;
         if self.warnings.len() < MAX_WARNINGS && !self.warnings.contains(&warning) {

@@ -13,15 +13,18 @@ use std::{
 
 use serde::Serialize;
 
-use super::series_table;
-use crate::common::table_file::{self, FileError, cannot};
+use crate::{
+    series_table,
+    table_file::{self, FileError, cannot},
+};
 use quorate_analyze::series::{DetectionMethod, DetectorVerdict, SeriesDetector, SeriesSample};
 use quorate_tables::TableError;
 use quorate_types::Utc;
 
 /// The reason why a recording, or a directory of them, could not be scored.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ScoringError {
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum ScoringError {
     #[error(transparent)]
     File(#[from] FileError),
     #[error("{} is not a recording", .0.display())]
@@ -36,7 +39,7 @@ pub(crate) enum ScoringError {
 
 /// The counts of one recording's rows and findings.
 #[derive(Debug, Serialize)]
-pub(crate) struct ScoringSummary {
+pub struct ScoringSummary {
     recording: PathBuf,
     detector: &'static str,
     rows: usize,
@@ -75,7 +78,7 @@ impl fmt::Display for ScoringSummary {
 }
 
 /// Scores a recording, and returns the CSV table of scores with a summary. `on_sample` receives each sample.
-pub(crate) fn score_to_csv(
+pub fn score_to_csv(
     method: DetectionMethod,
     mut detector: SeriesDetector,
     input: &Path,
@@ -108,7 +111,7 @@ pub(crate) fn score_to_csv(
 
 /// Scores every recording in `directory` into a file of the same name in `out`. Returns the result for each,
 /// sorted by name. The results do not depend on the number of threads.
-pub(crate) fn score_directory(
+pub fn score_directory(
     method: DetectionMethod,
     detector: &SeriesDetector,
     directory: &Path,

@@ -11,7 +11,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::common::table_file::{self, FileError, cannot};
+use crate::table_file::{self, FileError, cannot};
 use quorate_lineage::{Flaw, Flaws, LineageEvent};
 use quorate_runtime::text_file;
 
@@ -26,18 +26,18 @@ struct MarquezPage<'a> {
 
 /// The contents of the files that were read so far.
 #[derive(Debug, Default)]
-pub(crate) struct LineageRecording {
+pub struct LineageRecording {
     /// The valid run events.
-    pub(crate) events: Vec<LineageEvent>,
+    pub events: Vec<LineageEvent>,
     /// The lines and files that are not events.
-    pub(crate) skipped: Flaws,
+    pub skipped: Flaws,
     /// The directories already visited. Symbolic links can lead to a directory twice or form a cycle.
     directories: BTreeSet<PathBuf>,
 }
 
 impl LineageRecording {
     /// Reads a file or a directory. By default OpenLineage's file transport writes a file for each event.
-    pub(crate) fn read_recursively(&mut self, path: &Path) -> Result<(), FileError> {
+    pub fn read_recursively(&mut self, path: &Path) -> Result<(), FileError> {
         let unreadable = cannot("read", path.display());
         if !path.is_dir() {
             return self.read_event_file(path).map_err(unreadable);

@@ -24,7 +24,7 @@ const MAX_SILENCE: Millis = Millis::from_secs(300);
 /// A pool that is kept below the size that its load needs, because more workers did not help.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "bottleneck")]
-pub(crate) struct BottleneckLine {
+pub struct BottleneckLine {
     after_ms: u64,
     policy: String,
     text: String,
@@ -39,7 +39,7 @@ impl fmt::Display for BottleneckLine {
 
 /// What the policies and the plant have done so far.
 #[derive(Debug, Default)]
-pub(crate) struct RunObserver {
+pub struct RunObserver {
     /// Each policy's last action or attempt, which is more informative than a later quiet decision.
     decisions: BTreeMap<String, PolicyDecision>,
     planned: BTreeSet<String>,
@@ -52,7 +52,7 @@ pub(crate) struct RunObserver {
 
 impl RunObserver {
     /// Records the decisions of one cycle.
-    pub(crate) fn record_decisions(&mut self, reports: &[PolicyReport]) {
+    pub fn record_decisions(&mut self, reports: &[PolicyReport]) {
         let is_quiet = |decision: &PolicyDecision| matches!(decision, PolicyDecision::Quiet { .. });
         for PolicyReport { policy, decision } in reports {
             if matches!(decision, PolicyDecision::Fired { .. } | PolicyDecision::TookBack { .. }) {
@@ -65,7 +65,7 @@ impl RunObserver {
     }
 
     /// Records a finding, and returns a line if a bottleneck starts with it.
-    pub(crate) fn record_finding(
+    pub fn record_finding(
         &mut self,
         after: Millis,
         finding: &Finding,
@@ -84,7 +84,7 @@ impl RunObserver {
     }
 
     /// Records which metrics the plant sent in one step.
-    pub(crate) fn record_answer(&mut self, answer: &PlantAnswer) {
+    pub fn record_answer(&mut self, answer: &PlantAnswer) {
         self.now = answer.now_ms;
         for sample in &answer.samples {
             if let Some((last, pause)) = self.times.get_mut(&sample.name) {
@@ -97,12 +97,12 @@ impl RunObserver {
     }
 
     /// Returns each policy that made no plan, with what it last did or tried to do.
-    pub(crate) fn idle_policies(&self) -> impl Iterator<Item = (&String, &PolicyDecision)> {
+    pub fn idle_policies(&self) -> impl Iterator<Item = (&String, &PolicyDecision)> {
         self.decisions.iter().filter(|(policy, _)| !self.planned.contains(*policy))
     }
 
     /// Returns a warning for each series that a pool is sized by and that is missing, or is a gauge that paused.
-    pub(crate) fn warnings(&self, genesis: &Genesis) -> Vec<String> {
+    pub fn warnings(&self, genesis: &Genesis) -> Vec<String> {
         let mut warnings = Vec::new();
         for (policy, _) in genesis.declarations().filter(|(policy, _)| sizes_a_pool(policy)) {
             let additional = policy.condition.additional_indicators();

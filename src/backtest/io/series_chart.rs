@@ -16,7 +16,7 @@ const MAX_INCIDENTS: usize = 1000;
 
 /// A series and its incidents, in bounded memory.
 #[derive(Debug)]
-pub(crate) struct RecordingChart {
+pub struct RecordingChart {
     series: Series,
     /// The first finding of each run of findings, with the run's number of samples.
     incidents: Vec<(Mark, usize)>,
@@ -39,7 +39,7 @@ impl Default for RecordingChart {
 
 impl RecordingChart {
     /// Adds the next sample.
-    pub(crate) fn record(&mut self, sample: SeriesSample, verdict: &DetectorVerdict) {
+    pub fn record(&mut self, sample: SeriesSample, verdict: &DetectorVerdict) {
         self.series.push(sample.at, Interval::point(sample.value));
         self.end = sample.at;
         let was_in_incident = std::mem::replace(&mut self.is_in_incident, verdict.finding.is_some());
@@ -56,7 +56,7 @@ impl RecordingChart {
     }
 
     /// Returns the content of the report, with `summary` as the caption.
-    pub(crate) fn render(&self, summary: &str) -> Markup {
+    pub fn render(&self, summary: &str) -> Markup {
         let points = self.series.points();
         let period = points.first().map_or(self.end, |first| first.at)..self.end;
         let panels = vec![Panel { caption: html! { (summary) }, plot: Plot::Readings(points, Vec::new()) }];

@@ -23,7 +23,7 @@ const MAX_READINGS: usize = 6;
 
 /// The data of a report, collected from the changes of the replicated state.
 #[derive(Debug)]
-pub(crate) struct BacktestCharts {
+pub struct BacktestCharts {
     genesis: Genesis,
     period: Option<Range<UnixMillis>>,
     /// The main reading of each policy.
@@ -40,7 +40,7 @@ struct PlanStep {
 
 impl BacktestCharts {
     /// Creates empty charts for the policies of `genesis`.
-    pub(crate) fn new(genesis: &Genesis) -> Self {
+    pub fn new(genesis: &Genesis) -> Self {
         let series = Series::new(MAX_POINTS.min(MAX_TOTAL_POINTS / genesis.policies.len().max(1)));
         Self {
             genesis: genesis.clone(),
@@ -51,7 +51,7 @@ impl BacktestCharts {
     }
 
     /// Adds a closed window's readings or a logged plan. Other changes are ignored.
-    pub(crate) fn record(&mut self, change: &FoldChange) {
+    pub fn record(&mut self, change: &FoldChange) {
         if let FoldChange::WindowClosed(window) = change {
             let start = window.window.start(self.genesis.parameters.window);
             self.period.get_or_insert(start..start).end = window.closed_at;
@@ -66,7 +66,7 @@ impl BacktestCharts {
     }
 
     /// Returns the content of the report, with `summary` above the charts.
-    pub(crate) fn render(&self, summary: &Markup) -> Markup {
+    pub fn render(&self, summary: &Markup) -> Markup {
         let mut groups: BTreeMap<(Option<&TargetId>, &str), Vec<usize>> = BTreeMap::new();
         for (index, policy) in self.genesis.policies.iter().enumerate() {
             let target = policy.action.as_ref().map(|action| &action.target);

@@ -11,7 +11,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, de::DeserializeOwned};
 use std::{error::Error, io::Read as _, ops::Range, path::Path, time::Duration};
 
-use super::replays::Replays;
+use crate::replays::Replays;
 use quorate_backtest::recorded::prometheus::{
     MappingError, MetricQuery, NameMapping, RangeSeries, SamplePage, plan_queries, to_classic_name,
 };
@@ -46,7 +46,8 @@ const MAX_HEADER_FILE_BYTES: u64 = 64 * 1024;
 
 /// The reason why a server's samples could not be replayed. Texts from the server are escaped and shortened.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum PrometheusError {
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum PrometheusError {
     #[error("the --prometheus URL must not contain a user name, a password, a query or a fragment")]
     UrlHasExtras,
     #[error(transparent)]
@@ -64,7 +65,8 @@ pub(crate) enum PrometheusError {
 
 /// The cause of a failed request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RequestFailure {
+#[expect(missing_docs, reason = "the names describe the variants")]
+pub enum RequestFailure {
     Unreachable,
     NotPrometheus,
     Unauthorized,
@@ -75,7 +77,7 @@ pub(crate) enum RequestFailure {
 
 /// A client for one Prometheus-compatible server.
 #[derive(Debug)]
-pub(crate) struct PrometheusReader {
+pub struct PrometheusReader {
     client: HttpClient,
     url: String,
     headers: HeaderMap,
@@ -98,7 +100,7 @@ struct Matrix {
 
 impl PrometheusReader {
     /// Reads the files of CA certificates and of `Name: value` headers. Sends no request.
-    pub(crate) fn new(url: &str, ca: Option<&Path>, headers: Option<&Path>) -> Result<Self, PrometheusError> {
+    pub fn new(url: &str, ca: Option<&Path>, headers: Option<&Path>) -> Result<Self, PrometheusError> {
         if url.contains(['@', '?', '#']) {
             return Err(PrometheusError::UrlHasExtras);
         }
@@ -112,7 +114,7 @@ impl PrometheusReader {
     }
 
     /// Replays the requested period, and returns a description of the input.
-    pub(crate) async fn replay(
+    pub async fn replay(
         mut self,
         mapping: &NameMapping,
         replays: &mut Replays,

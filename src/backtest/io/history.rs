@@ -10,7 +10,7 @@ use std::{
     ops::Range,
 };
 
-use super::replays::{MAX_PERIOD, Replays};
+use crate::replays::{MAX_PERIOD, Replays};
 use quorate_api::on_call::{StoredSeries, StoredWindow, WindowsPage};
 use quorate_backtest::{
     SettingsError,
@@ -39,7 +39,8 @@ const RETRY_BACKOFF: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// The reason why a cluster's stored windows could not be replayed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum HistoryError {
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum HistoryError {
     #[error(transparent)]
     Settings(#[from] SettingsError),
     #[error("the policies have a `window` of {}, but the cluster stores windows of {}", format_duration(*wanted), format_duration(*stored))]
@@ -72,7 +73,7 @@ struct HistoryReader<F> {
 
 /// Replays the requested period, and returns a description of the input. If `is_open_ended`, the period ends
 /// with the newest stored window, whatever this machine's clock shows.
-pub(crate) async fn replay(
+pub async fn replay(
     replicas: impl DoubleEndedIterator<Item = ReplicaClient>,
     fetch_page: impl AsyncFn(&ReplicaClient, &str, &Query<'_>) -> PageBody,
     in_force: &Genesis,

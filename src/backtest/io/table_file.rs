@@ -23,7 +23,8 @@ const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
 
 /// A file or directory that cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum FileError {
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum FileError {
     #[error("cannot {action} {name}")]
     Io { action: &'static str, name: String, source: io::Error },
     #[error("{0} exceeds the limit of {MAX_DECOMPRESSED_BYTES} bytes; split it into smaller files")]
@@ -36,7 +37,7 @@ pub(crate) fn cannot(action: &'static str, name: impl Display) -> impl Fn(io::Er
 }
 
 /// Returns the file's contents, decompressed if needed.
-pub(crate) fn read(path: &Path) -> Result<Vec<u8>, FileError> {
+pub fn read(path: &Path) -> Result<Vec<u8>, FileError> {
     let name =
         if path == Path::new(STDIN_PATH) { "standard input".to_owned() } else { path.display().to_string() };
     let mut bytes = Vec::new();

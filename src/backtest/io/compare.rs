@@ -26,7 +26,7 @@ const MAX_FORESIGHT_MS: u64 = 2 * 3_600_000;
 
 /// Measures the policies with other export intervals, on copies of the unused queue `fresh`. `on_progress`
 /// receives the name of each slow measurement before it starts.
-pub(crate) fn measure_export_intervals<E: From<SettingsError>>(
+pub fn measure_export_intervals<E: From<SettingsError>>(
     genesis: &Genesis,
     settings: BacktestSettings,
     fresh: &QueuePlant,
@@ -45,7 +45,7 @@ pub(crate) fn measure_export_intervals<E: From<SettingsError>>(
 
 /// Measures each baseline: target tracking, queue length, static pools, a schedule with perfect foresight, and
 /// the total job time without any idle workers.
-pub(crate) fn measure_baselines<E>(
+pub fn measure_baselines<E>(
     world: &BaselineScenario,
     initial: u32,
     bounds: (u32, u32),
@@ -93,7 +93,7 @@ pub(crate) fn measure_baselines<E>(
 /// One row of the comparison table.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "row")]
-pub(crate) struct ComparisonRow {
+pub struct ComparisonRow {
     rule: String,
     violation_minutes: Option<u64>,
     worker_hours: f64,
@@ -106,11 +106,11 @@ pub(crate) struct ComparisonRow {
 
 impl ComparisonRow {
     /// The line above the rows.
-    pub(crate) const TABLE_HEADER: &'static str =
+    pub const TABLE_HEADER: &'static str =
         "rule                                 violation minutes   worker-hours   longest wait s   changes";
 
     /// Creates the row for a backtest that has run against `queue`.
-    pub(crate) fn from_run(rule: String, queue: &QueuePlant, finished: &BacktestResult) -> Self {
+    pub fn from_run(rule: String, queue: &QueuePlant, finished: &BacktestResult) -> Self {
         let measured = BaselineResult {
             account: queue.cost_and_violations(),
             totals: *queue.totals(),
@@ -153,6 +153,6 @@ impl fmt::Display for ComparisonRow {
 
 /// Converts worker time for display.
 #[expect(clippy::cast_precision_loss, reason = "the value is only displayed, and is far below 2^53")]
-pub(crate) fn millis_to_hours(worker_ms: u64) -> f64 {
+pub fn millis_to_hours(worker_ms: u64) -> f64 {
     worker_ms as f64 / 3_600_000.0
 }

@@ -12,18 +12,18 @@ const VALUE_COLUMN: &str = "value";
 
 /// The row counts of a recording.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct RowCounts {
-    pub(super) rows: usize,
+pub struct RowCounts {
+    pub(crate) rows: usize,
     /// The number of rows without a value.
-    pub(super) empty: usize,
+    pub(crate) empty: usize,
     /// The number of rows whose timestamp is older than that of an earlier row. Such a row is given the
     /// newest timestamp seen so far, because samples are processed in row order.
-    pub(super) older: usize,
+    pub(crate) older: usize,
 }
 
 /// Parses a CSV recording, and calls `each` with every row's original timestamp text and its sample (`None`
 /// if the row has no value). On error, the caller must discard the rows that it has received.
-pub(crate) fn parse_csv_samples(
+pub fn parse_csv_samples(
     bytes: &[u8],
     mut each: impl FnMut(&str, Option<SeriesSample>),
 ) -> Result<RowCounts, TableError> {
