@@ -105,24 +105,14 @@ impl PoolMetrics {
 
 /// An error from starting a worker pool.
 #[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the fields")]
 pub enum WorkerPoolError {
     /// The state file could not be read.
     #[error("cannot read the worker pool's state from {}", path.display())]
-    Read {
-        /// The path of the state file.
-        path: PathBuf,
-        /// The underlying I/O error.
-        #[source]
-        source: io::Error,
-    },
+    Read { path: PathBuf, source: io::Error },
     /// The state file is corrupt.
     #[error("the worker pool's state in {} is damaged: {error}", path.display())]
-    Damaged {
-        /// The path of the state file.
-        path: PathBuf,
-        /// The parse error.
-        error: serde_json::Error,
-    },
+    Damaged { path: PathBuf, error: serde_json::Error },
 }
 
 /// A handle to a worker pool. Dropping the last handle stops the pool and its running jobs.
@@ -147,9 +137,6 @@ enum PoolRequest {
 impl WorkerPool {
     /// Starts the pool from its state file, or with the initial slots if the file does not exist. Requires a
     /// tokio runtime.
-    ///
-    /// # Errors
-    /// Returns [`WorkerPoolError`] if the state file exists but is unreadable or corrupt.
     pub fn start(settings: WorkerPoolSettings) -> Result<Self, WorkerPoolError> {
         let path = settings.state_file.clone();
         let state = match std::fs::read(&path) {
@@ -217,10 +204,8 @@ impl WorkerPoolTask {
         loop {
             self.start_jobs();
             if let Some(metrics) = &self.settings.metrics {
-                metrics.set_gauges(
-                    &self.settings.target,
-                    [self.state.slots.into(), self.running.len() as u64, self.queued],
-                );
+                let gauges = [self.state.slots.into(), self.running.len() as u64, self.queued];
+                metrics.set_gauges(&self.settings.target, gauges);
             }
             tokio::select! {
                 request = requests.recv() => match request {

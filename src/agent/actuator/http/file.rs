@@ -22,28 +22,10 @@ use quorate_runtime::{
     http::client::{HttpClient, is_confidential},
     text_file,
 };
+use quorate_types::ShortName;
 
 /// The placeholders that every request may use.
 const COMMON_PLACEHOLDERS: [Placeholder; 3] = [Placeholder::Target, Placeholder::Seq, Placeholder::Plan];
-/// The placeholders that a notification request may use.
-const NOTIFICATION_PLACEHOLDERS: [Placeholder; 7] = [
-    Placeholder::Target,
-    Placeholder::Seq,
-    Placeholder::Plan,
-    Placeholder::Key,
-    Placeholder::Policy,
-    Placeholder::Since,
-    Placeholder::Series,
-];
-/// The placeholders that a pause or resume request may use.
-const SWITCH_PLACEHOLDERS: [Placeholder; 6] = [
-    Placeholder::Target,
-    Placeholder::Seq,
-    Placeholder::Plan,
-    Placeholder::Key,
-    Placeholder::Paused,
-    Placeholder::State,
-];
 
 /// The default request timeout. An engine on the same network responds within seconds, and a plan's deadlines
 /// do not allow for a longer wait.
@@ -145,10 +127,8 @@ impl HttpFile {
         let mut file = std::fs::File::open(path).map_err(unreadable)?.take(MAX_FILE_BYTES + 1);
         let text = text_file::read_from(&mut file);
         if file.limit() == 0 {
-            return Err(ConfigError::for_whole_file(
-                &name,
-                format!("the file is larger than {MAX_FILE_BYTES} bytes"),
-            ));
+            let message = format!("the file is larger than {MAX_FILE_BYTES} bytes");
+            return Err(ConfigError::for_whole_file(&name, message));
         }
         Self::parse(&name, &text.map_err(unreadable)?, path.parent().unwrap_or(Path::new("")))
     }
@@ -204,10 +184,7 @@ impl RawStateConfig {
         let (is_valid, expected) = if self.paused.is_some() {
             (value.is_boolean(), "true or false")
         } else if self.choice.is_some() {
-            (
-                value.as_str().is_some_and(|name| quorate_types::ShortName::new(name).is_ok()),
-                "the name of a choice",
-            )
+            (value.as_str().is_some_and(|name| ShortName::new(name).is_ok()), "the name of a choice")
         } else {
             (value.as_u64().is_some_and(|number| u32::try_from(number).is_ok()), "a whole number")
         };
@@ -262,9 +239,8 @@ impl RawHttpFile {
             Some(span) => {
                 let timeout = Duration::from_millis(span.get_ref().0.as_millis());
                 if timeout.is_zero() || timeout > MAX_TIMEOUT {
-                    return Err(
-                        source.error(span.span(), "timeout must be greater than 0 and at most \"60s\"")
-                    );
+                    let message = "timeout must be greater than 0 and at most \"60s\"";
+                    return Err(source.error(span.span(), message));
                 }
                 timeout
             }
@@ -291,11 +267,13 @@ impl RawHttpFile {
             self.state.as_ref().map_or(Ok(None), |state| state.get_ref().checked_default(source))?;
         let target = match (self.tell, self.read, self.state) {
             (Some(tell), None, None) => {
-                requests.reject_if_present(
-                    checking,
-                    "a file with [tell] must not have [set], [pause] or [resume]",
-                )?;
-                let known = AllowedPlaceholders { placeholders: &NOTIFICATION_PLACEHOLDERS, secrets: &names };
+                if let Some(other) = requests.set.or(requests.pause).or(requests.resume) {
+                    let message = "a file with [tell] must not have [set], [pause] or [resume]";
+                    return Err(checking.error(other.span(), message));
+                }
+                let words =
+                    change_placeholders(&[Placeholder::Policy, Placeholder::Since, Placeholder::Series]);
+                let known = AllowedPlaceholders { placeholders: &words, secrets: &names };
                 let checked = checking.parse_request(tell.get_ref(), known)?;
                 checking.require_placeholder(&tell, &checked, &[Placeholder::Policy], "{policy}")?;
                 HttpTargetSpec::Notice { tell: checked }
@@ -323,14 +301,6 @@ struct SetStateSections {
 }
 
 impl SetStateSections {
-    /// Returns an error with `message` if any of these sections is present.
-    fn reject_if_present(&self, checking: HttpFileValidator<'_>, message: &str) -> Result<(), ConfigError> {
-        match [&self.set, &self.pause, &self.resume].into_iter().flatten().next() {
-            Some(other) => Err(checking.error(other.span(), message)),
-            None => Ok(()),
-        }
-    }
-
     /// Builds the specification of a target that has a readable state.
     fn into_target_spec(
         self,
@@ -351,12 +321,8 @@ impl SetStateSections {
             }
             (None, None, Some(paused)) => {
                 let (pause, resume) = self.into_switch_requests(checking, secrets, state.span())?;
-                Ok(HttpTargetSpec::Switch {
-                    paused: checking.validate_json_pointer(paused)?,
-                    read,
-                    pause,
-                    resume,
-                })
+                let paused = checking.validate_json_pointer(paused)?;
+                Ok(HttpTargetSpec::Switch { paused, read, pause, resume })
             }
             (_, _, _) => {
                 let message = "[state] must have exactly one of `slots` (a pool), `number`, `choice` or `paused` (a \
@@ -378,12 +344,10 @@ impl SetStateSections {
         }
         let name = format!("{{{}}}", word.name());
         let set = self.set.ok_or_else(|| {
-            ConfigError::for_whole_file(
-                checking.source.file,
-                format!("[set] is missing: add a request that sets {name}"),
-            )
+            let message = format!("[set] is missing: add a request that sets {name}");
+            ConfigError::for_whole_file(checking.source.file, message)
         })?;
-        let words = [Placeholder::Target, Placeholder::Seq, Placeholder::Plan, Placeholder::Key, word];
+        let words = change_placeholders(&[word]);
         let checked =
             checking.parse_request(set.get_ref(), AllowedPlaceholders { placeholders: &words, secrets })?;
         checking.require_placeholder(&set, &checked, &[word], &name)?;
@@ -396,16 +360,13 @@ impl SetStateSections {
         secrets: &[&str],
         state: Range<usize>,
     ) -> Result<(RequestTemplate, RequestTemplate), ConfigError> {
-        let known = AllowedPlaceholders { placeholders: &SWITCH_PLACEHOLDERS, secrets };
+        let own = [Placeholder::Paused, Placeholder::State];
+        let words = change_placeholders(&own);
+        let known = AllowedPlaceholders { placeholders: &words, secrets };
         match (self.set, self.pause, self.resume) {
             (Some(set), None, None) => {
                 let checked = checking.parse_request(set.get_ref(), known)?;
-                checking.require_placeholder(
-                    &set,
-                    &checked,
-                    &[Placeholder::Paused, Placeholder::State],
-                    "{paused} or {state}",
-                )?;
+                checking.require_placeholder(&set, &checked, &own, "{paused} or {state}")?;
                 Ok((checked.clone(), checked))
             }
             (None, Some(pause), Some(resume)) => Ok((
@@ -457,16 +418,13 @@ impl HttpFileValidator<'_> {
         let in_headers = request.headers.iter().any(|(_, value)| value.uses_any_placeholder(words));
         let in_body = request.body.as_ref().is_some_and(|(body, _)| body.uses_any_placeholder(words));
         if in_headers || in_body || request.url.uses_any_placeholder(words) {
-            Ok(())
-        } else {
-            Err(self.error(
-                text.span(),
-                format!(
-                    "this request does not use {names}, so it cannot set the state: add the placeholder to \
-                     the URL, a header or the body"
-                ),
-            ))
+            return Ok(());
         }
+        let message = format!(
+            "this request does not use {names}, so it cannot set the state: add the placeholder to \
+             the URL, a header or the body"
+        );
+        Err(self.error(text.span(), message))
     }
 
     fn validate_json_pointer(&self, pointer: &Spanned<String>) -> Result<String, ConfigError> {
@@ -504,10 +462,8 @@ impl HttpFileValidator<'_> {
                 .parse::<HeaderName>()
                 .map_err(|_| self.error(name.span(), format!("{:?} is not a header name", name.get_ref())))?;
             HeaderValue::from_str(&template.render(&samples, ValueEscaping::Plain)).map_err(|_| {
-                self.error(
-                    value.span(),
-                    format!("the value of the header {name} contains invalid characters"),
-                )
+                let message = format!("the value of the header {name} contains invalid characters");
+                self.error(value.span(), message)
             })?;
             headers.push((name, template));
         }
@@ -557,10 +513,8 @@ impl HttpFileValidator<'_> {
         if form == ValueEscaping::Json {
             let sample = body.render(samples, ValueEscaping::Json);
             serde_json::from_str::<serde_json::Value>(&sample).map_err(|error| {
-                self.error(
-                    text.span(),
-                    format!("with its placeholders filled in, the body is not JSON: {error}"),
-                )
+                let message = format!("with its placeholders filled in, the body is not JSON: {error}");
+                self.error(text.span(), message)
             })?;
         }
         Ok((body, form))
@@ -590,6 +544,11 @@ impl HttpFileValidator<'_> {
         };
         codes.iter().map(status).collect()
     }
+}
+
+/// Returns the placeholders that a request may use if it changes the target: the common ones and `own`.
+fn change_placeholders(own: &[Placeholder]) -> Vec<Placeholder> {
+    [&COMMON_PLACEHOLDERS[..], &[Placeholder::Key], own].concat()
 }
 
 /// Returns the real secrets and sample placeholder values, for test-rendering a template.

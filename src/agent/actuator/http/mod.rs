@@ -230,17 +230,13 @@ impl Actuator for HttpActuator {
                 set
             }
             (DesiredState::Paused {}, HttpTargetSpec::Switch { pause, .. }) => {
-                words.extend([
-                    (Placeholder::Paused, "true".to_owned()),
-                    (Placeholder::State, "paused".to_owned()),
-                ]);
+                words.insert(Placeholder::Paused, "true".to_owned());
+                words.insert(Placeholder::State, "paused".to_owned());
                 pause
             }
             (DesiredState::Running {}, HttpTargetSpec::Switch { resume, .. }) => {
-                words.extend([
-                    (Placeholder::Paused, "false".to_owned()),
-                    (Placeholder::State, "running".to_owned()),
-                ]);
+                words.insert(Placeholder::Paused, "false".to_owned());
+                words.insert(Placeholder::State, "running".to_owned());
                 resume
             }
             (DesiredState::Told { policy, since }, HttpTargetSpec::Notice { tell })

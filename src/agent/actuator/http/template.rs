@@ -9,7 +9,8 @@ use quorate_engines::{REDACTION_MARKER, Secret, percent_encode_value};
 use quorate_runtime::config_file::closest_name;
 
 /// A built-in placeholder.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::EnumString, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub(super) enum Placeholder {
     /// The number of slots to set.
     Slots,
@@ -39,23 +40,8 @@ pub(super) enum Placeholder {
 }
 
 impl Placeholder {
-    const PLACEHOLDER_NAMES: [(Self, &'static str); 12] = [
-        (Self::Slots, "slots"),
-        (Self::Number, "number"),
-        (Self::Choice, "choice"),
-        (Self::Policy, "policy"),
-        (Self::Since, "since"),
-        (Self::Series, "series"),
-        (Self::Paused, "paused"),
-        (Self::State, "state"),
-        (Self::Target, "target"),
-        (Self::Seq, "seq"),
-        (Self::Plan, "plan"),
-        (Self::Key, "key"),
-    ];
-
     pub(super) fn name(self) -> &'static str {
-        Self::PLACEHOLDER_NAMES.iter().find(|(word, _)| *word == self).map_or("", |(_, name)| name)
+        self.into()
     }
 }
 
@@ -154,11 +140,8 @@ impl TextTemplate {
             match piece {
                 TemplateSegment::Text(plain) => text.push_str(plain),
                 TemplateSegment::Word(word) => {
-                    push_escaped_value(
-                        &mut text,
-                        values.placeholders.get(word).map_or("", String::as_str),
-                        form,
-                    );
+                    let value = values.placeholders.get(word).map_or("", String::as_str);
+                    push_escaped_value(&mut text, value, form);
                 }
                 // Labels have no values yet while the file is being validated.
                 TemplateSegment::Label(name) => {
@@ -210,31 +193,18 @@ impl AllowedPlaceholders<'_> {
             return Ok(TemplateSegment::Word(*word));
         }
         let placeholder = format!("{{{name}}}");
-        let message = if Placeholder::PLACEHOLDER_NAMES.iter().any(|(_, other)| *other == name) {
-            format!(
-                "{placeholder} has no value in this request; available placeholders: {}",
-                self.format_placeholder_list()
-            )
+        let secrets = Vec::from_iter(self.secrets.iter().map(|secret| format!("{SECRET_PREFIX}{secret}")));
+        let names =
+            self.placeholders.iter().map(|word| word.name()).chain(secrets.iter().map(String::as_str));
+        let available = Vec::from_iter(names.clone().map(|name| format!("{{{name}}}"))).join(", ");
+        let message = if name.parse::<Placeholder>().is_ok() {
+            format!("{placeholder} has no value in this request; available placeholders: {available}")
+        } else if let Some(near) = closest_name(name, names) {
+            format!("unknown placeholder {placeholder}; did you mean {{{near}}}?")
         } else {
-            let secrets: Vec<String> =
-                self.secrets.iter().map(|secret| format!("{SECRET_PREFIX}{secret}")).collect();
-            let names =
-                self.placeholders.iter().map(|word| word.name()).chain(secrets.iter().map(String::as_str));
-            match closest_name(name, names) {
-                Some(near) => format!("unknown placeholder {placeholder}; did you mean {{{near}}}?"),
-                None => format!(
-                    "unknown placeholder {placeholder}; available placeholders: {}",
-                    self.format_placeholder_list()
-                ),
-            }
+            format!("unknown placeholder {placeholder}; available placeholders: {available}")
         };
         Err(BadPlaceholder { placeholder, message })
-    }
-
-    fn format_placeholder_list(&self) -> String {
-        let words = self.placeholders.iter().map(|word| format!("{{{}}}", word.name()));
-        let secrets = self.secrets.iter().map(|secret| format!("{{{SECRET_PREFIX}{secret}}}"));
-        words.chain(secrets).collect::<Vec<_>>().join(", ")
     }
 }
 
