@@ -37,6 +37,20 @@ impl fmt::Display for BottleneckLine {
     }
 }
 
+/// A policy that made no plan.
+#[derive(Debug, Serialize)]
+pub struct IdlePolicy {
+    policy: String,
+    /// What it last did or tried to do, or why it did not fire.
+    why: String,
+}
+
+impl fmt::Display for IdlePolicy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "policy {} made no plan; {}", self.policy, self.why)
+    }
+}
+
 /// What the policies and the plant have done so far.
 #[derive(Debug, Default)]
 pub struct RunObserver {
@@ -96,9 +110,10 @@ impl RunObserver {
         }
     }
 
-    /// Returns each policy that made no plan, with what it last did or tried to do.
-    pub fn idle_policies(&self) -> impl Iterator<Item = (&String, &PolicyDecision)> {
-        self.decisions.iter().filter(|(policy, _)| !self.planned.contains(*policy))
+    /// Returns the policies that have made no plan so far.
+    pub fn idle_policies(&self) -> Vec<IdlePolicy> {
+        let idle = self.decisions.iter().filter(|(policy, _)| !self.planned.contains(*policy));
+        idle.map(|(policy, last)| IdlePolicy { policy: policy.clone(), why: last.to_string() }).collect()
     }
 
     /// Returns a warning for each series that a pool is sized by and that is missing, or is a gauge that paused.

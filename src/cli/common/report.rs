@@ -1,27 +1,26 @@
 //! The `--report` flag, which writes a command's results as one HTML page.
 
+use anyhow::{anyhow, ensure};
 use maud::Markup;
 use std::path::{Path, PathBuf};
 
 use crate::{Failure, output::print_error};
 
 /// Parses the path of a report. A mistake shows before a long run, and an input file is not overwritten by accident.
-pub(crate) fn parse_report_path(text: &str) -> Result<PathBuf, String> {
+pub(crate) fn parse_report_path(text: &str) -> anyhow::Result<PathBuf> {
     let path = PathBuf::from(text);
-    if !path.extension().is_some_and(|it| it.eq_ignore_ascii_case("html") || it.eq_ignore_ascii_case("htm")) {
-        return Err("the file's name must end in .html".to_owned());
+    let extension = path.extension().unwrap_or_default().to_ascii_lowercase();
+    ensure!(extension == "html" || extension == "htm", "the file's name must end in .html");
+    if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
+        ensure!(parent.is_dir(), "the directory {} does not exist", parent.display());
     }
-    match path.parent().filter(|parent| !parent.as_os_str().is_empty() && !parent.is_dir()) {
-        Some(parent) => Err(format!("the directory {} does not exist", parent.display())),
-        None => Ok(path),
-    }
+    Ok(path)
 }
 
 /// Writes a report. The notice goes to standard error, because standard output may carry a table.
 pub(crate) fn write_report(path: &Path, title: &str, content: &Markup) -> Result<(), Failure> {
-    std::fs::write(path, quorate_html::report(title, content)).map_err(|error| {
-        Failure::operation_error(anyhow::anyhow!("cannot write {}: {error}", path.display()))
-    })?;
+    std::fs::write(path, quorate_html::report(title, content))
+        .map_err(|error| Failure::operation_error(anyhow!("cannot write {}: {error}", path.display())))?;
     print_error(format_args!("wrote the report to {}", path.display()));
     Ok(())
 }

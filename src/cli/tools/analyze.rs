@@ -88,9 +88,9 @@ pub struct AnalyzeArgs {
     objective: Quantity,
 }
 
-fn parse_quantity(text: &str) -> Result<Quantity, String> {
-    let number: f64 = text.parse().map_err(|_| "expected a decimal number such as 0.5 or 2e9".to_owned())?;
-    Quantity::from_f64(number).map_err(|error| error.to_string())
+fn parse_quantity(text: &str) -> anyhow::Result<Quantity> {
+    let number: f64 = text.parse().ok().context("expected a decimal number such as 0.5 or 2e9")?;
+    Ok(Quantity::from_f64(number)?)
 }
 
 /// Runs `quorate analyze`.
@@ -214,20 +214,14 @@ fn suggest(arguments: &AnalyzeArgs, output: CliOutput) -> Result<ExitCode, Failu
         .with_context(|| arguments.input.display().to_string())
         .map_err(Failure::operation_error)?;
     output.human_line("detector     sensitivity  alarms   per day  alarm start times")?;
-    for method in [
-        DetectionMethod::Auto,
-        DetectionMethod::Novelty,
-        DetectionMethod::Outlier,
-        DetectionMethod::LevelShift,
-    ] {
-        for sensitivity in Sensitivity::VARIANTS {
-            if method == DetectionMethod::LevelShift && *sensitivity != Sensitivity::Normal {
-                continue;
-            }
-            let wanted = AnalyzeArgs { detector: method, sensitivity: *sensitivity, ..arguments.clone() };
-            output.event(&build_suggestion(&wanted, &samples)?)?;
-        }
+    let print = |detector, sensitivity| -> Result<(), Failure> {
+        let wanted = AnalyzeArgs { detector, sensitivity, ..arguments.clone() };
+        Ok(output.event(&build_suggestion(&wanted, &samples)?)?)
+    };
+    for method in [DetectionMethod::Auto, DetectionMethod::Novelty, DetectionMethod::Outlier] {
+        Sensitivity::VARIANTS.iter().try_for_each(|sensitivity| print(method, *sensitivity))?;
     }
+    print(DetectionMethod::LevelShift, Sensitivity::Normal)?;
     output.human_line("Choose the setting that finds the incidents you know of, with few other alarms.")?;
     Ok(ExitCode::Done)
 }

@@ -30,7 +30,7 @@ use quorate_backtest::{
 use quorate_backtest_io::{
     charts::BacktestCharts,
     compare::{self, ComparisonRow},
-    observer::RunObserver,
+    observer::{IdlePolicy, RunObserver},
     table_file,
 };
 use quorate_config::PolicyFile;
@@ -144,7 +144,7 @@ struct JobTime {
 }
 
 /// Parses a job time such as `0.5` or `ContextTokens=0.5`, in milliseconds with at most three decimal places.
-fn parse_job_time(text: &str) -> Result<JobTime, String> {
+fn parse_job_time(text: &str) -> anyhow::Result<JobTime> {
     let (column, number) = text.rsplit_once('=').map_or((None, text), |(name, number)| (Some(name), number));
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let is_digits = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
@@ -152,7 +152,7 @@ fn parse_job_time(text: &str) -> Result<JobTime, String> {
         .then(|| format!("{whole}{fraction:0<3}").parse().ok())
         .flatten();
     let micros =
-        micros.ok_or_else(|| format!("{number:?} is not a number of milliseconds, such as 30 or 0.5"))?;
+        micros.with_context(|| format!("{number:?} is not a number of milliseconds, such as 30 or 0.5"))?;
     Ok(JobTime { column: column.map(str::to_owned), micros })
 }
 
@@ -190,35 +190,18 @@ pub fn run(arguments: &BacktestArgs, output: CliOutput) -> Result<ExitCode, Fail
             std::future::pending::<Result<(), Failure>>().await
         })
     });
-    let followed = run_and_print_plans(arguments, &genesis, settings, &mut plant, output)?;
-    report_outcome(&followed, output)
+    run_and_print(arguments, &genesis, settings, &mut plant, output)?;
+    Ok(ExitCode::Done)
 }
 
-/// The result of running the control loop.
-struct BacktestOutcome {
-    finished: BacktestResult,
-    /// The policies that made no plan.
-    idle: Vec<IdlePolicy>,
-    warnings: Vec<String>,
-}
-
-/// A policy that made no plan.
-#[derive(Debug, Serialize)]
-struct IdlePolicy {
-    policy: String,
-    /// An explanation of why the policy made no plan: what it last did or tried to do, or why it did not
-    /// fire.
-    why: String,
-}
-
-/// Runs the control loop and prints each plan when it is logged.
-fn run_and_print_plans(
+/// Runs the control loop. Prints each plan when it is logged, and the outcome even if the plant fails.
+fn run_and_print(
     arguments: &BacktestArgs,
     genesis: &Genesis,
     settings: BacktestSettings,
     plant: &mut impl quorate_backtest::BacktestPlant,
     output: CliOutput,
-) -> Result<BacktestOutcome, Failure> {
+) -> Result<BacktestResult, Failure> {
     let mut reported = Ok(());
     let mut observer = RunObserver::default();
     let mut watch = |event: BacktestEvent<'_>| match event {
@@ -226,11 +209,8 @@ fn run_and_print_plans(
         BacktestEvent::Logged(after, plan) => reported = output.event(&PlanLine::from_plan(after, plan)),
         BacktestEvent::Decided(after, decided) => {
             observer.record_decisions(&decided.report.policies);
-            let mut lines = decided
-                .findings
-                .iter()
-                .filter_map(|finding| observer.record_finding(after, finding, genesis));
-            reported = lines.try_for_each(|line| output.event(&line));
+            let record = |finding| observer.record_finding(after, finding, genesis);
+            reported = decided.findings.iter().filter_map(record).try_for_each(|line| output.event(&line));
         }
         BacktestEvent::Answered(_, answer) => observer.record_answer(answer),
     };
@@ -238,29 +218,17 @@ fn run_and_print_plans(
     let mut on_change = |change: &_| charts.iter_mut().for_each(|(_, charts)| charts.record(change));
     let finished = run_with_changes(genesis, settings, plant, &mut watch, &mut on_change)?;
     reported?;
-    let idle = observer
-        .idle_policies()
-        .map(|(policy, decision)| IdlePolicy { policy: policy.clone(), why: decision.to_string() });
-    let outcome = BacktestOutcome { finished, idle: idle.collect(), warnings: observer.warnings(genesis) };
-    if let Some((path, charts)) = charts {
-        let summary = maud::html! {
-            "The times are those of the simulation."
-            pre { (BacktestEndRecord::from_outcome(&outcome)) }
-        };
-        if let Err(failure) = report::write_charts(path, &arguments.policy, &charts, &summary) {
-            report_outcome(&outcome, output)?;
-            return Err(failure);
-        }
+    let end = BacktestEndRecord::new(&finished, &observer, genesis);
+    let written = charts.map(|(path, charts)| {
+        let summary = maud::html! { "The times are those of the simulation." pre { (end) } };
+        report::write_charts(path, &arguments.policy, &charts, &summary)
+    });
+    output.event(&end)?;
+    if let BacktestEndReason::Failed(failure) = finished.ended {
+        return Err(Failure::operation_error(failure));
     }
-    Ok(outcome)
-}
-
-fn report_outcome(followed: &BacktestOutcome, output: CliOutput) -> Result<ExitCode, Failure> {
-    output.event(&BacktestEndRecord::from_outcome(followed))?;
-    match &followed.finished.ended {
-        BacktestEndReason::Done | BacktestEndReason::TimeOver => Ok(ExitCode::Done),
-        BacktestEndReason::Failed(failure) => Err(Failure::operation_error(failure.clone())),
-    }
+    written.transpose()?;
+    Ok(finished)
 }
 
 fn run_queue(
@@ -280,10 +248,9 @@ fn run_queue(
     let queue = QueueSettings { start_up: flags.start_up, wait_bound: flags.wait_bound };
     let fresh = QueuePlant::new(queue, pool.target.clone(), Arc::clone(&jobs), pool.initial);
     let mut plant = fresh.clone().with_export_interval(flags.export_every.unwrap_or(Millis::ZERO));
-    let followed = run_and_print_plans(arguments, genesis, settings, &mut plant, output)?;
-    let ended = report_outcome(&followed, output);
-    if !flags.compare || ended.is_err() {
-        return ended;
+    let finished = run_and_print(arguments, genesis, settings, &mut plant, output)?;
+    if !flags.compare {
+        return Ok(ExitCode::Done);
     }
     let world = BaselineScenario {
         settings: queue,
@@ -294,7 +261,7 @@ fn run_queue(
     };
     let print_row = |row: ComparisonRow| output.event(&row).map_err(Failure::from);
     output.human_line(ComparisonRow::TABLE_HEADER)?;
-    print_row(ComparisonRow::from_run("quorate".to_owned(), &plant, &followed.finished))?;
+    print_row(ComparisonRow::from_run("quorate".to_owned(), &plant, &finished))?;
     compare::measure_export_intervals(genesis, settings, &fresh, print_progress, print_row)?;
     let bounds = (pool.min, pool.max);
     compare::measure_baselines(
@@ -305,7 +272,7 @@ fn run_queue(
         print_progress,
         print_row,
     )?;
-    ended
+    Ok(ExitCode::Done)
 }
 
 /// Prints which part of a comparison is running if the output is a terminal, because it can take a minute.
@@ -331,16 +298,9 @@ struct QueuePoolTarget {
 
 impl QueuePoolTarget {
     fn from_genesis(genesis: &Genesis, named: Option<&TargetId>) -> Result<Self, Failure> {
-        let pool = |target: &Target| match target.kind {
-            TargetKind::Pool { initial, min, max, .. } => {
-                Some(Self { target: target.id.clone(), initial, min, max })
-            }
-            TargetKind::Switch { .. }
-            | TargetKind::Tasks { .. }
-            | TargetKind::Number { .. }
-            | TargetKind::Choice { .. }
-            | TargetKind::Notice
-            | TargetKind::Removed => None,
+        let pool = |target: &Target| {
+            let TargetKind::Pool { initial, min, max, .. } = target.kind else { return None };
+            Some(Self { target: target.id.clone(), initial, min, max })
         };
         let is_meant = |target: &&Target| named.is_none_or(|named| *named == target.id);
         let mut pools: Vec<Self> = genesis.targets.iter().filter(is_meant).filter_map(pool).collect();
@@ -433,16 +393,15 @@ struct BacktestEndRecord<'a> {
     account: Option<CostAndViolations>,
     desired: &'a [OrderedTargetState],
     last: Option<&'a PlantAnswer>,
-    #[serde(skip_serializing_if = "<[IdlePolicy]>::is_empty")]
-    without_a_plan: &'a [IdlePolicy],
-    #[serde(skip_serializing_if = "<[String]>::is_empty")]
-    warnings: &'a [String],
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    without_a_plan: Vec<IdlePolicy>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
     digest: Digest,
 }
 
 impl<'a> BacktestEndRecord<'a> {
-    fn from_outcome(followed: &'a BacktestOutcome) -> Self {
-        let BacktestOutcome { finished, idle, warnings } = followed;
+    fn new(finished: &'a BacktestResult, observer: &RunObserver, genesis: &Genesis) -> Self {
         let (ended, why) = match &finished.ended {
             BacktestEndReason::Done => ("done", None),
             BacktestEndReason::TimeOver => ("time_over", None),
@@ -456,8 +415,8 @@ impl<'a> BacktestEndRecord<'a> {
             account: finished.account,
             desired: &finished.desired,
             last: finished.last.as_ref(),
-            without_a_plan: idle,
-            warnings,
+            without_a_plan: observer.idle_policies(),
+            warnings: observer.warnings(genesis),
             digest: finished.digest,
         }
     }
@@ -478,9 +437,7 @@ impl fmt::Display for BacktestEndRecord<'_> {
         write_list(f, "targets", self.desired, |order| format!("{}: {}", order.target, order.state))?;
         let samples = self.last.map_or(&[][..], |answer| &answer.samples);
         write_list(f, "samples", samples, |sample| format!("{} = {}", sample.name, sample.value))?;
-        write_list(f, "policies", self.without_a_plan, |idle| {
-            format!("policy {} made no plan; {}", idle.policy, idle.why)
-        })?;
+        write_list(f, "policies", &self.without_a_plan, IdlePolicy::to_string)?;
         self.warnings.iter().try_for_each(|warning| write!(f, "\n  warning: {warning}"))?;
         write!(f, "\n  digest {}", self.digest)
     }

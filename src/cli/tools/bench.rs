@@ -29,6 +29,9 @@ Examples:
 
 Other load affects the results. Use a release build on an idle machine.";
 
+/// The output of a child process, which the benchmark that started it reads.
+const DRIVER: CliOutput = CliOutput::new(OutputFormat::Jsonl);
+
 /// Run benchmarks on this machine
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -232,54 +235,40 @@ struct BenchReplicaArgs {
 /// Runs the selected benchmark and prints its results.
 pub async fn run(arguments: BenchArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     match arguments.what {
-        BenchSubcommand::Consensus(arguments) => measure_consensus(arguments, output).await,
-        BenchSubcommand::Ingest(arguments) => measure_ingest(&arguments, output).await,
+        BenchSubcommand::Consensus(arguments) => measure_consensus(arguments, output).await?,
+        BenchSubcommand::Ingest(arguments) => measure_ingest(&arguments, output).await?,
         BenchSubcommand::Lineage(LineageArguments { seconds, rate }) => {
             output.human_line(format_args!(
                 "sending events for {seconds} s, then waiting until all are counted"
             ))?;
             let figures = lineage::measure(Duration::from_secs(seconds.into()), rate).await;
             output.event(&figures.map_err(Failure::operation_error)?)?;
-            Ok(ExitCode::Done)
         }
-        BenchSubcommand::Cycle(arguments) => measure_cycles(arguments, output).await,
-        BenchSubcommand::Idle(arguments) => measure_footprint(arguments, false, output).await,
-        BenchSubcommand::Memory(arguments) => measure_footprint(arguments, true, output).await,
-        BenchSubcommand::Fleet(arguments) => Box::pin(measure_fleet(arguments, output)).await,
-        BenchSubcommand::History(arguments) => Box::pin(measure_history(arguments, output)).await,
-        BenchSubcommand::Detectors => measure_detectors(output),
-        BenchSubcommand::Evidence => {
-            output.event(&evidence::measure())?;
-            Ok(ExitCode::Done)
+        BenchSubcommand::Cycle(arguments) => measure_cycles(arguments, output).await?,
+        BenchSubcommand::Idle(arguments) => measure_footprint(arguments, false, output).await?,
+        BenchSubcommand::Memory(arguments) => measure_footprint(arguments, true, output).await?,
+        BenchSubcommand::Fleet(arguments) => Box::pin(measure_fleet(arguments, output)).await?,
+        BenchSubcommand::History(arguments) => Box::pin(measure_history(arguments, output)).await?,
+        BenchSubcommand::Detectors => {
+            for kind in quorate_analyze::series::clean::CleanSeries::ALL {
+                output.event(&detectors::measure(kind))?;
+            }
         }
-        BenchSubcommand::Edges => {
-            output.event(&circuit_breaker::measure())?;
-            Ok(ExitCode::Done)
-        }
-        BenchSubcommand::Replica(BenchReplicaArgs { place: index, replicas, protocol, journal }) => {
-            let driver = CliOutput::new(OutputFormat::Jsonl);
-            let seat = consensus::BenchReplicaConfig { place: index, replicas, protocol, journal };
-            consensus::run(seat, |text| driver.record(text)).await.map_err(Failure::operation_error)?;
-            Ok(ExitCode::Done)
+        BenchSubcommand::Evidence => output.event(&evidence::measure())?,
+        BenchSubcommand::Edges => output.event(&circuit_breaker::measure())?,
+        BenchSubcommand::Replica(BenchReplicaArgs { place, replicas, protocol, journal }) => {
+            let seat = consensus::BenchReplicaConfig { place, replicas, protocol, journal };
+            consensus::run(seat, |text| DRIVER.record(text)).await.map_err(Failure::operation_error)?;
         }
         BenchSubcommand::Door => {
-            let driver = CliOutput::new(OutputFormat::Jsonl);
-            ingest::serve_endpoint(|address| driver.record(address))
-                .await
-                .map_err(Failure::operation_error)?;
-            Ok(ExitCode::Done)
+            let served = ingest::serve_endpoint(|address| DRIVER.record(address)).await;
+            served.map_err(Failure::operation_error)?;
         }
-    }
-}
-
-fn measure_detectors(output: CliOutput) -> Result<ExitCode, Failure> {
-    for kind in quorate_analyze::series::clean::CleanSeries::ALL {
-        output.event(&detectors::measure(kind))?;
     }
     Ok(ExitCode::Done)
 }
 
-async fn measure_consensus(arguments: ConsensusArguments, output: CliOutput) -> Result<ExitCode, Failure> {
+async fn measure_consensus(arguments: ConsensusArguments, output: CliOutput) -> Result<(), Failure> {
     let ConsensusArguments { replicas, protocol, outstanding, seconds, command_bytes, one_down, dir } =
         arguments;
     if one_down && replicas < 4 {
@@ -310,7 +299,7 @@ async fn measure_consensus(arguments: ConsensusArguments, output: CliOutput) -> 
         let figures = consensus::measure(&setting).await.map_err(Failure::operation_error)?;
         output.event(&ConsensusBenchRow(figures))?;
     }
-    Ok(ExitCode::Done)
+    Ok(())
 }
 
 #[derive(Serialize)]
@@ -338,7 +327,7 @@ impl fmt::Display for ConsensusBenchRow {
     }
 }
 
-async fn measure_ingest(arguments: &IngestArguments, output: CliOutput) -> Result<ExitCode, Failure> {
+async fn measure_ingest(arguments: &IngestArguments, output: CliOutput) -> Result<(), Failure> {
     let measure = Duration::from_secs(arguments.seconds.into());
     output.human_line(format_args!(
         "{} points per request, {} series, half of them gauges and half cumulative sums",
@@ -359,10 +348,10 @@ async fn measure_ingest(arguments: &IngestArguments, output: CliOutput) -> Resul
         let paced = fixed_rate::measure_fixed_rate(measure, *rate, arguments.rate_points.into()).await;
         output.event(&paced.map_err(Failure::operation_error)?)?;
     }
-    Ok(ExitCode::Done)
+    Ok(())
 }
 
-async fn measure_cycles(arguments: CycleArguments, output: CliOutput) -> Result<ExitCode, Failure> {
+async fn measure_cycles(arguments: CycleArguments, output: CliOutput) -> Result<(), Failure> {
     let ClusterArguments { replicas, base_port, otlp_port, dir } = arguments.cluster;
     let directory = BenchTempDir::new(&dir).map_err(Failure::operation_error)?;
     let setting = cycle::CycleBenchConfig {
@@ -376,7 +365,7 @@ async fn measure_cycles(arguments: CycleArguments, output: CliOutput) -> Result<
     };
     let figures = cycle::measure_cycles(&setting).await.map_err(Failure::operation_error)?;
     output.event(&CycleReport(figures))?;
-    Ok(ExitCode::Done)
+    Ok(())
 }
 
 #[derive(Serialize)]
@@ -395,7 +384,8 @@ impl fmt::Display for CycleReport {
         )?;
         let line = |name: &str, quantiles: &Quantiles| {
             let millis = |micros: u32| f64::from(micros) / 1e3;
-            let (p50, p99) = (millis(quantiles.p50_us), millis(quantiles.p99_us));
+            let p50 = millis(quantiles.p50_us);
+            let p99 = millis(quantiles.p99_us);
             format!(
                 "  to {name:<22} p50 {p50:>7.1} ms, p99 {p99:>7.1} ms, over {} measurements",
                 quantiles.count
@@ -407,13 +397,9 @@ impl fmt::Display for CycleReport {
     }
 }
 
-async fn measure_fleet(arguments: FleetArguments, output: CliOutput) -> Result<ExitCode, Failure> {
-    let FleetArguments {
-        rows,
-        targets,
-        windows,
-        cluster: ClusterArguments { replicas, base_port, otlp_port, dir },
-    } = arguments;
+async fn measure_fleet(arguments: FleetArguments, output: CliOutput) -> Result<(), Failure> {
+    let FleetArguments { rows, targets, windows, cluster } = arguments;
+    let ClusterArguments { replicas, base_port, otlp_port, dir } = cluster;
     let directory = BenchTempDir::new(&dir).map_err(Failure::operation_error)?;
     let (interrupt, interrupted) = tokio::sync::watch::channel(false);
     tokio::spawn(async move {
@@ -442,11 +428,10 @@ async fn measure_fleet(arguments: FleetArguments, output: CliOutput) -> Result<E
         }
     };
     fleet::run_scenarios(&setting, show).await.map_err(Failure::operation_error)?;
-    shown?;
-    Ok(ExitCode::Done)
+    Ok(shown?)
 }
 
-async fn measure_history(arguments: HistoryArguments, output: CliOutput) -> Result<ExitCode, Failure> {
+async fn measure_history(arguments: HistoryArguments, output: CliOutput) -> Result<(), Failure> {
     let HistoryArguments { targets, plans, no_database, base_port, dir } = arguments;
     let directory = BenchTempDir::new(&dir).map_err(Failure::operation_error)?;
     let setting = history::HistoryBenchConfig {
@@ -466,15 +451,14 @@ async fn measure_history(arguments: HistoryArguments, output: CliOutput) -> Resu
     let interrupt = tokio::spawn(wait_for_shutdown_request());
     let interrupt = Box::pin(async { drop(interrupt.await) });
     history::measure(&setting, show, interrupt).await.map_err(Failure::operation_error)?;
-    shown?;
-    Ok(ExitCode::Done)
+    Ok(shown?)
 }
 
 async fn measure_footprint(
     arguments: FootprintArguments,
     telemetry: bool,
     output: CliOutput,
-) -> Result<ExitCode, Failure> {
+) -> Result<(), Failure> {
     let ClusterArguments { replicas, base_port, otlp_port, dir } = arguments.cluster;
     let directory = BenchTempDir::new(&dir).map_err(Failure::operation_error)?;
     let setting = footprint::FootprintBenchConfig {
@@ -490,7 +474,7 @@ async fn measure_footprint(
     for footprint in footprints {
         output.event(&FootprintRow(footprint))?;
     }
-    Ok(ExitCode::Done)
+    Ok(())
 }
 
 #[derive(Serialize)]

@@ -4,6 +4,7 @@
 //! It contacts no replica. Invariant: secrets come from files or environment variables, never from arguments,
 //! which every user on the machine can read.
 
+use anyhow::Context as _;
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -169,11 +170,9 @@ impl ActuatorArguments {
     /// causes an immediate error.
     pub(super) async fn start(self, target: &TargetId, state_dir: &Path) -> Result<AnyActuator, Failure> {
         if self.kind == Some(ActuatorKind::WorkerPool) {
-            fs::create_dir_all(state_dir).map_err(|error| {
-                Failure::operation_error(
-                    anyhow::Error::new(error).context(format!("cannot use {}", state_dir.display())),
-                )
-            })?;
+            fs::create_dir_all(state_dir)
+                .with_context(|| format!("cannot use {}", state_dir.display()))
+                .map_err(Failure::operation_error)?;
         }
         let actuator = self.build(target, state_dir)?;
         if let AnyActuator::Airflow(airflow) = &actuator {
@@ -206,11 +205,8 @@ impl ActuatorArguments {
             ActuatorKind::Exec => {
                 let ExecArguments { command, command_args, command_timeout } = self.exec;
                 let program = command.unwrap_or_default();
-                Ok(AnyActuator::Exec(ExecActuator::new(
-                    program,
-                    command_args,
-                    Duration::from_secs(command_timeout),
-                )))
+                let timeout = Duration::from_secs(command_timeout);
+                Ok(AnyActuator::Exec(ExecActuator::new(program, command_args, timeout)))
             }
             ActuatorKind::Http => {
                 let path = self.http.http_file.unwrap_or_default();

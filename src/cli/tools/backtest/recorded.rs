@@ -1,7 +1,7 @@
 //! `quorate backtest --prometheus` and `--history`: replays recorded metrics through a policy file, and through
 //! the policies that it is compared with.
 
-use anyhow::anyhow;
+use anyhow::{Context as _, anyhow};
 use std::{
     ops::Range,
     path::{Path, PathBuf},
@@ -63,15 +63,6 @@ pub(super) struct MetricsReplayFlags {
     /// Show at most this many lines of the timeline; `-o jsonl` has all
     #[arg(long, value_name = "COUNT", default_value_t = 50)]
     limit: usize,
-    #[command(flatten)]
-    server: PrometheusFlags,
-    #[command(flatten)]
-    replicas: ClusterFlags,
-}
-
-/// The flags for `--prometheus`.
-#[derive(Debug, clap::Args)]
-struct PrometheusFlags {
     /// Read a policy's metric from these Prometheus series; repeat for each metric [default: the same name,
     /// with the source as `job`]
     #[arg(long, value_name = "[SOURCE:]METRIC=SELECTOR", value_parser = parse_pair)]
@@ -85,12 +76,14 @@ struct PrometheusFlags {
     /// CA certificates (PEM) for verifying the server [default: the system's trust store]
     #[arg(long, value_name = "FILE")]
     prometheus_ca: Option<PathBuf>,
+    #[command(flatten)]
+    replicas: ClusterFlags,
 }
 
-fn parse_pair(text: &str) -> Result<(String, String), String> {
+fn parse_pair(text: &str) -> anyhow::Result<(String, String)> {
     let pair = text.split_once('=').map(|(ours, theirs)| (ours.trim().to_owned(), theirs.trim().to_owned()));
     pair.filter(|(ours, theirs)| !ours.is_empty() && !theirs.is_empty())
-        .ok_or_else(|| "expected NAME_IN_THE_POLICY=NAME_IN_PROMETHEUS".to_owned())
+        .context("expected NAME_IN_THE_POLICY=NAME_IN_PROMETHEUS")
 }
 
 pub(super) async fn run(
@@ -123,7 +116,7 @@ pub(super) async fn run(
         ));
     }
     let input = if let Some(url) = &flags.prometheus {
-        replay_prometheus(url, &flags.server, &mut replays).await.map_err(prometheus_failure)?
+        replay_prometheus(url, flags, &mut replays).await.map_err(prometheus_failure)?
     } else {
         let in_force = in_force.expect("without --prometheus, the parser requires --history");
         replay_history(flags, &in_force, &mut replays).await?
@@ -139,14 +132,13 @@ pub(super) async fn run(
         report::write_charts(report_path, path, charts, &report::html_summary(&replays, &outcomes[0]))?;
     }
     let baseline = other.map_or("the policies in force".to_owned(), |path| path.display().to_string());
-    let settings = report::ReportSettings { input: &input, baseline: &baseline, limit: flags.limit };
-    report::print(&replays, outcomes, settings, output)?;
+    report::print(&replays, outcomes, &input, &baseline, flags.limit, output)?;
     Ok(ExitCode::Done)
 }
 
 async fn replay_prometheus(
     url: &str,
-    flags: &PrometheusFlags,
+    flags: &MetricsReplayFlags,
     replays: &mut Replays,
 ) -> Result<String, PrometheusError> {
     let reader =

@@ -18,31 +18,24 @@ use quorate_types::{Millis, UnixMillis};
 const NO_REACTION: &str = "Recorded metrics do not react to these plans. Every plan was assumed to be approved and \
 applied, starting from each target's `initial` state.";
 
-#[derive(Clone, Copy)]
-pub(super) struct ReportSettings<'a> {
-    /// A description of the metrics' origin.
-    pub(super) input: &'a str,
-    /// A description of the baseline that the policy file is compared with, if any.
-    pub(super) baseline: &'a str,
-    /// The maximum number of timeline lines for people.
-    pub(super) limit: usize,
-}
-
-/// Prints the report.
+/// Prints the report, with at most `limit` timeline lines for people. `input` describes the metrics' origin, and
+/// `baseline_name` the policies that the file is compared with.
 pub(super) fn print(
     replays: &Replays,
     [file, baseline]: [ReplayOutcome; 2],
-    settings: ReportSettings<'_>,
+    input: &str,
+    baseline_name: &str,
+    limit: usize,
     output: CliOutput,
 ) -> Result<(), OutputError> {
-    let compared_with = replays.baseline.as_ref().map(|_| settings.baseline);
+    let compared_with = replays.baseline.as_ref().map(|_| baseline_name);
     let timeline = compare(file.events, baseline.events);
     if let Some(baseline) = compared_with.filter(|_| !timeline.is_empty()) {
         output.human_line(format_args!(
             "+ only with this file, - only with {baseline}, ~ in both, at different times"
         ))?;
     }
-    print_timeline(&timeline, compared_with.is_some(), settings.limit, output)?;
+    print_timeline(&timeline, compared_with.is_some(), limit, output)?;
     for policy in file.totals.keys().chain(baseline.totals.keys()).collect::<BTreeSet<_>>() {
         let file = file.totals.get(policy);
         let baseline = baseline.totals.get(policy);
@@ -58,7 +51,7 @@ pub(super) fn print(
     let planned = timeline.iter().filter(|(_, event)| matches!(event.kind, ReplayEventKind::Plan { .. }));
     let plans = |wanted| planned.clone().filter(|(side, _)| *side == wanted).count();
     output.event(&EndLine {
-        input: settings.input,
+        input,
         since_ms: replays.period().start,
         until_ms: replays.period().end,
         series: replays.coverage.series_count(),
