@@ -6,7 +6,6 @@
 use serde_json::Value;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    error::Error,
     ops::Range,
 };
 
@@ -19,7 +18,7 @@ use quorate_backtest::{
         stored::{StoredStatistics, find_unanswerable, needed_statistics},
     },
 };
-use quorate_client::ReplicaClient;
+use quorate_client::{ReplicaClient, answers::fetch_raw_page};
 use quorate_documents::{
     finding::Interval,
     genesis::{Genesis, format_truncated_names},
@@ -57,11 +56,7 @@ pub enum HistoryError {
     Unavailable(Vec<String>),
 }
 
-type Query<'a> = [(&'a str, Option<String>)];
-type PageBody = Result<Vec<u8>, Box<dyn Error>>;
-
-struct HistoryReader<F> {
-    fetch_page: F,
+struct HistoryReader {
     /// The replicas that have not failed yet. The last one is asked.
     replicas: Vec<ReplicaClient>,
     statistics: String,
@@ -75,7 +70,6 @@ struct HistoryReader<F> {
 /// with the newest stored window, whatever this machine's clock shows.
 pub async fn replay(
     replicas: impl DoubleEndedIterator<Item = ReplicaClient>,
-    fetch_page: impl AsyncFn(&ReplicaClient, &str, &Query<'_>) -> PageBody,
     in_force: &Genesis,
     is_open_ended: bool,
     replays: &mut Replays,
@@ -89,7 +83,6 @@ pub async fn replay(
     let statistics: BTreeSet<Statistic> =
         geneses.iter().flat_map(|genesis| needed_statistics(genesis)).collect();
     let mut reader = HistoryReader {
-        fetch_page,
         replicas: replicas.rev().collect(),
         statistics: Vec::from_iter(statistics.into_iter().map(Statistic::as_str)).join(","),
         selection: SeriesSelection::new(selectors),
@@ -207,7 +200,7 @@ fn warn_about_unselected_series(replays: &mut Replays, in_force: &Genesis) {
     }
 }
 
-impl<F: AsyncFn(&ReplicaClient, &str, &Query<'_>) -> PageBody> HistoryReader<F> {
+impl HistoryReader {
     /// Adds one page to `windows`, which also counts the pages that had each window. Returns the start of the
     /// next page.
     async fn read_page(
@@ -263,7 +256,7 @@ impl<F: AsyncFn(&ReplicaClient, &str, &Query<'_>) -> PageBody> HistoryReader<F> 
         let mut attempts = 0;
         while let Some(replica) = self.replicas.last() {
             attempts += 1;
-            let body = (self.fetch_page)(replica, "/v1/windows", &query).await;
+            let body = fetch_raw_page(replica, "/v1/windows", &query).await;
             match body.map(|body| serde_json::from_slice(&body)) {
                 Ok(Ok(page)) => return Ok(page),
                 Ok(Err(error)) => {

@@ -20,11 +20,13 @@ use crate::{
 use quorate_backtest::{OWNER_NAME, agent_key, recorded::prometheus::NameMapping};
 use quorate_backtest_io::{
     charts::BacktestCharts,
-    history::{self, HistoryError},
+    history::{
+        HistoryError, {self},
+    },
     prometheus::{PrometheusError, PrometheusReader, RequestFailure},
     replays::{MAX_PERIOD, Replays},
 };
-use quorate_client::{ReplicaClient, answers::fetch_raw_page, served_genesis};
+use quorate_client::{ReplicaClient, served_genesis};
 use quorate_config::{GenesisDefaults, PolicyFile};
 use quorate_documents::{genesis::Genesis, rules::Rules};
 use quorate_explain::text::format_date;
@@ -98,7 +100,7 @@ pub(super) async fn run(
     let other_file = other.map(PolicyFile::read).transpose().map_err(Failure::config_error)?;
     let in_force = if flags.history || (flags.compare_with.is_some() && other.is_none()) {
         let query = ReplicaQueryArgs { cluster: flags.replicas.clone(), timeout: CLUSTER_TIMEOUT_S };
-        let cluster = ClusterConnection::open(query, output).await?;
+        let cluster = query.connect(output).await?;
         Some(served_genesis(&cluster.await_policies(|_| true).await?)?)
     } else {
         None
@@ -174,14 +176,9 @@ async fn replay_history(
     in_force: &Genesis,
     replays: &mut Replays,
 ) -> Result<String, Failure> {
-    let connection = flags.replicas.connect().await?;
+    let connection = flags.replicas.to_access().connect().await?;
     let replicas = connection.urls.iter().map(|url| ReplicaClient::new(connection.client.clone(), url));
-    let fetch_page = async |replica: &ReplicaClient, path: &str, query: &[(&str, Option<String>)]| {
-        fetch_raw_page(replica, path, query).await.map_err(|error| error.message.into())
-    };
-    history::replay(replicas, fetch_page, in_force, flags.until.is_none(), replays)
-        .await
-        .map_err(history_failure)
+    history::replay(replicas, in_force, flags.until.is_none(), replays).await.map_err(history_failure)
 }
 
 fn history_failure(error: HistoryError) -> Failure {
