@@ -72,12 +72,12 @@ models:
 
 # Plant the named bugs (default: all) in a copy of the tree and check that each is caught
 mutants *NAMES:
-    scripts/mutants {{NAMES}}
+    tests/sim/mutants/run {{NAMES}}
 
 # The first seed catches each bug, so an optimised build would cost more time than it saves.
 # Check five planted bugs that cover all three protocols
 five-mutants:
-    CARGO_PROFILE_SIM_OPT_LEVEL=0 RUSTC_WORKSPACE_WRAPPER='' scripts/mutants child-committed-with-its-parent \
+    CARGO_PROFILE_SIM_OPT_LEVEL=0 RUSTC_WORKSPACE_WRAPPER='' tests/sim/mutants/run child-committed-with-its-parent \
         chained-gap-ignored chained-in-two-phases pbft-prepared-hidden pbft-votes-after-a-view-change
 
 # This runs its own check of every dependency, so it is part of `nightly` instead of CI.
@@ -99,7 +99,7 @@ alertmanager:
 # Run ruff and mypy on Python files, except those in scripts/python/exempt.txt
 python:
     scripts/setup python
-    scripts/python/check
+    tests/checks/python/check
 
 # Skipped if deny.toml and Cargo.lock still match the checksums in `deny.sha256`.
 # Check dependency licences, duplicate crates and crate sources
@@ -113,15 +113,15 @@ deny:
 
 # Build the tests and check their queries against `.sqlx` in one pass
 build:
-    scripts/sqlx-prepare --check cargo test --locked --workspace --exclude quorate-sim --no-run
+    tests/checks/sqlx-prepare --check cargo test --locked --workspace --exclude quorate-sim --no-run
 
 # Check that `.sqlx` matches the migrations and queries
 queries:
-    scripts/sqlx-prepare --check
+    tests/checks/sqlx-prepare --check
 
 # Run the tests of every crate except the simulator, the fuzz targets on their corpora, and the examples
 test:
-    scripts/suites
+    tests/checks/suites
 
 # A test that fails only here depends on machine load, which is a bug.
 # Run all tests repeatedly while every CPU is busy (takes over an hour; not in CI)
@@ -152,7 +152,7 @@ sturdy runs="3":
 
 # Fuzz the named targets (default: all) for `seconds` each, using the nightly compiler (not in CI)
 fuzz seconds="60" *targets:
-    scripts/fuzz run {{seconds}} {{targets}}
+    tests/fuzz/fuzz run {{seconds}} {{targets}}
 
 # CI uses 20 kills per protocol and 3 epoch changes.
 # Kill replicas of a real cluster `kills` times under load, then during 100 epoch changes
@@ -181,7 +181,7 @@ recovery-times:
 
 # Run the store's tests on the named Postgres versions (default: 14 to 18)
 postgres-versions *versions:
-    scripts/postgres-versions {{versions}}
+    tests/external/postgres-versions {{versions}}
 
 # Requires make and the OpenSSL and zlib headers.
 # Test four relays, one per replica, reading a Kafka topic while the broker is killed
@@ -200,11 +200,11 @@ dbt *flags:
     cargo build --locked
     python3 -m venv target/dbt
     target/dbt/bin/pip install --quiet dbt-core==1.10.23 dbt-postgres==1.9.1 openlineage-dbt==1.54.0
-    target/dbt/bin/python scripts/dbt target/debug/quorate {{flags}}
+    target/dbt/bin/python tests/external/dbt target/debug/quorate {{flags}}
 
 # Build a Debian package for older distributions and test it in a temporary systemd container (needs root)
 packages:
-    scripts/package --older
+    packaging/build --older
     packaging/try target/package/quorate_*.deb
 
 # Upgrades one replica at a time under load, rolls back, and finally moves the cluster to rules 3.
@@ -245,19 +245,19 @@ bench-history *flags:
 # Score the detectors on a directory of labelled series (to get them, see docs/detectors.md)
 detectors-on-services directory:
     cargo build --locked --release
-    scripts/score_labelled.py target/release/quorate {{quote(join(invocation_directory(), directory))}}
+    tests/measure/score_labelled.py target/release/quorate {{quote(join(invocation_directory(), directory))}}
 
 # Score the detectors on the Numenta Anomaly Benchmark (to get it, see docs/detectors.md)
 detectors-on-nab directory scorer *flags:
     cargo build --locked --release
-    scripts/nab {{quote(join(invocation_directory(), directory))}} {{quote(join(invocation_directory(), scorer))}} {{flags}}
+    tests/measure/nab {{quote(join(invocation_directory(), directory))}} {{quote(join(invocation_directory(), scorer))}} {{flags}}
 
 # Print the tables in docs/scaling.md that use generated loads (about 10 minutes)
 bench-scaling seed="3":
     cargo build --locked --release
-    scripts/bench_scaling.py target/release/quorate days {{seed}}
-    scripts/bench_scaling.py target/release/quorate service
-    scripts/bench_scaling.py target/release/quorate database
+    tests/measure/bench_scaling.py target/release/quorate days {{seed}}
+    tests/measure/bench_scaling.py target/release/quorate service
+    tests/measure/bench_scaling.py target/release/quorate database
 
 # To get the traces, see docs/scaling.md.
 # Compare the shipped scaling policy with other scaling rules on the Azure LLM inference traces
@@ -340,7 +340,7 @@ _console-python profile program arguments:
 # installs Airflow.
 # Run the named incidents (default: all) on a real Airflow (a few minutes each; not in CI)
 airflow *incidents:
-    scripts/airflow {{ incidents }}
+    tests/external/airflow {{ incidents }}
 
 # Test a fleet of `dags` DAGs, from discovery through an epoch change
 fleet-life dags="5000":
@@ -352,7 +352,7 @@ tidy:
 
 # List files and functions that exceed the size guidelines
 sizes:
-    scripts/sizes
+    tests/checks/sizes
 
 # Re-record the test input tests/data/exporters.otlp.gz from several exporter versions
 exporters:
@@ -367,24 +367,24 @@ hostile-source seconds="60":
 # Uses slow headers, slow bodies, slow reads and range requests.
 # Check that a replica serves honest clients during slow HTTP attacks (takes minutes; not in CI)
 slowhttptest:
-    scripts/slowhttptest
+    tests/external/slowhttptest
 
 # Requires `vault` on the PATH, for example from conda-forge.
 # Test owner and operator keys in a real Vault
 vault:
     cargo build --locked
-    scripts/vault target/debug/quorate
+    tests/external/vault target/debug/quorate
 
-# Requires the programs listed in scripts/kube-server. `--save` replaces the responses that CI replays.
+# Requires the programs listed in tests/external/kube-server. `--save` replaces the responses that CI replays.
 # Test the Kubernetes actuator, discovery and logins against a real API server
 kubernetes *flags:
-    scripts/record-engines kubernetes {{flags}}
+    tests/external/record-engines kubernetes {{flags}}
 
-# Requires root, helm and the programs listed in scripts/kube-server.
+# Requires root, helm and the programs listed in tests/external/kube-server.
 # Install the Helm chart in a real API server, and run its pods as local processes
 helm:
     cargo build --locked
-    scripts/helm
+    tests/external/helm
 
 [private]
 sdk-packages:
@@ -392,14 +392,14 @@ sdk-packages:
     python3 -m venv target/sdks
     target/sdks/bin/pip install --quiet temporalio==1.38.0 opentelemetry-sdk==1.46.2 opentelemetry-exporter-otlp-proto-grpc==1.46.2
 
-# Requires `temporal` and the programs listed in scripts/kube-server. `--save` replaces the responses that CI replays.
+# Requires `temporal` and the programs listed in tests/external/kube-server. `--save` replaces the responses that CI replays.
 # Test the Temporal actuators, then run a whole incident with a real server and workers (takes minutes)
 temporal *flags: sdk-packages
-    scripts/record-engines temporal {{flags}}
-    target/sdks/bin/python scripts/temporal target/debug/quorate
+    tests/external/record-engines temporal {{flags}}
+    target/sdks/bin/python tests/external/temporal target/debug/quorate
 
 # Requires `temporal`, `node` and `npm`.
 # Test OTLP/gRPC with the Python and Node SDKs and a Temporal worker
 grpc-exporters: sdk-packages
     npm install --silent --prefix target/sdks @opentelemetry/sdk-metrics@2.12.2 @opentelemetry/exporter-metrics-otlp-grpc@0.223.3
-    target/sdks/bin/python scripts/grpc-exporters target/debug/quorate target/sdks
+    target/sdks/bin/python tests/external/grpc-exporters target/debug/quorate target/sdks

@@ -1,5 +1,5 @@
-# The workers' Deployment, and a service account that can only scale it. scripts/temporal has no kubelet, so
-# the image is a placeholder.
+# The workers' Deployment, and a service account that can only scale it. tests/external/temporal has no
+# kubelet, so the image is a placeholder.
 apiVersion: apps/v1
 kind: Deployment
 metadata: { name: ingest-workers }

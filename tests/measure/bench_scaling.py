@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Prints the tables in docs/scaling.md that use generated loads.
 
-usage: scripts/bench_scaling.py QUORATE days SEED | service | database
+usage: tests/measure/bench_scaling.py QUORATE days SEED | service | database
 """
 
 import itertools
@@ -15,7 +15,7 @@ from os import cpu_count
 from pathlib import Path
 from typing import Any
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 SCALING = ROOT / "examples/policies/scaling.toml"
 EXPORT_SECONDS = (10, 30, 60)
 DAYS = ("wave", "small", "walk", "steps", "bursty", "cron", "long")

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Scores quorate's detectors and two simple rules on labelled series, as in docs/detectors.md.
 
-usage: scripts/score_labelled.py QUORATE DIRECTORY
+usage: tests/measure/score_labelled.py QUORATE DIRECTORY
 
 DIRECTORY holds CSV files with a header and the columns time, value and label (1 for an anomaly).
 """
