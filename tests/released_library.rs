@@ -1,7 +1,8 @@
 //! Programs written against the library of a release still compile, unchanged, and that release's tests of
 //! the library still pass.
 //!
-//! If one fails, restore the old path in `src/compat.rs`. Never edit the programs.
+//! If one fails, restore the old path in `src/compat.rs`, or the old fields of the struct. Never edit the
+//! programs.
 #![cfg(feature = "service")]
 
 #[rustfmt::skip]
@@ -15,4 +16,17 @@ mod f2f24f4 {
     mod paths;
     mod pbft;
     mod released_items;
+}
+
+#[rustfmt::skip]
+#[path = "data/released/2b59a19b-library"]
+#[expect(dead_code, reason = "these programs only have to compile")]
+mod v0_2_0 {
+    mod chained_hotstuff;
+    mod control_loop;
+    mod hotstuff2;
+    mod over_tcp;
+    mod pack_recording;
+    mod paths;
+    mod pbft;
 }
