@@ -10,6 +10,9 @@ export SQLX_OFFLINE := "true"
 # features.
 simulator := env("CARGO_TARGET_DIR", "target") / "sim/quorate-sim"
 
+# The Python tests import `rig` from this directory.
+rig_path := justfile_directory() / "tests/support"
+
 [private]
 default:
     @just --list
@@ -164,14 +167,14 @@ kill-loop kills="1000":
 # Run 1,000 targets at ten times normal speed under faults, and check for leaks and losses
 soak minutes="120" *flags:
     [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --locked --release --bin quorate
-    QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/release/quorate}" \
+    QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/release/quorate}" PYTHONPATH="{{rig_path}}" \
         exec python3 -B tests/soak/soak.py --minutes {{minutes}} {{flags}}
 
 # Requires root and perf. Set QUORATE_PROGRAM to test an existing binary.
 # Stress `analyze`, the relay's queue and the journal at 1 to 16 threads, and measure lock waits (takes minutes)
 threads *flags:
     [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --locked --release --bin quorate
-    QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/release/quorate}" PYTHONPATH=tests/soak \
+    QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/release/quorate}" PYTHONPATH="{{rig_path}}" \
         exec python3 -B tests/threads/threads.py {{flags}}
 
 # Covers killed leaders, restarts, a first start and a Postgres outage.
@@ -200,7 +203,7 @@ dbt *flags:
     cargo build --locked
     python3 -m venv target/dbt
     target/dbt/bin/pip install --quiet dbt-core==1.10.23 dbt-postgres==1.9.1 openlineage-dbt==1.54.0
-    target/dbt/bin/python tests/external/dbt target/debug/quorate {{flags}}
+    PYTHONPATH="{{rig_path}}" target/dbt/bin/python -B tests/external/dbt target/debug/quorate {{flags}}
 
 # Build a Debian package for older distributions and test it in a temporary systemd container (needs root)
 packages:
@@ -309,7 +312,7 @@ proposers:
         echo "$wanted" >.tools/mcp/installed
     fi
     [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --locked --bin quorate
-    QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/debug/quorate}" PYTHONPATH="$PWD/.tools/mcp" \
+    QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/debug/quorate}" PYTHONPATH="{{rig_path}}:$PWD/.tools/mcp" \
         python3 -B -m unittest discover --start-directory tests/proposers
 
 # Requires Chromium and Postgres, which `scripts/setup test` installs. Set QUORATE_PROGRAM to test an existing binary.
@@ -333,7 +336,7 @@ _console-python profile program arguments:
         echo "$wanted" >.tools/console/installed
     fi
     [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --locked --bin quorate {{ if profile == "release" { "--release" } else { "" } }}
-    QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/{{ profile }}/quorate}" PYTHONPATH="$PWD/.tools/console" \
+    QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/{{ profile }}/quorate}" PYTHONPATH="{{rig_path}}:$PWD/.tools/console" \
         python3 -B {{ program }} {{ arguments }}
 
 # Incidents: backlog, retries, failing, killed, silent, locked, broken, races, circle, trials. The first run
@@ -384,7 +387,7 @@ kubernetes *flags:
 # Install the Helm chart in a real API server, and run its pods as local processes
 helm:
     cargo build --locked
-    tests/external/helm
+    PYTHONPATH="{{rig_path}}" python3 -B tests/external/helm
 
 [private]
 sdk-packages:
@@ -396,10 +399,10 @@ sdk-packages:
 # Test the Temporal actuators, then run a whole incident with a real server and workers (takes minutes)
 temporal *flags: sdk-packages
     tests/external/record-engines temporal {{flags}}
-    target/sdks/bin/python tests/external/temporal target/debug/quorate
+    PYTHONPATH="{{rig_path}}" target/sdks/bin/python -B tests/external/temporal target/debug/quorate
 
 # Requires `temporal`, `node` and `npm`.
 # Test OTLP/gRPC with the Python and Node SDKs and a Temporal worker
 grpc-exporters: sdk-packages
     npm install --silent --prefix target/sdks @opentelemetry/sdk-metrics@2.12.2 @opentelemetry/exporter-metrics-otlp-grpc@0.223.3
-    target/sdks/bin/python tests/external/grpc-exporters target/debug/quorate target/sdks
+    PYTHONPATH="{{rig_path}}" target/sdks/bin/python -B tests/external/grpc-exporters target/debug/quorate target/sdks

@@ -7,7 +7,8 @@ import sys
 import time
 import urllib.request
 
-from cluster import Cluster, eventually
+from cluster import ConsoleCluster
+from rig import wait_until
 
 REQUESTS = 20
 TARGET = '[[target]]\nid = "pool/p{}"\npool = {{ initial = 3, min = 1, max = 50, max_step = 3 }}\n'
@@ -24,7 +25,7 @@ then = { add_slots = 3, cooldown = "10m", risk = "low", mode = "act", approvals.
 
 
 def main(targets):
-    with Cluster("".join(map(TARGET.format, range(targets))) + POLICY, speed=1) as cluster:
+    with ConsoleCluster("".join(map(TARGET.format, range(targets))) + POLICY, speed=1) as cluster:
 
         def fetch(path):
             started = time.perf_counter()
@@ -34,7 +35,7 @@ def main(targets):
         # One target in a hundred has a plan that waits for approval.
         cluster.gauges = {("pool.queued", f"p{n}"): 2 if n % 100 else 80 for n in range(targets)}
         pattern = r'href="(confirm\?action=plan[^"]*)">Plan (\d+) for pool/p0<'
-        confirm, seq = eventually(lambda: re.search(pattern, fetch("review")[0]), "a plan", 300).groups()
+        confirm, seq = wait_until(lambda: re.search(pattern, fetch("review")[0]), "a plan", 300).groups()
         paths = [
             "",
             "targets",

@@ -5,7 +5,7 @@ import sys
 import time
 from pathlib import Path
 
-from cluster import Cluster, chromium
+from cluster import ConsoleCluster, chromium
 from playwright.sync_api import expect
 
 expect.set_options(timeout=60_000)
@@ -23,7 +23,7 @@ def drift(cluster, seconds, extract, transform):
 
 
 def main(directory):
-    with Cluster() as cluster, chromium() as browser:
+    with ConsoleCluster() as cluster, chromium() as browser:
         page = browser.new_page(viewport={"width": 1200, "height": 760})
 
         def save(name, path, scheme="light"):
@@ -38,9 +38,9 @@ def main(directory):
         drift(cluster, 15, 3, 8)
         drift(cluster, 20, 3, 75)
         drift(cluster, 20, 3, 5)
-        cluster.run("stop", "--target=airflow/transform_pool", "--reason=database migration")
+        cluster.operate("stop", "--target=airflow/transform_pool", "--reason=database migration")
         drift(cluster, 8, 3, 5)
-        cluster.run("resume", "--target=airflow/transform_pool")
+        cluster.operate("resume", "--target=airflow/transform_pool")
         drift(cluster, 10, 45, 7)
         save("target", "target?name=airflow/transform_pool&span=15m")
         save("overview", "")

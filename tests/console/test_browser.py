@@ -7,18 +7,16 @@ import json
 import os
 import re
 import signal
-import subprocess
 import threading
 import time
 import unittest
 import urllib.error
 import urllib.request
-from pathlib import Path
 
-from cluster import PROGRAM, Cluster, chromium, eventually
+from cluster import ConsoleCluster, chromium
 from playwright.sync_api import expect
+from rig import REPOSITORY, wait_until
 
-REPOSITORY = Path(__file__).resolve().parents[2]
 EXTRACT, TRANSFORM = "airflow/extract_pool", "airflow/transform_pool"
 MARKUP = "<img src=x onerror=alert(1)>"
 PAGES = ["", "targets", "policies", "review", "committee", "hazards"]
@@ -76,7 +74,7 @@ def lie(replica, path):
 class Console(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
-        cls.cluster = cls.enterClassContext(Cluster(speed=5))
+        cls.cluster = cls.enterClassContext(ConsoleCluster(speed=5))
         cls.browser = cls.enterClassContext(chromium())
 
     def setUp(self):
@@ -106,7 +104,7 @@ class Console(unittest.TestCase):
         expect(self.page.locator("h1")).to_contain_text(text)
 
     def stops(self):
-        return self.cluster.run("history", "--limit=1000", "--output=jsonl").count('"kind":"stop"')
+        return self.cluster.operate("history", "--limit=1000", "--output=jsonl").count('"kind":"stop"')
 
     def test_an_incident_is_watched_explained_and_approved(self):
         self.open()
@@ -150,21 +148,21 @@ class Console(unittest.TestCase):
         self.see("No targets match")
 
     def test_a_confirmation_does_not_sign_what_has_changed_since(self):
-        self.cluster.run("stop", f"--target={TRANSFORM}", operator=0)
+        self.cluster.operate("stop", f"--target={TRANSFORM}", operator=0)
         self.open(f"confirm?action=resume&target={TRANSFORM}")
-        self.cluster.run("stop", f"--target={TRANSFORM}", "--reason=a second fault", operator=0)
+        self.cluster.operate("stop", f"--target={TRANSFORM}", "--reason=a second fault", operator=0)
         self.click("Resume", "button")
         self.see("Nothing was signed, because this has changed")
-        self.assertIn("a second fault", self.cluster.run("why", TRANSFORM))
+        self.assertIn("a second fault", self.cluster.operate("why", TRANSFORM))
         self.click("Resume", "button")
         self.see_title("The resume is committed")
 
     def test_a_proposal_can_be_rejected(self):
         propose = ["propose", TRANSFORM, "--slots=9", f"--reason={MARKUP}"]
-        eventually(
-            lambda: "approv" in self.cluster.run(*propose, "--dry-run", codes=range(9)), "a free target"
+        wait_until(
+            lambda: "approv" in self.cluster.operate(*propose, "--dry-run", codes=range(9)), "a free target"
         )
-        self.cluster.run(*propose, codes=range(9))
+        self.cluster.operate(*propose, codes=range(9))
         self.open("review")
         self.click(TRANSFORM)
         self.see(MARKUP)
@@ -174,9 +172,9 @@ class Console(unittest.TestCase):
     def test_a_policy_change_with_markup_is_shown_as_a_diff_signed_and_withdrawn(self):
         policy = f'[[policy]]\nname = "odd"\nseries.name = "{MARKUP}"\nstatistic = "last"\n'
         policy += "when = { above = 1, until = 0 }\n"
-        text = self.cluster.run("policy", "show").replace("[[policy]]", f"{policy}[[policy]]", 1)
+        text = self.cluster.operate("policy", "show").replace("[[policy]]", f"{policy}[[policy]]", 1)
         (self.cluster.directory / "new.toml").write_text(text)
-        self.cluster.run("policy", "apply", "new.toml")
+        self.cluster.operate("policy", "apply", "new.toml")
         for button, title in [("Sign", "committed"), ("Withdraw", "withdrawn"), ("Sign", "committed")]:
             self.open("review")
             self.click("Policy change")
@@ -184,7 +182,7 @@ class Console(unittest.TestCase):
             self.see(MARKUP)
             self.click(button, "button")
             self.see_title(title)
-        self.cluster.run("policy", "apply", "new.toml", operator=2)
+        self.cluster.operate("policy", "apply", "new.toml", operator=2)
         self.cluster.gauges[MARKUP, ""] = 5
         self.open("policies")
         self.page.keyboard.press("/")
@@ -207,7 +205,7 @@ class Console(unittest.TestCase):
     def test_a_lying_replica_changes_nothing_and_its_entries_are_marked(self):
         honest = self.cluster.info["replicas"]
         liar = self.enterContext(serve(lambda path: lie(honest[3], path)))
-        console, process = self.cluster.start_console("liar.log", None, [*honest[:3], liar])
+        console, process = self.cluster.start_console("liar", None, [*honest[:3], liar])
         self.open(f"target?name={TRANSFORM}", console)
         expect(self.page.locator("tr", has_text="a forged entry")).to_contain_text("claim of 1 replica")
         expect(self.page.locator("svg.plot").first).to_have_attribute("aria-label", re.compile("peaks at 6,"))
@@ -252,15 +250,14 @@ class Console(unittest.TestCase):
         plant = f"--plant=python3 '{REPOSITORY}/examples/plants/pools.py' database"
         scaling = f"--policy={REPOSITORY}/examples/policies/scaling.toml"
         history = ["--policy=shown.toml", "--history", "--since=10m ago", *self.cluster.access(None)]
-        (self.cluster.directory / "shown.toml").write_text(self.cluster.run("policy", "show"))
+        (self.cluster.directory / "shown.toml").write_text(self.cluster.operate("policy", "show"))
         for arguments, text in [
             (["analyze", "--in=latency.csv"], "value 900"),
             (["hazards", "--in=races.jsonl"], "lost update in"),
             (["backtest", scaling, plant, "--max-time=10m"], "Planned state"),
             (["backtest", *history], "starts at 40"),
         ]:
-            command = [PROGRAM, *arguments, "--report=report.html"]
-            subprocess.run(command, cwd=self.cluster.directory, check=True, capture_output=True)
+            self.cluster.run(*arguments, "--report=report.html")
             self.page.goto((self.cluster.directory / "report.html").as_uri())
             expect(self.page.locator("main")).to_contain_text(text)
 

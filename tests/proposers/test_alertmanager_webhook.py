@@ -7,11 +7,11 @@ import os
 import re
 import shutil
 import signal
-import subprocess
 import sys
 import unittest
 
-from cluster import ALERTMANAGER_PORT, EXAMPLES, PROGRAM, WEBHOOK_PORT, eventually, shared_cluster, stop
+from cluster import ALERTMANAGER_PORT, EXAMPLES, PROGRAM, WEBHOOK_PORT, shared_cluster
+from rig import RigError, stop_process, wait_until
 
 TOKEN = "a-token-only-for-these-tests"
 ALERTMANAGER = shutil.which("prometheus-alertmanager") or shutil.which("alertmanager")
@@ -55,16 +55,18 @@ class WebhookTest(unittest.TestCase):
     def start_webhook(self, proposer, *flags, **access):
         command = [sys.executable, "-B", EXAMPLES / "proposers/alertmanager_webhook.py", *flags]
         command += ["--token-file=token", f"--state={self.id()}.sqlite", f"--port={WEBHOOK_PORT}"]
-        process = self.cluster.start(command + self.cluster.adapter_flags(proposer, **access), "webhook.log")
-        self.addCleanup(stop, process)
+        process = self.cluster.start_other(
+            "webhook", *command, *self.cluster.adapter_flags(proposer, **access)
+        )
+        self.addCleanup(stop_process, process)
         self.await_log("listening on 127.0.0.1")
         return process
 
     def await_log(self, text, count=1):
         try:
-            eventually(lambda: self.cluster.log("webhook.log").count(text) >= count, text)
-        except AssertionError as error:
-            self.fail(f"{error}\n{self.cluster.log('webhook.log')}")
+            wait_until(lambda: self.cluster.log("webhook").count(text) >= count, text)
+        except RigError as error:
+            self.fail(f"{error}\n{self.cluster.log('webhook')}")
 
     def start_alertmanager(self, repeat_interval):
         """Starts Alertmanager with the configuration in the README, and shorter intervals."""
@@ -81,8 +83,8 @@ class WebhookTest(unittest.TestCase):
         (self.directory / "alertmanager.yml").write_text(config)
         command = [ALERTMANAGER, "--config.file=alertmanager.yml", f"--storage.path={self.id()}.data"]
         command += [f"--web.listen-address=127.0.0.1:{ALERTMANAGER_PORT}", "--cluster.listen-address="]
-        self.addCleanup(stop, self.cluster.start(command, "alertmanager.log"))
-        eventually(lambda: "Listening on" in self.cluster.log("alertmanager.log"), "Alertmanager")
+        self.addCleanup(stop_process, self.cluster.start_other("alertmanager", *command))
+        wait_until(lambda: "Listening on" in self.cluster.log("alertmanager"), "Alertmanager")
 
     def fire(self, *alerts):
         body = [{"labels": it["labels"], "annotations": it["annotations"]} for it in alerts]
@@ -188,10 +190,8 @@ class WebhookTest(unittest.TestCase):
         # The second alert uses a higher counter, so the retry of the first one needs a new counter.
         self.assertEqual(notify(delayed, other), (503, ["retry", "proposed"]))
         self.assertEqual(notify(delayed, other), (200, ["proposed", "duplicate"]))
-        command = [PROGRAM, *self.cluster.log("delayed").splitlines()]
-        self.assertEqual(
-            subprocess.run(command, env=self.cluster.environment, capture_output=True).returncode, 4
-        )
+        arguments = (self.directory / "delayed").read_text().splitlines()
+        self.assertEqual(self.cluster.attempt(*arguments).returncode, 4)
         self.assertEqual(len(self.cluster.proposals(target)), 2)
 
     def test_bad_requests_get_a_status_that_alertmanager_does_not_retry(self):

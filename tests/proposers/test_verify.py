@@ -7,8 +7,9 @@ import subprocess
 import sys
 import unittest
 
-from cluster import EXAMPLES, eventually, shared_cluster
+from cluster import EXAMPLES, shared_cluster
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from rig import wait_until
 
 BY_DIGEST = "application/vnd.quorate.operator-request-by-digest.v1+json"
 
@@ -48,7 +49,7 @@ class VerifyTest(unittest.TestCase):
         cluster.check("propose", "pools/verify-operator", *flags)
         cluster.await_state("pools/verify-proposer", "restored")
         cls.export = cluster.directory / "export"
-        cls.plan, cls.restoring_plan, cls.operator_plan = eventually(cls.export_plans, "the exported plans")
+        cls.plan, cls.restoring_plan, cls.operator_plan = wait_until(cls.export_plans, "the exported plans")
         requests = {digest(it): it for it in cls.read_export("requests.jsonl")}
         cls.request = requests[body(cls.plan)["policy"]]
         cls.operator_request = requests[body(cls.operator_plan)["policy"]]
@@ -57,7 +58,7 @@ class VerifyTest(unittest.TestCase):
     def export_plans(cls):
         """Returns the three plans, once the replica's database has them all."""
         cls.export = cls.export.with_name(cls.export.name + "_")
-        if cls.cluster.run("audit", "export", cls.export)[0] != 0:
+        if cls.cluster.request("audit", "export", cls.export)[0] != 0:
             return None
         targets = ("pools/verify-proposer", "pools/verify-operator")
         exported = cls.read_export("plans.jsonl")

@@ -1,7 +1,8 @@
 """Reads what the replicas have stored, and estimates how fast a database grows."""
 
-from cluster import Cluster
-from record import REPLICAS, SPEED, STEADY_REPLICA, Checkpoint, Database, Stored, TableSizes
+from cluster import SoakCluster
+from record import SPEED, STEADY_REPLICA, Checkpoint, Database, Stored, TableSizes
+from rig import REPLICAS
 
 # The columns that the log determines. Certificates, for example, can have different signers on each replica.
 COMPARED_COLUMNS = {
@@ -49,11 +50,11 @@ EXPIRING_TABLES = {
 }
 
 
-def read_number(cluster: Cluster, replica: str, expression: str, table: str) -> int:
+def read_number(cluster: SoakCluster, replica: str, expression: str, table: str) -> int:
     return int(cluster.query(replica, f"SELECT {expression} AS n FROM {table}")[0]["n"] or 0)
 
 
-def read_stored(cluster: Cluster) -> Stored:
+def read_stored(cluster: SoakCluster) -> Stored:
     """Reads the databases and event logs. The replicas must have exited, so that nothing changes."""
     return Stored(
         databases={replica: read_database(cluster, replica) for replica in REPLICAS},
@@ -68,7 +69,7 @@ def read_stored(cluster: Cluster) -> Stored:
     )
 
 
-def read_database(cluster: Cluster, replica: str) -> Database:
+def read_database(cluster: SoakCluster, replica: str) -> Database:
     rows = cluster.query(replica, "SELECT first_height, last_height FROM log_gaps")
     gaps = [[row["first_height"], row["last_height"]] for row in rows]
     return Database(
@@ -80,7 +81,7 @@ def read_database(cluster: Cluster, replica: str) -> Database:
     )
 
 
-def find_differing_tables(cluster: Cluster, replica: str, gaps: list[list[int]]) -> list[str]:
+def find_differing_tables(cluster: SoakCluster, replica: str, gaps: list[list[int]]) -> list[str]:
     """Compares a database with the steady replica's, at the heights that both should hold."""
     pair = (STEADY_REPLICA, replica)
     newest = min(read_number(cluster, name, "height", "applied_height") for name in pair)
@@ -98,7 +99,7 @@ def find_differing_tables(cluster: Cluster, replica: str, gaps: list[list[int]])
     return differing
 
 
-def read_sizes(cluster: Cluster, at: float) -> TableSizes:
+def read_sizes(cluster: SoakCluster, at: float) -> TableSizes:
     sizes = {row["name"]: row["bytes"] for row in cluster.query(STEADY_REPLICA, SIZES)}
     return TableSizes(at=at, plans=read_number(cluster, STEADY_REPLICA, "count(*)", "plans"), bytes=sizes)
 

@@ -9,11 +9,10 @@ import json
 import random
 import threading
 import time
-import urllib.request
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from cluster import HTTP, HTTP_ERRORS
 from record import TARGETS, WINDOW_SECONDS, Change, Incident, Truth
+from rig import HTTP_ERRORS, post_json
 
 # Incidents in rotation skip this pool, which an operator stops for most of the run.
 STOPPED_POOL = 0
@@ -82,14 +81,11 @@ class Engine:
         """Retries until the window ends. Returns whether the relay acknowledged the points by then."""
         gauge = {"name": "pool.queued", "kind": "gauge", "at_ms": round(window * WINDOW_SECONDS * 1000)}
         samples = [gauge | {"value": v, "attributes": {"pool": str(pool)}} for pool, v in enumerate(backlogs)]
-        body = json.dumps({"source": "engine", "samples": samples}).encode()
-        headers = {"content-type": "application/json"}
-        request = urllib.request.Request(f"{relay_url}/v1/samples", body, headers)
+        batch = {"source": "engine", "samples": samples}
         end = (window + 1) * WINDOW_SECONDS
         while time.time() < end:
             with contextlib.suppress(*HTTP_ERRORS):
-                HTTP.open(request, timeout=WINDOW_SECONDS).close()
-                self.posted_bytes += len(body)
+                self.posted_bytes += post_json(f"{relay_url}/v1/samples", batch, WINDOW_SECONDS)
                 return time.time() < end
             time.sleep(0.05)
         return False

@@ -8,7 +8,8 @@ from collections.abc import Callable, Iterator
 from itertools import groupby
 from statistics import median
 
-from record import FULL_RUN_SECONDS, REPLICAS, STEADY_REPLICA, WINDOW_SECONDS, Record, Sample, Usage, Verdict
+from record import FULL_RUN_SECONDS, STEADY_REPLICA, WINDOW_SECONDS, Record, Sample, Usage, Verdict
+from rig import REPLICAS
 from schedule import ROUND_SECONDS
 
 MB = 1_000_000

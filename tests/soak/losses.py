@@ -4,7 +4,8 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from statistics import median
 
-from record import ABSENT_REPLICA, REPLICAS, STEADY_REPLICA, TARGETS, WINDOW_SECONDS, Record, Verdict
+from record import ABSENT_REPLICA, STEADY_REPLICA, TARGETS, WINDOW_SECONDS, Record, Verdict
+from rig import REPLICAS
 
 # Restarts of the relay and a busy machine cost a few windows. More would make the load lighter than stated.
 MAX_UNSENT_FRACTION, MIN_ALLOWED_UNSENT = 0.01, 4

@@ -6,15 +6,10 @@ TARGETS = 1000
 SPEED = 10
 WINDOW_SECONDS = 10 / SPEED
 FULL_RUN_SECONDS = 120 * 60
-REPLICAS = ("r0", "r1", "r2", "r3")
 # A restart would hide a leak, so this replica runs from start to end.
 STEADY_REPLICA = "r0"
 # Only this replica is down for long enough to need a state transfer, which leaves a gap in its database.
 ABSENT_REPLICA = "r3"
-
-
-class SoakError(Exception):
-    """A failure that ends the run before the checks."""
 
 
 class Verdict(NamedTuple):

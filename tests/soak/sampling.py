@@ -4,8 +4,9 @@ import contextlib
 import os
 from pathlib import Path
 
-from cluster import Cluster
-from record import REPLICAS, Journal, Sample, Usage
+from cluster import SoakCluster
+from record import Journal, Sample, Usage
+from rig import REPLICAS
 
 # Where a journal segment stores the kind of its first record, and the kind of a checkpoint record
 # (docs/journal.md). Each checkpoint record starts a segment.
@@ -14,7 +15,7 @@ FIRST_KIND_OFFSET, CHECKPOINT_KIND = 156, b"\x03"
 TCP_ESTABLISHED = "01"
 
 
-def take_sample(cluster: Cluster, at: float, posted_bytes: int) -> Sample:
+def take_sample(cluster: SoakCluster, at: float, posted_bytes: int) -> Sample:
     processes = {}
     for name, process in cluster.processes.copy().items():
         # A process that is exiting has no memory figures.

@@ -10,9 +10,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple
 
-from cluster import Cluster
+from cluster import SoakCluster
 from engine import STOPPED_POOL, Engine
-from record import ABSENT_REPLICA, REPLICAS, STEADY_REPLICA, WINDOW_SECONDS, Outage, SoakError, Step, Stop
+from record import ABSENT_REPLICA, STEADY_REPLICA, WINDOW_SECONDS, Outage, Step, Stop
+from rig import REPLICAS, RigError
 
 STORM_INCIDENTS = 100
 ROUND_SECONDS, MIN_ROUNDS = 300, 3
@@ -35,14 +36,14 @@ class Event(NamedTuple):
 class Actions:
     """Injects faults and acts as the operators and owners. Records whatever the cluster acknowledges."""
 
-    def __init__(self, cluster: Cluster, engine: Engine) -> None:
+    def __init__(self, cluster: SoakCluster, engine: Engine) -> None:
         self.cluster, self.engine, self.truth = cluster, engine, engine.truth
 
     def restart(self, name: str, how: signal.Signals, down_seconds: float = 0) -> None:
         since = time.time()
         self.cluster.stop(name, how)
         time.sleep(down_seconds)
-        self.cluster.start(name)
+        self.cluster.launch(name)
         self.cluster.wait_for_readyz(name)
         self.truth["outages"].append(Outage(process=name, since=since, until=time.time()))
         self.recover()
@@ -72,8 +73,7 @@ class Actions:
 
     def request(self, event: str, *arguments: str, operator: int = 0) -> dict[str, Any]:
         """Runs a command as an operator, and returns its last event of the given kind."""
-        access = ["--root=data/root.json", f"--operator-key=data/operators/operator-{operator}.key"]
-        output = self.cluster.run(*arguments, "--output=jsonl", *access, *self.cluster.replica_flags())
+        output = self.cluster.run(*arguments, "--output=jsonl", *self.cluster.access(operator))
         events: list[dict[str, Any]] = [json.loads(line) for line in output.splitlines()]
         return [found for found in events if found["event"] == event][-1]
 
@@ -101,12 +101,12 @@ class Actions:
         current = self.cluster.run("policy", "show", *self.cluster.replica_flags())
         changed = re.sub(r"add_slots = \d+", f"add_slots = {slots}", current)
         if changed == current:
-            raise SoakError(f"the policies already have add_slots = {slots}, so the last change was lost")
+            raise RigError(f"the policies already have add_slots = {slots}, so the last change was lost")
         (self.cluster.directory / "changed.toml").write_text(changed)
         for operator in range(SIGNERS):
             progress = self.request("policies", "policy", "apply", "changed.toml", operator=operator)
         if not progress["in_force"]:
-            raise SoakError(f"a policy change is not in effect after {SIGNERS} signatures: {progress}")
+            raise RigError(f"a policy change is not in effect after {SIGNERS} signatures: {progress}")
         self.truth["requests"].append(progress["policies"])
         self.truth["steps"].append(Step(slots=slots, requested=requested, confirmed=time.time()))
 

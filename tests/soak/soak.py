@@ -11,18 +11,18 @@ import shutil
 import signal
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
-from cluster import Cluster
+from cluster import SoakCluster
 from databases import describe_growth, read_number, read_sizes, read_stored
 from engine import Engine, PoolServer
 from levels import MB, STEADY_PROCESSES, check_levels
 from losses import check_losses
-from record import FULL_RUN_SECONDS, REPLICAS, WINDOW_SECONDS, Record, Sample, SoakError, TableSizes, Truth
+from record import FULL_RUN_SECONDS, WINDOW_SECONDS, Record, Sample, TableSizes, Truth
+from rig import REPLICAS, RigError, make_directory
 from sampling import take_sample
 from schedule import Actions, Event, build_schedule
 
@@ -36,7 +36,7 @@ STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 class Soak:
     def __init__(self, program: Path, directory: Path, base_port: int, seconds: float) -> None:
         self.seconds, self.engine_port = seconds, base_port + 10
-        self.cluster = Cluster(program, directory, base_port)
+        self.cluster = SoakCluster(program, directory, base_port)
         self.truth = Truth(
             windows=0,
             batches=[],
@@ -183,9 +183,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--minutes", type=float, default=FULL_RUN_SECONDS / 60, help="default: %(default)s")
     parser.add_argument("--base-port", type=int, default=27000, help="first of 11; default: %(default)s")
-    # A run writes gigabytes, and /tmp is often held in memory.
-    parent = os.environ.get("TMPDIR", "/var/tmp")
-    parser.add_argument("--parent", type=Path, default=parent, help="default: $TMPDIR, or else /var/tmp")
+    parser.add_argument("--parent", type=Path, help="default: $TMPDIR, or else /var/tmp")
     parser.add_argument(
         "--judge", type=Path, metavar="RECORD", help="only check an earlier run's record.json"
     )
@@ -197,16 +195,13 @@ def main() -> int:
     program = shutil.which(os.environ.get("QUORATE_PROGRAM", ""))
     if program is None or shutil.which("psql") is None:
         parser.error("QUORATE_PROGRAM must be the path of the binary, and psql must be on PATH")
-    arguments.parent.mkdir(parents=True, exist_ok=True)
-    directory = Path(tempfile.mkdtemp(prefix="quorate-soak-", dir=arguments.parent.resolve()))
-    # Postgres runs as another user when the soak runs as root.
-    directory.chmod(0o755)
+    directory = make_directory("soak", arguments.parent)
     print(f"starting a cluster in {directory}", flush=True)
     for number in STOP_SIGNALS:
         signal.signal(number, interrupt)
     try:
         record = Soak(Path(program).resolve(), directory, arguments.base_port, 60 * arguments.minutes).run()
-    except (SoakError, OSError, subprocess.TimeoutExpired) as error:
+    except (RigError, OSError, subprocess.TimeoutExpired) as error:
         print(f"soak failed: {error}\nthe samples, logs and data are in {directory}")
         return 1
     except KeyboardInterrupt:

@@ -6,14 +6,11 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from cluster import fetch
 from measure import Run, require, require_rejected
-from record import REPLICAS
 from relay_queue import post_all
+from rig import ALLOCATOR, REPLICAS, fetch, replica_arguments
 
 OPERATORS, TARGETS, SERIES = 4, 10, 500
-# The settings of the replica's systemd unit. All threads share one malloc arena and its lock.
-ALLOCATOR = {"MALLOC_ARENA_MAX": "1", "MALLOC_MMAP_THRESHOLD_": "131072"}
 # Short windows produce many blocks, and the shortest checkpoint interval produces an early checkpoint.
 POLICY = """
 cycle = { window = "200ms", checkpoint_interval = 128 }
@@ -28,8 +25,7 @@ plans_per_hour = 6
 
 def stop_targets(run: Run, operator: int) -> list[str]:
     """Stops each target in turn, and returns the digests of the acknowledged requests."""
-    key = f"--operator-key=data/operators/operator-{operator}.key"
-    command = ["--output=jsonl", "stop", "--root=data/root.json", key, *run.replica_flags()]
+    command = ["--output=jsonl", "stop", *run.access(operator)]
     # Each operator uses other counters, so that no two requests have the same digest.
     flags = ([f"--target=pool/{n}", f"--counter={operator * TARGETS + n + 1}"] for n in range(TARGETS))
     return [json.loads(run.run(*command, *request))["digest"] for request in flags]
@@ -68,7 +64,7 @@ def run_workload(run: Run) -> dict[str, bytes]:
     (run.directory / "policy.toml").write_text(f"{POLICY}each = [{pools}]\n")
     run.run("init", "--dir=data", "--policy=policy.toml", f"--base-port={run.base_port}", "--one-agent")
     for name in REPLICAS:
-        run.launch(name, "--output=jsonl", *run.arguments(name), **ALLOCATOR)
+        run.launch(name, "--output=jsonl", *replica_arguments(name), **ALLOCATOR)
     for name in REPLICAS:
         run.wait_for_readyz(name)
 
@@ -112,6 +108,6 @@ def run_workload(run: Run) -> dict[str, bytes]:
 def check_restart(run: Run, name: str, stops: list[tuple[str, str, int]]) -> None:
     """Restarts a replica without its peers, so that its state can come only from its own journal."""
     run.is_traced = False
-    run.launch(f"{name}-restarted", *run.arguments(name))
+    run.launch(f"{name}-restarted", *replica_arguments(name))
     run.wait_until(lambda: read_stops(run, name) == stops, f"{name} to recover its stops", 15)
     run.stop(f"{name}-restarted", signal.SIGKILL)

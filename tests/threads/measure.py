@@ -11,7 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
-from cluster import Cluster
+from rig import Cluster
 
 FUTEX_EVENT = re.compile(r"(\d+) +([\d.]+): +\S+_futex: (?:uaddr: (\w+), op: (\w+), val: (\w+))?")
 # glibc's locks use FUTEX_WAIT_PRIVATE, and Rust's use FUTEX_WAIT_BITSET_PRIVATE.
@@ -70,26 +70,18 @@ class Run(Cluster):
         self.seconds = self.cpu_seconds = 0.0
         self.note = ""
         self.tracers: dict[str, subprocess.Popen[bytes]] = {}
-        (directory / "logs").mkdir(parents=True)
 
     def launch(self, name: str, *arguments: str, **variables: str) -> None:
-        variables |= {"QUORATE_END_WITH_PARENT": "1", "TOKIO_WORKER_THREADS": str(self.threads)}
-        logs, pipe = self.directory / "logs", subprocess.PIPE
+        variables["TOKIO_WORKER_THREADS"] = str(self.threads)
         # The shell waits for a line, so that perf can attach before the program starts.
-        command = ["sh", "-c", 'read -r _; exec "$@"', "sh", str(self.program), *arguments]
-        with open(logs / f"{name}.jsonl", "ab") as out, open(logs / f"{name}.log", "ab") as log:
-            process = self.processes[name] = subprocess.Popen(
-                command,
-                cwd=self.directory,
-                env=self.environment | variables,
-                stdin=pipe,
-                stdout=out,
-                stderr=log,
-            )
+        process = self.start(
+            name, *arguments, wrapper=["sh", "-c", 'read -r _; exec "$@"', "sh"], **variables
+        )
         if self.is_traced:
             flags = ["--quiet", "--no-buildid", "--no-bpf-event", "--mmap-pages=8M", "--control=fd:0,1"]
             flags += ["--event=syscalls:sys_enter_futex,syscalls:sys_exit_futex", f"--pid={process.pid}"]
-            command = ["perf", "record", *flags, f"--output={logs / name}.perf"]
+            command = ["perf", "record", *flags, f"--output={self.logs / name}.perf"]
+            pipe = subprocess.PIPE
             perf = self.tracers[name] = subprocess.Popen(command, stdin=pipe, stdout=pipe, bufsize=0)
             assert perf.stdin and perf.stdout
             perf.stdin.write(b"ping\n")
@@ -104,7 +96,7 @@ class Run(Cluster):
             self.stop(name, how)
         else:
             process.wait(120)
-            self.processes.pop(name).communicate()
+            del self.processes[name]
         self.cpu_seconds += children_cpu_seconds() - before
         return process.returncode
 
@@ -117,9 +109,7 @@ class Run(Cluster):
     def lock_waits(self, name: str) -> list[Wait]:
         """Returns the lock waits of a process. The run must be closed."""
         flags = ["--fields=trace:tid,time,event,trace", "--show-lost-events", "--show-task-events"]
-        trace = subprocess.check_output(
-            ["perf", "script", *flags, f"--input={self.directory}/logs/{name}.perf"]
-        )
+        trace = subprocess.check_output(["perf", "script", *flags, f"--input={self.logs / name}.perf"])
         require(b"PERF_RECORD_LOST" not in trace, f"perf lost events of {name}")
         require(trace.count(b"PERF_RECORD_FORK") >= self.threads, f"{name} started too few threads")
         waits, entered = [], {}

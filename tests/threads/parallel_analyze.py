@@ -30,4 +30,4 @@ def run_workload(run: Run) -> dict[str, bytes]:
     run.seconds = time.monotonic() - started
     scores = {file.name: file.read_bytes() for file in run.directory.glob("scores/*")}
     require((code, len(scores)) == (1, RECORDINGS - len(INVALID)), f"exit code {code}, {len(scores)} files")
-    return scores | {f: (run.directory / "logs" / f).read_bytes() for f in ("analyze.jsonl", "analyze.log")}
+    return scores | {f: (run.logs / f).read_bytes() for f in ("analyze.jsonl", "analyze.log")}

@@ -5,15 +5,13 @@ import contextlib
 import os
 import shutil
 import sys
-import tempfile
 from pathlib import Path
 
 import journal_writer
 import parallel_analyze
 import relay_queue
-from cluster import HTTP_ERRORS
 from measure import CheckError, Run, calibrate, require, require_rejected
-from record import REPLICAS, SoakError
+from rig import HTTP_ERRORS, REPLICAS, RigError, make_directory
 
 THREAD_COUNTS = (1, 2, 4, 8, 16)
 # Each workload's function, and the processes whose lock waits count.
@@ -43,7 +41,7 @@ def check_part(part: str, program: Path, directory: Path, base_port: int) -> Non
                     result = workload(run)
                 first = first or result
                 check_identical(result, first)
-            except (CheckError, SoakError, *HTTP_ERRORS) as error:
+            except (CheckError, RigError, *HTTP_ERRORS) as error:
                 sys.exit(f"FAIL: {error}\nThe files of this run are in {run.directory}")
         waits = [wait for name in processes for wait in traced.lock_waits(name)]
         waited, in_glibc = sum(w.seconds for w in waits), sum(w.seconds for w in waits if w.is_glibc)
@@ -64,7 +62,7 @@ def main() -> None:
     if shutil.which("perf") is None or os.geteuid() != 0:
         parser.error("measuring lock waits needs root and perf (Debian: apt-get install linux-perf)")
     program = Path(os.environ["QUORATE_PROGRAM"]).absolute()
-    directory = Path(tempfile.mkdtemp(prefix="quorate-threads-", dir=options.dir)).absolute()
+    directory = make_directory("threads", options.dir)
     calibrate(directory / "calibration")
     print(HEADER, "|---" * (HEADER.count("|") - 1) + "|", sep="\n")
     for part in options.part or WORKLOADS:
