@@ -52,17 +52,13 @@ pub enum OutputError {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CliOutput {
     format: OutputFormat,
-    is_silent: bool,
 }
 
 impl CliOutput {
-    /// A handle that drops human-readable lines.
-    pub(crate) const SILENT: Self = Self { format: OutputFormat::Human, is_silent: true };
-
     /// Creates a handle that writes in `format`.
     #[must_use]
     pub const fn new(format: OutputFormat) -> Self {
-        Self { format, is_silent: false }
+        Self { format }
     }
 
     /// Returns the format, for commands whose human-readable and JSON output differ in structure.
@@ -90,8 +86,8 @@ impl CliOutput {
     /// Writes a line, such as a heading, a hint or progress, in the human-readable format only.
     pub fn human_line(self, text: impl Display) -> Result<(), OutputError> {
         match self.format {
-            OutputFormat::Human if !self.is_silent => write_line(&mut io::stdout().lock(), &text),
-            OutputFormat::Human | OutputFormat::Jsonl => Ok(()),
+            OutputFormat::Human => write_line(&mut io::stdout().lock(), &text),
+            OutputFormat::Jsonl => Ok(()),
         }
     }
 
