@@ -893,10 +893,10 @@ pub mod replica {
         };
     }
     pub mod health {
-        pub use quorate_replica::health::router;
+        pub use quorate_replica::status::health::router;
     }
     pub mod metrics {
-        pub use quorate_replica::metrics::{MetricSources as Sources, Metrics, router};
+        pub use quorate_replica::observability::metrics::{MetricSources as Sources, Metrics, router};
     }
     pub mod status {
         pub use quorate_api::status::{

@@ -14,7 +14,7 @@ use crate::{
         ActivePolicies, AgentActivity, EpochMembers, KnownSeries, PendingDocuments, RefusedDocuments,
         RejectionStage, RequestLog, SubmissionKind, Submitter,
     },
-    metrics::Metrics,
+    observability::metrics::Metrics,
 };
 
 quorate_types::aliases! {

@@ -23,8 +23,10 @@ mod context;
 mod endorsements;
 mod events;
 mod feed;
+pub(crate) mod gate;
 mod on_call;
 mod oversight;
+pub(crate) mod publisher;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -44,8 +46,9 @@ use self::{
     windows::{WindowCloser, delay_at_epoch_end},
 };
 use crate::{
-    external::ExternalState, gate::SafetyGate, metrics::Metrics, publisher::StatePublisher,
-    status_builder::ReplicaStatusBuilder, tracing_cycle::CycleTimes,
+    control::{gate::SafetyGate, publisher::StatePublisher},
+    observability::{metrics::Metrics, tracing_cycle::CycleTimes},
+    status::{builder::ReplicaStatusBuilder, external::ExternalState},
 };
 use quorate_api::status::StatusSnapshot;
 use quorate_consensus::{

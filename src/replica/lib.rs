@@ -1,52 +1,35 @@
 //! Runs a replica from startup to shutdown, through every epoch in which it takes part.
 //!
-//! The `running` module owns the tasks of one epoch. When the epoch ends, all of its tasks stop, and new ones
+//! The `process` module owns the tasks of one epoch. When the epoch ends, all of its tasks stop, and new ones
 //! start with the next root and a new journal. The HTTP servers, source observations and counters carry over.
 //! Invariant: a replica that stops without being asked to reports the reason.
 
 mod aliases;
 pub mod api;
 mod control;
-mod drill;
+mod drills;
 mod epochs;
 mod error;
-mod event;
-mod external;
-mod first_start;
-mod gate;
-pub mod health;
-mod keyed_api;
-mod leaving;
-mod lineage_file;
-mod membership;
-pub mod metrics;
-mod pace;
-mod preflight;
-mod publisher;
-mod recent_history;
-mod running;
-mod servers;
+pub mod observability;
+mod process;
 pub mod status;
-mod status_builder;
 mod storing;
-mod tracing_cycle;
-mod trend;
-mod vitals;
-mod webhook;
 
 use tokio::sync::{mpsc, watch};
 
-pub use epochs::EpochHistory;
+pub use epochs::{
+    history::EpochHistory,
+    leaving::hand_over,
+    membership::{Membership, Participation, PendingMember},
+    preflight::preflight,
+};
 pub use error::ReplicaError;
-pub use event::{ReplicaEvent, finding_details, format_observation};
-pub use leaving::hand_over;
-pub use membership::{Membership, Participation, PendingMember};
-pub use preflight::preflight;
+pub use observability::event::{ReplicaEvent, finding_details, format_observation};
 pub use storing::StoreStartError;
 
 use self::{
     control::FinalState,
-    running::{CrossEpochState, ExitReason, ReplicaTasks, initial_status},
+    process::running::{CrossEpochState, ExitReason, ReplicaTasks, initial_status},
 };
 use quorate_api::status::StatusSnapshot;
 use quorate_config::ReplicaConfig;

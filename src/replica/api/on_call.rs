@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use super::ApiError;
-use crate::recent_history::RecentHistory;
+use crate::observability::recent_history::RecentHistory;
 use quorate_api::status::StatusSnapshot;
 use quorate_config::ReplicaConfig;
 use quorate_explain::Explanation;

@@ -12,16 +12,13 @@ use super::{
 };
 use crate::{
     api::{Question, SubmissionReceiver},
-    event::ReplicaEvent,
-    external::ExternalState,
-    gate::SafetyGate,
-    metrics::Metrics,
-    publisher::StatePublisher,
-    recent_history::RecentHistory,
-    status_builder::ReplicaStatusBuilder,
+    control::{gate::SafetyGate, publisher::StatePublisher},
+    observability::{
+        event::ReplicaEvent, metrics::Metrics, recent_history::RecentHistory, tracing_cycle::CycleTimes,
+        webhook::WebhookQueue,
+    },
+    status::{builder::ReplicaStatusBuilder, external::ExternalState},
     storing::StoreChannels,
-    tracing_cycle::CycleTimes,
-    webhook::WebhookQueue,
 };
 use quorate_api::status::StatusSnapshot;
 use quorate_consensus_io::{

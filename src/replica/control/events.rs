@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-use crate::event::{ReplicaEvent, describe_alarm};
+use crate::observability::event::{ReplicaEvent, describe_alarm};
 use quorate_cycle::{CycleAlarm, CycleResult};
 use quorate_documents::{certified::Certified, finding::Finding, plan::Plan};
 use quorate_knowledge::{

@@ -6,8 +6,10 @@ use std::{cell::LazyCell, collections::BTreeMap};
 
 use crate::{
     api::Question,
-    recent_history::{RecentHistory, new_recorder},
-    webhook::WebhookQueue,
+    observability::{
+        recent_history::{RecentHistory, new_recorder},
+        webhook::WebhookQueue,
+    },
 };
 use quorate_api::{
     on_call::MAX_ITEMS_PER_PAGE,

@@ -8,9 +8,8 @@ use tokio::sync::watch;
 
 use super::endorsements::ConsensusRequestSender;
 use crate::{
-    drill::LocalDrill,
-    pace::PerformanceHistory,
-    vitals::{HealthMeasurementInputs, HealthTrends},
+    drills::{drill::LocalDrill, pace::PerformanceHistory},
+    status::vitals::{HealthMeasurementInputs, HealthTrends},
 };
 use quorate_api::status::{DrillReport, Vital};
 use quorate_consensus::TimerAdjustment;

@@ -14,11 +14,10 @@ use super::{
 };
 use crate::{
     api::{AgentApi, ClosedEpoch},
-    event::ReplicaEvent,
-    external::ExternalState,
-    metrics::Metrics,
-    publisher::StatePublisher,
-    running::start_monitor,
+    control::publisher::StatePublisher,
+    observability::{event::ReplicaEvent, metrics::Metrics},
+    process::running::start_monitor,
+    status::external::ExternalState,
 };
 use quorate_api::status::{AlarmKind, NotReadyReason, StatusSnapshot};
 use quorate_consensus::{

@@ -10,7 +10,7 @@ use std::{collections::VecDeque, sync::Arc};
 use tokio::sync::{mpsc, oneshot};
 
 use super::queue::{BlockSequence, PendingBlock};
-use crate::recent_history::new_recorder;
+use crate::observability::recent_history::new_recorder;
 use quorate_consensus::{ArchiveError, Block, CheckpointRecord};
 use quorate_consensus_io::task::ConsensusRequest;
 use quorate_cycle::{Cycle, CycleConfig, CycleOutput, WithheldEndorsements};

@@ -9,7 +9,7 @@ use std::{
 };
 use tokio::sync::watch;
 
-use crate::recent_history::estimate_bytes;
+use crate::observability::recent_history::estimate_bytes;
 use quorate_consensus::Command;
 use quorate_cycle::FoldedBlock;
 use quorate_documents::head::HeadEntry;

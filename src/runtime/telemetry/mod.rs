@@ -1,8 +1,8 @@
 //! This process's own telemetry: logs on standard error, and traces of control cycles over OTLP/HTTP.
 //!
-//! Metrics are served separately at `/metrics` by `quorate_replica::metrics`. The control loop never depends
-//! on telemetry: a full queue or an unreachable collector loses spans but does not block progress. Invariant:
-//! the parent of every exported span is exported by the same process.
+//! Metrics are served separately at `/metrics` by `quorate_replica::observability::metrics`. The control loop
+//! never depends on telemetry: a full queue or an unreachable collector loses spans but does not block
+//! progress. Invariant: the parent of every exported span is exported by the same process.
 
 mod cycle_trace;
 mod export;

@@ -14,11 +14,13 @@ use tower::ServiceExt as _;
 use super::{describe::OpenApiBuilder, telemetry};
 use crate::{
     api::{self, testing::api_with_feed},
-    health,
-    metrics::{self, MetricSources, Metrics},
-    running::{epoch_routes, start_monitor},
-    servers::cross_epoch_routes,
+    observability::metrics::{self, MetricSources, Metrics},
+    process::{
+        running::{epoch_routes, start_monitor},
+        servers::cross_epoch_routes,
+    },
     status,
+    status::health,
 };
 use quorate_api::{listener::ListenerMetrics, testing::snapshot};
 use quorate_documents::fixtures::verified_root;
@@ -56,7 +58,7 @@ fn generate_document() -> Value {
         api::series::describe,
         health::describe,
         metrics::describe,
-        status::describe,
+        status::endpoint::describe,
         telemetry::describe,
         super::describe,
     ];

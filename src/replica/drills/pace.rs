@@ -8,7 +8,7 @@ use std::{
     ops::Range,
 };
 
-use crate::trend::median;
+use crate::status::trend::median;
 use quorate_api::status::DrillMeasurements;
 use quorate_consensus::{Block, Command};
 use quorate_knowledge::conduct::MAX_DRILL_DURATION;

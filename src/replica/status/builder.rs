@@ -10,9 +10,9 @@ use std::{collections::BTreeMap, mem::take, sync::Arc};
 use self::target_rows::TargetRowTracker;
 use crate::{
     api::{RefusedDocuments, RejectionStage, SubmissionKind},
-    event::describe_alarm,
-    external::ExternalState,
-    gate::BlockingConditions,
+    control::gate::BlockingConditions,
+    observability::event::describe_alarm,
+    status::external::ExternalState,
     storing::StoreProgress,
 };
 use quorate_api::status::{

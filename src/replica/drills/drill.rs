@@ -18,7 +18,7 @@ use axum::{
 use std::{collections::BTreeMap, time::Duration};
 use tokio::sync::watch;
 
-use crate::pace::{DRILL_BASELINE_PERIOD, PerformanceHistory};
+use crate::drills::pace::{DRILL_BASELINE_PERIOD, PerformanceHistory};
 use quorate_api::status::{DrillMeasurements, DrillReport};
 use quorate_consensus_io::{task::InjectedFaults, transport::LinksStatus};
 use quorate_knowledge::conduct::{DrillFault, DrillRecord};
@@ -156,7 +156,7 @@ pub(crate) fn reject_during_drill(endpoint: Router, failure: watch::Receiver<Opt
 #[cfg(test)]
 mod tests {
     use super::LocalDrill;
-    use crate::pace::PerformanceHistory;
+    use crate::drills::pace::PerformanceHistory;
     use quorate_consensus_io::transport::{LinkStatus, LinksStatus};
     use quorate_knowledge::conduct::{Drill, DrillFault, DrillRecord};
     use quorate_types::{Digest, Millis, ReplicaIndex, UnixMillis};

@@ -14,8 +14,8 @@ use tower::ServiceExt as _;
 use crate::{
     Membership, ReplicaError,
     api::ApiError,
-    health,
-    keyed_api::{self, KeyedApi},
+    process::keyed_api::{self, KeyedApi},
+    status::health,
 };
 use quorate_api::{listener::ApiListener, status::StatusSnapshot};
 use quorate_config::ReplicaConfig;

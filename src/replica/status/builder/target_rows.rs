@@ -6,15 +6,14 @@
 use std::{collections::BTreeMap, mem::take};
 
 use super::update_if_changed;
-use crate::external::ExternalState;
+use crate::status::external::ExternalState;
 use quorate_api::status::{
     AdviceStatus, ApprovalStatus, AwaitedApprovals, RecordStatus, StopStatus, TargetStatus,
 };
 use quorate_cycle::health;
 use quorate_documents::{
     head::Mode,
-    policy::{ActionKind, Policy},
-    policy::{Approvals, OwnersApproval},
+    policy::{ActionKind, Approvals, OwnersApproval, Policy},
 };
 use quorate_knowledge::{
     fold::{PlanApprovals, ReplicatedState, TargetControls},

@@ -21,19 +21,20 @@ use tokio::{
 use crate::{
     Membership, ReplicaError, ReplicaEvent, StoreStartError,
     api::{self, AgentApi, ClosedEpoch, OnCallSources},
-    control::{ControlContext, ControlExit, ControlRecoveryData, ControlTask, FinalState},
-    drill::reject_during_drill,
-    epochs::{EnteredEpoch, restore_cycle},
-    external::ExternalState,
-    keyed_api::KeyedApi,
-    lineage_file::LineageFile,
-    metrics::{self, Metrics},
-    publisher::StatePublisher,
-    recent_history::RecentHistory,
-    servers::HttpServers,
+    control::{
+        ControlContext, ControlExit, ControlRecoveryData, ControlTask, FinalState, publisher::StatePublisher,
+    },
+    drills::drill::reject_during_drill,
+    epochs::history::{EnteredEpoch, restore_cycle},
+    observability::{
+        metrics::{self, Metrics},
+        recent_history::RecentHistory,
+        webhook::WebhookQueue,
+    },
+    process::{keyed_api::KeyedApi, lineage_file::LineageFile, servers::HttpServers},
     status,
+    status::external::ExternalState,
     storing::{PreviousEpoch, StoreChannels, StoreConfig, StoreTask, StoreTaskInputs, connect_at_startup},
-    webhook::WebhookQueue,
 };
 use quorate_api::status::StatusSnapshot;
 use quorate_config::ReplicaConfig;

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::trend::Trend;
+use crate::status::trend::Trend;
 use quorate_api::status::{Vital, VitalKind};
 use quorate_consensus_io::{task::ConsensusStatus, transport::LinksStatus};
 use quorate_types::{ConductCounter, Millis, ReplicaIndex, UnixMillis, Utc};
@@ -80,7 +80,7 @@ fn collect_samples(
         consensus.syncs.saturating_sub(before.syncs),
     );
     let clocks = links.peers.iter().filter_map(|link| link.clock_ahead_ms);
-    let offset = crate::trend::median(clocks.clone().chain([0])).filter(|_| clocks.count() > 0);
+    let offset = crate::status::trend::median(clocks.clone().chain([0])).filter(|_| clocks.count() > 0);
     let mut samples = vec![
         (
             VitalKind::CommitTime,

@@ -7,8 +7,10 @@ use std::{fs, path::PathBuf, time::Duration};
 use crate::{
     ReplicaError,
     control::FinalState,
-    epochs::{EnteredEpoch, EpochHistory, rebuild_cycle_at},
-    first_start,
+    epochs::{
+        first_start,
+        history::{EnteredEpoch, EpochHistory, rebuild_cycle_at},
+    },
 };
 use quorate_config::{GenesisDefaults, PolicyFile, ReplicaConfig, key_file::read_secret_key};
 use quorate_consensus::ClosingStatement;

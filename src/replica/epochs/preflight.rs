@@ -1,6 +1,6 @@
 //! Finds the errors that would prevent a replica from starting, without changing or locking anything.
 
-use crate::{Participation, ReplicaError, StoreStartError, first_start};
+use crate::{Participation, ReplicaError, StoreStartError, epochs::first_start};
 use quorate_config::ReplicaConfig;
 
 /// Returns the errors that startup would report for the root, genesis, key, database URL or a missing

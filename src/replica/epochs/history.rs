@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use crate::{
     ReplicaError,
     control::{ControlRecoveryData, FinalState},
-    first_start::is_journal_missing,
+    epochs::first_start::is_journal_missing,
     storing::PreviousEpoch,
 };
 use quorate_consensus::{

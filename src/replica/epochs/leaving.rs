@@ -7,7 +7,7 @@
 use std::{collections::BTreeSet, fs, future::pending, time::Duration};
 use tokio::task::JoinSet;
 
-use crate::{EpochHistory, ReplicaError, membership::read_first_root};
+use crate::{EpochHistory, ReplicaError, epochs::membership::read_first_root};
 use quorate_config::{ReplicaConfig, key_file::read_secret_key};
 use quorate_consensus_io::transport::{fetch_epoch_end_proof, serve_epoch_end_proofs};
 use quorate_runtime::{durable::replace_file, http::server};
