@@ -6,6 +6,7 @@
 //!
 //! Like consensus, it is sans-IO: methods take inputs and the current time, and [`Cycle::poll_output`]
 //! returns the resulting actions in order. It implements no protocol itself and reads no clock.
+//! [`CycleDriver`] calls those methods in the order that a replica needs.
 //!
 //! Invariants: a [`CycleOutput::Seal`] is durable before any later output leaves the replica, and no output
 //! carries a plan's bytes to a peer before a quorum has endorsed them.
@@ -13,6 +14,7 @@
 mod aliases;
 pub mod blocked_policies;
 mod conduct;
+mod driver;
 mod ending;
 mod epoch_chain;
 pub mod health;
@@ -69,6 +71,10 @@ use quorate_types::{
 };
 
 use conduct::LocalConductCounts;
+pub use driver::{
+    BlockingConditions, CycleDriver, DriverOutput, DriverStart, DueCheckpoint, FinalState, HeldCertificates,
+    OutgoingBatch, PolledConditions,
+};
 pub use ending::{EpochEndProof, EpochEndProofError};
 pub use epoch_chain::{EpochChain, EpochProgress, EpochRole};
 pub use journal_mark::JournalPosition;

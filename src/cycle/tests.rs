@@ -4,6 +4,7 @@ mod advice;
 mod approvals;
 mod claims;
 mod detectors;
+mod driver;
 mod ending;
 mod expressions;
 mod fleet;

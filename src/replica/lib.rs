@@ -27,13 +27,10 @@ pub use error::ReplicaError;
 pub use observability::event::{ReplicaEvent, finding_details, format_observation};
 pub use storing::StoreStartError;
 
-use self::{
-    control::FinalState,
-    process::running::{CrossEpochState, ExitReason, ReplicaTasks, initial_status},
-};
+use self::process::running::{CrossEpochState, ExitReason, ReplicaTasks, initial_status};
 use quorate_api::status::StatusSnapshot;
 use quorate_config::ReplicaConfig;
-use quorate_cycle::EpochEndProofError;
+use quorate_cycle::{EpochEndProofError, FinalState};
 use quorate_runtime::telemetry::CycleTracer;
 
 const LOG_TARGET: &str = "quorate::replica";

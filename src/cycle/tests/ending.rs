@@ -12,14 +12,14 @@ use quorate_documents::{
 use quorate_knowledge::log::command::ControlCommand;
 use quorate_types::{Millis, ReplicaIndex, SecretKey};
 
-fn first_root() -> VerifiedRoot {
+pub(super) fn first_root() -> VerifiedRoot {
     let first = Root { genesis: genesis().digest(), ..root() };
     VerifiedRoot::verify_first(&signed_envelope(ROOT_TYPE, first.to_bytes(), &owner_keys()))
         .expect("all owners have signed")
 }
 
 /// Returns a successor of the first root that expires `days` days later than the first root.
-fn successor_root(days: u64) -> Root {
+pub(super) fn successor_root(days: u64) -> Root {
     let before = first_root();
     let (cluster, genesis) = (before.committee().cluster(), before.root().genesis);
     let not_after = before.root().not_after.plus(Millis::from_secs(days * 24 * 3600));

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     api::{Question, SubmissionReceiver},
-    control::{gate::SafetyGate, publisher::StatePublisher},
+    control::publisher::StatePublisher,
     observability::{
         event::ReplicaEvent, metrics::Metrics, recent_history::RecentHistory, tracing_cycle::CycleTimes,
         webhook::WebhookQueue,
@@ -25,12 +25,12 @@ use quorate_consensus_io::{
     task::{ConsensusEvent, ConsensusRequest, ConsensusStatus},
     transport::LinkSender,
 };
-use quorate_cycle::Cycle;
+use quorate_cycle::CycleDriver;
 use quorate_execute::feed::Feed;
 use quorate_ingest::task::MonitorHandle;
 use quorate_knowledge::conduct::DrillFault;
 use quorate_runtime::{clock, telemetry::CycleTracer};
-use quorate_types::{Committee, Height, KeyId, PublicKey, ReplicaIndex};
+use quorate_types::{Committee, KeyId, PublicKey, ReplicaIndex};
 
 /// The channels, handles and settings that the control task starts with.
 pub(crate) struct ControlContext {
@@ -71,19 +71,17 @@ pub(super) struct ControlInputs {
 
 impl ControlContext {
     /// Builds the control task and its input channels, giving each component the handles that it needs.
-    pub(super) fn into_control(self, cycle: Cycle, feed: Feed) -> (ControlTask, ControlInputs) {
+    pub(super) fn into_control(self, driver: CycleDriver, feed: Feed) -> (ControlTask, ControlInputs) {
         let Self { committee, me, requests, events, consensus, links, monitor, submissions, .. } = self;
         let Self {
             store, feed: served, published, status, metrics, tracer, outside, event_sender, stop, ..
         } = self;
-        let genesis = cycle.state().genesis();
-        let (parameters, tolerance) = (genesis.parameters, genesis.parameters.clock_tolerance(genesis.rules));
+        let parameters = driver.cycle().state().genesis().parameters;
         let key = committee.key(me).map_or(KeyId::ZERO, PublicKey::id);
         let first = status.borrow().clone();
         let control = ControlTask {
             me,
-            gate: SafetyGate::new(committee.size().quorum(), tolerance, self.store_lag_max),
-            windows: WindowCloser::new(monitor, parameters, clock::wall_clock()),
+            windows: WindowCloser::new(monitor),
             endorsements: ConsensusRequestSender(requests),
             published,
             feed: FeedPublisher::new(feed, served),
@@ -93,7 +91,7 @@ impl ControlContext {
             status,
             events: ReplicaEventEmitter::new(me, committee, parameters.window, event_sender),
             store: StoreHandle(store),
-            on_call: OnCallRecorder::new(&cycle, self.recent, self.webhook),
+            on_call: OnCallRecorder::new(driver.cycle(), self.recent, self.webhook),
             oversight: DrillAndHealthTracker::new(
                 me,
                 self.injected_fault,
@@ -103,10 +101,7 @@ impl ControlContext {
             consensus,
             links,
             outside,
-            replaying: false,
-            ended: None,
-            installed: Height::ZERO,
-            cycle,
+            driver,
         };
         (control, ControlInputs { consensus: events, submissions, questions: self.questions, stop })
     }

@@ -7,77 +7,31 @@
 use tokio::sync::{mpsc, oneshot};
 
 use crate::api::CommandSubmission;
-use quorate_consensus::{Command, EpochEnd, certify::Endorsement};
+use quorate_consensus::{Command, certify::Endorsement};
 use quorate_consensus_io::task::ConsensusRequest;
-use quorate_cycle::{Cycle, SigningRecord};
+use quorate_cycle::{Cycle, DueCheckpoint, SigningRecord};
 use quorate_knowledge::log::command::EncodedCommand;
-use quorate_types::{Height, ReplicaIndex};
+use quorate_types::ReplicaIndex;
 
 const LOG_TARGET: &str = "quorate::replica::control::endorsements";
-
-/// The journal records, endorsements and commands produced by one step of the cycle.
-#[derive(Debug, Default)]
-pub(super) struct OutgoingBatch {
-    notes: Vec<Vec<u8>>,
-    endorsements: Vec<Endorsement>,
-    commands: Vec<Command>,
-}
-
-impl OutgoingBatch {
-    pub(super) fn add_signing_record(&mut self, seal: &SigningRecord) {
-        self.notes.push(encode_signing_record(seal));
-    }
-
-    pub(super) fn endorse(&mut self, endorsement: Endorsement) {
-        self.endorsements.push(endorsement);
-    }
-
-    pub(super) fn submit(&mut self, command: EncodedCommand) {
-        match Command::new(command.head, command.body) {
-            Ok(command) => self.commands.push(command),
-            Err(error) => {
-                tracing::error!(target: LOG_TARGET, %error, "a command is too large to be submitted to consensus");
-            }
-        }
-    }
-
-    pub(super) fn commands(&self) -> &[Command] {
-        &self.commands
-    }
-
-    /// Drops the batch's signatures and commands and keeps only its journal records, so that messages sent
-    /// before a restart are not sent again.
-    pub(super) fn keep_records_only(&mut self) {
-        self.endorsements.clear();
-        self.commands.clear();
-    }
-
-    const fn is_empty(&self) -> bool {
-        self.notes.is_empty() && self.endorsements.is_empty() && self.commands.is_empty()
-    }
-}
 
 /// A handle for sending requests to the task that owns consensus and the journal.
 #[derive(Debug)]
 pub(super) struct ConsensusRequestSender(pub(super) mpsc::Sender<ConsensusRequest>);
 
 impl ConsensusRequestSender {
-    /// Sends the batch in one request. If `is_awaited` is set, waits for the journal records to be durable
-    /// and returns false if that fails.
-    pub(super) async fn send(&self, leaving: OutgoingBatch, is_awaited: bool) -> bool {
-        if leaving.is_empty() {
-            return true;
-        }
-        let (reported, durable) = oneshot::channel();
-        let OutgoingBatch { notes, endorsements: then, commands: submit } = leaving;
-        self.request(ConsensusRequest::Endorse {
-            notes,
-            then,
-            submit,
-            durable: is_awaited.then_some(reported),
-        })
-        .await;
-        !is_awaited || durable.await.is_ok()
+    /// Sends signing records and the messages that depend on them in one request. `durable` is notified once
+    /// the records are durable.
+    pub(super) async fn send(
+        &self,
+        records: Vec<SigningRecord>,
+        endorsements: Vec<Endorsement>,
+        commands: Vec<Command>,
+        durable: Option<oneshot::Sender<()>>,
+    ) {
+        let notes = records.into_iter().map(|record| encode_signing_record(&record)).collect();
+        self.request(ConsensusRequest::Endorse { notes, then: endorsements, submit: commands, durable })
+            .await;
     }
 
     /// Submits a receipt or operator request, already verified by the API, for ordering.
@@ -97,15 +51,9 @@ impl ConsensusRequestSender {
     }
 
     /// Sends the state snapshot at a checkpoint height to the consensus task, together with the records of
-    /// what this replica has signed, which must survive a restart. `installed` is the height of the newest
-    /// state that consensus installed. `ends` is set if this checkpoint ends the epoch.
-    pub(super) async fn submit_checkpoint(
-        &self,
-        height: Height,
-        cycle: &Cycle,
-        installed: Height,
-        ends: Option<EpochEnd>,
-    ) {
+    /// what this replica has signed, which must survive a restart.
+    pub(super) async fn submit_checkpoint(&self, checkpoint: DueCheckpoint, cycle: &Cycle) {
+        let DueCheckpoint { height, installed, ends } = checkpoint;
         match cycle.snapshot_in_chunks() {
             Ok(snapshot) => {
                 let notes = cycle.signing_records().iter().map(encode_signing_record).collect();
@@ -124,6 +72,20 @@ impl ConsensusRequestSender {
             tracing::error!(target: LOG_TARGET, "cannot send a request: the consensus task has exited");
         }
     }
+}
+
+/// Converts the cycle's commands for consensus, and drops those that are too large.
+pub(super) fn to_commands(encoded: Vec<EncodedCommand>) -> Vec<Command> {
+    let mut commands = Vec::with_capacity(encoded.len());
+    for EncodedCommand { head, body } in encoded {
+        match Command::new(head, body) {
+            Ok(command) => commands.push(command),
+            Err(error) => {
+                tracing::error!(target: LOG_TARGET, %error, "a command is too large to be submitted to consensus");
+            }
+        }
+    }
+    commands
 }
 
 /// Encodes a signing record without spare capacity. `borsh::to_vec` reserves 1 KiB, and a checkpoint holds 17

@@ -1,7 +1,7 @@
-//! Asks consensus to shorten view timeouts when replicas misbehave, runs fault drills, and measures health.
+//! Runs fault drills and measures health.
 //!
-//! Conduct itself is evaluated by the fold. Invariant: this replica injects no faults for a drill that
-//! started before this process did, or while the replica was catching up.
+//! Invariant: this replica injects no faults for a drill that started before this process did, or while the
+//! replica was catching up.
 
 use std::path::PathBuf;
 use tokio::sync::watch;
@@ -12,12 +12,11 @@ use crate::{
     status::vitals::{HealthMeasurementInputs, HealthTrends},
 };
 use quorate_api::status::{DrillReport, Vital};
-use quorate_consensus::TimerAdjustment;
 use quorate_consensus_io::{
     task::{ConsensusRequest, ConsensusStatus},
     transport::LinksStatus,
 };
-use quorate_cycle::{Cycle, FoldedBlock};
+use quorate_cycle::FoldedBlock;
 use quorate_knowledge::{
     conduct::{ConductFact, DrillFault},
     fold::{ConductState, ReplicatedState},
@@ -30,8 +29,6 @@ const LOG_TARGET: &str = "quorate::replica::control::oversight";
 
 pub(super) struct DrillAndHealthTracker {
     me: ReplicaIndex,
-    /// The adjustment of view timeouts that was last sent to consensus. It depends on the replicas' conduct.
-    caution: TimerAdjustment,
     pub(super) pace: PerformanceHistory,
     drill: Option<(LocalDrill, Stopwatch)>,
     /// The channel that publishes the drill's injected fault to the store and the ingest endpoint.
@@ -50,9 +47,15 @@ impl DrillAndHealthTracker {
         journal_dir: PathBuf,
         now: UnixMillis,
     ) -> Self {
-        let (caution, pace, vitals) =
-            (TimerAdjustment::default(), PerformanceHistory::default(), HealthTrends::default());
-        Self { me, caution, pace, drill: None, injected_fault, vitals, measured: now, journal_dir }
+        Self {
+            me,
+            pace: PerformanceHistory::default(),
+            drill: None,
+            injected_fault,
+            vitals: HealthTrends::default(),
+            measured: now,
+            journal_dir,
+        }
     }
 
     /// Processes a newly committed block. `since_close` returns the time since a cycle's window closed.
@@ -83,19 +86,14 @@ impl DrillAndHealthTracker {
         }
     }
 
-    /// Sends the view timeout adjustment to consensus if it has changed. If a drill's injected fault has
-    /// changed, sends it to consensus, the store and the ingest endpoint.
-    pub(super) async fn sync_timeouts_and_faults(
+    /// Advances the drill. If its injected fault has changed, sends it to consensus, the store and the ingest
+    /// endpoint.
+    pub(super) async fn update_drill(
         &mut self,
-        cycle: &Cycle,
+        state: &ReplicatedState,
         links: &LinksStatus,
         consensus: &ConsensusRequestSender,
     ) {
-        let (state, caution) = (cycle.state(), cycle.timer_adjustment());
-        if caution != self.caution {
-            self.caution = caution.clone();
-            consensus.request(ConsensusRequest::Heed(caution)).await;
-        }
         let Some((drill, stopwatch)) = &mut self.drill else { return };
         let ordered = state.conduct().and_then(ConductState::drill);
         drill.update(

@@ -8,10 +8,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{
-    ControlContext, ControlExit, ControlRecoveryData, ControlTask,
-    windows::{WindowCloser, delay_at_epoch_end},
-};
+use super::{ControlContext, ControlExit, ControlRecoveryData, ControlTask, windows::WindowCloser};
 use crate::{
     api::{AgentApi, ClosedEpoch},
     control::publisher::StatePublisher,
@@ -45,12 +42,10 @@ use quorate_knowledge::{
     log::command::ControlCommand,
     operator_request::{OperatorAction, OperatorRequest, StopMode, TargetSelection},
 };
-use quorate_monitor::{
-    Batch, MAX_OPEN_WINDOWS, MetricKind, MetricSample, Monitor, MonitorParameters, SampleValue, UnixNanos,
-};
+use quorate_monitor::{Batch, MetricKind, MetricSample, Monitor, MonitorParameters, SampleValue, UnixNanos};
 use quorate_runtime::{clock, telemetry::CycleTracer};
 use quorate_types::{
-    Committee, Digest, Epoch, Height, Millis, Quantity, ReplicaIndex, SourceId, UnixMillis, View,
+    Committee, Digest, Epoch, Height, Millis, Quantity, ReplicaIndex, SourceId, UnixMillis, View, WindowIndex,
 };
 
 /// The timeout for each wait. The tests are fast, but a loaded machine can be slow.
@@ -427,45 +422,18 @@ async fn a_window_that_started_closing_under_old_policies_is_partial_for_unnamed
     // Queue batches until one is rejected because the queue is full.
     while is_queued() {}
 
-    let mut windows = WindowCloser::new(monitor.clone(), genesis.parameters, STARTED_AT);
-    let closes = |windows: u64| STARTED_AT.plus(window.times(windows)).plus(genesis.parameters.grace);
-    windows.close_due_windows(closes(1)).await;
+    let mut windows = WindowCloser::new(monitor.clone());
+    let first = WindowIndex::from_time(STARTED_AT, window);
+    windows.begin_close(first).await;
     let root = verified_root();
     windows.apply_policies(
         &ReplicatedState::new(genesis.clone(), root.committee().clone(), root.operators().clone())
             .expect("the genesis is valid"),
     );
-    windows.close_due_windows(closes(2)).await;
+    windows.begin_close(first.next()).await;
     for anything in [true, false] {
-        let (_, closed) = windows.next_closed_window().await;
+        let closed = windows.next_closed_window().await;
         let unseen = closed.expect("it was open").unseen;
         assert_eq!((unseen.anything, unseen.others), (anything, true));
     }
-}
-
-#[test]
-fn after_an_epochs_last_block_a_window_stays_open_until_its_deadline_or_the_monitors_limit() {
-    let mut parameters = genesis().parameters;
-    assert_eq!(delay_at_epoch_end(&parameters).plus(parameters.grace), parameters.deadline);
-    parameters.deadline = parameters.window.times(2 * MAX_OPEN_WINDOWS);
-    let open_for = delay_at_epoch_end(&parameters).plus(parameters.grace).plus(parameters.window);
-    assert!(open_for < parameters.window.times(MAX_OPEN_WINDOWS));
-}
-
-#[tokio::test]
-async fn a_window_in_its_grace_period_is_reported_in_the_next_epoch() {
-    const STARTED_AT: UnixMillis = UnixMillis::new(1_000_000_000);
-    let Genesis { rules, parameters, .. } = genesis();
-    let monitor = Monitor::new(MonitorParameters::from_cluster_parameters(rules, &parameters), STARTED_AT);
-    let (monitor, _) = task::spawn(monitor, || STARTED_AT);
-    let ended_at = STARTED_AT.plus(parameters.window);
-    let mut windows = WindowCloser::new(monitor, parameters, ended_at);
-    windows.resume_with_open_windows(parameters, ended_at);
-    windows.close_due_windows(ended_at.plus(parameters.grace)).await;
-    let mut reported = Vec::new();
-    while windows.is_closing() {
-        let (window, closed) = windows.next_closed_window().await;
-        reported.extend(closed.map(|_| window.end_time(parameters.window)));
-    }
-    assert_eq!(reported, [ended_at]);
 }

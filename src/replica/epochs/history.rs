@@ -13,9 +13,7 @@ use std::{
 use tokio::sync::mpsc;
 
 use crate::{
-    ReplicaError,
-    control::{ControlRecoveryData, FinalState},
-    epochs::first_start::is_journal_missing,
+    ReplicaError, control::ControlRecoveryData, epochs::first_start::is_journal_missing,
     storing::PreviousEpoch,
 };
 use quorate_consensus::{
@@ -26,7 +24,8 @@ use quorate_consensus_io::{
     transport::PastEpochs,
 };
 use quorate_cycle::{
-    Cycle, CycleConfig, EpochChain, EpochEndProof, EpochProgress, SigningRecord, WithheldEndorsements,
+    Cycle, CycleConfig, EpochChain, EpochEndProof, EpochProgress, FinalState, SigningRecord,
+    WithheldEndorsements,
 };
 use quorate_disk::{SALT_BYTES, Salt};
 use quorate_documents::{

@@ -6,7 +6,6 @@ use std::{fs, path::PathBuf, time::Duration};
 
 use crate::{
     ReplicaError,
-    control::FinalState,
     epochs::{
         first_start,
         history::{EnteredEpoch, EpochHistory, rebuild_cycle_at},
@@ -15,7 +14,7 @@ use crate::{
 use quorate_config::{GenesisDefaults, PolicyFile, ReplicaConfig, key_file::read_secret_key};
 use quorate_consensus::ClosingStatement;
 use quorate_consensus_io::transport::fetch_epoch_end_proof;
-use quorate_cycle::{EpochEndProof, EpochProgress, EpochRole};
+use quorate_cycle::{EpochEndProof, EpochProgress, EpochRole, FinalState};
 use quorate_documents::{
     genesis::Genesis,
     root::{Root, RootError, RootReplica, VerifiedRoot},

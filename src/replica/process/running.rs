@@ -21,9 +21,7 @@ use tokio::{
 use crate::{
     Membership, ReplicaError, ReplicaEvent, StoreStartError,
     api::{self, AgentApi, ClosedEpoch, OnCallSources},
-    control::{
-        ControlContext, ControlExit, ControlRecoveryData, ControlTask, FinalState, publisher::StatePublisher,
-    },
+    control::{ControlContext, ControlExit, ControlRecoveryData, ControlTask, publisher::StatePublisher},
     drills::drill::reject_during_drill,
     epochs::history::{EnteredEpoch, restore_cycle},
     observability::{
@@ -43,7 +41,7 @@ use quorate_consensus_io::{
     task::{self, ConsensusHandles, ConsensusStatus},
     transport::{LinkInbox, LinksConfig, LinksError, PeerLinks},
 };
-use quorate_cycle::{CycleConfig, EpochProgress, JournalPosition};
+use quorate_cycle::{CycleConfig, EpochProgress, FinalState, JournalPosition};
 use quorate_documents::{
     certified::Certified,
     genesis::{Genesis, Parameters},

@@ -10,7 +10,6 @@ use std::{collections::BTreeMap, mem::take, sync::Arc};
 use self::target_rows::TargetRowTracker;
 use crate::{
     api::{RefusedDocuments, RejectionStage, SubmissionKind},
-    control::gate::BlockingConditions,
     observability::event::describe_alarm,
     status::external::ExternalState,
     storing::StoreProgress,
@@ -26,7 +25,8 @@ use quorate_consensus::{
 };
 use quorate_consensus_io::{task::ConsensusStatus, transport::LinksStatus};
 use quorate_cycle::{
-    Cycle, CycleAlarm, FoldedBlock, TelemetryProblemTracker, blocked_policies, health::WindowProgress,
+    BlockingConditions, Cycle, CycleAlarm, FoldedBlock, TelemetryProblemTracker, blocked_policies,
+    health::WindowProgress,
 };
 use quorate_documents::{
     finding::Finding,

@@ -2,23 +2,36 @@
 //!
 //! Invariant: no decision depends on the status, which only displays the [`BlockingConditions`] found here.
 
-use quorate_consensus_io::{task::ConsensusStatus, transport::LinksStatus};
-use quorate_cycle::WithheldEndorsements;
-use quorate_documents::genesis::Genesis;
+use crate::WithheldEndorsements;
 use quorate_types::{Height, Millis};
+
+/// The measurements of consensus, the peer links and the database from which the gate decides.
+#[derive(Debug, Default)]
+pub struct PolledConditions {
+    /// How far each peer's clock is ahead of this replica's, for the peers whose clocks are known.
+    pub peer_clocks_ahead_ms: Vec<i64>,
+    /// Whether the journal is lost or stale, or the replica has closed the epoch for recovery.
+    pub is_journal_refused: bool,
+    /// Whether another process uses this replica's key.
+    pub is_key_in_use: bool,
+    /// The newest height that consensus has committed.
+    pub committed: Height,
+    /// The newest height in the database, if there is a database.
+    pub stored: Option<Height>,
+}
 
 /// The conditions that keep a replica from reporting or signing.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct BlockingConditions {
+pub struct BlockingConditions {
     /// This clock's offset from the quorum's median, if it exceeds the tolerance.
-    pub(crate) clock_off_ms: Option<i64>,
+    pub clock_off_ms: Option<i64>,
     /// Whether the replica must not sign because it might contradict an earlier signature. This applies if
     /// its journal is lost or stale, it has closed the epoch for recovery, or another process uses its key.
-    pub(crate) is_silent: bool,
+    pub is_silent: bool,
     /// The height at which a quorum certified a state that differs from the local one.
-    pub(crate) diverged: Option<Height>,
+    pub diverged: Option<Height>,
     /// Whether the database lags by more blocks than `database_lag_max_blocks`.
-    pub(crate) holds_plans: bool,
+    pub holds_plans: bool,
 }
 
 /// The state that determines whether the control loop may fold, report, sign and store. Each epoch starts
@@ -26,41 +39,22 @@ pub(crate) struct BlockingConditions {
 #[derive(Debug)]
 pub(crate) struct SafetyGate {
     quorum: usize,
-    clock_tolerance: Millis,
     store_lag_max: u64,
     blockers: BlockingConditions,
     awaits_state: bool,
 }
 
 impl SafetyGate {
-    pub(crate) fn new(quorum: usize, clock_tolerance: Millis, store_lag_max: u64) -> Self {
-        Self {
-            quorum,
-            clock_tolerance,
-            store_lag_max,
-            blockers: BlockingConditions::default(),
-            awaits_state: false,
-        }
+    pub(crate) fn new(quorum: usize, store_lag_max: u64) -> Self {
+        Self { quorum, store_lag_max, blockers: BlockingConditions::default(), awaits_state: false }
     }
 
-    /// Adopts the clock tolerance of this genesis. It takes effect at the next call to
-    /// [`Self::update_polled_blockers`].
-    pub(crate) fn update_clock_tolerance(&mut self, genesis: &Genesis) {
-        self.clock_tolerance = genesis.parameters.clock_tolerance(genesis.rules);
-    }
-
-    /// Updates the blockers that must be polled: database lag, clock offset, a lost journal and a duplicate
-    /// key. `stored` is the database's height, if there is a database.
-    pub(crate) fn update_polled_blockers(
-        &mut self,
-        consensus: &ConsensusStatus,
-        links: &LinksStatus,
-        stored: Option<Height>,
-    ) {
-        let lag = stored.map_or(0, |stored| consensus.height.number().saturating_sub(stored.number()));
+    pub(crate) fn update_polled_blockers(&mut self, polled: &PolledConditions, clock_tolerance: Millis) {
+        let lag = polled.stored.map_or(0, |stored| polled.committed.number().saturating_sub(stored.number()));
         self.blockers.holds_plans = lag > self.store_lag_max;
-        self.blockers.clock_off_ms = excessive_clock_offset(links, self.quorum, self.clock_tolerance);
-        self.blockers.is_silent = consensus.forgotten.is_some() || !consensus.key_in_use.is_empty();
+        self.blockers.clock_off_ms =
+            excessive_clock_offset(&polled.peer_clocks_ahead_ms, self.quorum, clock_tolerance);
+        self.blockers.is_silent = polled.is_journal_refused || polled.is_key_in_use;
     }
 
     /// Records that this replica must fetch a certified state from its peers before it can fold blocks or
@@ -113,9 +107,8 @@ impl SafetyGate {
 
 /// Returns this clock's offset from the median of all known clocks, its own included, if that exceeds the
 /// tolerance. Returns `None` while fewer than a quorum of clocks are known.
-fn excessive_clock_offset(links: &LinksStatus, quorum: usize, tolerance: Millis) -> Option<i64> {
-    let mut ahead: Vec<i64> = links.peers.iter().filter_map(|link| link.clock_ahead_ms).collect();
-    ahead.push(0);
+fn excessive_clock_offset(peers_ahead_ms: &[i64], quorum: usize, tolerance: Millis) -> Option<i64> {
+    let mut ahead = [peers_ahead_ms, &[0]].concat();
     if ahead.len() < quorum || ahead.len() < 2 {
         return None;
     }
@@ -126,13 +119,9 @@ fn excessive_clock_offset(links: &LinksStatus, quorum: usize, tolerance: Millis)
 
 #[cfg(test)]
 mod tests {
-    use super::{SafetyGate, excessive_clock_offset};
-    use quorate_consensus_io::{
-        task::ConsensusStatus,
-        transport::{LinkStatus, LinksStatus},
-    };
-    use quorate_cycle::WithheldEndorsements;
-    use quorate_types::{Height, Millis, ReplicaIndex, View};
+    use super::{PolledConditions, SafetyGate, excessive_clock_offset};
+    use crate::WithheldEndorsements;
+    use quorate_types::{Height, Millis};
 
     /// An input to a gate that tolerates 2 s of clock offset and 10 blocks of database lag.
     #[derive(Clone, Copy, Debug)]
@@ -149,19 +138,22 @@ mod tests {
     }
 
     fn apply(gate: &mut SafetyGate, step: GateInput) {
-        let mut consensus = ConsensusStatus { height: Height::new(100), ..ConsensusStatus::default() };
-        let (mut ahead, mut stored) = (0, None);
+        let mut polled = PolledConditions {
+            peer_clocks_ahead_ms: vec![0; 3],
+            committed: Height::new(100),
+            ..PolledConditions::default()
+        };
         match step {
             GateInput::Healthy => {}
-            GateInput::ClockOff => ahead = 2_001,
-            GateInput::JournalLost => consensus.forgotten = Some(View::new(7)),
-            GateInput::KeyInUse => consensus.key_in_use = vec![ReplicaIndex::new(1)],
-            GateInput::Stored(height) => stored = Some(Height::new(height)),
+            GateInput::ClockOff => polled.peer_clocks_ahead_ms.fill(2_001),
+            GateInput::JournalLost => polled.is_journal_refused = true,
+            GateInput::KeyInUse => polled.is_key_in_use = true,
+            GateInput::Stored(height) => polled.stored = Some(Height::new(height)),
             GateInput::AwaitState => return gate.await_state(),
             GateInput::Diverge => return gate.record_divergence(Height::new(64)),
             GateInput::Install => return gate.record_state_installed(),
         }
-        gate.update_polled_blockers(&consensus, &links_with_clock_offsets(&[Some(ahead); 3]), stored);
+        gate.update_polled_blockers(&polled, Millis::from_secs(2));
     }
 
     #[test]
@@ -187,38 +179,26 @@ mod tests {
             (&[AwaitState, Install], [true, true, true], Nothing),
         ];
         for (steps, allowed, withheld) in rows {
-            let mut gate = SafetyGate::new(3, Millis::from_secs(2), 10);
+            let mut gate = SafetyGate::new(3, 10);
             steps.iter().for_each(|step| apply(&mut gate, *step));
             assert_eq!([gate.may_fold(), gate.may_report(), gate.may_store()], *allowed, "{steps:?}");
             assert_eq!(gate.withheld_endorsements(), *withheld, "{steps:?}");
         }
     }
 
-    fn links_with_clock_offsets(ahead: &[Option<i64>]) -> LinksStatus {
-        let peers = (1u16..).zip(ahead).map(|(index, ahead)| LinkStatus {
-            clock_ahead_ms: *ahead,
-            ..LinkStatus::new(ReplicaIndex::new(index), "r:1")
-        });
-        LinksStatus { peers: peers.collect(), ..LinksStatus::default() }
-    }
-
     #[test]
     fn a_clock_is_off_when_it_differs_from_the_quorum_median_by_more_than_the_tolerance() {
         // Each case has the peers' offsets from the local clock, and the expected local offset from the
         // median.
-        let cases: [(&[Option<i64>], Option<i64>); 5] = [
-            (&[Some(5), Some(-5), Some(0)], None),
-            (&[Some(90_000), Some(0), Some(1)], None),
-            (&[Some(2_500), Some(2_600), Some(2_400)], Some(-2_400)),
-            (&[Some(-9_000), Some(-9_000), Some(-9_000)], Some(9_000)),
-            (&[Some(90_000), None, None], None),
+        let cases: [(&[i64], Option<i64>); 5] = [
+            (&[5, -5, 0], None),
+            (&[90_000, 0, 1], None),
+            (&[2_500, 2_600, 2_400], Some(-2_400)),
+            (&[-9_000, -9_000, -9_000], Some(9_000)),
+            (&[90_000], None),
         ];
         for (ahead, expected) in cases {
-            assert_eq!(
-                excessive_clock_offset(&links_with_clock_offsets(ahead), 3, Millis::from_secs(2)),
-                expected,
-                "{ahead:?}"
-            );
+            assert_eq!(excessive_clock_offset(ahead, 3, Millis::from_secs(2)), expected, "{ahead:?}");
         }
     }
 }
