@@ -10,8 +10,10 @@ use std::{
 };
 
 use crate::{keys::BacktestKeys, recorded::stored::StoredSummary};
-use quorate_consensus::{Block, Command, Payload, QuorumCertificate, certify::Endorsement};
-use quorate_cycle::{Cycle, CycleConfig, CycleOutput, CycleResult, ReportSchedule};
+use quorate_consensus::{Block, Command, CommittedBlock, Payload, QuorumCertificate, certify::Endorsement};
+use quorate_cycle::{
+    Cycle, CycleConfig, CycleDriver, CycleResult, DriverOutput, DriverStart, OutgoingBatch, ReportSchedule,
+};
 use quorate_documents::{
     certified::Certified,
     genesis::{Genesis, GenesisError},
@@ -58,10 +60,9 @@ pub(crate) enum CommitteeNotification {
 
 #[derive(Debug)]
 struct BacktestReplica {
-    cycle: Cycle,
+    driver: CycleDriver,
     monitor: Monitor,
     feed: Feed,
-    reporting: ReportSchedule,
 }
 
 /// All replicas of a backtest and their shared log.
@@ -104,11 +105,12 @@ impl BacktestCommittee {
             let mut monitor =
                 Monitor::new(MonitorParameters::from_cluster_parameters(genesis.rules, parameters), begin);
             monitor.set_selection(Arc::clone(cycle.state().selection()));
+            let mut driver = CycleDriver::new(cycle, DriverStart::default(), begin);
+            driver.finish_replay(begin);
             Ok(BacktestReplica {
-                cycle,
+                driver,
                 monitor,
                 feed: Feed::new(root.clone(), genesis.targets.iter().map(|target| target.id.clone())),
-                reporting: ReportSchedule::resume_after(None, *parameters, begin),
             })
         });
         let mut this = Self {
@@ -140,7 +142,7 @@ impl BacktestCommittee {
 
     /// Returns the policies that have a symptom at the first replica.
     pub(crate) fn policies_with_symptom(&self) -> impl Iterator<Item = &str> {
-        self.replicas[0].cycle.policies_with_symptom()
+        self.replicas[0].driver.cycle().policies_with_symptom()
     }
 
     /// Submits a command to be committed in the next block.
@@ -162,8 +164,8 @@ impl BacktestCommittee {
         let Some(((now, _), event)) = self.events.pop_first() else { return Vec::new() };
         match event {
             BacktestCommitteeEvent::Tick => {
-                for index in 0..self.replicas.len() {
-                    self.run_replica_timers(index, now);
+                for replica in &mut self.replicas {
+                    replica.driver.handle_tick(now);
                 }
                 self.schedule(now.plus(self.tick_interval), BacktestCommitteeEvent::Tick);
             }
@@ -172,7 +174,7 @@ impl BacktestCommittee {
                 {
                     // All replicas are honest here, and a rejected endorsement would only be missing from the
                     // quorum.
-                    let _ = replica.cycle.receive_endorsement(from, Endorsement::clone(&endorsement));
+                    let _ = replica.driver.handle_endorsement(from, Endorsement::clone(&endorsement));
                 }
             }
             BacktestCommitteeEvent::Commit => self.commit(),
@@ -188,7 +190,7 @@ impl BacktestCommittee {
 
     /// Returns the root hash of the first replica's state.
     pub(crate) fn state_root(&self) -> Digest {
-        self.replicas.first().map_or(Digest::ZERO, |replica| replica.cycle.snapshot_root_digest())
+        self.replicas.first().map_or(Digest::ZERO, |replica| replica.driver.cycle().snapshot_root_digest())
     }
 
     fn schedule(&mut self, at: UnixMillis, event: BacktestCommitteeEvent) {
@@ -196,22 +198,19 @@ impl BacktestCommittee {
         self.next_event_seq += 1;
     }
 
-    /// Makes one replica submit its reports for all windows whose grace period for late samples is over, then
-    /// runs its control cycle's timers (BACKTEST-L2).
-    fn run_replica_timers(&mut self, index: usize, now: UnixMillis) {
-        let replica = &mut self.replicas[index];
-        while let Some(window) = replica.reporting.take_due_window(now) {
-            let mut closed = replica.monitor.close(window).expect("windows are closed once, in order");
-            match self.stored.as_mut().map(|stored| stored.remove(&window)) {
-                Some(Some(stored)) => {
-                    stored.apply(replica.monitor.rules(), &mut closed.summary, &mut closed.unseen);
-                }
-                Some(None) => closed.unseen.anything = true, // BACKTEST-R3
-                None => {}
+    /// Closes a window that is due at one replica, and reports it at once (BACKTEST-L2).
+    fn report_window(&mut self, me: ReplicaIndex, window: WindowIndex, now: UnixMillis) {
+        let replica = &mut self.replicas[me.as_usize()];
+        let mut closed = replica.monitor.close(window).expect("windows are closed once, in order");
+        match self.stored.as_mut().map(|stored| stored.remove(&window)) {
+            Some(Some(stored)) => {
+                stored.apply(replica.monitor.rules(), &mut closed.summary, &mut closed.unseen);
             }
-            replica.cycle.report_window(window, closed.summary, &closed.unseen, now);
+            Some(None) => closed.unseen.anything = true, // BACKTEST-R3
+            None => {}
         }
-        replica.cycle.run_periodic_work(now);
+        // No consensus protocol runs, so there is no conduct to report.
+        replica.driver.report_window(closed, None, now);
     }
 
     /// Commits all submitted commands as one block, in submission order (BACKTEST-L3).
@@ -227,31 +226,41 @@ impl BacktestCommittee {
         let block = Arc::new(Block::new(view, ReplicaIndex::new(0), self.tip.clone(), payload));
         self.tip =
             QuorumCertificate { view, height: block.height(), block: block.id(), signatures: Vec::new() };
+        let committed = CommittedBlock { block, certificate: self.tip.clone() };
         for replica in &mut self.replicas {
-            replica.cycle.commit(&block);
+            // No replica restarts or falls behind, so no checkpoint is taken.
+            replica.driver.handle_commit(&committed);
         }
     }
 
     fn drain_outputs(&mut self, now: UnixMillis) {
         for index in 0..self.replicas.len() {
             let me = ReplicaIndex::new(u16::try_from(index).expect("a committee has at most 100 replicas"));
-            while let Some(output) = self.replicas[index].cycle.poll_output() {
+            while let Some(output) = self.replicas[index].driver.poll_output() {
                 self.handle_output(me, output, now);
             }
         }
     }
 
-    fn handle_output(&mut self, me: ReplicaIndex, output: CycleOutput, now: UnixMillis) {
+    /// Sends a batch. There is no journal, so its records count as durable at once.
+    fn send(&mut self, me: ReplicaIndex, batch: OutgoingBatch, now: UnixMillis) {
+        for endorsement in batch.endorsements {
+            self.schedule(now.plus(LINK_DELAY), BacktestCommitteeEvent::Endorsed(me, Box::new(endorsement)));
+        }
+        for command in batch.commands {
+            self.submit(command, now);
+        }
+        if let Some(held) = batch.held {
+            self.replicas[me.as_usize()].driver.handle_durable(held);
+        }
+    }
+
+    fn handle_output(&mut self, me: ReplicaIndex, output: DriverOutput, now: UnixMillis) {
         let is_first = me.as_u16() == 0;
         match output {
-            CycleOutput::Submit(command) => self.submit(command, now),
-            CycleOutput::Endorse(endorsement) => {
-                self.schedule(
-                    now.plus(LINK_DELAY),
-                    BacktestCommitteeEvent::Endorsed(me, Box::new(endorsement)),
-                );
-            }
-            CycleOutput::Folded(folded) => {
+            DriverOutput::CloseWindow(window) => self.report_window(me, window, now),
+            DriverOutput::Send(batch) => self.send(me, batch, now),
+            DriverOutput::Folded(folded) => {
                 for change in folded.changes {
                     if let FoldChange::PlanLogged(certified) = &change {
                         self.replicas[me.as_usize()].feed.log_plan(Certified::clone(certified));
@@ -261,10 +270,10 @@ impl BacktestCommittee {
                     }
                 }
             }
-            CycleOutput::Decided(decided) if is_first => {
+            DriverOutput::Decided(decided) if is_first => {
                 self.notifications.push(CommitteeNotification::Decided(Box::new(decided)));
             }
-            CycleOutput::HeadCertified(head) => {
+            DriverOutput::ServeHead(head) => {
                 let (number, shard) = (head.document().number, head.document().shard);
                 self.replicas[me.as_usize()].feed.publish_head(*head);
                 let at = self.head_certifiers.entry((number, shard)).or_default();
@@ -277,11 +286,11 @@ impl BacktestCommittee {
                 }
             }
             // No message is lost in a backtest, and replicas that apply the same log never diverge.
-            CycleOutput::Seal(_)
-            | CycleOutput::PlanCertified(_)
-            | CycleOutput::AdviceCertified { .. }
-            | CycleOutput::Alarm(_)
-            | CycleOutput::Decided(_) => {}
+            DriverOutput::AdjustTimers(_)
+            | DriverOutput::PlanCertified(_)
+            | DriverOutput::ServeAdvice(..)
+            | DriverOutput::Alarm(_)
+            | DriverOutput::Decided(_) => {}
         }
     }
 }
