@@ -1,39 +1,62 @@
-//! Drives an honest replica's control cycle: schedules window reports and collects the cycle's outputs.
+//! Connects the production [`CycleDriver`] to an honest replica's simulated clock and telemetry.
 //!
-//! Like the production driver, it reports the windows that are due, and persists a signing record before a
-//! signature is sent. Invariant: the node executes the outputs in order.
+//! The driver's batches are split into single steps, so that the node can crash between any two. Invariant:
+//! the node executes the steps in order.
 
-use std::sync::Arc;
+use std::{collections::VecDeque, sync::Arc};
 
 use crate::{
+    node::NodeEffect,
     requests::operators,
     telemetry::{SimulatedTelemetry, genesis, wall_clock},
 };
-use quorate_consensus::{Block, Config, TimerAdjustment};
-use quorate_cycle::{Cycle, CycleConfig, CycleOutput, FoldedBlock, ReportSchedule, SigningRecord};
-use quorate_types::{ConductCounts, Digest, ReplicaIndex, TargetId, UnixMillis};
+use quorate_consensus::{CommittedBlock, Config, TimerAdjustment, certify::Endorsement};
+use quorate_cycle::{
+    Cycle, CycleConfig, CycleDriver, DriverOutput, DriverStart, ReportSchedule, SigningRecord,
+};
+use quorate_knowledge::{fold::RestoreError, log::command::EncodedCommand};
+use quorate_monitor::WindowResult;
+use quorate_types::{ConductCounts, Digest, Height, ReplicaIndex, TargetId, UnixMillis};
+
+/// One indivisible action that the control cycle needs from its node.
+#[derive(Debug)]
+pub(crate) enum ControlStep {
+    Record(SigningRecord),
+    Endorse(Endorsement),
+    Submit(EncodedCommand),
+    AdjustTimers(TimerAdjustment),
+    /// An event that only the invariants need.
+    Observe(NodeEffect),
+}
 
 /// The control cycle of a replica, from one start until the next crash.
+///
+/// The gate receives no measurements, so that a replica with a wrong clock or a lost journal keeps signing
+/// and its peers must tolerate that.
 #[derive(Debug)]
-pub(crate) struct ControlDriver {
-    cycle: Cycle,
+pub(crate) struct SimControl {
+    pub(crate) driver: CycleDriver,
     telemetry: Arc<SimulatedTelemetry>,
     me: ReplicaIndex,
     skew_ms: i64,
-    reporting: ReportSchedule,
     next_tick_ms: u64,
-    /// The view timeout adjustment that was last passed to the consensus core.
-    caution: TimerAdjustment,
+    /// The time of the latest tick on the replica's wall clock.
+    ticked_at: UnixMillis,
+    steps: VecDeque<ControlStep>,
     /// The cached state root of the cycle. Only commands change it.
     root: Digest,
 }
 
-impl ControlDriver {
-    /// Creates a control cycle. The caller then restores it from the journal: first all signing records, then
-    /// the committed blocks.
-    pub(crate) fn new(config: &Config, telemetry: Arc<SimulatedTelemetry>, skew_ms: i64) -> Self {
+impl SimControl {
+    /// Creates a control cycle that is ready to replay the journal's checkpoint and blocks.
+    pub(crate) fn new(
+        config: &Config,
+        telemetry: Arc<SimulatedTelemetry>,
+        signing_records: Vec<SigningRecord>,
+        skew_ms: i64,
+        now_ms: u64,
+    ) -> Self {
         let genesis = genesis(telemetry.window());
-        let reporting = ReportSchedule::resume_after(None, genesis.parameters, UnixMillis::ZERO);
         let cycle = Cycle::new(CycleConfig {
             former: Vec::new(),
             genesis,
@@ -44,76 +67,83 @@ impl ControlDriver {
         });
         let cycle = cycle.expect("the genesis is sound");
         let root = cycle.snapshot_root_digest();
+        let start = DriverStart { signing_records, ..DriverStart::default() };
+        let now = wall_clock(now_ms, skew_ms);
         Self {
-            cycle,
+            driver: CycleDriver::new(cycle, start, now),
             telemetry,
             me: config.me,
             skew_ms,
-            reporting,
-            next_tick_ms: 0,
-            caution: TimerAdjustment::default(),
+            next_tick_ms: now_ms,
+            ticked_at: now,
+            steps: VecDeque::new(),
             root,
         }
     }
 
-    pub(crate) fn restore(&mut self, seal: SigningRecord) {
-        self.cycle.restore_signing_record(seal);
+    pub(crate) fn finish_replay(&mut self) {
+        self.driver.finish_replay(self.ticked_at);
     }
 
-    /// Applies a committed block to the replicated state.
-    pub(crate) fn commit(&mut self, block: &Arc<Block>) {
-        self.cycle.commit(block);
-        if !block.payload().is_empty() {
-            self.root = self.cycle.snapshot_root_digest();
+    /// Applies a committed block. The node schedules checkpoints itself, because its snapshots also contain
+    /// an application that runs without a control cycle.
+    pub(crate) fn commit(&mut self, committed: &CommittedBlock, observed: &ConductCounts) {
+        self.driver.handle_commit(committed);
+        self.queue_steps(observed);
+        if !committed.block.payload().is_empty() {
+            self.root = self.driver.cycle().snapshot_root_digest();
         }
-    }
-
-    /// Replays a block from the journal. Messages that were sent before the crash are not sent again.
-    pub(crate) fn replay(&mut self, block: &Arc<Block>) -> (Vec<SigningRecord>, Option<FoldedBlock>) {
-        self.commit(block);
-        let (mut seals, mut folded) = (Vec::new(), None);
-        while let Some(output) = self.cycle.poll_output() {
-            match output {
-                CycleOutput::Seal(seal) => seals.push(seal),
-                CycleOutput::Folded(of_block) => folded = Some(of_block),
-                CycleOutput::Endorse(_)
-                | CycleOutput::Submit(_)
-                | CycleOutput::Decided(_)
-                | CycleOutput::PlanCertified(_)
-                | CycleOutput::AdviceCertified { .. }
-                | CycleOutput::HeadCertified(_)
-                | CycleOutput::Alarm(_) => {}
-            }
-        }
-        (seals, folded)
-    }
-
-    /// Starts the cycle after journal replay, and resubmits the latest report.
-    pub(crate) fn start(&mut self, now_ms: u64) {
-        let parameters = self.cycle.state().genesis().parameters;
-        self.reporting = ReportSchedule::resume_after(
-            self.cycle.newest_reported_window(),
-            parameters,
-            self.wall_time(now_ms),
-        );
-        self.next_tick_ms = now_ms;
-        self.cycle.resubmit_after_restart();
     }
 
     /// Replaces the replicated state with the snapshot of a certified checkpoint.
-    pub(crate) fn install_snapshot(&mut self, snapshot: &[u8]) -> Result<(), String> {
-        self.cycle.install(snapshot).map_err(|error| error.to_string())?;
-        self.root = self.cycle.snapshot_root_digest();
+    pub(crate) fn install_snapshot(&mut self, height: Height, snapshot: &[u8]) -> Result<(), RestoreError> {
+        self.driver.install(height, snapshot)?;
+        self.root = self.driver.cycle().snapshot_root_digest();
         Ok(())
     }
 
-    /// Returns the serialized replicated state and this replica's signing records.
-    pub(crate) fn snapshot(&self) -> (Vec<u8>, Vec<SigningRecord>) {
-        (self.cycle.snapshot(), self.cycle.signing_records())
+    pub(crate) fn next_step(&mut self, observed: &ConductCounts) -> Option<ControlStep> {
+        self.queue_steps(observed);
+        self.steps.pop_front()
     }
 
-    pub(crate) const fn cycle(&mut self) -> &mut Cycle {
-        &mut self.cycle
+    fn queue_steps(&mut self, observed: &ConductCounts) {
+        while let Some(output) = self.driver.poll_output() {
+            match output {
+                // The engines send no telemetry after the last window.
+                DriverOutput::CloseWindow(window) if window > self.telemetry.last_window() => {}
+                DriverOutput::CloseWindow(window) => {
+                    let (summary, unseen) = self.telemetry.observed_window(window, self.me);
+                    let closed = WindowResult { window, summary, unseen, left_out: 0 };
+                    self.driver.report_window(closed, Some(observed), self.ticked_at);
+                }
+                DriverOutput::AdjustTimers(adjustment) => {
+                    self.steps.push_back(ControlStep::AdjustTimers(adjustment));
+                }
+                DriverOutput::Send(batch) => {
+                    self.steps.extend(batch.records.into_iter().map(ControlStep::Record));
+                    self.steps.extend(batch.endorsements.into_iter().map(ControlStep::Endorse));
+                    self.steps.extend(batch.commands.into_iter().map(ControlStep::Submit));
+                }
+                DriverOutput::Folded(folded) => self.observe(NodeEffect::Folded(folded)),
+                DriverOutput::Decided(decided) => self.observe(NodeEffect::Decided(decided)),
+                DriverOutput::PlanCertified(plan) => {
+                    let document = plan.document();
+                    self.observe(NodeEffect::Certified(
+                        document.target.to_string(),
+                        document.seq.number(),
+                        plan.digest(),
+                    ));
+                }
+                DriverOutput::Alarm(alarm) => self.observe(NodeEffect::Alarm(alarm)),
+                // This simulator's agents read the log, not heads.
+                DriverOutput::ServeHead(_) | DriverOutput::ServeAdvice(..) => {}
+            }
+        }
+    }
+
+    fn observe(&mut self, effect: NodeEffect) {
+        self.steps.push_back(ControlStep::Observe(effect));
     }
 
     pub(crate) const fn state_root(&self) -> Digest {
@@ -122,28 +152,17 @@ impl ControlDriver {
 
     /// Returns the sequence number of a target's latest logged plan, or 0 if it has none.
     pub(crate) fn newest_plan_seq(&self, target: &TargetId) -> u64 {
-        self.cycle.state().newest_seq(target).map_or(0, quorate_types::CycleNumber::number)
+        self.driver.cycle().state().newest_seq(target).map_or(0, quorate_types::CycleNumber::number)
     }
 
     /// Returns the largest number of endorsements stored for any one peer.
     pub(crate) fn max_endorsements_per_peer(&self) -> usize {
-        self.cycle.max_endorsements_per_peer()
-    }
-
-    /// Returns the view timeout adjustment that follows from the replicas' conduct, if it changed since the
-    /// last call.
-    pub(crate) fn take_timer_adjustment(&mut self) -> Option<TimerAdjustment> {
-        let caution = self.cycle.timer_adjustment();
-        (std::mem::replace(&mut self.caution, caution.clone()) != caution).then_some(caution)
+        self.driver.cycle().max_endorsements_per_peer()
     }
 
     /// Sets the skew of the replica's wall clock.
     pub(crate) const fn set_clock_skew(&mut self, skew_ms: i64) {
         self.skew_ms = skew_ms;
-    }
-
-    fn wall_time(&self, now_ms: u64) -> UnixMillis {
-        wall_clock(now_ms, self.skew_ms)
     }
 
     /// Returns when the control cycle's periodic timer next fires, or `None` once the simulated telemetry has
@@ -154,23 +173,14 @@ impl ControlDriver {
         (self.next_tick_ms < self.telemetry.end_ms()).then_some(self.next_tick_ms)
     }
 
-    /// Reports the windows that are due and advances the control cycle's clock, if its periodic timer has
-    /// expired.
-    pub(crate) fn run_timer_if_due(&mut self, now_ms: u64, observed: &ConductCounts) {
+    pub(crate) fn tick_if_due(&mut self, now_ms: u64, observed: &ConductCounts) {
         if now_ms < self.next_tick_ms {
             return;
         }
-        self.next_tick_ms =
-            now_ms + ReportSchedule::check_interval(&self.cycle.state().genesis().parameters).as_millis();
-        let now = self.wall_time(now_ms);
-        while let Some(window) = self.reporting.take_due_window(now) {
-            // The engines send no telemetry after the last window.
-            if window <= self.telemetry.last_window() {
-                let (summary, unseen) = self.telemetry.observed_window(window, self.me);
-                self.cycle.submit_conduct_statement(window, observed);
-                self.cycle.report_window(window, summary, &unseen, now);
-            }
-        }
-        self.cycle.run_periodic_work(now);
+        let interval = ReportSchedule::check_interval(&self.driver.cycle().state().genesis().parameters);
+        self.next_tick_ms = now_ms + interval.as_millis();
+        self.ticked_at = wall_clock(now_ms, self.skew_ms);
+        self.driver.handle_tick(self.ticked_at);
+        self.queue_steps(observed);
     }
 }

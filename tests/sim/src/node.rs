@@ -9,7 +9,7 @@ use std::{collections::VecDeque, sync::Arc};
 
 use crate::{
     application::{DigestApplication, next_root},
-    control::ControlDriver,
+    control::{ControlStep, SimControl},
     disk::{Crash, SimDisk},
     rng::Stream,
     statements,
@@ -23,7 +23,7 @@ use quorate_consensus::{
     certify::Endorsement,
     journal::{JournalConfig, JournalIdentity},
 };
-use quorate_cycle::{CycleAlarm, CycleOutput, CycleResult, EpochEndProof, FoldedBlock, SigningRecord};
+use quorate_cycle::{CycleAlarm, CycleResult, EpochEndProof, FoldedBlock, SigningRecord};
 use quorate_disk::Salt;
 use quorate_types::{Committee, Digest, Evidence, Millis, Protocol, PublicKey, ReplicaIndex, TargetId};
 
@@ -167,7 +167,7 @@ struct RunningNode {
     has_state: bool,
     /// Committed blocks to replay now that the application has its initial state.
     replay_queue: VecDeque<CommittedBlock>,
-    control: Option<ControlDriver>,
+    control: Option<SimControl>,
     interval: u64,
     /// Whether the journal must be synced before the next message is sent.
     needs_sync: bool,
@@ -213,9 +213,11 @@ impl SimNode {
         }
         self.incarnation += 1;
         let (history, core, recovered) = self.open_journal()?;
+        let records = recovered.notes.iter().map(|note| borsh::from_slice(note));
+        let records = records.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
         let telemetry = self.telemetry.clone();
-        let control =
-            telemetry.map(|telemetry| ControlDriver::new(&self.config, telemetry, self.clock.skew_ms));
+        let control = telemetry
+            .map(|telemetry| SimControl::new(&self.config, telemetry, records, self.clock.skew_ms, now_ms));
         let mut running = RunningNode {
             core,
             history,
@@ -232,10 +234,6 @@ impl SimNode {
             .base
             .map(|base| running.install_checkpoint(base.checkpoint, &base.snapshot))
             .transpose()?;
-        for note in recovered.notes {
-            let seal: SigningRecord = borsh::from_slice(&note).map_err(|error| error.to_string())?;
-            running.control.iter_mut().for_each(|control| control.restore(seal.clone()));
-        }
         let now = self.clock.reading_at(now_ms);
         let mut redelivered = Vec::new();
         for committed in recovered.blocks {
@@ -245,13 +243,13 @@ impl SimNode {
             let end = running.application.apply(&committed.block);
             running.end.clone_from(&end);
             let folded = running.replay(&committed)?;
-            let root = running.control.as_ref().map(ControlDriver::state_root);
+            let root = running.control.as_ref().map(SimControl::state_root);
             running.checkpoint_if_due(&committed, end, now, (&self.config, self.plant))?;
             let application = running.application.digest();
             redelivered.push(ReplayedBlock { committed, application, root, folded });
         }
         if let Some(control) = &mut running.control {
-            control.start(now_ms);
+            control.finish_replay();
         }
         self.running = Some(running);
         Ok(StartupRecovery { begun, redelivered })
@@ -284,15 +282,15 @@ impl SimNode {
     /// counts a rejection against the peer, so it is not an error here.
     pub fn receive_endorsement(&mut self, from: ReplicaIndex, endorsement: Endorsement) -> bool {
         let control = self.running.as_mut().and_then(|running| running.control.as_mut());
-        control.is_none_or(|control| control.cycle().receive_endorsement(from, endorsement).is_ok())
+        control.is_none_or(|control| control.driver.handle_endorsement(from, endorsement).is_ok())
     }
 
     /// Handles a new connection to a peer by resending messages that the peer may have missed.
     pub fn on_connected(&mut self, now_ms: u64, peer: ReplicaIndex) -> Result<(), InputRejection> {
         let now = self.clock.reading_at(now_ms);
         let Some(running) = &mut self.running else { return Ok(()) };
-        if let Some(control) = &mut running.control {
-            let own = control.cycle().endorsements();
+        if let Some(control) = &running.control {
+            let own = control.driver.cycle().endorsements();
             running.sending.extend(own.into_iter().map(|endorsement| (peer, endorsement.into())));
         }
         running.core.handle(now, Input::PeerConnected(peer))
@@ -303,10 +301,7 @@ impl SimNode {
         let now = self.clock.reading_at(now_ms);
         let Some(running) = &mut self.running else { return Ok(()) };
         if let Some(control) = &mut running.control {
-            control.run_timer_if_due(now_ms, running.core.conduct_counts());
-            if let Some(caution) = control.take_timer_adjustment() {
-                running.core.handle(now, Input::Caution(caution))?;
-            }
+            control.tick_if_due(now_ms, running.core.conduct_counts());
         }
         if running.core.next_timeout().is_some_and(|due| due <= now) {
             return running.core.handle(now, Input::Timer);
@@ -436,7 +431,7 @@ impl SimNode {
     pub fn next_wake_ms(&self) -> Option<u64> {
         let running = self.running.as_ref()?;
         let timer = running.core.next_timeout().map(|shown| self.clock.virtual_time_of(shown));
-        let beat = running.control.as_ref().and_then(ControlDriver::next_timer_ms);
+        let beat = running.control.as_ref().and_then(SimControl::next_timer_ms);
         [timer, beat].into_iter().flatten().min()
     }
 
@@ -455,7 +450,7 @@ impl SimNode {
     /// Returns the control cycle's state root, if the replica is running and has a control cycle.
     #[must_use]
     pub fn state_root(&self) -> Option<Digest> {
-        self.running.as_ref()?.control.as_ref().map(ControlDriver::state_root)
+        self.running.as_ref()?.control.as_ref().map(SimControl::state_root)
     }
 
     /// Returns how much history the replica's journal retains.
@@ -475,7 +470,7 @@ impl SimNode {
     #[must_use]
     pub fn max_endorsements_per_peer(&self) -> usize {
         let control = self.running.as_ref().and_then(|running| running.control.as_ref());
-        control.map_or(0, ControlDriver::max_endorsements_per_peer)
+        control.map_or(0, SimControl::max_endorsements_per_peer)
     }
 
     /// Returns the replica's simulated disk.
@@ -495,7 +490,7 @@ impl SimNode {
 enum NextNodeOutput {
     Send(ReplicaIndex, WirePayload),
     Core(Output),
-    Cycle(CycleOutput),
+    Control(ControlStep),
 }
 
 impl RunningNode {
@@ -509,15 +504,25 @@ impl RunningNode {
         if let Some(output) = self.core.poll_output() {
             return Some(NextNodeOutput::Core(output));
         }
-        self.control.as_mut()?.cycle().poll_output().map(NextNodeOutput::Cycle)
+        self.control.as_mut()?.next_step(self.core.conduct_counts()).map(NextNodeOutput::Control)
     }
 
     /// Replays a block from the journal and returns the changes it made.
     fn replay(&mut self, committed: &CommittedBlock) -> Result<Option<FoldedBlock>, String> {
         let Some(control) = &mut self.control else { return Ok(None) };
-        let (seals, folded) = control.replay(&committed.block);
-        for seal in seals {
-            self.write_signing_record(&seal)?;
+        let observed = self.core.conduct_counts();
+        control.commit(committed, observed);
+        let steps = Vec::from_iter(std::iter::from_fn(|| control.next_step(observed)));
+        let mut folded = None;
+        for step in steps {
+            match step {
+                ControlStep::Record(record) => self.write_signing_record(&record)?,
+                ControlStep::Observe(NodeEffect::Folded(block)) => folded = Some(block),
+                ControlStep::Observe(_) => {}
+                ControlStep::Endorse(_) | ControlStep::Submit(_) | ControlStep::AdjustTimers(_) => {
+                    return Err(format!("the control cycle sent something during replay: {step:?}"));
+                }
+            }
         }
         Ok(folded)
     }
@@ -546,7 +551,7 @@ impl RunningNode {
         end: Option<Vec<u8>>,
         plant: Option<InjectedBug>,
     ) -> Result<StateSnapshot, String> {
-        let cycle = self.control.as_ref().map(|control| control.snapshot().0);
+        let cycle = self.control.as_ref().map(|control| control.driver.cycle().snapshot());
         let mut state = borsh::to_vec(&(&self.application, cycle)).map_err(|error| error.to_string())?;
         if plant == Some(InjectedBug::NamesAnotherState) {
             state.push(0);
@@ -571,7 +576,7 @@ impl RunningNode {
             return Ok(());
         }
         let snapshot = self.state_snapshot(end, plant)?;
-        let seals = self.control.as_ref().map(|control| control.snapshot().1);
+        let seals = self.control.as_ref().map(|control| control.driver.cycle().signing_records());
         let notes = seals.into_iter().flatten().map(|seal| borsh::to_vec(&seal));
         let notes = notes.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
         let state = snapshot.id();
@@ -595,12 +600,12 @@ impl RunningNode {
         let (application, cycle) = read_state(snapshot)?;
         self.application = application;
         if let (Some(control), Some(cycle)) = (&mut self.control, cycle) {
-            control.install_snapshot(&cycle)?;
+            control.install_snapshot(checkpoint.height(), &cycle).map_err(|error| error.to_string())?;
         }
         Ok(RestoredCheckpoint {
             checkpoint,
             application,
-            root: self.control.as_ref().map(ControlDriver::state_root),
+            root: self.control.as_ref().map(SimControl::state_root),
         })
     }
 
@@ -617,43 +622,40 @@ impl RunningNode {
                 Ok(NodeEffect::Sent { to, words })
             }
             NextNodeOutput::Core(output) => self.execute_core_output(output, now, config, plant),
-            NextNodeOutput::Cycle(output) => self.execute_cycle_output(output, now, config, plant),
+            NextNodeOutput::Control(step) => self.execute_control_step(step, now, config, plant),
         }
     }
 
-    fn execute_cycle_output(
+    fn execute_control_step(
         &mut self,
-        output: CycleOutput,
+        step: ControlStep,
         now: Millis,
         config: &Config,
         plant: Option<InjectedBug>,
     ) -> Result<NodeEffect, String> {
-        Ok(match output {
-            CycleOutput::Seal(seal) => {
-                self.write_signing_record(&seal)?;
+        Ok(match step {
+            ControlStep::Record(record) => {
+                self.write_signing_record(&record)?;
                 NodeEffect::Inside
             }
-            CycleOutput::Endorse(endorsement) => {
+            ControlStep::Endorse(endorsement) => {
                 self.sync(plant)?;
                 let peers = config.committee.replicas().filter(|peer| *peer != config.me);
                 self.sending.extend(peers.map(|to| (to, endorsement.clone().into())));
                 NodeEffect::Inside
             }
-            CycleOutput::Submit(encoded) => {
+            ControlStep::Submit(encoded) => {
                 let command = Command::new(encoded.head, encoded.body).map_err(|error| error.to_string())?;
                 self.core.handle(now, Input::Submit(command.clone())).map_err(|error| {
                     format!("the core rejected a command from its control cycle: {error}")
                 })?;
                 NodeEffect::Submitted(command)
             }
-            CycleOutput::Decided(decided) => NodeEffect::Decided(decided),
-            CycleOutput::PlanCertified(plan) => {
-                let document = plan.document();
-                NodeEffect::Certified(document.target.to_string(), document.seq.number(), plan.digest())
+            ControlStep::AdjustTimers(adjustment) => {
+                self.core.handle(now, Input::Caution(adjustment)).map_err(|error| error.to_string())?;
+                NodeEffect::Inside
             }
-            CycleOutput::Alarm(alarm) => NodeEffect::Alarm(alarm),
-            CycleOutput::Folded(folded) => NodeEffect::Folded(folded),
-            CycleOutput::HeadCertified(_) | CycleOutput::AdviceCertified { .. } => NodeEffect::Inside,
+            ControlStep::Observe(effect) => effect,
         })
     }
 
@@ -696,7 +698,7 @@ impl RunningNode {
                 let end = self.application.apply(&committed.block);
                 self.end.clone_from(&end);
                 if let Some(control) = &mut self.control {
-                    control.commit(&committed.block);
+                    control.commit(&committed, self.core.conduct_counts());
                 }
                 self.checkpoint_if_due(&committed, end, now, (config, plant))?;
                 Ok(NodeEffect::Committed(committed))
@@ -721,7 +723,7 @@ impl RunningNode {
             }
             Output::Evidence(evidence) => {
                 if let Some(control) = &mut self.control {
-                    control.cycle().submit_evidence(Evidence::clone(&evidence));
+                    control.driver.handle_evidence(Evidence::clone(&evidence));
                 }
                 Ok(NodeEffect::Witnessed(evidence))
             }

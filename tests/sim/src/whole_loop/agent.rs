@@ -161,7 +161,7 @@ impl FleetAgentModel {
             return;
         }
         let mut served = cluster.running_replicas().map(|(_, process)| {
-            let state = process.cycle.state();
+            let state = process.driver.cycle().state();
             let roster = build_roster(0, state.genesis(), state.operator_state());
             let digest = roster.digest();
             (roster, digest)

@@ -14,8 +14,8 @@ use super::{
     scenario::LoopScenario,
     time::Seconds,
 };
-use quorate_consensus::{Block, Command, Payload, QuorumCertificate};
-use quorate_cycle::CycleOutput;
+use quorate_consensus::{Block, Command, CommittedBlock, Payload, QuorumCertificate};
+use quorate_cycle::{DriverOutput, OutgoingBatch};
 use quorate_documents::{genesis::Genesis, root::Roots, state_report::StateReport};
 use quorate_knowledge::log::command::{ControlCommand, EncodedCommand};
 use quorate_types::{CommitteeSize, ReplicaIndex, TargetId, View};
@@ -26,7 +26,7 @@ pub(super) struct LoopCluster {
     pub(super) size: CommitteeSize,
     /// The commands that are not committed yet, with their submission times.
     pending: VecDeque<(Seconds, EncodedCommand)>,
-    blocks: Vec<Arc<Block>>,
+    blocks: Vec<CommittedBlock>,
     tip: QuorumCertificate,
 }
 
@@ -93,7 +93,7 @@ impl LoopCluster {
 
     /// Runs for one second. Returns the replicas' folded blocks, decisions and warnings, each with the
     /// replica's index.
-    pub(super) fn step(&mut self, scenario: &LoopScenario, now: Seconds) -> Vec<(usize, CycleOutput)> {
+    pub(super) fn step(&mut self, scenario: &LoopScenario, now: Seconds) -> Vec<(usize, DriverOutput)> {
         let (mut outputs, mut events) = (Vec::new(), Vec::new());
         // Conduct statements cost CPU time, and only the threat level needs them.
         let received = scenario
@@ -108,16 +108,8 @@ impl LoopCluster {
             }
             let is_idle = outputs.is_empty();
             for (from, output) in outputs.drain(..) {
-                if let CycleOutput::Submit(command) = output {
-                    self.submit(command, now);
-                } else if let CycleOutput::Endorse(endorsement) = output {
-                    let sender = self.replicas[from].replica_index();
-                    let peers = self.replicas.iter_mut().filter(|replica| replica.index != from);
-                    for peer in peers.filter_map(|replica| replica.process.as_mut()) {
-                        // A replica that is catching up still signs for an epoch that has ended, and its
-                        // peers refuse those signatures.
-                        let _ = peer.cycle.receive_endorsement(sender, endorsement.clone());
-                    }
+                if let DriverOutput::Send(batch) = output {
+                    self.send(from, batch, now);
                 } else {
                     events.push((from, output));
                 }
@@ -125,6 +117,21 @@ impl LoopCluster {
             if is_idle && !(may_commit && self.append_block(now.saturating_sub(scenario.log_latency))) {
                 return events;
             }
+        }
+    }
+
+    fn send(&mut self, from: usize, batch: OutgoingBatch, now: Seconds) {
+        let sender = self.replicas[from].replica_index();
+        for endorsement in batch.endorsements {
+            let peers = self.replicas.iter_mut().filter(|replica| replica.index != from);
+            for peer in peers.filter_map(|replica| replica.process.as_mut()) {
+                // A replica that is catching up still signs for an epoch that has ended, and its peers refuse
+                // those signatures.
+                let _ = peer.driver.handle_endorsement(sender, endorsement.clone());
+            }
+        }
+        for command in batch.commands {
+            self.submit(command, now);
         }
     }
 
@@ -143,7 +150,7 @@ impl LoopCluster {
             Block::new(view, ReplicaIndex::new(0), self.tip.clone(), Payload::new(commands.collect()));
         self.tip =
             QuorumCertificate { view, height: block.height(), block: block.id(), signatures: Vec::new() };
-        self.blocks.push(Arc::new(block));
+        self.blocks.push(CommittedBlock { block: Arc::new(block), certificate: self.tip.clone() });
         true
     }
 }

@@ -40,12 +40,12 @@ impl SimulatedOperator {
         self.has_work |= cluster
             .running_replicas()
             .next()
-            .is_some_and(|(_, it)| should_send_resume(scenario, it.cycle.state(), now));
+            .is_some_and(|(_, it)| should_send_resume(scenario, it.driver.cycle().state(), now));
         if !self.has_work || self.submitted.is_some_and(|submitted| cluster.has_pending(submitted)) {
             return;
         }
         let Some((replica, process)) = cluster.running_replicas().next() else { return };
-        let state = process.cycle.state();
+        let state = process.driver.cycle().state();
         let is_root = |kind| matches!(kind, LoopFaultKind::NewRoot | LoopFaultKind::Upgrade);
         let wants_root = scenario.faults.iter().any(|fault| is_root(fault.kind) && fault.during.start <= now);
         let command = if wants_root && replica.roots.earlier_roots().is_empty() {

@@ -18,7 +18,7 @@ use super::{
     target::SimulatedTarget,
     time::{RUN_DURATION, Seconds},
 };
-use quorate_cycle::CycleOutput;
+use quorate_cycle::DriverOutput;
 use quorate_knowledge::log::change::FoldChange;
 
 struct ProposalWorld<'a> {
@@ -99,15 +99,15 @@ impl ProposalWorld<'_> {
     fn check_output(
         &mut self,
         replica: usize,
-        output: &CycleOutput,
+        output: &DriverOutput,
         tracer: &mut Tracer<'_>,
         now: Seconds,
     ) -> Result<(), String> {
-        if let CycleOutput::Alarm(alarm) = output {
+        if let DriverOutput::Alarm(alarm) = output {
             return Err(format!("r{replica} raised an alarm: {alarm:?}"));
-        } else if let CycleOutput::Decided(decided) = output {
+        } else if let DriverOutput::Decided(decided) = output {
             self.checker.record_cycle(decided, now);
-        } else if let CycleOutput::Folded(folded) = output
+        } else if let DriverOutput::Folded(folded) = output
             && folded.block.height().number() > self.height
         {
             self.height = folded.block.height().number();

@@ -1,4 +1,4 @@
-//! A simulated replica: the production monitor, origin tracking and control cycle, wired together as in a
+//! A simulated replica: the production monitor, origin tracking and cycle driver, wired together as in a
 //! real replica.
 //!
 //! A crash preserves the contents of the journal and the data directory, and loses everything else.
@@ -14,8 +14,11 @@ use super::{
     status::StatusBuilder,
     time::{Seconds, wall_time},
 };
-use quorate_consensus::Block;
-use quorate_cycle::{Cycle, CycleConfig, CycleOutput, ReportSchedule, SigningRecord, blocked_policies};
+use quorate_consensus::CommittedBlock;
+use quorate_cycle::{
+    Cycle, CycleConfig, CycleDriver, DriverOutput, DriverStart, PolledConditions, SigningRecord,
+    blocked_policies,
+};
 use quorate_documents::{
     certified::Certified,
     genesis::Genesis,
@@ -28,7 +31,7 @@ use quorate_execute::feed::Feed;
 use quorate_explain::DecisionRecorder;
 use quorate_knowledge::log::change::FoldChange;
 use quorate_monitor::{LossCause, Monitor, MonitorParameters, Origins, RequestOrigin, heartbeat::Heartbeat};
-use quorate_types::{ConductCounter, ConductCounts, ReplicaIndex, SourceId, TargetId, UnixMillis};
+use quorate_types::{ConductCounter, ConductCounts, Height, ReplicaIndex, SourceId, TargetId, UnixMillis};
 
 /// A source's series quota. The production quotas are too large to fill in a short run.
 pub(super) const SERIES_QUOTA: usize = 96;
@@ -42,15 +45,15 @@ pub(super) const MEMORY_QUOTA: usize = 400;
 pub(super) struct ReplicaProcess {
     /// The source of `quorate why`.
     pub(super) recorder: DecisionRecorder,
-    pub(super) cycle: Cycle,
+    pub(super) driver: CycleDriver,
     pub(super) monitor: Monitor,
     pub(super) feed: Feed,
     pub(super) status: StatusBuilder,
     origins: Origins,
-    reporting: ReportSchedule,
     /// The sources that the current policies refer to.
     named: BTreeSet<SourceId>,
-    observed: ConductCounts,
+    /// The counts for conduct statements, in the runs that sign them.
+    observed: Option<ConductCounts>,
 }
 
 #[derive(Debug)]
@@ -58,8 +61,8 @@ pub(super) struct LoopReplica {
     pub(super) index: usize,
     pub(super) process: Option<ReplicaProcess>,
     pub(super) roots: Roots,
-    /// Whether the replica's clock is so inaccurate that the replica sends no reports.
-    pub(super) is_clock_off: bool,
+    /// How many seconds the replica's clock is ahead of the true time.
+    clock_ahead: i64,
     /// The number of blocks that the replica has folded.
     pub(super) height: usize,
     genesis: Genesis,
@@ -79,7 +82,7 @@ impl LoopReplica {
             index,
             process: None,
             roots,
-            is_clock_off: false,
+            clock_ahead: 0,
             height: 0,
             genesis: genesis.clone(),
             has_small_memory: scenario.faults.iter().any(|fault| fault.kind == LoopFaultKind::MemoryQuota),
@@ -104,9 +107,9 @@ impl LoopReplica {
         let is_weak = self.index == scenario.weak;
         let own = |kind| scenario.active_faults(now).find(|fault| is_weak && fault.kind == kind);
         let off = own(LoopFaultKind::ReplicaClock)
-            .map(|it| it.amount.cast_signed() * if it.amount % 2 == 0 { 1 } else { -1 });
-        (self.now, self.is_clock_off) =
-            ((now, wall_time(now, off.unwrap_or(scenario.clocks[self.index]))), off.is_some());
+            .map(|fault| fault.amount.cast_signed() * if fault.amount % 2 == 0 { 1 } else { -1 });
+        self.clock_ahead = off.unwrap_or(scenario.clocks[self.index]);
+        self.now = (now, wall_time(now, self.clock_ahead));
         let is_moving = own(LoopFaultKind::ReplicaUntold).is_some_and(|fault| fault.during.start == now);
         let stops = |fault: &LoopFault| {
             fault.kind == LoopFaultKind::ClusterDown && scenario.is_among_affected(self.index, fault.amount)
@@ -115,7 +118,8 @@ impl LoopReplica {
         self.process = self.process.take().or_else(|| self.suspended.take());
         if is_moving || own(LoopFaultKind::ReplicaDown).is_some() || scenario.active_faults(now).any(crashes)
         {
-            if let Some(ReplicaProcess { cycle, .. }) = self.process.take() {
+            if let Some(process) = self.process.take() {
+                let cycle = process.driver.cycle();
                 self.journal = Some((cycle.snapshot(), cycle.signing_records()));
             }
             self.saved_origins.take_if(|_| is_moving);
@@ -128,29 +132,30 @@ impl LoopReplica {
 
     fn start(&mut self) {
         let mut cycle = self.new_cycle();
-        if let Some((state, seals)) = self.journal.take() {
-            seals.into_iter().for_each(|seal| cycle.restore_signing_record(seal));
+        let mut start = DriverStart::default();
+        if let Some((state, signing_records)) = self.journal.take() {
             cycle.install(&state).expect("the replica's own snapshot is valid");
+            start = DriverStart { signing_records, has_checkpoint: true, ..start };
         }
-        cycle.resubmit_after_restart();
-        let genesis = cycle.state().genesis();
         let mut process = ReplicaProcess {
-            monitor: self.new_monitor(genesis),
+            monitor: self.new_monitor(cycle.state().genesis()),
             feed: self.new_feed(&cycle),
             status: StatusBuilder::new(self.now.0),
             origins: self.saved_origins.as_deref().and_then(Origins::restore).unwrap_or_default(),
-            reporting: ReportSchedule::resume_after(
-                cycle.newest_reported_window(),
-                genesis.parameters,
-                self.now.1,
-            ),
             named: BTreeSet::new(),
-            observed: ConductCounts::default(),
+            observed: None,
             recorder: new_recorder(&cycle),
-            cycle,
+            driver: self.start_driver(cycle, start),
         };
         process.update_monitor_selection();
         self.process = Some(process);
+    }
+
+    /// Returns a running driver. There are no blocks to replay, because the saved state is the newest one.
+    fn start_driver(&self, cycle: Cycle, start: DriverStart) -> CycleDriver {
+        let mut driver = CycleDriver::new(cycle, start, self.clock());
+        driver.finish_replay(self.clock());
+        driver
     }
 
     fn new_cycle(&self) -> Cycle {
@@ -236,93 +241,76 @@ impl LoopReplica {
         }
     }
 
-    /// Reports the windows that are due, and runs the control cycle's timers. If `received` is set, also
-    /// signs a conduct statement saying that this replica received messages from those peers.
+    /// Starts a tick. If `received` is set, the replica's conduct statements show that it received messages
+    /// from those peers.
     pub(super) fn run_periodic_work(&mut self, received: Option<&[ReplicaIndex]>) {
-        let (Some(process), now) = (&mut self.process, self.now.1) else { return };
-        let ReplicaProcess { cycle, monitor, origins, reporting, status, observed, .. } = process;
-        observed.extend(received.into_iter().flatten().map(|peer| (*peer, ConductCounter::Messages, 1)));
-        status.progress.record_time(cycle.state().now().unwrap_or_default());
-        status.expect_agents(cycle.state(), self.now.0);
+        let now = self.clock();
+        let Some(ReplicaProcess { driver, monitor, status, observed, .. }) = &mut self.process else {
+            return;
+        };
+        if let Some(received) = received {
+            let messages = received.iter().map(|peer| (*peer, ConductCounter::Messages, 1));
+            observed.get_or_insert_default().extend(messages);
+        }
+        let state = driver.cycle().state();
+        status.progress.record_time(state.now().unwrap_or_default());
+        status.expect_agents(state, self.now.0);
         monitor.record_process_running(now);
-        while let Some(window) = reporting.take_due_window(now) {
-            if received.is_some() {
-                cycle.submit_conduct_statement(window, observed);
-            }
-            monitor.record_unconfirmed_deliveries(window, origins, now);
-            if let (Ok(closed), false) = (monitor.close(window), self.is_clock_off) {
-                cycle.report_window(window, closed.summary, &closed.unseen, now);
-            }
-        }
-        if self.is_clock_off {
-            cycle.run_periodic_work_without_signing(now);
-        } else {
-            cycle.run_periodic_work(now);
-        }
-        if origins.has_unsaved_changes() {
-            self.saved_origins = Some(origins.save());
-        }
+        // The peers' median clock is taken to show the true time.
+        let peers = state.committee().size().replicas() - 1;
+        let peer_clocks_ahead_ms = vec![-self.clock_ahead * 1_000; peers];
+        driver.update_conditions(&PolledConditions { peer_clocks_ahead_ms, ..PolledConditions::default() });
+        driver.handle_tick(now);
     }
 
     /// Applies the next committed block to the fold, and appends the control cycle's resulting outputs to
     /// `outputs`.
-    pub(super) fn commit(&mut self, block: &Arc<Block>, outputs: &mut Vec<(usize, CycleOutput)>) {
+    pub(super) fn commit(&mut self, committed: &CommittedBlock, outputs: &mut Vec<(usize, DriverOutput)>) {
         let Some(process) = &mut self.process else { return };
-        process.cycle.commit(block);
+        let checkpoint = process.driver.handle_commit(committed);
         self.height += 1;
         self.poll(outputs);
-        self.start_epoch_if_ended(block);
+        if let Some(last) = checkpoint.filter(|checkpoint| checkpoint.ends.is_some()) {
+            self.start_next_epoch(last.height);
+        }
     }
 
     /// Handles the outputs that are local to the replica, and appends the others to `outputs` with the
     /// replica's index.
-    pub(super) fn poll(&mut self, outputs: &mut Vec<(usize, CycleOutput)>) {
+    pub(super) fn poll(&mut self, outputs: &mut Vec<(usize, DriverOutput)>) {
+        let now = self.clock();
         let Some(process) = &mut self.process else { return };
-        let polled = Vec::from_iter(std::iter::from_fn(|| process.cycle.poll_output()));
-        let results = Vec::from_iter(polled.iter().filter_map(CycleOutput::as_result));
-        for output in &polled {
-            if let CycleOutput::Folded(folded) = output {
-                process.recorder.record_block(&process.cycle, folded, &results);
-            }
+        while let Some(output) = process.driver.poll_output() {
+            outputs.extend(process.handle_output(output, now).map(|output| (self.index, output)));
         }
-        for output in polled {
-            if let CycleOutput::HeadCertified(head) = output {
-                process.feed.publish_head(*head);
-                continue;
-            }
-            if let CycleOutput::Folded(folded) = &output {
-                folded.changes.iter().for_each(|change| process.apply_fold_change(change));
-            } else if let CycleOutput::Decided(decided) = &output {
-                let ReplicaProcess { cycle, monitor, status, .. } = process;
-                status.blocked = blocked_policies::list_blocked_policies(
-                    &decided.report,
-                    cycle,
-                    &status.visibility,
-                    monitor.catalog(),
-                );
-            }
-            outputs.push((self.index, output));
+        if process.origins.has_unsaved_changes() {
+            self.saved_origins = Some(process.origins.save());
         }
     }
 
-    /// Starts the next epoch if this block has ended one.
-    fn start_epoch_if_ended(&mut self, last: &Block) {
-        let Some(mut process) = self.process.take_if(|it| it.cycle.state().next_root().is_some()) else {
-            return;
-        };
-        let state = process.cycle.snapshot_in_chunks().expect("the state is small");
-        let next = process.cycle.state().next_root().expect("the epoch has ended");
-        self.roots.push(VerifiedRoot::clone(next).with_origin(state.id().to_epoch_origin(last.height())));
+    /// Starts the epoch that follows the block at `last`.
+    fn start_next_epoch(&mut self, last: Height) {
+        let Some(mut process) = self.process.take() else { return };
+        let ended = process.driver.cycle();
+        let state = ended.snapshot_in_chunks().expect("the state is small");
+        let next = ended.state().next_root().expect("the epoch has ended");
+        self.roots.push(VerifiedRoot::clone(next).with_origin(state.id().to_epoch_origin(last)));
         let mut cycle = self.new_cycle();
         cycle.install(&state.to_bytes()).expect("the replica's own snapshot is valid");
-        for seal in process.cycle.signing_records().iter().rev() {
-            cycle.resubmit_report_in_new_epoch(seal, self.now.1);
-        }
+        let is_report = |record: &SigningRecord| matches!(record, SigningRecord::Report { .. });
+        let start = DriverStart {
+            has_checkpoint: true,
+            previous_report: ended.signing_records().into_iter().rfind(is_report),
+            follows_previous_epoch: true,
+            ..DriverStart::default()
+        };
         if cycle.state().genesis().rules != process.monitor.rules() {
             process.monitor = self.new_monitor(cycle.state().genesis());
         }
-        (process.feed, process.status) = (self.new_feed(&cycle), StatusBuilder::new(self.now.0));
-        (process.recorder, process.cycle) = (new_recorder(&cycle), cycle);
+        process.feed = self.new_feed(&cycle);
+        process.status = StatusBuilder::new(self.now.0);
+        process.recorder = new_recorder(&cycle);
+        process.driver = self.start_driver(cycle, start);
         process.update_monitor_selection();
         self.process = Some(process);
     }
@@ -336,7 +324,7 @@ impl ReplicaProcess {
     /// Handles the agent's state report as the real endpoint does. Returns the targets whose observations
     /// differ from the known state.
     pub(super) fn receive_state_report(&mut self, report: &StateReport, now: Seconds) -> Vec<TargetId> {
-        let (state, key, mut news) = (self.cycle.state(), agent_key().public().id(), Vec::new());
+        let (state, key, mut news) = (self.driver.cycle().state(), agent_key().public().id(), Vec::new());
         let genesis = state.genesis();
         for (target, observation) in &report.targets {
             let is_bound =
@@ -355,22 +343,63 @@ impl ReplicaProcess {
         news
     }
 
+    /// Executes the part of an output that is local to the replica. Returns the output if the cluster or the
+    /// checks need it too.
+    fn handle_output(&mut self, mut output: DriverOutput, now: UnixMillis) -> Option<DriverOutput> {
+        match output {
+            DriverOutput::CloseWindow(window) => {
+                self.monitor.record_unconfirmed_deliveries(window, &mut self.origins, now);
+                if let Ok(closed) = self.monitor.close(window) {
+                    self.driver.report_window(closed, self.observed.as_ref(), now);
+                }
+                return None;
+            }
+            DriverOutput::ServeHead(head) => {
+                self.feed.publish_head(*head);
+                return None;
+            }
+            // A crash loses no signing record here, so each one is durable at once.
+            DriverOutput::Send(ref mut batch) => {
+                if let Some(held) = batch.held.take() {
+                    self.driver.handle_durable(held);
+                }
+            }
+            DriverOutput::Folded(ref folded) => {
+                self.recorder.record_block(self.driver.cycle(), folded, &self.driver.pending_results());
+                folded.changes.iter().for_each(|change| self.apply_fold_change(change));
+            }
+            DriverOutput::Decided(ref decided) => {
+                self.status.blocked = blocked_policies::list_blocked_policies(
+                    &decided.report,
+                    self.driver.cycle(),
+                    &self.status.visibility,
+                    self.monitor.catalog(),
+                );
+            }
+            DriverOutput::AdjustTimers(_)
+            | DriverOutput::ServeAdvice(..)
+            | DriverOutput::PlanCertified(_)
+            | DriverOutput::Alarm(_) => {}
+        }
+        Some(output)
+    }
+
     fn apply_fold_change(&mut self, change: &FoldChange) {
         if let FoldChange::PlanLogged(plan) = change {
             self.feed.log_plan(Certified::clone(plan));
         } else if let FoldChange::PoliciesChanged(_) = change {
-            let state = self.cycle.state();
+            let state = self.driver.cycle().state();
             self.feed.set_targets(state.genesis().present_targets().map(|(_, it)| it.id.clone()).collect());
             state.newest_plans().for_each(|plan| self.feed.insert_plan(Arc::clone(plan)));
             self.status.agent_seen.retain(|target, _| state.genesis().target_index(target).is_some());
             self.update_monitor_selection();
         } else if let FoldChange::WindowClosed(closed) = change {
-            self.status.record_window(closed, self.cycle.state().genesis());
+            self.status.record_window(closed, self.driver.cycle().state().genesis());
         }
     }
 
     fn update_monitor_selection(&mut self) {
-        let state = self.cycle.state();
+        let state = self.driver.cycle().state();
         self.named = state.genesis().named_sources().into_iter().cloned().collect();
         self.named.iter().for_each(|source| self.origins.register_named_source(source));
         self.monitor.set_named_sources(self.named.clone());

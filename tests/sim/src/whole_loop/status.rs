@@ -142,12 +142,12 @@ pub(super) fn read_status(
     (replica, process): (&LoopReplica, &ReplicaProcess),
     now: Seconds,
 ) -> LoopStatus {
-    let (builder, state) = (&process.status, process.cycle.state());
+    let (builder, state) = (&process.status, process.driver.cycle().state());
     let (genesis, agreed) = (state.genesis(), state.now().unwrap_or_default());
     let parameters = &genesis.parameters;
     let not_ready = [
         (!cluster.has_quorum()).then_some(("a quorum", true)),
-        replica.is_clock_off.then_some(("a correct clock", false)),
+        process.driver.blockers().clock_off_ms.is_some().then_some(("a correct clock", false)),
     ];
     let unserved =
         genesis.present_targets().filter_map(|(index, _)| builder.unserved_reason(state, index, now));
@@ -196,7 +196,11 @@ pub(super) fn read_status(
         obstacles,
         explanations: (0..genesis.policies.len())
             .map(|index| {
-                process.recorder.explain(&process.cycle, index, quorate_explain::LocalFacts::default())
+                process.recorder.explain(
+                    process.driver.cycle(),
+                    index,
+                    quorate_explain::LocalFacts::default(),
+                )
             })
             .collect(),
     }

@@ -23,7 +23,7 @@ use super::{
     target::SimulatedTarget,
     time::{RUN_DURATION, Seconds, WINDOW, end_of_window},
 };
-use quorate_cycle::{CycleOutput, CycleResult, health::TargetFault};
+use quorate_cycle::{CycleResult, DriverOutput, health::TargetFault};
 use quorate_documents::{finding::Symptom, plan::PlanReason, rules::Rules};
 use quorate_knowledge::{
     fold::TargetControls,
@@ -162,7 +162,7 @@ impl LoopWorld<'_, '_> {
     fn update_target_tracking(&mut self) {
         let (scenario, now) = (self.scenario, self.now);
         if let Some((_, process)) = self.cluster.running_replicas().next() {
-            let (state, key) = (process.cycle.state(), agent_key().public());
+            let (state, key) = (process.driver.cycle().state(), agent_key().public());
             let genesis = state.genesis();
             for (listing, target) in self.listings.iter_mut().zip(&self.targets) {
                 *listing = genesis.target_index(&target.id).map_or_else(TargetListing::default, |position| {
@@ -225,16 +225,16 @@ impl LoopWorld<'_, '_> {
     }
 
     /// Checks each block and each control cycle once, at the first replica that produces it.
-    fn check_cycle_output(&mut self, replica: usize, output: &CycleOutput) -> Result<(), String> {
-        if let CycleOutput::Alarm(alarm) = output {
+    fn check_cycle_output(&mut self, replica: usize, output: &DriverOutput) -> Result<(), String> {
+        if let DriverOutput::Alarm(alarm) = output {
             return Err(format!("r{replica} raised an alarm: {alarm:?}"));
         }
-        if let CycleOutput::Folded(folded) = output
+        if let DriverOutput::Folded(folded) = output
             && folded.block.height().number() > self.checked.1
         {
             self.checked.1 = folded.block.height().number();
             folded.changes.iter().for_each(|change| self.trace_change(change));
-        } else if let CycleOutput::Decided(decided) = output
+        } else if let DriverOutput::Decided(decided) = output
             && decided.cycle > self.checked.0
         {
             self.checked.0 = decided.cycle;
@@ -391,7 +391,7 @@ impl LoopWorld<'_, '_> {
     /// Records which policies are currently in force.
     fn update_active_policies(&mut self) {
         let Some((_, process)) = self.cluster.running_replicas().next() else { return };
-        let genesis = process.cycle.state().genesis();
+        let genesis = process.driver.cycle().state().genesis();
         if genesis.rules != Rules::Three {
             self.upgraded = Some(self.now);
         }

@@ -168,7 +168,7 @@ impl<'a> ProposalChecker<'a> {
             end.is_none_or(|end| now <= end.max(self.last_fault) + END_DEADLINE)
         });
         for (replica, process) in cluster.running_replicas() {
-            let (state, id, replica) = (process.cycle.state(), &targets[stopped].id, replica.index);
+            let (state, id, replica) = (process.driver.cycle().state(), &targets[stopped].id, replica.index);
             let controls = state.genesis().target_index(id).and_then(|it| state.operator_state().target(it));
             let is_stopped = controls.is_some_and(TargetControls::is_stopped);
             if is_stopped && !may_be_stopped {

@@ -75,7 +75,7 @@ impl Parties {
             self.root_submitted = Some(now);
             return cluster.submit(ControlCommand::Root { envelope }.encode(), now);
         }
-        let (state, known) = (process.cycle.state(), self.log.len());
+        let (state, known) = (process.driver.cycle().state(), self.log.len());
         for (signer, action) in self.draw_actions(scenario, targets, state) {
             let request = OperatorRequest {
                 v: 1,
