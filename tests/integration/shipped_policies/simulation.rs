@@ -9,8 +9,8 @@ use super::{
     timeline::{START_TIME, ScenarioWindow, WINDOW},
 };
 use quorate_config::{GenesisDefaults, PolicyFile};
-use quorate_consensus::{Block, Command, Payload, QuorumCertificate};
-use quorate_cycle::{Cycle, CycleConfig, CycleOutput};
+use quorate_consensus::{Block, Command, CommittedBlock, Payload, QuorumCertificate};
+use quorate_cycle::{Cycle, CycleConfig, CycleDriver, DriverOutput, DriverStart};
 use quorate_documents::{
     finding::Symptom,
     genesis::Genesis,
@@ -69,7 +69,7 @@ struct ScenarioReplica {
     monitor: Monitor,
     inbox: EventInbox,
     tracker: Tracker,
-    cycle: Cycle,
+    driver: CycleDriver,
     tip: QuorumCertificate,
     submitted: Vec<EncodedCommand>,
     agent: SecretKey,
@@ -100,13 +100,15 @@ impl ScenarioReplica {
         );
         monitor.set_named_sources(genesis.named_sources().into_iter().cloned().collect());
         monitor.set_selection(Arc::clone(cycle.state().selection()));
+        let mut driver = CycleDriver::new(cycle, DriverStart::default(), START_TIME);
+        driver.finish_replay(START_TIME);
         Self {
             histories: genesis.policies.iter().map(|_| Vec::new()).collect(),
             genesis,
             monitor,
             inbox: EventInbox::default(),
             tracker: Tracker::default(),
-            cycle,
+            driver,
             tip,
             submitted: Vec::new(),
             agent,
@@ -148,7 +150,7 @@ impl ScenarioReplica {
         self.monitor.ingest(&batch, window.end_time(WINDOW));
     }
 
-    /// Reports the window and runs the control cycle until nothing is left to commit.
+    /// Runs the ticks at which the window is reported and its plans are logged.
     fn close_window(&mut self, at: ScenarioWindow) {
         for history in &mut self.histories {
             history.push(PolicyObservation {
@@ -160,22 +162,18 @@ impl ScenarioReplica {
             });
         }
         let window = WindowIndex::from_time(at.time(), WINDOW);
-        self.measure_lineage(window);
-        let closed = self.monitor.close(window).expect("windows close in order");
         let reported_at = window.end_time(WINDOW).plus(self.genesis.parameters.grace);
-        self.cycle.report_window(window, closed.summary, &closed.unseen, reported_at);
-        self.run_until_idle(reported_at);
-        for delay in [Millis::new(100), self.genesis.parameters.settle] {
+        for delay in [Millis::ZERO, Millis::new(100), self.genesis.parameters.settle] {
             let now = reported_at.plus(delay);
-            self.cycle.run_periodic_work(now);
+            self.driver.handle_tick(now);
             self.run_until_idle(now);
         }
     }
 
     fn run_until_idle(&mut self, now: UnixMillis) {
         loop {
-            while let Some(output) = self.cycle.poll_output() {
-                self.handle_cycle_output(output, now);
+            while let Some(output) = self.driver.poll_output() {
+                self.handle_output(output, now);
             }
             if self.submitted.is_empty() {
                 return;
@@ -189,29 +187,33 @@ impl ScenarioReplica {
             let block = Arc::new(Block::new(view, ReplicaIndex::new(0), self.tip.clone(), payload));
             self.tip =
                 QuorumCertificate { view, height: block.height(), block: block.id(), signatures: Vec::new() };
-            self.cycle.commit(&block);
+            self.driver.handle_commit(&CommittedBlock { block, certificate: self.tip.clone() });
         }
     }
 
-    fn handle_cycle_output(&mut self, output: CycleOutput, now: UnixMillis) {
+    fn handle_output(&mut self, output: DriverOutput, now: UnixMillis) {
         match output {
-            CycleOutput::Submit(command) => self.submitted.push(command),
-            CycleOutput::Folded(folded) => {
+            DriverOutput::CloseWindow(window) => {
+                self.measure_lineage(window);
+                let closed = self.monitor.close(window).expect("windows close in order");
+                assert!(self.driver.report_window(closed, None, now), "nothing blocks the report");
+            }
+            DriverOutput::Send(batch) => self.submitted.extend(batch.commands),
+            DriverOutput::Folded(folded) => {
                 for change in &folded.changes {
                     self.record_fold_change(change, now);
                 }
             }
-            CycleOutput::Decided(decided) => {
+            DriverOutput::Decided(decided) => {
                 for (index, line) in decided.report.policies.into_iter().enumerate() {
                     self.latest_observation(index).decision = Some(line.decision);
                 }
             }
-            CycleOutput::Alarm(alarm) => panic!("a single honest replica raises no alarm: {alarm:?}"),
-            CycleOutput::Seal(_)
-            | CycleOutput::Endorse(_)
-            | CycleOutput::PlanCertified(_)
-            | CycleOutput::AdviceCertified { .. }
-            | CycleOutput::HeadCertified(_) => {}
+            DriverOutput::Alarm(alarm) => panic!("a single honest replica raises no alarm: {alarm:?}"),
+            DriverOutput::AdjustTimers(_)
+            | DriverOutput::PlanCertified(_)
+            | DriverOutput::ServeAdvice(..)
+            | DriverOutput::ServeHead(_) => {}
         }
     }
 
