@@ -274,7 +274,8 @@ impl BacktestCommittee {
                 self.notifications.push(CommitteeNotification::Decided(Box::new(decided)));
             }
             DriverOutput::ServeHead(head) => {
-                let (number, shard) = (head.document().number, head.document().shard);
+                let number = head.document().number;
+                let shard = head.document().shard;
                 self.replicas[me.as_usize()].feed.publish_head(*head);
                 let at = self.head_certifiers.entry((number, shard)).or_default();
                 if at.insert(me) && at.len() == self.one_honest {

@@ -687,7 +687,7 @@ impl Cycle {
     fn drop_obsolete_signing_records(&mut self) {
         let state = &self.state;
         let present: BTreeSet<&str> =
-            state.genesis().present_targets().map(|(_, it)| it.id.as_str()).collect();
+            state.genesis().present_targets().map(|(_, target)| target.id.as_str()).collect();
         self.signing_records.prune_removed_subjects(state.cycle().number(), |kind, name| match kind {
             SubjectKind::Plan => !present.contains(name),
             SubjectKind::Advice => !state.has_policy(name),
@@ -726,7 +726,8 @@ impl Cycle {
                     }
                     SubjectKind::Advice => {
                         if let Ok(certified) = assume_verified(envelope) {
-                            let (policy, advice) = (subject.of, Box::new(certified));
+                            let policy = subject.of;
+                            let advice = Box::new(certified);
                             self.outputs.push_back(CycleOutput::AdviceCertified { policy, advice });
                         }
                     }
@@ -751,7 +752,8 @@ impl Cycle {
 /// has the same list of those.
 fn encode_missed_samples(unseen: &UnseenSources, genesis: &Genesis) -> MissedSamples {
     let UnseenSources { anything, sources, others, unheard, unheard_others, selection: _ } = unseen;
-    let (rules, known) = (genesis.rules, genesis.named_sources());
+    let rules = genesis.rules;
+    let known = genesis.named_sources();
     let named_of = |sources: &BTreeSet<SourceId>| -> BTreeSet<SourceId> {
         sources.iter().filter(|source| known.contains(source)).cloned().collect()
     };

@@ -557,7 +557,8 @@ fn installing_a_snapshot_discards_derived_documents_and_reuses_peer_endorsements
     let mut cluster = CycleTestCluster::new();
     cluster.commit_reports(FIRST_WINDOW, |_| summary_with_backlog(2));
     cluster.deliver_endorsements(&[0, 1, 2, 3]);
-    let (certified, tip) = (cluster.cycles[1].snapshot(), cluster.tip.clone());
+    let certified = cluster.cycles[1].snapshot();
+    let tip = cluster.tip.clone();
     // Replica 0 diverges: it applies a block that was never committed, with reports that the real cluster
     // never signed.
     let mut wrong = CycleTestCluster::new();

@@ -414,7 +414,8 @@ impl ControlTask {
     /// Handles divergence from the certified state: raises an alarm and stops endorsing until that state is
     /// installed.
     fn on_divergence(&mut self, certified: &StableCheckpoint, own: SnapshotId) {
-        let (height, certified) = (certified.height(), certified.checkpoint().state.root());
+        let height = certified.height();
+        let certified = certified.checkpoint().state.root();
         let own = own.root();
         let detail = format!(
             "at height {height} a quorum certified the state {certified}, but this replica's state is {own}"
@@ -434,7 +435,8 @@ impl ControlTask {
         checkpoint: &StableCheckpoint,
         snapshot: &StateSnapshot,
     ) -> Result<(), ControlExit> {
-        let (height, state) = (checkpoint.height(), snapshot.id().root());
+        let height = checkpoint.height();
+        let state = snapshot.id().root();
         if let Err(error) = self.driver.install(height, &snapshot.to_bytes()) {
             return Err(ControlExit::Unreadable(height, error));
         }

@@ -104,7 +104,8 @@ impl Replica {
                             // once.
                             if running.recovery_alarm.set(error.to_string()).is_ok() {
                                 tracing::error!(target: LOG_TARGET, "{error}");
-                                let (replica, by) = (self.member.me.to_string(), "a peer".to_owned());
+                                let replica = self.member.me.to_string();
+                                let by = "a peer".to_owned();
                                 tell(ReplicaEvent::Alarm { replica, by, detail: error.to_string() })?;
                             }
                             Ok(())

@@ -21,7 +21,8 @@ pub(super) fn first_root() -> VerifiedRoot {
 /// Returns a successor of the first root that expires `days` days later than the first root.
 pub(super) fn successor_root(days: u64) -> Root {
     let before = first_root();
-    let (cluster, genesis) = (before.committee().cluster(), before.root().genesis);
+    let cluster = before.committee().cluster();
+    let genesis = before.root().genesis;
     let not_after = before.root().not_after.plus(Millis::from_secs(days * 24 * 3600));
     Root { cluster, prev: cluster, genesis, not_after, ..next_root() }
 }
@@ -78,7 +79,8 @@ fn a_trusted_root_leads_to_the_successor_that_took_effect() {
             .expect("this is the previous epoch's final state");
         cycle
     };
-    let (one, other) = (begin(0), begin(3));
+    let one = begin(0);
+    let other = begin(3);
     assert_eq!(one.snapshot_root_digest(), other.snapshot_root_digest());
     assert_eq!(one.state().now(), cluster.cycles[0].state().now());
     assert_eq!(one.state().next_root(), None);

@@ -82,8 +82,8 @@ impl ReplicaEventEmitter {
     }
 
     pub(super) fn emit_alarm(&mut self, by: &str, alarm: &CycleAlarm) {
-        let (replica, by) = (self.replica.clone(), by.to_owned());
-        self.push(ReplicaEvent::Alarm { replica, by, detail: describe_alarm(alarm) });
+        let replica = self.replica.clone();
+        self.push(ReplicaEvent::Alarm { replica, by: by.to_owned(), detail: describe_alarm(alarm) });
     }
 
     pub(super) fn emit_plans_derived(&mut self, decided: &CycleResult) {
@@ -128,17 +128,18 @@ impl ReplicaEventEmitter {
                     after: receipt.after,
                 }),
                 FoldChange::EffectSettled { target, seq, effect, .. } => {
-                    let (replica, effect) = (self.replica.clone(), effect.as_str().to_owned());
                     self.push(ReplicaEvent::EffectSettled {
-                        replica,
+                        replica: self.replica.clone(),
                         target: target.clone(),
                         seq: *seq,
-                        effect,
+                        effect: effect.as_str().to_owned(),
                     });
                 }
                 FoldChange::OperatorRequestLogged { request, .. } => {
-                    let (replica, operator) = (self.replica.clone(), request.operator().name.clone());
-                    let (digest, request) = (request.digest(), request.request().request.to_string());
+                    let replica = self.replica.clone();
+                    let operator = request.operator().name.clone();
+                    let digest = request.digest();
+                    let request = request.request().request.to_string();
                     self.push(ReplicaEvent::OperatorRequest { replica, operator, digest, request });
                 }
                 FoldChange::OperatorRequestRefused { request, why } => {
@@ -153,8 +154,10 @@ impl ReplicaEventEmitter {
                 }),
                 FoldChange::EvidenceLogged(evidence) => self.emit_evidence(evidence),
                 FoldChange::Conduct(fact) => {
-                    let (replica, fact) = (self.replica.clone(), (**fact).clone());
-                    self.push(ReplicaEvent::Conduct { replica, fact });
+                    self.push(ReplicaEvent::Conduct {
+                        replica: self.replica.clone(),
+                        fact: (**fact).clone(),
+                    });
                 }
                 FoldChange::ReportRefused { replica, why } => tracing::debug!(
                     target: LOG_TARGET, %replica, ?why, "a report was rejected"
@@ -165,10 +168,7 @@ impl ReplicaEventEmitter {
                 FoldChange::ReceiptRefused { target, why } => {
                     tracing::warn!(target: LOG_TARGET, ?target, ?why, "a receipt was committed by consensus, but was rejected and has no effect");
                 }
-                FoldChange::EpochEnded(next) => {
-                    let (replicas, next) = (next.committee().size().replicas(), next.committee().epoch());
-                    self.push(ReplicaEvent::EpochEnded { replica: self.replica.clone(), next, replicas });
-                }
+                FoldChange::EpochEnded(next) => self.emit_epoch_ended(next.committee()),
                 FoldChange::Target { target, fact } => log_target_change(target, fact),
                 FoldChange::RootRefused(why) => tracing::warn!(
                     target: LOG_TARGET, %why, "a root was committed by consensus, but was rejected and does not start an epoch"
@@ -184,6 +184,11 @@ impl ReplicaEventEmitter {
                 | FoldChange::Malformed => {}
             }
         }
+    }
+
+    fn emit_epoch_ended(&mut self, next: &Committee) {
+        let replica = self.replica.clone();
+        self.push(ReplicaEvent::EpochEnded { replica, next: next.epoch(), replicas: next.size().replicas() });
     }
 
     fn emit_window_closed(&mut self, closed: &MergedWindow) {
@@ -271,7 +276,8 @@ impl ReplicaEventEmitter {
     )
 )]
 fn log_evidence_warning(evidence: &VerifiedEvidence) {
-    let (offender, kind) = (evidence.offender(), evidence.kind().as_str());
+    let offender = evidence.offender();
+    let kind = evidence.kind().as_str();
     tracing::warn!(
         target: LOG_TARGET,
         %offender, kind, about = %evidence.slot(), "evidence proves that a replica broke a protocol rule"

@@ -53,7 +53,8 @@ impl StatePublisher {
         let (conduct, held) = watch::channel(state.conduct().cloned().map(Arc::new));
         let refused = RefusedDocuments::default();
         let (submitter, submissions) = create_queues(refused.clone());
-        let (operators, committee) = (state.operators().clone(), state.committee().clone());
+        let operators = state.operators().clone();
+        let committee = state.committee().clone();
         let members = EpochMembers { operators, committee, key };
         let api = AgentApi {
             feed,
@@ -70,7 +71,8 @@ impl StatePublisher {
             refused: refused.clone(),
             closed,
         };
-        let (waiting, seen_agents) = (api.submitter.pending_documents().clone(), api.heard.clone());
+        let waiting = api.submitter.pending_documents().clone();
+        let seen_agents = api.heard.clone();
         (
             Self {
                 operations,
@@ -103,7 +105,8 @@ impl StatePublisher {
     ) {
         self.series.send_modify(|known| {
             let known = Arc::make_mut(known);
-            (known.unselected, known.catalog) = (unselected, catalog);
+            known.unselected = unselected;
+            known.catalog = catalog;
         });
     }
 

@@ -82,7 +82,8 @@ fn genesis() -> Genesis {
 }
 
 fn new_cycle(committee: &Arc<Committee>) -> Cycle {
-    let (operators, key) = (verified_root().operators().clone(), replica_keys()[0].clone());
+    let operators = verified_root().operators().clone();
+    let key = replica_keys()[0].clone();
     let config = CycleConfig {
         former: Vec::new(),
         genesis: genesis(),

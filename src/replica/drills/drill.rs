@@ -49,8 +49,8 @@ impl LocalDrill {
         pace: &PerformanceHistory,
         now: UnixMillis,
     ) -> Self {
-        let (before, during) =
-            (pace.summarize(now.minus(DRILL_BASELINE_PERIOD)..now), DrillMeasurements::default());
+        let before = pace.summarize(now.minus(DRILL_BASELINE_PERIOD)..now);
+        let during = DrillMeasurements::default();
         let report = DrillReport { request: record.request, is_over: false, ended_for: None, before, during };
         Self {
             me,
@@ -110,8 +110,8 @@ impl LocalDrill {
 
     /// Returns the faults to inject into consensus for the current drill.
     pub(crate) fn consensus_faults(&self, size: CommitteeSize) -> InjectedFaults {
-        let (none, span) =
-            (InjectedFaults::default(), |span: &Millis| Duration::from_millis(span.as_millis()));
+        let none = InjectedFaults::default();
+        let span = |span: &Millis| Duration::from_millis(span.as_millis());
         match self.active_fault() {
             Some(DrillFault::StopLeader {}) => InjectedFaults { withholds_proposals: true, ..none },
             Some(DrillFault::DelayLinks { by_ms }) => InjectedFaults { link_delay: span(by_ms), ..none },

@@ -21,7 +21,7 @@ pub(crate) fn is_journal_missing(journal: &Path) -> bool {
     match fs::read_dir(journal) {
         Ok(entries) => !entries.flatten().any(|entry| {
             entry.file_name() == JOURNAL_MARKER_FILE
-                || entry.path().extension().is_some_and(|it| it == "journal")
+                || entry.path().extension().is_some_and(|extension| extension == "journal")
         }),
         Err(error) => error.kind() == io::ErrorKind::NotFound,
     }
@@ -91,10 +91,12 @@ fn last_started_epoch(data_dir: &Path, key: PublicKey) -> Result<Epoch, ReplicaE
 /// Stops waiting once the remaining responses cannot change the result.
 async fn peers_confirming_earlier_run(config: &ReplicaConfig, member: &Membership) -> Option<Vec<String>> {
     let committee = member.root.committee();
-    let (cluster, epoch) = (committee.cluster(), committee.epoch());
+    let cluster = committee.cluster();
+    let epoch = committee.epoch();
     let mut answers = JoinSet::new();
     for ((peer, key), address) in committee.iter().zip(member.addresses(config)) {
-        let (key, secret) = (*key, member.key.clone());
+        let key = *key;
+        let secret = member.key.clone();
         if peer != member.me {
             answers.spawn(async move {
                 let has_met = peer_has_seen_key(cluster, epoch, &secret, (key, &address)).await;
@@ -102,7 +104,8 @@ async fn peers_confirming_earlier_run(config: &ReplicaConfig, member: &Membershi
             });
         }
     }
-    let (needed, mut witnesses) = (member.epochs.chain.peers_needed_to_prove_journal_loss(), Vec::new());
+    let needed = member.epochs.chain.peers_needed_to_prove_journal_loss();
+    let mut witnesses = Vec::new();
     while witnesses.len() < needed && witnesses.len() + answers.len() >= needed {
         witnesses.extend(answers.join_next().await?.ok().flatten());
     }

@@ -95,7 +95,8 @@ impl EpochHistory {
         ending: &[u8],
         progress: EpochProgress,
     ) -> Result<(), ReplicaError> {
-        let (path, mut next) = (self.epoch_end_path(), self.chain.clone());
+        let path = self.epoch_end_path();
+        let mut next = self.chain.clone();
         next.advance_epoch(ending, progress)
             .map_err(|error| ReplicaError::Ending { path: path.clone(), error })?;
         replace_file(&path, ending).map_err(|error| ReplicaError::Unreadable { path, error })?;
@@ -215,7 +216,9 @@ impl EpochHistory {
         let former = newest.epoch().previous().filter(|epoch| self.journal_path(*epoch).exists());
         let Some((epoch, origin)) = former.zip(newest.origin()) else { return Ok(None) };
         let Some(config) = self.chain.cycle_config(epoch, genesis, key) else { return Ok(None) };
-        let (core, directory, salt) = (consensus_config(&config), self.journal_path(epoch), random_salt()?);
+        let core = consensus_config(&config);
+        let directory = self.journal_path(epoch);
+        let salt = random_salt()?;
         let (journal, requests) = mpsc::channel(1);
         tokio::task::spawn_blocking(move || task::serve_past_epoch_reads(&core, &directory, salt, requests));
         Ok(Some(PreviousEpoch { config, last: origin.height, journal }))

@@ -30,7 +30,8 @@ const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// [`ReplicaError::Left`].
 pub async fn hand_over(config: &ReplicaConfig) -> Result<(), ReplicaError> {
     let epochs = EpochHistory::read(&config.data_dir, read_first_root(config)?)?;
-    let (path, epoch) = (config.data_dir.join(HANDOVER_DONE_FILE), format!("{}\n", epochs.chain.epoch()));
+    let path = config.data_dir.join(HANDOVER_DONE_FILE);
+    let epoch = format!("{}\n", epochs.chain.epoch());
     if fs::read_to_string(&path).is_ok_and(|finished| finished == epoch) {
         return Ok(());
     }
@@ -62,11 +63,15 @@ pub async fn hand_over(config: &ReplicaConfig) -> Result<(), ReplicaError> {
 
 async fn wait_for_next_committee(epochs: &EpochHistory, secret: &SecretKey) {
     let next = epochs.roots().newest_root();
-    let (cluster, epoch) = (next.committee().cluster(), next.committee().epoch());
+    let cluster = next.committee().cluster();
+    let epoch = next.committee().epoch();
     let ended = epoch.previous().unwrap_or(Epoch::ZERO);
-    let (mut started, mut awaited) = (JoinSet::new(), BTreeSet::new());
+    let mut started = JoinSet::new();
+    let mut awaited = BTreeSet::new();
     for ((index, key), replica) in next.committee().iter().zip(&next.root().replicas) {
-        let (key, secret, address) = (*key, secret.clone(), replica.address.clone().unwrap_or_default());
+        let key = *key;
+        let secret = secret.clone();
+        let address = replica.address.clone().unwrap_or_default();
         let name = format!("{index} at {address}");
         awaited.insert(name.clone());
         started.spawn(async move {

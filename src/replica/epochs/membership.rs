@@ -156,7 +156,8 @@ impl Membership {
         config: &ReplicaConfig,
         mut ended: Option<FinalState>,
     ) -> Result<EnteredEpoch, ReplicaError> {
-        if let Some(ending) = ended.as_ref().and_then(|it| EpochEndProof::from_checkpoint_record(&it.record))
+        if let Some(ending) =
+            ended.as_ref().and_then(|state| EpochEndProof::from_checkpoint_record(&state.record))
         {
             self.epochs.record_own_ending(&ending)?;
         }
@@ -204,7 +205,8 @@ impl PendingMember {
             let mut is_news = false;
             for (key, address) in &self.others {
                 let newest = self.epochs.roots().newest_root().committee();
-                let (cluster, epoch) = (newest.cluster(), newest.epoch());
+                let cluster = newest.cluster();
+                let epoch = newest.epoch();
                 let answer = match fetch_epoch_end_proof(cluster, epoch, &self.key, (*key, address)).await {
                     Ok(answer) => answer,
                     Err(error) => {

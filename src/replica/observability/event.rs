@@ -246,7 +246,7 @@ pub fn format_observation(observed: Option<&str>, against: Option<&str>) -> Stri
 #[must_use]
 pub fn finding_details(symptom: &str, observed: Option<&str>, against: Option<&str>) -> String {
     // A recommendation has a second number only while a bottleneck limits it.
-    let against = against.filter(|it| symptom != Symptom::Capacity.as_str() || *it != "0");
+    let against = against.filter(|value| symptom != Symptom::Capacity.as_str() || *value != "0");
     let mut details = format_observation(observed, against);
     if symptom == Symptom::Disputed.as_str() {
         details.push_str(

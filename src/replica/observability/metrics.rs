@@ -149,7 +149,8 @@ impl Metrics {
 
     /// Removes the per-target metric series of each target in `changed` that is no longer in `genesis`.
     pub(crate) fn drop_removed_targets(&self, changed: &[TargetId], genesis: &Genesis) {
-        let is_removed = |id: &&TargetId| genesis.target(id).is_none_or(|it| it.kind == TargetKind::Removed);
+        let is_removed =
+            |id: &&TargetId| genesis.target(id).is_none_or(|target| target.kind == TargetKind::Removed);
         for target in changed.iter().filter(is_removed) {
             self.receipts_lost.remove(&TargetLabel { target: target.as_str().to_owned() });
         }
@@ -511,7 +512,8 @@ impl MetricSources {
     }
 
     fn encode_gauges(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let (status, pending) = (self.status.borrow().clone(), self.consensus.borrow().pending);
+        let status = self.status.borrow().clone();
+        let pending = self.consensus.borrow().pending;
         let mut gauge = |name: &str, help: &str, value: u64| {
             let gauge = ConstGauge::new(value);
             gauge.encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)

@@ -40,7 +40,8 @@ impl RecentHistory {
 
     /// Adds a block with its entries. `state` is the state after that block.
     pub(crate) fn add_block(&self, folded: &FoldedBlock, entries: &[HistoryEntry], state: &ReplicatedState) {
-        let (mut kept, height) = (self.lock(), folded.block.height());
+        let mut kept = self.lock();
+        let height = folded.block.height();
         if height <= kept.height {
             return;
         }
@@ -60,8 +61,8 @@ impl RecentHistory {
             || state.operator_state().policies().pending_signatures().map(|(_, signature)| signature);
         for change in &folded.changes {
             let FoldChange::OperatorRequestLogged { request, .. } = change else { continue };
-            kept.changes.retain(|digest, _| pending().any(|it| it.policies == *digest));
-            if let Some(signature) = pending().find(|it| it.request == request.digest()) {
+            kept.changes.retain(|digest, _| pending().any(|signature| signature.policies == *digest));
+            if let Some(signature) = pending().find(|signature| signature.request == request.digest()) {
                 kept.changes
                     .insert(signature.policies, Arc::new(PendingChange::from_envelope(request.envelope())));
             }

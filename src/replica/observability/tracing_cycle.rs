@@ -49,7 +49,8 @@ impl CycleTimes {
     }
 
     pub(crate) fn record_report(&mut self, window: WindowIndex, sent: UnixMillis) {
-        let (from, close) = (window.start(self.window), window.end_time(self.window));
+        let from = window.start(self.window);
+        let close = window.end_time(self.window);
         self.reported.insert(window, ReportTimes { from, close, sent });
         if self.reported.len() > MAX_TRACKED_CYCLES {
             self.reported.pop_first();

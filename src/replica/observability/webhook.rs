@@ -59,7 +59,8 @@ pub(crate) struct WebhookQueue {
 impl WebhookQueue {
     pub(crate) fn start(url: &WebhookUrl, cluster: Digest) -> Self {
         let (events, receiver) = mpsc::channel(QUEUE_CAPACITY);
-        let (dropped, breaker) = (Arc::default(), SharedCircuitBreaker::new("webhook", BACKOFF));
+        let dropped = Arc::default();
+        let breaker = SharedCircuitBreaker::new("webhook", BACKOFF);
         let sender = WebhookSender { url: url.clone(), client: HttpClient::new(), breaker: breaker.clone() };
         tokio::spawn(sender.run(cluster, receiver, Arc::clone(&dropped)));
         Self { events, dropped, breaker }
@@ -143,8 +144,8 @@ impl WebhookSender {
 
     /// Posts one message. Returns whether the webhook has confirmed it.
     async fn post(&self, text: &str) -> bool {
-        let (body, deadline) =
-            (serde_json::json!({ "text": text }).to_string(), Instant::now() + RETRY_PERIOD);
+        let body = serde_json::json!({ "text": text }).to_string();
+        let deadline = Instant::now() + RETRY_PERIOD;
         while Instant::now() < deadline {
             let attempt = self.breaker.wait_and_start().await;
             match self

@@ -61,9 +61,10 @@ pub(crate) async fn serve(
     mut newest: watch::Receiver<Option<KeyedApi>>,
     mut stop: watch::Receiver<bool>,
 ) {
-    let binding = |keyed: &Option<KeyedApi>| keyed.as_ref().map(|it| (it.addresses.clone(), it.cluster));
+    let binding = |keyed: &Option<KeyedApi>| keyed.as_ref().map(|api| (api.addresses.clone(), api.cluster));
     loop {
-        let (current, roles) = (binding(&newest.borrow()), newest.clone());
+        let current = binding(&newest.borrow());
+        let roles = newest.clone();
         let (close, closing) = watch::channel(false);
         let serving = async {
             let Some((addresses, cluster)) = &current else { return };
@@ -129,12 +130,15 @@ fn look_up(
     key: &PublicKey,
     is_for_telemetry: bool,
 ) -> Result<KeyHolder, KeyDenial> {
-    let (operations, in_force) = (api.operations.borrow().clone(), api.in_force.borrow().clone());
-    let (operators, id, raw) = (&api.members.operators, key.id(), Digest::from_bytes(key.to_bytes()));
+    let operations = api.operations.borrow().clone();
+    let in_force = api.in_force.borrow().clone();
+    let operators = &api.members.operators;
+    let id = key.id();
+    let raw = Digest::from_bytes(key.to_bytes());
     if operations.suspended_keys().contains(&id) {
         return Err(operators
             .find_by_key(id)
-            .map_or(KeyDenial::Unknown, |it| KeyDenial::Suspended(it.name.clone())));
+            .map_or(KeyDenial::Unknown, |operator| KeyDenial::Suspended(operator.name.clone())));
     }
     if operators.is_operator_or_owner(key) {
         return Ok(KeyHolder::Operator);
@@ -153,7 +157,7 @@ fn look_up(
         return Ok(KeyHolder::Relay { name: relay.name.clone(), sources: relay.sources.clone() });
     }
     let is_behind = |reason| matches!(reason, NotReadyReason::Starting | NotReadyReason::CatchingUp);
-    let is_behind = status.borrow().not_ready.iter().any(|it| is_behind(it.reason));
+    let is_behind = status.borrow().not_ready.iter().any(|why| is_behind(why.reason));
     Err(if is_behind { KeyDenial::NotYetKnown } else { KeyDenial::Unknown })
 }
 
@@ -198,7 +202,8 @@ mod tests {
         let sockets = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.57:0").expect("a free port"));
         let [first, second] = sockets.map(|socket| socket.local_addr().expect("it is bound"));
         let listener = ApiListener::open(&ListenerConfig::default(), first).expect("loopback needs no files");
-        let (epoch, stop) = (watch::Sender::new(None), watch::Sender::new(false));
+        let epoch = watch::Sender::new(None);
+        let stop = watch::Sender::new(false);
         let key = SecretKey::from_seed(&[1; 32]);
         let server = tokio::spawn(serve(listener, key, Router::new(), epoch.subscribe(), stop.subscribe()));
 

@@ -53,8 +53,9 @@ impl LineageFile {
         if self.saving.is_some() {
             return;
         }
-        let (lineage, path, (stop, mut stopped)) =
-            (self.lineage.clone(), self.path.clone(), oneshot::channel());
+        let lineage = self.lineage.clone();
+        let path = self.path.clone();
+        let (stop, mut stopped) = oneshot::channel();
         let mut works = save(&lineage, &path, IngestStateAtSave::Running, true).await;
         let task = tokio::spawn(async move {
             while tokio::time::timeout(SAVE_INTERVAL, &mut stopped).await.is_err() {
@@ -82,7 +83,8 @@ async fn save(
     saved: IngestStateAtSave,
     worked_before: bool,
 ) -> bool {
-    let (lineage, path) = (lineage.clone(), path.to_owned());
+    let lineage = lineage.clone();
+    let path = path.to_owned();
     let write = move || {
         let written = lineage.save(saved).map_or(Ok(()), |bytes| replace_private_file(&path, &bytes));
         if let (Err(error), true) = (&written, worked_before) {

@@ -95,11 +95,13 @@ impl CrossEpochState {
         event_sender: mpsc::Sender<ReplicaEvent>,
     ) -> Self {
         let lineage = LineageFile::read(&config.data_dir);
-        let (origins, saving) = (SharedOrigins::load(&config.data_dir), JoinSet::new());
+        let origins = SharedOrigins::load(&config.data_dir);
+        let saving = JoinSet::new();
         let (monitor, ingest_endpoint, ingest_counters) =
             start_monitor(&member.genesis, lineage.lineage.clone(), origins.clone());
         let status = watch::Sender::new(initial_status(config, member));
-        let (monitor_parameters, metrics) = (monitor_parameters(&member.genesis), Arc::new(Metrics::new()));
+        let monitor_parameters = monitor_parameters(&member.genesis);
+        let metrics = Arc::new(Metrics::new());
         Self {
             tracer,
             servers: HttpServers::default(),
@@ -495,7 +497,8 @@ async fn connect_database(
     remembered: &mut ControlRecoveryData,
 ) -> Result<Option<DatabaseSetup>, ReplicaError> {
     let Some(url) = config.database.clone() else { return Ok(None) };
-    let (cluster, epoch) = (cycle.committee.cluster(), cycle.committee.epoch());
+    let cluster = cycle.committee.cluster();
+    let epoch = cycle.committee.epoch();
     let begins = cycle
         .committee
         .origin()

@@ -153,7 +153,8 @@ mod tests {
 
     #[tokio::test]
     async fn between_epochs_telemetry_is_accepted_and_other_requests_wait() {
-        let (servers, (_sender, status)) = (HttpServers::default(), watch::channel(snapshot()));
+        let servers = HttpServers::default();
+        let (_sender, status) = watch::channel(snapshot());
         servers.serve_telemetry(Router::new().route("/telemetry", get("accepted")), status);
         servers.start_epoch(routes_of_epoch(1), None);
         assert_eq!(send(&servers, "/api/a").await.await.expect("no panic").1, "a 1");
@@ -170,7 +171,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_waiting_request_is_rejected_if_no_epoch_follows() {
-        let (mut servers, (_sender, status)) = (HttpServers::default(), watch::channel(snapshot()));
+        let mut servers = HttpServers::default();
+        let (_sender, status) = watch::channel(snapshot());
         servers.serve_telemetry(Router::new(), status);
         let waiting = send(&servers, "/api/a").await;
         assert!(!waiting.is_finished());

@@ -89,12 +89,15 @@ impl ReplicaStatusBuilder {
             (take(&mut of.targets), (take(&mut of.findings), take(&mut of.hindered)))
         };
         let own = &mut self.snapshot;
-        let ((targets, judged), (mut shown_targets, mut shown_judged)) = (lists(own), lists(shown));
+        let (targets, judged) = lists(own);
+        let (mut shown_targets, mut shown_judged) = lists(shown);
         let mut differs = update_if_changed(shown, own);
         differs |= self.lines.publish_into(&targets, &mut shown_targets);
         differs |= take(&mut self.analysis_changed) && update_if_changed(&mut shown_judged, &judged);
-        (own.targets, (own.findings, own.hindered)) = (targets, judged);
-        (shown.targets, (shown.findings, shown.hindered)) = (shown_targets, shown_judged);
+        own.targets = targets;
+        (own.findings, own.hindered) = judged;
+        shown.targets = shown_targets;
+        (shown.findings, shown.hindered) = shown_judged;
         differs
     }
 
@@ -182,7 +185,8 @@ impl ReplicaStatusBuilder {
         state: &ReplicatedState,
         now: UnixMillis,
     ) {
-        (self.snapshot.edges, self.snapshot.expires) = (outside.dependency_statuses(), outside.expiries());
+        self.snapshot.edges = outside.dependency_statuses();
+        self.snapshot.expires = outside.expiries();
         let zones = quorate_config::time_zones::time_zone_ends(&state.genesis().governance).into_iter();
         self.snapshot.expires.extend(zones.map(|(name, at_ms)| quorate_api::listener::Expiry {
             what: format!("time zone table {name}"),
@@ -191,7 +195,7 @@ impl ReplicaStatusBuilder {
         self.snapshot.waiting_proposals = state
             .proposals()
             .iter()
-            .filter(|it| it.state == quorate_knowledge::proposal::ProposalState::Waiting)
+            .filter(|proposal| proposal.state == quorate_knowledge::proposal::ProposalState::Waiting)
             .count();
         self.snapshot.recovery_alarm = outside.recovery_alarm.get().cloned();
         self.lines.check_agents(&mut self.snapshot.targets, outside, state, now);
@@ -216,7 +220,7 @@ impl ReplicaStatusBuilder {
         let size = state.committee().size();
         let margin = Margin::compute(size, missing.collect(), snapshot.conduct.as_ref(), state.operators());
         let [lacking, extra] = [TelemetryDifference::Missing, TelemetryDifference::Extra]
-            .map(|it| self.visibility.replicas_with_uneven_telemetry(it));
+            .map(|difference| self.visibility.replicas_with_uneven_telemetry(difference));
         snapshot.margin = Some(margin.with_telemetry(size, &lacking, &extra));
         snapshot.drill = drill;
         if let Some(vitals) = vitals {
@@ -345,7 +349,8 @@ impl ReplicaStatusBuilder {
 
     /// Updates the evidence against replicas and their agreed conduct.
     fn update_conduct(&mut self, state: &ReplicatedState) {
-        self.snapshot.conduct = state.conduct().map(|it| it.overview(state.committee(), state.operators()));
+        self.snapshot.conduct =
+            state.conduct().map(|conduct| conduct.overview(state.committee(), state.operators()));
         self.snapshot.evidence = state.evidence().iter().map(EvidenceStatus::from_offence).collect();
     }
 

@@ -123,7 +123,8 @@ mod tests {
     async fn an_operator_client_reads_a_large_fleet_in_pages() {
         let mut status = snapshot();
         let name = |number: usize| TargetId::new(format!("dag/{number}")).expect("a valid name");
-        let (row, count) = (status.targets[0].clone(), 4 * MAX_TARGETS_PER_PAGE + 1);
+        let row = status.targets[0].clone();
+        let count = 4 * MAX_TARGETS_PER_PAGE + 1;
         status.targets =
             (0..count).rev().map(|number| TargetStatus { target: name(number), ..row.clone() }).collect();
         status.findings = vec![status.findings[0].clone(); 4 * count];
@@ -138,8 +139,8 @@ mod tests {
         tokio::spawn(
             axum::serve(listener, router(watch::channel(status).1).layer(refuse_large)).into_future(),
         );
-        let (client, root) =
-            (OperatorClient::new(HttpClient::new(), &[url], Duration::from_secs(60)), verified_root());
+        let client = OperatorClient::new(HttpClient::new(), &[url], Duration::from_secs(60));
+        let root = verified_root();
 
         let (counter, _) =
             client.fetch_counter_and_time(Digest::ZERO, &root, |_, _| {}).await.expect("it answers");

@@ -115,7 +115,8 @@ fn warning_for_trend(
 ) -> Option<String> {
     let soon = |at: UnixMillis| (at.since(now) <= WARNING_LEAD_TIME).then(|| format_day(at.max(now)));
     let slower = |what: String| {
-        let (now, usual) = (trend.recent_median()?, trend.baseline()?);
+        let now = trend.recent_median()?;
+        let usual = trend.baseline()?;
         let is_slower = now > usual.saturating_mul(2) && now > usual.saturating_add(MIN_SLOWDOWN_MICROS);
         is_slower.then(|| format!("{what} {} ms, usually {} ms", now / 1_000, usual / 1_000))
     };
@@ -167,11 +168,12 @@ mod tests {
 
     /// Simulates six hours of healthy or degrading measurements and returns the final warnings.
     fn simulate_warnings(goes_wrong: bool) -> Vec<String> {
-        let (mut vitals, mut consensus, mut shown) =
-            (HealthTrends::default(), ConsensusStatus::default(), Vec::new());
+        let mut vitals = HealthTrends::default();
+        let mut consensus = ConsensusStatus::default();
+        let mut shown = Vec::new();
         for window in 0..2_160_u32 {
-            let (worn, is_late) =
-                (if goes_wrong { window } else { window % 7 }, goes_wrong && window > 2_150);
+            let worn = if goes_wrong { window } else { window % 7 };
+            let is_late = goes_wrong && window > 2_150;
             consensus.syncs += 10;
             consensus.sync_time += Duration::from_millis(if is_late { 900 } else { 20 });
             let link = |index: u16| {
@@ -182,8 +184,8 @@ mod tests {
                     ConductCounter::VoteDelayMs,
                     if is_late && index == 2 { 1_200 } else { 30 },
                 );
-                let (round_trip, clock_ahead_ms) =
-                    (Some(Duration::from_millis(8)), Some(-i64::from(worn / 4)));
+                let round_trip = Some(Duration::from_millis(8));
+                let clock_ahead_ms = Some(-i64::from(worn / 4));
                 LinkStatus { round_trip, clock_ahead_ms, ..LinkStatus::new(peer, "r:1") }
             };
             let links = LinksStatus { peers: (1..4).map(link).collect(), ..LinksStatus::default() };

@@ -103,7 +103,8 @@ impl JournalReplayer {
         let base = journal
             .send_request(|answer| ConsensusRequest::ReadBase { for_height: stored, answer })
             .await??;
-        let (mut height, mut missing) = (Height::ZERO, None);
+        let mut height = Height::ZERO;
+        let mut missing = None;
         if let Some(CheckpointRecord { checkpoint, snapshot }) = base {
             height = checkpoint.height();
             cycle.install(&snapshot.to_bytes()).map_err(|error| FollowError::State(height, error))?;
@@ -161,8 +162,8 @@ impl JournalReplayer {
         self.cycle.commit(&block);
         let mut outputs = std::iter::from_fn(|| self.cycle.poll_output()).collect::<Vec<_>>().into_iter();
         // A block's changes come before its other outputs.
-        let folded =
-            outputs.find_map(|output| if let CycleOutput::Folded(it) = output { Some(it) } else { None });
+        let folded = outputs
+            .find_map(|output| if let CycleOutput::Folded(folded) = output { Some(folded) } else { None });
         let results = Vec::from_iter(outputs.as_slice().iter().filter_map(CycleOutput::as_result));
         Ok(folded.map(|folded| {
             let record = self.recorder.record_block(&self.cycle, &folded, &results);

@@ -160,9 +160,11 @@ impl BlockSequence {
             return None;
         }
         let blocks = self.blocks.iter().skip_while(|block| block.height() < stored).take(most);
-        let (mut rows, mut bytes) = (0, 0);
+        let mut rows = 0;
+        let mut bytes = 0;
         let fits = |(index, block): &(usize, &Arc<PendingBlock>)| {
-            (rows, bytes) = (rows + block.rows, bytes + block.bytes);
+            rows += block.rows;
+            bytes += block.bytes;
             *index == 0 || rows <= MAX_TRANSACTION_ROWS && bytes <= MAX_TRANSACTION_BYTES
         };
         Some(blocks.enumerate().take_while(fits).map(|(_, block)| Arc::clone(block)).collect())

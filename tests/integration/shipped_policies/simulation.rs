@@ -144,7 +144,8 @@ impl ScenarioReplica {
             };
             let measure =
                 SampleValue::Level(Quantity::from_i64(i64::try_from(value).expect("the count is small")));
-            let (start, time) = (UnixNanos::ZERO, UnixNanos::from_millis(window.start(WINDOW)));
+            let start = UnixNanos::ZERO;
+            let time = UnixNanos::from_millis(window.start(WINDOW));
             batch.push(&series, MetricSample { kind: MetricKind::Gauge, start, time, measure });
         }
         self.monitor.ingest(&batch, window.end_time(WINDOW));

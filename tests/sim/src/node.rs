@@ -186,7 +186,9 @@ impl SimNode {
         plant: Option<InjectedBug>,
         telemetry: Option<Arc<SimulatedTelemetry>>,
     ) -> Self {
-        let (running, scheduled_crash, incarnation) = (None, None, 0);
+        let running = None;
+        let scheduled_crash = None;
+        let incarnation = 0;
         Self {
             uses_suspicions: true,
             config,

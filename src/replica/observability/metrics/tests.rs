@@ -34,7 +34,8 @@ use quorate_types::{Height, Millis, ReplicaIndex, UnixMillis};
 
 /// Returns a conduct overview in which replica r0 is flagged as lagging and receives nothing from replica r1.
 fn conduct_with_faults() -> ConductOverview {
-    let (r0, r1) = (ReplicaIndex::new(0), ReplicaIndex::new(1));
+    let r0 = ReplicaIndex::new(0);
+    let r1 = ReplicaIndex::new(1);
     let noted = ActivePattern {
         pattern: ConductPattern::Lagging,
         since_ms: UnixMillis::ZERO,
@@ -104,10 +105,11 @@ async fn scrape() -> String {
     metrics.record_plan_latency(Millis::new(40));
     sender.send_modify(|status| {
         status.height = Height::new(42);
-        let (kind, warning) = (VitalKind::VoteDelay, Some(String::new()));
+        let kind = VitalKind::VoteDelay;
+        let warning = Some(String::new());
         status.vitals.push(Vital { kind, peer: Some(replica), now: 90_000, usual: Some(2_000), warning });
-        (status.margin, status.conduct) =
-            (Some(Margin { liars: -1, ..Margin::default() }), Some(conduct_with_faults()));
+        status.margin = Some(Margin { liars: -1, ..Margin::default() });
+        status.conduct = Some(conduct_with_faults());
         status.raise_alarm(AlarmKind::OtherPlan, "r3", String::new(), UnixMillis::ZERO);
         let [policy, by] = ["silence", "never_seen"].map(str::to_owned);
         status.hindered.push(BlockedPolicyStatus { policy, by, detail: String::new() });
@@ -170,7 +172,8 @@ async fn counters_count_changes_and_gauges_show_the_current_status() {
 
 #[test]
 fn a_removed_targets_metric_series_are_deleted() {
-    let (metrics, mut genesis) = (Metrics::new(), crate::api::testing::genesis());
+    let metrics = Metrics::new();
+    let mut genesis = crate::api::testing::genesis();
     let changed = [genesis.targets[0].id.clone()];
     let labels = TargetLabel { target: changed[0].to_string() };
     drop(metrics.receipts_lost.get_or_create(&labels));

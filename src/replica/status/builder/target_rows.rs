@@ -63,7 +63,7 @@ impl TargetRowTracker {
             self.target_indexes.push(index);
         }
         let is_judged = |policy: &&Policy| {
-            let scales = policy.action.as_ref().is_some_and(|it| it.change == ActionKind::Scale);
+            let scales = policy.action.as_ref().is_some_and(|action| action.change == ActionKind::Scale);
             policy.evaluates_plan_effects() || scales && genesis.rules.learns_scaling()
         };
         for policy in genesis.policies.iter().filter(is_judged) {
@@ -122,7 +122,8 @@ impl TargetRowTracker {
     ) {
         let end = self.target_indexes.len().min(self.next + ROWS_PER_POLL);
         for (nth, line) in (self.next..).zip(&mut lines[self.next..end]) {
-            let (index, asked) = (self.target_indexes[nth], outside.agents.last_request_time(&line.target));
+            let index = self.target_indexes[nth];
+            let asked = outside.agents.last_request_time(&line.target);
             let has_receipts =
                 |permit: &TargetControls| line.agents.iter().any(|key| permit.receipt_counter(*key) > 0);
             let expected_since = if state.genesis().rules.observes_targets() {
@@ -136,7 +137,8 @@ impl TargetRowTracker {
             };
             let silent = outside.agents.silent_since(&line.target, expected_since, now);
             if (line.agent_silent_since_ms, line.agent_asked_ms) != (silent, asked) {
-                (line.agent_silent_since_ms, line.agent_asked_ms) = (silent, asked);
+                line.agent_silent_since_ms = silent;
+                line.agent_asked_ms = asked;
                 self.dirty_rows.push(nth);
             }
         }
@@ -204,18 +206,21 @@ fn fill_row(line: &mut TargetStatus, index: usize, state: &ReplicatedState) {
     line.unapplied_since_ms = issued.filter(|issued| now.since(*issued) > RECEIPT_TIMEOUT);
     if let Some(belief) = state.target_view(index) {
         let restraints = belief.restraints;
-        (line.state, line.unreadable_since_ms) = (belief.state, belief.unreadable_since);
-        (line.changed_by_hand_ms, line.contested) =
-            (restraints.changed_by_hand, restraints.has_too_many_undone_plans().then_some(restraints.resets));
+        line.state = belief.state;
+        line.unreadable_since_ms = belief.unreadable_since;
+        line.changed_by_hand_ms = restraints.changed_by_hand;
+        line.contested = restraints.has_too_many_undone_plans().then_some(restraints.resets);
         line.backoff_until_ms = restraints.backoff_until.filter(|until| now < *until);
     }
     if let Some(known) = state.target(index) {
         line.contradicted_since_ms = known.contradiction.map(|contradiction| contradiction.since);
-        (line.seq, line.plan) = (known.newest_seq, known.newest_plan);
+        line.seq = known.newest_seq;
+        line.plan = known.newest_plan;
         for shown in &mut line.records {
             let record = known.records.get(&shown.policy).copied().unwrap_or_default();
-            (shown.better, shown.worse, shown.inconclusive) =
-                (record.better, record.worse, record.inconclusive);
+            shown.better = record.better;
+            shown.worse = record.worse;
+            shown.inconclusive = record.inconclusive;
         }
         line.advice =
             known.advice.iter().map(|(policy, record)| AdviceStatus::from_record(policy, record)).collect();

@@ -83,7 +83,8 @@ impl FleetAgentModel {
         now: Seconds,
     ) -> Vec<AgentChange> {
         if scenario.is_active(LoopFaultKind::AgentDown, now) {
-            (self.head, self.freshness) = (None, None);
+            self.head = None;
+            self.freshness = None;
             return Vec::new();
         }
         let monotonic = Millis::from_secs(now);
@@ -97,14 +98,17 @@ impl FleetAgentModel {
             self.fetch_roster(cluster);
         }
         self.freshness = Some(freshness);
-        let (head, roster) = (self.head.as_ref(), self.roster.as_ref().map(|(roster, _)| roster));
-        let of_cluster = head.and_then(|it| it.document().stale_after).or(roster.map(|it| it.stale_after));
+        let head = self.head.as_ref();
+        let roster = self.roster.as_ref().map(|(roster, _)| roster);
+        let of_cluster =
+            head.and_then(|head| head.document().stale_after).or(roster.map(|roster| roster.stale_after));
         let stale_after =
             effective_stale_timeout(Some(AGENT_STALE_TIMEOUT), of_cluster).unwrap_or(AGENT_STALE_TIMEOUT);
         // Stale heads allow only the rollback of a plan that was applied under a confirmed roster.
         let may_act = self.has_current_ownership() || freshness.is_stale(stale_after, monotonic);
         let round = WorkerContext { scenario, head, freshness, stale_after, now };
-        let (key, mut changes) = (agent_key().public().id(), Vec::new());
+        let key = agent_key().public().id();
+        let mut changes = Vec::new();
         for ((worker, target), watch) in self.workers.iter_mut().zip(targets).zip(&scenario.watches) {
             let entry = roster.and_then(|roster| roster.targets.get(&target.id));
             let is_served = watch.setup.holder != TargetOwnership::Uncovered
@@ -135,7 +139,7 @@ impl FleetAgentModel {
         let rank = |head: &Certified<Head>| (head.document().epoch, head.document().number);
         let heads = cluster
             .running_replicas()
-            .filter_map(|(replica, it)| Some((replica, it.feed.head(Shard::new(0))?)));
+            .filter_map(|(replica, process)| Some((replica, process.feed.head(Shard::new(0))?)));
         let (replica, head) = heads.max_by_key(|(_, head)| rank(head))?;
         if self.head.as_ref().is_some_and(|known| rank(known) >= rank(head)) {
             return None;

@@ -65,7 +65,8 @@ impl LoopCluster {
     /// report new, the report is submitted to the log. Returns the targets whose states were new to a replica
     /// that found only part of the report new.
     pub(super) fn post_state_report(&mut self, report: &StateReport, now: Seconds) -> BTreeSet<TargetId> {
-        let (mut all_news, mut is_ordered) = (BTreeSet::new(), false);
+        let mut all_news = BTreeSet::new();
+        let mut is_ordered = false;
         for process in self.replicas.iter_mut().filter_map(|replica| replica.process.as_mut()) {
             let news = process.receive_state_report(report, now);
             if news.len() == report.targets.len() {
@@ -94,11 +95,12 @@ impl LoopCluster {
     /// Runs for one second. Returns the replicas' folded blocks, decisions and warnings, each with the
     /// replica's index.
     pub(super) fn step(&mut self, scenario: &LoopScenario, now: Seconds) -> Vec<(usize, DriverOutput)> {
-        let (mut outputs, mut events) = (Vec::new(), Vec::new());
+        let mut outputs = Vec::new();
+        let mut events = Vec::new();
         // Conduct statements cost CPU time, and only the threat level needs them.
         let received = scenario
             .has_standby_root()
-            .then(|| Vec::from_iter(self.running_replicas().map(|(it, _)| it.replica_index())));
+            .then(|| Vec::from_iter(self.running_replicas().map(|(replica, _)| replica.replica_index())));
         self.replicas.iter_mut().for_each(|replica| replica.run_periodic_work(received.as_deref()));
         let may_commit = self.has_quorum() && !scenario.is_active(LoopFaultKind::LogDelay, now);
         loop {
@@ -141,10 +143,9 @@ impl LoopCluster {
         if due == 0 {
             return false;
         }
-        let commands = self
-            .pending
-            .drain(..due)
-            .map(|(_, it)| Command::new(it.head, it.body).expect("the command is within the size limit"));
+        let commands = self.pending.drain(..due).map(|(_, command)| {
+            Command::new(command.head, command.body).expect("the command is within the size limit")
+        });
         let view = View::new(self.tip.view.number() + 1);
         let block =
             Block::new(view, ReplicaIndex::new(0), self.tip.clone(), Payload::new(commands.collect()));

@@ -40,7 +40,7 @@ impl SimulatedOperator {
         self.has_work |= cluster
             .running_replicas()
             .next()
-            .is_some_and(|(_, it)| should_send_resume(scenario, it.driver.cycle().state(), now));
+            .is_some_and(|(_, process)| should_send_resume(scenario, process.driver.cycle().state(), now));
         if !self.has_work || self.submitted.is_some_and(|submitted| cluster.has_pending(submitted)) {
             return;
         }
@@ -52,7 +52,8 @@ impl SimulatedOperator {
             ControlCommand::Root { envelope: root::next_root_envelope(replica.roots.newest_root()) }
         } else if let Some((request, key)) = self.next_action(scenario, state, now) {
             self.counter += 1;
-            let (cluster, epoch) = (state.committee().cluster(), state.committee().epoch());
+            let cluster = state.committee().cluster();
+            let epoch = state.committee().epoch();
             let request = OperatorRequest {
                 v: 1,
                 cluster,
@@ -77,7 +78,8 @@ impl SimulatedOperator {
         state: &ReplicatedState,
         now: Seconds,
     ) -> Option<(OperatorAction, &'static SecretKey)> {
-        let (genesis, targets) = (state.genesis(), TargetSelection::All(AllTargets::All));
+        let genesis = state.genesis();
+        let targets = TargetSelection::All(AllTargets::All);
         let is_stopped = |index| state.operator_state().target(index).is_some_and(TargetControls::is_stopped);
         let has_stops = genesis.present_targets().any(|(index, _)| is_stopped(index));
         let wants_stop = scenario.is_active(LoopFaultKind::Stop, now);
@@ -88,8 +90,8 @@ impl SimulatedOperator {
             let seen = [(operator_key().public().id(), self.counter)].into();
             return Some((OperatorAction::Resume { targets, seen }, operator_key()));
         }
-        let (in_force, wanted) =
-            (genesis.declared_policies(), scheduled_policies(scenario, genesis.rules, now));
+        let in_force = genesis.declared_policies();
+        let wanted = scheduled_policies(scenario, genesis.rules, now);
         let times = TimingChange::from_difference(
             &genesis.parameters,
             &scheduled_parameters(scenario, &genesis.parameters, now),

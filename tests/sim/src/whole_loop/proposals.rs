@@ -36,7 +36,8 @@ struct ProposalWorld<'a> {
 
 pub(super) fn run(seed: u64, trace: Option<&mut dyn FnMut(&str)>) -> LoopOutcome {
     let scenario = &ProposalScenario::draw(seed);
-    let (base, cluster) = (&scenario.base, LoopCluster::with_genesis(&scenario.base, &scenario.genesis()));
+    let base = &scenario.base;
+    let cluster = LoopCluster::with_genesis(&scenario.base, &scenario.genesis());
     let mut world = ProposalWorld {
         scenario,
         engine: SimulatedEngine::new(seed, 0),
@@ -90,8 +91,10 @@ impl ProposalWorld<'_> {
         }
         let known = log.len();
         self.parties.step(self.scenario, &self.targets, &mut self.cluster, now);
-        for it in &self.parties.log[known..] {
-            tracer.line(now, || format!("{:?} signs {:.12}: {}", it.signer, it.id.to_string(), it.action));
+        for request in &self.parties.log[known..] {
+            tracer.line(now, || {
+                format!("{:?} signs {:.12}: {}", request.signer, request.id.to_string(), request.action)
+            });
         }
         Ok(())
     }

@@ -209,10 +209,8 @@ impl LoopReplica {
         request: &TelemetryRequest,
         ledger: &mut Ledger,
     ) {
-        let (Some(ReplicaProcess { monitor, origins, named, .. }), now) = (&mut self.process, self.now.1)
-        else {
-            return;
-        };
+        let now = self.clock();
+        let Some(ReplicaProcess { monitor, origins, named, .. }) = &mut self.process else { return };
         let Some(batch) = &request.batch else {
             for source in origins.possible_sources(client, token) {
                 monitor.record_undated_loss(&source, LossCause::RefusedBody, now, now);
@@ -324,18 +322,21 @@ impl ReplicaProcess {
     /// Handles the agent's state report as the real endpoint does. Returns the targets whose observations
     /// differ from the known state.
     pub(super) fn receive_state_report(&mut self, report: &StateReport, now: Seconds) -> Vec<TargetId> {
-        let (state, key, mut news) = (self.driver.cycle().state(), agent_key().public().id(), Vec::new());
+        let state = self.driver.cycle().state();
+        let key = agent_key().public().id();
+        let mut news = Vec::new();
         let genesis = state.genesis();
         for (target, observation) in &report.targets {
-            let is_bound =
-                |index: &usize| state.operator_state().target(*index).is_some_and(|it| it.is_bound(key));
+            let is_bound = |index: &usize| {
+                state.operator_state().target(*index).is_some_and(|controls| controls.is_bound(key))
+            };
             let Some(index) = genesis.target_index(target).filter(is_bound) else { continue };
             if observation.found != TargetReadResult::Unreadable {
                 self.status.agent_seen.insert(target.clone(), now);
             }
             let is_news = state
                 .target_view(index)
-                .is_some_and(|it| it.would_change_state(&genesis.targets[index].kind, observation));
+                .is_some_and(|view| view.would_change_state(&genesis.targets[index].kind, observation));
             if is_news && genesis.rules.observes_targets() {
                 news.push(target.clone());
             }
@@ -389,7 +390,9 @@ impl ReplicaProcess {
             self.feed.log_plan(Certified::clone(plan));
         } else if let FoldChange::PoliciesChanged(_) = change {
             let state = self.driver.cycle().state();
-            self.feed.set_targets(state.genesis().present_targets().map(|(_, it)| it.id.clone()).collect());
+            self.feed.set_targets(
+                state.genesis().present_targets().map(|(_, target)| target.id.clone()).collect(),
+            );
             state.newest_plans().for_each(|plan| self.feed.insert_plan(Arc::clone(plan)));
             self.status.agent_seen.retain(|target, _| state.genesis().target_index(target).is_some());
             self.update_monitor_selection();

@@ -109,7 +109,8 @@ impl StatusBuilder {
         index: usize,
         now: Seconds,
     ) -> Option<UnservedTarget<'a>> {
-        let (target, agreed) = (&state.genesis().targets[index].id, state.now().unwrap_or_default());
+        let target = &state.genesis().targets[index].id;
+        let agreed = state.now().unwrap_or_default();
         let belief = state.target_view(index)?;
         let fault = TargetFault::from_flags(
             belief.unreadable_since.is_some(),
@@ -142,8 +143,10 @@ pub(super) fn read_status(
     (replica, process): (&LoopReplica, &ReplicaProcess),
     now: Seconds,
 ) -> LoopStatus {
-    let (builder, state) = (&process.status, process.driver.cycle().state());
-    let (genesis, agreed) = (state.genesis(), state.now().unwrap_or_default());
+    let builder = &process.status;
+    let state = process.driver.cycle().state();
+    let genesis = state.genesis();
+    let agreed = state.now().unwrap_or_default();
     let parameters = &genesis.parameters;
     let not_ready = [
         (!cluster.has_quorum()).then_some(("a quorum", true)),
@@ -162,7 +165,7 @@ pub(super) fn read_status(
         peers_not_voting: Vec::new(),
         unserved_targets: unserved.collect(),
         unknown_sources: sources
-            .filter_map(|(id, it)| it.incomplete.as_ref().map(|_| (id, "a loss")))
+            .filter_map(|(id, counts)| counts.incomplete.as_ref().map(|_| (id, "a loss")))
             .collect(),
         replicas_without_telemetry: vec![
             "a peer";
@@ -173,18 +176,24 @@ pub(super) fn read_status(
         ],
         // The replicas without telemetry already rule out `full`.
         has_unreadable_source: false,
-        blocked_policies: builder.blocked.iter().map(|it| (it.policy.as_str(), it.by)).collect(),
+        blocked_policies: builder
+            .blocked
+            .iter()
+            .map(|blocked| (blocked.policy.as_str(), blocked.by))
+            .collect(),
         failing_collectors: Vec::new(),
     };
     let (level, problems) = facts.assess(parameters);
     let mut obstacles: Vec<ReportedProblem> = problems.into_iter().flat_map(to_reported_problems).collect();
-    let unprepared = builder.blocked.iter().filter(|it| {
-        !blocked_policies::reason_prevents_detection(it.by)
-            && it.by != blocked_policies::REASON_TEMPLATE_HALTED
-            && it.by != blocked_policies::REASON_AT_MAXIMUM
+    let unprepared = builder.blocked.iter().filter(|blocked| {
+        !blocked_policies::reason_prevents_detection(blocked.by)
+            && blocked.by != blocked_policies::REASON_TEMPLATE_HALTED
+            && blocked.by != blocked_policies::REASON_AT_MAXIMUM
     });
-    obstacles
-        .extend(unprepared.map(|it| ReportedProblem::Unprepared { policy: it.policy.clone(), by: it.by }));
+    obstacles.extend(
+        unprepared
+            .map(|blocked| ReportedProblem::Unprepared { policy: blocked.policy.clone(), by: blocked.by }),
+    );
     let is_stopped = |index| state.operator_state().target(index).is_some_and(TargetControls::is_stopped);
     let stopped = genesis.present_targets().filter(|(index, _)| is_stopped(*index));
     obstacles.extend(stopped.map(|(_, target)| ReportedProblem::Stopped(target.id.clone())));
@@ -221,10 +230,10 @@ fn to_reported_problems(problem: HealthProblem<'_>) -> Vec<ReportedProblem> {
         }
         HealthProblem::ReplicaWithoutTelemetry(_) => vec![ReportedProblem::UnevenTelemetry],
         HealthProblem::BlindPolicies(policies) => {
-            policies.into_iter().map(|it| ReportedProblem::Undecided(it.to_owned())).collect()
+            policies.into_iter().map(|policy| ReportedProblem::Undecided(policy.to_owned())).collect()
         }
         HealthProblem::HaltedPolicies(policies) => {
-            policies.into_iter().map(|it| ReportedProblem::Halted(it.to_owned())).collect()
+            policies.into_iter().map(|policy| ReportedProblem::Halted(policy.to_owned())).collect()
         }
         // No run has enough targets for the status to omit any.
         HealthProblem::MoreTargets(_) | HealthProblem::FailingCollector(_) => Vec::new(),

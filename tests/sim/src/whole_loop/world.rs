@@ -107,7 +107,8 @@ impl LoopWorld<'_, '_> {
     }
 
     fn step(&mut self) -> Result<(), String> {
-        let (scenario, now) = (self.scenario, self.now);
+        let scenario = self.scenario;
+        let now = self.now;
         for fault in scenario.faults.iter().filter(|fault| fault.during.start == now) {
             self.count_coverage(CoverageEvent::Fault(fault.kind));
         }
@@ -148,21 +149,24 @@ impl LoopWorld<'_, '_> {
         }
         self.count_coverage(CoverageEvent::StandbySwitch);
         // A replica with a wrong clock withholds its reports, which is the pattern `lagging`.
-        let is_threat = |it: &LoopFault| {
-            [LoopFaultKind::ReplicaDown, LoopFaultKind::ReplicaClock].contains(&it.kind)
-                || it.kind == LoopFaultKind::ClusterDown
-                    && it.amount <= self.scenario.tolerated_faults() as u64
+        let is_threat = |fault: &LoopFault| {
+            [LoopFaultKind::ReplicaDown, LoopFaultKind::ReplicaClock].contains(&fault.kind)
+                || fault.kind == LoopFaultKind::ClusterDown
+                    && fault.amount <= self.scenario.tolerated_faults() as u64
         };
-        let has_cause = self.scenario.faults.iter().any(|it| is_threat(it) && it.during.start <= self.now);
+        let has_cause =
+            self.scenario.faults.iter().any(|fault| is_threat(fault) && fault.during.start <= self.now);
         if has_cause { Ok(()) } else { Err("a standby root took effect without a threat".to_owned()) }
     }
 
     /// Records for each target whether the cluster has it, and whether the agent is both authorized and able
     /// to serve it.
     fn update_target_tracking(&mut self) {
-        let (scenario, now) = (self.scenario, self.now);
+        let scenario = self.scenario;
+        let now = self.now;
         if let Some((_, process)) = self.cluster.running_replicas().next() {
-            let (state, key) = (process.driver.cycle().state(), agent_key().public());
+            let state = process.driver.cycle().state();
+            let key = agent_key().public();
             let genesis = state.genesis();
             for (listing, target) in self.listings.iter_mut().zip(&self.targets) {
                 *listing = genesis.target_index(&target.id).map_or_else(TargetListing::default, |position| {
@@ -179,7 +183,8 @@ impl LoopWorld<'_, '_> {
             }
         }
         for index in 0..self.targets.len() {
-            let (listing, is_served) = (self.listings[index], self.is_served_by_agent(index));
+            let listing = self.listings[index];
+            let is_served = self.is_served_by_agent(index);
             let target = &mut self.targets[index];
             if !listing.is_tracked {
                 target.record_untracked(now);
@@ -244,9 +249,11 @@ impl LoopWorld<'_, '_> {
     }
 
     fn check_plans(&mut self, decided: &CycleResult) -> Result<(), String> {
-        let (scenario, end) = (self.scenario, end_of_window(decided.window));
+        let scenario = self.scenario;
+        let end = end_of_window(decided.window);
         for (_, plan) in &decided.plans {
-            let (before, after) = (plan.preconditions.state, plan.desired);
+            let before = plan.preconditions.state;
+            let after = plan.desired;
             self.trace_line(|| format!("plan for {}: {before} -> {after}", plan.target));
             // Rules 2 do not guarantee sound plans, and counts from rules 2 stay in use for one
             // `AGGREGATION_PERIOD`.
@@ -259,13 +266,14 @@ impl LoopWorld<'_, '_> {
                 .position(|target| target.id == plan.target)
                 .expect("the plan is for a known target");
             self.targets[index].decided += 1;
-            let (watch, slots) =
-                (&scenario.watches[index], before.numeric_value().zip(after.numeric_value()));
-            let (ledger, upgraded) = (&self.network.ledger, self.upgraded);
-            let cites_bottleneck = decided.findings.iter().any(|it| {
-                it.policy.as_deref() == Some(plan.target.as_str())
-                    && it.symptom == Symptom::Capacity
-                    && it.against > Some(Quantity::ZERO)
+            let watch = &scenario.watches[index];
+            let slots = before.numeric_value().zip(after.numeric_value());
+            let ledger = &self.network.ledger;
+            let upgraded = self.upgraded;
+            let cites_bottleneck = decided.findings.iter().any(|finding| {
+                finding.policy.as_deref() == Some(plan.target.as_str())
+                    && finding.symptom == Symptom::Capacity
+                    && finding.against > Some(Quantity::ZERO)
             });
             let claim = StatedPlanReason {
                 scenario,
@@ -284,7 +292,9 @@ impl LoopWorld<'_, '_> {
             let is_repeated = watch.kind == PolicyKind::Failures
                 && plan.reason != PlanReason::Rollback
                 && !fresh.was_reason_true(None)
-                && !FalseReasonException::VARIANTS.iter().any(|it| fresh.was_reason_true(Some(*it)));
+                && !FalseReasonException::VARIANTS
+                    .iter()
+                    .any(|exception| fresh.was_reason_true(Some(*exception)));
             self.containment.record_plan(scenario, index, plan, is_repeated, self.now);
             if plan.reason == PlanReason::Rollback && self.have_failures_risen(index) {
                 self.count_coverage(CoverageEvent::Rollback);
@@ -293,8 +303,9 @@ impl LoopWorld<'_, '_> {
                 if slots.is_some_and(|(before, after)| after < before) {
                     self.count_coverage(CoverageEvent::ScaleDown);
                 }
-            } else if let Some(exception) =
-                FalseReasonException::VARIANTS.iter().find(|it| claim.was_reason_true(Some(**it)))
+            } else if let Some(exception) = FalseReasonException::VARIANTS
+                .iter()
+                .find(|exception| claim.was_reason_true(Some(**exception)))
             {
                 self.trace_line(|| {
                     format!("its reason was false, which no replica could detect: {exception:?}")
@@ -313,19 +324,24 @@ impl LoopWorld<'_, '_> {
     /// Returns whether a DAG's failures rose after its last plan was applied: some period of length
     /// `AGGREGATION_PERIOD` since then had more failures than the period of that length before the plan.
     fn have_failures_risen(&self, index: usize) -> bool {
-        let (watch, Some(applied)) = (&self.scenario.watches[index], self.targets[index].answered) else {
+        let watch = &self.scenario.watches[index];
+        let Some(applied) = self.targets[index].answered else {
             return false;
         };
         let history = &self.engines[watch.engine].history;
         let total = |time: Seconds| {
-            usize::try_from(time).ok().and_then(|time| history.get(time)).map_or(0, |it| it.failed[watch.dag])
+            usize::try_from(time)
+                .ok()
+                .and_then(|time| history.get(time))
+                .map_or(0, |second| second.failed[watch.dag])
         };
         let in_span = |end: Seconds| total(end) - total(end.saturating_sub(AGGREGATION_PERIOD));
         (applied..=self.now).any(|end| in_span(end) > in_span(applied.saturating_sub(WINDOW)))
     }
 
     fn check_status_and_deadlines(&mut self) -> Result<(), String> {
-        let (scenario, now) = (self.scenario, self.now);
+        let scenario = self.scenario;
+        let now = self.now;
         let mut statuses: Vec<LoopStatus> = Vec::new();
         if now % WINDOW == WINDOW - 1 {
             self.update_active_policies();
@@ -349,7 +365,9 @@ impl LoopWorld<'_, '_> {
             }
             honest::check_full_status(scenario, &self.network.ledger, &self.watched_since, status, now)
                 .and_then(|()| {
-                    self.targets.iter().try_for_each(|it| honest::check_target_status(it, status, now))
+                    self.targets
+                        .iter()
+                        .try_for_each(|target| honest::check_target_status(target, status, now))
                 })
                 .map_err(|why| format!("not honest: {why}"))?;
         }
@@ -365,8 +383,10 @@ impl LoopWorld<'_, '_> {
             });
         }
         for (index, (watch, target)) in scenario.watches.iter().zip(&self.targets).enumerate() {
-            let (ledger, history) = (&self.network.ledger, &self.engines[watch.engine].history[..]);
-            let (targets, is_served) = (&self.targets[..], self.is_served_by_agent(index));
+            let ledger = &self.network.ledger;
+            let history = &self.engines[watch.engine].history[..];
+            let targets = &self.targets[..];
+            let is_served = self.is_served_by_agent(index);
             let (deadline, is_in_force) = &mut self.deadlines[index];
             let is_in_force = *is_in_force;
             let situation = PolicyContext {
@@ -422,10 +442,10 @@ impl LoopWorld<'_, '_> {
         let LoopScenario { first_rules, clocks, weak, engines, watches, incidents, faults, .. } =
             self.scenario;
         self.trace_line(|| format!("{first_rules}, replicas' clocks {clocks:?}, weak replica r{weak}"));
-        engines.iter().for_each(|it| self.trace_line(|| format!("{it:?}")));
-        watches.iter().for_each(|it| self.trace_line(|| format!("{it:?}")));
-        incidents.iter().for_each(|it| self.trace_line(|| format!("{it:?}")));
-        faults.iter().for_each(|it| self.trace_line(|| format!("{it:?}")));
+        engines.iter().for_each(|engine| self.trace_line(|| format!("{engine:?}")));
+        watches.iter().for_each(|watch| self.trace_line(|| format!("{watch:?}")));
+        incidents.iter().for_each(|incident| self.trace_line(|| format!("{incident:?}")));
+        faults.iter().for_each(|fault| self.trace_line(|| format!("{fault:?}")));
     }
 
     fn trace_change(&mut self, change: &FoldChange) {
@@ -438,7 +458,8 @@ impl LoopWorld<'_, '_> {
                 IndicatorReading::Unknown => "unknown".to_owned(),
             };
             let readings = || closed.readings.iter().map(describe).collect::<Vec<_>>().join(", ");
-            let (end, reports) = (end_of_window(closed.window), closed.reporters.len());
+            let end = end_of_window(closed.window);
+            let reports = closed.reporters.len();
             self.trace_line(|| format!("window up to {end} s, {reports} reports: {}", readings()));
         } else if let FoldChange::ReceiptLogged { receipt, .. } = change {
             self.trace_line(|| format!("receipt for {}: {:?}", receipt.target, receipt.outcome));

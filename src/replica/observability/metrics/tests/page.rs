@@ -75,7 +75,8 @@ async fn relay_metric_rows() -> MetricRows {
 
 #[tokio::test]
 async fn the_page_lists_every_metric_and_the_docs_mention_no_others() {
-    let (mut of_replicas, mut of_relays) = (parse_metric_rows(&scrape().await), relay_metric_rows().await);
+    let mut of_replicas = parse_metric_rows(&scrape().await);
+    let mut of_relays = relay_metric_rows().await;
     let mut of_agents =
         parse_metric_rows(&agent::get_response(&agent::sample_status_handle(), "/metrics").await.1);
     let mut is_shared = |name: &String| of_relays.remove(name).is_some() & of_agents.remove(name).is_some();

@@ -74,7 +74,9 @@ pub(super) struct ProposalChecker<'a> {
 
 impl<'a> ProposalChecker<'a> {
     pub(super) fn new(scenario: &'a ProposalScenario) -> Self {
-        let (plans, applied, holds) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let plans = BTreeMap::new();
+        let applied = BTreeMap::new();
+        let holds = BTreeMap::new();
         Self { scenario, plans, applied, holds, last_fault: 0, last_stop: 0, counts: BTreeMap::new() }
     }
 
@@ -85,8 +87,8 @@ impl<'a> ProposalChecker<'a> {
     }
 
     pub(super) fn record_cycle(&mut self, decided: &CycleResult, now: Seconds) {
-        let is_frozen = |it: &PolicyReport| {
-            matches!(it.decision, PolicyDecision::Held { why: HoldReason::Frozen { .. } })
+        let is_frozen = |report: &PolicyReport| {
+            matches!(report.decision, PolicyDecision::Held { why: HoldReason::Frozen { .. } })
         };
         let is_due_to_jump = self.scenario.freeze.contains(&self.scenario.local_clock(now))
             && !self.scenario.freeze.contains(&self.scenario.unadjusted_clock(now));
@@ -101,7 +103,8 @@ impl<'a> ProposalChecker<'a> {
 
     /// Returns whether the freeze covers a target when the local clock shows `clock`.
     fn is_frozen(&self, target: &TargetId, clock: u16) -> bool {
-        self.scenario.freeze.contains(&clock) && FROZEN_TARGETS.iter().any(|it| covers(it, target.as_str()))
+        self.scenario.freeze.contains(&clock)
+            && FROZEN_TARGETS.iter().any(|pattern| covers(pattern, target.as_str()))
     }
 
     /// Checks and counts the cluster's answer to a request.
@@ -111,18 +114,23 @@ impl<'a> ProposalChecker<'a> {
         change: &FoldChange,
         now: Seconds,
     ) -> Result<(), String> {
-        let (scenario, find) = (self.scenario, |id| log.iter().rfind(|it| it.id == id));
+        let scenario = self.scenario;
+        let find = |id| log.iter().rfind(|request| request.id == id);
         if let FoldChange::OperatorRequestLogged { request, .. } = change
-            && let Some(it) = find(request.digest())
-            && !it.signer.is_operator()
-            && it.proposed_change().is_none()
+            && let Some(signed) = find(request.digest())
+            && !signed.signer.is_operator()
+            && signed.proposed_change().is_none()
         {
-            return Err(format!("not granted: the cluster accepted a proposer's request to {}", it.action));
+            return Err(format!(
+                "not granted: the cluster accepted a proposer's request to {}",
+                signed.action
+            ));
         } else if let FoldChange::OperatorRequestRefused { request: None, .. } = change {
             self.count(true, ProposalEvent::OperatorRequestOfProposerRefused);
         } else if let FoldChange::OperatorRequestRefused { request: Some((id, _)), why } = change
             && let OperatorRefusal::Proposal(why) = why
-            && let Some((request, change)) = find(*id).and_then(|it| Some((it, it.proposed_change()?)))
+            && let Some((request, change)) =
+                find(*id).and_then(|request| Some((request, request.proposed_change()?)))
         {
             if let Some(limit) = PROPOSAL_LIMITS.into_iter().find(|limit| *limit == why.limit) {
                 *self.counts.entry(CoverageEvent::ProposalRefused(limit)).or_default() += 1;
@@ -158,7 +166,8 @@ impl<'a> ProposalChecker<'a> {
         cluster: &LoopCluster,
         now: Seconds,
     ) -> Result<(), String> {
-        let (base, stopped) = (&self.scenario.base, self.scenario.stopped_target);
+        let base = &self.scenario.base;
+        let stopped = self.scenario.stopped_target;
         let blocks = [LoopFaultKind::AgentDown, LoopFaultKind::LogDelay];
         if !cluster.has_quorum() || blocks.into_iter().any(|kind| base.is_active(kind, now)) {
             self.last_fault = now;
@@ -168,8 +177,11 @@ impl<'a> ProposalChecker<'a> {
             end.is_none_or(|end| now <= end.max(self.last_fault) + END_DEADLINE)
         });
         for (replica, process) in cluster.running_replicas() {
-            let (state, id, replica) = (process.driver.cycle().state(), &targets[stopped].id, replica.index);
-            let controls = state.genesis().target_index(id).and_then(|it| state.operator_state().target(it));
+            let state = process.driver.cycle().state();
+            let id = &targets[stopped].id;
+            let replica = replica.index;
+            let controls =
+                state.genesis().target_index(id).and_then(|index| state.operator_state().target(index));
             let is_stopped = controls.is_some_and(TargetControls::is_stopped);
             if is_stopped && !may_be_stopped {
                 return Err(format!("not stopped correctly: r{replica} keeps a stop of {id} that has ended"));
@@ -184,8 +196,9 @@ impl<'a> ProposalChecker<'a> {
             if cluster.has_pending(hold.applied) {
                 hold.reported = now + 1;
             }
-            let ended = requests_to_end(log, hold.proposal).filter(|it| it.signed >= hold.applied);
-            let end = ended.filter_map(|it| it.committed).fold(hold.reported + hold.lasts, Seconds::min);
+            let ended = requests_to_end(log, hold.proposal).filter(|request| request.signed >= hold.applied);
+            let end =
+                ended.filter_map(|request| request.committed).fold(hold.reported + hold.lasts, Seconds::min);
             let blocked = self.last_fault.max(if *index == stopped { self.last_stop } else { 0 });
             if now > end.max(blocked) + END_DEADLINE {
                 let id = &targets[*index].id;
@@ -203,13 +216,14 @@ impl<'a> ProposalChecker<'a> {
         change: AgentChange,
         now: Seconds,
     ) -> Result<(), &'static str> {
-        let (scenario, index) = (self.scenario, change.watch);
+        let scenario = self.scenario;
+        let index = change.watch;
         let plan = *self.plans.get(&(target.id.clone(), change.seq)).ok_or("without a plan")?;
         require(index != scenario.stopped_target || !must_be_stopped(log, now), "during a stop")?;
         let is_frozen = self.is_frozen(&target.id, scenario.local_clock(now));
         let is_in_shift =
             |time| scenario.shift.contains(&scenario.local_clock(time)) == scenario.acts_during_shift;
-        if let Some(position) = log.iter().position(|it| it.id == plan.origin) {
+        if let Some(position) = log.iter().position(|request| request.id == plan.origin) {
             let request = &log[position];
             let proposed = request.proposed_change().ok_or("for a request that is no proposal")?;
             require(proposed.target == target.id, "for another target's proposal")?;
@@ -245,26 +259,29 @@ impl<'a> ProposalChecker<'a> {
         request: &SignedRequest,
         decided: Seconds,
     ) -> Result<(), &'static str> {
-        let (scenario, own) = (self.scenario, self.scenario.owner_of(request.signer));
+        let scenario = self.scenario;
+        let own = self.scenario.owner_of(request.signer);
         let has_approved = |operator: &Signer| {
-            committed_actions(log).any(|(it, action)| {
+            committed_actions(log).any(|(approval, action)| {
                 matches!(action, ProposalAction::Approve { proposal, .. } if *proposal == request.id)
-                    && it.signer == *operator
-                    && it.committed <= Some(decided)
+                    && approval.signer == *operator
+                    && approval.committed <= Some(decided)
             })
         };
         let approvers = Signer::OPERATORS.into_iter().filter(has_approved);
-        let others = Vec::from_iter(approvers.map(|it| scenario.owner_of(it)).filter(|owner| *owner != own));
+        let others = Vec::from_iter(
+            approvers.map(|approver| scenario.owner_of(approver)).filter(|owner| *owner != own),
+        );
         let grant = scenario.grants.get(&request.signer);
         let needed = grant.map_or(scenario.approvals, |grant| grant.approvals) as usize;
         require(others.len() >= needed, "without enough approvals from other owners")?;
         let has_consent = own == Some(OWNER) || others.contains(&Some(OWNER));
         require(has_consent || grant.is_some() && needed == 0, "without its owner's consent")?;
         // A rejection has no effect once the proposal has a plan.
-        let planned = self.plans.values().filter(|it| it.origin == request.id).map(|it| it.at).min();
-        let is_rejected = committed_actions(log).any(|(it, action)| {
+        let planned = self.plans.values().filter(|plan| plan.origin == request.id).map(|plan| plan.at).min();
+        let is_rejected = committed_actions(log).any(|(rejection, action)| {
             matches!(action, ProposalAction::Reject { proposal, .. } if *proposal == request.id)
-                && it.committed < planned
+                && rejection.committed < planned
         });
         require(!is_rejected, "for a rejected proposal")
     }
@@ -276,7 +293,8 @@ impl<'a> ProposalChecker<'a> {
         position: usize,
         change: &ProposedChange,
     ) -> Result<(), &'static str> {
-        let (request, slots) = (&log[position], change.from.numeric_value().zip(change.to.numeric_value()));
+        let request = &log[position];
+        let slots = change.from.numeric_value().zip(change.to.numeric_value());
         let step = slots.map_or(0, |(from, to)| from.abs_diff(to));
         require(step <= MAX_STEP && slots.is_none_or(|(_, to)| to >= MIN_SLOTS), "beyond its limits")?;
         require(change.hold.is_none_or(|hold| seconds(hold) <= MAX_HOLD), "for longer than max_hold")?;
@@ -288,13 +306,13 @@ impl<'a> ProposalChecker<'a> {
             None => ChangeKind::Resume,
         };
         let mut kinds = [kind].into_iter().chain(change.hold.map(|_| ChangeKind::Hold));
-        let is_covered = grant.targets.iter().any(|it| covers(it, change.target.as_str()));
+        let is_covered = grant.targets.iter().any(|pattern| covers(pattern, change.target.as_str()));
         let has_finding = request.committed >= Some(self.scenario.base.incidents[0].during.start);
-        let used = self.applied.values().filter(|it| **it == request.signer).count();
+        let used = self.applied.values().filter(|signer| **signer == request.signer).count();
         // Enabling a proposer does not revive the proposals from before.
         let name = request.signer.name();
         let is_disabled_by = |operator| {
-            let own = |part| committed_actions(part).filter(move |(it, _)| it.signer == operator);
+            let own = |part| committed_actions(part).filter(move |(signed, _)| signed.signer == operator);
             let disables = |action: &ProposalAction| match action {
                 ProposalAction::Disable { proposer } | ProposalAction::Enable { proposer } => {
                     (*proposer == name).then_some(matches!(action, ProposalAction::Disable { .. }))
@@ -304,12 +322,15 @@ impl<'a> ProposalChecker<'a> {
                 | ProposalAction::Reject { .. }
                 | ProposalAction::EndHold { .. } => None,
             };
-            own(&log[..position]).filter_map(|(_, it)| disables(it)).last() == Some(true)
-                || own(&log[position..]).any(|(_, it)| disables(it) == Some(true))
+            own(&log[..position]).filter_map(|(_, action)| disables(action)).last() == Some(true)
+                || own(&log[position..]).any(|(_, action)| disables(action) == Some(true))
         };
         require(grant.mode == PolicyMode::Act, "for a proposer in shadow mode")?;
         require(is_covered, "for a proposer whose grant lacks that target")?;
-        require(kinds.all(|it| grant.changes.contains(&it)), "for a proposer without that kind of change")?;
+        require(
+            kinds.all(|kind| grant.changes.contains(&kind)),
+            "for a proposer without that kind of change",
+        )?;
         require(grant.max_step.is_none_or(|most| step <= most), "by more than its proposer's max_step")?;
         require(grant.only_when.is_none() || has_finding, "without the finding that its proposer needs")?;
         // A run is shorter than an hour.
@@ -333,7 +354,8 @@ impl<'a> ProposalChecker<'a> {
         let has_expired = hold.is_some_and(|hold| now + AGREED_TIME_LAG >= hold.applied + hold.lasts);
         let was_ended = hold.is_some() && requests_to_end(log, request.id).next().is_some();
         // No change helps against the only finding that a proposal can name.
-        let was_useless = self.scenario.grants.get(&request.signer).is_some_and(|it| it.only_when.is_some());
+        let was_useless =
+            self.scenario.grants.get(&request.signer).is_some_and(|grant| grant.only_when.is_some());
         self.count(has_expired, ProposalEvent::RestoredAfterHold);
         self.count(!has_expired && was_ended, ProposalEvent::RestoredOnRequest);
         self.count(!has_expired && !was_ended && was_useless, ProposalEvent::RestoredAsUseless);
@@ -360,29 +382,39 @@ const fn seconds(duration: Millis) -> Seconds {
 
 /// Returns the operators' committed requests about proposals and proposers.
 fn committed_actions(log: &[SignedRequest]) -> impl Iterator<Item = (&SignedRequest, &ProposalAction)> {
-    log.iter().filter(|it| it.signer.is_operator() && it.committed.is_some()).filter_map(|it| {
-        if let OperatorAction::Proposal { action } = &it.action { Some((it, action)) } else { None }
-    })
+    log.iter().filter(|request| request.signer.is_operator() && request.committed.is_some()).filter_map(
+        |request| {
+            if let OperatorAction::Proposal { action } = &request.action {
+                Some((request, action))
+            } else {
+                None
+            }
+        },
+    )
 }
 
 /// Returns the operators' committed requests to end a proposal's hold.
 fn requests_to_end(log: &[SignedRequest], id: Digest) -> impl Iterator<Item = &SignedRequest> {
-    committed_actions(log).filter_map(move |(it, action)| {
-        matches!(action, ProposalAction::EndHold { proposal, .. } if *proposal == id).then_some(it)
+    committed_actions(log).filter_map(move |(request, action)| {
+        matches!(action, ProposalAction::EndHold { proposal, .. } if *proposal == id).then_some(request)
     })
 }
 
 /// Returns the committed stops that their operators have not lifted, with their durations.
 fn unlifted_stops(log: &[SignedRequest]) -> impl Iterator<Item = (&SignedRequest, Option<Seconds>)> {
     Signer::OPERATORS.into_iter().flat_map(move |operator| {
-        let own = log.iter().rev().filter(move |it| it.signer == operator && it.committed.is_some());
-        own.take_while(|it| !matches!(it.action, OperatorAction::Resume { .. })).filter_map(|it| {
-            let OperatorAction::StopWithDetails { lasts, .. } = it.action else { return None };
-            Some((it, lasts.map(seconds)))
-        })
+        let own =
+            log.iter().rev().filter(move |request| request.signer == operator && request.committed.is_some());
+        own.take_while(|request| !matches!(request.action, OperatorAction::Resume { .. })).filter_map(
+            |request| {
+                let OperatorAction::StopWithDetails { lasts, .. } = request.action else { return None };
+                Some((request, lasts.map(seconds)))
+            },
+        )
     })
 }
 
 fn must_be_stopped(log: &[SignedRequest], now: Seconds) -> bool {
-    unlifted_stops(log).any(|(stop, lasts)| lasts.is_none_or(|it| now + AGREED_TIME_LAG < stop.signed + it))
+    unlifted_stops(log)
+        .any(|(stop, lasts)| lasts.is_none_or(|duration| now + AGREED_TIME_LAG < stop.signed + duration))
 }

@@ -54,7 +54,7 @@ impl Parties {
     }
 
     pub(super) fn record_commits(&mut self, cluster: &LoopCluster, now: Seconds) {
-        for request in self.log.iter_mut().rev().take_while(|it| it.committed.is_none()) {
+        for request in self.log.iter_mut().rev().take_while(|request| request.committed.is_none()) {
             request.committed = (!cluster.has_pending(request.signed)).then_some(now);
         }
     }
@@ -75,7 +75,8 @@ impl Parties {
             self.root_submitted = Some(now);
             return cluster.submit(ControlCommand::Root { envelope }.encode(), now);
         }
-        let (state, known) = (process.driver.cycle().state(), self.log.len());
+        let state = process.driver.cycle().state();
+        let known = self.log.len();
         for (signer, action) in self.draw_actions(scenario, targets, state) {
             let request = OperatorRequest {
                 v: 1,
@@ -99,7 +100,7 @@ impl Parties {
                 committed: None,
             });
         }
-        let repeated = self.log.iter().rfind(|it| it.signer == Signer::Buggy);
+        let repeated = self.log.iter().rfind(|request| request.signer == Signer::Buggy);
         for request in self.log[known..].iter().chain(repeated.filter(|_| self.random.chance(30))) {
             let envelope = request.envelope.clone();
             cluster.submit(ControlCommand::OperatorRequest { envelope }.encode(), now);
@@ -135,12 +136,13 @@ impl Parties {
         targets: &[SimulatedTarget],
     ) -> ProposedChange {
         let grant = scenario.grants.get(&signer).filter(|_| signer != Signer::Hostile);
-        let is_granted = |it: &&SimulatedTarget| {
-            grant.is_none_or(|grant| grant.targets.iter().any(|pattern| covers(pattern, it.id.as_str())))
+        let is_granted = |target: &&SimulatedTarget| {
+            grant.is_none_or(|grant| grant.targets.iter().any(|pattern| covers(pattern, target.id.as_str())))
         };
-        let (random, choices) = (&mut self.random, Vec::from_iter(targets.iter().filter(is_granted)));
-        let (target, is_faulty) =
-            (choices[random.index(choices.len())], matches!(signer, Signer::Buggy | Signer::Hostile));
+        let random = &mut self.random;
+        let choices = Vec::from_iter(targets.iter().filter(is_granted));
+        let target = choices[random.index(choices.len())];
+        let is_faulty = matches!(signer, Signer::Buggy | Signer::Hostile);
         let is_stale = signer == Signer::Buggy && random.chance(300);
         let from = if is_stale { manually_changed_state(target.state) } else { target.state };
         let step = [1, 2, 1, 2, 3, 4, 7, 200][random.index(if is_faulty { 8 } else { 2 })];
@@ -165,13 +167,17 @@ impl Parties {
         stopped: &SimulatedTarget,
         state: &ReplicatedState,
     ) -> Option<OperatorAction> {
-        let (random, counter) = (&mut self.random, self.log.len() as u64);
+        let random = &mut self.random;
+        let counter = self.log.len() as u64;
         let targets = || TargetSelection::These([stopped.id.clone()].into());
         let proposer = [Signer::Honest, Signer::Hostile][random.index(2)].name();
-        let (kind, mode) = (random.below(1_000), [StopMode::Hold, StopMode::Revoked][random.index(2)]);
+        let kind = random.below(1_000);
+        let mode = [StopMode::Hold, StopMode::Revoked][random.index(2)];
         let mut pick = |is_wanted: fn(&Proposal) -> bool| {
-            let found = Vec::from_iter(state.proposals().iter().filter(|it| is_wanted(it)));
-            found.get(random.index(found.len().max(1))).map(|it| (it.change.target.clone(), it.id))
+            let found = Vec::from_iter(state.proposals().iter().filter(|proposal| is_wanted(proposal)));
+            found
+                .get(random.index(found.len().max(1)))
+                .map(|proposal| (proposal.change.target.clone(), proposal.id))
         };
         let action = match kind {
             0..100 => pick(Proposal::is_open)
@@ -189,9 +195,11 @@ impl Parties {
             }
             137..141 => {
                 // An operator lifts only its own stops. The hostile proposer tries to lift all of them.
-                let lifted =
-                    Signer::OPERATORS.into_iter().filter(|it| *it == signer || !signer.is_operator());
-                let seen: BTreeMap<_, _> = lifted.map(|it| (it.key().public().id(), counter)).collect();
+                let lifted = Signer::OPERATORS
+                    .into_iter()
+                    .filter(|operator| *operator == signer || !signer.is_operator());
+                let seen: BTreeMap<_, _> =
+                    lifted.map(|operator| (operator.key().public().id(), counter)).collect();
                 return Some(OperatorAction::Resume { targets: targets(), seen });
             }
             _ => return None,
