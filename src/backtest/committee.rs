@@ -36,7 +36,6 @@ const COMMIT_DELAY: Millis = Millis::new(100);
 /// record is dropped once all replicas have certified it, so a few records per shard are enough.
 const MAX_TRACKED_HEADS: usize = 1_024;
 
-/// An event that is scheduled for the committee.
 #[derive(Debug)]
 enum BacktestCommitteeEvent {
     /// All replicas check their timers.
@@ -47,7 +46,6 @@ enum BacktestCommitteeEvent {
     Commit,
 }
 
-/// A notification from the committee to the backtest loop.
 #[derive(Debug)]
 pub(crate) enum CommitteeNotification {
     /// A control cycle ran at the first replica.
@@ -153,7 +151,6 @@ impl BacktestCommittee {
         self.submitted.push(command);
     }
 
-    /// Returns the time of the next event.
     pub(crate) fn next_event_at(&self) -> UnixMillis {
         // A tick is always scheduled.
         self.events.first_key_value().map_or(UnixMillis::new(u64::MAX), |((at, _), _)| *at)

@@ -94,7 +94,6 @@ impl ControlRecoveryData {
     }
 }
 
-/// The reason why the control task exited.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum ControlExit {
     /// The task was asked to stop.
@@ -230,7 +229,6 @@ impl ControlTask {
         self.publish_status();
     }
 
-    /// Passes a window that the monitor has closed to the driver.
     fn report_window(&mut self, closed: Option<WindowResult>) {
         let Some(closed) = closed else { return };
         self.status_builder.update_sources(&self.windows.ingest_counts(), self.windows.catalog());

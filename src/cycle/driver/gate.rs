@@ -93,7 +93,6 @@ impl SafetyGate {
         self.blockers.diverged.is_none()
     }
 
-    /// Returns which kinds of documents the control cycle must not sign.
     pub(crate) const fn withheld_endorsements(&self) -> WithheldEndorsements {
         if self.blockers.is_silent || self.blockers.diverged.is_some() {
             WithheldEndorsements::Everything

@@ -61,7 +61,6 @@ pub(crate) struct ControlContext {
     pub(crate) stop: watch::Receiver<bool>,
 }
 
-/// The channels that the control task receives from.
 pub(super) struct ControlInputs {
     pub(super) consensus: mpsc::Receiver<ConsensusEvent>,
     pub(super) submissions: SubmissionReceiver,

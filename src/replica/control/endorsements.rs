@@ -45,7 +45,6 @@ impl ConsensusRequestSender {
         self.request(ConsensusRequest::Remind { to: peer, endorsements: cycle.endorsements() }).await;
     }
 
-    /// Reports to consensus that this peer sent an invalid endorsement.
     pub(super) async fn report_invalid_endorsement(&self, peer: ReplicaIndex) {
         self.request(ConsensusRequest::Unsound(peer)).await;
     }

@@ -91,7 +91,6 @@ impl StatePublisher {
         )
     }
 
-    /// Returns the counts of refused documents.
     pub(crate) const fn refused_documents(&self) -> &RefusedDocuments {
         &self.refused
     }
@@ -200,7 +199,6 @@ impl StatePublisher {
         self.waiting.clear();
     }
 
-    /// Publishes the policies in force.
     fn publish_policies(&self, state: &ReplicatedState) {
         if self.in_force.borrow().genesis != *state.genesis() {
             self.in_force.send_replace(ActivePolicies::new(state.genesis()));
@@ -209,7 +207,6 @@ impl StatePublisher {
         self.beliefs.send_replace(Arc::new(last_known_target_states(state)));
     }
 
-    /// Publishes the last known state of one target.
     fn publish_target_state(&self, target: &TargetId, state: &ReplicatedState) {
         let Some(index) = state.genesis().target_index(target) else { return };
         self.beliefs.send_modify(|beliefs| {

@@ -59,12 +59,10 @@ impl WindowCloser {
         self.monitor.counters().unselected_series()
     }
 
-    /// Returns the catalog of received data, by metric name.
     pub(super) fn catalog(&self) -> Arc<Catalog> {
         self.monitor.counters().catalog()
     }
 
-    /// Returns the ingest counts for each source.
     pub(super) fn ingest_counts(&self) -> IngestTally {
         self.monitor.counters().counts_by_source()
     }

@@ -102,13 +102,11 @@ impl LocalDrill {
             pace.summarize(self.started_at..self.started_at.plus(elapsed.min(drill.lasts_ms)));
     }
 
-    /// Returns the fault that this replica is currently injecting.
     pub(crate) fn active_fault(&self) -> Option<&DrillFault> {
         let drill = &self.record.drill;
         (!self.report.is_over && drill.replicas.contains(&self.me)).then_some(&drill.trouble)
     }
 
-    /// Returns the faults to inject into consensus for the current drill.
     pub(crate) fn consensus_faults(&self, size: CommitteeSize) -> InjectedFaults {
         let none = InjectedFaults::default();
         let span = |span: &Millis| Duration::from_millis(span.as_millis());

@@ -84,7 +84,6 @@ impl PerformanceHistory {
         self.seconds.entry(*kept.end()).or_default()
     }
 
-    /// Returns the median commit latency since `since`.
     pub(crate) fn median_commit_latency(&self, since: UnixMillis) -> Option<Millis> {
         median(self.seconds.range(unix_second(since)..).flat_map(|(_, second)| &second.commits).copied())
     }

@@ -87,9 +87,6 @@ impl EpochHistory {
     }
 
     /// Durably records how the newest epoch ended. This must happen before any work in the next epoch.
-    ///
-    /// # Errors
-    /// Returns [`ReplicaError`] if the ending fails verification or cannot be written.
     pub(crate) fn record_ending(
         &mut self,
         ending: &[u8],

@@ -257,7 +257,6 @@ pub fn finding_details(symptom: &str, observed: Option<&str>, against: Option<&s
     details
 }
 
-/// Returns a human-readable description of an alarm.
 #[must_use]
 pub(crate) fn describe_alarm(alarm: &CycleAlarm) -> String {
     let name = |subject: &EndorsementSubject| match subject.kind {

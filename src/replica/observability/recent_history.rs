@@ -81,14 +81,12 @@ impl RecentHistory {
     }
 }
 
-/// Creates a recorder for the cycle's current state.
 pub(crate) fn new_recorder(cycle: &Cycle) -> DecisionRecorder {
     DecisionRecorder::new(cycle, |before: &Genesis, after: &Genesis| {
         PolicyDiff::compute(before, after).to_string()
     })
 }
 
-/// Estimates the memory that an entry uses.
 pub(crate) fn estimate_bytes(entry: &HistoryEntry) -> usize {
     let names = entry.targets.iter().chain(&entry.policies).map(|name| name.len() + size_of::<String>());
     let texts = [&entry.who, &entry.what].into_iter().chain(&entry.why).chain(&entry.diff).map(String::len);

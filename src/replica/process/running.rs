@@ -166,7 +166,6 @@ pub(crate) struct ReplicaTasks {
     store: Option<JoinHandle<StoreTaskResult>>,
 }
 
-/// The reason why a replica's tasks stopped.
 pub(crate) enum ExitReason {
     /// The epoch has ended, and this replica's own journal records that.
     Ended(Option<Box<FinalState>>),

@@ -77,7 +77,6 @@ impl ReplicaStatusBuilder {
         }
     }
 
-    /// Reloads the timing parameters from the genesis.
     pub(crate) const fn update_parameters(&mut self, genesis: &Genesis) {
         self.parameters = genesis.parameters;
     }
@@ -354,13 +353,11 @@ impl ReplicaStatusBuilder {
         self.snapshot.evidence = state.evidence().iter().map(EvidenceStatus::from_offence).collect();
     }
 
-    /// Updates the ingest counts of each source.
     pub(crate) fn update_sources(&mut self, tally: &IngestTally, catalog: Arc<Catalog>) {
         self.catalog = catalog;
         self.snapshot.sources = SourceStatus::list_from_tally(tally);
     }
 
-    /// Updates the counts of rejected documents.
     pub(crate) fn update_rejections(&mut self, refused: &RefusedDocuments) {
         let line =
             |(kind, stage, reason, count): (SubmissionKind, RejectionStage, &str, u64)| RefusedStatus {
@@ -396,7 +393,6 @@ impl ReplicaStatusBuilder {
         self.snapshot.windows.without_series_since_ms = self.progress.empty_windows_since();
     }
 
-    /// Updates the list of policies that are currently blocked from acting.
     pub(crate) fn update_blocked_policies(&mut self, report: &PlanningReport, cycle: &Cycle) {
         let blocked = blocked_policies::list_blocked_policies(report, cycle, &self.visibility, &self.catalog);
         self.analysis_changed = true;

@@ -27,7 +27,6 @@ const MIN_DRIFT_US: i64 = 100_000;
 /// journal's size between checkpoints.
 const MIN_DISK_GROWTH_BYTES: i64 = 64 * 1024 * 1024;
 
-/// The inputs from which one window's health measurements are computed.
 pub(crate) struct HealthMeasurementInputs<'a> {
     pub(crate) consensus: &'a ConsensusStatus,
     pub(crate) links: &'a LinksStatus,

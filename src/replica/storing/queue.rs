@@ -113,7 +113,6 @@ pub(super) struct BlockSequence {
 }
 
 impl BlockSequence {
-    /// Creates an empty sequence whose first block will be the one above `height`.
     pub(super) const fn with_base_height(height: Height) -> Self {
         Self { below: height, blocks: VecDeque::new(), rows: 0, bytes: 0 }
     }

@@ -160,7 +160,6 @@ impl SimControl {
         self.driver.cycle().max_endorsements_per_peer()
     }
 
-    /// Sets the skew of the replica's wall clock.
     pub(crate) const fn set_clock_skew(&mut self, skew_ms: i64) {
         self.skew_ms = skew_ms;
     }

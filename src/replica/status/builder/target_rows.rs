@@ -76,7 +76,6 @@ impl TargetRowTracker {
         self.refresh_rows(0..lines.len(), lines, state);
     }
 
-    /// Updates the rows affected by a block's changes.
     pub(super) fn apply_changes(
         &mut self,
         lines: &mut Vec<TargetStatus>,
