@@ -44,28 +44,23 @@ pub enum CheckKind {
     Read,
 }
 
-/// The verdict of one check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CheckOutcome {
-    /// The check passed.
     Ok,
     /// The check does not apply.
     Skipped,
     /// The agent can work, but its settings may contain a mistake.
     Warning,
-    /// The check found a problem.
     Failed,
 }
 
 /// The result of one check of one replica, target or directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct CheckResult {
-    /// The kind of check.
     pub check: CheckKind,
     /// The replica's URL, the target's name or whatever else was checked.
     pub subject: String,
-    /// The verdict.
     pub outcome: CheckOutcome,
     /// The details of the result. It can contain text from an engine or a replica, so escape it for display.
     pub detail: String,
@@ -83,7 +78,6 @@ impl CheckResult {
         Self { check, subject: subject.to_string(), outcome: CheckOutcome::Ok, detail, next: None }
     }
 
-    /// Creates the result of a check that found a problem.
     pub fn failed(check: CheckKind, subject: impl Display, detail: impl Display, next: impl Display) -> Self {
         let next = Some(next.to_string());
         Self { outcome: CheckOutcome::Failed, next, ..Self::passed(check, subject, detail) }

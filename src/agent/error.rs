@@ -9,15 +9,11 @@ use quorate_types::Digest;
 /// A fatal error that makes the agent exit.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
-    /// The agent's persistent state cannot be used.
     #[error(transparent)]
     State(#[from] StateFileError),
-    /// A signed document could not be saved.
     #[error("cannot save {}", path.display())]
     Envelopes {
-        /// The path that could not be written.
         path: PathBuf,
-        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },

@@ -9,7 +9,6 @@ use crate::fault::ResponseFaultKind;
 use quorate_documents::{plan::DesiredState, receipt::Refusal};
 use quorate_types::{CycleNumber, Digest, Epoch, HeadNumber, KeyId, TargetId};
 
-/// An event emitted by a running agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum AgentEvent {
@@ -33,10 +32,7 @@ pub enum AgentEvent {
         unmatched: Vec<String>,
     },
     /// The agent is not allowed to serve this target, or cannot serve it until it is restarted.
-    NotServed {
-        /// The reason why the target is not served.
-        error: String,
-    },
+    NotServed { error: String },
     /// A setting was overridden, or a check could not be performed.
     Warning {
         /// The problem and how to fix it.
@@ -44,7 +40,6 @@ pub enum AgentEvent {
     },
     /// The number of responding replicas has changed.
     Answers {
-        /// The number of replicas that responded.
         answered: usize,
         /// The number of replicas that must respond.
         needed: usize,
@@ -52,9 +47,7 @@ pub enum AgentEvent {
     /// A replica sent an invalid response or none. Emitted on the 1st, 2nd, 4th, 8th (and so on) occurrence
     /// per replica and kind of fault.
     ReplicaFault {
-        /// The address of the replica.
         replica: String,
-        /// The kind of fault.
         kind: ResponseFaultKind,
         /// The number of times that this replica has had this kind of fault since the agent started.
         count: u64,
@@ -62,62 +55,32 @@ pub enum AgentEvent {
         why: String,
     },
     /// A new epoch has started, and its root is a valid successor of the current root.
-    NextEpoch {
-        /// The new epoch.
-        epoch: Epoch,
-    },
+    NextEpoch { epoch: Epoch },
     /// A document certified by the quorum cannot be used.
-    DocumentRefused {
-        /// The reason why the document was rejected.
-        why: String,
-    },
+    DocumentRefused { why: String },
     /// The agent has verified that a plan is certified, is recent enough to apply, and stays within the
     /// target's limits.
     Verified {
-        /// The plan's sequence number.
         seq: CycleNumber,
-        /// The keys that signed the plan.
         signers: Vec<KeyId>,
-        /// The number of replicas in the committee.
         replicas: usize,
         /// The number of the head that references the plan.
         head: HeadNumber,
     },
     /// The actuator has requested the change on the target.
-    Applied {
-        /// The plan's sequence number.
-        seq: CycleNumber,
-        /// The target's state before the change.
-        before: DesiredState,
-        /// The requested state.
-        state: DesiredState,
-    },
+    Applied { seq: CycleNumber, before: DesiredState, state: DesiredState },
     /// The target was read back after a change.
     ReadBack {
         /// The sequence number of the plan that caused the change.
         seq: CycleNumber,
-        /// The state that was read.
         state: DesiredState,
     },
     /// The target was already in the plan's desired state.
-    AlreadyThere {
-        /// The plan's sequence number.
-        seq: CycleNumber,
-        /// The target's state.
-        state: DesiredState,
-    },
+    AlreadyThere { seq: CycleNumber, state: DesiredState },
     /// A certified plan was not applied.
-    PlanRefused {
-        /// The plan's sequence number.
-        seq: CycleNumber,
-        /// The reason why the plan was not applied.
-        why: Refusal,
-    },
-    /// A plan was rolled back.
+    PlanRefused { seq: CycleNumber, why: Refusal },
     TakenBack {
-        /// The plan's sequence number.
         seq: CycleNumber,
-        /// The reason for the rollback.
         why: RollbackReason,
         /// The target's state after the rollback.
         state: DesiredState,
@@ -128,14 +91,12 @@ pub enum AgentEvent {
         seq: CycleNumber,
         /// The state that the plan had set.
         before: DesiredState,
-        /// The target's current state.
         state: DesiredState,
     },
     /// The target could not be read or changed.
     TargetFailed {
         /// The plan's sequence number, or 0 if a periodic read of the target's state failed.
         seq: CycleNumber,
-        /// The error message.
         error: String,
     },
     /// Enough replicas have accepted a receipt.
@@ -153,10 +114,7 @@ pub enum AgentEvent {
         error: String,
     },
     /// A plan was only partly applied. The applied part is not rolled back.
-    DoneInPart {
-        /// The plan's sequence number.
-        seq: CycleNumber,
-    },
+    DoneInPart { seq: CycleNumber },
     /// The queue of unsent receipts was full, so the oldest unsent receipt was dropped. Later receipts also
     /// report the loss.
     ReceiptLost {
@@ -181,7 +139,6 @@ pub enum AgentEvent {
 /// An event from a fleet agent, with the target that it concerns.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TargetEvent {
-    /// The event itself.
     #[serde(flatten)]
     pub event: AgentEvent,
     /// The target that the event concerns, or `None` if it concerns all targets.
@@ -202,7 +159,6 @@ impl fmt::Display for TargetEvent {
     }
 }
 
-/// The reason why a plan was rolled back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RollbackReason {

@@ -31,14 +31,11 @@ use crate::{
 use quorate_documents::root::VerifiedRoot;
 use quorate_types::{Millis, SecretKey, TargetId};
 
-/// The settings of a fleet agent.
 #[derive(Debug)]
 pub struct FleetSettings {
-    /// The pinned root.
     pub root: VerifiedRoot,
     /// The key that signs the receipts of all targets.
     pub key: SecretKey,
-    /// The client for the replicas that the agent polls.
     pub replicas: AgentReplicaClient,
     /// The time without a higher head number after which heads are considered stale.
     pub stale_after: Millis,
@@ -53,7 +50,6 @@ pub struct FleetSettings {
 
 /// Selects the targets that an agent serves and creates their actuators.
 pub trait TargetProvider {
-    /// The type of actuator that changes the targets.
     type Actuator: Actuator + 'static;
 
     /// Returns the target's actuator and engine limiter, or an error if they cannot be created. Returns

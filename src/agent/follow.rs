@@ -314,7 +314,6 @@ fn update_target_shards(view: &mut AgentView, head: &Head, scope: AgentScope) ->
     has_other_targets
 }
 
-/// Validates the heads in one replica's response.
 struct HeadResponseValidator<'a> {
     view: &'a AgentView,
     /// The request for heads that the agent uses in the current polling round.

@@ -37,7 +37,6 @@ use quorate_runtime::{
 use quorate_types::{CycleNumber, TargetId};
 use tokio::sync::watch;
 
-/// A shared handle to the status of a running agent.
 #[derive(Clone, Debug)]
 pub struct AgentStatusHandle(Arc<SharedAgentStatus>);
 
@@ -50,7 +49,6 @@ struct SharedAgentStatus {
     targets: Mutex<BTreeMap<TargetId, (AgentTargetStatus, Option<SharedCircuitBreaker>)>>,
 }
 
-/// A snapshot of the status of one of an agent's targets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct AgentTargetStatus {
     /// The latest plan that this process applied to the target or found already in effect. Zero if there is
@@ -62,10 +60,8 @@ pub struct AgentTargetStatus {
     pub trouble: Option<String>,
 }
 
-/// A snapshot of an agent's status.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct AgentStatus {
-    /// The quorate version.
     pub version: &'static str,
     /// The target of a single-target agent.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -80,7 +76,6 @@ pub struct AgentStatus {
     pub idle: Option<String>,
     /// The status of the agent's dependencies: the replicas and the engines.
     pub edges: Vec<DependencyStatus>,
-    /// The status of each of the agent's targets.
     pub targets: BTreeMap<TargetId, AgentTargetStatus>,
 }
 
@@ -103,7 +98,6 @@ impl AgentStatusHandle {
         self.lock_targets().remove(target);
     }
 
-    /// Updates the target's status from an event.
     pub(crate) fn record_event(&self, target: &TargetId, event: &AgentEvent) {
         let mut targets = self.lock_targets();
         let (line, _) = targets.entry(target.clone()).or_default();
@@ -116,7 +110,6 @@ impl AgentStatusHandle {
         }
     }
 
-    /// Returns a snapshot of the agent's current status.
     #[must_use]
     pub fn status(&self) -> AgentStatus {
         let SharedAgentStatus { target, needed, replicas, .. } = &*self.0;

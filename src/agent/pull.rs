@@ -117,7 +117,6 @@ impl Endpoints {
         watch::channel(Arc::new(Self { heads, ..Self::default() })).1
     }
 
-    /// Returns the circuit breaker of each replica.
     pub(crate) fn breakers(&self) -> impl Iterator<Item = &SharedCircuitBreaker> {
         self.heads.iter().map(|peer| &peer.breaker)
     }
@@ -130,26 +129,22 @@ struct ReplicaEndpoint {
     breaker: SharedCircuitBreaker,
 }
 
-/// An error in the list of replica addresses.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplicasError {
     /// An address is listed twice, so one replica would count as two.
     #[error("replica {0} is listed twice")]
     Twice(String),
-    /// An address is not a valid URL.
     #[error("{0:?} is not a valid replica address; use a URL such as https://10.0.0.1:8100")]
     Address(String),
     /// There are too few addresses for the committee.
     #[error("only {got} replicas are configured, but this root requires responses from at least {needed}")]
     TooFew {
-        /// The number of addresses given.
         got: usize,
         /// The number of addresses required, f + 1.
         needed: usize,
     },
 }
 
-/// The result of one round of requests to the replicas.
 #[derive(Debug)]
 pub(crate) struct RequestRoundResult<T> {
     /// The documents that passed validation.
@@ -162,7 +157,6 @@ pub(crate) struct RequestRoundResult<T> {
     pub(crate) faults: Vec<(Arc<str>, ResponseFault)>,
 }
 
-/// The result of validating a replica's head.
 #[derive(Debug)]
 pub(crate) enum HeadValidation<T> {
     /// The head is valid and new.
@@ -176,7 +170,6 @@ pub(crate) enum HeadValidation<T> {
     Refused(ResponseFault),
 }
 
-/// A long-poll request for heads.
 #[derive(Debug)]
 pub(crate) struct HeadPollRequest {
     pub(crate) shards: RequestedShards,

@@ -26,16 +26,13 @@ use crate::{
 use quorate_execute::agent::TrustConfig;
 use quorate_types::{SecretKey, TargetId};
 
-/// The settings of a single-target agent.
 #[derive(Debug)]
 pub struct AgentSettings {
     /// The pinned roots, target and time limits that documents are validated against.
     pub trust: TrustConfig,
     /// The key that signs the agent's receipts.
     pub key: SecretKey,
-    /// The client for the replicas that the agent polls.
     pub replicas: AgentReplicaClient,
-    /// The directory for the agent's persistent state.
     pub state_folder: PathBuf,
     /// The directory for exact copies of the documents received and sent, or `None` to not save them.
     pub envelopes_folder: Option<PathBuf>,

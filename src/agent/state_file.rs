@@ -40,27 +40,17 @@ const LOCK_FILE_NAME: &str = "lock";
 /// An error from reading or writing the agent's persistent state.
 #[derive(Debug, thiserror::Error)]
 pub enum StateFileError {
-    /// The state directory cannot be used.
     #[error("cannot use the state directory {}", path.display())]
     Folder {
-        /// The path of the state directory.
         path: PathBuf,
-        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
-    /// Another agent holds the lock on the state directory.
     #[error("another agent is using the state directory {}", .0.display())]
     Taken(PathBuf),
     /// The state directory was written with `--target` and is opened with `--config`, or the other way round.
     #[error("{} is the state directory of an agent {belongs_to}", path.display())]
-    OtherAgent {
-        /// The path of the state directory.
-        path: PathBuf,
-        /// A description of the agent that the directory belongs to.
-        belongs_to: &'static str,
-    },
-    /// A state file failed its checksum.
+    OtherAgent { path: PathBuf, belongs_to: &'static str },
     #[error(
         "the agent's state in {} is damaged, so it is unknown which plans were applied; the agent will \
          not apply any plans",
@@ -69,26 +59,13 @@ pub enum StateFileError {
     Damaged(PathBuf),
     /// A state file is intact but is not valid for this agent.
     #[error("the agent's state in {} cannot be used: {error}", path.display())]
-    Unusable {
-        /// The path of the state file.
-        path: PathBuf,
-        /// The reason why the state is not valid.
-        error: StateError,
-    },
+    Unusable { path: PathBuf, error: StateError },
     /// The saved chain of roots cannot be used.
     #[error("{}: {error}; delete this file, and the agent will fetch the roots again", path.display())]
-    Roots {
-        /// The path of the roots file.
-        path: PathBuf,
-        /// The reason why the roots cannot be used.
-        error: String,
-    },
-    /// A state file could not be written.
+    Roots { path: PathBuf, error: String },
     #[error("cannot write the agent's state to {}", path.display())]
     Write {
-        /// The path of the state file.
         path: PathBuf,
-        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
@@ -272,7 +249,6 @@ impl SavedTrust {
     }
 }
 
-/// The paths of the files in a state directory.
 #[derive(Clone, Debug)]
 pub(crate) struct StatePaths(PathBuf);
 

@@ -24,13 +24,11 @@ struct TracedPlan {
 }
 
 impl AgentTrace {
-    /// Creates a tracer for an agent of this cluster.
     #[must_use]
     pub const fn new(cluster: Digest, tracer: CycleTracer) -> Self {
         Self { cluster, tracer, current_plan: None }
     }
 
-    /// Records an event that occurred at `now`.
     pub fn record_event(&mut self, TargetEvent { event, target }: &TargetEvent, now: UnixMillis) {
         match event {
             AgentEvent::Verified { seq, .. } => {

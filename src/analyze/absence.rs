@@ -11,7 +11,6 @@ use crate::{
 use quorate_documents::{finding::Symptom, reading::IndicatorReading};
 use quorate_types::{Millis, Quantity};
 
-/// The absence detector and its state.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct AbsenceDetector {
     after_milli_intervals: u32,

@@ -130,7 +130,6 @@ impl ConditionDetector {
         }
     }
 
-    /// Returns whether the detector reads other policies' findings.
     const fn reads_other_findings(&self) -> bool {
         match self {
             Self::Threshold(_)

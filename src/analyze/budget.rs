@@ -79,7 +79,6 @@ impl FindingBudgets {
         self.spent.iter().all(|(payer, budget)| has_payer(payer) && budget.is_valid())
     }
 
-    /// Serializes the budgets in the format of the given rules.
     pub(crate) fn write<W: io::Write>(&self, rules: Rules, writer: &mut W) -> io::Result<()> {
         if rules.budgets_findings_per_source() {
             (&self.keys, &self.spent).serialize(writer)

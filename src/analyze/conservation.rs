@@ -27,7 +27,6 @@ pub(crate) struct BalanceSettings {
     pub(crate) over: Millis,
 }
 
-/// The conservation detector and its state.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct ConservationDetector {
     settings: BalanceSettings,

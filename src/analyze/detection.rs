@@ -221,7 +221,6 @@ impl AnomalyDetector {
         self.detector.not_ready_reason()
     }
 
-    /// Resets the detector to its initial state.
     pub(crate) fn reset(&mut self) {
         (self.current, self.pending_errors) = (None, None);
         self.detector.reset();

@@ -34,7 +34,6 @@ pub(crate) struct BrakeChange {
     pub(crate) waits: (Quantity, Quantity),
 }
 
-/// The input of one policy's detector for one window.
 #[derive(Clone, Copy)]
 pub(crate) struct DetectorInput<'a> {
     pub(crate) own: IndicatorReading,
@@ -101,7 +100,6 @@ impl DetectorInput<'_> {
 pub(crate) struct WindowContext {
     /// The version of the decision logic in force.
     pub(crate) rules: Rules,
-    /// The index of the window.
     pub(crate) window: WindowIndex,
     /// The length of every window.
     pub(crate) length: Millis,
@@ -128,14 +126,10 @@ impl WindowContext {
     }
 }
 
-/// A symptom that a detector found in a window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct DetectedSymptom {
-    /// The kind of symptom.
     pub(crate) symptom: Symptom,
-    /// The time at which the symptom started.
     pub(crate) since: UnixMillis,
-    /// The observed value, if there is one.
     pub(crate) observed: Option<Interval>,
     /// The threshold or expected value that the observation was compared with.
     pub(crate) against: Quantity,

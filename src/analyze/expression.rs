@@ -15,7 +15,6 @@ use quorate_documents::{
 };
 use quorate_types::{Millis, Quantity, UnixMillis};
 
-/// The expression detector and its state.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct ExpressionDetector {
     /// The name of the policy, by which the expression can refer to its own finding.

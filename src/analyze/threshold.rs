@@ -14,7 +14,6 @@ use quorate_documents::{
 };
 use quorate_types::{Millis, Quantity, UnixMillis};
 
-/// The threshold detector and its state.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) struct ThresholdDetector {
     side: ThresholdSide,

@@ -52,7 +52,6 @@ impl ListenerFlags {
         files.map(|(certificate, key)| TlsFiles { certificate, key })
     }
 
-    /// Returns the listener configuration that the flags describe.
     #[must_use]
     pub fn config(&self) -> ListenerConfig {
         ListenerConfig { tls: self.tls_files(), tokens: self.tokens.clone() }
@@ -144,7 +143,6 @@ impl ApiListener {
         if self.server.tls.is_some() { "https" } else { "http" }
     }
 
-    /// Returns the listener's metrics.
     #[must_use]
     pub fn metrics(&self) -> ListenerMetrics {
         self.metrics.clone()

@@ -49,7 +49,6 @@ pub enum RequestEffect {
 }
 
 impl RequestEffect {
-    /// Returns whether the request took effect.
     #[must_use]
     pub const fn took_effect(&self) -> bool {
         match self {

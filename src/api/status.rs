@@ -217,7 +217,6 @@ pub struct FindingStatus {
 }
 
 impl FindingStatus {
-    /// Converts a finding of the analysis to its status.
     #[must_use]
     pub fn from_finding(finding: &Finding) -> Self {
         Self {
@@ -324,7 +323,6 @@ pub enum StoreState {
 }
 
 impl StoreState {
-    /// Returns all states, in order.
     pub fn all_states() -> impl Iterator<Item = Self> {
         [Self::Absent, Self::Connecting, Self::Storing]
             .into_iter()

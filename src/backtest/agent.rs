@@ -32,7 +32,6 @@ const CLOCK_TOLERANCE: Millis = Millis::from_secs(30);
 /// plan, read the target and apply a change, twice.
 const MAX_STEPS_PER_POLL: usize = 6;
 
-/// The simulated agent of one target.
 #[derive(Debug)]
 pub(crate) struct BacktestAgent {
     trust: TrustConfig,

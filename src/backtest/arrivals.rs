@@ -9,7 +9,6 @@ use quorate_tables::{CsvRow as Cells, CsvTable, TableError};
 /// The maximum number of jobs in one file. At 16 bytes each, they take 80 MB.
 pub const MAX_JOBS: usize = 5_000_000;
 
-/// One job in a backtest's workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WorkloadJob {
     /// The job's arrival time, in milliseconds after the time of the first row in the arrivals file.

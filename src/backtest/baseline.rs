@@ -57,11 +57,9 @@ pub struct BaselineResult {
 /// The simulated queue and workload on which the baseline scaling rules are compared.
 #[derive(Clone, Debug)]
 pub struct BaselineScenario {
-    /// The settings of the queue.
     pub settings: QueueSettings,
     /// The target that represents the queue's worker pool.
     pub target: TargetId,
-    /// All jobs of the workload.
     pub jobs: Arc<[WorkloadJob]>,
     /// The interval between calls to the scaling rule.
     pub step: Millis,

@@ -138,7 +138,6 @@ impl BacktestCommittee {
         outcome
     }
 
-    /// Returns the policies that have a symptom at the first replica.
     pub(crate) fn policies_with_symptom(&self) -> impl Iterator<Item = &str> {
         self.replicas[0].driver.cycle().policies_with_symptom()
     }

@@ -23,7 +23,6 @@ pub(crate) struct BacktestKeys {
 }
 
 impl BacktestKeys {
-    /// Derives the keys for the given number of replicas.
     pub(crate) fn new(replicas: usize) -> Result<Self, CommitteeSizeError> {
         let size = CommitteeSize::new(replicas)?;
         let replicas = (0..size.replicas()).map(|index| derive_key(&format!("replica {index}"))).collect();

@@ -30,7 +30,6 @@ use quorate_types::{Millis, SourceId, TargetId, UnixMillis};
 
 const MINUTE_MS: u64 = 60_000;
 
-/// The settings of the built-in queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QueueSettings {
     /// The time that a worker takes to start.
@@ -59,9 +58,7 @@ enum PoolWorker {
 /// The cumulative counters of the queue and its worker pool.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PoolTotals {
-    /// The number of jobs that have arrived.
     pub arrived: u64,
-    /// The number of jobs that have finished.
     pub completed: u64,
     /// The total processing time of the finished jobs, in milliseconds.
     pub completed_work_ms: u64,
@@ -200,13 +197,11 @@ impl QueuePlant {
         self.workers.iter().filter(|worker| !worker.is_starting()).count() as u64
     }
 
-    /// Returns the number of workers that are still starting.
     #[must_use]
     pub fn starting_workers(&self) -> u64 {
         self.workers.len() as u64 - self.ready_workers()
     }
 
-    /// Returns the number of running jobs.
     #[must_use]
     pub fn running_jobs(&self) -> u64 {
         self.workers.iter().filter(|worker| worker.current_job().is_some()).count() as u64
@@ -306,7 +301,6 @@ impl QueuePlant {
     }
 }
 
-/// The source name of the queue's samples.
 const SOURCE_NAME: &str = "queue";
 
 #[expect(clippy::cast_precision_loss, reason = "the queue's counts are far below 2^53")]

@@ -56,7 +56,6 @@ pub struct ReplayEvent {
     pub at_ms: UnixMillis,
     /// The policy, or the instance of a policy with `for_each`.
     pub policy: String,
-    /// The kind of event.
     #[serde(flatten)]
     pub kind: ReplayEventKind,
     /// A description for people.
@@ -66,7 +65,6 @@ pub struct ReplayEvent {
     cooldown: Millis,
 }
 
-/// The kind of a [`ReplayEvent`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum ReplayEventKind {
@@ -75,14 +73,7 @@ pub enum ReplayEventKind {
     /// The policy's symptom ended.
     Cleared,
     /// The policy made a plan.
-    Plan {
-        /// The target of the plan.
-        target: TargetId,
-        /// The target's state before the plan.
-        from: DesiredState,
-        /// The target's state after the plan.
-        to: DesiredState,
-    },
+    Plan { target: TargetId, from: DesiredState, to: DesiredState },
 }
 
 /// The totals of one policy. Those of a policy with `for_each` cover all its instances.

@@ -295,7 +295,6 @@ impl BacktestCluster {
         }
     }
 
-    /// Adds bytes to the digest of the run.
     fn update_digest(&mut self, bytes: &[u8]) {
         self.digest = Digest::of_value(&(self.digest, bytes));
     }

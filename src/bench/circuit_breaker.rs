@@ -12,7 +12,6 @@ use quorate_types::Millis;
 
 const ATTEMPT_COUNT: u64 = 2_000_000;
 
-/// The results of the circuit breaker benchmark.
 #[derive(Debug, Serialize)]
 pub struct BreakerBenchResults {
     attempts: u64,

@@ -73,7 +73,6 @@ const RESPONSE_LIMITS: ResponseLimits =
 pub struct CycleBenchConfig {
     /// The cluster's directory, which must be new.
     pub folder: PathBuf,
-    /// The number of replicas.
     pub replicas: u16,
     /// The first of the replicas' ports.
     pub base_port: u16,
@@ -91,9 +90,7 @@ pub struct CycleBenchConfig {
 /// just before the window closes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct CycleBenchResults {
-    /// Whether a replica was down.
     pub one_down: bool,
-    /// A window's length.
     pub window_ms: u64,
     /// How long a closed window waits for late samples. This is included in every latency.
     pub grace_ms: u64,
@@ -113,22 +110,16 @@ pub struct CycleBenchResults {
 /// A failed control loop benchmark run.
 #[derive(Debug, thiserror::Error)]
 pub enum CycleBenchError {
-    /// The cluster failed to start.
     #[error(transparent)]
     Cluster(#[from] DevError),
-    /// The policy file cannot be written.
     #[error("{}: {error}", path.display())]
     Policy {
-        /// The path of the policy file.
         path: PathBuf,
-        /// The I/O error.
         #[source]
         error: std::io::Error,
     },
-    /// The relay did not accept a sample.
     #[error("the relay did not accept a sample: {0}")]
     Sample(String),
-    /// A replica cannot be stopped.
     #[error("replica {0} cannot be killed")]
     Kill(String),
 }

@@ -13,7 +13,6 @@ use quorate_types::{
 
 const ITERATION_COUNT: u64 = 2_000;
 
-/// The results of the evidence benchmark.
 #[derive(Debug, Serialize)]
 pub struct EvidenceBenchResults {
     two_statements_us: u64,

@@ -30,12 +30,10 @@ use quorate_runtime::{clock, http::client::HttpClient};
 /// wait for an earlier one's response.
 const MAX_CONNECTIONS: usize = 200;
 
-/// The results at one request rate.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct FixedRateBenchResults {
     /// The name of this benchmark in JSON output. Always `paced`.
     pub what: &'static str,
-    /// The number of points per request.
     pub points_per_request: usize,
     /// The target number of requests per second.
     pub due_per_second: u32,
@@ -123,7 +121,6 @@ pub async fn measure_fixed_rate(
     })
 }
 
-/// The schedule by which requests are sent.
 #[derive(Clone)]
 struct RequestSchedule {
     started_at: Instant,

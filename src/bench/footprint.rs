@@ -16,12 +16,10 @@ use quorate_dev::{DevCluster, DevClusterUpdate, DevConfig, DevDirectory, DevErro
 /// The warm-up time before measuring, after which startup is complete and the first windows have closed.
 const WARM_UP_TIME: Duration = Duration::from_secs(30);
 
-/// The parameters of a footprint benchmark run.
 #[derive(Clone, Debug)]
 pub struct FootprintBenchConfig {
     /// The cluster's directory, which must be new.
     pub folder: PathBuf,
-    /// The number of replicas.
     pub replicas: u16,
     /// The first of the replicas' ports.
     pub base_port: u16,
@@ -37,13 +35,11 @@ pub struct FootprintBenchConfig {
 /// The resource usage of one process.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Footprint {
-    /// The process's name.
     pub process: String,
     /// The CPU usage, in percent of one core.
     pub core_percent: f64,
     /// The resident memory at the end of the measurement, in bytes.
     pub resident_bytes: u64,
-    /// The peak resident memory, in bytes.
     pub peak_bytes: u64,
 }
 

@@ -82,7 +82,6 @@ const MAX_RECEIPTS_IN_FLIGHT: usize = 32;
 const RESPONSE_LIMITS: ResponseLimits =
     ResponseLimits { timeout: Duration::from_secs(30), body_bytes: 64 * 1024 };
 
-/// The parameters of a history benchmark run.
 #[derive(Clone, Debug)]
 pub struct HistoryBenchConfig {
     /// An empty directory for the replica.
@@ -100,11 +99,9 @@ pub struct HistoryBenchConfig {
 /// The process's memory usage after a round in which every target got one more plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct HistoryBenchResults {
-    /// The number of targets.
     pub targets: usize,
     /// The logged plans of each target so far, each with a receipt.
     pub plans: u16,
-    /// The resident memory now.
     pub resident_bytes: u64,
     /// The highest resident memory since the start.
     pub peak_bytes: u64,
@@ -112,7 +109,6 @@ pub struct HistoryBenchResults {
     pub elapsed_ms: u64,
 }
 
-/// A failed history benchmark run.
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryBenchError {
     /// The policy file or the replica's configuration is invalid.
@@ -121,16 +117,12 @@ pub enum HistoryBenchError {
     /// The cluster's files cannot be written.
     #[error(transparent)]
     Founding(#[from] BootstrapError),
-    /// Postgres does not start or stop.
     #[error(transparent)]
     Postgres(#[from] PostgresError),
-    /// The database cannot be created.
     #[error(transparent)]
     Database(#[from] EnsureDatabaseError),
-    /// The replica failed.
     #[error(transparent)]
     Replica(#[from] ReplicaError),
-    /// A receipt cannot be sent.
     #[error(transparent)]
     Http(#[from] HttpError),
     /// The plans cannot be read back.
@@ -139,7 +131,6 @@ pub enum HistoryBenchError {
     /// `/proc` cannot be read.
     #[error(transparent)]
     Usage(#[from] UsageError),
-    /// The user stopped the benchmark.
     #[error("the benchmark was interrupted")]
     Interrupted,
     /// The replica did not do the work that was to be measured.

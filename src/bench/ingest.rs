@@ -47,7 +47,6 @@ const METRICS_PER_REQUEST: usize = 20;
 const POINTS_PER_METRIC: usize = 100;
 const REQUEST_COUNT: usize = 5;
 
-/// The default window length.
 pub(crate) const WINDOW_LENGTH: Millis = Millis::from_secs(10);
 
 /// The export interval of every series, typical of fast engines.
@@ -90,7 +89,6 @@ pub struct EndpointBenchResults {
     pub processor_seconds_per_million: f64,
     /// The time from sending a request to receiving the complete response.
     pub latency: Quantiles,
-    /// The peak memory of the endpoint's process, in bytes.
     pub peak_bytes: u64,
 }
 
@@ -126,25 +124,18 @@ impl fmt::Display for EndpointBenchResults {
     }
 }
 
-/// A failed ingest benchmark run.
 #[derive(Debug, thiserror::Error)]
 pub enum IngestBenchError {
     /// Some points were not counted, so the results would be misleading.
     #[error("{0}")]
     NotCounted(String),
-    /// The ingest endpoint's process failed.
     #[error("the ingest endpoint's process {what}")]
-    Door {
-        /// A description of the failure.
-        what: String,
-    },
+    Door { what: String },
     /// The ingest endpoint did not respond.
     #[error(transparent)]
     Http(#[from] HttpError),
-    /// The ingest endpoint cannot listen on its address.
     #[error(transparent)]
     Listen(#[from] ListenError),
-    /// A system call failed.
     #[error(transparent)]
     System(#[from] io::Error),
     /// The resource usage of a process cannot be read.
@@ -181,7 +172,6 @@ impl RequestBodies {
         Self(requests.map(body).collect())
     }
 
-    /// Appends the requests of `others`.
     pub(crate) fn concat(mut self, others: Self) -> Self {
         self.0.extend(others.0);
         self
@@ -191,7 +181,6 @@ impl RequestBodies {
         self.0.len()
     }
 
-    /// Returns the number of points in each request.
     pub(crate) fn points_per_request(&self) -> usize {
         self.0.first().map_or(0, |(_, indices)| indices.len())
     }

@@ -27,7 +27,6 @@ const DATABASE_COUNT: usize = 200;
 const RUN_ID_PREFIX: &str = "01a2940";
 const EVENT_TIME_PLACEHOLDER: &str = "@time";
 
-/// The results of the lineage benchmark.
 #[derive(Clone, Debug, Serialize)]
 pub struct LineageBenchResults {
     events: u32,

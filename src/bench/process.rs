@@ -12,9 +12,7 @@ const CPU_TIME_UNIT: Duration = Duration::from_millis(10);
 pub struct ProcessUsage {
     /// The CPU time, in user and kernel mode together.
     pub processor: Duration,
-    /// The current resident memory.
     pub resident_bytes: u64,
-    /// The peak resident memory.
     pub peak_bytes: u64,
 }
 
@@ -26,16 +24,13 @@ pub enum UsageError {
     Unreadable {
         /// The path of the file in `/proc`.
         path: String,
-        /// The I/O error.
         #[source]
         error: io::Error,
     },
-    /// The file has an unexpected format.
     #[error("{path}: cannot find {field}")]
     Form {
         /// The path of the file in `/proc`.
         path: String,
-        /// The field that was not found.
         field: &'static str,
     },
 }

@@ -16,18 +16,14 @@ pub struct Durations(Vec<u32>);
 /// A summary of measured durations, in microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quantiles {
-    /// The number of measured durations.
     pub count: usize,
     /// The median.
     pub p50_us: u32,
-    /// The 99th percentile.
     pub p99_us: u32,
-    /// The maximum.
     pub max_us: u32,
 }
 
 impl Durations {
-    /// Records one duration.
     pub fn add(&mut self, duration: Duration) {
         if self.0.len() < MAX_DURATIONS {
             self.0.push(u32::try_from(duration.as_micros()).unwrap_or(u32::MAX));
@@ -38,7 +34,6 @@ impl Durations {
         self.0.extend(others.0);
     }
 
-    /// Computes the quantiles of the recorded durations.
     #[must_use]
     pub fn quantiles(mut self) -> Quantiles {
         self.0.sort_unstable();

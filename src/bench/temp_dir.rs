@@ -35,7 +35,6 @@ impl BenchTempDir {
         }
     }
 
-    /// Returns the directory's path.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.0

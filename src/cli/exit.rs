@@ -27,7 +27,6 @@ pub enum ExitCode {
     Degraded = 3,
     /// A verification failed, or permission was denied.
     Refused = 4,
-    /// The configuration is invalid.
     Configuration = 78,
 }
 
@@ -44,9 +43,7 @@ pub enum Failure {
     OutputClosed,
     /// An error to print on standard error.
     Told {
-        /// The exit code.
         code: ExitCode,
-        /// The underlying error.
         error: anyhow::Error,
         /// A hint that suggests the next step to the user.
         next: Option<String>,
@@ -54,7 +51,6 @@ pub enum Failure {
 }
 
 impl Failure {
-    /// Creates a failure with the given exit code.
     pub fn new(code: ExitCode, error: impl Into<anyhow::Error>) -> Self {
         Self::Told { code, error: error.into(), next: None }
     }
@@ -88,7 +84,6 @@ impl Failure {
         }
     }
 
-    /// Returns the exit code for this failure.
     #[must_use]
     pub const fn code(&self) -> ExitCode {
         match self {

@@ -33,7 +33,6 @@ pub enum OutputFormat {
     Jsonl,
 }
 
-/// An error from writing to standard output.
 #[derive(Debug, thiserror::Error)]
 pub enum OutputError {
     /// The reader closed the pipe. The command should exit quietly.
@@ -42,7 +41,6 @@ pub enum OutputError {
     /// The write failed, for example because the disk is full.
     #[error("cannot write to standard output")]
     Failed(#[source] io::Error),
-    /// The record cannot be serialized as JSON.
     #[error("cannot write the record as JSON")]
     Unencodable(#[source] serde_json::Error),
 }

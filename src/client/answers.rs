@@ -141,7 +141,6 @@ pub async fn fetch_page_up_to<T: DeserializeOwned>(
         .map_err(|error| NoAnswer::new(format_args!("{}: the response is malformed: {error}", replica.url())))
 }
 
-/// Fetches the body of one page as it is.
 pub async fn fetch_raw_page(
     replica: &ReplicaClient,
     path: &str,

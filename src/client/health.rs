@@ -27,7 +27,6 @@ pub struct Health<'a> {
     pub lines: &'a [ReplicaStatusResult],
 }
 
-/// A problem with its next step.
 #[derive(Debug)]
 pub struct Problem {
     pub text: String,

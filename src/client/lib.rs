@@ -12,11 +12,6 @@
 //!
 //! This crate prints nothing and parses no flags. Invariant: no single replica is trusted.
 
-#![expect(
-    missing_docs,
-    reason = "the library exports little of this crate, and most comments would repeat a name"
-)]
-
 pub mod access;
 mod aliases;
 pub mod answers;

@@ -69,7 +69,6 @@ impl OperatorSession {
         self.replicas.root.operators().find_by_key(self.key.public().id())
     }
 
-    /// Returns the identifier of the operator's key.
     pub fn key_id(&self) -> KeyId {
         self.key.public().id()
     }

@@ -34,9 +34,7 @@ pub struct PolicyChange {
     file: PolicyFile,
     served: ServedPolicies,
     in_force: Genesis,
-    /// The configuration after the change.
     pub genesis: Genesis,
-    /// The changes to targets, if any.
     targets: Option<TargetChange>,
     /// The changes to source owners, if any.
     sources: Option<SourceChange>,
@@ -167,7 +165,6 @@ impl PolicyChange {
             .filter(|coverage| !coverage.is_empty())
     }
 
-    /// Builds the request that the operator signs for this policy change.
     pub fn build_request(&self) -> OperatorAction {
         OperatorAction::ChangePolicies {
             in_force: self.in_force.policies_digest(),

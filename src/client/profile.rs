@@ -41,7 +41,6 @@ impl Profile {
     }
 }
 
-/// Returns whether the file is named like a profile.
 pub fn is_profile_file(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "toml")
 }

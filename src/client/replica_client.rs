@@ -58,30 +58,16 @@ pub struct PlanHistory {
     pub unavailable: Option<String>,
 }
 
-/// A failed request of a [`ReplicaClient`].
 #[derive(Debug, thiserror::Error)]
 pub enum ReplicaClientError {
     /// No complete response arrived within the limits.
     #[error(transparent)]
     Http(#[from] HttpError),
-    /// The response has an error status.
     #[error("{address} responded with {status}: {body}")]
-    Status {
-        /// The requested URL.
-        address: String,
-        /// The HTTP status.
-        status: StatusCode,
-        /// The start of the response body.
-        body: String,
-    },
+    Status { address: String, status: StatusCode, body: String },
     /// The response body cannot be parsed.
     #[error("{address}: {problem}")]
-    Malformed {
-        /// The requested URL.
-        address: String,
-        /// The parse error.
-        problem: String,
-    },
+    Malformed { address: String, problem: String },
 }
 
 /// The reason why one replica's chain of roots cannot be used.
@@ -94,7 +80,6 @@ pub enum RootChainError {
 }
 
 impl ReplicaClient {
-    /// Creates a client for the replica at `url`.
     #[must_use]
     pub fn new(client: HttpClient, url: &str) -> Self {
         Self { client: client.direct(), url: url.trim_end_matches('/').to_owned() }
@@ -106,7 +91,6 @@ impl ReplicaClient {
         &self.url
     }
 
-    /// Fetches the replica's status.
     pub async fn status(&self) -> Result<StatusSnapshot, ReplicaClientError> {
         // The status of a large fleet takes seconds. A small request first detects a replica that is down
         // within the usual timeout. Any response will do, because earlier releases lack this route.
@@ -269,12 +253,10 @@ impl ReplicaClient {
         Ok(roots)
     }
 
-    /// Fetches the bytes of an evidence bundle.
     pub async fn fetch_bundle(&self, digest: Digest) -> Result<Vec<u8>, ReplicaClientError> {
         self.get(&format!("/v1/bundles/{digest}"), MAX_BUNDLE_BYTES).await
     }
 
-    /// Fetches the policies in force.
     pub async fn fetch_policies(&self) -> Result<ServedPolicies, ReplicaClientError> {
         self.fetch_json("/v1/policies", MAX_SERIES_LIST_BYTES, "").await
     }

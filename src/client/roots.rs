@@ -18,7 +18,6 @@ use quorate_types::{Epoch, MAX_ENVELOPE_BYTES};
 pub(crate) const ROOT_LIMITS: ResponseLimits =
     ResponseLimits { timeout: Duration::from_secs(3), body_bytes: MAX_ENVELOPE_BYTES };
 
-/// Returns the path at which replicas serve the successor of `root`.
 #[must_use]
 pub fn successor_path(root: &VerifiedRoot) -> String {
     root_path(root.committee().epoch().next())

@@ -8,7 +8,6 @@ use quorate_api::status::AwaitedApprovals;
 use quorate_documents::{head::Mode, plan::PlanReason};
 use quorate_types::Utc;
 
-/// Returns the display name of a mode.
 pub const fn mode_name(mode: Mode) -> &'static str {
     match mode {
         Mode::Act => "active",

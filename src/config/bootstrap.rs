@@ -56,7 +56,6 @@ pub enum AgentKeys {
     Shared,
 }
 
-/// The addresses and database of one replica.
 #[derive(Clone, Debug)]
 pub struct ReplicaLocation {
     /// The address at which other replicas connect to this replica.
@@ -75,13 +74,11 @@ pub struct ClusterLayout {
 }
 
 impl ClusterLayout {
-    /// Creates the layout for a cluster directory.
     #[must_use]
     pub const fn new(directory: PathBuf) -> Self {
         Self { directory }
     }
 
-    /// Returns the path of the first root.
     #[must_use]
     pub fn root_path(&self) -> PathBuf {
         self.directory.join("root.json")
@@ -93,25 +90,21 @@ impl ClusterLayout {
         self.directory.join("genesis.toml")
     }
 
-    /// Returns the directory of the replica with this index.
     #[must_use]
     pub fn replica_dir(&self, index: usize) -> PathBuf {
         self.directory.join("replicas").join(format!("r{index}"))
     }
 
-    /// Returns the path of a replica's configuration file.
     #[must_use]
     pub fn replica_config_path(&self, index: usize) -> PathBuf {
         self.replica_dir(index).join("replica.toml")
     }
 
-    /// Returns the directory of a target's agent.
     #[must_use]
     pub fn agent_dir(&self, target: &TargetId) -> PathBuf {
         self.directory.join("agents").join(target.as_str().replace(['/', ':'], "_"))
     }
 
-    /// Returns the path of the key of a target's agent.
     #[must_use]
     pub fn agent_key_path(&self, target: &TargetId) -> PathBuf {
         self.agent_dir(target).join("agent.key")
@@ -123,7 +116,6 @@ impl ClusterLayout {
         self.directory.join("agent")
     }
 
-    /// Returns the path of the shared agent's key.
     #[must_use]
     pub fn shared_agent_key_path(&self) -> PathBuf {
         self.shared_agent_dir().join("agent.key")
@@ -145,44 +137,33 @@ impl ClusterLayout {
 /// The reason why a cluster cannot be created.
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
-    /// The directory already contains a cluster.
     #[error("{} exists: the directory already contains a cluster; choose another directory", path.display())]
-    Exists {
-        /// The path of the existing root.
-        path: PathBuf,
-    },
+    Exists { path: PathBuf },
     /// A directory or file cannot be written.
     #[error("{}: {error}", path.display())]
     Io {
-        /// The path of the directory or file.
         path: PathBuf,
-        /// The underlying I/O error.
         #[source]
         error: io::Error,
     },
-    /// A key cannot be written or read.
     #[error(transparent)]
     Key(#[from] KeyFileError),
     /// The policy file is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// A target has no agent.
     #[error(transparent)]
     Incomplete(#[from] IncompleteTarget),
     /// A target's owner is not one of the new cluster's owners.
     #[error("the policy file: {0}")]
     NoSuchOwner(#[from] GenesisMismatch),
-    /// The checkpoint interval is too small.
     #[error(
         "the policy file: checkpoint_interval is {0}, and must be at least \
          {MIN_CHECKPOINT_INTERVAL}: with a smaller interval, a busy cluster never certifies a \
          checkpoint and its journals grow without limit; omit it to use the default"
     )]
     Interval(u64),
-    /// The number of replicas is not supported.
     #[error(transparent)]
     Size(#[from] quorate_types::CommitteeSizeError),
-    /// The generated root is invalid.
     #[error(transparent)]
     Root(#[from] RootError),
 }
@@ -395,12 +376,10 @@ pub struct ReplicaFile<'a> {
     pub peers: &'a [String],
     /// The listen address for HTTP clients.
     pub http: SocketAddr,
-    /// The file that contains the database URL.
     pub database_url_file: Option<&'a Path>,
 }
 
 impl ReplicaFile<'_> {
-    /// Writes `replica.toml` to the replica's directory.
     pub fn write(&self, directory: &Path) -> Result<(), BootstrapError> {
         let Self { cluster, next_root, listen, peers, http, database_url_file } = *self;
         let keys = ReplicaKeys {

@@ -7,12 +7,9 @@ use std::path::Path;
 use crate::{policy_file::PolicyFile, replica::ReplicaConfig};
 use quorate_runtime::config_file::ConfigError;
 
-/// A configuration file that passed validation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ValidatedFile {
-    /// A policy file.
     Policy(PolicyFile),
-    /// A replica file.
     Replica,
 }
 

@@ -30,12 +30,10 @@ pub struct CoverageReport {
     pub warnings: Vec<String>,
 }
 
-/// The coverage of one policy template.
 #[derive(Clone, Debug, Serialize)]
 pub struct TemplateCoverage {
     policy: String,
     instances: usize,
-    /// The number of instances that are in shadow mode.
     in_shadow: usize,
     /// The targets that the template did not cover in the previous genesis. Empty if no previous genesis was
     /// given.

@@ -107,20 +107,15 @@ struct DraftKey {
     scope: OperatorScope,
 }
 
-/// A key to add to a draft.
 #[derive(Clone, Debug)]
 pub struct DraftMember<'a> {
-    /// The party that the key belongs to.
     pub party: &'a str,
-    /// The key's role.
     pub role: KeyRole,
     /// A replica's peer address or an operator's name. It is empty for an owner.
     pub name: &'a str,
-    /// The public key.
     pub key: PublicKey,
     /// A replica's API address.
     pub api: Option<&'a str>,
-    /// An operator's scope.
     pub scope: OperatorScope,
 }
 
@@ -130,7 +125,6 @@ struct GenesisText {
     policies: String,
 }
 
-/// The role of a key in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyRole {
     /// An owner key, which signs roots.
@@ -279,7 +273,6 @@ impl Draft {
         }
     }
 
-    /// Writes the draft to a file atomically.
     pub fn write(&self, path: &Path) -> Result<(), DraftError> {
         replace_file(path, self.to_string().as_bytes())
             .map_err(|error| DraftError::Io { path: path.display().to_string(), error })

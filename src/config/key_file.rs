@@ -21,16 +21,12 @@ use quorate_types::{Digest, KeyError, PublicKey, SecretKey};
 /// The reason why a key file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyFileError {
-    /// The file cannot be read or written.
     #[error("cannot use the key file {}", path.display())]
     Io {
-        /// The path of the key file.
         path: PathBuf,
-        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },
-    /// The file does not contain a key.
     #[error("{} does not contain a key: expected 64 lower-case hexadecimal characters", .0.display())]
     Malformed(PathBuf),
     /// The secret key file is missing, or other users can read it.
@@ -38,21 +34,10 @@ pub enum KeyFileError {
     Secret(#[from] SecretFileError),
     /// The file contains 32 bytes that are not an acceptable public key.
     #[error("{}: {error}", path.display())]
-    NotAdmissible {
-        /// The path of the key file.
-        path: PathBuf,
-        /// The reason why the key was rejected.
-        error: KeyError,
-    },
+    NotAdmissible { path: PathBuf, error: KeyError },
     /// The file contains a public key of another kind.
     #[error("{}: {why}", path.display())]
-    Unsupported {
-        /// The path of the key file.
-        path: PathBuf,
-        /// What is wrong with the key.
-        why: String,
-    },
-    /// The operating system's random number generator failed.
+    Unsupported { path: PathBuf, why: String },
     #[error("cannot get random numbers from the operating system: {0}")]
     Random(String),
 }

@@ -47,7 +47,6 @@ pub struct PolicyDiffEntry {
     pub keys: BTreeMap<String, (Option<String>, Option<String>)>,
 }
 
-/// The way in which an entry differs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DifferenceKind {
@@ -72,7 +71,6 @@ impl DifferenceKind {
 type FlattenedEntries = BTreeMap<(String, String), BTreeMap<String, String>>;
 
 impl PolicyDiff {
-    /// Computes the changes from `before` to `after`.
     #[must_use]
     pub fn compute(before: &Genesis, after: &Genesis) -> Self {
         let (old, new) = (flatten_entries(before), flatten_entries(after));

@@ -53,10 +53,8 @@ pub struct PolicyFile {
 /// The reason why a target cannot be included in a genesis.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IncompleteTarget {
-    /// The target has no agent key.
     #[error("target {0} has no agent: the policy file has no `agent` key for it, and none was supplied")]
     Agent(TargetId),
-    /// The target has no owner.
     #[error("target {0} has no owner: set `owner` to the name of one of the root's owners")]
     Owner(TargetId),
 }

@@ -21,7 +21,6 @@ use quorate_documents::{
 };
 use quorate_types::{Digest, Millis, Quantity, format_duration};
 
-/// Returns the text of a policy file that produces this genesis.
 #[must_use]
 pub fn policy_text(genesis: &Genesis) -> String {
     let (mut tables, mut indices) = (Vec::<Vec<&Target>>::new(), BTreeMap::new());
@@ -145,7 +144,6 @@ impl PolicyTextWriter {
         writeln!(self.0, "{line}").expect("writing to memory does not fail");
     }
 
-    /// Writes a key and its value, unless the value is `None`.
     fn write_key(&mut self, name: &str, value: impl Serialize) {
         let value = format_toml_value(value);
         if value != "null" {
@@ -415,7 +413,6 @@ fn write_goal(lines: &mut PolicyTextWriter, goal: &Goal) {
     }
 }
 
-/// Formats a number of thousandths as a decimal.
 fn format_thousandths(milli: u32) -> String {
     Quantity::from_nanos(i128::from(milli) * 1_000_000).to_string()
 }

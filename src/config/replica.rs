@@ -35,7 +35,6 @@ const LAG_MAX_BLOCKS: NonZeroU64 = NonZeroU64::new(10_000).expect("it is not zer
 pub struct ReplicaConfig {
     /// The directory that contains the journal.
     pub data_dir: PathBuf,
-    /// The file with the replica's secret key.
     pub key_file: PathBuf,
     /// The file with the cluster's first root.
     pub root_file: PathBuf,
@@ -57,7 +56,6 @@ pub struct ReplicaConfig {
     pub database: Option<DatabaseUrl>,
     /// The file from which the database URL was read, if any.
     pub database_url_file: Option<PathBuf>,
-    /// The number of days for which the database retains windows.
     pub database_keep_days: NonZeroU32,
     /// The database size in GB above which the oldest days of data are deleted before their retention period
     /// ends. The default depends on the cluster's rules version.

@@ -29,7 +29,6 @@ const MIN_DURATION: Millis = Millis::new(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ReplaySpeed(u32);
 
-/// The error for an invalid replay speed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a valid speed: use a number from 1 to {max} with at most three decimal places", max = ReplaySpeed::MAX)]
 pub struct SpeedError(String);

@@ -46,16 +46,13 @@ struct SignerFile {
     command: String,
 }
 
-/// The reason why a key cannot sign.
 #[derive(Debug, thiserror::Error)]
 pub enum SignerError {
-    /// The key file cannot be used.
     #[error(transparent)]
     KeyFile(#[from] KeyFileError),
     /// The signer file is invalid, or `ssh-agent` or the command returned no valid signature.
     #[error("{}: {why}", file.display())]
     Failed {
-        /// The file that names the key.
         file: PathBuf,
         /// The cause, and what to do.
         why: String,
@@ -106,7 +103,6 @@ impl Signer {
         Ok(Self { file: file.to_owned(), public, method })
     }
 
-    /// Returns the public key.
     #[must_use]
     pub const fn public(&self) -> PublicKey {
         self.public

@@ -60,7 +60,6 @@ pub const MAX_SUBJECT_NAME_BYTES: usize = 128;
 /// Identifies the document that is endorsed, by kind, sequence number and name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub struct EndorsementSubject {
-    /// The document's kind.
     pub kind: SubjectKind,
     /// The sequence number. For a plan, including a shadow-mode plan, it is the control cycle. For a head, it
     /// is the head's number. Larger is newer.
@@ -72,9 +71,7 @@ pub struct EndorsementSubject {
 /// The kinds of documents that a quorum certifies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub enum SubjectKind {
-    /// A plan.
     Plan,
-    /// A head.
     Head,
     /// The plan that a policy in shadow mode would have produced.
     Advice,
@@ -94,11 +91,9 @@ impl SubjectKind {
 /// One replica's signature over a document, which is identified by its digest.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Endorsement {
-    /// The identifier of the endorsed document.
     pub subject: EndorsementSubject,
     /// SHA-256 of the document's body.
     pub digest: Digest,
-    /// The replica that signed the document.
     pub signer: ReplicaIndex,
     /// The signature over the pre-authentication encoding of the document's body.
     pub signature: Signature,
@@ -108,7 +103,6 @@ pub struct Endorsement {
 }
 
 impl Endorsement {
-    /// Signs a document's body and returns the endorsement.
     #[must_use]
     pub fn sign(
         subject: EndorsementSubject,
@@ -146,12 +140,7 @@ pub fn endorsement_signing_bytes(
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CertificationEvent {
     /// A quorum has endorsed the locally derived document.
-    Certified {
-        /// The identifier of the certified document.
-        subject: EndorsementSubject,
-        /// The document with its certificate.
-        envelope: Envelope,
-    },
+    Certified { subject: EndorsementSubject, envelope: Envelope },
     /// A peer endorsed a document that this replica did not derive.
     Contradicted {
         /// The identifier of the disputed document.
@@ -167,24 +156,16 @@ pub enum CertificationEvent {
     Proven(Evidence),
 }
 
-/// The reason why a peer's endorsement was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EndorsementError {
-    /// The claimed signer is not the peer that sent the endorsement.
     #[error("{from} sent an endorsement that claims to be signed by {signer}")]
-    InAnothersName {
-        /// The peer that sent the endorsement.
-        from: ReplicaIndex,
-        /// The signer claimed in the endorsement.
-        signer: ReplicaIndex,
-    },
+    InAnothersName { from: ReplicaIndex, signer: ReplicaIndex },
     /// The subject's name exceeds the length limit.
     #[error(
         "{0} sent an endorsement (a signature for a certificate) whose subject name is longer than \
          {MAX_SUBJECT_NAME_BYTES} bytes"
     )]
     NameTooLong(ReplicaIndex),
-    /// The subject refers to a target or shard that does not exist in the cluster.
     #[error(
         "{0} sent an endorsement (a signature for a certificate) for a target or shard that this cluster \
          does not have"
@@ -217,7 +198,6 @@ impl PendingDocument {
     }
 }
 
-/// Collects endorsements of the documents that this replica has derived.
 #[derive(Debug)]
 pub struct EndorsementCollector {
     committee: Arc<Committee>,
@@ -244,7 +224,6 @@ pub struct EndorsementCollector {
 }
 
 impl EndorsementCollector {
-    /// Creates an empty collector for replica `me`.
     #[must_use]
     pub const fn new(committee: Arc<Committee>, me: ReplicaIndex) -> Self {
         Self {

@@ -139,7 +139,6 @@ impl Timeout {
 /// The newest certificates of a replica (rule HS-P6).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct HighestCertificates {
-    /// The replica's highest QC.
     pub high_qc: QuorumCertificate,
     /// The replica's highest TC, if it is from a later view than the highest QC.
     pub high_tc: Option<TimeoutCertificate>,
@@ -150,7 +149,6 @@ pub struct HighestCertificates {
 pub struct BlockRequest {
     /// The last block to fetch. The requester holds a QC for it.
     pub target: BlockId,
-    /// The height of the target block.
     pub target_height: Height,
     /// The height above which blocks are requested, usually the requester's newest committed height.
     pub above: Height,
@@ -188,7 +186,6 @@ pub struct PrunedResponse {
 /// A request for the chunks of a certified snapshot, starting at an index (rule CONS-K4).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ChunkRequest {
-    /// The checkpoint's height.
     pub height: Height,
     /// The snapshot's Merkle root.
     pub root: Digest,
@@ -199,7 +196,6 @@ pub struct ChunkRequest {
 /// A response with snapshot chunks, each with its inclusion proof (rule CONS-K4).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ChunkResponse {
-    /// The checkpoint's height.
     pub height: Height,
     /// The snapshot's Merkle root.
     pub root: Digest,

@@ -18,7 +18,6 @@ pub(crate) struct Agreement {
     pub(crate) status: StatusSnapshot,
     /// For each target, its index in `status.targets` and the number of replicas that share that row.
     rows: BTreeMap<TargetId, (usize, usize)>,
-    /// The number of replicas that answered.
     pub(crate) answered: usize,
     /// The number of replicas that share `status.policies`, `status.conduct` and `status.margin`.
     pub(crate) policies_shared_by: usize,

@@ -34,7 +34,6 @@ pub(crate) struct Context {
     pub(crate) view: Option<Arc<View>>,
 }
 
-/// A page's own content.
 pub(crate) struct Page {
     pub(crate) title: String,
     /// The part above `content` that is never replaced, because it has input fields.

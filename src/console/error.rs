@@ -10,7 +10,6 @@ use quorate_runtime::http::server::ListenError;
 
 /// A failure of the console itself, or of its client.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum ConsoleError {
     #[error(transparent)]
     Client(#[from] ClientError),

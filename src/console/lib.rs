@@ -51,7 +51,6 @@ pub struct ConsoleSettings {
     pub progress: Progress,
 }
 
-/// A console that is being served.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "console_ready")]
 pub struct RunningConsole {

@@ -7,7 +7,6 @@ use quorate_explain::text::format_count;
 use quorate_html::Tone;
 use quorate_types::CycleNumber;
 
-/// The number of rows on one page of a list.
 const PAGE_ROWS: usize = 100;
 
 /// How far something that is shown can be trusted.

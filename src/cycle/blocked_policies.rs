@@ -34,7 +34,6 @@ pub const REASON_AT_MAXIMUM: &str = "at_maximum";
 /// A policy that currently cannot detect its symptom or act on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BlockedPolicy {
-    /// The policy's name.
     pub policy: String,
     /// The machine-readable reason, used as a metric label.
     pub by: &'static str,

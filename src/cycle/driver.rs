@@ -32,7 +32,6 @@ use quorate_types::{ConductCounts, Evidence, Height, Millis, ReplicaIndex, UnixM
 /// What a replica has when it starts an epoch's control cycle. The default is a new cluster's first start.
 #[derive(Debug, Default)]
 pub struct DriverStart {
-    /// The signing records in this epoch's journal.
     pub signing_records: Vec<SigningRecord>,
     /// Whether the cycle was restored from a checkpoint. Only the first epoch can run without one.
     pub has_checkpoint: bool,
@@ -53,7 +52,6 @@ pub enum DriverOutput {
     AdjustTimers(TimerAdjustment),
     /// Write the batch's records to the journal, and send its messages once those are durable.
     Send(OutgoingBatch),
-    /// Serve this head to agents.
     ServeHead(Box<Certified<Head>>),
     /// Serve this shadow-mode plan of the named policy.
     ServeAdvice(String, Box<Certified<Advice>>),
@@ -74,7 +72,6 @@ pub struct OutgoingBatch {
     pub records: Vec<SigningRecord>,
     /// The endorsements to send to every peer.
     pub endorsements: Vec<Endorsement>,
-    /// The commands to submit to consensus.
     pub commands: Vec<EncodedCommand>,
     /// The certificates to pass to [`CycleDriver::handle_durable`] once the records are durable.
     pub held: Option<HeldCertificates>,

@@ -23,7 +23,6 @@ use quorate_documents::{
 };
 use quorate_types::{Epoch, Height, InclusionProof, View, leaf_hash};
 
-/// Proof of the end of an epoch.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum EpochEndProof {
     /// A quorum certified the end of the epoch.
@@ -42,17 +41,11 @@ pub enum EpochEndProof {
     },
 }
 
-/// The reason why a proof of an epoch's end was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EpochEndProofError {
     /// The epoch's committee did not certify the final checkpoint.
     #[error("the end of epoch {epoch} is not certified: {error}")]
-    NotCertified {
-        /// The epoch that the proof is for.
-        epoch: Epoch,
-        /// The reason why the certificate is invalid.
-        error: ConsensusVerifyError,
-    },
+    NotCertified { epoch: Epoch, error: ConsensusVerifyError },
     /// The snapshot chunk in the proof does not belong to the certified state, or that state does not end the
     /// epoch.
     #[error("the certified state does not end the epoch")]
@@ -64,14 +57,8 @@ pub enum EpochEndProofError {
     /// The next root is not a valid successor of the current root.
     #[error(transparent)]
     Root(#[from] RootError),
-    /// The next epoch uses a rules version that this build does not support.
     #[error("epoch {epoch} uses rules version {rules}, which this build does not support: upgrade quorate")]
-    NewerRules {
-        /// The epoch that uses the unsupported rules.
-        epoch: Epoch,
-        /// The unsupported rules version.
-        rules: u32,
-    },
+    NewerRules { epoch: Epoch, rules: u32 },
     /// A recovery root (signed by the owners after a loss of quorum) would discard blocks that this replica
     /// has committed, and its operator has not closed the epoch to allow that.
     #[error(
@@ -80,14 +67,7 @@ pub enum EpochEndProofError {
              Otherwise replace the replicas that have moved to the next epoch, which `quorate status` shows \
              (docs/recovery.md)"
     )]
-    WouldRollBack {
-        /// The epoch that the root would end.
-        epoch: Epoch,
-        /// The height at which the recovery root ends the epoch.
-        to: Height,
-        /// This replica's committed height.
-        committed: Height,
-    },
+    WouldRollBack { epoch: Epoch, to: Height, committed: Height },
 }
 
 impl Cycle {

@@ -23,7 +23,6 @@ const WARM_UP_WINDOWS: u64 = 4;
 /// each listed target takes a line in the status.
 const MAX_NAMED_TARGETS: usize = 16;
 
-/// The health level of the control loop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HealthLevel {
     /// There is no problem.
@@ -76,9 +75,7 @@ pub struct HealthInputs<'a> {
 /// receipt for its plan is overdue.
 #[derive(Clone, Copy, Debug)]
 pub struct UnservedTarget<'a> {
-    /// The target's name.
     pub target: &'a TargetId,
-    /// Whether the target has no live agent.
     pub is_agent_silent: bool,
     /// Any other fault that prevents plans from changing the target.
     pub fault: Option<TargetFault>,
@@ -127,11 +124,9 @@ pub enum HealthProblem<'a> {
     StaleWindows(Millis),
     /// No window has had series since this time.
     NoSeries(UnixMillis),
-    /// This peer is unreachable.
     UnreachablePeer(&'a str),
     /// This peer is connected but does not vote.
     PeerNotVoting(&'a str),
-    /// This target's agent is silent.
     SilentAgent(&'a TargetId),
     /// This target has no receipt for a plan. Carries the plan's sequence number and issue time.
     MissingReceipt(&'a TargetId, CycleNumber, UnixMillis),

@@ -8,7 +8,6 @@ use quorate_types::{Epoch, Height};
 /// used to detect a journal that was restored from an old copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JournalPosition {
-    /// The epoch that the journal belongs to.
     pub epoch: Epoch,
     /// The newest consensus slot (view and height) for which the journal holds a signature. The height is
     /// zero if it was not recorded, so a zero height is no evidence that a journal is stale.

@@ -91,15 +91,12 @@ pub use visibility::{TelemetryProblemTracker, UndecidedReason};
 pub struct CycleConfig {
     /// The cluster's initial configuration, with the rules version of this epoch.
     pub genesis: Genesis,
-    /// The committee of the epoch.
     pub committee: Arc<Committee>,
-    /// The operators of the epoch.
     pub operators: Operators,
     /// The roots of earlier epochs, oldest first.
     pub former: Vec<Arc<VerifiedRoot>>,
     /// This replica's index in the committee.
     pub me: ReplicaIndex,
-    /// This replica's signing key.
     pub key: SecretKey,
 }
 
@@ -111,7 +108,6 @@ pub enum CycleOutput {
     Seal(SigningRecord),
     /// Send this endorsement to every other replica.
     Endorse(Endorsement),
-    /// Submit this command to consensus.
     Submit(EncodedCommand),
     /// A committed block was applied to the replicated state.
     Folded(FoldedBlock),
@@ -156,7 +152,6 @@ pub enum WithheldEndorsements {
 /// A committed block and the changes that it made to the replicated state.
 #[derive(Clone, Debug)]
 pub struct FoldedBlock {
-    /// The committed block.
     pub block: Arc<Block>,
     /// The changes that the block's commands made, in command order. A window's findings come before its
     /// [`FoldChange::WindowClosed`].
@@ -165,14 +160,11 @@ pub struct FoldedBlock {
     pub bundles: Vec<Arc<[u8]>>,
 }
 
-/// The result of one control cycle on this replica.
 #[derive(Clone, Debug)]
 pub struct CycleResult {
-    /// The cycle number.
     pub cycle: CycleNumber,
     /// The window that the cycle analyzed.
     pub window: WindowIndex,
-    /// The findings from analyzing the window.
     pub findings: Vec<Finding>,
     /// The decision of each policy.
     pub report: PlanningReport,
@@ -213,7 +205,6 @@ pub enum CycleAlarm {
 #[derive(Debug)]
 pub struct Cycle {
     committee: Arc<Committee>,
-    /// The root of the previous epoch.
     previous_root: Option<Arc<VerifiedRoot>>,
     me: ReplicaIndex,
     key: SecretKey,
@@ -480,7 +471,6 @@ impl Cycle {
         self.outputs.pop_front()
     }
 
-    /// Returns the replicated state.
     #[must_use]
     pub const fn state(&self) -> &ReplicatedState {
         &self.state

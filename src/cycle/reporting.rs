@@ -12,7 +12,6 @@ const CLOCK_CHECKS_PER_WINDOW: u64 = 20;
 const MIN_CHECK_INTERVAL_MS: u64 = 10;
 const MAX_CHECK_INTERVAL_MS: u64 = 200;
 
-/// One replica's schedule of reports.
 #[derive(Clone, Copy, Debug)]
 pub struct ReportSchedule {
     parameters: Parameters,

@@ -30,7 +30,6 @@ pub enum SigningRecord {
         window: WindowIndex,
         /// The first part of the encoded report command, which contains the signature.
         head: Vec<u8>,
-        /// The command's body.
         body: Vec<u8>,
     },
     /// This replica's signature on a plan, shadow-mode plan or head.

@@ -48,7 +48,6 @@ pub struct TelemetryProblemTracker {
 }
 
 impl TelemetryProblemTracker {
-    /// Updates the tracked telemetry problems from a newly closed window.
     pub fn record_window(&mut self, closed: &MergedWindow, genesis: &Genesis) {
         let shown: BTreeSet<&UnevenTelemetry> = closed.uneven.iter().collect();
         self.uneven.retain(|uneven, (_, last)| {

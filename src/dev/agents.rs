@@ -34,7 +34,6 @@ pub(crate) fn agent_keys_for(policies: &PolicyFile) -> AgentKeys {
     }
 }
 
-/// An agent to start.
 pub(crate) struct DevAgent {
     pub(crate) name: String,
     /// A human-readable description of the agent's targets.

@@ -47,7 +47,6 @@ pub(crate) enum ChildEvent {
     Exited { name: String },
 }
 
-/// A running child process.
 #[derive(Debug)]
 pub(crate) struct Child {
     pub(crate) name: String,
@@ -55,7 +54,6 @@ pub(crate) struct Child {
     process: Process,
 }
 
-/// The error for a child process that cannot be started.
 #[derive(Debug, thiserror::Error)]
 #[error("{name} cannot be started: {error}")]
 pub struct SpawnError {

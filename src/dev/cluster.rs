@@ -101,12 +101,7 @@ pub enum DevClusterUpdate {
     /// A progress message about startup or shutdown.
     Step(String),
     /// An event from a child process, as the JSON object that the child wrote.
-    Event {
-        /// The name of the child.
-        name: String,
-        /// The event as a JSON object.
-        json: String,
-    },
+    Event { name: String, json: String },
     /// All processes are running. Contains the addresses and paths that a script needs to use the cluster.
     Ready(Box<ReadyInfo>),
 }
@@ -120,7 +115,6 @@ pub struct ReadyInfo {
     pub replicas: Vec<String>,
     /// The process ID of each child, by name.
     pub processes: BTreeMap<String, u32>,
-    /// The path of the first root.
     pub root: PathBuf,
     /// The directory in which each target's agent stores the signed documents that it received.
     pub envelopes: BTreeMap<TargetId, PathBuf>,
@@ -130,7 +124,6 @@ pub struct ReadyInfo {
     pub databases: Vec<String>,
 }
 
-/// A running development cluster.
 #[derive(Debug)]
 pub struct DevCluster {
     directory: DevDirectory,

@@ -12,7 +12,6 @@ use quorate_types::{Digest, ReplicaIndex};
 /// The placeholder in a URL template that is replaced by a replica's name (r0, r1, ...).
 const REPLICA_PLACEHOLDER: &str = "{replica}";
 
-/// The timeout for connecting to the server.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The database to connect to while creating a replica's database. Every Postgres server has it.
@@ -32,7 +31,6 @@ impl fmt::Debug for DatabaseTemplate {
 /// The reason why a database URL template is invalid. The message does not include the URL.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DatabaseTemplateError {
-    /// The URL does not have a Postgres scheme.
     #[error(
         "must start with postgres:// or postgresql://, such as \
          postgres://me@localhost/quorate_{{replica}}"
@@ -44,19 +42,16 @@ pub enum DatabaseTemplateError {
          replica needs a separate database"
     )]
     NoPlaceholder,
-    /// The URL has no database name.
     #[error(
         "must include a database name, such as quorate_{{replica}} in \
          postgres://me@localhost/quorate_{{replica}}"
     )]
     NoDatabase,
-    /// The URL cannot be parsed.
     #[error("is malformed: {0}")]
     Malformed(String),
 }
 
 impl DatabaseTemplate {
-    /// Returns the database URL of the replica with this index.
     pub(crate) fn url(&self, index: u16) -> String {
         self.0.replace(REPLICA_PLACEHOLDER, &ReplicaIndex::new(index).to_string())
     }
@@ -92,11 +87,7 @@ impl FromStr for DatabaseTemplate {
 pub enum DevDatabaseError {
     /// The URL that an earlier run saved cannot be parsed.
     #[error("the saved database URL of replica {replica} is malformed; pass --database-url again")]
-    Url {
-        /// The replica that the URL belongs to.
-        replica: ReplicaIndex,
-    },
-    /// The server is unreachable.
+    Url { replica: ReplicaIndex },
     #[error(
         "{database}: cannot connect to Postgres: {why}; check that the server is running and that the \
          address is correct"
@@ -104,21 +95,13 @@ pub enum DevDatabaseError {
     Unreachable {
         /// The database URL, without the password.
         database: String,
-        /// The connection error.
         why: String,
     },
-    /// The server rejected the connection.
     #[error(
         "{database}: Postgres refused the connection: {why}; correct --database-url, or supply the \
          password in PGPASSWORD or a .pgpass file"
     )]
-    Refused {
-        /// The database URL, without the password.
-        database: String,
-        /// The server's error message.
-        why: String,
-    },
-    /// The database does not exist and cannot be created.
+    Refused { database: String, why: String },
     #[error(
         "{database}: there is no such database, and it cannot be created: {why}; create it yourself: \
          createdb --template=template0 --encoding=UTF8 {name}"
@@ -126,12 +109,9 @@ pub enum DevDatabaseError {
     NotCreated {
         /// The database URL, without the password.
         database: String,
-        /// The database name.
         name: String,
-        /// The server's error message.
         why: String,
     },
-    /// The database belongs to another replica or another cluster.
     #[error(
         "{database}: belongs to replica {replica} of cluster {cluster}, not to replica {expected} of \
          this cluster; give each replica a separate database, or drop this one if its data is not \
@@ -140,11 +120,8 @@ pub enum DevDatabaseError {
     Foreign {
         /// The database URL, without the password.
         database: String,
-        /// The database name.
         name: String,
-        /// The replica that should use the database.
         expected: ReplicaIndex,
-        /// The replica that is recorded in the database.
         replica: String,
         /// The prefix of the cluster digest that is recorded in the database.
         cluster: String,
@@ -154,12 +131,10 @@ pub enum DevDatabaseError {
     Unreadable {
         /// The database URL, without the password.
         database: String,
-        /// The server's error message.
         why: String,
     },
 }
 
-/// One replica's database.
 #[derive(Debug)]
 pub(crate) struct ReplicaDatabase {
     replica: ReplicaIndex,
@@ -235,7 +210,6 @@ impl ReplicaDatabase {
         self.options.get_database().unwrap_or_default()
     }
 
-    /// Returns the database URL without the password.
     fn redacted_url(&self) -> String {
         let options = &self.options;
         let host = match options.get_socket() {

@@ -29,16 +29,13 @@ pub enum DevDirectoryError {
     /// The directory, or a file in it, cannot be created or opened.
     #[error("{}: {error}; choose a --data-dir that is writable", path.display())]
     Unusable {
-        /// The path of the directory or file.
         path: PathBuf,
-        /// The underlying I/O error.
         #[source]
         error: io::Error,
     },
     /// Another `quorate dev` is running in the directory.
     #[error("{}: another `quorate dev` is running in this directory{holder}, or choose another --data-dir", path.display())]
     InUse {
-        /// The path of the directory.
         path: PathBuf,
         /// A message fragment with the other process's ID, its status URL, and how to stop it.
         holder: String,
@@ -75,7 +72,6 @@ impl DevDirectory {
         Ok(directory)
     }
 
-    /// Returns the absolute path of the directory.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.path

@@ -19,7 +19,6 @@ const BASE_PORT_SEARCH_STEP: u16 = 100;
 pub struct UnavailablePort {
     /// The address that cannot be bound.
     pub address: SocketAddr,
-    /// The flag that changes the port.
     pub flag: &'static str,
     /// The reason why the address cannot be bound, worded to complete the sentence "the address is ...". It
     /// names the process that uses the port, if that process is visible.

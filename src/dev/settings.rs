@@ -21,7 +21,6 @@ const DIRECTORY_FORMAT_VERSION: u32 = 2;
 /// The options from the command line. An omitted option takes the saved value or the default.
 #[derive(Clone, Debug, Default)]
 pub struct DevOptions {
-    /// The number of replicas.
     pub replicas: Option<u16>,
     /// The first of the replicas' ports.
     pub base_port: Option<u16>,
@@ -29,7 +28,6 @@ pub struct DevOptions {
     pub otlp_port: Option<u16>,
     /// The speed at which telemetry is replayed, as a multiple of real time, in text form.
     pub speed: Option<String>,
-    /// The path of the policy file.
     pub policy: Option<PathBuf>,
     /// The URL template for the replicas' databases. Without it, the cluster uses a private Postgres server.
     pub database: Option<DatabaseTemplate>,
@@ -51,7 +49,6 @@ pub enum DatabaseKind {
 pub struct DevSettings {
     version: u32,
     made_by: String,
-    /// The number of replicas.
     pub replicas: u16,
     /// The first of the replicas' ports. Each replica uses two.
     pub base_port: u16,
@@ -83,107 +80,56 @@ pub(crate) struct ResolvedDevSettings {
 /// The reason why a directory cannot be used with the given options.
 #[derive(Debug, thiserror::Error)]
 pub enum DevSettingsError {
-    /// The cluster was created with a different value for a flag.
     #[error(
         "{}: this cluster was created with {name} {made}, not {asked}; omit the flag to resume it, or \
          choose another --data-dir", folder.display()
     )]
-    MadeOtherwise {
-        /// The cluster directory.
-        folder: PathBuf,
-        /// The name of the flag.
-        name: &'static str,
-        /// The value that the cluster was created with.
-        made: String,
-        /// The requested value.
-        asked: String,
-    },
+    MadeOtherwise { folder: PathBuf, name: &'static str, made: String, asked: String },
     /// The replicas' ports cannot change, because a root after the first contains their addresses.
     #[error(
         "{}: this cluster's root contains the replicas' addresses, so --base-port must remain {base_port}; omit \
          the flag to resume it", directory.display()
     )]
-    PortsInRoot {
-        /// The cluster directory.
-        directory: PathBuf,
-        /// The port that the root's addresses start at.
-        base_port: u16,
-    },
-    /// The directory has a format version that this version of quorate cannot read.
+    PortsInRoot { directory: PathBuf, base_port: u16 },
     #[error(
         "{}: created by quorate {made_by} (directory format {made}); this is quorate {}, which reads \
          only format {DIRECTORY_FORMAT_VERSION}; choose another --data-dir, or delete this one if its data is not needed",
         folder.display(), env!("CARGO_PKG_VERSION")
     )]
-    OtherVersion {
-        /// The cluster directory.
-        folder: PathBuf,
-        /// The directory's format version.
-        made: u32,
-        /// The version of quorate that created the directory.
-        made_by: String,
-    },
+    OtherVersion { folder: PathBuf, made: u32, made_by: String },
     /// `dev.json` cannot be parsed.
     #[error(
         "{}: damaged: {why}; restore it from a backup, or choose another --data-dir", path.display()
     )]
-    Damaged {
-        /// The path of `dev.json`.
-        path: PathBuf,
-        /// The parse error.
-        why: String,
-    },
+    Damaged { path: PathBuf, why: String },
     /// The directory contains a cluster that `quorate dev` did not create.
     #[error(
         "{}: contains a cluster (root.json) that `quorate dev` did not create (no dev.json); start its \
          replicas with `quorate run`, or choose another --data-dir", folder.display()
     )]
-    NotOurs {
-        /// The cluster directory.
-        folder: PathBuf,
-    },
-    /// Replicas have already run in the directory, but the root is missing.
+    NotOurs { folder: PathBuf },
     #[error(
         "{}: replicas have run here, but root.json is missing; restore it from a copy (each agent has \
              one in its `envelopes` directory), or choose another --data-dir", folder.display()
     )]
-    RootLost {
-        /// The cluster directory.
-        folder: PathBuf,
-    },
+    RootLost { folder: PathBuf },
     /// `dev.json` cannot be read or written.
     #[error("{}: {error}", path.display())]
     Io {
-        /// The path of the file.
         path: PathBuf,
-        /// The underlying I/O error.
         #[source]
         error: io::Error,
     },
-    /// The replicas' ports would exceed 65535.
     #[error(
         "--base-port {base_port}: {replicas} replicas need {} consecutive ports, which would exceed \
          port 65535; choose at most {}", replicas * 2, 65_536 - u32::from(*replicas) * 2
     )]
-    Ports {
-        /// The first of the replicas' ports.
-        base_port: u16,
-        /// The number of replicas.
-        replicas: u16,
-    },
-    /// The relay's port is within the replicas' port range.
+    Ports { base_port: u16, replicas: u16 },
     #[error(
         "--otlp-port {otlp_port}: the replicas use ports {base_port} to {last}; choose a port outside \
          that range, or another --base-port"
     )]
-    Overlap {
-        /// The relay's port.
-        otlp_port: u16,
-        /// The replicas' first port.
-        base_port: u16,
-        /// The replicas' last port.
-        last: u16,
-    },
+    Overlap { otlp_port: u16, base_port: u16, last: u16 },
 }
 
 impl DevSettings {
@@ -304,7 +250,6 @@ impl DevSettings {
         }
     }
 
-    /// Saves the settings as `dev.json` in the directory.
     pub(crate) fn save(&self, directory: &Path) -> Result<(), DevSettingsError> {
         let path = Self::settings_path(directory);
         let text = serde_json::to_vec_pretty(self).map_err(io::Error::other);
@@ -322,7 +267,6 @@ impl DevSettings {
         (loopback_address(peer), loopback_address(peer + 1))
     }
 
-    /// Returns the relay's listen address.
     #[must_use]
     pub fn otlp_address(&self) -> SocketAddr {
         loopback_address(self.otlp_port)

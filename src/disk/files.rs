@@ -26,23 +26,17 @@ pub struct FileDisk {
     appending: Option<(String, Appender)>,
 }
 
-/// An error from opening the directory.
 #[derive(Debug, thiserror::Error)]
 pub enum FileDiskError {
     /// The directory is already locked, by another process or by this one.
     #[error("{} is in use by another process: stop that process; if it is another replica, give each replica its own data directory", path.display())]
-    InUse {
-        /// The directory's path.
-        path: PathBuf,
-    },
+    InUse { path: PathBuf },
     /// The directory cannot be created, opened or locked.
     #[error("{}: the journal's directory cannot be {action}", path.display())]
     Io {
-        /// The directory's path.
         path: PathBuf,
         /// The operation that failed, as a past participle such as `created`.
         action: &'static str,
-        /// The operating system's error.
         #[source]
         error: io::Error,
     },

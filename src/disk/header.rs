@@ -38,12 +38,10 @@ impl fmt::Debug for Salt {
     }
 }
 
-/// An error from decoding a segment header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HeaderError {
     /// The header is too short or fails a check.
     Malformed,
-    /// The header has an unsupported format version.
     Version(u32),
 }
 

@@ -94,15 +94,10 @@ pub trait Disk {
     fn remove(&mut self, name: &str) -> Result<(), DiskError>;
 }
 
-/// An error from a disk operation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DiskError {
-    /// The disk is full, or a disk quota is exhausted.
     #[error("{name}: no space is left on the disk")]
-    Full {
-        /// The file's name.
-        name: String,
-    },
+    Full { name: String },
     /// Any other I/O error.
     #[error("{name}: {error}")]
     Io {

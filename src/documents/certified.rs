@@ -11,15 +11,11 @@ use crate::{
 };
 use quorate_types::{Committee, Digest, Envelope, EnvelopeError, Epoch, KeyId, from_strict_json};
 
-/// A document that a quorum certifies.
 pub trait QuorumDocument: DeserializeOwned + Serialize {
     /// The document's DSSE payload type.
     const TYPE: &'static str;
-    /// Returns the cluster ID in the document's body.
     fn cluster(&self) -> Digest;
-    /// Returns the epoch in the document's body.
     fn epoch(&self) -> Epoch;
-    /// Returns the format version in the document's body.
     fn version(&self) -> u32;
 }
 

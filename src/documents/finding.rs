@@ -62,13 +62,11 @@ impl Interval {
         self.is_unbounded_above() || self.is_unbounded_below()
     }
 
-    /// Removes the upper bound.
     #[must_use]
     pub fn without_upper_bound(self) -> Self {
         Self { high: self.high.max(UNBOUNDED_SENTINEL), ..self }
     }
 
-    /// Removes the lower bound.
     #[must_use]
     pub fn without_lower_bound(self) -> Self {
         Self { low: self.low.min(Quantity::ZERO.minus(UNBOUNDED_SENTINEL)), ..self }
@@ -147,7 +145,6 @@ pub enum Symptom {
     Holt,
     /// A value is outside the range of all earlier values.
     Range,
-    /// The series has shifted to a new level.
     LevelShift,
     /// An error budget is being consumed too fast.
     BurnRate,
@@ -184,7 +181,6 @@ pub enum Certainty {
 }
 
 impl Symptom {
-    /// All symptom kinds.
     pub const ALL: [Self; Self::VARIANTS.len()] =
         *Self::VARIANTS.first_chunk().expect("the length is the number of variants");
 
@@ -220,7 +216,6 @@ impl Symptom {
 /// An agent's receipt for a target, together with the series that contradict it.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize, Serialize, Deserialize)]
 pub struct ContradictedClaim {
-    /// The target that the receipt is about.
     pub target: TargetId,
     /// The sequence number of the plan that the receipt is about.
     pub seq: CycleNumber,

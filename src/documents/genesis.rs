@@ -221,16 +221,13 @@ fn check_sources(sources: &[BoundSource]) -> Result<(), GenesisError> {
     Ok(())
 }
 
-/// Returns the digest of an ordered list of policies.
 #[must_use]
 pub fn policies_digest(policies: &[Policy]) -> Digest {
     Digest::of_value(policies)
 }
 
-/// An error from validating a genesis.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GenesisError {
-    /// A parameter is out of range.
     #[error("parameters: {0}")]
     Parameters(&'static str),
     /// The number or size of the targets, sources or policies exceeds a limit.
@@ -238,38 +235,22 @@ pub enum GenesisError {
     TooMany {
         /// The name of what was counted, such as `targets` or `policies`.
         what: &'static str,
-        /// The actual count.
         got: usize,
-        /// The maximum count.
         most: usize,
     },
-    /// The targets are not sorted by name, or a name appears twice.
     #[error("targets must be sorted by name, without duplicates: {later} comes after {earlier}")]
     TargetOrder {
-        /// The target that is listed first.
         earlier: TargetId,
         /// The target that is listed directly after `earlier`.
         later: TargetId,
     },
-    /// A target's settings are invalid.
     #[error("target {target}: {why}")]
-    Target {
-        /// The invalid target.
-        target: TargetId,
-        /// A description of the problem.
-        why: &'static str,
-    },
+    Target { target: TargetId, why: &'static str },
     /// The list of sources and their owners is invalid.
     #[error("sources: {0}")]
     Sources(&'static str),
-    /// A relay is invalid.
     #[error("relay {name:?}: {why}")]
-    Relay {
-        /// The relay's name.
-        name: String,
-        /// What is wrong with it.
-        why: String,
-    },
+    Relay { name: String, why: String },
     /// A calendar, a proposer or the settings for proposals are invalid.
     #[error(transparent)]
     Governance(#[from] GovernanceError),
@@ -278,26 +259,11 @@ pub enum GenesisError {
         "policy {policy:?}: its witness {witness:?} is not a known policy; `witness` must name another \
          policy, which has to confirm the symptom"
     )]
-    UnknownWitness {
-        /// The name of the invalid policy.
-        policy: String,
-        /// The name of the missing witness policy.
-        witness: String,
-    },
-    /// A policy's name is empty, too long or not unique.
+    UnknownWitness { policy: String, witness: String },
     #[error("policy {name:?}: a policy's name must be unique and 1 to 64 bytes long")]
-    PolicyName {
-        /// The invalid policy name.
-        name: String,
-    },
-    /// A policy acts on a target that does not exist.
+    PolicyName { name: String },
     #[error("policy {policy:?}: there is no target {target}")]
-    UnknownTarget {
-        /// The name of the invalid policy.
-        policy: String,
-        /// The name of the missing target.
-        target: TargetId,
-    },
+    UnknownTarget { policy: String, target: TargetId },
     /// A policy with `for_each` is invalid for some of the targets that it covers.
     #[error(
         "policy {name:?} does not fit {targets}: {why}; change those targets, or exclude them by listing \
@@ -308,17 +274,11 @@ pub enum GenesisError {
         name: String,
         /// The number of affected targets and the names of the first few.
         targets: String,
-        /// A description of the problem.
         why: String,
     },
     /// A policy's condition or action is invalid.
     #[error("policy {name:?}: {why}")]
-    Policy {
-        /// The name of the invalid policy.
-        name: String,
-        /// A description of the problem.
-        why: &'static str,
-    },
+    Policy { name: String, why: &'static str },
 }
 
 fn check_targets(targets: &[Target], rules: Rules) -> Result<(), GenesisError> {
@@ -483,7 +443,6 @@ const DEFAULT_GRACE_PERIOD: Millis = Millis::from_secs(6);
 const CLOCK_TOLERANCE: Millis = Millis::from_secs(2);
 
 impl Parameters {
-    /// Returns the default parameters for these rules and this window length.
     #[must_use]
     pub fn defaults_for_rules(rules: Rules, window: Millis) -> Self {
         let first = Self::for_window(window);

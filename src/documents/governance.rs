@@ -38,17 +38,14 @@ const MAX_DURATION: Millis = Millis::from_secs(31 * 86_400);
 /// The calendars, the proposers and the settings for proposals.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Governance {
-    /// The settings for all proposals.
     pub proposals: ProposalSettings,
     /// The scripts and AI agents that may propose changes, by name.
     pub proposers: BTreeMap<String, Proposer>,
-    /// The calendars, by name.
     pub calendars: BTreeMap<String, Calendar>,
     /// The policies that may act only during or outside a calendar, by the policy's declared name.
     pub schedules: BTreeMap<String, Schedule>,
 }
 
-/// The settings for all proposals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ProposalSettings {
     /// The number of approvals that an operator's proposal needs.
@@ -75,7 +72,6 @@ impl Default for ProposalSettings {
 /// The times during a calendar, or those outside it.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Schedule {
-    /// The calendar's name.
     pub calendar: String,
     /// Whether these are the times during the calendar.
     pub is_during: bool,
@@ -121,7 +117,6 @@ impl Policy {
     }
 }
 
-/// An invalid part of the settings.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}: {why}", format!("{table} {}", name.escape_debug()).trim_end())]
 pub struct GovernanceError {
@@ -129,7 +124,6 @@ pub struct GovernanceError {
     pub table: &'static str,
     /// The name of the entry. It is empty for a table that occurs once.
     pub name: String,
-    /// What is wrong.
     pub why: String,
 }
 

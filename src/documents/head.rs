@@ -7,7 +7,6 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use quorate_types::{CycleNumber, Digest, Epoch, HeadNumber, Millis, Shard, TargetId, UnixMillis};
 
-/// The DSSE type of a head.
 pub const HEAD_TYPE: &str = "application/vnd.quorate.head.v1+json";
 
 /// The maximum number of targets per head, which keeps a head within the 64 KiB document limit.

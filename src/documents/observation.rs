@@ -488,7 +488,6 @@ impl MissedSamples {
 /// samples have identical bodies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReportHeader {
-    /// The replica that sends the report.
     pub replica: ReplicaIndex,
     /// The window that the report covers.
     pub window: WindowIndex,
@@ -531,30 +530,25 @@ impl BorshDeserialize for ReportHeader {
     }
 }
 
-/// A report's header with its replica's signature.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct SignedReport {
-    /// The report header that was signed.
     pub header: ReportHeader,
     /// The replica's signature over the header as a statement of kind `Report`.
     pub signature: Signature,
 }
 
 impl ReportHeader {
-    /// Returns whether the header is valid under these rules.
     #[must_use]
     pub fn is_valid_under(&self, rules: Rules) -> bool {
         self.missed.is_valid_under(rules) && (self.selection.is_none() || rules.reports_carry_a_selection())
     }
 
-    /// Returns the bytes that the replica signs.
     #[must_use]
     pub fn signing_bytes(&self, domain: &Domain) -> Vec<u8> {
         let body = borsh::to_vec(self).expect("writing to memory does not fail");
         statement_bytes(StatementKind::Report, domain, &body)
     }
 
-    /// Signs the header and returns it with the signature.
     #[must_use]
     pub fn sign(self, domain: &Domain, key: &SecretKey) -> SignedReport {
         let signature = key.sign(&self.signing_bytes(domain));
@@ -566,13 +560,11 @@ impl ReportHeader {
 /// cannot close until that time has passed.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ClockReading {
-    /// The replica that sends this clock reading.
     pub replica: ReplicaIndex,
     /// The time of signing, by the replica's clock.
     pub signed_at: UnixMillis,
 }
 
-/// A replica's clock reading with its signature.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct SignedClockReading {
     /// The clock reading that was signed.
@@ -582,14 +574,12 @@ pub struct SignedClockReading {
 }
 
 impl ClockReading {
-    /// Returns the bytes that the replica signs.
     #[must_use]
     pub fn signing_bytes(&self, domain: &Domain) -> Vec<u8> {
         let body = borsh::to_vec(self).expect("writing to memory does not fail");
         statement_bytes(StatementKind::Tick, domain, &body)
     }
 
-    /// Signs this clock reading and returns it with the signature.
     #[must_use]
     pub fn sign(self, domain: &Domain, key: &SecretKey) -> SignedClockReading {
         let signature = key.sign(&self.signing_bytes(domain));

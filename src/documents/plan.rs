@@ -10,7 +10,6 @@ use std::fmt;
 
 use quorate_types::{CycleNumber, Digest, Epoch, Millis, Quantity, ShortName, TargetId, UnixMillis};
 
-/// The DSSE type of a plan.
 pub const PLAN_TYPE: &str = "application/vnd.quorate.plan.v1+json";
 
 /// The absolute state of a target.

@@ -140,7 +140,6 @@ pub struct Indicator {
     pub combine: SeriesAggregation,
 }
 
-/// The side of a threshold on which a value is a symptom.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub enum ThresholdSide {
     /// The symptom is a value at or above the threshold.
@@ -155,7 +154,6 @@ pub enum Condition {
     /// A threshold with hysteresis. The symptom starts once the metric has been at or past `enter` for the
     /// duration `hold`, and ends when the metric passes `leave`.
     Threshold {
-        /// The side of the threshold on which a value is a symptom.
         side: ThresholdSide,
         /// The value at which the symptom starts.
         enter: Quantity,
@@ -192,7 +190,6 @@ pub enum Condition {
     /// A detector that learns from the metric's past values has reported an anomaly for at least the duration
     /// `hold`.
     Detection {
-        /// The detector and its parameters.
         detection: Box<DetectorSpec>,
         /// How long the anomaly must last. It is zero for detectors that fire on a single value.
         hold: Millis,
@@ -301,9 +298,7 @@ pub enum DetectorSpec {
 pub enum TunableDetector {
     /// The [`DetectorSpec::Novelty`] detector.
     Novelty,
-    /// The [`DetectorSpec::Outlier`] detector.
     Outlier,
-    /// The [`DetectorSpec::Auto`] detector.
     Auto,
 }
 
@@ -572,7 +567,6 @@ impl PolicyControls {
 /// The action that a policy takes when its condition is met.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct PolicyAction {
-    /// The target to change.
     pub target: TargetId,
     /// The change to make to the target.
     pub change: ActionKind,
@@ -713,7 +707,6 @@ pub enum TargetKind {
     /// A numeric setting other than a pool's size, such as the number of concurrent runs or of starts per
     /// minute.
     Number {
-        /// The unit of the number.
         unit: String,
         /// The value before the first plan.
         initial: u32,
@@ -785,7 +778,6 @@ impl TargetKind {
 /// A target and its limits, which `plan::check` enforces on every plan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
-    /// The target's name.
     pub id: TargetId,
     /// The kind of target and the limits on its state.
     pub kind: TargetKind,

@@ -9,7 +9,6 @@ use quorate_types::{
     CycleNumber, Digest, Envelope, EnvelopeError, KeyId, PublicKey, TargetId, UnixMillis, from_strict_json,
 };
 
-/// The DSSE type of a receipt.
 pub const RECEIPT_TYPE: &str = "application/vnd.quorate.receipt.v1+json";
 
 /// The result of an agent's attempt to apply a plan.

@@ -27,14 +27,12 @@ pub use parameters::EpochParameters;
 pub use recovery::RecoveryPoint;
 pub use scope::{OperatorScope, RequestKind};
 
-/// The DSSE type of a root.
 pub const ROOT_TYPE: &str = "application/vnd.quorate.root.v1+json";
 
 /// The maximum length of an operator's name, in bytes. The name appears in plan details, logs and status
 /// lines.
 const MAX_OPERATOR_NAME_BYTES: usize = 64;
 
-/// A replica in a root.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RootReplica {
@@ -42,7 +40,6 @@ pub struct RootReplica {
     pub keyid: Digest,
     /// The raw public key, 64 lower-case hexadecimal characters.
     pub ed25519: Digest,
-    /// The name of the owner that runs the replica.
     pub owner: String,
     /// The `host:port` at which peers reach the replica. A first root has it only together with `api`.
     /// Otherwise the replicas' configuration files provide it.
@@ -58,7 +55,6 @@ pub struct RootReplica {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RootOwner {
-    /// The owner's name.
     pub name: String,
     /// The raw public key, 64 lower-case hexadecimal characters.
     pub ed25519: Digest,
@@ -68,11 +64,9 @@ pub struct RootOwner {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RootOperator {
-    /// The operator's name.
     pub name: String,
     /// The raw public key, 64 lower-case hexadecimal characters.
     pub ed25519: Digest,
-    /// The name of the owner that the operator acts for.
     pub owner: String,
     /// What the operator may request (limited only since rules version 3).
     #[serde(default, skip_serializing_if = "OperatorScope::is_unlimited")]
@@ -336,11 +330,8 @@ impl Root {
 /// An operator with a validated public key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operator {
-    /// The operator's name.
     pub name: String,
-    /// The key that signs the operator's requests.
     pub key: PublicKey,
-    /// The name of the owner that the operator acts for.
     pub owner: String,
 }
 
@@ -468,7 +459,6 @@ impl Operators {
         self.operators.iter().map(|(id, operator)| (*id, operator))
     }
 
-    /// Returns whether the key belongs to an operator or an owner.
     #[must_use]
     pub fn is_operator_or_owner(&self, key: &PublicKey) -> bool {
         self.find_by_key(key.id()).is_some() || self.is_owner(key.id())
@@ -550,10 +540,8 @@ pub enum RootError {
 /// An error from validating a root before it is signed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UnsignedRootError {
-    /// The root itself is invalid.
     #[error(transparent)]
     Root(#[from] RootError),
-    /// The genesis does not match the root.
     #[error("the genesis: {0}")]
     Genesis(#[from] GenesisMismatch),
 }
@@ -625,82 +613,49 @@ impl VerifiedRoot {
 /// An inconsistency between a genesis and its root.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GenesisMismatch {
-    /// The genesis is not the one that the root commits to.
     #[error("its digest is {got}, but the root commits to {expected}; use the file that was signed")]
-    Digest {
-        /// The digest of the given genesis.
-        got: Digest,
-        /// The genesis digest in the root.
-        expected: Digest,
-    },
+    Digest { got: Digest, expected: Digest },
     /// A target or source names an owner that is not in the root.
     #[error("{what} belongs to {owner:?}, which is not an owner of the root; the root's owners are: {known}")]
     UnknownOwner {
-        /// The target or source with the unknown owner.
         what: String,
-        /// The unknown owner's name.
         owner: String,
         /// The names of the root's owners, separated by commas.
         known: String,
     },
-    /// There are too few operators to approve a policy's plans.
     #[error(
         "policy {policy:?} needs approvals from operators of {needed} owners{owner}, but only these \
          owners have operators in the root who may approve: {known}"
     )]
     TooFewOperators {
-        /// The name of the policy.
         policy: String,
-        /// The number of approvals that the policy requires.
         needed: u32,
         /// A message fragment that names the owner whose approval is required, or empty if there is none.
         owner: String,
-        /// The owners who have an operator.
         known: String,
     },
-    /// An agent's key also belongs to a replica, an owner or an operator.
     #[error(
         "target {target}: its agent key also belongs to a replica, an owner or an operator; give the agent \
          a separate key"
     )]
-    AgentKeyTaken {
-        /// The target whose agent key is reused.
-        target: TargetId,
-    },
-    /// A relay's key also belongs to a replica, an owner or an operator.
+    AgentKeyTaken { target: TargetId },
     #[error(
         "relay {relay}: its key also belongs to a replica, an owner or an operator; give it a separate key"
     )]
-    RelayKeyTaken {
-        /// The relay's name.
-        relay: String,
-    },
+    RelayKeyTaken { relay: String },
     /// A proposer's key also has a role in the root.
     #[error("proposer {proposer} uses the key of a replica, an owner or an operator; give it a separate key")]
-    ProposerKeyTaken {
-        /// The proposer's name.
-        proposer: String,
-    },
-    /// A relay carries a source whose owner has not signed the first root.
+    ProposerKeyTaken { proposer: String },
     #[error("a relay carries a source of {owner}, so {owner} must also sign the root")]
-    RelayNotAgreed {
-        /// The source's owner.
-        owner: String,
-    },
+    RelayNotAgreed { owner: String },
     /// The root uses features that the genesis's rules lack.
     #[error("API addresses and operator scopes need rules 3")]
     OldRules,
-    /// Nobody could both stop and resume a target.
     #[error(
         "target {target}: its owner {owner} would have no operator who can stop and resume it; add one, or \
          widen a scope"
     )]
-    Uncontrolled {
-        /// The target.
-        target: TargetId,
-        /// The target's owner.
-        owner: String,
-    },
+    Uncontrolled { target: TargetId, owner: String },
 }
 
 impl GenesisMismatch {

@@ -9,7 +9,6 @@ use quorate_types::{
     from_strict_json,
 };
 
-/// The DSSE type of a state report.
 pub const STATE_REPORT_TYPE: &str = "application/vnd.quorate.state-report.v1+json";
 
 /// The maximum number of targets in one state report from an agent, which keeps the report within the 64 KiB
@@ -20,7 +19,6 @@ pub const MAX_REPORTED_TARGETS: usize = 192;
 /// the report back and submit it much later.
 pub const STATE_REPORT_LIFETIME: Millis = Millis::from_secs(120);
 
-/// The result of an agent reading a target's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TargetReadResult {
@@ -33,7 +31,6 @@ pub enum TargetReadResult {
     Unreadable,
 }
 
-/// One observation of a target's state by an agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TargetObservation {
@@ -52,7 +49,6 @@ pub struct TargetObservation {
 pub struct StateReport {
     /// The format's version: 1.
     pub v: u32,
-    /// The ID of the cluster that the report is for.
     pub cluster: Digest,
     /// The time of signing, by the agent's clock.
     pub at: UnixMillis,
@@ -61,7 +57,6 @@ pub struct StateReport {
 }
 
 impl StateReport {
-    /// Signs the report and returns its envelope.
     #[must_use]
     pub fn sign(&self, key: &SecretKey) -> Envelope {
         let body = serde_json::to_vec(self).expect("integers and strings are valid JSON");
@@ -111,13 +106,11 @@ impl VerifiedStateReport {
         &self.report
     }
 
-    /// Returns the ID of the key that signed the report.
     #[must_use]
     pub const fn signer(&self) -> KeyId {
         self.signer
     }
 
-    /// Returns the envelope that contained the report.
     #[must_use]
     pub const fn envelope(&self) -> &Envelope {
         &self.envelope

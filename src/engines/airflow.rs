@@ -35,14 +35,12 @@ pub enum AirflowLogin {
     Password {
         /// The Airflow user name.
         user: String,
-        /// The source of the password.
         password: SecretSource,
     },
     /// A token that an external process keeps up to date.
     Token(SecretSource),
 }
 
-/// The API client and credentials for one Airflow.
 #[derive(Debug)]
 pub struct AirflowApi {
     client: HttpClient,

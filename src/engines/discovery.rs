@@ -62,7 +62,6 @@ pub enum EngineKind {
 
 /// The reason why an engine's objects could not be listed completely.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum ListError {
     #[error(transparent)]
     Http(#[from] HttpError),
@@ -89,7 +88,6 @@ impl ListError {
     }
 }
 
-/// A client for an engine's API.
 #[derive(Debug)]
 pub struct EngineClient {
     engine: EngineKind,
@@ -101,7 +99,6 @@ pub struct EngineClient {
 }
 
 impl EngineClient {
-    /// Creates a client without credentials.
     pub fn new(engine: EngineKind, client: HttpClient, url: &str) -> Self {
         let headers =
             HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
@@ -281,7 +278,6 @@ fn airflow_metric_name(name: &str) -> String {
     name.replace(|letter: char| !letter.is_ascii_alphanumeric() && !"_.-".contains(letter), "_")
 }
 
-/// Deserializes the value at a JSON pointer.
 fn deserialize_field<T: DeserializeOwned>(value: &Value, pointer: &str) -> Result<T, ListError> {
     let found = value.pointer(pointer).and_then(|found| T::deserialize(found).ok());
     found.ok_or_else(|| ListError::Malformed(pointer.to_owned()))

@@ -10,15 +10,12 @@ use quorate_runtime::http::client::HttpError;
 /// An error from reading or setting a target. `doing` describes the operation, with the engine's address if
 /// a request was sent.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the fields")]
 pub enum ActuatorError {
     /// The command could not be started, or I/O with it failed.
     #[error("cannot run {command}")]
     Command { command: String, source: std::io::Error },
-    /// The command timed out and was killed.
     #[error("{command} timed out after {seconds} s and was killed")]
     Timeout { command: String, seconds: u64 },
-    /// The command exited with a failure status.
     #[error("{command} failed ({status}): {complaint}")]
     Failed {
         command: String,
@@ -32,7 +29,6 @@ pub enum ActuatorError {
     /// The engine did not respond.
     #[error("cannot {doing}")]
     NoAnswer { doing: String, source: HttpError },
-    /// The engine responded with an error status.
     #[error("cannot {doing}: the engine returned {status}: {said}; {next}")]
     EngineRefused {
         doing: String,

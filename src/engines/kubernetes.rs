@@ -41,7 +41,6 @@ const MAX_PLUGIN_OUTPUT_BYTES: u64 = 128 * 1024;
 /// The largest response. A page of a list includes every object's pod template.
 const MAX_RESPONSE_BYTES: usize = 64 * 1024 * 1024;
 
-/// The settings for connecting to a Kubernetes cluster.
 #[derive(Clone, Debug)]
 pub struct KubernetesSettings {
     /// The kubeconfig file. The default is `KUBECONFIG`, the pod's service account, or `~/.kube/config`.
@@ -50,11 +49,9 @@ pub struct KubernetesSettings {
     pub context: Option<String>,
     /// CA certificates to trust instead of those in the kubeconfig file.
     pub ca_file: Option<PathBuf>,
-    /// The timeout for each request.
     pub timeout: Duration,
 }
 
-/// A client for one API server.
 #[derive(Debug)]
 pub struct KubernetesApi {
     access: ClusterAccess,
@@ -99,7 +96,6 @@ impl KubernetesApi {
         Ok(api)
     }
 
-    /// Returns the API server's URL.
     #[must_use]
     pub fn server(&self) -> &str {
         &self.access.server

@@ -21,12 +21,10 @@ const MIN_REDACTED_PART_LENGTH: usize = 8;
 /// The text that replaces a redacted secret.
 pub const REDACTION_MARKER: &str = "(secret)";
 
-/// The location that a secret is read from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SecretSource {
     /// The contents of a file, without the trailing newline.
     File(PathBuf),
-    /// An environment variable.
     Environment(String),
 }
 
@@ -34,13 +32,11 @@ pub enum SecretSource {
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 
-/// An error from reading a secret.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretError {
     /// The file is unreadable, or is readable by other users.
     #[error(transparent)]
     File(#[from] SecretFileError),
-    /// The environment variable is not set.
     #[error("the environment variable {0} is not set; it must hold the secret")]
     NotSet(String),
     /// The secret is empty, too long, or contains a control character.

@@ -86,7 +86,6 @@ pub struct Feed {
 pub struct RestoredDocuments {
     /// Logged plans.
     pub plans: Vec<Certified<Plan>>,
-    /// Evidence bundles.
     pub bundles: Vec<Arc<[u8]>>,
 }
 
@@ -322,7 +321,6 @@ impl Feed {
     }
 }
 
-/// One target's plans in memory.
 #[derive(Clone, Debug, Default)]
 struct TargetPlans {
     /// The plans, oldest first.

@@ -106,11 +106,8 @@ pub enum HistoryKind {
 /// A selection of history entries. An entry must match every field that is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HistoryFilter {
-    /// The earliest time.
     pub since: Option<UnixMillis>,
-    /// The latest time.
     pub until: Option<UnixMillis>,
-    /// A target's name.
     pub target: Option<String>,
     /// The name of a policy, or of a policy with `for_each`.
     pub policy: Option<String>,
@@ -123,7 +120,6 @@ pub struct HistoryFilter {
 }
 
 impl HistoryFilter {
-    /// Returns whether the filter selects the entry.
     #[must_use]
     pub fn matches(&self, entry: &HistoryEntry) -> bool {
         let has_target =

@@ -35,7 +35,6 @@ pub type DiffRenderer = fn(&Genesis, &Genesis) -> String;
 /// The history entries and policy explanations recorded for one block.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BlockRecord {
-    /// The block's history entries, in order.
     pub entries: Vec<HistoryEntry>,
     /// The explanations of the policies whose reason has changed.
     pub reasons: Vec<Explanation>,
@@ -49,7 +48,6 @@ pub struct BlockRecord {
 /// The kind of a policy's reading, whether its series never had a value, and whether its target is stopped.
 type IdleInputs = (Discriminant<IndicatorReading>, bool, bool);
 
-/// The reason that was last recorded for a policy.
 #[derive(Clone, Debug, Default)]
 struct RecordedReason {
     key: String,

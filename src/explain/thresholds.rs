@@ -8,20 +8,17 @@ use crate::text::{describe_condition, describe_indicator, escape_line};
 /// A policy's main indicator and its condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PolicyThresholds {
-    /// The policy's name.
     pub policy: String,
     /// The target that the policy acts on.
     pub target: Option<TargetId>,
     /// A description of what it reads.
     pub indicator: String,
-    /// A description of its condition.
     pub condition: String,
     /// The values at which the symptom starts and ends, if the condition is a threshold.
     pub bounds: Option<(Quantity, Quantity)>,
 }
 
 impl PolicyThresholds {
-    /// Describes a policy.
     #[must_use]
     pub fn from_policy(policy: &Policy) -> Self {
         let calendar = policy.calendar_condition();

@@ -35,16 +35,13 @@ pub struct Chart {
     pub marks: Vec<Mark>,
 }
 
-/// One plot of a chart.
 #[derive(Clone, Debug)]
 pub struct Panel {
     /// The line above the plot.
     pub caption: Markup,
-    /// The data to draw.
     pub plot: Plot,
 }
 
-/// The data of a panel.
 #[derive(Clone, Debug)]
 pub enum Plot {
     /// A reading with its interval, and the thresholds that applied.
@@ -82,11 +79,9 @@ pub struct Mark {
 pub enum MarkKind {
     /// A symptom started.
     Finding,
-    /// A plan was logged.
     Plan,
     /// Something other than a plan changed the target.
     ManualChange,
-    /// A policy was changed.
     PolicyChange,
     /// An operator stopped the target.
     Stop,

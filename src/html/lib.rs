@@ -49,7 +49,6 @@ pub fn badge(tone: Tone, text: &str) -> Markup {
     html! { span.badge.(tone.class()) { (text) } }
 }
 
-/// Returns a date and time in UTC.
 #[must_use]
 pub fn date(at: UnixMillis) -> Markup {
     html! { time { (format_date(at)) } }

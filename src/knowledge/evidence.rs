@@ -96,20 +96,14 @@ impl EvidenceKind {
 /// message of each kind for each such subject.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub enum StatementSlot {
-    /// A consensus view.
     View(View),
-    /// A telemetry window.
     Window(WindowIndex),
     /// A target's plan in a control cycle.
     Plan {
-        /// The number of the control cycle.
         cycle: u64,
-        /// The target of the plan.
         target: String,
     },
-    /// A shard's head.
     Head {
-        /// The head's sequence number.
         number: u64,
         /// The shard that the head belongs to.
         shard: String,
@@ -118,16 +112,13 @@ pub enum StatementSlot {
     Height(Height),
     /// A policy's shadow-mode plan in a control cycle.
     Advice {
-        /// The number of the control cycle.
         cycle: u64,
         /// The policy that produced the shadow-mode plan.
         policy: String,
     },
     /// A height within a view. PBFT votes separately on each height.
     HeightInView {
-        /// The consensus view.
         view: View,
-        /// The block height.
         height: Height,
     },
 }
@@ -160,32 +151,20 @@ pub struct VerifiedEvidence {
     keyid: KeyId,
 }
 
-/// The reason that evidence failed verification.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EvidenceError {
     /// A part of the evidence exceeds its size limit.
     #[error("{what} has {got} bytes; at most {most} are allowed")]
-    TooLarge {
-        /// A description of the part that is too large.
-        what: &'static str,
-        /// The actual size in bytes.
-        got: usize,
-        /// The maximum size in bytes.
-        most: usize,
-    },
+    TooLarge { what: &'static str, got: usize, most: usize },
     /// The document does not have the format that this version writes.
     #[error("the document is malformed: {0}")]
     Malformed(String),
-    /// The offender is not in the committee.
     #[error("{0} is not in the committee")]
     Stranger(ReplicaIndex),
-    /// A statement's bytes cannot be decoded as any known kind of statement.
     #[error("a statement cannot be decoded as any kind that replicas sign")]
     NoStatement,
-    /// A statement belongs to a different cluster, epoch or protocol.
     #[error("a statement belongs to a different cluster, epoch or protocol than the root's committee")]
     Elsewhere,
-    /// A signature does not verify.
     #[error("a signature of {0} does not verify")]
     BadSignature(ReplicaIndex),
     /// The two signed messages do not contradict each other: they are equal, they are about different views,
@@ -196,10 +175,8 @@ pub enum EvidenceError {
     /// bytes.
     #[error("the two statements must be sorted by their bytes")]
     OutOfOrder,
-    /// The certificates differ from those that the proposal's signature covers.
     #[error("the certificates in the evidence differ from those that the proposal's signature covers")]
     OtherCertificates,
-    /// The proposal's certificates are valid, so there is no offence.
     #[error("the proposal's certificates are valid, so it proves no offence")]
     CertificatesVerify,
     /// The offence, replica or committee named in the document differs from what its statements prove.
@@ -261,13 +238,11 @@ impl VerifiedEvidence {
         AllegedOffence { offender: self.offender(), kind: self.kind, slot: self.slot.clone() }
     }
 
-    /// Returns the underlying evidence.
     #[must_use]
     pub const fn evidence(&self) -> &Evidence {
         &self.evidence
     }
 
-    /// Returns the kind of offence.
     #[must_use]
     pub const fn kind(&self) -> EvidenceKind {
         self.kind
@@ -285,7 +260,6 @@ impl VerifiedEvidence {
         self.evidence.offender()
     }
 
-    /// Returns the ID of the offender's key.
     #[must_use]
     pub const fn keyid(&self) -> KeyId {
         self.keyid
@@ -562,7 +536,6 @@ fn classify_statement(
     Ok((kind, slot))
 }
 
-/// Returns whether this kind of statement is used only by PBFT.
 const fn is_pbft_only(kind: StatementKind) -> bool {
     matches!(
         kind,

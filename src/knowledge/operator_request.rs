@@ -60,7 +60,6 @@ pub const MAX_STOP_DURATION: Millis = Millis::from_secs(366 * 86_400);
 pub struct OperatorRequest {
     /// The format version, always 1.
     pub v: u32,
-    /// The cluster ID.
     pub cluster: Digest,
     /// The epoch whose root lists the operator.
     pub epoch: Epoch,
@@ -288,7 +287,6 @@ impl OperatorRequest {
         serde_json::to_vec(self).expect("integers and strings are valid JSON")
     }
 
-    /// Signs the request and returns the envelope.
     #[must_use]
     pub fn sign(&self, key: &SecretKey) -> Envelope {
         let Ok(envelope) =
@@ -343,31 +341,17 @@ pub enum OperatorRequestError {
     /// The envelope has an invalid size, format, payload type or signature.
     #[error(transparent)]
     Envelope(#[from] EnvelopeError),
-    /// More than one operator signed the request.
     #[error("the request is signed by {0} operators; it must be signed by exactly one")]
     Signatures(usize),
-    /// The signed body is not a valid request.
     #[error("the body is malformed: {0}")]
     Body(String),
     /// A proposer signed something other than a proposal.
     #[error("the key belongs to a proposer, which can only submit proposals")]
     NotAProposal,
-    /// The request belongs to a different cluster.
     #[error("the request belongs to cluster {got}, not to {expected}")]
-    WrongCluster {
-        /// The cluster named in the request.
-        got: Digest,
-        /// The ID of this cluster.
-        expected: Digest,
-    },
-    /// The request belongs to a different epoch.
+    WrongCluster { got: Digest, expected: Digest },
     #[error("the request belongs to epoch {got}, not to {expected}: sign it again with the newest root")]
-    WrongEpoch {
-        /// The epoch named in the request.
-        got: Epoch,
-        /// The current epoch.
-        expected: Epoch,
-    },
+    WrongEpoch { got: Epoch, expected: Epoch },
 }
 
 impl VerifiedOperatorRequest {
@@ -479,7 +463,6 @@ impl VerifiedOperatorRequest {
         Ok(Self { request, digest: Digest::of(body), operator, is_from_proposer, envelope })
     }
 
-    /// Returns the signed request.
     #[must_use]
     pub const fn request(&self) -> &OperatorRequest {
         &self.request
@@ -498,13 +481,11 @@ impl VerifiedOperatorRequest {
         &self.operator
     }
 
-    /// Returns whether a proposer signed the request.
     #[must_use]
     pub const fn is_from_proposer(&self) -> bool {
         self.is_from_proposer
     }
 
-    /// Returns the signed envelope.
     #[must_use]
     pub const fn envelope(&self) -> &Envelope {
         &self.envelope

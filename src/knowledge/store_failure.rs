@@ -5,7 +5,6 @@
 
 use strum::{IntoStaticStr, VariantArray};
 
-/// The kind of database failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, IntoStaticStr, VariantArray)]
 #[strum(serialize_all = "snake_case")]
 pub enum StoreFailureKind {
@@ -15,7 +14,6 @@ pub enum StoreFailureKind {
     Timeout,
     /// Another session holds a lock that is needed to store a block.
     Locked,
-    /// The server's disk is full.
     DiskFull,
     /// The server is out of connections or memory.
     Overloaded,

@@ -39,13 +39,11 @@ const MAX_REQUEST_SQL_BYTES: usize = 1024 * 1024;
 /// The reason why a whole request body is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadBody {
-    /// The body is invalid JSON at this line and column.
     #[error("invalid JSON at line {0}, column {1}")]
     NotJson(usize, usize),
     /// The body is not valid UTF-8.
     #[error("the body is not valid UTF-8")]
     NotText,
-    /// The body has too many events, or its decoded events are too large.
     #[error(
         "the body has more than {MAX_EVENTS} events, or its decoded events exceed 32 MiB; split it into \
          smaller requests"
@@ -53,7 +51,6 @@ pub enum BadBody {
     TooMany,
 }
 
-/// The reason why a single event is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadEvent {
     /// The `eventTime` is missing or malformed.
@@ -72,10 +69,8 @@ pub enum BadEvent {
     List(&'static str),
 }
 
-/// The reason why a replica rejects an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RejectionCause {
-    /// The event is invalid.
     #[error(transparent)]
     Invalid(#[from] BadEvent),
     /// Earlier events in the same request already used up the maximum amount of SQL that is parsed per
@@ -84,10 +79,8 @@ pub enum RejectionCause {
     TooMuchSql,
 }
 
-/// A rejected event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rejection {
-    /// The reason for the rejection.
     pub cause: RejectionCause,
     /// Under rules 3, a placeholder for the rejected event, which records that hazards on that event's data
     /// sets may have been missed. `None` if the event names neither a run nor a data set.

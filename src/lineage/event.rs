@@ -49,7 +49,6 @@ pub(crate) enum ExclusionReason {
 }
 
 impl LineageEvent {
-    /// Returns the event time.
     #[must_use]
     pub const fn timestamp(&self) -> UnixMillis {
         UnixMillis::new(self.nanos / NANOS_PER_MILLI)

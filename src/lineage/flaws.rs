@@ -41,12 +41,9 @@ pub enum Flaw {
     UnclearSteps,
 }
 
-/// The number of occurrences of one flaw, with an example.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct FlawCount {
-    /// The kind of flaw.
     pub flaw: Flaw,
-    /// The number of occurrences.
     pub count: usize,
     /// A description of the first occurrence.
     pub example: String,
@@ -69,7 +66,6 @@ impl fmt::Display for FlawCount {
 pub struct Flaws(BTreeMap<Flaw, FlawCount>);
 
 impl Flaws {
-    /// Records one occurrence of a flaw.
     pub fn record(&mut self, flaw: Flaw, example: impl fmt::Display) {
         self.0
             .entry(flaw)
@@ -77,7 +73,6 @@ impl Flaws {
             .count += 1;
     }
 
-    /// Returns the number of occurrences of a flaw.
     #[must_use]
     pub fn count(&self, flaw: Flaw) -> usize {
         self.0.get(&flaw).map_or(0, |flawed| flawed.count)

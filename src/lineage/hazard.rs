@@ -38,7 +38,6 @@ impl HazardKind {
     }
 }
 
-/// The level of confidence in a hazard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, IntoStaticStr)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
@@ -52,10 +51,8 @@ pub enum Confidence {
     Proven,
 }
 
-/// A run involved in a hazard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HazardRun {
-    /// The name of the run's job.
     pub job: String,
     /// The run ID, or `None` for a task that has not started.
     pub run_id: Option<String>,
@@ -67,14 +64,12 @@ impl From<&RunName> for HazardRun {
     }
 }
 
-/// An entry in a hazard's timeline.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimelineEntry {
     /// The time of the action.
     pub at_ms: UnixMillis,
     /// The run that acted, as an index into the hazard's `runs`.
     pub run: usize,
-    /// A description of the action.
     pub what: String,
 }
 
@@ -83,11 +78,9 @@ pub struct TimelineEntry {
 pub struct Hazard {
     /// The kind of race or deadlock.
     pub kind: HazardKind,
-    /// The level of confidence in the hazard.
     pub confidence: Confidence,
     /// The affected table, pool or resource.
     pub dataset: Dataset,
-    /// The runs involved.
     pub runs: Vec<HazardRun>,
     /// The interleaved actions of the runs, oldest first.
     pub timeline: Vec<TimelineEntry>,

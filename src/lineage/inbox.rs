@@ -23,7 +23,6 @@ const MAX_DEDUPLICATED_EVENTS: usize = 100_000;
 /// is much shorter than the time for which ended runs are kept.
 const MAX_WAIT_FOR_END_EVENT: Millis = Millis::from_secs(300);
 
-/// The reason why an event's timestamp is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EventTimeError {
     /// The event is too old. The value is its age in seconds.
@@ -79,12 +78,10 @@ impl EventInbox {
         &self.seen
     }
 
-    /// Restores the saved [`Self::seen_events`].
     pub fn restore_seen_events(&mut self, seen: SeenEvents) {
         self.seen = seen;
     }
 
-    /// Returns whether the inbox has capacity for these events.
     #[must_use]
     pub fn has_capacity_for(&self, events: &[LineageEvent]) -> bool {
         self.events.len() + events.len() <= MAX_BUFFERED_EVENTS
@@ -194,7 +191,6 @@ impl EventInbox {
         }
     }
 
-    /// Returns whether no events are buffered.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.events.is_empty()

@@ -82,7 +82,6 @@ impl<'a> Json<'a> {
         self.text().unwrap_or_default().to_ascii_uppercase()
     }
 
-    /// Returns the integer part of a non-negative number.
     pub(crate) fn integer_part(self) -> Option<u64> {
         self.0.split('.').next().filter(|_| !self.0.contains(['e', 'E']))?.parse().ok()
     }

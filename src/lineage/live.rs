@@ -87,7 +87,6 @@ const MAX_EXAMPLE_HAZARDS: usize = 8;
 /// The value of one series in a window.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Gauge {
-    /// The metric name.
     pub name: &'static str,
     /// The attributes that identify the series.
     pub attributes: Vec<(&'static str, String)>,

@@ -26,7 +26,6 @@ impl LineageEvent {
         Self::placeholder(RunName::unknown_run(), EventContent::Gap)
     }
 
-    /// Returns whether this is the placeholder of a rejected event.
     #[must_use]
     pub fn is_placeholder(&self) -> bool {
         self.exclusion == ExclusionReason::Rejected

@@ -14,10 +14,8 @@ use crate::{
 };
 use quorate_types::UnixMillis;
 
-/// The result of analyzing a recording.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordingAnalysis {
-    /// The number of runs in the recording.
     pub runs: usize,
     /// The number of data sets that the runs write.
     pub datasets: usize,

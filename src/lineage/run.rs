@@ -25,7 +25,6 @@ pub(crate) const WORKFLOW_END_GRACE: Millis = Millis::from_secs(30);
 /// a wrong clock.
 pub(crate) const MAX_DELIVERY_DELAY: Millis = Millis::from_secs(600);
 
-/// How a run ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub(crate) enum RunEnding {
     Completed,

@@ -21,7 +21,6 @@ use quorate_types::SourceId;
 /// still read those sources' series through selectors that specify no source.
 const UNNAMED_RESERVE_DIVISOR: usize = 8;
 
-/// The capacity of a report, in series and bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ReportCapacity {
     pub(crate) series: usize,

@@ -25,7 +25,6 @@ const ENTRY_OVERHEAD_BYTES: usize = 128;
 /// The maximum number of bucket bounds stored per histogram.
 const MAX_BUCKET_BOUNDS: usize = 256;
 
-/// The catalog entry for one metric name.
 #[derive(Clone, Debug, Default)]
 struct CatalogMetric {
     /// The type of the metric's newest series, or `None` if every point so far was refused.
@@ -125,7 +124,6 @@ impl Catalog {
         histograms.map(|(source, (name, metric))| (source, name.as_str(), metric.bounds.as_slice()))
     }
 
-    /// Returns the sources that sent a metric of this name.
     fn sources_with_metric(&self, name: &str) -> impl Iterator<Item = (&SourceId, &CatalogMetric)> {
         self.sources.iter().filter_map(move |(id, source)| Some((id, source.metrics.get(name)?)))
     }

@@ -61,9 +61,7 @@ pub(crate) const EXPORT_TIMEOUT: Millis = Millis::from_secs(10);
 /// The configuration of a [`Monitor`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MonitorParameters {
-    /// The rules version in effect.
     pub rules: Rules,
-    /// The length of a window.
     pub window: Millis,
     /// How far a sample's timestamp may be ahead of the monitor's clock.
     pub ahead: Millis,
@@ -91,7 +89,6 @@ impl MonitorParameters {
     }
 }
 
-/// The result of ingesting a batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IngestOutcome {
     /// The number of accepted points, including duplicates.
@@ -139,7 +136,6 @@ impl IngestOutcome {
 /// The summary of a closed window, which accepts no more samples.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WindowResult {
-    /// The index of the window.
     pub window: WindowIndex,
     /// The summary of the samples received in the window.
     pub summary: WindowSummary,
@@ -184,13 +180,10 @@ impl UnseenSources {
     }
 }
 
-/// The error returned when closing a window that is already closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("window {window} is already closed; the oldest open window is {oldest_open}")]
 pub struct AlreadyClosed {
-    /// The window that the caller tried to close.
     pub window: WindowIndex,
-    /// The oldest window that is still open.
     pub oldest_open: WindowIndex,
 }
 
@@ -403,7 +396,6 @@ impl Monitor {
         }
     }
 
-    /// Adds `points` to a source's count of accepted points.
     fn count_accepted(&mut self, source: &str, points: u64) {
         if points > 0 {
             let has_series =
@@ -756,13 +748,11 @@ impl Monitor {
         self.parameters.rules
     }
 
-    /// Returns the length of a window.
     #[must_use]
     pub const fn window_length(&self) -> Millis {
         self.parameters.window
     }
 
-    /// Returns the oldest window that is still open.
     #[must_use]
     pub const fn oldest_open_window(&self) -> WindowIndex {
         self.oldest_open
@@ -785,7 +775,6 @@ impl Monitor {
         self.partitions().flat_map(|share| share.unselected.iter())
     }
 
-    /// Returns the number of tracked series.
     #[must_use]
     pub fn series_count(&self) -> usize {
         self.partitions().map(SourcePartition::series_count).sum()

@@ -48,7 +48,6 @@ const SAVE_INTERVAL_MS: u64 = 30_000;
 /// The sender of a request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub enum RequestOrigin {
-    /// A relay, with its identifier.
     Relay(String),
     /// Any other client, identified by its token's name or, without one, by its IP address.
     Direct(String),

@@ -26,7 +26,6 @@ use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
 /// even if no policy selects them, so this limit keeps them from exhausting the source's quota.
 const MAX_HEARTBEATS: usize = 64;
 
-/// The summaries of a closed window, by series key and metric kind.
 pub(crate) type SummariesByKind = BTreeMap<(SeriesKey, MetricKind), SeriesSummary>;
 
 /// The summaries of a closed window, sorted by series key and metric kind. Building a map would compare all

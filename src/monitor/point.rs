@@ -165,7 +165,6 @@ impl Amount {
         Self { buckets, ..*self }
     }
 
-    /// Returns the number of buckets.
     #[must_use]
     pub fn bucket_count(&self) -> usize {
         self.buckets.as_ref().map_or(0, |buckets| buckets.bucket_count())
@@ -245,7 +244,6 @@ fn leading_text(bytes: &[u8]) -> Option<&[u8]> {
     rest.get(..usize::try_from(u32::from_le_bytes(*length)).ok()?)
 }
 
-/// The number of refused points, by reason.
 pub type RefusalCounts = BTreeMap<RefusalReason, u64>;
 
 /// The number of refused points, by source. The key is `None` for invalid source names and for sources beyond

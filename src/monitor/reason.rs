@@ -67,7 +67,6 @@ impl RefusalReason {
         self.into()
     }
 
-    /// Formats the violated rule for a given metric and source.
     #[must_use]
     pub fn format_example(self, metric: &str, source: &str) -> String {
         let rule = self.get_documentation().unwrap_or_default().trim_end_matches('.');

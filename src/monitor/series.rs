@@ -74,7 +74,6 @@ pub(crate) struct SeriesId(u32);
 pub(crate) struct SeriesTable<V>(Vec<Option<V>>);
 
 impl<V> SeriesTable<V> {
-    /// Creates an empty table for the series of `index`.
     pub(crate) fn for_index(index: &SeriesIndex) -> Self {
         Self(std::iter::repeat_with(|| None).take(index.entries.len()).collect())
     }
@@ -85,7 +84,6 @@ impl<V> SeriesTable<V> {
     }
 }
 
-/// The index's record of one series.
 #[derive(Clone, Debug)]
 pub(crate) struct SeriesEntry {
     pub(crate) key: Arc<SeriesKey>,
@@ -204,7 +202,6 @@ impl SeriesIndex {
         None
     }
 
-    /// Adds the point's series to the index and returns its ID.
     pub(crate) fn add(&mut self, point: &BatchPoint<'_>, key: SeriesKey) -> Result<SeriesId, RefusalReason> {
         if self.identities + point.identity.len() > MAX_TOTAL_IDENTITY_BYTES {
             return Err(RefusalReason::TooManySources);
@@ -250,7 +247,6 @@ impl SeriesIndex {
         id
     }
 
-    /// Removes and returns the entry with this ID.
     fn remove_entry(&mut self, id: SeriesId) -> Option<SeriesEntry> {
         let entry = self.entries.get_mut(id.0 as usize).and_then(Option::take)?;
         self.free.push(id);
@@ -262,12 +258,10 @@ impl SeriesIndex {
         Some(entry)
     }
 
-    /// Returns the entry of the series with this ID.
     pub(crate) fn entry(&self, id: SeriesId) -> Option<&SeriesEntry> {
         self.entries.get(id.0 as usize).and_then(Option::as_ref)
     }
 
-    /// Returns all entries.
     pub(crate) fn entries(&self) -> impl Iterator<Item = &SeriesEntry> {
         self.entries.iter().flatten()
     }
@@ -297,7 +291,6 @@ impl SeriesIndex {
         }
     }
 
-    /// Returns the number of series that a source has.
     pub(crate) fn source_series_count(&self, source: &str) -> usize {
         self.sources.get(source).map_or(0, |source| source.series)
     }
@@ -317,14 +310,12 @@ impl SeriesIndex {
         })
     }
 
-    /// Records that a stream of this series was evicted.
     pub(crate) fn forget_stream(&mut self, id: SeriesId, start: UnixNanos) {
         if let Some(entry) = self.entries.get_mut(id.0 as usize).and_then(Option::as_mut) {
             entry.forgotten = entry.forgotten.max(start);
         }
     }
 
-    /// Returns the IDs of the series that match the predicate.
     pub(crate) fn ids_where(&self, holds: impl Fn(&SeriesEntry) -> bool) -> Vec<SeriesId> {
         let indices = (0..).map(SeriesId).zip(&self.entries);
         indices.filter(|(_, e)| e.as_ref().is_some_and(&holds)).map(|(id, _)| id).collect()
@@ -344,7 +335,6 @@ impl SeriesIndex {
         }
     }
 
-    /// Returns the number of series.
     pub(crate) fn len(&self) -> usize {
         self.entries.len() - self.free.len()
     }

@@ -51,7 +51,6 @@ struct StreamPosition {
     time: UnixNanos,
 }
 
-/// The samples of a cumulative stream in one window.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StreamSamples {
     pub(crate) samples: SampleSet<Amount>,
@@ -88,7 +87,6 @@ pub(crate) struct Streams {
     positions: BTreeMap<StreamKey, StreamPosition>,
     /// The total number of buckets in `positions`.
     buckets: usize,
-    /// The maximum number of streams stored.
     max_streams: usize,
     started_at: UnixNanos,
 }

@@ -44,13 +44,11 @@ pub struct SourceCounts {
 }
 
 impl SourceCounts {
-    /// Returns the total number of refused points.
     #[must_use]
     pub fn refused_points(&self) -> u64 {
         self.refused.values().sum()
     }
 
-    /// Describes the refused points, with a count and an example per reason.
     #[must_use]
     pub fn describe_refused_points(&self) -> String {
         describe_refusals(&self.refused, |reason| self.examples.get(reason).map(String::as_str))
@@ -83,7 +81,6 @@ impl IngestTally {
         Self { by_source: BTreeMap::new(), others: counts }
     }
 
-    /// Adds `points` to a source's count of accepted points.
     pub(crate) fn count_accepted(&mut self, source: &str, has_series: bool, points: u64) {
         if has_series
             && !self.by_source.contains_key(source)
@@ -105,7 +102,6 @@ impl IngestTally {
         *self.counts_mut(source).refused.entry(reason).or_default() += points;
     }
 
-    /// Stores an example of a refused point.
     pub(crate) fn record_example(&mut self, source: Option<&SourceId>, reason: RefusalReason, example: &str) {
         self.counts_mut(source).examples.insert(reason, example.to_owned());
     }

@@ -27,7 +27,6 @@ const ENTRY_OVERHEAD_BYTES: usize = 128;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnselectedSeries {
     identity: Arc<[u8]>,
-    /// The series' metric kind.
     pub kind: MetricKind,
     /// The time of the series' newest sample.
     pub last: UnixMillis,
@@ -43,7 +42,6 @@ impl UnselectedSeries {
         Self { identity: identity.into(), kind, last, apart: Millis::ZERO, is_checked: true }
     }
 
-    /// Returns the series' key.
     #[must_use]
     pub fn key(&self) -> SeriesKey {
         borsh::from_slice(&self.identity).expect("an identity is the canonical bytes of a series key")

@@ -216,7 +216,6 @@ impl PartitionWindows {
         WindowUsage { streams, samples }
     }
 
-    /// Returns the oldest window that has samples.
     pub(crate) fn oldest_window(&self) -> Option<WindowIndex> {
         self.open.keys().next().copied()
     }

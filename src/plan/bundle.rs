@@ -74,7 +74,6 @@ struct BundleInputs {
 }
 
 impl EvidenceBundle {
-    /// Encodes the bundle for a snapshot and the findings that are relevant to it.
     #[must_use]
     pub(crate) fn encode(snapshot: &Snapshot<'_>, findings: &[Finding]) -> Vec<u8> {
         borsh::to_vec(&(snapshot.genesis.rules, snapshot, findings)).expect("writing to memory does not fail")

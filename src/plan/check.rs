@@ -101,11 +101,9 @@ use quorate_knowledge::windows::{
 };
 use quorate_types::{Digest, MAX_DOCUMENT_BYTES, Millis, TargetId};
 
-/// An invariant that a plan violates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
 pub enum PlanViolation {
-    /// I1: the plan's version, cluster, epoch, cycle or time does not match the snapshot.
     #[error(
         "I1: the plan's version, cluster, epoch, cycle or time does not match the state snapshot that it \
          was derived from"
@@ -114,19 +112,14 @@ pub enum PlanViolation {
     /// I2: the target is missing from the genesis or the snapshot.
     #[error("I2: the plan's target is unknown")]
     UnknownTarget,
-    /// I3: the plan does not follow the target's newest logged plan.
     #[error("I3: the plan is not the successor of the target's newest plan")]
     Order,
-    /// I4: the snapshot's window is not confirmed.
     #[error("I4: too few replica reports confirm the window that the plan is based on")]
     Unconfirmed,
-    /// I5: a state in the plan does not match the target's kind.
     #[error("I5: a state in the plan does not match the target's kind")]
     Kind,
-    /// I6: the precondition is not the current state, or the plan changes nothing.
     #[error("I6: the precondition is not the target's current state, or the plan changes nothing")]
     Precondition,
-    /// I7: a state or retry period is outside the target's bounds.
     #[error("I7: a state or retry period in the plan is outside the target's bounds")]
     Bounds,
     /// I8: the change exceeds the target's maximum step, or the retry overlaps the previous one.
@@ -135,34 +128,26 @@ pub enum PlanViolation {
          earlier plan already retried"
     )]
     Step,
-    /// I9: the rollback state differs from the precondition.
     #[error("I9: the rollback state differs from the precondition (the target's state before the plan)")]
     Rollback,
-    /// I10: the target is still in cooldown.
     #[error("I10: the target's cooldown has not passed")]
     Cooldown,
-    /// I11: the target has reached its hourly plan limit.
     #[error("I11: the target has reached its hourly plan limit")]
     PlansPerHour,
-    /// I12: the plan's validity period is invalid.
     #[error("I12: the plan must be valid from its issue time and expire within a day")]
     Expiry,
     /// I13: the plan's evaluation time is not after its issue time.
     #[error("I13: the plan's effect would be evaluated before the plan can be applied")]
     Verification,
-    /// I14: the plan's limits differ from the target's.
     #[error("I14: the plan's limits differ from the target's")]
     Limits,
-    /// I15: the policy is unknown, does not match the plan, or is still in cooldown.
     #[error(
         "I15: the plan's policy is unknown, has a different target or risk level than the plan, or is in \
          cooldown"
     )]
     Policy,
-    /// I16: the plan exceeds the maximum document size.
     #[error("I16: the plan exceeds the maximum document size")]
     Size,
-    /// I17: an operator has stopped the target.
     #[error("I17: an operator has stopped the target")]
     Stopped,
     /// I18: the policy or its target is in shadow mode, or the policy lacks an independent witness (a second
@@ -172,13 +157,11 @@ pub enum PlanViolation {
          another owner's sources"
     )]
     Shadow,
-    /// I19: the change exceeds the policy's maximum step.
     #[error("I19: the change exceeds the policy's maximum step")]
     PolicyStep,
     /// I20: operators have paused the policy's changes in this direction (up or down).
     #[error("I20: the policy is paused in the direction of this change")]
     Direction,
-    /// I21: the plan is marked as a rollback but is not a valid one.
     #[error(
         "I21: the plan is marked as a rollback, but it does not undo the plan that made things worse, or \
          no rollback is allowed"
@@ -191,7 +174,6 @@ pub enum PlanViolation {
              evaluated yet, or it has reached its hourly plan limit"
     )]
     PolicyBudget,
-    /// I23: the change is within the policy's dead band, or exceeds its hourly slot budget.
     #[error(
         "I23: the change is smaller than the policy's `dead_band`, or exceeds the number of slots that the \
          policy may add or remove per hour"
@@ -201,55 +183,42 @@ pub enum PlanViolation {
     /// reversal delay has passed.
     #[error("I24: the plan reverses the direction of an earlier change sooner than the policy allows")]
     Reversal,
-    /// I25: too many targets would be changing at once.
     #[error("I25: too many targets would be changing at once")]
     BlastRadius,
-    /// I26: the plan is marked as a fallback but is not a valid one.
     #[error(
         "I26: the plan is marked as a fallback, but does not move towards the fallback state, or the \
              policy already applied its fallback within the last hour"
     )]
     FallsBack,
-    /// I27: the notification is a duplicate, or is for another policy's symptom.
     #[error(
         "I27: a notification for this symptom was already sent, or the symptom belongs to another policy"
     )]
     Notice,
-    /// I28: the target's metrics contradict the state that its agent reports.
     #[error("I28: the metrics contradict the target's current state")]
     Contradicted,
     /// I29: one of the policy's witnesses (other policies that must confirm its symptom) has no proven
     /// finding in this window.
     #[error("I29: one of the policy's `witness` policies does not confirm the symptom in this window")]
     Witness,
-    /// I30: the plan does not meet the approval requirements.
     #[error(
         "I30: the policy requires too few approvals, the plan expires too soon to collect approvals, \
              or another plan is awaiting approval or evaluation"
     )]
     Approvals,
-    /// I31: no finding justifies the plan.
     #[error("I31: no finding justifies the plan")]
     Unfounded,
-    /// I32: a manual change, a backoff or a halted policy template blocks the plan.
     #[error("I32: a manual change, a backoff or a halted policy template blocks the plan")]
     Restrained,
-    /// I33: the plan does not follow from a proposal that is due.
     #[error("I33: the plan neither makes the change of an approved proposal, nor undoes it when that is due")]
     Proposal,
-    /// I34: the proposal lacks approvals.
     #[error("I34: the proposal lacks approvals")]
     ProposalApprovals,
-    /// I35: the plan is outside its proposer's grant.
     #[error("I35: the plan is outside its proposer's grant")]
     Grant,
-    /// I36: a proposal holds the target.
     #[error("I36: a proposal holds the target")]
     Held,
-    /// I37: the plan could be applied during a freeze, or outside its policy's schedule.
     #[error("I37: the plan could be applied during a freeze, or outside its policy's schedule")]
     Calendar,
-    /// I38: the plan removes slots that the load needs.
     #[error("I38: the plan removes slots that the load needs")]
     NeededByLoad,
 }
@@ -268,9 +237,7 @@ pub struct CheckContext<'a> {
     snapshot: &'a Snapshot<'a>,
     by_digest: BTreeMap<Digest, &'a Policy>,
     by_name: BTreeMap<&'a str, &'a Policy>,
-    /// The findings, by policy name.
     findings: BTreeMap<&'a str, Vec<&'a Finding>>,
-    /// The number of targets that have a change in progress.
     changing: u64,
     /// The counts for each policy that a template created for one specific target: how many of the template's
     /// targets have a change in progress, and how many targets the template has in total.
@@ -278,7 +245,6 @@ pub struct CheckContext<'a> {
 }
 
 impl<'a> CheckContext<'a> {
-    /// Indexes a snapshot and its findings.
     #[must_use]
     pub fn from_snapshot(snapshot: &'a Snapshot<'a>, all: &'a [Finding]) -> Self {
         let policies = || snapshot.genesis.policies.iter();

@@ -97,7 +97,6 @@ pub fn plan(snapshot: &Snapshot<'_>, findings: &[Finding]) -> PlanningResult {
     planned
 }
 
-/// The output of a policy that acted on its symptom.
 enum PolicyOutput {
     Plan(Plan),
     Advice(Advice),

@@ -17,10 +17,8 @@ pub struct PlanningReport {
     pub policies: Vec<PolicyReport>,
 }
 
-/// The decision of one policy in one cycle.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PolicyReport {
-    /// The policy's name.
     pub policy: String,
     /// The action that the policy took, or the reason why it took none.
     pub decision: PolicyDecision,
@@ -44,9 +42,7 @@ pub enum PolicyDecision {
     },
     /// The policy made a plan.
     Fired {
-        /// The target of the plan.
         target: TargetId,
-        /// The target's current state.
         from: DesiredState,
         /// The plan's desired state.
         to: DesiredState,
@@ -55,7 +51,6 @@ pub enum PolicyDecision {
     },
     /// The policy's last plan made things worse, so it made a rollback plan.
     TookBack {
-        /// The target of the rollback.
         target: TargetId,
         /// The state that the failed plan set.
         from: DesiredState,
@@ -66,13 +61,11 @@ pub enum PolicyDecision {
     Advised {
         /// The target of the shadow-mode plan.
         target: TargetId,
-        /// The target's current state.
         from: DesiredState,
         /// The state that the shadow-mode plan would set.
         to: DesiredState,
         /// The limit that made the change smaller than the policy requested, if any.
         limited_by: Option<ChangeLimit>,
-        /// The reason why the policy is in shadow mode.
         why: ShadowReason,
     },
 }
@@ -180,10 +173,7 @@ pub enum HoldReason {
         by: String,
     },
     /// The target's newest plan is waiting for operator approval.
-    Awaiting {
-        /// The deadline for the approvals.
-        until: UnixMillis,
-    },
+    Awaiting { until: UnixMillis },
     /// The policy's target is not in the genesis.
     UnknownTarget,
     /// This policy would have changed the target, but another policy already made a plan for it in this
@@ -196,7 +186,6 @@ pub enum HoldReason {
         /// The reason why the other policy took precedence.
         because: Precedence,
     },
-    /// Operators have stopped the target.
     Stopped {
         /// The names of the operators who stopped the target.
         by: Vec<String>,
@@ -266,21 +255,14 @@ pub enum HoldReason {
         /// The number of consecutive plans that made things worse.
         times: u32,
     },
-    /// The policy has reached its hourly plan limit.
     PolicyPlansPerHour {
         /// The time at which the next plan is allowed, or `None` if the limit is zero.
         until: Option<UnixMillis>,
     },
     /// The policy is in cooldown after its last plan.
-    PolicyCooldown {
-        /// The time at which the policy's cooldown ends.
-        until: UnixMillis,
-    },
+    PolicyCooldown { until: UnixMillis },
     /// The target is in cooldown after its last plan.
-    TargetCooldown {
-        /// The time at which the target's cooldown ends.
-        until: UnixMillis,
-    },
+    TargetCooldown { until: UnixMillis },
     /// The target has reached its hourly plan limit.
     PlansPerHour {
         /// The time at which the next plan is allowed, or `None` if the limit is zero.
@@ -295,7 +277,6 @@ pub enum HoldReason {
     /// The template that created this policy has halted, because plans from the template made things worse or
     /// were undone on several targets.
     Halted {
-        /// The time at which the template halted.
         since: UnixMillis,
         /// Some of the targets whose harmful or undone plans caused the policy template to halt.
         targets: Vec<TargetId>,
@@ -334,14 +315,12 @@ pub enum HoldReason {
     },
     /// A calendar freezes the target.
     Frozen {
-        /// The calendar's name.
         calendar: String,
         /// The end of the freeze, if it is within eight days.
         until: Option<UnixMillis>,
     },
     /// The policy may act only during a calendar, or only outside it.
     NotScheduled {
-        /// The calendar's name.
         calendar: String,
         /// Whether the policy may act during the calendar.
         during: bool,
@@ -349,15 +328,9 @@ pub enum HoldReason {
         until: Option<UnixMillis>,
     },
     /// The plan depends on a calendar whose time zone offsets have run out.
-    CalendarUnknown {
-        /// The calendar's name.
-        calendar: String,
-    },
+    CalendarUnknown { calendar: String },
     /// The checker refused the plan.
-    Rejected {
-        /// The invariants that the plan violates.
-        violations: Vec<PlanViolation>,
-    },
+    Rejected { violations: Vec<PlanViolation> },
 }
 
 impl fmt::Display for PolicyDecision {

@@ -24,7 +24,6 @@ pub enum WitnessError {
          owner"
     )]
     NoWitness,
-    /// A series does not name its source, so it could come from any source.
     #[error(
         "a series of policy {policy} names no `source`, so its owner cannot be determined; set `source` on \
          the series"
@@ -36,22 +35,14 @@ pub enum WitnessError {
     },
     /// A series comes from a source that is not bound to an owner.
     #[error("source {source_id} of policy {policy} has no owner: bind it with `[[source]]`")]
-    Unbound {
-        /// The policy that reads the source.
-        policy: String,
-        /// The source that has no owner.
-        source_id: SourceId,
-    },
+    Unbound { policy: String, source_id: SourceId },
     /// The policy and its witnesses (the policies that must confirm its symptom) read sources of the same
     /// owner, so they are not independent.
     #[error(
         "the policy and its `witness` policy both read sources owned by {owner}, so that owner alone could \
          trigger a plan; use a `witness` policy that reads another owner's sources"
     )]
-    SameOwner {
-        /// The owner whose sources both the policy and its witness policy read.
-        owner: String,
-    },
+    SameOwner { owner: String },
 }
 
 /// Checks that the action is low risk, or that at least one of its `witness` policies shares no source owner

@@ -78,7 +78,6 @@ impl SharedDeliveryState {
     }
 }
 
-/// The inputs of one replica's heartbeat task.
 #[derive(Debug)]
 pub(crate) struct HeartbeatTaskInputs {
     /// The ID by which replicas identify the relay.

@@ -45,7 +45,6 @@ const STALLED_AFTER: Millis = Millis::from_secs(30);
 /// The interval between requests for the partitions' end offsets. It is well within the grace period after
 /// which replicas report on a window.
 const END_OFFSETS_INTERVAL: Millis = Millis::new(200);
-/// The interval between checks for new partitions.
 const PARTITION_CHECK_INTERVAL: Millis = Millis::from_secs(5);
 /// The timeout of one poll for a record, and the retry delay when the ingest endpoint is overloaded.
 const POLL: Duration = Duration::from_millis(50);
@@ -82,11 +81,9 @@ const FIXED: [(&str, &str); 3] =
 pub struct TopicSettings {
     /// The bootstrap brokers, separated by commas.
     pub brokers: String,
-    /// The name of the topic.
     pub name: String,
     /// The ingest path to which the records are posted.
     pub path: &'static str,
-    /// The media type of the records.
     pub content_type: &'static str,
     /// How far in the past reading starts, at startup and after a failure.
     pub rewind: Millis,
@@ -98,7 +95,6 @@ pub struct Topic {
     client: ClientConfig,
 }
 
-/// An error in the Kafka client properties.
 #[derive(Debug, thiserror::Error)]
 #[error("invalid Kafka client properties: {0}")]
 pub struct PropertiesError(String);

@@ -38,7 +38,6 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a shutdown waits for reachable replicas to drain the queue.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A replica to forward to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RelayDestination {
     /// The name used in status, metrics and logs. It also identifies the replica's cursor after a restart.
@@ -48,59 +47,43 @@ pub struct RelayDestination {
 }
 
 impl RelayDestination {
-    /// Returns the URL of `path` on this replica.
     #[must_use]
     pub fn url_for_path(&self, path: &str) -> String {
         sibling_url(&self.address, path)
     }
 }
 
-/// The settings for starting a relay.
 #[derive(Clone, Debug)]
 pub struct RelayConfig {
     /// The replicas to forward to. Their names must be unique.
     pub replicas: Vec<RelayDestination>,
     /// The queue directory, which is created if it is missing.
     pub folder: PathBuf,
-    /// The maximum size of the queue in bytes.
     pub queue_bytes: u64,
     /// The age after which an undelivered body is dropped.
     pub max_age: Millis,
 }
 
-/// The reason why a relay cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum RelayError {
-    /// Another relay is using the queue directory.
     #[error("{} is in use by another running relay: stop that relay, or choose another directory with --queue", folder.display())]
-    InUse {
-        /// The queue directory.
-        folder: PathBuf,
-    },
-    /// An operation on the queue directory failed.
+    InUse { folder: PathBuf },
     #[error("the queue directory {} cannot be {action}", folder.display())]
     Folder {
-        /// The queue directory.
         folder: PathBuf,
         /// The operation that failed, as a past participle.
         action: &'static str,
-        /// The underlying I/O error.
         #[source]
         error: io::Error,
     },
-    /// The queue in the directory cannot be opened.
     #[error("{}: {error}", folder.display())]
     Queue {
-        /// The queue directory.
         folder: PathBuf,
-        /// The reason why the queue cannot be opened.
         #[source]
         error: QueueOpenError,
     },
-    /// The operating system's random number generator failed.
     #[error("cannot get random bytes from the operating system: {0}")]
     Random(getrandom::Error),
-    /// A thread could not be spawned.
     #[error("cannot start a thread for the relay")]
     Thread(#[source] io::Error),
 }
@@ -233,7 +216,6 @@ impl Relay {
             .merge(metrics::router(self.status_source.clone(), listener))
     }
 
-    /// Returns the relay's current status.
     #[must_use]
     pub fn status(&self) -> RelayStatus {
         self.status_source.status()

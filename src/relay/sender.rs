@@ -79,7 +79,6 @@ const RECENT_SUCCESS_PERIOD: Duration = Duration::from_secs(60);
 /// The minimum interval between two log lines about one replica.
 const MIN_LOG_INTERVAL: Millis = Millis::from_secs(10);
 
-/// The state of a sender, as shown in the relay's status.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SenderState {
     pub(crate) reach: ReplicaReachability,
@@ -108,7 +107,6 @@ impl SharedSenderState {
 pub(crate) struct SenderTaskInputs {
     /// The ID by which replicas identify the relay.
     pub(crate) relay: String,
-    /// The replica's index in the queue's list of replicas.
     pub(crate) replica_index: usize,
     pub(crate) replica: RelayDestination,
     pub(crate) writer: QueueWriter,

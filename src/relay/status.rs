@@ -8,7 +8,6 @@ use crate::queue::{DroppedBodies, Lag};
 use quorate_runtime::dependencies::DependencyStatus;
 use quorate_types::UnixMillis;
 
-/// The reachability of a replica, as seen by the relay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ReplicaReachability {
@@ -24,7 +23,6 @@ pub enum ReplicaReachability {
 /// The relay's status for one replica. Counters start at zero when the relay starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ReplicaStatus {
-    /// The name of the replica.
     pub name: String,
     /// The URL of the replica's ingest endpoint.
     pub address: String,
@@ -50,7 +48,6 @@ pub struct ReplicaStatus {
     pub postponed: usize,
 }
 
-/// The health and size of the relay's queue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct QueueHealth {
     /// Whether the queue accepts new bodies.
@@ -61,13 +58,10 @@ pub struct QueueHealth {
     pub bytes: u64,
     /// The maximum total size of the queue's files in bytes.
     pub most_bytes: u64,
-    /// The number of segment files.
     pub segments: u64,
     /// The age in milliseconds after which an undelivered body is dropped.
     pub max_age_ms: u64,
-    /// The number of failed writes.
     pub failures: u64,
-    /// The number of failed reads.
     pub read_failures: u64,
     /// The most recent file range that was skipped as unreadable.
     pub unreadable: Option<String>,
@@ -88,12 +82,10 @@ pub struct RelayEndpointStatus {
     pub unwritable: u64,
 }
 
-/// The status of a running relay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct RelayStatus {
     /// The request counters of the ingest endpoint.
     pub door: RelayEndpointStatus,
-    /// The health and size of the queue.
     pub queue: QueueHealth,
     /// The status of each replica, in configuration order.
     pub replicas: Vec<ReplicaStatus>,

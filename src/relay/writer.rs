@@ -76,7 +76,6 @@ enum QueueRequest {
     Stop,
 }
 
-/// A snapshot of the delivery progress for one replica.
 #[derive(Clone, Debug)]
 pub(crate) struct ReplicaProgress {
     /// The time of the snapshot. Every body committed earlier has a sequence number of at most `durable`.
@@ -86,10 +85,8 @@ pub(crate) struct ReplicaProgress {
     pub(crate) clients: Vec<ClientProgress>,
 }
 
-/// The reason why a request to the queue writer failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum QueueWriterError {
-    /// A disk operation failed.
     #[error("the relay cannot write to its queue: {0}")]
     Disk(#[from] DiskError),
     /// The disk did not respond within the commit timeout. The body may still become durable.
@@ -98,12 +95,10 @@ pub(crate) enum QueueWriterError {
     /// The writer's request channel is full.
     #[error("the relay is overloaded: too much telemetry is waiting to be written")]
     Overloaded,
-    /// The relay is shutting down.
     #[error("the relay is shutting down")]
     Ended,
 }
 
-/// A handle to the queue writer thread.
 #[derive(Clone, Debug)]
 pub(crate) struct QueueWriter {
     requests: mpsc::Sender<QueueRequest>,
@@ -128,7 +123,6 @@ impl QueueWriterThread {
 }
 
 impl QueueWriter {
-    /// Starts the writer thread.
     pub(crate) fn start<D: Disk + Send + 'static>(
         queue: RelayQueue<D>,
     ) -> std::io::Result<(Self, QueueWriterThread)> {
@@ -196,7 +190,6 @@ impl QueueWriter {
         Ok(answer.await.map_err(|_| QueueWriterError::Ended)??)
     }
 
-    /// Records the final delivery outcome of a body.
     pub(crate) async fn record_outcome(&self, sender: usize, sequence: u64, outcome: DeliveryOutcome) {
         // If the writer has stopped, the body is sent again after the next start.
         let _ = self.requests.send(QueueRequest::Settle { sender, sequence, outcome }).await;

@@ -96,7 +96,6 @@ impl ControlRecoveryData {
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum ControlExit {
-    /// The task was asked to stop.
     Stopped,
     /// The epoch is over, and a quorum has certified its end. Holds this replica's state, if it is the
     /// certified one.

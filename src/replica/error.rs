@@ -25,105 +25,64 @@ pub enum ReplicaError {
     /// A file cannot be read or written.
     #[error("{}: {error}", path.display())]
     Unreadable {
-        /// The path of the file.
         path: PathBuf,
-        /// The underlying I/O error.
         #[source]
         error: std::io::Error,
     },
-    /// The root file is invalid.
     #[error("{}: {error}", path.display())]
-    Root {
-        /// The path of the root file.
-        path: PathBuf,
-        /// The reason why the root was rejected.
-        error: RootError,
-    },
-    /// The genesis does not match the root.
+    Root { path: PathBuf, error: RootError },
     #[error("{}: {error}", path.display())]
-    WrongGenesis {
-        /// The path of the genesis file.
-        path: PathBuf,
-        /// The mismatch between the genesis and the root.
-        error: GenesisMismatch,
-    },
-    /// The genesis is inconsistent.
+    WrongGenesis { path: PathBuf, error: GenesisMismatch },
     #[error("{}: {error}", path.display())]
-    Genesis {
-        /// The path of the genesis file.
-        path: PathBuf,
-        /// The inconsistency that was detected.
-        error: GenesisError,
-    },
+    Genesis { path: PathBuf, error: GenesisError },
     /// The genesis has a target without an owner or an agent key.
     #[error("{}: {error}", path.display())]
     Incomplete {
-        /// The path of the genesis file.
         path: PathBuf,
         /// The error that names the target without an owner or an agent key.
         error: IncompleteTarget,
     },
-    /// The key file cannot be used.
     #[error(transparent)]
     Key(#[from] KeyFileError),
-    /// The key is not in the root's committee.
     #[error("{}: this key does not belong to any replica in the root", path.display())]
-    NotAReplica {
-        /// The path of the key file.
-        path: PathBuf,
-    },
+    NotAReplica { path: PathBuf },
     /// The key was in the committee of an earlier epoch, but is not in the current one.
     #[error(
         "epoch {epoch} has started without this replica: it has left the cluster, and its key is no \
          longer used for signing"
     )]
-    Left {
-        /// The epoch that started without this replica.
-        epoch: Epoch,
-    },
+    Left { epoch: Epoch },
     /// The root that adds this replica has not taken effect yet.
     #[error("this replica's first epoch has not started yet")]
     NotYet,
     /// The replica cannot close the epoch, which means signing a statement of its final position so that the
     /// cluster can recover from a lost quorum.
     #[error("this replica cannot close epoch {epoch}: {why}")]
-    NotClosed {
-        /// The epoch that was to be closed.
-        epoch: Epoch,
-        /// The reason why the epoch cannot be closed.
-        why: &'static str,
-    },
+    NotClosed { epoch: Epoch, why: &'static str },
     /// The record of an earlier epoch's end fails verification.
     #[error("{}: {error}", path.display())]
     Ending {
         /// The path of the file that records how the epoch ended.
         path: PathBuf,
-        /// The verification error.
         error: EpochEndProofError,
     },
     /// The operating system could not provide random bytes for the journal.
     #[error("cannot get random numbers from the operating system: {0}")]
     Random(String),
-    /// The journal cannot be opened.
     #[error(transparent)]
     Start(#[from] StartError),
-    /// The replica has run in this epoch before, but its journal is missing.
     #[error(
         "the journal in {} is missing, so this replica does not vote: according to {shown_by}, it has run in epoch {epoch} before",
         path.display()
     )]
     JournalMissing {
-        /// The journal's directory.
         path: PathBuf,
-        /// The epoch whose journal is missing.
         epoch: Epoch,
         /// The evidence that the replica has run in this epoch: either a file or a list of peers.
         shown_by: String,
     },
-    /// The links to the peers cannot be started.
     #[error(transparent)]
     Links(#[from] LinksError),
-    /// A listen address cannot be bound.
     #[error(transparent)]
     Listen(#[from] server::ListenError),
     /// The listener's TLS certificate or tokens cannot be used.
@@ -132,21 +91,13 @@ pub enum ReplicaError {
     /// The journal failed at run time, so the replica must not sign anything else.
     #[error("the journal failed, so this replica stops: {0}")]
     Journal(#[from] JournalError),
-    /// The database cannot be used.
     #[error(transparent)]
     Store(#[from] StoreStartError),
-    /// This version of quorate cannot decode a certified state.
     #[error(
         "the state that a quorum certified at height {height} cannot be decoded by this replica: \
              {error}; run the version of quorate that the other replicas run"
     )]
-    Snapshot {
-        /// The checkpoint's height.
-        height: Height,
-        /// The decoding error.
-        error: RestoreError,
-    },
-    /// A task exited unexpectedly.
+    Snapshot { height: Height, error: RestoreError },
     #[error("the {0} task exited unexpectedly; see the log")]
     TaskEnded(&'static str),
 }

@@ -39,21 +39,18 @@ const LOG_TARGET: &str = "quorate::replica";
 /// beyond it are dropped.
 const EVENT_QUEUE_CAPACITY: usize = 32_768;
 
-/// A running replica.
 #[derive(Debug)]
 pub struct Replica {
     config: ReplicaConfig,
     member: Membership,
     lasting: CrossEpochState,
     events: mpsc::Receiver<ReplicaEvent>,
-    /// The replica's latest status.
     pub status: watch::Receiver<StatusSnapshot>,
     /// The tasks of the current epoch, or `None` once the replica has stopped by itself.
     running: Option<ReplicaTasks>,
 }
 
 impl Replica {
-    /// Starts a replica from its configuration.
     pub async fn start(
         config: &ReplicaConfig,
         mut member: Membership,

@@ -18,7 +18,6 @@
 
 use quorate_types::Millis;
 
-/// The concurrency and backoff limits of a circuit breaker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CircuitBreakerLimits {
     /// The maximum number of attempts in flight.
@@ -217,7 +216,6 @@ impl CircuitBreaker {
         }
     }
 
-    /// Returns the dependency's current state.
     #[must_use]
     pub const fn state(&self) -> DependencyState {
         match (self.since, self.failures, self.probe_in_flight) {

@@ -29,7 +29,6 @@ pub fn skip_ahead(duration: Millis) {
 pub struct Stopwatch(std::time::Instant);
 
 impl Stopwatch {
-    /// Starts a stopwatch at zero.
     #[must_use]
     #[expect(clippy::disallowed_methods, reason = "this is the file that reads the clock")]
     pub fn start() -> Self {

@@ -8,7 +8,6 @@ pub use duration::DurationText;
 use std::fmt;
 use strsim::levenshtein;
 
-/// A line and column in a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FilePosition {
     /// The line number, starting at 1.
@@ -65,7 +64,6 @@ pub struct ConfigText<'a> {
 }
 
 impl ConfigText<'_> {
-    /// Creates an error at a byte range of the text.
     pub fn error(&self, span: std::ops::Range<usize>, message: impl Into<String>) -> ConfigError {
         ConfigError {
             file: self.file.to_owned(),
@@ -74,7 +72,6 @@ impl ConfigText<'_> {
         }
     }
 
-    /// Parses the text as TOML into `T`.
     pub fn parse<T: serde::de::DeserializeOwned>(&self) -> Result<T, ConfigError> {
         toml::from_str(self.text).map_err(|error| {
             let message = add_name_suggestion(error.message());

@@ -68,7 +68,6 @@ pub struct DependencyStatus {
 }
 
 impl SharedCircuitBreaker {
-    /// Creates a circuit breaker for the named dependency.
     #[must_use]
     pub fn new(name: impl Into<String>, limits: CircuitBreakerLimits) -> Self {
         let state = Mutex::new(SharedBreakerState {
@@ -115,13 +114,11 @@ impl SharedCircuitBreaker {
         self.lock().breaker.end_backoff(self.0.clock.elapsed());
     }
 
-    /// Returns whether the dependency is down.
     #[must_use]
     pub fn is_down(&self) -> bool {
         matches!(self.lock().breaker.state(), DependencyState::Away | DependencyState::Probing)
     }
 
-    /// Returns the dependency's current status.
     #[must_use]
     pub fn status(&self) -> DependencyStatus {
         let known = self.lock();
@@ -143,7 +140,6 @@ impl SharedCircuitBreaker {
     }
 }
 
-/// Encodes the metrics of the given dependencies, labelled by name.
 pub fn encode_dependency_metrics(
     encoder: &mut DescriptorEncoder<'_>,
     dependencies: &[DependencyStatus],

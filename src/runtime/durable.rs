@@ -10,7 +10,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The read permissions of a new file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadPermission {
     /// Readable by all users that the process's umask allows.

@@ -28,7 +28,6 @@ const ORPHAN_TIMEOUT: Duration = Duration::from_secs(60);
 /// The exit code after a forced exit, which counts as a failure.
 const FORCED_EXIT_CODE: i32 = 1;
 
-/// The number of shutdown requests that the process has received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ShutdownRequests {
     /// No shutdown has been requested.

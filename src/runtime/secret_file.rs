@@ -15,15 +15,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// An error from opening a secret file.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretFileError {
-    /// The file cannot be read.
     #[error("cannot read the secret in {}", path.display())]
     Unreadable {
-        /// The secret file's path.
         path: PathBuf,
-        /// The underlying I/O error.
         #[source]
         source: io::Error,
     },

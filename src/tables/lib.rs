@@ -51,7 +51,6 @@ const MAX_TITLE_ROWS: usize = 100;
 /// The separators to try, most common first (TABLE-H2).
 const SEPARATORS: [u8; 3] = [b',', b';', b'\t'];
 
-/// An error in a table, with its location.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}{}: {why}", column.as_ref().map_or_else(String::new, |name| format!(", column {name}")))]
 pub struct TableError {
@@ -142,19 +141,16 @@ impl<'t> CsvTable<'t> {
         })
     }
 
-    /// Returns whether the table has a header row.
     #[must_use]
     pub const fn has_header(&self) -> bool {
         self.header.is_in_file
     }
 
-    /// Returns the line number of the header.
     #[must_use]
     pub const fn header_line(&self) -> u64 {
         self.header.line
     }
 
-    /// Returns the names of all columns, in order.
     #[must_use]
     pub fn column_names(&self) -> &[String] {
         &self.header.names
@@ -318,7 +314,6 @@ fn fallback_header(
     Ok((separator, CsvHeader { line: first.line, rows, names, time: 0, time_of_day: None, is_in_file }))
 }
 
-/// A data row of a table.
 #[derive(Debug)]
 pub struct CsvRow<'t> {
     table: &'t CsvTable<'t>,

@@ -88,7 +88,6 @@ pub fn server_name() -> ServerName<'static> {
     ServerName::try_from("replica").expect("it is a valid name")
 }
 
-/// Returns the peer's public key from a completed handshake.
 #[must_use]
 pub fn peer_key(certificates: Option<&[CertificateDer<'_>]>) -> Option<PublicKey> {
     parse_public_key(certificates?.first()?).ok()

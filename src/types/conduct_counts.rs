@@ -88,7 +88,6 @@ impl ConductCounts {
         self.0.get(&(peer, counter)).copied().unwrap_or(0)
     }
 
-    /// Adds `amount` to one counter of a peer.
     pub fn add(&mut self, peer: ReplicaIndex, counter: ConductCounter, amount: u64) {
         if amount > 0 {
             let count = self.0.entry((peer, counter)).or_default();

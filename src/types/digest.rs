@@ -113,7 +113,6 @@ impl From<Digest> for String {
 pub struct Hasher(sha2::Sha256);
 
 impl Hasher {
-    /// Adds `bytes` to the hashed input.
     pub fn update(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }

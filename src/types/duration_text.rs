@@ -23,10 +23,8 @@ pub enum InvalidDuration {
     /// The text does not follow the grammar.
     #[error("expected {DURATION_FORMAT}")]
     Malformed,
-    /// The duration is shorter than this minimum.
     #[error("expected a duration of at least {}", format_limit(*.0))]
     TooShort(Millis),
-    /// The duration is longer than this maximum.
     #[error("expected a duration of at most {}", format_limit(*.0))]
     TooLong(Millis),
 }
@@ -56,7 +54,6 @@ pub fn parse_duration(text: &str) -> Option<Millis> {
     }
 }
 
-/// Parses a duration that must lie in `allowed`.
 pub fn parse_duration_within(text: &str, allowed: RangeInclusive<Millis>) -> Result<Millis, InvalidDuration> {
     match parse_duration(text) {
         None => Err(InvalidDuration::Malformed),

@@ -102,7 +102,6 @@ counter!(
 #[serde(into = "String", try_from = "String")]
 pub struct ReplicaIndex(u16);
 
-/// An error from parsing a replica name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a valid replica name; expected a name such as r2")]
 pub struct InvalidReplicaName(String);
@@ -177,13 +176,11 @@ impl From<ReplicaIndex> for String {
 pub struct Shard(u16);
 
 impl Shard {
-    /// Wraps a shard's number.
     #[must_use]
     pub const fn new(number: u16) -> Self {
         Self(number)
     }
 
-    /// Returns the shard's number.
     #[must_use]
     pub const fn number(self) -> u16 {
         self.0

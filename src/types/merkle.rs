@@ -32,13 +32,11 @@ impl MerkleTree {
         self.subtrees.len() == self.size.count_ones() as usize
     }
 
-    /// Returns the number of items in the tree.
     #[must_use]
     pub const fn size(&self) -> u64 {
         self.size
     }
 
-    /// Appends an item.
     pub fn append(&mut self, item: &[u8]) {
         self.append_leaf(leaf_hash(item));
     }

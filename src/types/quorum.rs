@@ -20,7 +20,6 @@ impl BorshDeserialize for CommitteeSize {
     }
 }
 
-/// An error for a committee size that is out of range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a committee must have 1 to {max} replicas, not {got}", max = CommitteeSize::MAX)]
 pub struct CommitteeSizeError {

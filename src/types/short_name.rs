@@ -41,7 +41,6 @@ impl ShortName {
         Ok(Self(bytes))
     }
 
-    /// Returns the name as a string slice.
     #[must_use]
     pub fn as_str(&self) -> &str {
         let length = self.0.iter().position(|byte| *byte == 0).unwrap_or(MAX_BYTES);

@@ -37,7 +37,6 @@ pub(crate) fn verify_cached(
     })
 }
 
-/// Caches whether `signature` is a valid signature by `key` over `bytes`.
 pub(crate) fn cache_result(key: [u8; 32], bytes: &[u8], signature: [u8; 64], answer: bool) {
     CACHE.with_borrow_mut(|answers| {
         if answers.len() >= MAX_CACHE_ENTRIES {

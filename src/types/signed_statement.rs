@@ -50,7 +50,6 @@ impl Evidence {
         Self::Contradiction { offender, statements }
     }
 
-    /// Returns the replica that the evidence accuses.
     #[must_use]
     pub const fn offender(&self) -> ReplicaIndex {
         match self {

@@ -12,9 +12,7 @@ use crate::{digest::Digest, ids::Epoch};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum StatementKind {
-    /// A consensus proposal.
     Proposal = 1,
-    /// A consensus vote.
     Vote = 2,
     /// A replica's timeout in a consensus view. It includes the view of the highest quorum certificate that
     /// the replica has.
@@ -78,7 +76,6 @@ pub struct Domain {
 /// The prefix of every statement: the product name and the encoding version.
 const STATEMENT_PREFIX: &[u8] = b"quorate/1\0";
 
-/// Returns the bytes to sign for a statement.
 #[must_use]
 pub fn statement_bytes(kind: StatementKind, domain: &Domain, body: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(STATEMENT_PREFIX.len() + 1 + 32 + 8 + 1 + 8 + body.len());
@@ -92,10 +89,8 @@ pub fn statement_bytes(kind: StatementKind, domain: &Domain, body: &[u8]) -> Vec
     bytes
 }
 
-/// A statement parsed from its signed bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ParsedStatement<'a> {
-    /// The kind of statement.
     pub kind: StatementKind,
     /// The cluster, epoch and protocol that the statement was signed for.
     pub domain: Domain,

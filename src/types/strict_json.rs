@@ -13,7 +13,6 @@ use serde::{
 use serde_json::{Map, Value};
 use std::fmt;
 
-/// An error from strictly parsing a document's JSON.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct StrictJsonError(String);

@@ -159,7 +159,6 @@ impl fmt::Display for Millis {
 pub struct WindowIndex(u64);
 
 impl WindowIndex {
-    /// Wraps a window's number.
     #[must_use]
     pub const fn new(index: u64) -> Self {
         Self(index)
@@ -174,7 +173,6 @@ impl WindowIndex {
         Self(time.0 / length.0)
     }
 
-    /// Returns the window's number.
     #[must_use]
     pub const fn index(self) -> u64 {
         self.0
@@ -200,7 +198,6 @@ impl WindowIndex {
         Self::from_time(UnixMillis::new(last), now)
     }
 
-    /// Returns the next window.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))

@@ -6,6 +6,7 @@
 mod glossary;
 mod import_cycles;
 mod labels;
+mod library_docs;
 mod links;
 mod messages;
 mod rules;
@@ -20,6 +21,7 @@ use std::{
 use glossary::check_glossary;
 use import_cycles::check_import_cycles;
 use labels::check_labels;
+use library_docs::check_library_docs;
 use links::check_links;
 use rules::{IO_ALLOWED_FILES, check_io_entry, find_violations};
 
@@ -33,6 +35,7 @@ fn the_repository_has_no_rule_violations() {
         .chain(IO_ALLOWED_FILES.iter().filter_map(|entry| check_io_entry(entry, &files)))
         .chain(check_labels(&files))
         .chain(check_glossary(&files))
+        .chain(check_library_docs(&files))
         .chain(check_import_cycles(&files))
         .chain(check_links(Path::new(env!("CARGO_MANIFEST_DIR")), &files))
         .map(|violation| violation.to_string())

@@ -12,7 +12,6 @@ use quorate_documents::{
 use quorate_execute::agent::{ApplyGoal, PlanAttempt};
 use quorate_types::Millis;
 
-/// One of the built-in actuators.
 #[derive(Debug)]
 pub enum AnyActuator {
     /// Runs an external command.

@@ -88,7 +88,6 @@ const fn switch_state(is_paused: bool) -> DesiredState {
     if is_paused { DesiredState::Paused {} } else { DesiredState::Running {} }
 }
 
-/// Describes the plan's kind of target for error messages.
 const fn describe_target_kind(plan: &Plan) -> &'static str {
     match &plan.limits {
         Limits::Slots { .. } => "a pool's slots",

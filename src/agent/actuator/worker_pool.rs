@@ -49,7 +49,6 @@ const REQUEST_CHANNEL_CAPACITY: usize = 4;
 const EXPORT_RESPONSE_LIMITS: ResponseLimits =
     ResponseLimits { timeout: Duration::from_secs(5), body_bytes: 64 * 1024 };
 
-/// The initial state and workload of a worker pool.
 #[derive(Clone, Debug)]
 pub struct WorkerPoolSettings {
     /// The target's name, exported as the `pool` attribute of its metrics.
@@ -103,14 +102,11 @@ impl PoolMetrics {
     }
 }
 
-/// An error from starting a worker pool.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the fields")]
 pub enum WorkerPoolError {
     /// The state file could not be read.
     #[error("cannot read the worker pool's state from {}", path.display())]
     Read { path: PathBuf, source: io::Error },
-    /// The state file is corrupt.
     #[error("the worker pool's state in {} is damaged: {error}", path.display())]
     Damaged { path: PathBuf, error: serde_json::Error },
 }
@@ -190,7 +186,6 @@ impl Actuator for WorkerPool {
     }
 }
 
-/// The state owned by the pool's task.
 struct WorkerPoolTask {
     state: WorkerPoolState,
     queued: u64,

@@ -50,13 +50,9 @@ const REQUEST_TIMEOUT: Millis = Millis::from_secs(10);
 /// A validated agent config file. Command-line flags can supply the settings that it omits.
 #[derive(Debug, Default)]
 pub struct AgentFile {
-    /// The file that holds the pinned root.
     pub root_file: Option<PathBuf>,
-    /// The file that holds the agent's secret key.
     pub key_file: Option<PathBuf>,
-    /// The directory for the agent's persistent state.
     pub state_dir: Option<PathBuf>,
-    /// The replicas' addresses.
     pub replicas: Vec<String>,
     /// The file with the CA certificate that signed the replicas' TLS certificates.
     pub ca_file: Option<PathBuf>,
@@ -70,7 +66,6 @@ pub struct AgentFile {
     pub envelopes_dir: Option<PathBuf>,
     /// The listen address for status and metrics.
     pub http: Option<SocketAddr>,
-    /// The OTLP endpoint that traces are exported to.
     pub otlp_traces: Option<String>,
     name: String,
     /// The owners whose targets the agent serves. If unset, the agent saves the owners of the targets that it
@@ -120,7 +115,6 @@ struct ExecCommandConfig {
 }
 
 impl AgentFile {
-    /// Returns whether the file at `path` looks like an agent config file.
     #[must_use]
     pub fn is_config_file(path: &Path) -> bool {
         let table = quorate_runtime::text_file::read(path)
@@ -138,7 +132,6 @@ impl AgentFile {
             .any(|(_, it)| matches!(it, ActuatorConfig::Keda))
     }
 
-    /// Reads and validates a config file.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
         let name = path.display().to_string();
         let text = quorate_runtime::text_file::read(path)

@@ -69,7 +69,6 @@ impl TargetPattern {
         TargetId::new(&*self.text).ok()
     }
 
-    /// Returns whether the pattern matches this target.
     #[must_use]
     pub fn matches(&self, target: &TargetId) -> bool {
         self.captures(target).is_some()

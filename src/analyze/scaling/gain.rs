@@ -95,7 +95,6 @@ pub(super) struct Context<'a> {
     pub(super) concurrency: f64,
 }
 
-/// The result of judging a measurement.
 pub(super) enum Judgement {
     /// A longer measurement may decide it.
     Undecided,

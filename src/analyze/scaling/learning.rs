@@ -75,13 +75,11 @@ impl Learner {
         if self.judge.is_checking() { self.interrupt() } else { self.start_over() }
     }
 
-    /// Forgets what was learned.
     pub(super) fn relearn(&mut self) {
         self.judge.relearn();
         *self = Self { sampled: self.sampled, judge: std::mem::take(&mut self.judge), ..Self::default() };
     }
 
-    /// Records that the pool's size has just changed by `change`.
     pub(super) fn record_change(&mut self, pool: &Pool, change: f64) {
         let increase = Increase { at: pool.changed_at, workers: change };
         match &mut self.growth {

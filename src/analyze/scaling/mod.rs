@@ -119,7 +119,6 @@ impl ModelTime {
 }
 
 impl Scaler {
-    /// Returns the scaler of a policy that sizes a pool.
     pub(crate) fn new(policy: &Policy) -> Option<Self> {
         let model = if let Condition::Capacity(spec) = &policy.condition {
             Model::Capacity { detector: CapacityDetector::new(spec), startup: spec.lead }

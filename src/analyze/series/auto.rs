@@ -61,7 +61,6 @@ const DAY: Millis = Millis::from_secs(86_400);
 const STEP_MEMORY: Millis = DAY.times(8);
 const MAX_STEPS: usize = 16;
 
-/// The default detector and its state.
 #[derive(Clone, Debug, Default, PartialEq, BorshSerialize, BorshDeserialize)]
 pub struct AutoDetector {
     outlier: Outlier,

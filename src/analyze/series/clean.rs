@@ -10,14 +10,12 @@ use strum::VariantArray;
 use super::sample::SeriesSample;
 use quorate_types::{Quantity, UnixMillis};
 
-/// The number of samples per day.
 const SAMPLES_PER_DAY: u64 = 288;
 const SAMPLE_INTERVAL_MS: u64 = 300_000;
 
 /// The kinds of anomaly-free series.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray)]
 pub enum CleanSeries {
-    /// A constant value.
     Constant,
     /// A constant level with noise.
     Noisy,
@@ -64,7 +62,6 @@ pub struct CleanSamples {
 }
 
 impl CleanSamples {
-    /// Creates the series for this kind and seed.
     #[must_use]
     pub fn new(kind: CleanSeries, seed: u64) -> Self {
         let state = (seed.wrapping_add(1)).wrapping_mul(0x9E37_79B9_7F4A_7C15);

@@ -20,9 +20,7 @@ pub struct Explanation {
 pub enum Anomaly {
     /// A combination of value and long-term mean that is far from every earlier combination.
     Novel {
-        /// The observed value.
         value: f64,
-        /// The mean of the recent values.
         mean: f64,
         /// The distance from this (value, long-term mean) pair to the nearest pair that the series had
         /// earlier.
@@ -33,16 +31,13 @@ pub enum Anomaly {
     },
     /// A value that is far from its prediction.
     Surprise {
-        /// The observed value.
         value: f64,
-        /// The predicted value.
         predicted: f64,
         /// The usual prediction error.
         usual: f64,
     },
     /// A value outside the range of earlier values.
     Outside {
-        /// The observed value.
         value: f64,
         /// The minimum or maximum of the earlier values, whichever the observed value crossed.
         end: f64,
@@ -71,7 +66,6 @@ pub enum Anomaly {
     Near {
         /// The current level of the series.
         level: f64,
-        /// The limit that the series is approaching.
         limit: f64,
         /// The hours until the limit is reached.
         hours: f64,

@@ -134,15 +134,11 @@ impl fmt::Display for DetectorNotReady {
 pub enum DetectionMethod {
     /// The [`IncidentDetector`] detector.
     Novelty,
-    /// The [`Outlier`] detector.
     Outlier,
-    /// The [`LevelShift`] detector.
     LevelShift,
-    /// The [`BurnRate`] detector.
     BurnRate,
     /// The [`LimitForecast`] detector.
     Limit,
-    /// The [`Stall`] detector.
     Stall,
     /// The [`AutoDetector`], which is the default.
     Auto,
@@ -162,11 +158,9 @@ impl clap::ValueEnum for DetectionMethod {
 }
 
 impl DetectionMethod {
-    /// All detection methods.
     pub const ALL: [Self; Self::VARIANTS.len()] =
         *Self::VARIANTS.first_chunk().expect("the array has the length of `VARIANTS`");
 
-    /// Returns the name that selects this method.
     #[must_use]
     pub fn name(self) -> &'static str {
         self.into()
@@ -253,7 +247,6 @@ impl SeriesDetector {
         }
     }
 
-    /// Resets the detector to its initial state.
     pub(crate) fn reset(&mut self) {
         match self {
             Self::Novelty(detector) => **detector = Novelty::new(),

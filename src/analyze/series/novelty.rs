@@ -154,7 +154,6 @@ struct NoveltyInputs {
 }
 
 impl Novelty {
-    /// Returns the number of samples that the detector has learned from.
     pub(super) fn sample_count(&self) -> u64 {
         self.summary.map_or(0, |seen| seen.samples)
     }

@@ -80,7 +80,6 @@ const SINGLE_SPIKE_FACTOR: f64 = 3.0;
 pub struct Outlier {
     sensitivity: Sensitivity,
     level: f64,
-    /// The number of samples that the detector has learned from.
     samples: u64,
     /// The distances of recent samples from the series' smoothed level, in single precision, oldest first.
     distances: VecDeque<f32>,
@@ -92,7 +91,6 @@ pub struct Outlier {
     /// The number of consecutive outliers up to now, and the largest distance from the series' level among
     /// them.
     run: (u32, f64),
-    /// The time of the previous sample.
     last_sample_at: UnixMillis,
 }
 

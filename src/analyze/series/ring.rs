@@ -39,7 +39,6 @@ impl MeanRingBuffer {
         }
     }
 
-    /// Returns whether the buffer is consistent and has the given capacity.
     pub(super) fn is_valid(&self, capacity: u32) -> bool {
         let full = self.values.len() == capacity as usize;
         let turns =

@@ -70,7 +70,6 @@ pub(super) fn is_plausible_non_negative(number: f64) -> bool {
     (0.0..1e90).contains(&number)
 }
 
-/// Converts a duration to seconds.
 #[expect(clippy::cast_precision_loss, reason = "durations below 285,000 years are exact to the millisecond")]
 pub(super) const fn duration_to_seconds(span: Millis) -> f64 {
     span.as_millis() as f64 / 1000.0

@@ -27,7 +27,6 @@ pub(super) const WARM_UP_COMPLETIONS: u64 = 20;
 /// Whether any work is waiting in a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BacklogState {
-    /// Work is waiting.
     Waiting,
     /// No work is waiting.
     Empty,

@@ -33,14 +33,12 @@ pub enum KeyHolder {
     Proposer,
     /// A registered relay.
     Relay {
-        /// The relay's name.
         name: String,
         /// The sources that it may carry.
         sources: BTreeSet<SourceId>,
     },
 }
 
-/// The reason why a key has no role.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyDenial {
     /// The key was never registered in the cluster, or has been removed.

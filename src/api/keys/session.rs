@@ -18,22 +18,17 @@ const SCHEME: &str = "Quorate-Session ";
 /// The longest time for which a replica accepts a grant, which limits the use of a stolen session key.
 pub const MAX_SESSION_LIFETIME: Millis = Millis::from_secs(86_400);
 
-/// The signed body of a grant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SessionGrant {
-    /// The cluster ID.
     pub cluster: Digest,
     /// The raw public key that signs the grant.
     pub holder: Digest,
-    /// The ID of the session key.
     pub session: KeyId,
-    /// The time at which the grant expires.
     pub expires_at: UnixMillis,
 }
 
 impl SessionGrant {
-    /// Signs the grant, and returns the value of the `Authorization` header.
     pub fn sign_with<E>(&self, sign: impl FnOnce(&[u8]) -> Result<Signature, E>) -> Result<String, E> {
         let body = serde_json::to_vec(self).expect("integers and strings are valid JSON");
         let signature = sign(&encode_pae(SESSION_TYPE, &body))?;

@@ -109,7 +109,6 @@ pub struct RecordStatus {
 }
 
 impl RecordStatus {
-    /// Converts a policy's track record to its status.
     #[must_use]
     pub fn from_track_record(policy: &str, record: &TrackRecord) -> Self {
         let TrackRecord { better, worse, inconclusive, failures_in_a_row: _, told: _ } = *record;
@@ -126,7 +125,6 @@ impl Default for PoliciesStatus {
 }
 
 impl PoliciesStatus {
-    /// Returns the policy status of a replicated state.
     #[must_use]
     pub fn from_state(state: &ReplicatedState) -> Self {
         Self::new(state.genesis(), state.operator_state(), state.operators())

@@ -71,7 +71,6 @@ pub struct TargetStatus {
 }
 
 impl TargetStatus {
-    /// Returns the status of a target that has no plan yet.
     #[must_use]
     #[doc(hidden)]
     pub fn new_without_plan(target: &Target) -> Self {

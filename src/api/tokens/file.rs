@@ -20,15 +20,11 @@ const FILE_FORMAT_VERSION: u32 = 1;
 /// A failure to read or change the token file.
 #[derive(Debug, thiserror::Error)]
 pub enum TokenFileError {
-    /// The file does not exist.
     #[error("there is no token file {}; create it with `quorate token create`", .0.display())]
     Missing(PathBuf),
-    /// The file cannot be read or written.
     #[error("cannot use the token file {}", path.display())]
     Io {
-        /// The path of the token file.
         path: PathBuf,
-        /// The I/O error.
         #[source]
         error: io::Error,
     },
@@ -39,37 +35,14 @@ pub enum TokenFileError {
     /// read it.
     #[error("the token file {} belongs to another user: run this command as that user", .0.display())]
     OtherOwner(PathBuf),
-    /// The file is not a valid token list.
     #[error("{}:{line}:{column}: not a list of tokens: {why}", path.display())]
-    Malformed {
-        /// The path of the token file.
-        path: PathBuf,
-        /// The line number, starting at 1.
-        line: usize,
-        /// The column number, starting at 1.
-        column: usize,
-        /// The parse error.
-        why: String,
-    },
-    /// Two tokens have the same name or the same hash.
+    Malformed { path: PathBuf, line: usize, column: usize, why: String },
     #[error("{}: two tokens are called {name}, or have the same hash", path.display())]
-    Twice {
-        /// The path of the token file.
-        path: PathBuf,
-        /// The name of the duplicate token.
-        name: TokenName,
-    },
-    /// The file has reached the maximum number of tokens.
+    Twice { path: PathBuf, name: TokenName },
     #[error("{} has reached the limit of {MAX_TOKENS} tokens: revoke unused tokens with `quorate token revoke`", .0.display())]
     TooMany(PathBuf),
-    /// No token has this name.
     #[error("{} has no token called {name}", path.display())]
-    Unknown {
-        /// The path of the token file.
-        path: PathBuf,
-        /// The name that was not found.
-        name: TokenName,
-    },
+    Unknown { path: PathBuf, name: TokenName },
 }
 
 #[derive(Serialize, Deserialize)]

@@ -36,7 +36,6 @@ use quorate_runtime::{
 };
 use quorate_types::UnixMillis;
 
-/// The authorization that a path requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PathAccess {
     /// The path needs no token, as for a health check. Process supervisors have no token, and the responses
@@ -81,7 +80,6 @@ pub fn required_scopes(path: &str) -> &'static [TokenScope] {
     PathAccess::for_path(path).scopes()
 }
 
-/// The reason why a request was denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
 pub enum Denial {
@@ -89,14 +87,12 @@ pub enum Denial {
     Missing,
     /// The token is not listed, or was revoked.
     Unknown,
-    /// The token has expired.
     Expired,
     /// The token lacks the required scope.
     WrongScope,
 }
 
 impl Denial {
-    /// All denial reasons.
     pub const ALL: [Self; 4] = [Self::Missing, Self::Unknown, Self::Expired, Self::WrongScope];
 
     /// Returns the name used in metric labels.
@@ -106,7 +102,6 @@ impl Denial {
     }
 }
 
-/// The number of denied requests, by reason.
 #[derive(Debug, Default)]
 pub struct GuardCounters([AtomicU64; Denial::ALL.len()]);
 
@@ -115,7 +110,6 @@ impl GuardCounters {
         self.0[denial as usize].fetch_add(1, Relaxed);
     }
 
-    /// Returns the number of requests that were denied for this reason.
     #[must_use]
     pub fn denied_count(&self, denial: Denial) -> u64 {
         self.0[denial as usize].load(Relaxed)
@@ -136,14 +130,12 @@ impl TokenGuard {
         Ok(Self { tokens, counters })
     }
 
-    /// Returns the name and expiry time of each token that has one.
     #[must_use]
     pub fn token_expiries(&self) -> Vec<(TokenName, UnixMillis)> {
         let tokens = self.tokens.borrow();
         tokens.entries().iter().filter_map(|token| Some((token.name.clone(), token.expires_ms?))).collect()
     }
 
-    /// Wraps the routes in the token check.
     pub fn protect_routes(self, routes: Router) -> Router {
         routes.layer(from_fn_with_state(self, authorize_request))
     }

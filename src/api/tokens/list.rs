@@ -51,13 +51,11 @@ impl fmt::Display for TokenScope {
 #[serde(try_from = "String", into = "String")]
 pub struct TokenName(String);
 
-/// The error for an invalid token name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a name for a token: use 1 to 64 letters, digits, dots, dashes and underscores")]
 pub struct TokenNameError(String);
 
 impl TokenName {
-    /// Returns the name as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -103,7 +101,6 @@ impl fmt::Display for TokenName {
 pub struct ListedToken {
     /// The name of the token's holder.
     pub name: TokenName,
-    /// The scopes that the token grants.
     pub scopes: BTreeSet<TokenScope>,
     /// SHA-256 of the token's text.
     pub sha256: Digest,
@@ -118,7 +115,6 @@ pub struct ListedToken {
 }
 
 impl ListedToken {
-    /// Returns whether the token has expired at `now`.
     #[must_use]
     pub fn has_expired(&self, now: UnixMillis) -> bool {
         self.expires_ms.is_some_and(|end| now >= end)

@@ -39,7 +39,6 @@ struct PlanStep {
 }
 
 impl BacktestCharts {
-    /// Creates empty charts for the policies of `genesis`.
     pub fn new(genesis: &Genesis) -> Self {
         let series = Series::new(MAX_POINTS.min(MAX_TOTAL_POINTS / genesis.policies.len().max(1)));
         Self {

@@ -90,7 +90,6 @@ pub fn measure_baselines<E>(
     })
 }
 
-/// One row of the comparison table.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "row")]
 pub struct ComparisonRow {
@@ -109,7 +108,6 @@ impl ComparisonRow {
     pub const TABLE_HEADER: &'static str =
         "rule                                 violation minutes   worker-hours   longest wait s   changes";
 
-    /// Creates the row for a backtest that has run against `queue`.
     pub fn from_run(rule: String, queue: &QueuePlant, finished: &BacktestResult) -> Self {
         let measured = BaselineResult {
             account: queue.cost_and_violations(),

@@ -38,7 +38,6 @@ const RETRY_BACKOFF: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// The reason why a cluster's stored windows could not be replayed.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum HistoryError {
     #[error(transparent)]
     Settings(#[from] SettingsError),

@@ -27,7 +27,6 @@ struct MarquezPage<'a> {
 /// The contents of the files that were read so far.
 #[derive(Debug, Default)]
 pub struct LineageRecording {
-    /// The valid run events.
     pub events: Vec<LineageEvent>,
     /// The lines and files that are not events.
     pub skipped: Flaws,

@@ -65,7 +65,6 @@ pub struct RunObserver {
 }
 
 impl RunObserver {
-    /// Records the decisions of one cycle.
     pub fn record_decisions(&mut self, reports: &[PolicyReport]) {
         let is_quiet = |decision: &PolicyDecision| matches!(decision, PolicyDecision::Quiet { .. });
         for PolicyReport { policy, decision } in reports {

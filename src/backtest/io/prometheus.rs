@@ -46,7 +46,6 @@ const MAX_HEADER_FILE_BYTES: u64 = 64 * 1024;
 
 /// The reason why a server's samples could not be replayed. Texts from the server are escaped and shortened.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum PrometheusError {
     #[error("the --prometheus URL must not contain a user name, a password, a query or a fragment")]
     UrlHasExtras,
@@ -63,9 +62,7 @@ pub enum PrometheusError {
     NoSamples { url: String, period: Range<UnixMillis>, suggestions: Vec<String> },
 }
 
-/// The cause of a failed request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the names describe the variants")]
 pub enum RequestFailure {
     Unreachable,
     NotPrometheus,

@@ -23,7 +23,6 @@ use quorate_types::Utc;
 
 /// The reason why a recording, or a directory of them, could not be scored.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum ScoringError {
     #[error(transparent)]
     File(#[from] FileError),

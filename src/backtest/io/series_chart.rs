@@ -38,7 +38,6 @@ impl Default for RecordingChart {
 }
 
 impl RecordingChart {
-    /// Adds the next sample.
     pub fn record(&mut self, sample: SeriesSample, verdict: &DetectorVerdict) {
         self.series.push(sample.at, Interval::point(sample.value));
         self.end = sample.at;

@@ -10,11 +10,9 @@ use quorate_types::{Quantity, UnixMillis};
 /// The name of the value column. Any name is accepted if there is only one column besides the time.
 const VALUE_COLUMN: &str = "value";
 
-/// The row counts of a recording.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RowCounts {
     pub(crate) rows: usize,
-    /// The number of rows without a value.
     pub(crate) empty: usize,
     /// The number of rows whose timestamp is older than that of an earlier row. Such a row is given the
     /// newest timestamp seen so far, because samples are processed in row order.

@@ -23,7 +23,6 @@ const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
 
 /// A file or directory that cannot be used.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum FileError {
     #[error("cannot {action} {name}")]
     Io { action: &'static str, name: String, source: io::Error },

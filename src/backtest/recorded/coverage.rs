@@ -22,10 +22,8 @@ struct RecordedPeriod {
 /// The recorded data that is available for one series selector of a policy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct SelectorCoverage<'a> {
-    /// The selector.
     #[serde(skip)]
     pub selector: &'a Selector,
-    /// The selector as text.
     #[serde(rename = "selector")]
     pub text: String,
     /// The number of recorded series that match.
@@ -56,7 +54,6 @@ impl Coverage {
         self.0.iter().filter(|(_, known)| known.last < time).map(|(key, _)| &key.source).collect()
     }
 
-    /// Returns the number of recorded series.
     #[must_use]
     pub fn series_count(&self) -> usize {
         self.0.len()

@@ -61,7 +61,6 @@ pub struct SamplePage<'a> {
     from: UnixMillis,
     step: Millis,
     batches: Vec<Batch>,
-    /// The number of samples that the server returned.
     pub fetched: usize,
     /// The number of samples that were left out because they are not finite, or are native histograms.
     pub skipped: usize,
@@ -140,7 +139,6 @@ impl<'a> SamplePage<'a> {
         coverage.record(key, &periods);
     }
 
-    /// Returns the page as steps of a replay.
     pub fn into_steps(self) -> impl Iterator<Item = RecordedStep> {
         let Self { from, step, batches, .. } = self;
         batches.into_iter().zip(1..).map(move |(batch, nth)| RecordedStep {

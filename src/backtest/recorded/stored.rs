@@ -21,13 +21,11 @@ use quorate_monitor::{
 };
 use quorate_types::{Millis, Quantity, SourceId, WindowIndex};
 
-/// The stored statistics of one series in one window.
 pub type SeriesStatistics = BTreeMap<Statistic, Interval>;
 
 /// One window as a cluster stored it.
 #[derive(Clone, Debug)]
 pub struct StoredStatistics {
-    /// The window.
     pub window: WindowIndex,
     /// The statistics of each series that had samples.
     pub series: BTreeMap<SeriesKey, SeriesStatistics>,

@@ -64,7 +64,6 @@ impl BenchClient {
         Ok(())
     }
 
-    /// Generates the next `count` commands.
     fn generate_commands(&mut self, count: usize) -> Vec<Command> {
         let size = self.load.command_bytes.saturating_sub(COMMAND_HEADER_BYTES);
         let bodies = self.random.next_bytes(count * size);

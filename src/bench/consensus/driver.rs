@@ -29,16 +29,12 @@ const WARM_UP_TIME: Duration = Duration::from_secs(2);
 /// The timeout for a replica's response, in addition to the duration of the load.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The parameters of a consensus benchmark run.
 #[derive(Clone, Debug)]
 pub struct ConsensusBenchConfig {
-    /// The number of replicas.
     pub replicas: u16,
-    /// The consensus protocol.
     pub protocol: Protocol,
     /// The number of commands that the client keeps in flight.
     pub outstanding: usize,
-    /// The size of each command.
     pub command_bytes: usize,
     /// Whether the last replica is stopped before the load starts.
     pub one_down: bool,
@@ -48,20 +44,15 @@ pub struct ConsensusBenchConfig {
     pub folder: PathBuf,
 }
 
-/// The results of a consensus benchmark run.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct ConsensusBenchResults {
-    /// The number of replicas.
     pub replicas: u16,
-    /// The consensus protocol.
     pub protocol: Protocol,
     /// The number of commands that the client kept in flight.
     pub outstanding: usize,
-    /// The size of each command.
     pub command_bytes: usize,
     /// The duration of the measurement.
     pub seconds: f64,
-    /// Committed commands per second.
     pub commands_per_second: f64,
     /// Committed non-empty blocks per second.
     pub blocks_per_second: f64,
@@ -80,7 +71,6 @@ pub struct ConsensusBenchResults {
     /// The fraction by which the bytes sent exceed the minimum, which is one copy of each command to every
     /// other running replica.
     pub wire_overhead: f64,
-    /// Whether one replica was down.
     pub one_down: bool,
 }
 
@@ -90,14 +80,8 @@ pub enum BenchError {
     /// The directory for the journals cannot be created.
     #[error(transparent)]
     Folder(#[from] BenchTempDirError),
-    /// A replica process failed.
     #[error("replica {place} {what}")]
-    Replica {
-        /// The replica's index.
-        place: u16,
-        /// A description of the failure.
-        what: String,
-    },
+    Replica { place: u16, what: String },
     /// The resource usage of a process cannot be read.
     #[error(transparent)]
     Usage(#[from] UsageError),

@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::Quantiles;
 
-/// A command from the driver to a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum BenchDriverCommand {
@@ -21,12 +20,10 @@ pub(super) enum BenchDriverCommand {
     Count,
 }
 
-/// The load that the client generates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ClientLoad {
     /// The number of commands in flight at any time.
     pub(super) outstanding: usize,
-    /// The size of each command.
     pub(super) command_bytes: usize,
     /// The warm-up time before the measurement starts.
     pub(super) warm_up_ms: u64,
@@ -34,18 +31,14 @@ pub(super) struct ClientLoad {
     pub(super) measure_ms: u64,
 }
 
-/// A message from a replica to the driver.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BenchReplicaMessage {
-    /// The replica is listening for peers.
     Listening {
-        /// The address that it listens on.
         address: String,
     },
     /// The replica is connected to all other replicas.
     Linked,
-    /// The measurement has started.
     Measuring,
     /// The measurement has finished, with these latencies from submission to commit.
     Measured(Quantiles),

@@ -25,32 +25,25 @@ use quorate_types::{Committee, CommitteeError, Digest, Epoch, Protocol, ReplicaI
 /// The interval at which the replica checks whether all links are up.
 const LINK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The configuration of one benchmark replica.
 #[derive(Clone, Debug)]
 pub struct BenchReplicaConfig {
     /// The replica's index in the committee.
     pub place: u16,
-    /// The number of replicas.
     pub replicas: u16,
-    /// The consensus protocol.
     pub protocol: Protocol,
     /// The journal's directory.
     pub journal: PathBuf,
 }
 
-/// A failure of a benchmark replica.
 #[derive(Debug, thiserror::Error)]
 pub enum BenchReplicaError<E> {
-    /// A message to the driver cannot be written.
     #[error("cannot write to the benchmark driver")]
     Say(#[source] E),
     /// A command from the driver is invalid.
     #[error("invalid command from the benchmark driver: {0}")]
     Order(String),
-    /// The committee is invalid.
     #[error(transparent)]
     Committee(#[from] CommitteeError),
-    /// A system call failed.
     #[error(transparent)]
     System(#[from] std::io::Error),
     /// The journal cannot be opened.
@@ -59,7 +52,6 @@ pub enum BenchReplicaError<E> {
     /// The links to the peers cannot be started.
     #[error(transparent)]
     Links(#[from] LinksError),
-    /// The consensus task exited unexpectedly.
     #[error("the consensus task exited unexpectedly")]
     TaskEnded,
 }

@@ -32,7 +32,6 @@ const ENGINE_LATENCY: Duration = Duration::from_millis(100);
 
 const PLAN_AND_RECEIPT_TIMEOUT: Millis = Millis::from_secs(120);
 
-/// The results of the agent scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct AgentCost {
     /// The number of targets that the agent serves, each with a plan.
@@ -45,7 +44,6 @@ pub struct AgentCost {
     pub receipts: usize,
     /// The highest number of concurrent requests at the engine.
     pub requests_at_once: usize,
-    /// The agent's peak resident memory, in bytes.
     pub peak_bytes: u64,
 }
 

@@ -20,7 +20,6 @@ use quorate_replica::ReplicaEvent;
 use quorate_runtime::{clock::wall_clock, http::client::HttpClient};
 use quorate_types::{Digest, Millis, UnixMillis, WindowIndex};
 
-/// The default window length.
 pub(super) const WINDOW_LENGTH: Millis = Millis::from_secs(10);
 
 /// The duration over which the benchmark spreads the telemetry requests of one window.

@@ -50,12 +50,10 @@ pub enum FleetScenario {
     Postgres,
 }
 
-/// The parameters of a fleet benchmark run.
 #[derive(Clone, Debug)]
 pub struct FleetBenchConfig {
     /// The directory for the clusters, which must be new.
     pub folder: PathBuf,
-    /// The number of replicas in each cluster.
     pub replicas: u16,
     /// The first of the replicas' ports. Up to three clusters use consecutive port ranges.
     pub base_port: u16,
@@ -71,7 +69,6 @@ pub struct FleetBenchConfig {
     pub interrupted: watch::Receiver<bool>,
 }
 
-/// The results of one scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 #[serde(tag = "row", rename_all = "snake_case")]
 pub enum FleetBenchResults {
@@ -115,13 +112,11 @@ pub enum FleetBenchResults {
     Postgres(DatabaseGrowth),
 }
 
-/// A failed fleet scenario.
 #[derive(Debug, thiserror::Error)]
 pub enum FleetError {
     /// A cluster failed to start, or was interrupted.
     #[error(transparent)]
     Cluster(#[from] DevError),
-    /// The agent's key cannot be created.
     #[error(transparent)]
     Key(#[from] KeyFileError),
     /// The resource usage cannot be read, because a process has exited.
@@ -135,17 +130,12 @@ pub enum FleetError {
         "the replicas fell behind and did not finish a window of {series} series in time; use a \
              release build on a quiet machine, or fewer --targets"
     )]
-    Behind {
-        /// The number of series that the window should have had.
-        series: usize,
-    },
-    /// The agent or its mock engine cannot be run.
+    Behind { series: usize },
     #[error("cannot run the agent")]
     Agent(#[source] std::io::Error),
     /// A query to a replica's database failed.
     #[error("cannot read the size of the database")]
     Database(#[from] sqlx::Error),
-    /// No plan was logged.
     #[error("no plan was logged; use a release build on a quiet machine, or fewer --targets")]
     NoPlans,
 }

@@ -32,7 +32,6 @@ const SIZE_QUERY: &str = "
     SELECT coalesce((SELECT max(window_index) FROM merged_windows), 0), sum(pg_total_relation_size(relid))::bigint
     FROM pg_stat_user_tables WHERE relname NOT IN ('heads', 'series')";
 
-/// The growth rate of a replica's database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct DatabaseGrowth {
     /// The number of series in each window.

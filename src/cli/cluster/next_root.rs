@@ -202,7 +202,6 @@ fn parse_address_and_key(text: &str) -> Result<(String, PathBuf), &'static str> 
     Ok((address.to_owned(), PathBuf::from(file)))
 }
 
-/// Runs a membership subcommand.
 pub(crate) fn run(command: MembershipCommand, output: CliOutput) -> Result<ExitCode, Failure> {
     match command {
         MembershipCommand::Show { replicas } => {

@@ -8,7 +8,6 @@ pub(crate) fn parse_first_address(listed: &str) -> Result<String, std::convert::
     Ok(listed.split(',').next().unwrap_or_default().trim().to_owned())
 }
 
-/// Parses a target name given on the command line.
 pub(crate) fn parse_target(name: &str) -> Result<TargetId, InvalidName> {
     TargetId::new(name)
 }

@@ -42,7 +42,6 @@ pub(crate) struct TargetArguments {
 }
 
 impl TargetArguments {
-    /// Returns the targets that the flags select.
     pub(crate) fn selection(self) -> TargetSelection {
         if self.all {
             TargetSelection::All(quorate_knowledge::operator_request::AllTargets::All)

@@ -94,7 +94,6 @@ pub(crate) fn missing_roots_hint(roots: &Roots) -> String {
     )
 }
 
-/// Returns a warning if the root has expired.
 pub(crate) fn expiry_warning(root: &Root) -> Option<String> {
     (root.not_after <= wall_clock())
         .then(|| format!("the root expired at {}, and agents refuse it", Utc(root.not_after)))

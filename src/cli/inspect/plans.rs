@@ -230,7 +230,6 @@ impl fmt::Display for UnavailableLine<'_> {
     }
 }
 
-/// A plan with its signers.
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "plan")]
 struct LoggedPlanLine {

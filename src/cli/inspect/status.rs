@@ -142,7 +142,6 @@ struct ServiceStatusRecord<'a> {
     status: Option<&'a ServiceDependencies>,
 }
 
-/// The JSON record for one replica.
 #[derive(Serialize)]
 struct ReplicaStatusRecord<'a> {
     url: &'a str,

@@ -201,7 +201,6 @@ impl fmt::Display for RootSignatureStatus {
     }
 }
 
-/// A summary of a root for display.
 #[derive(Serialize)]
 #[serde(tag = "event", rename = "root")]
 struct RootSummary {

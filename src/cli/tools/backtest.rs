@@ -288,7 +288,6 @@ impl From<SettingsError> for Failure {
     }
 }
 
-/// The pool target that represents the queue's workers.
 struct QueuePoolTarget {
     target: TargetId,
     initial: u32,
@@ -337,7 +336,6 @@ fn read_jobs(flags: &QueueFlags) -> Result<Arc<[WorkloadJob]>, Failure> {
     Ok(jobs.into())
 }
 
-/// A logged plan.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "plan")]
 struct PlanLine {
@@ -380,7 +378,6 @@ fn write_list<T>(
     }
 }
 
-/// The final output record of a backtest.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "ended")]
 struct BacktestEndRecord<'a> {

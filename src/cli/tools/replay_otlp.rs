@@ -171,7 +171,6 @@ struct OtlpReplayer {
     unanswered: u64,
 }
 
-/// The outcome of sending one request.
 enum ReplayOutcome {
     Answered(u16),
     Unanswered(HttpError),

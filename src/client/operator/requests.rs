@@ -44,7 +44,6 @@ pub fn resume_request(targets: TargetSelection, active: &ActiveStops, key: KeyId
     OperatorAction::Resume { targets, seen }
 }
 
-/// Returns whether an operator of `owner` has signed the item.
 pub fn has_signed(item: &ReviewItem, owner: &str) -> bool {
     match item {
         ReviewItem::Motion { open } => open.signed_for.contains(owner),

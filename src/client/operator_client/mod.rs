@@ -71,7 +71,6 @@ pub struct OperatorClient {
     deadline: Instant,
 }
 
-/// A replica's response to a submitted request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SubmitResponse {
     /// The replica queued the request, or already has it.
@@ -91,7 +90,6 @@ pub enum OperatorClientError {
     /// Too few replicas returned the same state.
     #[error("fewer than {needed} replicas agree on the current state: {}", troubles.join("; "))]
     NoAgreement {
-        /// The number of replicas that must agree.
         needed: usize,
         /// The errors of the replicas that returned no result.
         troubles: Vec<String>,
@@ -99,10 +97,8 @@ pub enum OperatorClientError {
     /// No replica serves the plan that awaits approval with a valid certificate.
     #[error("no replica serves plan {0} with a certificate that verifies against the root")]
     NoPlan(Digest),
-    /// The target does not exist in the cluster.
     #[error("the cluster has no target {0}")]
     UnknownTarget(TargetId),
-    /// No replica accepted the request.
     #[error("no replica accepted the request: {}", .0.join("; "))]
     Unanswered(Vec<String>),
     /// The request was rejected, either by the state machine or by so many replicas that too few remain to
@@ -115,15 +111,7 @@ pub enum OperatorClientError {
          still be committed later{}",
         format_other_errors(said)
     )]
-    NotCommitted {
-        /// The number of replicas that accepted the request.
-        taken: usize,
-        /// The number of replicas that the client queries.
-        given: usize,
-        /// The errors of the other replicas, without duplicates.
-        said: Vec<String>,
-    },
-    /// The request was committed, but no certified head reflected it before the deadline.
+    NotCommitted { taken: usize, given: usize, said: Vec<String> },
     #[error(
         "the request is committed, but the client timed out waiting for a certified head that reflects \
              it; check the result with `quorate status`"
@@ -192,7 +180,6 @@ pub struct ServedRoot {
 /// The operator stops that are currently in force.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ActiveStops {
-    /// The active stops of each requested target.
     pub stops: BTreeMap<TargetId, Vec<StopStatus>>,
     /// The number of replicas that had returned this result when the client accepted it.
     pub said_by: usize,
@@ -201,7 +188,6 @@ pub struct ActiveStops {
 /// A logged plan that agents may not apply until operators have approved it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AwaitingPlan {
-    /// The target of the plan.
     pub target: TargetId,
     /// The control cycle that produced the plan.
     pub seq: CycleNumber,
@@ -214,7 +200,6 @@ pub struct AwaitingPlan {
 /// A request that took effect.
 #[derive(Clone, Debug)]
 pub struct CommittedRequest {
-    /// The outcome that the replicas reported.
     pub outcome: RequestOutcome,
     /// For each affected shard, a reference to the first head that includes the request's effect.
     pub marks: Vec<HeadMark>,
@@ -237,13 +222,11 @@ impl OperatorClient {
         Self { replicas: urls.into_iter().map(endpoint).collect(), deadline: Instant::now() + patience }
     }
 
-    /// Returns the number of replicas that this client queries.
     #[must_use]
     pub fn replica_count(&self) -> usize {
         self.replicas.len()
     }
 
-    /// Returns a separate client for each replica.
     pub fn replica_clients(&self) -> impl Iterator<Item = ReplicaClient> {
         self.replicas.iter().map(|replica| ReplicaClient::new(replica.client.clone(), &replica.url))
     }

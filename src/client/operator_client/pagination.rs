@@ -105,7 +105,6 @@ impl OperatorClient {
         None
     }
 
-    /// Polls every replica for a part of its status.
     pub(super) fn poll_status(&self, part: StatusPart) -> Poll<StatusSnapshot> {
         self.poll(move |replica| PageReader::new(replica).fetch_status(part.clone()))
     }

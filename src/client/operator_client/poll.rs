@@ -199,7 +199,6 @@ impl<A> Poll<A> {
     }
 }
 
-/// Returns the error messages of these responses.
 pub(super) fn error_messages<'a>(responses: impl IntoIterator<Item = &'a SubmitResponse>) -> Vec<String> {
     distinct(responses.into_iter().filter_map(SubmitResponse::error).map(str::to_owned))
 }

@@ -18,7 +18,6 @@ struct SuspensionResponse {
 }
 
 impl OperatorClient {
-    /// Fetches the names of the suspended operators.
     pub async fn fetch_suspended(
         &self,
         root: &VerifiedRoot,

@@ -11,7 +11,6 @@ use quorate_knowledge::operator_request::{OperatorAction, VerifiedOperatorReques
 use quorate_types::Digest;
 
 impl PolicyChange {
-    /// Fetches the pending change with this digest.
     pub async fn fetch_pending(
         cluster: &ClusterConnection,
         digest: Digest,

@@ -53,7 +53,6 @@ impl RootFollower {
         Self { client: client.direct(), roots, urls, file }
     }
 
-    /// Returns the chain of roots.
     #[must_use]
     pub const fn roots(&self) -> &Roots {
         &self.roots

@@ -73,20 +73,13 @@ pub enum DraftRecoveryError {
         one: ReplicaIndex,
         /// The second of the two conflicting replicas.
         other: ReplicaIndex,
-        /// The height at which the checkpoints differ.
         height: Height,
     },
-    /// The replicas that have not closed the epoch could still form a quorum.
     #[error(
         "{replicas} could still commit blocks in epoch {epoch}: close the epoch on them too (`quorate \
          cluster close`), or remove them from the draft if they are permanently gone"
     )]
-    CouldGoOn {
-        /// The replicas that have not closed the epoch and remain in the next committee.
-        replicas: String,
-        /// The epoch that is still open on those replicas.
-        epoch: Epoch,
-    },
+    CouldGoOn { replicas: String, epoch: Epoch },
     /// No replica of the next committee has the latest state, so the next epoch could not start from that
     /// state.
     #[error(

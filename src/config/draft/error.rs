@@ -15,28 +15,21 @@ pub enum DraftError {
     /// The draft file or its policies cannot be read or parsed.
     #[error(transparent)]
     File(#[from] ConfigError),
-    /// The draft file cannot be written.
     #[error("{path}: {error}")]
     Io {
-        /// The path of the draft file.
         path: String,
-        /// The underlying I/O error.
         #[source]
         error: io::Error,
     },
-    /// A name is not valid in a root.
     #[error("{0:?} is not a valid name: use 1 to {MAX_NAME_BYTES} characters of a-z A-Z 0-9 . _ - / : @")]
     Name(String),
-    /// A replica's address is not of the form `HOST:PORT`.
     #[error("{0:?} is not a valid replica address: use HOST:PORT, such as 10.0.0.1:7100")]
     Address(String),
-    /// Two replicas have the same address.
     #[error(
         "two replicas have the same address, {0}, so one of them would be unreachable: give each \
          replica a unique address"
     )]
     SharedAddress(String),
-    /// A target in the policy file has no owner or no agent.
     #[error("the policy file: {0}")]
     Incomplete(#[from] IncompleteTarget),
     /// The policy file contains `'''`, so it cannot be embedded in the draft.
@@ -47,29 +40,13 @@ pub enum DraftError {
     Missing(String),
     /// An entry does not contain a valid public key.
     #[error("party {party}, {role} {name:?}: {error}")]
-    Key {
-        /// The party that the entry belongs to.
-        party: String,
-        /// The role of the key.
-        role: KeyRole,
-        /// The name of the entry.
-        name: String,
-        /// The reason why the key is invalid.
-        error: KeyError,
-    },
+    Key { party: String, role: KeyRole, name: String, error: KeyError },
     /// An entry has no valid proof of possession: it was edited, or added without the secret key.
     #[error(
         "party {party}, {role} {name:?}: the key's holder has not signed this entry; the holder of the \
          secret key must add it"
     )]
-    Unproven {
-        /// The party that the entry belongs to.
-        party: String,
-        /// The role of the key.
-        role: KeyRole,
-        /// The name of the entry.
-        name: String,
-    },
+    Unproven { party: String, role: KeyRole, name: String },
     /// The rules version is invalid, or needs a later release of quorate.
     #[error("rules = {0}: this version of quorate supports rules 1 to {newest}", newest = Rules::NEWEST.number())]
     Rules(u32),
@@ -82,22 +59,15 @@ pub enum DraftError {
         "the [[closed]] entry of {replica} does not prove that it has closed epoch {epoch}: its \
          operator must close the epoch again"
     )]
-    NotClosed {
-        /// The replica that the entry names.
-        replica: String,
-        /// The current epoch.
-        epoch: Epoch,
-    },
+    NotClosed { replica: String, epoch: Epoch },
     /// The current epoch has lost its quorum, and the next epoch cannot start yet.
     #[error(transparent)]
     NoRecovery(#[from] DraftRecoveryError),
-    /// The checkpoint interval is too small.
     #[error(
         "checkpoint_interval is {0}, and must be at least {MIN_CHECKPOINT_INTERVAL}: with a smaller \
          interval, a busy cluster never certifies a checkpoint and its journals grow without limit"
     )]
     Interval(u64),
-    /// The resulting root is inconsistent.
     #[error(transparent)]
     Root(#[from] UnsignedRootError),
 }

@@ -40,7 +40,6 @@ pub(super) struct ParsedCondition {
     pub(super) offsets: Vec<usize>,
 }
 
-/// An error in an expression, with its byte offset.
 #[derive(Debug, PartialEq, Eq)]
 struct ExpressionParseError {
     at: usize,

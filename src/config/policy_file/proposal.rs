@@ -44,7 +44,6 @@ pub struct EngineListing {
 /// A label that holds the name under which an engine's metrics report a target.
 #[derive(Clone, Copy, Debug)]
 pub struct MetricLabel {
-    /// The label's key.
     pub key: &'static str,
     /// Converts the name in the engine's API to the name in its metrics.
     pub value: fn(&str) -> String,

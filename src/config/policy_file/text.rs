@@ -248,7 +248,6 @@ impl WhenText {
             || self.goal.is_some()
     }
 
-    /// Returns whether the condition has a detector.
     pub(super) const fn has_detector(&self) -> bool {
         let learns = self.unusual.is_some() || self.burns.is_some();
         learns || self.reaches.is_some() || self.stalls_while.is_some()

@@ -19,7 +19,6 @@ use crate::{
 };
 use quorate_types::Digest;
 
-/// A replica-to-replica message of the batch protocol.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum BatchMessage {
     /// A proposal that references batches by digest.
@@ -81,7 +80,6 @@ impl ProposalOutline {
     }
 }
 
-/// Returns the block that a message proposes, for any protocol.
 pub(super) fn proposed_block(message: &Message) -> Option<&Block> {
     let (Message::Proposal(Proposal { block, .. })
     | Message::Pbft(PbftMessage::PrePrepare(PrePrepare { block, .. }))) = message

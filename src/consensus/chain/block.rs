@@ -151,11 +151,8 @@ pub struct Block {
 /// The fields that a block's ID covers. The header is enough to locate the block in the chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ConsensusBlockHeader {
-    /// The block's height.
     pub height: Height,
-    /// The view in which the block was proposed.
     pub view: View,
-    /// The replica that proposed the block.
     pub proposer: ReplicaIndex,
     /// The ID of the parent block.
     pub parent: BlockId,
@@ -166,7 +163,6 @@ pub struct ConsensusBlockHeader {
 }
 
 impl ConsensusBlockHeader {
-    /// Returns the ID of the block with this header.
     #[must_use]
     pub fn id(&self) -> BlockId {
         Digest::of_value(self)

@@ -15,11 +15,8 @@ use quorate_types::{Committee, Height, Protocol, ReplicaIndex, Signature, Statem
 /// Identifies a committed block and the application state after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub struct Checkpoint {
-    /// The block's height.
     pub height: Height,
-    /// The block's view.
     pub view: View,
-    /// The block's ID.
     pub block: BlockId,
     /// The application state after the block.
     pub state: SnapshotId,
@@ -41,11 +38,8 @@ pub(crate) fn checkpoint_statement(committee: &Committee, checkpoint: &Checkpoin
 /// One replica's signed vote for a checkpoint (rule CONS-K1).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct CheckpointVote {
-    /// The checkpoint that is voted for.
     pub checkpoint: Checkpoint,
-    /// The replica that signed the vote.
     pub voter: ReplicaIndex,
-    /// The voter's signature over the checkpoint.
     pub signature: Signature,
 }
 
@@ -65,7 +59,6 @@ impl CheckpointVote {
 /// encoded bytes.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct CheckpointCertificate {
-    /// The certified checkpoint.
     pub checkpoint: Checkpoint,
     /// The signatures, in ascending order of signer.
     pub signatures: Vec<(ReplicaIndex, Signature)>,
@@ -118,13 +111,11 @@ impl StableCheckpoint {
         Some(Verified::new_unchecked(Self { certificate, qc }))
     }
 
-    /// Returns the certified checkpoint.
     #[must_use]
     pub const fn checkpoint(&self) -> &Checkpoint {
         &self.certificate.checkpoint
     }
 
-    /// Returns the checkpoint's height.
     #[must_use]
     pub const fn height(&self) -> Height {
         self.certificate.checkpoint.height

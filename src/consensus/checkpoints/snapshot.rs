@@ -25,7 +25,6 @@ impl SnapshotId {
         self.root
     }
 
-    /// Returns the number of chunks.
     #[must_use]
     pub const fn chunk_count(&self) -> u32 {
         self.chunks
@@ -94,7 +93,6 @@ impl StateSnapshot {
         Self::from_chunks(bytes.chunks(chunk_bytes.clamp(1, SNAPSHOT_CHUNK_BYTES)).map(Arc::from).collect())
     }
 
-    /// Creates a snapshot from existing chunks.
     pub fn from_chunks(chunks: Vec<Arc<[u8]>>) -> Result<Self, SnapshotTooLarge> {
         let bytes = chunks.iter().map(|chunk| chunk.len() as u64).sum();
         let too_large = SnapshotTooLarge { chunks: chunks.len(), bytes };
@@ -107,13 +105,11 @@ impl StateSnapshot {
         Ok(Self { chunks, id: SnapshotId { root: tree.root(), chunks: count, bytes } })
     }
 
-    /// Returns the snapshot's ID.
     #[must_use]
     pub const fn id(&self) -> SnapshotId {
         self.id
     }
 
-    /// Returns the chunks in order.
     #[must_use]
     pub fn chunks(&self) -> &[Arc<[u8]>] {
         &self.chunks
@@ -135,14 +131,12 @@ impl std::fmt::Debug for StateSnapshot {
 /// A snapshot chunk with its Merkle inclusion proof, as sent to a peer.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize)]
 pub struct ProvenChunk {
-    /// The chunk's contents.
     pub bytes: Arc<[u8]>,
     /// The proof that the chunk is at its index in the snapshot's Merkle tree.
     pub proof: InclusionProof,
 }
 
 impl ProvenChunk {
-    /// Returns whether this is the chunk at index `index` of the snapshot.
     #[must_use]
     pub fn is_chunk_of(&self, snapshot: &SnapshotId, index: u32) -> bool {
         let (index, chunks) = (u64::from(index), u64::from(snapshot.chunks));

@@ -192,7 +192,6 @@ impl CheckpointTracker {
         TallyOutcome::Added
     }
 
-    /// Returns a replica's stored vote for a height.
     pub(crate) fn vote_of(&self, voter: ReplicaIndex, height: Height) -> Option<&CheckpointVote> {
         self.votes.get(&voter)?.get(&height).map(Verified::get)
     }
@@ -218,7 +217,6 @@ impl CheckpointTracker {
         self.store_certificate(Verified::new_unchecked(certificate));
     }
 
-    /// Returns whether a certificate for this height is still needed.
     pub(crate) fn needs_certificate(&self, height: Height) -> bool {
         let known = self.certified.get(&height);
         self.can_become_stable(height) && known.is_none_or(|known| !self.has_required_signers(known.get()))

@@ -55,7 +55,6 @@ impl VoteAttendance {
         self.missed.get_mut(peer.as_usize()).and_then(|missed| missed.take_if(|missed| missed.first <= slot));
     }
 
-    /// Records that this replica has abandoned its view.
     pub(crate) fn record_view_failure(&mut self) {
         self.missed.iter_mut().flatten().for_each(|missed| missed.has_view_failed = true);
     }

@@ -47,7 +47,6 @@ const REPORT_LIMIT_RESET_INTERVAL: Millis = Millis::from_secs(60);
 enum ConsensusOffence {
     /// Two different statements of this kind for one slot.
     Contradiction(StatementKind),
-    /// A proposal that contains an invalid certificate.
     InvalidCertificate,
 }
 

@@ -160,7 +160,6 @@ impl Pacemaker {
         }
     }
 
-    /// Records that a message arrived from `peer`.
     pub(super) fn record_peer_activity(&mut self, now: Millis, peer: ReplicaIndex) {
         self.silent.entry(peer).and_modify(|silence| silence.last_seen = Some(now));
     }

@@ -16,13 +16,11 @@ pub const SEGMENT_BYTES: u64 = 64 * 1024 * 1024;
 /// The maximum size of an entry's payload: the largest network frame, plus space for the data stored with it.
 pub const MAX_ENTRY_BYTES: usize = 17 * 1024 * 1024;
 
-/// The size of a segment header.
 pub(super) const SEGMENT_HEADER_BYTES: usize = 16 + 4 + 32 + 32 + 8 + 8 + 16 + SALT_BYTES + 16;
 
 /// The size of a record header, including the header's checksum.
 pub(super) const RECORD_HEAD_BYTES: usize = 4 + 4 + 1 + 8 + 8 + 16 + 8;
 
-/// The size of a record checksum.
 pub(super) const RECORD_CHECKSUM_BYTES: usize = 16;
 
 /// The first bytes of every record. Recovery scans for them to find later records.
@@ -43,17 +41,14 @@ pub struct EntryLocation {
 }
 
 impl EntryLocation {
-    /// Returns the number of the segment that contains the entry.
     #[must_use]
     pub const fn segment(&self) -> u64 {
         self.segment
     }
 }
 
-/// An entry read back from the journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JournalEntry<'a> {
-    /// The entry's location in the journal.
     pub location: EntryLocation,
     /// The entry type that the caller passed when appending.
     pub kind: u8,
@@ -74,13 +69,11 @@ pub struct JournalIdentity {
     pub key: KeyId,
 }
 
-/// The header at the start of each segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct JournalSegmentHeader {
     pub(super) identity: JournalIdentity,
     /// The segment number, starting at 1.
     pub(super) segment: u64,
-    /// The sequence number of the first record.
     pub(super) first_sequence: u64,
     /// The checksum of the previous segment's last record, or zeros in the first segment.
     pub(super) previous: RecordChecksum,
@@ -114,7 +107,6 @@ pub(super) enum ChecksumMode {
     Checksum = 2,
 }
 
-/// The fixed-size header of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct JournalRecordHeader {
     pub(super) sealing: ChecksumMode,

@@ -22,27 +22,21 @@ pub const JOURNAL_MARKER_FILE: &str = "begun";
 /// For smaller payloads the saving is negligible compared with a disk flush.
 const MIN_FAST_HASH_BYTES: u32 = 16 * 1024;
 
-/// The settings for opening a journal.
 #[derive(Clone, Copy, Debug)]
 pub struct JournalConfig {
     /// The cluster and replica that the journal belongs to.
     pub identity: JournalIdentity,
-    /// The checksum salt for new segments.
     pub salt: Salt,
     /// The size at which a new segment is started, capped at [`SEGMENT_BYTES`]. Replicas use that maximum,
     /// and tests use smaller values.
     pub segment_bytes: u64,
 }
 
-/// An error from an operation on an open journal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JournalError {
     /// The entry is too large and was not written. The journal is unchanged.
     #[error("an entry of {bytes} bytes is over the journal's limit of {MAX_ENTRY_BYTES}")]
-    TooLarge {
-        /// The payload's size in bytes.
-        bytes: usize,
-    },
+    TooLarge { bytes: usize },
     /// This or an earlier write or sync failed. The process must restart and reopen the journal.
     #[error("the journal failed and accepts no further writes: {0}")]
     Failed(DiskError),
@@ -55,12 +49,7 @@ pub enum JournalError {
     Unreadable(DiskError),
     /// An old entry is corrupt. The journal remains usable.
     #[error("the entry at byte {offset} of {file} is damaged")]
-    Damaged {
-        /// The name of the segment file.
-        file: String,
-        /// The entry's byte offset in the file.
-        offset: u64,
-    },
+    Damaged { file: String, offset: u64 },
 }
 
 /// A replica's write-ahead log. See the module documentation for its rules.
@@ -285,7 +274,6 @@ impl<D: Disk> Journal<D> {
         self.salts.range(segment..).count() as u64 * self.config.segment_bytes.min(SEGMENT_BYTES)
     }
 
-    /// Returns the number of segments.
     #[must_use]
     pub fn segment_count(&self) -> usize {
         self.salts.len()
@@ -315,7 +303,6 @@ impl<D: Disk> Journal<D> {
         Ok((kind, bytes))
     }
 
-    /// Returns the error for a corrupt entry at `location`.
     pub(crate) fn damaged_entry_error(location: EntryLocation) -> JournalError {
         JournalError::Damaged { file: file_name(location.segment), offset: location.offset }
     }

@@ -15,7 +15,6 @@ use quorate_disk::{Disk, DiskError, HeaderError, Salt};
 /// A summary of what was found when a journal was opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct JournalRecovery {
-    /// The number of entries that were read.
     pub entries: u64,
     /// The number of segments, or 0 for a new journal.
     pub segments: u64,
@@ -29,7 +28,6 @@ pub struct JournalRecovery {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("truncated {bytes} bytes of an incomplete write at byte {offset} of {file}")]
 pub struct TornTail {
-    /// The name of the segment file.
     pub file: String,
     /// The byte offset at which the file was truncated.
     pub offset: u64,
@@ -49,22 +47,10 @@ pub enum JournalOpenError {
          each replica its own data directory",
         found.key, found.cluster, expected.key, expected.cluster
     )]
-    Foreign {
-        /// The name of the segment file.
-        file: String,
-        /// The cluster and key recorded in the segment.
-        found: Box<JournalIdentity>,
-        /// The cluster and key of this replica.
-        expected: Box<JournalIdentity>,
-    },
+    Foreign { file: String, found: Box<JournalIdentity>, expected: Box<JournalIdentity> },
     /// The journal was written by a newer release, which must be used to open it.
     #[error("{file} has format version {version}, which this release does not support: use a newer release")]
-    Version {
-        /// The name of the segment file.
-        file: String,
-        /// The format version in the segment header.
-        version: u32,
-    },
+    Version { file: String, version: u32 },
     /// Durable records have been lost, so this replica's key must not sign again.
     #[error(
         "{file} is damaged at byte {offset}: {damage}. Votes may be missing, so this replica must not \
@@ -72,14 +58,7 @@ pub enum JournalOpenError {
              after this replica stopped. Without such a copy, the replica needs a new key \
              (docs/recovery.md)"
     )]
-    Damaged {
-        /// The name of the segment file.
-        file: String,
-        /// The byte offset at which the damage starts.
-        offset: u64,
-        /// The kind of damage.
-        damage: JournalDamage,
-    },
+    Damaged { file: String, offset: u64, damage: JournalDamage },
     /// The directory has held records but now has none, so this replica's key must not sign again.
     #[error(
         "the directory was used before, but contains no records. Votes may be missing, so this replica \
@@ -89,30 +68,20 @@ pub enum JournalOpenError {
     Lost,
 }
 
-/// A kind of damage to a journal segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JournalDamage {
-    /// A segment file is missing.
     #[error("segment {segment} is missing")]
-    MissingSegment {
-        /// The number of the missing segment.
-        segment: u64,
-    },
-    /// The segment header's checksum does not match.
+    MissingSegment { segment: u64 },
     #[error("the segment header is corrupt")]
     Header,
     /// The header is intact, but does not follow on from the previous segment.
     #[error("the segment's header does not match the end of the previous segment")]
     Discontinuous,
-    /// The file exceeds the maximum segment size.
     #[error("the file exceeds the maximum segment size")]
     TooLong,
     /// An expected record is missing or corrupt, and a later record or segment proves that it was durable.
     #[error("record {sequence} is missing or corrupt, although later data shows that it was durably written")]
-    Record {
-        /// The sequence number of the missing record.
-        sequence: u64,
-    },
+    Record { sequence: u64 },
 }
 
 /// The state of a journal after its last valid record.
@@ -122,7 +91,6 @@ pub(super) struct JournalEnd {
     pub(super) salts: BTreeMap<u64, Salt>,
     /// The last record's sequence number.
     pub(super) sequence: u64,
-    /// The last record's checksum.
     pub(super) last_checksum: RecordChecksum,
     /// The offset in the last segment at which the valid records end.
     pub(super) offset: u64,
@@ -132,7 +100,6 @@ pub(super) struct JournalEnd {
     pub(super) torn: Option<TornTail>,
 }
 
-/// Returns the file name of a segment.
 pub(super) fn file_name(segment: u64) -> String {
     format!("{segment:016}.journal")
 }

@@ -44,7 +44,6 @@ impl Config {
     }
 }
 
-/// The initial and maximum view timeouts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ViewTimeouts {
     /// The initial view timeout, which applies right after a commit.
@@ -259,10 +258,8 @@ impl InputRejection {
 /// The reason why a proposal is invalid (rules HS-B2 and PBFT-N2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidProposal {
-    /// The proposal's signer is not the leader of its view.
     #[error("{0} is not the leader of this view")]
     NotTheLeader(ReplicaIndex),
-    /// The certificate of the proposed block's parent is not from an earlier view than the proposal.
     #[error("the block's justifying certificate must be from an earlier view")]
     FutureJustification,
     /// The proposal has neither a QC nor a TC from the previous view.
@@ -275,7 +272,6 @@ pub enum InvalidProposal {
          timeout certificate"
     )]
     StaleJustification,
-    /// The PBFT new-view message requires a different block at this height.
     #[error("the new-view message requires a different block at this height")]
     NotSelected,
 }

@@ -99,14 +99,12 @@ pub(crate) trait Agreement {
     /// idle while it is still behind.
     fn position(&self) -> Option<Message>;
 
-    /// Returns the current view.
     fn view(&self) -> View;
     /// Returns whether the replica has work to agree on, as opposed to being idle.
     fn is_awake(&self) -> bool;
     /// Returns the number of stored votes, and the number of stored timeouts or view changes.
     fn stored_statement_counts(&self) -> (usize, usize);
 
-    /// Returns the highest known quorum certificate.
     fn high_qc(&self) -> &Verified<QuorumCertificate>;
     /// Verifies a quorum certificate. It skips the signature checks if the highest QC already certifies the
     /// same block in the same view.
@@ -131,11 +129,9 @@ pub(crate) trait Agreement {
 
     /// Returns the safety state to store in a checkpoint record (rule CONS-K3).
     fn safety_state_to_store(&self) -> ProtocolSafetyState;
-    /// Restores a quorum certificate from the journal.
     fn recover_certificate(&mut self, qc: &Verified<QuorumCertificate>);
     /// Replays a protocol-specific journal record.
     fn recover(&mut self, record: ConsensusRecord) -> Result<(), RecoveryError>;
-    /// Restores the safety state from a checkpoint record.
     fn recover_safety(&mut self, safety: ProtocolSafetyState) -> Result<(), RecoveryError>;
     /// Resumes from the end of the journal, and returns the messages to resend.
     fn resume(&mut self) -> Vec<Message>;
@@ -170,7 +166,6 @@ pub(crate) struct Machine<P> {
     /// Whether no input has been handled since startup, so that no timer has been set yet.
     is_just_started: bool,
     pub(crate) outputs: VecDeque<Output>,
-    /// The protocol-specific state.
     pub(crate) protocol: P,
 }
 

@@ -19,16 +19,12 @@ use quorate_types::ReplicaIndex;
 /// An error for a journal that is not a consistent history of this replica. The replica must not vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecoveryError {
-    /// A record refers to a block that no earlier record contains.
     #[error("the journal refers to block {0} but does not contain it")]
     MissingBlock(BlockId),
-    /// A committed block does not extend the previous committed block.
     #[error("the journal commits block {0}, which does not extend the previous committed block")]
     OutOfOrder(BlockId),
-    /// A record is signed by a different replica.
     #[error("the journal contains a message signed by {0}, not by this replica")]
     AnotherReplica(ReplicaIndex),
-    /// A record belongs to a protocol that this epoch does not use.
     #[error("the journal contains a record of a consensus protocol that this epoch does not use")]
     AnotherProtocol,
 }

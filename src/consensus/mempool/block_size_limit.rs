@@ -33,7 +33,6 @@ pub(crate) struct BlockSizeLimit {
 }
 
 impl BlockSizeLimit {
-    /// Creates a limit that starts at the maximum block size.
     pub(crate) const fn at_maximum() -> Self {
         let bytes = MAX_BLOCK_BYTES;
         Self {

@@ -157,17 +157,14 @@ impl Mempool {
         )
     }
 
-    /// Returns the length of the longest submitter queue.
     pub(crate) fn longest_queue_len(&self) -> usize {
         self.queues.values().map(|queue| queue.entries.len()).max().unwrap_or(0)
     }
 
-    /// Returns whether the submitter has a pending command.
     pub(crate) fn has_pending_from(&self, submitter: ReplicaIndex) -> bool {
         self.queues.get(&submitter).is_some_and(|queue| !queue.entries.is_empty())
     }
 
-    /// Returns each submitter's oldest pending command.
     pub(crate) fn oldest_command_per_submitter(&self) -> impl Iterator<Item = (ReplicaIndex, Digest)> {
         self.queues
             .iter()
@@ -302,7 +299,6 @@ impl Mempool {
         }
     }
 
-    /// Removes the commands of a committed block from the queues.
     pub(crate) fn commit_block(&mut self, payload: &Payload) {
         let mut index = None;
         for command in payload.commands() {

@@ -48,7 +48,6 @@ pub(crate) struct Pbft {
     pub(super) decided: BTreeMap<Height, Verified<QuorumCertificate>>,
     /// The certificate of the highest decided block.
     pub(super) high_qc: Verified<QuorumCertificate>,
-    /// This replica's newest view change.
     pub(super) last_view_change: Option<ViewChange>,
     /// Each replica's newest view change message that requests a view after the current one.
     pub(super) view_changes: BTreeMap<ReplicaIndex, Verified<ViewChange>>,
@@ -86,7 +85,6 @@ impl Pbft {
 }
 
 impl Machine<Pbft> {
-    /// Returns the primary of `view`.
     pub(super) fn primary(&self, view: View) -> ReplicaIndex {
         self.committee.size().leader(view)
     }

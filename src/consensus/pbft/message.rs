@@ -24,7 +24,6 @@ use crate::{
 };
 use quorate_types::{Committee, Digest, MAX_REPLICAS, ReplicaIndex, Signature, StatementKind, View};
 
-/// A PBFT-specific message.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum PbftMessage {
     /// The primary proposes a block for a slot.
@@ -76,7 +75,6 @@ impl PbftMessage {
 /// A PBFT pre-prepare message: a proposed block together with the primary's own prepare vote for it.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct PrePrepare {
-    /// The proposed block.
     pub block: Arc<Block>,
     /// The primary's prepare vote for the block.
     pub prepare: Vote,
@@ -85,7 +83,6 @@ pub struct PrePrepare {
 /// The header of a block, with the certificate that proves that a quorum sent prepare votes for it.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct PreparedBlock {
-    /// The block's header.
     pub header: ConsensusBlockHeader,
     /// A quorum's prepare votes for the block.
     pub certificate: QuorumCertificate,
@@ -221,20 +218,17 @@ impl NewView {
 /// can be verified on its own.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct PbftStatus {
-    /// The sender's current view.
     pub view: View,
     /// The certificate of the sender's newest decided block.
     pub decided: QuorumCertificate,
 }
 
-/// A PBFT-specific journal record.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum PbftRecord {
     /// This replica's prepare vote. The block is stored in an earlier record.
     Prepare(Vote),
     /// This replica's commit vote, with the prepare certificate that justifies it.
     Commit {
-        /// The signed vote.
         vote: Vote,
         /// The prepared block that the vote is for.
         prepared: PreparedBlock,

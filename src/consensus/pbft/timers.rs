@@ -23,7 +23,6 @@ pub(super) struct ProgressTimers {
     size: CommitteeSize,
     times: ViewTimeouts,
     timer_adjustment: TimerAdjustment,
-    /// The view of the most recent commit.
     last_commit: View,
     view_deadline: Option<Millis>,
     next_check: Option<Millis>,
@@ -59,7 +58,6 @@ impl ProgressTimers {
         }
     }
 
-    /// Returns the timeout of `view`.
     fn view_timeout(&self, view: View) -> Millis {
         let times = ViewTimeouts { base: self.base_timeout(), ..self.times };
         let grown =
@@ -82,12 +80,10 @@ impl ProgressTimers {
         self.view_timeout(view).times(MAX_COMMAND_WAIT_TIMEOUTS)
     }
 
-    /// Returns whether the timeout of `view` has reached the maximum.
     pub(super) fn has_max_timeout(&self, view: View) -> bool {
         self.view_timeout(view) >= self.times.most
     }
 
-    /// Records a commit in `view`, and resets the view timer.
     pub(super) fn record_commit(&mut self, view: View) {
         self.last_commit = view.max(self.last_commit);
         self.progressed = true;

@@ -44,21 +44,15 @@ struct BlockLocation {
 /// The reason why blocks or a snapshot cannot be read from the journal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ArchiveError {
-    /// A journal entry cannot be read.
     #[error(transparent)]
     Journal(#[from] JournalError),
-    /// The entry does not contain the block committed at this height.
     #[error("the journal's entry for height {0} does not match the committed block")]
     NotTheBlock(Height),
-    /// The entries do not contain the certified snapshot for this height.
     #[error("the journal's entries for the checkpoint at height {0} do not match the certified snapshot")]
     NotTheSnapshot(Height),
     /// The blocks have been pruned, so the requester must start from a checkpoint.
     #[error("the journal no longer holds the blocks at or below height {through}")]
-    Pruned {
-        /// The highest pruned height.
-        through: Height,
-    },
+    Pruned { through: Height },
 }
 
 impl Archive {
@@ -86,7 +80,6 @@ impl Archive {
         self.uncommitted.retain(|_, (of, _)| *of > height);
     }
 
-    /// Returns the newest committed height.
     fn newest_height(&self) -> Height {
         Height::new(self.below.number().saturating_add(self.committed.len() as u64))
     }

@@ -26,13 +26,11 @@ use quorate_types::View;
 /// A stable checkpoint and its snapshot, from which the application restores its state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckpointRecord {
-    /// The certified checkpoint.
     pub checkpoint: StableCheckpoint,
     /// The application state at the checkpoint.
     pub snapshot: StateSnapshot,
 }
 
-/// One journal entry of a checkpoint record.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(crate) enum CheckpointRecordPart {
     /// The first entry of a checkpoint record. It also starts a new segment file of the journal.
@@ -44,7 +42,6 @@ pub(crate) enum CheckpointRecordPart {
     Note(Vec<u8>),
     /// A block above the checkpoint. Blocks are written lowest first.
     Block {
-        /// The stored block.
         block: Arc<Block>,
         /// The block's certificate, if the block is committed.
         certificate: Option<QuorumCertificate>,
@@ -53,7 +50,6 @@ pub(crate) enum CheckpointRecordPart {
     HotStuff(Box<HotStuffSafety>),
     /// The marker that completes the checkpoint record.
     End,
-    /// This replica's safety state in PBFT.
     Pbft(Box<PbftSafety>),
 }
 
@@ -61,7 +57,6 @@ pub(crate) enum CheckpointRecordPart {
 /// that it has signed, and the certificates that it relied on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProtocolSafetyState {
-    /// The safety state for either HotStuff variant.
     HotStuff(Box<HotStuffSafety>),
     /// The safety state for PBFT.
     Pbft(Box<PbftSafety>),
@@ -94,7 +89,6 @@ pub struct HotStuffSafety {
 pub struct SavedConsensusState {
     /// The signed messages and certificates that constrain what the replica may sign later.
     pub safety: ProtocolSafetyState,
-    /// The uncommitted blocks.
     pub uncommitted: Vec<Arc<Block>>,
 }
 

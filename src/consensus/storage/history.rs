@@ -59,7 +59,6 @@ pub enum PeerAnswer {
     Decided(Vec<CommittedBlock>),
     /// The requested data has been pruned.
     Gone(PrunedResponse),
-    /// The requested snapshot chunks.
     Chunks(ChunkResponse),
     /// No response is sent.
     Nothing,
@@ -557,7 +556,6 @@ pub struct HistoryStats {
     pub held: usize,
     /// The number of the application's journal records that recovery would return.
     pub notes: usize,
-    /// The number of journal segments.
     pub segments: usize,
 }
 

@@ -24,7 +24,6 @@ pub const APPLICATION_ENTRY_KIND: u8 = 2;
 /// The journal entry kind for a part of a checkpoint record.
 pub const CHECKPOINT_ENTRY_KIND: u8 = 3;
 
-/// A consensus record in the journal.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum ConsensusRecord {
     /// A block that this replica proposed, voted for, or fetched as part of a certified chain.
@@ -39,7 +38,6 @@ pub enum ConsensusRecord {
     /// A vote by this replica, with the certificates that it relies on. The block is stored in an earlier
     /// record.
     Vote {
-        /// The signed vote.
         vote: Vote,
         /// The certificate by which the replica entered the vote's view.
         entry: VoteEntry,
@@ -50,7 +48,6 @@ pub enum ConsensusRecord {
     Timeout(Timeout),
     /// The commit of a block.
     Committed {
-        /// The height of the committed block.
         height: Height,
         /// The ID of the committed block, which is stored in an earlier record.
         block: BlockId,
@@ -61,7 +58,6 @@ pub enum ConsensusRecord {
     CheckpointVote(CheckpointVote),
     /// A view in which this replica signed a message that is missing from its journal (rule CONS-R2).
     Forgotten(View),
-    /// A record that is only used in PBFT.
     Pbft(PbftRecord),
 }
 
@@ -88,7 +84,6 @@ impl StoredProposal {
         Self { entry: proposal.entry.clone(), signature: proposal.signature }
     }
 
-    /// Rebuilds the proposal by adding its block.
     #[must_use]
     pub fn with_block(self, block: Arc<Block>) -> Proposal {
         Proposal { block, entry: self.entry, signature: self.signature }

@@ -19,7 +19,6 @@ use std::{collections::BTreeMap, sync::Arc};
 /// that maximum, the round-robin over peers skips the peer 15 times.
 const MAX_CONSECUTIVE_MISSES: u32 = 5;
 
-/// A fetched block with its verified certificate.
 pub(crate) type CertifiedBlock = (Arc<Block>, Verified<QuorumCertificate>);
 
 #[derive(Clone, Debug, Default)]

@@ -15,10 +15,8 @@ use crate::{
 };
 use quorate_types::{CommitteeSize, Height, Millis, ReplicaIndex};
 
-/// The progress of a state transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TransferProgress {
-    /// The checkpoint's height.
     pub height: Height,
     /// The number of chunks received.
     pub here: u32,
@@ -69,7 +67,6 @@ struct TransferPeerStats {
     asked: u32,
 }
 
-/// The result of processing a response with chunks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ChunkResponseOutcome {
     /// At least one missing chunk was stored.

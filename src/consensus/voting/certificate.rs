@@ -35,26 +35,15 @@ pub type BlockId = Digest;
 /// The reason why a certificate or signed message failed verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConsensusVerifyError {
-    /// A signer is not in the committee.
     #[error("{0} is not in the committee")]
     Stranger(ReplicaIndex),
-    /// The signers are not in ascending order, or one appears twice.
     #[error("the certificate's signers are not sorted, or one appears twice")]
     SignersOutOfOrder,
     /// There are too few or too many signers.
     #[error("the certificate has {got} signers but needs between {needed} and {most}")]
-    WrongCount {
-        /// The number of signers in the certificate.
-        got: usize,
-        /// The quorum size.
-        needed: usize,
-        /// The committee's size.
-        most: usize,
-    },
-    /// A signature does not verify.
+    WrongCount { got: usize, needed: usize, most: usize },
     #[error("the signature of {0} does not verify")]
     BadSignature(ReplicaIndex),
-    /// A certificate is for view 0 but is not the genesis certificate.
     #[error("a certificate for view 0 must be this epoch's genesis certificate")]
     NotGenesis,
     /// The QC inside a timeout or timeout certificate is not from the highest QC view that the signers

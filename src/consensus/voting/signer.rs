@@ -72,7 +72,6 @@ impl ConsensusSigner {
         self.key.sign(&suspicion_bytes(&self.committee, view))
     }
 
-    /// Signs a vote of `kind` for `block` in `view`.
     pub(crate) fn vote(&mut self, kind: StatementKind, view: View, block: &Block) -> Vote {
         let (height, id) = (block.height(), block.id());
         let slot = Slot::for_statement(kind, view, height);

@@ -9,7 +9,6 @@ use quorate_types::{Height, StatementKind, View};
 /// A position in the protocol: a view and, in PBFT, a height within that view.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub struct Slot {
-    /// The slot's view.
     pub view: View,
     /// The slot's height, or zero for a statement that applies to the whole view.
     pub height: Height,

@@ -12,15 +12,10 @@ use quorate_types::{Committee, Height, ReplicaIndex, Signature, View};
 /// A vote for a block (rules HS-V1, PBFT-N3 and PBFT-N4).
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Vote {
-    /// The view in which the vote was cast.
     pub view: View,
-    /// The block's height.
     pub height: Height,
-    /// The ID of the block that the vote is for.
     pub block: BlockId,
-    /// The replica that cast the vote.
     pub voter: ReplicaIndex,
-    /// The voter's signature.
     pub signature: Signature,
 }
 

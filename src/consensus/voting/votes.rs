@@ -24,12 +24,10 @@ impl VoteCollector {
         Self { kind, size, by_slot: BTreeMap::new() }
     }
 
-    /// Returns the number of stored votes.
     pub(crate) fn len(&self) -> usize {
         self.by_slot.values().map(BTreeMap::len).sum()
     }
 
-    /// Drops the votes for all slots before `slot`.
     pub(crate) fn prune_before(&mut self, slot: Slot) {
         self.by_slot.retain(|of, _| *of >= slot);
     }
@@ -52,7 +50,6 @@ impl VoteCollector {
         self.find_vote(self.slot_for_vote(vote), vote.voter).is_some_and(|known| known == vote)
     }
 
-    /// Returns the vote of `voter` in `slot`, if there is one.
     pub(crate) fn find_vote(&self, slot: Slot, voter: ReplicaIndex) -> Option<&Vote> {
         self.by_slot.get(&slot)?.get(&voter).map(Verified::get)
     }

@@ -41,7 +41,6 @@ const SIGNING_TIMEOUT: Duration = Duration::from_secs(12);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(18);
 const UNKNOWN_OUTCOME: &str = "Do not rely on this request. It needs a quorum of replicas, and may or may not be committed \
     later. Check the committee and the history before you try again.";
-/// The number of lines of a result that are shown.
 const MAX_RESULT_LINES: usize = 12;
 
 /// The form fields that the operator submitted on a confirmation page.

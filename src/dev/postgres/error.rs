@@ -16,24 +16,16 @@ const INSTALL_COMMAND: &str = "apt-get install -y postgresql";
 /// The reason why the private Postgres server cannot be started.
 #[derive(Debug, thiserror::Error)]
 pub enum PostgresError {
-    /// Postgres is not installed.
     #[error(
         "no Postgres server is installed (looked with pg_config, in PATH and in /usr/lib/postgresql); \
          install it with: {INSTALL_COMMAND}"
     )]
     NotInstalled,
-    /// The server's user cannot access the data directory.
     #[error(
         "Postgres cannot run as root, and the user it runs as instead (uid {uid}) cannot access \
          {folder}; choose another data directory, or allow access with: chmod o+x {folder}"
     )]
-    Unreachable {
-        /// The directory that denies access.
-        folder: PathBuf,
-        /// The user ID of the server.
-        uid: u32,
-    },
-    /// Another process is running a server on this directory.
+    Unreachable { folder: PathBuf, uid: u32 },
     #[error("another process is already running a Postgres server in the directory {0}")]
     InUse(PathBuf),
     /// One of the server's directories belongs to another user.
@@ -41,7 +33,6 @@ pub enum PostgresError {
     ForeignFolder {
         /// The directory with the wrong owner.
         folder: PathBuf,
-        /// The user ID of the server.
         uid: u32,
     },
     /// An operation on a file or a process failed.
@@ -49,27 +40,16 @@ pub enum PostgresError {
     Io {
         /// The operation that failed, as a verb phrase.
         doing: &'static str,
-        /// The path that the operation was applied to.
         path: PathBuf,
-        /// The underlying I/O error.
         source: io::Error,
     },
-    /// A Postgres program failed.
     #[error("{program} failed ({status}): {output}")]
-    Failed {
-        /// The name of the program.
-        program: &'static str,
-        /// The program's exit status.
-        status: ExitStatus,
-        /// The last lines of the program's output.
-        output: String,
-    },
+    Failed { program: &'static str, status: ExitStatus, output: String },
     /// The server is running but does not accept connections.
     #[error("Postgres did not accept a connection within {} s; its log ends with: {log}", START_TIMEOUT.as_secs())]
     NotReady {
         /// The last lines of the server's log.
         log: String,
-        /// The error of the last connection attempt.
         source: sqlx::Error,
     },
 }
@@ -84,12 +64,7 @@ pub enum EnsureDatabaseError {
     Name(String),
     /// The server returned an error or did not respond.
     #[error("cannot create the database {name}")]
-    Database {
-        /// The database name.
-        name: String,
-        /// The underlying database error.
-        source: sqlx::Error,
-    },
+    Database { name: String, source: sqlx::Error },
 }
 
 pub(super) fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> PostgresError + use<> {

@@ -10,7 +10,6 @@ use std::{
 
 use super::error::{PostgresError, io_error};
 
-/// The number of log lines to include in an error.
 const LOG_TAIL_LINES: usize = 8;
 
 /// The directory that contains the installed Postgres programs.

@@ -37,7 +37,6 @@ pub(super) const OLD_SERVER_EXIT_TIMEOUT: Duration = Duration::from_secs(40);
 /// The message that Postgres logs if processes of a killed server are still using the same data directory.
 const OLD_SERVER_RUNNING_MESSAGE: &str = "pre-existing shared memory block";
 
-/// A running private Postgres server.
 #[derive(Debug)]
 pub struct PrivatePostgres {
     socket_directory: PathBuf,
@@ -117,7 +116,6 @@ impl PrivatePostgres {
         }
     }
 
-    /// Returns the URL of a database on this server.
     #[must_use]
     pub fn url(&self, database: &str) -> String {
         let directory = percent_encoded(self.socket_directory.as_os_str().as_bytes());

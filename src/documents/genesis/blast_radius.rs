@@ -28,7 +28,6 @@ impl ChangingTargets {
         changing
     }
 
-    /// Records whether the target at index `index` is changing.
     pub fn set_changing(&mut self, genesis: &Genesis, index: usize, is_changing: bool) {
         let is_news =
             if is_changing { self.target_indices.insert(index) } else { self.target_indices.remove(&index) };

@@ -21,7 +21,6 @@ const MAX_PERIODS: usize = 64;
 /// A named set of times.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Calendar {
-    /// The time zone of the periods.
     pub zone: ZoneOffsets,
     /// The periods that recur every week.
     pub weekly: Vec<WeeklyPeriod>,

@@ -56,9 +56,7 @@ pub enum ChangeKind {
     Increase,
     /// Lower a pool or number.
     Decrease,
-    /// Pause a switch.
     Pause,
-    /// Resume a switch.
     Resume,
     /// Select a value of a choice.
     Choose,
@@ -82,7 +80,6 @@ impl ChangeKind {
 }
 
 impl Proposer {
-    /// Returns the ID of the proposer's key.
     #[must_use]
     pub fn key_id(&self) -> KeyId {
         Digest::of(self.ed25519.as_bytes())

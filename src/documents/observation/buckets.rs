@@ -37,7 +37,6 @@ const MAX_BINARY_EXPONENT: i64 = 1_100;
 /// The maximum number of bucket counts in one data point. It is about 100 times what SDKs send.
 pub const MAX_BUCKETS_PER_DATA_POINT: usize = 16_384;
 
-/// An exponential bucket's index and count.
 type ExponentialBucket = (i32, u64);
 
 /// The lowest and highest value that a bucket can hold, and how many it holds.
@@ -63,10 +62,8 @@ pub struct Buckets {
 /// rules version 3). Other histograms start with their scale, and this byte is never a valid scale.
 const EXACT_ENCODING_TAG: i8 = i8::MAX;
 
-/// An error for invalid histogram buckets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BucketsError {
-    /// The scale is out of range.
     #[error("the histogram scale must be from -10 to 20")]
     Scale,
     /// An index is outside the range of `f64` or out of order, or there are too many buckets.
@@ -211,7 +208,6 @@ impl Buckets {
         self.negative.len() + self.positive.len()
     }
 
-    /// Merges two histograms.
     #[must_use]
     pub fn merge(&self, other: &Self) -> Self {
         let extremes = match (self.extremes, other.extremes) {

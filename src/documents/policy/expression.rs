@@ -53,15 +53,12 @@ pub enum Comparison {
 /// one value.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum ExpressionStep {
-    /// A numeric literal.
     Number(Quantity),
     /// The value of the series at this index in [`Expression::names`].
     Input(u8),
     /// Whether the policy with this name has a finding in the same window.
     Found(String),
-    /// The negation of a number.
     Negate,
-    /// The absolute value of a number.
     Absolute,
     /// The sum of two numbers.
     Add,
@@ -69,11 +66,8 @@ pub enum ExpressionStep {
     Subtract,
     /// The product of two numbers.
     Multiply,
-    /// The first number divided by the second.
     Divide,
-    /// The minimum of the given number of operands.
     Min(u8),
-    /// The maximum of the given number of operands.
     Max(u8),
     /// The result of comparing two numbers.
     Compare(Comparison),
@@ -81,7 +75,6 @@ pub enum ExpressionStep {
     All(u8),
     /// The logical OR of the given number of conditions.
     Any(u8),
-    /// The logical NOT of a condition.
     Not,
     /// The conditional operator: the second operand if the first is true, otherwise the third.
     Choose,
@@ -95,17 +88,14 @@ pub struct Expression {
     steps: Vec<ExpressionStep>,
 }
 
-/// An error from validating an expression.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{why}")]
 pub struct ExpressionError {
     /// The index of the invalid step.
     pub at: usize,
-    /// A description of the problem.
     pub why: &'static str,
 }
 
-/// The type of a step's value.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ValueType {
     Number,
@@ -293,7 +283,6 @@ impl Expression {
         Ok(())
     }
 
-    /// Formats the expression as text.
     #[must_use]
     pub fn text(&self) -> String {
         self.format_subexpressions(|input| self.names[input].clone()).pop().unwrap_or_default()
@@ -320,7 +309,6 @@ impl Expression {
 const EXPECTED_NUMBER_MESSAGE: &str = "expected a number, but found a condition";
 const EXPECTED_CONDITION_MESSAGE: &str = "expected a condition, but found a number";
 
-/// Returns whether `name` is a valid series name in an expression.
 #[must_use]
 pub fn is_valid_series_name(name: &str) -> bool {
     let letter = |byte: u8| byte.is_ascii_alphabetic() || byte == b'_';
@@ -354,7 +342,6 @@ enum OperatorPrecedence {
 }
 
 impl ExpressionStep {
-    /// Returns the number of operands that the step consumes.
     fn operand_count(&self) -> usize {
         match self {
             Self::Number(_) | Self::Input(_) | Self::Found(_) => 0,

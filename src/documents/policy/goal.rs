@@ -39,7 +39,6 @@ pub struct Goal {
 /// A choice target that trades the quality of jobs for their cost.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct Brake {
-    /// The target.
     pub target: TargetId,
     /// The value that makes jobs cheaper.
     pub on: ShortName,
@@ -69,7 +68,6 @@ impl Goal {
         }
     }
 
-    /// Validates the goal of `policy`.
     pub(crate) fn check(&self, policy: &Policy) -> Result<(), &'static str> {
         self.check_settings()?;
         if [&self.work, &self.completions, &self.backlog]

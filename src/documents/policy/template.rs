@@ -23,7 +23,6 @@ use quorate_types::{Digest, ShortName, TargetId};
 pub struct TargetLabels(Arc<BTreeMap<String, String>>);
 
 impl TargetLabels {
-    /// Creates an empty set of labels.
     #[must_use]
     pub fn new() -> Self {
         Self::default()

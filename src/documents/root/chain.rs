@@ -30,7 +30,6 @@ pub fn is_address(text: &str) -> bool {
 /// root's envelope.
 #[derive(Clone, Copy, Debug)]
 pub struct PredecessorRoot<'a> {
-    /// The current committee.
     pub committee: &'a Committee,
     /// The current operators and owners.
     pub operators: &'a Operators,

@@ -12,10 +12,8 @@ use quorate_types::Millis;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EpochParameters {
-    /// The length of a window.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub window: Option<Millis>,
-    /// The maximum number of series in one report.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub series_limit: Option<u32>,
     /// The number of blocks between checkpoints, at which replicas certify their state.
@@ -35,7 +33,6 @@ impl EpochParameters {
         }
     }
 
-    /// Returns whether no parameter is set.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()

@@ -21,7 +21,6 @@ const MAX_PATTERN_BYTES: usize = 128;
 pub enum RequestKind {
     /// Stop targets, end holds, and disable proposers.
     Stop,
-    /// Resume targets.
     Resume,
     /// Approve plans and proposals.
     Approve,
@@ -38,7 +37,6 @@ pub enum RequestKind {
 }
 
 impl RequestKind {
-    /// Every kind.
     pub const ALL: &[Self] = Self::VARIANTS;
 
     /// Returns the name used in roots, drafts and flags.
@@ -71,7 +69,6 @@ impl OperatorScope {
         self.targets.is_none() && self.requests.is_none()
     }
 
-    /// Returns whether the scope allows this kind of request.
     #[must_use]
     pub fn allows(&self, kind: RequestKind) -> bool {
         match &self.requests {
@@ -80,7 +77,6 @@ impl OperatorScope {
         }
     }
 
-    /// Returns whether the scope includes this target.
     #[must_use]
     pub fn covers(&self, target: &TargetId) -> bool {
         self.targets.as_ref().is_none_or(|patterns| patterns.iter().any(|it| matches_glob(it, target)))

@@ -39,7 +39,6 @@ pub struct KubernetesResource {
 
 /// A text that does not name a [`KubernetesResource`].
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum ResourceNameError {
     #[error("{0:?} is not KIND/NAMESPACE/NAME, such as deployment/data/workers")]
     Form(String),

@@ -25,7 +25,6 @@ pub struct TrustConfig {
     pub roots: Roots,
     /// The target that the agent is responsible for.
     pub target: TargetId,
-    /// The shard that the target is in.
     pub shard: Shard,
     /// How long the agent may go without receiving a newer head before it treats its newest head as stale.
     pub stale_after: Millis,
@@ -33,7 +32,6 @@ pub struct TrustConfig {
     pub clock_tolerance: Millis,
 }
 
-/// The reason why a head is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HeadRefusal {
     /// AGENT-1: the head is not certified for this cluster and epoch.
@@ -42,41 +40,21 @@ pub enum HeadRefusal {
     /// AGENT-10: the head is not from the newest epoch that the agent knows. This also happens if an honest
     /// replica is behind or ahead of the agent.
     #[error("head: it is from epoch {got}, but this agent's newest root is for epoch {newest}")]
-    OtherEpoch {
-        /// The head's epoch.
-        got: Epoch,
-        /// The newest epoch for which the agent has a root.
-        newest: Epoch,
-    },
+    OtherEpoch { got: Epoch, newest: Epoch },
     /// AGENT-1: the head is for a different shard.
     #[error("head: it is for shard {got}, not {expected}")]
-    OtherShard {
-        /// The head's shard.
-        got: Shard,
-        /// The agent's shard.
-        expected: Shard,
-    },
+    OtherShard { got: Shard, expected: Shard },
     /// AGENT-1: the head does not name the target, or names it more than once.
     #[error("head: it does not name target {0} exactly once")]
     NotNamed(TargetId),
     /// AGENT-2: the agent has already accepted a newer head. Any lagging replica causes this, so it does not
     /// indicate an attack.
     #[error("head: number {got} is lower than {newest}, which the agent has already accepted")]
-    GoneBack {
-        /// The head's number.
-        got: HeadNumber,
-        /// The number of the newest head that the agent has accepted.
-        newest: HeadNumber,
-    },
+    GoneBack { got: HeadNumber, newest: HeadNumber },
     /// AGENT-2: the head has the same number as the newest head that the agent has accepted, but different
     /// contents.
     #[error("head: two different heads have the number {number}")]
-    Equivocation {
-        /// The number that both heads have.
-        number: HeadNumber,
-        /// The two contradicting heads.
-        proof: Box<Equivocation>,
-    },
+    Equivocation { number: HeadNumber, proof: Box<Equivocation> },
 }
 
 /// Verifies a head and checks it against the newest head that the agent has accepted (AGENT-1 and AGENT-2).
@@ -204,7 +182,6 @@ impl HeadFreshnessTracker {
     }
 }
 
-/// The inputs to one decision of the agent.
 #[derive(Clone, Debug)]
 pub struct DecisionInputs<'a> {
     /// The newest head that the agent has accepted since it started, or `None` if there is none yet.
@@ -221,18 +198,12 @@ pub struct DecisionInputs<'a> {
     pub wall: UnixMillis,
 }
 
-/// The agent's next step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AgentStep {
     /// Do nothing until an input changes.
     Wait(IdleReason),
     /// Fetch the plan with this sequence number from the replicas, then decide again.
-    Fetch {
-        /// The plan's sequence number.
-        seq: CycleNumber,
-        /// The plan's digest.
-        digest: Digest,
-    },
+    Fetch { seq: CycleNumber, digest: Digest },
     /// Read the target, then decide again.
     Read(Box<Certified<Plan>>),
     /// Discard the fetched document, because it is not the plan that the head names.
@@ -244,7 +215,6 @@ pub enum AgentStep {
     Apply {
         /// The plan to apply.
         plan: Box<Certified<Plan>>,
-        /// The target's state before the change.
         before: DesiredState,
         /// Whether to set the plan's desired state or its rollback state.
         aim: ApplyGoal,
@@ -253,7 +223,6 @@ pub enum AgentStep {
     AlreadyThere {
         /// The plan that needs a receipt.
         plan: Box<Certified<Plan>>,
-        /// The target's state.
         state: DesiredState,
     },
     /// The plan must be rolled back, but the target is already in the rollback state, so only a receipt is
@@ -261,14 +230,12 @@ pub enum AgentStep {
     AlreadyBack {
         /// The plan that needs a receipt.
         plan: Box<Certified<Plan>>,
-        /// The target's state.
         state: DesiredState,
     },
     /// The plan is certified but must not be applied. The receipt states the reason.
     Refuse {
         /// The refused plan.
         plan: Box<Certified<Plan>>,
-        /// The reason for the refusal.
         why: Refusal,
     },
 }
@@ -301,9 +268,7 @@ pub enum IdleReason {
         /// Whether the agent's clock is ahead.
         ahead: bool,
     },
-    /// The root has expired.
     RootExpired,
-    /// The target has no plan.
     NoPlan,
     /// The target was removed from the cluster.
     Removed,
@@ -400,23 +365,13 @@ impl fmt::Display for IdleReason {
 pub enum DocumentRefusal {
     /// AGENT-5: the head names a plan that is older than the newest accepted plan.
     #[error("head: it names plan {got}, but the agent has already accepted plan {newest}")]
-    SequenceGoneBack {
-        /// The sequence number in the head.
-        got: CycleNumber,
-        /// The sequence number of the newest accepted plan.
-        newest: CycleNumber,
-    },
+    SequenceGoneBack { got: CycleNumber, newest: CycleNumber },
     /// AGENT-1: the plan is not certified for this cluster and epoch.
     #[error("plan: {0}")]
     NotCertified(#[from] CertificateError),
     /// AGENT-7: the plan is not the one that the head names.
     #[error("plan: its digest is {got}, but the head names {expected}")]
-    OtherPlan {
-        /// The plan's digest.
-        got: Digest,
-        /// The digest in the head.
-        expected: Digest,
-    },
+    OtherPlan { got: Digest, expected: Digest },
     /// AGENT-7: the plan's fields contradict the head or each other.
     #[error("plan: {0}")]
     Fields(&'static str),

@@ -9,13 +9,11 @@ use quorate_types::{KeyId, Millis};
 /// The reason why an agent may not serve a target that matches its configuration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EntitlementError {
-    /// The agent's key is not bound to the target.
     #[error(
         "this agent's key is not bound to the target; an operator of the target's owner can run `quorate \
          agent enroll`"
     )]
     Unbound,
-    /// The target belongs to a different owner, named here.
     #[error("the target belongs to {0}, but this agent is configured with a different `owner`")]
     OtherOwner(String),
 }

@@ -28,11 +28,8 @@ pub(super) const MAX_PENDING_RECEIPTS: usize = 64;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HeadHighWaterMark {
-    /// The head's epoch.
     pub epoch: Epoch,
-    /// The head's shard.
     pub shard: Shard,
-    /// The head's number.
     pub number: HeadNumber,
     /// SHA-256 of the head's body.
     pub digest: Digest,
@@ -41,7 +38,6 @@ pub struct HeadHighWaterMark {
 }
 
 impl HeadHighWaterMark {
-    /// Creates the high-water mark for a head.
     #[must_use]
     pub fn from_head(head: &Certified<Head>) -> Self {
         let document = head.document();
@@ -84,13 +80,11 @@ impl ApplyGoal {
     }
 }
 
-/// The agent's progress with the accepted plan.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
 pub enum PlanProgress {
     /// The target is being changed. Only reading the target shows whether the change took effect.
     Applying {
-        /// The target's state before the change.
         before: DesiredState,
         /// The state that is being set.
         aim: ApplyGoal,
@@ -98,10 +92,7 @@ pub enum PlanProgress {
     /// The target was not changed, and the plan must be evaluated again.
     Interrupted {},
     /// The plan is finished.
-    Done {
-        /// The plan's outcome.
-        outcome: ReceiptOutcome,
-    },
+    Done { outcome: ReceiptOutcome },
     /// The plan was applied, and then rolled back because the agent stopped receiving new heads.
     RolledBack {},
 }
@@ -114,7 +105,6 @@ pub enum PlanProgress {
 pub struct PlanAttempt(u32);
 
 impl PlanAttempt {
-    /// The first attempt.
     pub const FIRST: Self = Self(1);
 
     /// Returns whether this is the first attempt, for which the state file omits the number.
@@ -144,9 +134,7 @@ impl fmt::Display for PlanAttempt {
 /// The accepted plan with the highest sequence number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AcceptedPlan {
-    /// The certified plan.
     pub plan: Certified<Plan>,
-    /// The agent's progress with the plan.
     pub progress: PlanProgress,
     /// The number of times that the agent has applied the plan, including reapplying it after a rollback.
     pub attempt: PlanAttempt,
@@ -241,18 +229,10 @@ pub struct AgentState {
 /// The reason why stored bytes cannot be loaded as this agent's state.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StateError {
-    /// The bytes cannot be parsed.
     #[error("the state is malformed: {0}")]
     Malformed(#[from] StrictJsonError),
-    /// The state belongs to a different target or cluster.
     #[error("the state belongs to target {target:?} of cluster {cluster}")]
-    Foreign {
-        /// The target that the state belongs to.
-        target: String,
-        /// The cluster that the state belongs to.
-        cluster: Digest,
-    },
-    /// The plan in the state fails verification.
+    Foreign { target: String, cluster: Digest },
     #[error("the plan in the state does not verify: {0}")]
     Plan(#[from] CertificateError),
 }
@@ -336,7 +316,6 @@ impl AgentState {
         })
     }
 
-    /// Serializes the state for storage.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         self.encode(self.head().cloned())
@@ -534,11 +513,8 @@ fn sign_receipt(receipt: Vec<u8>, key: &SecretKey) -> Envelope {
 /// The fields of a receipt that describe what happened to the target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReceiptDetails {
-    /// The plan's outcome.
     pub outcome: ReceiptOutcome,
-    /// The target's state before the change.
     pub before: DesiredState,
-    /// The target's state after the change.
     pub after: DesiredState,
     /// The time by the agent's wall clock.
     pub at: UnixMillis,

@@ -144,13 +144,11 @@ impl fmt::Display for StandbyRootSummary {
 pub struct ConductCase {
     /// The format version, always 1.
     pub v: u32,
-    /// The cluster ID.
     pub cluster: Digest,
     /// The epoch of the committee that signs this document.
     pub epoch: Epoch,
     /// The agreed time at which conduct was last evaluated.
     pub judged_ms: UnixMillis,
-    /// The ID of the replica's key.
     pub keyid: KeyId,
     /// The replica's standing, its repeated misbehaviour, its proven offences and the sanctions imposed
     /// against it.
@@ -191,7 +189,6 @@ pub struct VerifiedCase {
 /// The reason that a signed document about a replica's conduct failed verification.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CaseError {
-    /// The input is too large or is not a DSSE envelope.
     #[error(
         "the input is not a case envelope (a signed record of one replica's conduct), or is larger than \
          {MAX_CASE_BYTES} bytes"
@@ -203,18 +200,11 @@ pub enum CaseError {
     /// The signed body is not a valid document about a replica's conduct.
     #[error("the body is malformed: {0}")]
     Body(String),
-    /// The conduct document belongs to a different cluster or epoch.
     #[error(
         "the case (a signed record of one replica's conduct) belongs to epoch {epoch} of cluster \
              {cluster}: verify it against the root of that epoch"
     )]
-    Elsewhere {
-        /// The cluster named in the conduct document.
-        cluster: Digest,
-        /// The epoch named in the conduct document.
-        epoch: Epoch,
-    },
-    /// A piece of evidence in the conduct document is invalid.
+    Elsewhere { cluster: Digest, epoch: Epoch },
     #[error("the case (a signed record of one replica's conduct) contains an invalid proof: {0}")]
     Proof(#[from] EvidenceError),
 }
@@ -276,7 +266,6 @@ impl VerifiedCase {
         &self.case
     }
 
-    /// Returns the replicas that signed this conduct document.
     #[must_use]
     pub fn signers(&self) -> &[ReplicaIndex] {
         &self.signers

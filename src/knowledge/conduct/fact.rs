@@ -34,7 +34,6 @@ pub enum ConductFact {
     },
     /// A replica's standing changed.
     Standing {
-        /// The replica whose standing changed.
         replica: ReplicaIndex,
         /// The new standing, from 0 to 100.
         standing: u8,
@@ -63,7 +62,6 @@ pub enum ConductFact {
     Link {
         /// The reporting replica.
         replica: ReplicaIndex,
-        /// The peer at the other end of the link.
         peer: ReplicaIndex,
         /// Whether the replica now receives messages from the peer.
         heard: bool,
@@ -74,10 +72,7 @@ pub enum ConductFact {
         change: ThreatChange,
     },
     /// The conduct settings changed.
-    Settings {
-        /// The new settings.
-        settings: ConductSettings,
-    },
+    Settings { settings: ConductSettings },
     /// A root that the owners signed in advance was queued. It takes effect when the cluster-wide threat
     /// level recommends its consensus protocol.
     Standby {
@@ -89,7 +84,6 @@ pub enum ConductFact {
         /// The drill that started.
         drill: Drill,
     },
-    /// A fault-injection drill ended.
     DrillEnded {
         /// The reason that the drill ended.
         end: DrillEnd,

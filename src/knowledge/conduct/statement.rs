@@ -37,7 +37,6 @@ impl ConductHeader {
 /// been verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct SignedConduct {
-    /// The signed header.
     pub header: ConductHeader,
     /// The observer's signature over the header.
     pub signature: Signature,

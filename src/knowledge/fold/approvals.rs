@@ -27,7 +27,6 @@ pub struct PlanApprovals {
     state: ApprovalState,
 }
 
-/// The status of a plan's request for approval.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 enum ApprovalState {
     Awaited,
@@ -76,7 +75,6 @@ impl PlanApprovals {
         self.required
     }
 
-    /// Returns the keys of the operators who have approved the plan.
     pub fn approver_keys(&self) -> impl Iterator<Item = KeyId> {
         self.approvers.iter().copied()
     }

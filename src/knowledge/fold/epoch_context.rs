@@ -10,6 +10,5 @@ pub struct EpochContext<'a> {
     pub genesis: &'a Genesis,
     /// The operators listed in the root.
     pub operators: &'a Operators,
-    /// The replicas of the epoch.
     pub committee: &'a Committee,
 }

@@ -19,12 +19,10 @@ pub struct EvidenceLog {
     proofs: BTreeMap<(ReplicaIndex, EvidenceKind), BTreeMap<StatementSlot, EvidenceLogEntry>>,
 }
 
-/// One logged piece of evidence.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct EvidenceLogEntry {
     /// The signed statements that prove the offence.
     pub evidence: Evidence,
-    /// The digest of the evidence.
     pub digest: Digest,
     /// The agreed time at which the evidence was logged, or `None` if there was no agreed time yet.
     pub at: Option<UnixMillis>,
@@ -35,11 +33,9 @@ pub struct EvidenceLogEntry {
 pub struct ProvenOffence<'a> {
     /// The replica whose key signed the offending statements.
     pub offender: ReplicaIndex,
-    /// The kind of offence.
     pub kind: EvidenceKind,
     /// The subject of the offending statements, such as a view or a window.
     pub slot: &'a StatementSlot,
-    /// The logged evidence.
     pub proof: &'a EvidenceLogEntry,
 }
 

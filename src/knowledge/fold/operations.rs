@@ -113,10 +113,8 @@ pub(super) fn check_supported_by_rules(
     }
 }
 
-/// The newest request signed with one operator key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct NewestOperatorRequest {
-    /// The request's counter.
     pub counter: u64,
     /// The SHA-256 digest of the request's body.
     pub digest: Digest,
@@ -188,7 +186,6 @@ impl OperatorState {
         self.newest.get(&key).map_or(0, |newest| newest.counter)
     }
 
-    /// Returns the newest request of each operator key.
     pub fn newest_requests(&self) -> impl Iterator<Item = (KeyId, NewestOperatorRequest)> {
         self.newest.iter().map(|(key, newest)| (*key, *newest))
     }

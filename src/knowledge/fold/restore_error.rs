@@ -6,10 +6,8 @@ use quorate_documents::genesis::GenesisError;
 /// The reason that a snapshot cannot be restored as a state of this cluster.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
-    /// The snapshot cannot be decoded.
     #[error("the snapshot is malformed: {0}")]
     Malformed(String),
-    /// The snapshot belongs to a different cluster, genesis or committee, or has a different format version.
     #[error("the snapshot has a different cluster, epoch, genesis or format version")]
     Foreign,
     /// The parts of the snapshot are inconsistent with each other.

@@ -364,7 +364,6 @@ impl ReplicatedState {
         self.targets.newest_plans()
     }
 
-    /// Returns a target's newest logged plan.
     #[must_use]
     pub fn newest_plan(&self, target: &TargetId) -> Option<&Arc<Certified<Plan>>> {
         self.targets.newest_plan(self.genesis.target_index(target)?)
@@ -421,7 +420,6 @@ impl ReplicatedState {
         &self.operations
     }
 
-    /// Returns the log of evidence against replicas.
     #[must_use]
     pub const fn evidence(&self) -> &EvidenceLog {
         &self.evidence
@@ -550,13 +548,11 @@ impl ReplicatedState {
         }
     }
 
-    /// Returns whether the genesis has a target with this name.
     #[must_use]
     pub fn has_target(&self, name: &str) -> bool {
         TargetId::new(name).is_ok_and(|target| self.genesis.target_index(&target).is_some())
     }
 
-    /// Returns whether the genesis has a policy with this name.
     #[must_use]
     pub fn has_policy(&self, name: &str) -> bool {
         self.genesis.policy_index(name).is_some()

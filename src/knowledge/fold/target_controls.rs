@@ -41,7 +41,6 @@ pub struct TargetControls {
     pub(super) stop_details: BTreeMap<KeyId, StopDetails>,
 }
 
-/// The reason and the end of one operator's stop.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct StopDetails {
     /// The operator's reason, which is untrusted text.
@@ -50,7 +49,6 @@ pub struct StopDetails {
     pub until: Option<UnixMillis>,
 }
 
-/// One operator's stop of a target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct OperatorStop {
     /// The mode that the stop imposes on the target's newest plan.
@@ -126,7 +124,6 @@ impl TargetControls {
         self.stops.iter().map(|(key, stop)| (*key, *stop))
     }
 
-    /// Returns the reason and the end of the stop by this operator's key.
     #[must_use]
     pub fn stop_details(&self, by: KeyId) -> StopDetails {
         self.stop_details.get(&by).cloned().unwrap_or_default()

@@ -36,7 +36,6 @@ pub(super) struct StoredReport {
     pub(super) summary: Arc<WindowSummary>,
 }
 
-/// The reports for one window, by replica.
 pub(super) type ReportsByReplica = BTreeMap<ReplicaIndex, StoredReport>;
 
 /// A window that has just closed, with its reports and any gap that precedes it.

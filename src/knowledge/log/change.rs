@@ -37,7 +37,6 @@ use quorate_types::{
 /// A closed window with the merged values of its reports.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct MergedWindow {
-    /// The index of the window.
     pub window: WindowIndex,
     /// The number of the control cycle that started when the window closed.
     pub cycle: CycleNumber,
@@ -104,7 +103,6 @@ pub enum PlanEffect {
 }
 
 impl PlanEffect {
-    /// All variants.
     pub const ALL: [Self; 3] = [Self::Better, Self::Worse, Self::Inconclusive];
 
     /// Returns the name used in JSON, in Postgres and as a metric label.
@@ -117,9 +115,7 @@ impl PlanEffect {
 /// A replacement of the current policies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PolicyChange {
-    /// The policies before the change.
     pub before: Vec<Policy>,
-    /// The policies after the change.
     pub after: Vec<Policy>,
     /// The policies before the change, with each template expanded into its instances.
     pub ran: Vec<Policy>,
@@ -201,7 +197,6 @@ pub enum TargetUpdate {
 /// One state change caused by a committed command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FoldChange {
-    /// Agreed time advanced to this value.
     TimeMoved(UnixMillis),
     /// A window closed, and its values are final.
     WindowClosed(MergedWindow),
@@ -224,16 +219,13 @@ pub enum FoldChange {
     },
     /// A plan took effect: it was certified by a quorum and committed by consensus.
     PlanLogged(Box<Certified<Plan>>),
-    /// A plan was refused.
     PlanRefused {
         /// The SHA-256 digest of the plan's body, if it could be decoded.
         plan: Option<Digest>,
-        /// The reason for the refusal.
         why: PlanRefusal,
     },
     /// A new head was derived, which all replicas must sign.
     HeadDerived(Box<Head>),
-    /// A receipt was logged.
     ReceiptLogged {
         /// The agent's decoded receipt.
         receipt: Box<Receipt>,
@@ -242,18 +234,14 @@ pub enum FoldChange {
         /// Whether this is the newest receipt from the agent's key.
         turn: ReceiptOrder,
     },
-    /// A receipt was refused.
     ReceiptRefused {
         /// The target named in the receipt, if it could be decoded.
         target: Option<TargetId>,
-        /// The reason for the refusal.
         why: ReceiptRefusal,
     },
     /// A logged plan reached its verification deadline, and its effect was evaluated.
     EffectSettled {
-        /// The plan's target.
         target: TargetId,
-        /// The plan's sequence number.
         seq: CycleNumber,
         /// The SHA-256 digest of the plan's body.
         plan: Digest,
@@ -276,12 +264,10 @@ pub enum FoldChange {
     ReportRefused {
         /// The replica named as the signer.
         replica: ReplicaIndex,
-        /// The reason for the refusal.
         why: ReportRefusal,
     },
     /// An operator's request took effect.
     OperatorRequestLogged {
-        /// The verified request.
         request: Box<VerifiedOperatorRequest>,
         /// For each affected shard, the number of the first head that reflects the operator's request. These
         /// heads, or newer ones, are derived later in the same block.
@@ -289,7 +275,6 @@ pub enum FoldChange {
     },
     /// A target's status changed for a reason other than a plan or receipt.
     Target {
-        /// The affected target.
         target: TargetId,
         /// The update about the target.
         fact: Box<TargetUpdate>,
@@ -297,34 +282,28 @@ pub enum FoldChange {
     /// The policies were replaced. This entry comes after the `OperatorRequestLogged` entry of the request
     /// that supplied the last required signature.
     PoliciesChanged(Box<PolicyChange>),
-    /// An operator's request was refused.
     OperatorRequestRefused {
         /// The SHA-256 digest of the request's body and the operator's name, if the signature was verified.
         request: Option<(Digest, String)>,
-        /// The reason for the refusal.
         why: OperatorRefusal,
     },
     /// Evidence was logged that proves that a replica broke a protocol rule.
     EvidenceLogged(Box<VerifiedEvidence>),
-    /// Evidence was refused.
     EvidenceRefused {
         /// The accused replica.
         offender: ReplicaIndex,
-        /// The reason for the refusal.
         why: EvidenceRefusal,
     },
     /// The agreed conduct state changed.
     Conduct(Box<ConductFact>),
     /// The epoch ends with this block, and this root starts the next epoch.
     EpochEnded(Box<VerifiedRoot>),
-    /// A root for the next epoch was refused.
     RootRefused(RootRefusal),
     /// The committed bytes could not be decoded as a command.
     Malformed,
 }
 
 impl FoldChange {
-    /// Returns whether this change may affect the conduct state.
     #[must_use]
     pub const fn may_affect_conduct(&self) -> bool {
         matches!(

@@ -25,12 +25,10 @@ pub enum ControlCommand {
         /// The signed envelope as JSON.
         envelope: Vec<u8>,
     },
-    /// An agent's receipt.
     Receipt {
         /// The signed envelope as JSON.
         envelope: Vec<u8>,
     },
-    /// An operator's signed request.
     OperatorRequest {
         /// The signed envelope as JSON.
         envelope: Vec<u8>,
@@ -94,7 +92,6 @@ impl<'a> SharedBody<'a> {
         Self { bytes, digest, summary: OnceCell::new() }
     }
 
-    /// Returns the size of the body in bytes.
     #[must_use]
     pub const fn size_bytes(&self) -> usize {
         self.bytes.len()
@@ -139,7 +136,6 @@ enum CommandHead {
 }
 
 impl ControlCommand {
-    /// Encodes the command for consensus.
     #[must_use]
     pub fn encode(self) -> EncodedCommand {
         let (head, body) = match self {

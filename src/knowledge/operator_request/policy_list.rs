@@ -87,7 +87,6 @@ impl PolicyList {
         self.policy_entries().iter().map(policy).collect()
     }
 
-    /// Returns the number of unchanged policies and the number of new or changed ones.
     #[must_use]
     pub fn count_unchanged_and_changed(&self) -> (usize, usize) {
         let kept = self.0.iter().filter(|item| matches!(item, PolicyListEntry::Kept(_))).count();

@@ -154,7 +154,6 @@ impl TargetList {
         asked
     }
 
-    /// Iterates over the listed targets.
     pub fn iter(&self) -> impl Iterator<Item = &Target> {
         self.0.iter()
     }
@@ -192,7 +191,6 @@ fn has_same_identity(one: &Target, other: &Target) -> bool {
     is_alike && one.owner == other.owner && one.agent == other.agent
 }
 
-/// Returns whether the limits of `one` are at least as strict as those of `other`.
 fn is_at_least_as_strict(one: &Target, other: &Target) -> bool {
     let limits = |kind: &TargetKind| match kind {
         TargetKind::Pool { min, max, max_step, .. } | TargetKind::Number { min, max, max_step, .. } => {

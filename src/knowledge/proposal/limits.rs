@@ -81,7 +81,6 @@ pub struct TargetFacts<'a> {
     pub state: &'a TargetState,
     /// Manual changes to the target, and its backoff.
     pub blockers: TargetBlockers,
-    /// Whether an operator has stopped the target.
     pub is_stopped: bool,
     /// The agreed time.
     pub now: UnixMillis,

@@ -27,15 +27,10 @@ const LOG_TARGET: &str = "quorate::knowledge::store::apply";
 pub struct BlockHeader {
     /// The block's height. The first block has height 1.
     pub height: Height,
-    /// The view in which the block was proposed.
     pub view: View,
-    /// The block's digest.
     pub digest: Digest,
-    /// The digest of the parent block.
     pub parent: Digest,
-    /// The replica that proposed the block.
     pub proposer: ReplicaIndex,
-    /// The number of commands in the block.
     pub commands: u64,
 }
 

@@ -108,7 +108,6 @@ const ADDITIVE_MIGRATIONS_TABLE: &str = "_quorate_additions";
 /// The identity of the replica that owns a database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoreIdentity {
-    /// The cluster ID.
     pub cluster: Digest,
     /// The replica's current epoch. A database never returns to an earlier epoch.
     pub epoch: Epoch,

@@ -388,7 +388,6 @@ pub(crate) async fn insert_epoch(
     Ok(())
 }
 
-/// Stores the evaluated effect of a plan.
 pub(crate) async fn update_plan_effect(
     connection: &mut PgConnection,
     position: ChangePosition,

@@ -13,26 +13,15 @@ use quorate_types::{Digest, Epoch, Height, ReplicaIndex};
 pub enum StatementError {
     /// The database is down, overloaded, restarting or out of space. Retry later.
     #[error("Postgres is temporarily unavailable (table {table})")]
-    Unavailable {
-        /// The table that the statement accessed.
-        table: &'static str,
-        /// The underlying driver error.
-        source: sqlx::Error,
-    },
+    Unavailable { table: &'static str, source: sqlx::Error },
     /// The database rejected the statement. Retrying does not help.
     #[error("Postgres refused a statement on table {table}")]
-    Refused {
-        /// The table that the statement accessed.
-        table: &'static str,
-        /// The underlying driver error.
-        source: sqlx::Error,
-    },
+    Refused { table: &'static str, source: sqlx::Error },
 }
 
 /// The reason that the database could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// The URL is malformed.
     #[error("the database URL is malformed")]
     Url(#[source] sqlx::Error),
     /// The URL has an unknown parameter. The message omits it, because it may be part of a password that
@@ -55,7 +44,6 @@ pub enum ConnectError {
     /// A connection pooler refused the connection. Correct its settings, or connect to the server directly.
     #[error("a connection pooler in front of the database refused the connection")]
     Pooler(#[source] sqlx::Error),
-    /// The URL points to a connection pooler in transaction mode.
     #[error(
         "the database URL points to a connection pooler in transaction mode, but this replica needs a \
          whole session; switch the pooler to session mode (pool_mode = session in PgBouncer), or \
@@ -76,12 +64,8 @@ pub enum ConnectError {
              after a restart"
     )]
     Emptied,
-    /// The Postgres version is too old.
     #[error("the server is Postgres {version}; at least 14 is needed")]
-    TooOld {
-        /// The server's version.
-        version: String,
-    },
+    TooOld { version: String },
     /// The database's encoding is not UTF-8, so it cannot store all text.
     #[error("the database's encoding is {0}; create it with ENCODING 'UTF8'")]
     Encoding(String),
@@ -91,19 +75,13 @@ pub enum ConnectError {
          the newer program that created it, or give this replica an empty database, which it will fill \
          from its journal"
     )]
-    NewerTables {
-        /// The database's schema version.
-        stored: i64,
-        /// The newest schema version that this program supports.
-        known: i64,
-    },
+    NewerTables { stored: i64, known: i64 },
     /// The schema was created by migrations that differ from this program's. The database was not modified.
     #[error(
         "the database's schema was created by a different build: its migration {0} does not match this \
          program's; give this replica an empty database, which it will fill from its journal"
     )]
     OtherTables(i64),
-    /// A schema migration failed.
     #[error("the tables could not be migrated")]
     Migrate(#[source] MigrateError),
     /// The database belongs to another replica, or to a later epoch of this one.
@@ -111,14 +89,7 @@ pub enum ConnectError {
         "the database belongs to replica {replica} of cluster {cluster} since epoch {epoch}; give this \
          replica a separate database"
     )]
-    WrongReplica {
-        /// The cluster recorded in the database.
-        cluster: Digest,
-        /// The epoch recorded in the database.
-        epoch: Epoch,
-        /// The replica recorded in the database.
-        replica: ReplicaIndex,
-    },
+    WrongReplica { cluster: Digest, epoch: Epoch, replica: ReplicaIndex },
     /// Another process holds the database's writer lock.
     #[error(
         "the database is in use by {holder}; stop that process, or give this replica a separate \
@@ -128,7 +99,6 @@ pub enum ConnectError {
         /// A description of the process that holds the lock, as far as the server reports it.
         holder: String,
     },
-    /// A SQL statement failed.
     #[error(transparent)]
     Statement(#[from] StatementError),
     /// A row contains a value that this program never writes.
@@ -137,7 +107,6 @@ pub enum ConnectError {
 }
 
 impl ConnectError {
-    /// Returns the kind of database failure.
     #[must_use]
     pub fn failure_kind(&self) -> StoreFailureKind {
         match self {
@@ -179,7 +148,6 @@ impl ConnectError {
 /// The reason that a block was not applied. No part of the block was stored.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
-    /// A SQL statement failed.
     #[error(transparent)]
     Statement(#[from] StatementError),
     /// The transaction timed out. Retry later. If it was committed after all, the retry reports that the
@@ -188,45 +156,28 @@ pub enum ApplyError {
     TimedOut(Duration),
     /// Earlier blocks are missing and must be applied first.
     #[error("expected block {expected}, but got block {got}")]
-    OutOfOrder {
-        /// The height of the next block to apply.
-        expected: Height,
-        /// The height of the block that was given.
-        got: Height,
-    },
+    OutOfOrder { expected: Height, got: Height },
     /// The database holds a different log. It must not be written to again.
     #[error("{what} at height {height} has diverged: the database has {stored}, the log has {got}")]
     Diverged {
         /// A description of the item that differs between the database and the log.
         what: &'static str,
-        /// The height at which the database and the log differ.
         height: Height,
-        /// The digest in the database.
         stored: Digest,
-        /// The digest in the log.
         got: Digest,
     },
     /// A newer process of this replica has taken over the database. This connection can no longer write, and
     /// new connections are refused while that process runs.
     #[error("another process of this replica has taken over the database")]
     Superseded,
-    /// A number is too large for its column.
     #[error("table {table}, column {column}: {value} is out of range")]
-    OutOfRange {
-        /// The name of the table.
-        table: &'static str,
-        /// The name of the column.
-        column: &'static str,
-        /// The value that is too large.
-        value: u64,
-    },
+    OutOfRange { table: &'static str, column: &'static str, value: u64 },
     /// A row contains a value that this program never writes.
     #[error(transparent)]
     Corrupt(#[from] CorruptRow),
 }
 
 impl ApplyError {
-    /// Returns the kind of database failure.
     #[must_use]
     pub fn failure_kind(&self) -> StoreFailureKind {
         match self {
@@ -242,28 +193,17 @@ impl ApplyError {
 /// The reason that a certified head was not stored.
 #[derive(Debug, thiserror::Error)]
 pub enum RecordHeadError {
-    /// A SQL statement failed.
     #[error(transparent)]
     Statement(#[from] StatementError),
-    /// The database did not respond in time.
     #[error("the database did not answer within {} s", .0.as_secs())]
     TimedOut(Duration),
     /// The head that this replica derived differs from the head with the same number that a quorum certified.
     #[error(
         "the stored head differs from the certified head with the same number, whose digest is {certified}"
     )]
-    Diverged {
-        /// The digest of the certified head.
-        certified: Digest,
-    },
-    /// A number is too large for its column.
+    Diverged { certified: Digest },
     #[error("table heads, column {column}: {value} is out of range")]
-    OutOfRange {
-        /// The name of the column.
-        column: &'static str,
-        /// The value that is too large.
-        value: u64,
-    },
+    OutOfRange { column: &'static str, value: u64 },
 }
 
 impl RecordHeadError {
@@ -281,7 +221,6 @@ impl RecordHeadError {
 /// The reason that the stored log position could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreReadError {
-    /// A SQL statement failed.
     #[error(transparent)]
     Statement(#[from] StatementError),
     /// A row contains a value that this program never writes.
@@ -293,18 +232,14 @@ pub enum StoreReadError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("table {table}, row {row}, column {column}: {problem}")]
 pub struct CorruptRow {
-    /// The name of the table.
     pub table: &'static str,
-    /// The row's key.
     pub row: String,
-    /// The name of the column.
     pub column: &'static str,
     /// A description of what is wrong with the value.
     pub problem: String,
 }
 
 impl StatementError {
-    /// Returns the kind of database failure.
     #[must_use]
     pub fn failure_kind(&self) -> StoreFailureKind {
         match self {

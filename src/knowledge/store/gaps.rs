@@ -22,13 +22,10 @@ const LOG_TARGET: &str = "quorate::knowledge::store::gaps";
 /// The checkpoint data from which a database continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreCheckpoint {
-    /// The height of the checkpoint.
     pub height: Height,
-    /// The digest of the block at the checkpoint's height.
     pub block: Digest,
     /// The root hash of the state at the checkpoint, which a quorum has signed.
     pub state: Digest,
-    /// The agreed time at the checkpoint.
     pub agreed_time: UnixMillis,
     /// The newest logged plan of each target that has one.
     pub plans: Vec<Arc<Certified<Plan>>>,

@@ -55,7 +55,6 @@ struct ReaderSession {
 }
 
 impl ArchiveReader {
-    /// Creates a reader for the database at `url`.
     #[must_use]
     pub fn new(url: &str) -> Self {
         Self { url: url.to_owned(), session: Mutex::default() }

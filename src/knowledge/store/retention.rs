@@ -46,7 +46,6 @@ const DAY_PARTITION_PATTERN: &str =
 /// The length of a day. Days are in UTC and have no leap seconds.
 const DAY: Millis = Millis::from_secs(86_400);
 
-/// The result of a retention sweep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SweepOutcome {
     /// The number of tables dropped.

@@ -87,7 +87,6 @@ impl IntervalColumns {
     }
 }
 
-/// The column values of one reading.
 pub(crate) struct ReadingRow<'a> {
     pub(crate) kind: &'static str,
     pub(crate) value: Option<&'a Interval>,

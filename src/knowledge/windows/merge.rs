@@ -414,7 +414,6 @@ fn is_outside_tolerance(merged: Interval, value: Interval) -> bool {
     value.high < merged.low.minus(slack) || merged.high.plus(slack) < value.low
 }
 
-/// Returns whether any of these series is from the source.
 #[must_use]
 pub fn has_source<V>(series: &BTreeMap<SeriesKey, V>, source: &SourceId) -> bool {
     let (attributes, resource) = Default::default();

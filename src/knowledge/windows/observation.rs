@@ -8,8 +8,6 @@ use quorate_types::WindowIndex;
 /// The value of a policy's indicator (its metric query) in a window that had samples and a quorum of reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct IndicatorObservation {
-    /// The window in which the value was observed.
     pub window: WindowIndex,
-    /// The merged value.
     pub value: Interval,
 }

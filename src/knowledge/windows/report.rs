@@ -105,7 +105,6 @@ impl<'a> IndexedReport<'a> {
         self.awaited.may_be_incomplete_for(selector)
     }
 
-    /// Returns the keys of the series that match the selector.
     pub(super) fn matching_keys(&self, selector: &Selector) -> impl Iterator<Item = &'a SeriesKey> {
         self.series.entries(selector).map(|(key, _)| key)
     }

@@ -37,7 +37,6 @@ pub struct CapacityFloor {
     pub slots: u32,
 }
 
-/// The planner's inputs about proposals.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct ProposalInputs {
     /// The approved proposals and those whose earlier state is due to be restored, oldest first.
@@ -46,7 +45,6 @@ pub struct ProposalInputs {
     pub held: BTreeMap<TargetId, (Digest, String)>,
 }
 
-/// The conditions that block planning for one target.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct TargetBlockers {
     /// The time at which something other than a plan last changed the target (FOLD-S3).

@@ -43,7 +43,6 @@ pub struct SeriesLookup<'a, V> {
 }
 
 impl<'a, V> SeriesLookup<'a, V> {
-    /// Builds an index of these series.
     #[must_use]
     pub fn new(rules: Rules, series: impl IntoIterator<Item = (&'a SeriesKey, &'a V)>) -> Self {
         let series: Vec<_> = series.into_iter().collect();
@@ -110,13 +109,11 @@ impl SeriesSelection {
         self.digest
     }
 
-    /// Returns the selectors, sorted.
     #[must_use]
     pub fn selectors(&self) -> &[Selector] {
         &self.selectors
     }
 
-    /// Returns whether reports include this series.
     #[must_use]
     pub fn includes_series(&self, key: &SeriesKey) -> bool {
         self.includes_with_selector_filter(key, |_| true)

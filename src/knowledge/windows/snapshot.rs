@@ -42,13 +42,10 @@ impl Finality {
 pub struct RecentPlan {
     /// The agreed time at which the plan was logged.
     pub at: UnixMillis,
-    /// The name of the policy that produced the plan.
     pub policy: String,
-    /// The target's state before the plan.
     pub from: DesiredState,
     /// The state that the plan requests.
     pub to: DesiredState,
-    /// The reason for the plan.
     pub reason: PlanReason,
     /// Whether a receipt has confirmed that the plan is applied.
     pub applied: bool,
@@ -136,7 +133,6 @@ pub struct AdviceRecord {
     pub unknown: u32,
 }
 
-/// The replicated state of one target.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct TargetState {
     /// The target's last known state, from the newest receipt or observation, or otherwise as declared in the
@@ -186,11 +182,8 @@ impl TargetState {
 /// All state that one control cycle may read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot<'a> {
-    /// The cluster ID.
     pub cluster: Digest,
-    /// The current epoch.
     pub epoch: Epoch,
-    /// The number of the control cycle.
     pub cycle: CycleNumber,
     /// The current agreed time.
     pub now: UnixMillis,
@@ -204,7 +197,6 @@ pub struct Snapshot<'a> {
     /// One reading for each metric query (indicator) in the genesis. Each policy's main query comes first, in
     /// policy order, followed by the policies' additional queries.
     pub readings: Vec<IndicatorReading>,
-    /// The state of each target.
     pub targets: BTreeMap<TargetId, TargetState>,
     /// The stopped targets, with the operators who stopped them. No plans are made for these targets.
     pub stopped: BTreeMap<TargetId, Vec<String>>,

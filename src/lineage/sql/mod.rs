@@ -37,7 +37,6 @@ const MAX_TABLES: usize = 256;
 /// some levels.
 const MAX_RECURSION: usize = 16;
 
-/// How a table is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub(crate) enum WriteKind {
     Unknown,
@@ -84,7 +83,6 @@ impl TableEffect {
     }
 }
 
-/// The effects of a run's statements.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub(crate) struct SqlEffects {
     /// Whether every statement was parsed and analyzed.

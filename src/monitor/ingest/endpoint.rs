@@ -98,7 +98,6 @@ impl EndpointCounters {
         self.refused.load(Relaxed)
     }
 
-    /// Returns the number of requests rejected because of overload.
     #[must_use]
     pub fn overload_rejections(&self) -> u64 {
         self.overloaded.load(Relaxed)

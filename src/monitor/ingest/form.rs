@@ -18,7 +18,6 @@ use quorate_runtime::http::server::LINEAGE_PATHS;
 /// A telemetry protocol, selected by the request path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub enum IngestProtocol {
-    /// OTLP metrics.
     Otlp,
     /// Prometheus remote write 1.0.
     RemoteWrite,
@@ -29,7 +28,6 @@ pub enum IngestProtocol {
 }
 
 impl IngestProtocol {
-    /// All supported protocols.
     pub const ALL: [Self; 4] = [Self::Otlp, Self::RemoteWrite, Self::Samples, Self::Lineage];
 
     /// Returns the HTTP paths of this protocol, with the canonical path first.
@@ -73,7 +71,6 @@ pub enum BodyFormat {
 }
 
 impl BodyFormat {
-    /// Returns the protocol that uses this format.
     #[must_use]
     pub const fn protocol(self) -> IngestProtocol {
         match self {
@@ -84,7 +81,6 @@ impl BodyFormat {
         }
     }
 
-    /// Returns the media type of this format.
     #[must_use]
     pub const fn content_type(self) -> &'static str {
         match self {

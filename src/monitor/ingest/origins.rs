@@ -104,7 +104,6 @@ impl SharedOrigins {
     }
 }
 
-/// Identifies the client of a request.
 #[must_use]
 pub fn identify_client(headers: &HeaderMap, extensions: &Extensions) -> RequestOrigin {
     let relay = headers.get(RELAY_HEADER).and_then(|relay| relay.to_str().ok());

@@ -45,7 +45,6 @@ impl PermitPool {
         TenantQuota { own: Arc::clone(own), all: Arc::clone(&self.all) }
     }
 
-    /// Returns the number of permits in use.
     pub(crate) fn in_use(&self) -> usize {
         2 * self.per_tenant - self.all.available_permits()
     }
@@ -82,7 +81,6 @@ impl QuotaPermit {
         self.all.merge(more.all);
     }
 
-    /// Returns the number of permits held.
     pub(crate) fn num_permits(&self) -> usize {
         self.all.num_permits()
     }

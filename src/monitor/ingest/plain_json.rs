@@ -296,7 +296,6 @@ impl Visitor<'_> for ValueVisitor {
     }
 }
 
-/// A sample's attributes.
 #[derive(Default)]
 struct PlainAttributes {
     entries: Vec<(String, PlainAttributeValue)>,

@@ -184,7 +184,6 @@ struct WriteRequestReader<'r, 'a> {
     context: &'r DecodeContext,
     /// Whether each metric in this body's metadata is a counter.
     declared_types: BTreeMap<&'a str, bool>,
-    /// The labels of the current series.
     labels: SeriesLabels<'a>,
 }
 

@@ -99,7 +99,6 @@ impl MonitorCounters {
         self.accepted.load(Relaxed)
     }
 
-    /// Returns the number of rejected points for each reason.
     pub fn rejected_points(&self) -> impl Iterator<Item = (RefusalReason, u64)> {
         RefusalReason::ALL.into_iter().zip(self.rejected.iter().map(|points| points.load(Relaxed)))
     }
@@ -161,7 +160,6 @@ pub enum IngestError {
     /// The queue is full. The batch's windows are marked as partial.
     #[error("the replica's telemetry monitor is overloaded")]
     Overloaded,
-    /// The monitor task has stopped.
     #[error("the replica's telemetry monitor has stopped")]
     Ended,
 }
@@ -169,15 +167,12 @@ pub enum IngestError {
 /// The reason why a window could not be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CloseError {
-    /// The window is already closed.
     #[error(transparent)]
     AlreadyClosed(#[from] AlreadyClosed),
-    /// The monitor task has stopped.
     #[error("the replica's telemetry monitor has stopped")]
     Ended,
 }
 
-/// A pending request to close a window.
 #[derive(Debug)]
 pub struct PendingClose {
     window: WindowIndex,
@@ -185,7 +180,6 @@ pub struct PendingClose {
 }
 
 impl PendingClose {
-    /// Returns the window that is being closed.
     #[must_use]
     pub const fn window(&self) -> WindowIndex {
         self.window
@@ -291,7 +285,6 @@ pub(crate) fn create_task(monitor: Monitor, clock: fn() -> UnixMillis) -> (Monit
 /// The interval at which an idle monitor records that the process is still running.
 const LIVENESS_INTERVAL: std::time::Duration = std::time::Duration::from_millis(500);
 
-/// The state of the monitor task: the monitor and its inputs.
 #[derive(Debug)]
 pub(crate) struct MonitorTask {
     monitor: Monitor,
@@ -663,7 +656,6 @@ impl MonitorHandle {
         (self.batches.in_use(), self.memory.in_use() * BYTES_PER_PERMIT)
     }
 
-    /// Returns the monitor's counters.
     #[must_use]
     pub const fn counters(&self) -> &Arc<MonitorCounters> {
         &self.counters

@@ -83,7 +83,6 @@ fn sums_as_counters(batch: &Batch) -> Batch {
     rising
 }
 
-/// Creates a monitor with one unbounded window.
 fn monitor_with_unbounded_window(started_at: UnixMillis) -> Monitor {
     let parameters = MonitorParameters {
         rules: Rules::NEWEST,

@@ -24,7 +24,6 @@ const MIN_IDLE_TIMEOUT: Millis = Millis::from_secs(600);
 pub struct QueueClient(pub(super) Option<Arc<str>>);
 
 impl QueueClient {
-    /// Returns the client with this name.
     #[must_use]
     pub fn from_name(name: &str) -> Self {
         Self(Some(name.into()))

@@ -17,10 +17,8 @@ pub(crate) const MAX_HEADER_BYTES: usize = 256;
 /// the protocol.
 const MAX_PAYLOAD_BYTES: usize = MAX_BODY_BYTES + 2 * MAX_HEADER_BYTES + 16;
 
-/// The size of a segment header in bytes.
 pub(super) const SEGMENT_HEADER_BYTES: usize = 16 + 4 + 8 + 8 + 8 + 16 + 16;
 
-/// The size of a record header in bytes.
 pub(super) const RECORD_HEAD_BYTES: usize = 4 + 1 + 4 + 8 + 8 + 16 + 8;
 
 /// The maximum size of a record in bytes.
@@ -31,10 +29,8 @@ const RECORD_MAGIC: [u8; 4] = *b"QrR\x01";
 /// The format version. Version 1 did not store a body's protocol.
 pub const QUEUE_FORMAT_VERSION: u32 = 2;
 
-/// The header at the start of a segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct QueueSegmentHeader {
-    /// The number of the segment file.
     pub(super) segment: u64,
     /// The sequence number of the segment's first body.
     pub(super) first: u64,
@@ -64,7 +60,6 @@ impl QueueSegmentHeader {
     }
 }
 
-/// The type of a record's payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) enum RecordKind {
     /// One request body, encoded as a [`QueuedRequest`].
@@ -81,7 +76,6 @@ pub struct QueuedRequest {
     pub speaker: QueueClient,
     /// The protocol, which determines the replica path that the body is sent to.
     pub protocol: IngestProtocol,
-    /// The request's `Content-Type` header.
     pub content_type: String,
     /// The request's `Content-Encoding` header, if any.
     pub content_encoding: Option<String>,
@@ -92,7 +86,6 @@ pub struct QueuedRequest {
 /// The delivery position of one replica in the queue.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub(super) struct ReplicaCursor {
-    /// The name of the replica.
     pub(super) replica: String,
     /// The sequence number of the replica's first body without a final delivery outcome. All earlier bodies
     /// have one.

@@ -28,7 +28,6 @@ const MAX_READ_ATTEMPTS: u32 = 3;
 /// requeue it.
 #[derive(Clone, Debug)]
 pub struct QueueEntry {
-    /// The body's sequence number in the queue.
     pub sequence: u64,
     /// The time at which the body arrived.
     pub at: UnixMillis,

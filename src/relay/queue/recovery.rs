@@ -39,34 +39,24 @@ pub struct QueueRecovery {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{file}: cannot read {bytes} bytes at offset {offset}")]
 pub struct DamagedRange {
-    /// The name of the file.
     pub file: String,
-    /// The offset of the range in bytes.
     pub offset: u64,
     /// The length of the range in bytes.
     pub bytes: u64,
 }
 
-/// The reason why a queue cannot be opened.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QueueOpenError {
     /// The disk failed. Retry once it works again.
     #[error("the queue cannot be read: {0}")]
     Disk(#[from] DiskError),
-    /// A different version of quorate wrote the queue.
     #[error(
         "{file} has format version {version}, which this version does not support: start the version \
          of quorate that wrote it until the queue is empty, or choose another directory with --queue"
     )]
-    Version {
-        /// The name of the segment file.
-        file: String,
-        /// The format version in the file's header.
-        version: u32,
-    },
+    Version { file: String, version: u32 },
 }
 
-/// The state recovered from the queue's files.
 #[derive(Debug, Default)]
 pub(super) struct RecoveredQueueState {
     /// The segments, oldest first.
@@ -113,12 +103,10 @@ impl ReadSummary {
     }
 }
 
-/// Returns the file name of a segment.
 pub(super) fn file_name(segment: u64) -> String {
     format!("{segment:016}.relay")
 }
 
-/// Reads all segments in order.
 pub(super) fn read_all_segments<D: Disk>(disk: &D) -> Result<RecoveredQueueState, QueueOpenError> {
     let numbers = segment_numbers(disk)?;
     let mut contents = RecoveredQueueState { next: 1, ..RecoveredQueueState::default() };

@@ -25,7 +25,6 @@ pub(super) struct Segment {
     pub(super) bytes: u64,
     pub(super) oldest_at: UnixMillis,
     pub(super) newest_at: UnixMillis,
-    /// The number of failed reads of the file.
     pub(super) read_failures: u32,
     /// The client to which the segment's next body belongs, unless a metadata record names another client
     /// first.
@@ -33,7 +32,6 @@ pub(super) struct Segment {
     pub(super) parts: BTreeMap<QueueClient, ClientIndex>,
 }
 
-/// The index of one client's bodies in a segment.
 #[derive(Debug, Default)]
 pub(super) struct ClientIndex {
     /// The total size of the client's records in bytes.
@@ -58,7 +56,6 @@ struct BodyIndexEntry {
 /// The location and arrival time of a body's record.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BodyLocation {
-    /// The body's sequence number.
     pub(super) sequence: u64,
     pub(super) offset: u64,
     pub(super) bytes: u64,
@@ -95,7 +92,6 @@ impl Segment {
         }
     }
 
-    /// Returns the arrival time of a body in this segment.
     pub(super) fn arrival_time(&self, sequence: u64) -> Option<UnixMillis> {
         let number = u32::try_from(sequence.checked_sub(self.first)?).ok()?;
         let spot = self.parts.values().find_map(|part| part.find(number))?;

@@ -42,7 +42,6 @@ pub enum DeliveryOutcome {
 /// The backlog of bodies queued for a replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Lag {
-    /// The number of queued bodies.
     pub bodies: u64,
     /// The total size of the queued bodies in bytes.
     pub bytes: u64,
@@ -51,7 +50,6 @@ pub struct Lag {
     pub oldest_at: Option<UnixMillis>,
 }
 
-/// The queue's statistics for one replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaQueueStatus {
     /// The backlog queued for the replica.
@@ -64,7 +62,6 @@ pub struct ReplicaQueueStatus {
     pub dropped: DroppedBodies,
 }
 
-/// A replica's delivery progress for one client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientProgress {
     /// The client that sent the bodies.
@@ -77,14 +74,12 @@ pub struct ClientProgress {
     pub lost: u64,
 }
 
-/// A snapshot of the queue's status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct QueueStatus {
     /// The statistics for each replica, in configuration order.
     pub lanes: Vec<ReplicaQueueStatus>,
     /// The total size of the queue's files in bytes.
     pub bytes: u64,
-    /// The number of segment files.
     pub segments: u64,
     /// The error that makes the queue unwritable, if any.
     pub broken: Option<DiskError>,
@@ -92,7 +87,6 @@ pub struct QueueStatus {
     pub committed: u64,
     /// The number of failed writes since startup.
     pub failures: u64,
-    /// The number of failed reads since startup.
     pub read_failures: u64,
     /// The most recent file range that was skipped as unreadable.
     pub unreadable: Option<DamagedRange>,

@@ -33,7 +33,6 @@ pub(super) const MAX_SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
 /// request bodies from a busy workflow engine. With less, the next write would fail immediately.
 const MIN_FREE_BYTES: usize = 256 * 1024;
 
-/// The settings for opening a queue.
 #[derive(Clone, Debug)]
 pub struct QueueConfig {
     /// The unique names of the replicas. A `sender` argument is an index into this list.
@@ -217,7 +216,6 @@ impl<D: Disk> RelayQueue<D> {
         self.replicas.get(sender).map_or_else(Vec::new, |sender| sender.progress(self.durable + 1))
     }
 
-    /// Returns a snapshot of the queue's status.
     #[must_use]
     pub fn status(&self) -> QueueStatus {
         let sender = |sender: &ReplicaBacklog| ReplicaQueueStatus {

@@ -81,7 +81,6 @@ pub(super) fn declared_rules_version(headers: &HeaderMap) -> u32 {
 }
 
 impl AgentActivity {
-    /// Creates an empty record of agent activity that starts at `started`.
     pub(super) fn with_start_time(started: UnixMillis) -> Self {
         Self(Arc::new(Mutex::new(AgentActivityState { started, ..AgentActivityState::default() })))
     }

@@ -103,7 +103,6 @@ pub struct AgentApi {
 pub struct EpochMembers {
     /// The operators listed in the root.
     pub operators: Operators,
-    /// The replicas of the epoch.
     pub committee: Committee,
     /// This replica's secret key. The API uses it only to sign replicas' conduct records and to sign roots
     /// whose rules this binary supports.
@@ -162,10 +161,8 @@ async fn poll_feed<T>(api: &AgentApi, seconds: Option<u64>, look: impl Fn(&Feed)
     found
 }
 
-/// An error response from the API.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum ApiError {
-    /// The request is malformed.
     BadRequest(String),
     /// The requested resource does not exist.
     NotFound(String),

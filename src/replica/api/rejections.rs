@@ -7,12 +7,9 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-/// The kind of document that was submitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SubmissionKind {
-    /// An agent's receipt.
     Receipt,
-    /// An operator's request.
     OperatorRequest,
     /// The root of the next epoch.
     Root,
@@ -30,7 +27,6 @@ impl SubmissionKind {
     }
 }
 
-/// The stage at which a document was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RejectionStage {
     /// The API rejected the document without queueing it.
@@ -57,7 +53,6 @@ type RejectionCounts = BTreeMap<(SubmissionKind, RejectionStage, &'static str), 
 pub struct RefusedDocuments(Arc<Mutex<RejectionCounts>>);
 
 impl RefusedDocuments {
-    /// Increments the counter for this kind, stage and reason.
     pub fn increment(&self, kind: SubmissionKind, stage: RejectionStage, reason: &'static str) {
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let count = counts.entry((kind, stage, reason)).or_default();

@@ -28,7 +28,6 @@ pub struct RequestLog {
 }
 
 impl RequestLog {
-    /// Returns the outcome of the request with this digest.
     #[must_use]
     pub fn outcome(&self, digest: Digest) -> Option<&RequestOutcome> {
         self.outcomes.get(&digest)

@@ -55,7 +55,6 @@ pub(crate) struct ControlContext {
     pub(crate) tracer: CycleTracer,
     pub(crate) outside: ExternalState,
     pub(crate) injected_fault: watch::Sender<Option<DrillFault>>,
-    /// The directory that contains the journal.
     pub(crate) data_dir: PathBuf,
     pub(crate) event_sender: mpsc::Sender<ReplicaEvent>,
     pub(crate) stop: watch::Receiver<bool>,

@@ -28,7 +28,6 @@ pub(super) struct ReplicaEventEmitter {
     window: Millis,
     sender: mpsc::Sender<ReplicaEvent>,
     waiting: Vec<ReplicaEvent>,
-    /// Whether the journal is being replayed.
     is_replaying: bool,
 }
 

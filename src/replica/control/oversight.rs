@@ -36,7 +36,6 @@ pub(super) struct DrillAndHealthTracker {
     vitals: HealthTrends,
     /// The time when the health indicators were last measured.
     measured: UnixMillis,
-    /// The directory that contains the journal.
     journal_dir: PathBuf,
 }
 

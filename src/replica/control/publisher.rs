@@ -109,7 +109,6 @@ impl StatePublisher {
         });
     }
 
-    /// Publishes the parts of the state that a block changed.
     pub(crate) fn publish_changes(&self, changes: &[FoldChange], state: &ReplicatedState) {
         let mut has_operations = false;
         for change in changes {

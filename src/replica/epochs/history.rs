@@ -111,7 +111,6 @@ impl EpochHistory {
         self.data_dir.join(format!("ended-{}", self.chain.epoch()))
     }
 
-    /// Returns the path of an epoch's journal directory.
     #[must_use]
     pub fn journal_path(&self, epoch: Epoch) -> PathBuf {
         let is_first = epoch == Epoch::new(1);

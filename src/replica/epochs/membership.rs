@@ -36,9 +36,7 @@ pub struct Membership {
     pub genesis: Genesis,
     /// This replica's index in the committee.
     pub me: ReplicaIndex,
-    /// This replica's key.
     pub key: SecretKey,
-    /// The history of epochs up to the current one.
     pub epochs: EpochHistory,
 }
 

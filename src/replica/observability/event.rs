@@ -13,13 +13,11 @@ use quorate_documents::{
 use quorate_knowledge::{conduct::ConductFact, evidence::EvidenceKind};
 use quorate_types::{CycleNumber, Digest, Epoch, Height, TargetId, UnixMillis, WindowIndex};
 
-/// An event emitted by a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum ReplicaEvent {
     /// The replica has started and is participating in the cluster.
     Ready {
-        /// The name of the replica that emitted the event.
         replica: String,
         /// The URL of the replica's API and ingest endpoint.
         http: String,
@@ -28,11 +26,8 @@ pub enum ReplicaEvent {
     },
     /// A window was closed, and its merged contents can no longer change.
     WindowFinal {
-        /// The name of the replica that emitted the event.
         replica: String,
-        /// The number of the control cycle.
         cycle: CycleNumber,
-        /// The index of the window.
         window: WindowIndex,
         /// The end time of the window.
         close_ms: UnixMillis,
@@ -47,9 +42,7 @@ pub enum ReplicaEvent {
     },
     /// Analysis produced a finding.
     Found {
-        /// The name of the replica that emitted the event.
         replica: String,
-        /// The number of the control cycle.
         cycle: CycleNumber,
         /// The policy that produced the finding. Absent for findings about the control loop itself, and for
         /// findings that the metrics contradict an agent's receipt.
@@ -57,7 +50,6 @@ pub enum ReplicaEvent {
         /// If the metrics contradict what an agent reported in a receipt, a description of the target, the
         /// series and that receipt.
         claim: Option<String>,
-        /// The name of the detected symptom.
         symptom: String,
         /// The observed value: `low..high`, or one number if both bounds are equal.
         observed: Option<String>,
@@ -66,15 +58,10 @@ pub enum ReplicaEvent {
         /// The end time of the window.
         close_ms: UnixMillis,
     },
-    /// This replica derived a plan.
     PlanDerived {
-        /// The name of the replica that emitted the event.
         replica: String,
-        /// The number of the control cycle.
         cycle: CycleNumber,
-        /// The target that the plan changes.
         target: TargetId,
-        /// The target's state before the plan.
         from: DesiredState,
         /// The state that the plan requests.
         to: DesiredState,
@@ -83,9 +70,7 @@ pub enum ReplicaEvent {
     },
     /// A quorum endorsed the plan that this replica derived.
     PlanCertified {
-        /// The name of the replica that emitted the event.
         replica: String,
-        /// The number of the control cycle.
         cycle: CycleNumber,
         /// SHA-256 of the plan's body.
         digest: Digest,
@@ -94,11 +79,8 @@ pub enum ReplicaEvent {
     },
     /// A plan was logged and takes effect.
     PlanLogged {
-        /// The name of the replica that emitted the event.
         replica: String,
-        /// The number of the control cycle.
         cycle: CycleNumber,
-        /// The target that the plan changes.
         target: TargetId,
         /// SHA-256 of the plan's body.
         digest: Digest,
@@ -107,13 +89,9 @@ pub enum ReplicaEvent {
         /// Milliseconds from the end of the window until the plan was logged, by this replica's clock.
         since_close_ms: u64,
     },
-    /// A receipt was logged.
     ReceiptLogged {
-        /// The name of the replica that emitted the event.
         replica: String,
-        /// The target that the receipt is for.
         target: TargetId,
-        /// The plan's sequence number.
         seq: CycleNumber,
         /// The outcome that the agent reported for the plan.
         outcome: ReceiptOutcome,
@@ -122,20 +100,16 @@ pub enum ReplicaEvent {
     },
     /// The quorum evaluated the effect of a plan.
     EffectSettled {
-        /// The name of the replica that emitted the event.
         replica: String,
         /// The target that the plan changed.
         target: TargetId,
-        /// The plan's sequence number.
         seq: CycleNumber,
         /// The plan's effect: `better`, `worse` or `inconclusive`.
         effect: String,
     },
     /// An operator's request takes effect.
     OperatorRequest {
-        /// The name of the replica that emitted the event.
         replica: String,
-        /// The operator who signed the request.
         operator: String,
         /// SHA-256 of the request's body.
         digest: Digest,
@@ -144,24 +118,18 @@ pub enum ReplicaEvent {
     },
     /// An operator's request was committed but refused, so it had no effect.
     OperatorRequestRefused {
-        /// The name of the replica that emitted the event.
         replica: String,
-        /// The operator who signed the request.
         operator: String,
         /// SHA-256 of the request's body.
         digest: Digest,
-        /// The human-readable reason for the refusal.
         why: String,
     },
-    /// The policies in force have changed.
     PoliciesChanged {
-        /// The name of the replica that emitted the event.
         replica: String,
         /// The number of policies now in force.
         count: usize,
         /// The digest of the new policies.
         policies: Digest,
-        /// The operators who signed the change.
         signed_by: Vec<String>,
         /// The targets that were added or whose limits changed.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -169,16 +137,13 @@ pub enum ReplicaEvent {
     },
     /// The epoch ended because the owners signed a new root.
     EpochEnded {
-        /// The name of the replica that emitted the event.
         replica: String,
-        /// The next epoch.
         next: Epoch,
         /// The number of replicas in the next epoch.
         replicas: usize,
     },
     /// A quorum certified this replica's state.
     Checkpoint {
-        /// The name of the replica that emitted the event.
         replica: String,
         /// The height of the last block included in the state.
         height: Height,
@@ -187,7 +152,6 @@ pub enum ReplicaEvent {
     },
     /// The replica installed a certified state that it fetched from its peers.
     Installed {
-        /// The name of the replica that emitted the event.
         replica: String,
         /// The height of the last block included in the state.
         height: Height,
@@ -196,11 +160,9 @@ pub enum ReplicaEvent {
     },
     /// A replica is proven to have broken a rule.
     Evidence {
-        /// The name of the replica that emitted the event.
         replica: String,
         /// The replica whose key signed the offending statements.
         offender: String,
-        /// The kind of offence.
         kind: EvidenceKind,
         /// A description of what the offender's signed statements refer to.
         about: String,
@@ -209,14 +171,12 @@ pub enum ReplicaEvent {
     },
     /// The committee's agreed assessment of its members' conduct has changed.
     Conduct {
-        /// The name of the replica that emitted the event.
         replica: String,
         /// The change in the conduct assessment.
         fact: ConductFact,
     },
     /// The replica raised an alarm that needs an operator's attention.
     Alarm {
-        /// The name of the replica that emitted the event.
         replica: String,
         /// The replica that the alarm is about.
         by: String,

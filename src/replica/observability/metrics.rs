@@ -74,7 +74,6 @@ struct PolicyLabel {
     policy: String,
 }
 
-/// The label values for receipt outcomes.
 const RECEIPT_OUTCOME_LABELS: [&str; 5] = ["applied", "noop", "refused", "reverted", "partial"];
 
 /// Creates a counter family with each kind initialized to zero, so that the first increment is visible as an
@@ -335,11 +334,8 @@ fn millis_to_seconds(took: Millis) -> f64 {
 /// The sources of the metrics that are read at scrape time.
 #[derive(Clone, Debug)]
 pub struct MetricSources {
-    /// The replica's status.
     pub status: watch::Receiver<StatusSnapshot>,
-    /// The status of the consensus task.
     pub consensus: watch::Receiver<ConsensusStatus>,
-    /// The monitor's counters.
     pub monitor: Arc<MonitorCounters>,
     /// The HTTP listener's metrics.
     pub entrance: ListenerMetrics,

@@ -149,7 +149,6 @@ pub(crate) fn initial_status(config: &ReplicaConfig, member: &Membership) -> Sta
     StatusSnapshot::new_at_startup(root.committee(), *me, genesis, config.database_lag_max_blocks.get())
 }
 
-/// The running tasks of a replica in one epoch.
 #[derive(Debug)]
 pub(crate) struct ReplicaTasks {
     stop: watch::Sender<bool>,
@@ -171,7 +170,6 @@ pub(crate) enum ExitReason {
     Ended(Option<Box<FinalState>>),
     /// A peer sent this proof that the epoch has ended.
     PeerEnded(Bytes),
-    /// A task exited unexpectedly.
     Failed(ReplicaError),
 }
 

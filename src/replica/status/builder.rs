@@ -51,7 +51,6 @@ pub(crate) struct ReplicaStatusBuilder {
     /// Whether the findings or blocked policies have changed since the status was last published.
     analysis_changed: bool,
     parameters: Parameters,
-    /// The identifier of this replica's key.
     key: KeyId,
     /// For each peer, the number of times that one process reconnected after a different process had
     /// connected with the same key, as of the last check. An increase means that two processes are using the

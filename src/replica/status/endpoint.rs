@@ -20,7 +20,6 @@ use quorate_api::{
 };
 use quorate_types::TargetId;
 
-/// Returns the router for `GET /v1/status` and its subroutes.
 pub fn router(status: watch::Receiver<StatusSnapshot>) -> Router {
     Router::new()
         .route(routes::STATUS, get(serve_status))

@@ -22,7 +22,6 @@ pub(crate) struct ExternalState {
     pub(crate) agents: AgentActivity,
     /// The listener's metrics, which include the expiry of its certificate and tokens.
     pub(crate) listener: ListenerMetrics,
-    /// The expiry time of the root.
     pub(crate) root_expires_at: UnixMillis,
     /// The replica's start time, by its own clock.
     pub(crate) started_at: UnixMillis,

@@ -14,7 +14,6 @@ use quorate_api::{
     status::{NotReady, StatusSnapshot},
 };
 
-/// Returns the router for `GET /livez` and `GET /readyz`.
 pub fn router(status: watch::Receiver<StatusSnapshot>) -> Router {
     Router::new()
         .route(routes::LIVE, get(serve_liveness))

@@ -28,10 +28,8 @@ pub(super) enum FollowError {
     /// The next block was pruned from the journal, so the replay must restart from a checkpoint.
     #[error("the next block was pruned from the journal")]
     Pruned,
-    /// Reading the journal from disk failed.
     #[error("the journal cannot be read")]
     Journal(#[source] ArchiveError),
-    /// A state snapshot in the journal cannot be decoded.
     #[error("the journal's state at height {0} cannot be read")]
     State(Height, #[source] RestoreError),
 }

@@ -6,7 +6,6 @@ use quorate_api::status::StoreState;
 use quorate_store::LogGap;
 use quorate_types::{Height, UnixMillis};
 
-/// The progress and health of the store task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StoreProgress {
     /// The newest height stored in Postgres. Until Postgres has reported a height, this is the journal's
@@ -20,7 +19,6 @@ pub(crate) struct StoreProgress {
     pub(crate) state: StoreState,
     /// The error message of the current failure.
     pub(crate) failure: Option<String>,
-    /// The number of retries so far.
     pub(crate) retries: u64,
     /// The number of daily tables dropped after the retention period.
     pub(crate) tables_dropped: u64,

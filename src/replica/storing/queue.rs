@@ -201,7 +201,6 @@ impl BlockQueueSender {
     }
 }
 
-/// The store's end of the queue.
 #[derive(Debug)]
 pub(super) struct BlockQueueReceiver {
     queue: watch::Sender<BlockSequence>,

@@ -24,14 +24,11 @@ const DATABASE_LOCK_TIMEOUT: Millis = Millis::from_secs(10);
 /// The interval between connection attempts while another process holds the database.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The configuration of the store task.
 #[derive(Clone, Debug)]
 pub(crate) struct StoreConfig {
-    /// The database's connection URL.
     pub(crate) url: DatabaseUrl,
     /// The identity of the replica that owns the database.
     pub(crate) identity: StoreIdentity,
-    /// The window length.
     pub(crate) window: Millis,
     /// The retention period for windows, in days.
     pub(crate) keep_days: NonZeroU32,
@@ -46,20 +43,17 @@ pub(crate) struct StoreConfig {
 /// A database error that prevents a replica from starting or makes it exit.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreStartError {
-    /// The URL cannot be used.
     #[error(transparent)]
     Url(ConnectError),
     /// The database does not belong to this replica.
     #[error(transparent)]
     Refused(ConnectError),
-    /// The database proves that the journal was lost or is stale.
     #[error(
         "the journal in {} was lost or is an older copy, so this replica does not vote: its database \
              has reached view {database} and height {height}, but the journal has only reached view \
              {journal} and height {journal_height}", folder.display()
     )]
     JournalLost {
-        /// The journal's directory.
         folder: PathBuf,
         /// The newest signed view recorded in the database.
         database: View,

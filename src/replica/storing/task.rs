@@ -40,7 +40,6 @@ const LOG_TARGET: &str = "quorate::replica::storing::task";
 /// and the next head supersedes it.
 const HEAD_QUEUE_CAPACITY: usize = 64;
 
-/// The backoff settings for reconnecting.
 const RECONNECT_BACKOFF: CircuitBreakerLimits = CircuitBreakerLimits {
     at_once: 1,
     first: Millis::new(250),
@@ -66,11 +65,9 @@ const HEAD_SWEEP_BYTES: usize = 4 * 1024 * 1024;
 /// The channels through which the control task communicates with the store task.
 #[derive(Debug)]
 pub(crate) struct StoreChannels {
-    /// The queue of folded blocks.
     pub(crate) queue: BlockQueueSender,
     /// Heads that a quorum certified.
     pub(crate) heads: mpsc::Sender<Box<Certified<Head>>>,
-    /// The store task's progress.
     pub(crate) progress: watch::Receiver<StoreProgress>,
     /// The circuit breaker that tracks whether the database is reachable.
     pub(crate) breaker: SharedCircuitBreaker,
@@ -81,7 +78,6 @@ pub(crate) struct StoreChannels {
 pub(crate) struct StoreTaskInputs {
     /// The channel to the task that owns the journal.
     pub(crate) journal: mpsc::WeakSender<ConsensusRequest>,
-    /// The status of the consensus task.
     pub(crate) consensus: watch::Receiver<ConsensusStatus>,
     /// The fault that a drill is currently injecting at this replica.
     pub(crate) injected_fault: watch::Receiver<Option<DrillFault>>,
@@ -126,7 +122,6 @@ struct ConnectionFailure {
 
 /// The reason why a database connection is no longer used.
 enum DisconnectReason {
-    /// The replica is stopping.
     Stopped,
     Failed(ConnectionFailure),
 }
@@ -323,7 +318,6 @@ impl StoreTask {
         Ok(())
     }
 
-    /// Stores blocks in one transaction.
     async fn store_blocks(
         &mut self,
         writer: &mut StoreWriter,

@@ -40,19 +40,16 @@ const USER_AGENT: HeaderValue = HeaderValue::from_static(concat!("quorate/", env
 /// closes idle connections after 75 s, so the client stops reusing them first.
 const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The time and size limits for one response.
 #[derive(Clone, Copy, Debug)]
 pub struct ResponseLimits {
     /// The time allowed for receiving the complete response.
     pub timeout: Duration,
-    /// The maximum size of the response body in bytes.
     pub body_bytes: usize,
 }
 
 /// A complete HTTP response with any status code.
 #[derive(Clone, Debug)]
 pub struct HttpResponse {
-    /// The status code.
     pub status: StatusCode,
     /// The complete response body.
     pub body: Bytes,
@@ -72,40 +69,21 @@ pub enum HttpError {
     TokenInClear(String),
     /// The server's certificate was rejected, or the server supports no acceptable TLS version.
     #[error("{address} is not trusted: {}", trust::explain(why))]
-    Untrusted {
-        /// The requested address.
-        address: String,
-        /// The underlying TLS error.
-        why: rustls::Error,
-    },
-    /// The media type is not a valid header value.
+    Untrusted { address: String, why: rustls::Error },
     #[error("{0:?} is not a media type")]
     MediaType(String),
     /// The server could not be reached, or closed the connection.
     #[error("{address} does not answer")]
     Unreachable {
-        /// The requested address.
         address: String,
-        /// The underlying error.
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// The request timed out.
     #[error("{address} did not answer within {} ms", timeout.as_millis())]
-    Timeout {
-        /// The requested address.
-        address: String,
-        /// The timeout that was exceeded.
-        timeout: Duration,
-    },
+    Timeout { address: String, timeout: Duration },
     /// The response body exceeds the size limit.
     #[error("the response from {address} has more than {most} bytes")]
-    TooLarge {
-        /// The requested address.
-        address: String,
-        /// The size limit in bytes.
-        most: usize,
-    },
+    TooLarge { address: String, most: usize },
 }
 
 impl HttpError {
@@ -228,7 +206,6 @@ impl HttpClient {
         self.uri_and_token(address).map(drop)
     }
 
-    /// Sends a GET request.
     pub async fn get(&self, address: &str, bounds: ResponseLimits) -> Result<HttpResponse, HttpError> {
         self.send(Method::GET, address, HeaderMap::new(), Bytes::new(), bounds).await
     }

@@ -58,7 +58,6 @@ const OVER_CAPACITY_RESPONSE: &[u8] =
     b"HTTP/1.1 503 Service Unavailable\r\nretry-after: 30\r\ncontent-length: 0\r\n\
     connection: close\r\n\r\n";
 
-/// An error from binding a listen address.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen on {address}: {error}; choose another port or stop what uses it")]
 pub struct ListenError {

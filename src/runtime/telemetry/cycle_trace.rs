@@ -30,7 +30,6 @@ const MAX_ROOT_SPANS: usize = 1024;
 /// The ID of this process's root span in each recent cycle, by cycle and cluster.
 type RootSpans = Arc<Mutex<BTreeMap<(CycleNumber, Digest), SpanId>>>;
 
-/// Returns the trace ID of one cycle of a cluster.
 #[must_use]
 pub fn trace_id(cluster: Digest, cycle: CycleNumber) -> TraceId {
     let mut hasher = Hasher::default();
@@ -66,7 +65,6 @@ impl CycleStage {
         Self { name: name.into(), start, end, attributes: Vec::new(), failure: None, parts: Vec::new() }
     }
 
-    /// Adds an attribute.
     #[must_use]
     pub fn with_attribute(mut self, name: &'static str, value: impl Into<Value>) -> Self {
         self.attributes.push(KeyValue::new(name, value));
@@ -80,7 +78,6 @@ impl CycleStage {
         self
     }
 
-    /// Adds a child stage.
     #[must_use]
     pub fn with_child(mut self, part: Self) -> Self {
         self.parts.push(part);

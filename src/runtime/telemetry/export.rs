@@ -58,27 +58,19 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 const CA_FILE_VARIABLES: [&str; 2] =
     ["OTEL_EXPORTER_OTLP_TRACES_CERTIFICATE", "OTEL_EXPORTER_OTLP_CERTIFICATE"];
 
-/// An error from starting the trace exporter.
 #[derive(Debug, thiserror::Error)]
 pub enum TracesError {
-    /// The collector's address cannot be used.
     #[error(
         "the trace collector {address:?} is not of the form http://host:port[/path] or https://host:port[/path]"
     )]
-    Address {
-        /// The address as configured.
-        address: String,
-    },
+    Address { address: String },
     /// The CA file for an HTTPS collector is unreadable or invalid.
     #[error("cannot use the trace collector's CA file, which {variable} names")]
     Certificate {
-        /// The environment variable that names the file.
         variable: &'static str,
-        /// The problem with the file.
         #[source]
         source: ClientSettingsError,
     },
-    /// The exporter rejected its configuration.
     #[error("the trace exporter cannot be set up")]
     Exporter(#[source] opentelemetry_otlp::ExporterBuildError),
 }
@@ -137,7 +129,6 @@ pub(super) fn collector_endpoint(address: &str) -> Result<String, TracesError> {
 }
 
 impl TraceExporter {
-    /// Returns the collector's circuit breaker.
     pub(super) const fn circuit_breaker(&self) -> &SharedCircuitBreaker {
         &self.breaker
     }

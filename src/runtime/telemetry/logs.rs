@@ -20,19 +20,14 @@ pub enum LogFormat {
     Json,
 }
 
-/// An error from starting logging.
 #[derive(Debug, thiserror::Error)]
 pub enum LogsError {
-    /// The log filter cannot be parsed.
     #[error("the log filter {filter:?} is not valid")]
     Filter {
-        /// The filter as configured.
         filter: String,
-        /// The parse error.
         #[source]
         source: tracing_subscriber::filter::ParseError,
     },
-    /// Logging was already started in this process.
     #[error("logging was started twice in one process")]
     StartedTwice(#[source] tracing_subscriber::util::TryInitError),
 }

@@ -10,7 +10,6 @@ use super::{
 /// The logging and tracing configuration of a process.
 #[derive(Clone, Debug, Default)]
 pub struct TelemetryConfig {
-    /// The format of log lines.
     pub log_format: LogFormat,
     /// The log filter, a list of `target=level`. Empty means `info`.
     pub log_filter: String,
@@ -21,13 +20,10 @@ pub struct TelemetryConfig {
     pub service_instance: String,
 }
 
-/// An error from starting telemetry.
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
-    /// Logging could not be started.
     #[error(transparent)]
     Logs(#[from] LogsError),
-    /// The trace exporter could not be started.
     #[error(transparent)]
     Traces(#[from] TracesError),
 }

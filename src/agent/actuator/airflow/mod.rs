@@ -74,7 +74,6 @@ const MAX_NAME_LENGTH: usize = 256;
 /// pools. With fewer targets, one request per target is cheaper than listing an Airflow with many DAGs.
 const MIN_TARGETS_FOR_LISTING: usize = 32;
 
-/// The settings of an Airflow actuator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AirflowSettings {
     /// The base URL of Airflow's API server, including any path prefix, such as `http://127.0.0.1:8080`.
@@ -125,22 +124,18 @@ impl fmt::Display for AirflowTarget {
     }
 }
 
-/// An error in the settings of an Airflow actuator.
 #[derive(Debug, thiserror::Error)]
 pub enum AirflowSettingsError {
-    /// The URL is invalid.
     #[error(transparent)]
     Address(#[from] HttpError),
     /// The secret would be sent unencrypted to another machine.
     #[error("{0} is not on this machine: use https:// to send a password or token there")]
     InClear(String),
-    /// The pool or DAG name is invalid.
     #[error(
         "{0:?} is not a valid pool or DAG name: it must have 1 to 256 characters and must not be `~`, \
              which Airflow treats as a wildcard"
     )]
     Name(String),
-    /// The secret could not be read.
     #[error(transparent)]
     Secret(#[from] super::SecretError),
 }

@@ -66,7 +66,6 @@ pub(super) enum HttpTargetSpec {
     Notice { tell: RequestTemplate },
 }
 
-/// A request with placeholders.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RequestTemplate {
     pub(super) method: Method,
@@ -301,7 +300,6 @@ struct SetStateSections {
 }
 
 impl SetStateSections {
-    /// Builds the specification of a target that has a readable state.
     fn into_target_spec(
         self,
         checking: HttpFileValidator<'_>,

@@ -39,7 +39,6 @@ pub struct HttpActuator {
 }
 
 impl HttpActuator {
-    /// Creates an actuator from a validated file.
     #[must_use]
     pub fn new(file: HttpFile, client: HttpClient) -> Self {
         Self { client: Arc::new(client), file: Arc::new(file), labels: BTreeMap::new() }

@@ -29,11 +29,9 @@ pub(super) enum Placeholder {
     Paused,
     /// The state to set: `paused` or `running`.
     State,
-    /// The target's name.
     Target,
     /// The plan's sequence number.
     Seq,
-    /// The plan's digest.
     Plan,
     /// An idempotency key, which is identical for all retries of one change and differs between changes.
     Key,
@@ -67,7 +65,6 @@ pub(super) struct TextTemplate(Vec<TemplateSegment>);
 pub(super) struct BadPlaceholder {
     /// The placeholder, including its braces.
     pub(super) placeholder: String,
-    /// The error message.
     pub(super) message: String,
 }
 
@@ -156,7 +153,6 @@ impl TextTemplate {
         text
     }
 
-    /// Returns whether the template uses any of these placeholders.
     pub(super) fn uses_any_placeholder(&self, words: &[Placeholder]) -> bool {
         self.0.iter().any(|piece| matches!(piece, TemplateSegment::Word(word) if words.contains(word)))
     }

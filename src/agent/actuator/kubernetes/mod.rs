@@ -40,7 +40,6 @@ pub struct KubernetesCluster {
     lists: Arc<Mutex<BTreeMap<String, Weak<ListCache>>>>,
 }
 
-/// An actuator for one Kubernetes object.
 #[derive(Debug)]
 pub struct KubernetesActuator {
     api: Arc<KubernetesApi>,
@@ -91,7 +90,6 @@ impl KubernetesCluster {
         Ok(Self { api: Arc::new(KubernetesApi::open(settings)?), lists: Arc::default() })
     }
 
-    /// Creates the actuator for one object.
     #[must_use]
     pub fn actuator(&self, resource: KubernetesResource) -> KubernetesActuator {
         let mut lists = self.lists.lock().unwrap_or_else(PoisonError::into_inner);

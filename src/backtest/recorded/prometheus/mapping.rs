@@ -23,16 +23,12 @@ pub struct NameMapping {
     pub labels: Vec<(String, String)>,
 }
 
-/// An error in a [`NameMapping`].
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MappingError {
-    /// No policy reads the mapped metric.
     #[error("no policy reads a metric named {0}")]
     UnknownMetric(String),
-    /// No policy selects by the mapped attribute.
     #[error("no policy selects series by an attribute named {0}")]
     UnknownAttribute(String),
-    /// The mapped metric is read from several sources.
     #[error("the policies read {0} from several sources; map each one as SOURCE:{0}")]
     AmbiguousMetric(String),
     /// Two policy files read one metric as different types, so one set of samples cannot serve both.
@@ -61,7 +57,6 @@ pub(super) enum MetricType {
 /// The request for one metric that policies read.
 #[derive(Clone, Debug)]
 pub struct MetricQuery {
-    /// The metric's name in the policies.
     pub metric: String,
     /// The Prometheus selectors, without a range. A classic histogram needs two.
     pub selectors: Vec<String>,

@@ -139,7 +139,6 @@ impl LoadedBundle {
     }
 }
 
-/// Fetches a plan and its evidence bundle from a replica.
 pub(super) async fn fetch_plan_and_bundle(source: &BundleSource) -> Result<LoadedBundle, Failure> {
     let name = source.name.clone().ok_or_else(|| {
         Failure::usage_error(anyhow::anyhow!(

@@ -24,7 +24,6 @@ use quorate_knowledge::conduct::ThreatLevel;
 use quorate_replica::finding_details;
 use quorate_types::{Digest, Millis, UnixMillis, Utc};
 
-/// Displays the status of all replicas as a table.
 pub(super) struct StatusTable<'a>(pub(super) &'a [ReplicaStatusResult]);
 
 const COLUMN_HEADINGS: [&str; 10] =

@@ -12,7 +12,6 @@ use quorate_consensus::{Command, Message, batches::BatchMessage, certify::Endors
 /// The payload of one data frame between two replicas.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
 pub enum PeerPayload {
-    /// A consensus protocol message.
     Consensus(Message),
     /// An endorsement, used to certify a document.
     Endorsement(Endorsement),

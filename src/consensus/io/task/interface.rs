@@ -145,7 +145,6 @@ pub enum ConsensusEvent {
 /// A snapshot of the consensus task's progress and counters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConsensusStatus {
-    /// The current view.
     pub view: View,
     /// The newest committed height.
     pub height: Height,
@@ -182,7 +181,6 @@ pub struct ConsensusStatus {
     pub rejected: BTreeMap<(ReplicaIndex, &'static str), u64>,
     /// The conduct counters for each peer since startup (rules CONS-O1 to CONS-O3).
     pub observed: ConductCounts,
-    /// The peers that have stopped voting.
     pub not_voting: Vec<ReplicaIndex>,
     /// The bytes of messages sent to each peer in this epoch, without pings and TLS overhead.
     pub sent_bytes: BTreeMap<ReplicaIndex, u64>,

@@ -36,7 +36,6 @@ pub(super) const MAX_QUEUEING_OUTAGE: Duration = Duration::from_secs(30);
 /// The number of bytes dequeued per batch: several TLS records, but far too few to delay a ping noticeably.
 const BATCH_BYTES: usize = 256 * 1024;
 
-/// The peer to dial.
 pub(super) struct DialTarget {
     pub(super) place: ReplicaIndex,
     pub(super) address: String,

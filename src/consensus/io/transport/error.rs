@@ -3,24 +3,15 @@
 
 use std::io;
 
-/// An error from decoding a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// The frame exceeds the size limit for its kind.
     #[error("the frame length of {bytes} bytes exceeds the limit of {limit} for this frame kind")]
-    TooLong {
-        /// The length declared in the frame header.
-        bytes: usize,
-        /// The maximum length for this kind of frame.
-        limit: usize,
-    },
-    /// The frame kind is unknown.
+    TooLong { bytes: usize, limit: usize },
     #[error("unknown frame kind {0}")]
     Kind(u8),
     /// The body cannot be decoded as the declared kind.
     #[error("the frame body is malformed")]
     Body,
-    /// The frame kind is not allowed at this point in the protocol.
     #[error("this frame kind is not allowed at this point in the protocol")]
     Unexpected,
 }

@@ -28,7 +28,6 @@ pub(super) const HEADER_BYTES: usize = 5;
 /// factor is large enough that receiving one TLS record reserves space for a full batch of commands.
 const MAX_BUFFER_GROWTH_FACTOR: usize = 16;
 
-/// The version of this link protocol.
 pub const LINK_PROTOCOL_VERSION: u32 = 2;
 
 const DATA_FRAME_KIND: u8 = 0;
@@ -82,7 +81,6 @@ impl LinkFrame {
         })
     }
 
-    /// Returns the frame's wire encoding.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         encode_frame(self)
@@ -126,7 +124,6 @@ impl Hello {
 pub struct ProcessId([u8; PROCESS_ID_BYTES]);
 
 impl ProcessId {
-    /// Generates a random process ID.
     pub(super) fn random() -> Result<Self, getrandom::Error> {
         let mut bytes = [0; PROCESS_ID_BYTES];
         getrandom::fill(&mut bytes).map(|()| Self(bytes))
@@ -146,7 +143,6 @@ impl ProcessId {
         self.0.starts_with(PROBE_PREFIX)
     }
 
-    /// Returns the process ID in which every byte is `number`.
     #[must_use]
     pub const fn from_repeated_byte(number: u8) -> Self {
         Self([number; PROCESS_ID_BYTES])
@@ -158,7 +154,6 @@ impl ProcessId {
 pub struct Greeting {
     /// The protocol version, cluster and epoch, which must match on both sides.
     pub hello: Hello,
-    /// The sender's process ID.
     pub process: ProcessId,
     /// The ID of the previous process that connected with the dialling replica's key. Only the accepting side
     /// sets it, in its response.
@@ -171,7 +166,6 @@ impl fmt::Display for Hello {
     }
 }
 
-/// Returns the header of a data frame with this body.
 pub(super) fn data_header(body: &Bytes) -> [u8; HEADER_BYTES] {
     encode_header(DATA_FRAME_KIND, body.len())
 }

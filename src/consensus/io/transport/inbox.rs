@@ -26,7 +26,6 @@ pub const MAX_INCOMING_FRAMES: usize = 1024;
 /// The maximum number of queued incoming bytes per peer: two frames of the maximum size.
 pub const MAX_INCOMING_BYTES: usize = 32 * 1024 * 1024;
 
-/// A received frame and its sender.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InboundFrame {
     /// The sender's index in the committee, derived from its key.
@@ -62,9 +61,7 @@ struct InboxState {
     peers: Vec<PeerInboxQueue>,
     /// Returns whether a frame may overtake other frames from the same peer.
     is_priority: fn(&[u8]) -> bool,
-    /// Decodes the commands of a frame, if it is a batch.
     decode_batch: fn(&Bytes) -> Option<Vec<Command>>,
-    /// The index of the peer to serve next.
     next_peer: usize,
     reader_is_gone: bool,
     senders_are_gone: bool,

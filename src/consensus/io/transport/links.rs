@@ -77,10 +77,7 @@ pub enum SendError {
     NoSuchPeer(ReplicaIndex),
     /// The frame exceeds the size that peers accept.
     #[error("a frame of {bytes} bytes is over the limit of {MAX_FRAME_BYTES}")]
-    TooLong {
-        /// The frame's size in bytes.
-        bytes: usize,
-    },
+    TooLong { bytes: usize },
 }
 
 /// The running links of a replica. Dropping this value closes all connections immediately.

@@ -34,12 +34,10 @@ pub struct PastEpochs {
     pub members: Vec<PublicKey>,
 }
 
-/// The state shared by all link tasks.
 #[derive(Debug)]
 pub(super) struct SharedLinkState {
     pub(super) committee: Committee,
     pub(super) hello: Hello,
-    /// This process's random ID.
     pub(super) process: ProcessId,
     pub(super) now: fn() -> UnixMillis,
     pub(super) timings: LinkTimings,
@@ -52,7 +50,6 @@ pub(super) struct SharedLinkState {
     pub(super) epoch_ending: watch::Sender<Option<Bytes>>,
 }
 
-/// The state of the link to one peer.
 #[derive(Debug)]
 pub(super) struct PeerLinkState {
     pub(super) outbox: Mutex<Outbox>,

@@ -10,7 +10,6 @@ use quorate_types::{ReplicaIndex, UnixMillis};
 /// used, because it had the least delay and gives the best estimate.
 const PING_SAMPLES: usize = 8;
 
-/// The status of all links of a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LinksStatus {
     /// The status of the link to each peer, ordered by replica index.
@@ -21,12 +20,9 @@ pub struct LinksStatus {
     pub last_refusal: Option<String>,
 }
 
-/// The status of the link to one peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LinkStatus {
-    /// The peer's index in the committee.
     pub peer: ReplicaIndex,
-    /// The address at which the peer is dialled.
     pub address: String,
     /// When the current outbound connection was established, or `None` if there is none.
     pub sending_since: Option<UnixMillis>,
@@ -44,7 +40,6 @@ pub struct LinkStatus {
     pub sent_frames: u64,
     /// The total size of the frames sent, in bytes.
     pub sent_bytes: u64,
-    /// The number of frames received.
     pub received_frames: u64,
     /// The total size of the frames received, in bytes.
     pub received_bytes: u64,
@@ -54,7 +49,6 @@ pub struct LinkStatus {
     pub bad_frames: u64,
     /// The reason the last connection, in either direction, closed or could not be established.
     pub last_error: Option<String>,
-    /// The round-trip time of a ping.
     pub round_trip: Option<Duration>,
     /// The number of times a process reconnected after another process had connected with the same key. A
     /// non-zero value means that two processes hold the peer's key.

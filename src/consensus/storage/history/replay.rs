@@ -22,13 +22,11 @@ use quorate_types::{Digest, ProofTree, leaf_hash};
 /// The reason why a replica cannot be recovered from a journal. The replica must not sign anything.
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryOpenError {
-    /// The journal itself is unusable.
     #[error(transparent)]
     Journal(#[from] JournalOpenError),
     /// The journal's records contradict each other.
     #[error(transparent)]
     Records(#[from] RecoveryError),
-    /// An entry has an unknown kind or encoding.
     #[error("the journal contains an entry that this version does not recognize")]
     UnknownEntry,
     /// The journal's oldest segment files are missing, and it has no complete checkpoint record to restart
@@ -40,7 +38,6 @@ pub enum HistoryOpenError {
     Archive(#[from] ArchiveError),
 }
 
-/// The location of a checkpoint record in the journal.
 #[derive(Debug)]
 pub(super) struct StoredCheckpointRecord {
     pub(super) segment: u64,

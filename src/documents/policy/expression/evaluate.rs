@@ -24,7 +24,6 @@ pub enum Truth {
 pub enum StepValue {
     /// A numeric result, as an interval.
     Number(ValueRange),
-    /// The result of a condition.
     Condition(Truth),
     /// The result is unknown, because the step at this index has no value: its series lacks samples or
     /// reports, its divisor may be zero, or its arithmetic overflows.
@@ -109,7 +108,6 @@ impl Expression {
         values
     }
 
-    /// Evaluates the expression and returns only its final result.
     #[must_use]
     pub fn evaluate_final_value(
         &self,

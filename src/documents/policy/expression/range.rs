@@ -42,13 +42,11 @@ impl ValueRange {
         Self { low: one.min(other), high: one.max(other) }
     }
 
-    /// Returns the lower end of the range.
     #[must_use]
     pub const fn lower_bound(self) -> Quantity {
         self.low
     }
 
-    /// Returns the upper end of the range.
     #[must_use]
     pub const fn upper_bound(self) -> Quantity {
         self.high

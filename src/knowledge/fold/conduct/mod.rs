@@ -217,7 +217,6 @@ impl ConductState {
         self.size == size && [self.observers.len(), self.records.len()] == [size.replicas(); 2]
     }
 
-    /// Returns the current conduct settings.
     #[must_use]
     pub const fn settings(&self) -> &ConductSettings {
         &self.settings

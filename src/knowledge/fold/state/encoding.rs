@@ -15,7 +15,6 @@ use quorate_documents::{genesis::Genesis, rules::Rules};
 use quorate_types::KeyId;
 use quorate_types::{Committee, CycleNumber, Digest, Epoch, PublicKey};
 
-/// Returns the rules version under which a state was encoded.
 pub(super) fn encoded_rules_version(bytes: &[u8]) -> Option<Rules> {
     let number = u32::from_le_bytes(*bytes.first_chunk()?);
     (1..).map_while(Rules::from_number).find(|rules| rules.state_version() == number)

@@ -46,7 +46,6 @@ impl ReplicatedState {
         (is_due(proposal, self.now()?) && plan.reason == expected).then_some(proposal)
     }
 
-    /// Records that a plan of a proposal was logged.
     pub(super) fn record_proposal_plan(&mut self, certified: &Certified<Plan>) {
         let plan = certified.document();
         let Some(proposal) = self.proposals.find_mut(&plan.target, plan.policy) else { return };

@@ -25,7 +25,6 @@ fn refuse<T>(limit: &str, why: impl Into<String>) -> Verdict<T> {
 }
 
 impl ReplicatedState {
-    /// Returns the proposals and the proposers' records.
     #[must_use]
     pub const fn proposals(&self) -> &ProposalBook {
         &self.proposals

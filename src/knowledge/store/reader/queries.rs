@@ -17,7 +17,6 @@ pub enum AuditDocuments {
     Plans,
     /// Operator requests that took effect.
     Requests,
-    /// Agents' receipts.
     Receipts,
 }
 

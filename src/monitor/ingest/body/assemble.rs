@@ -35,7 +35,6 @@ const QUANTILE_ATTRIBUTE: &str = "quantile";
 /// The OTLP data point flag that marks the end of a series.
 pub(crate) const NO_RECORDED_VALUE_FLAG: u64 = 1;
 
-/// An attribute's value.
 #[derive(Clone, Debug)]
 pub(crate) enum DecodedAttribute<'a> {
     Text(&'a str),
@@ -87,7 +86,6 @@ pub(crate) struct Histogram {
     pub(crate) buckets: Result<Buckets, BucketsError>,
 }
 
-/// One quantile of a summary and its value.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Quantile {
     pub(crate) quantile: f64,
@@ -120,7 +118,6 @@ pub(crate) struct BatchAssembler<'a> {
 }
 
 impl<'a> BatchAssembler<'a> {
-    /// Creates an assembler for a body of `bytes` bytes.
     pub(crate) fn for_body_size(bytes: usize) -> Self {
         Self {
             batch: Batch::with_capacity_for_body(bytes),

@@ -46,12 +46,10 @@ pub enum DecodeError {
 }
 
 impl DecodeError {
-    /// Creates the error for an unsupported content type.
     pub(crate) fn unsupported_type(given: &str, allowed: &'static str) -> Self {
         Self::UnsupportedType { given: truncate_header(given), allowed }
     }
 
-    /// Creates the error for an unsupported content encoding.
     pub(crate) fn unsupported_encoding(given: &str, allowed: &'static str) -> Self {
         Self::UnsupportedEncoding { given: truncate_header(given), allowed }
     }

@@ -109,7 +109,6 @@ impl<'a> Field<'a> {
         Ok(())
     }
 
-    /// Returns a reader for the message embedded in this field.
     pub(crate) const fn as_message(self) -> Result<FieldReader<'a>, ProtobufError> {
         match self.as_bytes() {
             Ok(bytes) => Ok(FieldReader(bytes)),

@@ -41,7 +41,6 @@ const LARGE_BODY_WORKERS: usize = 1;
 /// to decode.
 pub(crate) const MAX_QUEUED_LARGE_BODIES: usize = 8;
 
-/// The reason why a body was not decoded.
 #[derive(Debug)]
 pub enum DecodeFailure {
     /// The decoding queue is full.

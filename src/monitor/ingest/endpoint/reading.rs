@@ -33,7 +33,6 @@ pub fn memory_budget(bytes: usize) -> PermitPool {
 pub enum BodyReadError {
     /// The body exceeds the size limit.
     TooLarge,
-    /// The memory budget for bodies is exhausted.
     BudgetExhausted,
     /// The body is truncated or violates the HTTP protocol.
     Broken(String),

@@ -241,7 +241,6 @@ fn build_response(status: StatusCode, content_type: &'static str, body: Vec<u8>)
     (status, [(header::CONTENT_TYPE, content_type)], body).into_response()
 }
 
-/// Returns the HTTP status for a decode error.
 #[must_use]
 pub const fn http_status_for_error(error: &DecodeError) -> StatusCode {
     match error {

@@ -6,7 +6,6 @@ use super::{json, protobuf, unknown};
 use crate::body::{DecodeError, Encoding, MAX_DECOMPRESSED_BYTES, assemble::BatchAssembler, decompress};
 use quorate_monitor::Batch;
 
-/// The supported content types, for error messages.
 const SUPPORTED_CONTENT_TYPES: &str = "application/x-protobuf or application/json";
 
 /// The two encodings of OTLP over HTTP. A response uses the same encoding as its request.
@@ -35,7 +34,6 @@ impl OtlpFormat {
         }
     }
 
-    /// Returns the media type of this format.
     #[must_use]
     pub const fn content_type(self) -> &'static str {
         match self {
@@ -44,7 +42,6 @@ impl OtlpFormat {
         }
     }
 
-    /// Describes the expected body, for error messages.
     pub(super) const fn describe_expected_body(self) -> &'static str {
         match self {
             Self::Protobuf => "an OTLP metrics request in application/x-protobuf",

@@ -16,7 +16,6 @@ pub(super) const AUTH_ERRORS: [(u16, &str); 2] = [
     (403, "The token lacks the scope that this operation requires"),
 ];
 
-/// A builder for the OpenAPI document.
 pub(crate) struct OpenApiBuilder {
     schemas: SchemaGenerator,
     paths: Map<String, Value>,
@@ -102,7 +101,6 @@ impl OperationBuilder<'_> {
         self
     }
 
-    /// Adds the fields of `T` as query parameters.
     pub(crate) fn query_parameters<T: JsonSchema>(mut self) -> Self {
         let mut settings = schema_settings(Contract::Deserialize);
         settings.inline_subschemas = true;
@@ -120,7 +118,6 @@ impl OperationBuilder<'_> {
         self
     }
 
-    /// Adds a path parameter of type `T`.
     pub(crate) fn path_parameter<T: JsonSchema>(mut self, name: &str, what: &str) -> Self {
         let mut schema = self.schema::<T>();
         schema["description"] = what.into();
@@ -144,13 +141,11 @@ impl OperationBuilder<'_> {
         self.schemas.subschema_for::<T>().to_value()
     }
 
-    /// Sets the content of the request body.
     pub(super) fn request_body(self, content: &Value) -> Self {
         self.value["requestBody"] = json!({"required": true, "content": content});
         self
     }
 
-    /// Sets the request body to `T` as JSON.
     pub(crate) fn json_request_body<T: JsonSchema>(mut self, what: &str) -> Self {
         let schema = self.schema::<T>();
         let operation = self.request_body(&json!({"application/json": {"schema": schema}}));

@@ -13,7 +13,6 @@ use strum::VariantArray as _;
 use quorate_api::status::{StatusSnapshot, Vital};
 use quorate_knowledge::conduct::{ConductOverview, ConductResponse};
 
-/// A gauge's labels and its value.
 type GaugeSample = (Vec<(&'static str, String)>, i64);
 
 fn encode_gauge_family(

@@ -173,7 +173,6 @@ impl TargetRowTracker {
     }
 }
 
-/// Fills a status row from the state of the target at genesis index `index`.
 fn fill_row(line: &mut TargetStatus, index: usize, state: &ReplicatedState) {
     let Some(permit) = state.operator_state().target(index) else { return };
     let name = |key| {

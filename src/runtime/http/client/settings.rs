@@ -33,36 +33,24 @@ pub struct ClientSettings {
     pub is_for_engines: bool,
 }
 
-/// An error from loading the client settings.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientSettingsError {
-    /// A file cannot be read.
     #[error("cannot read {}", path.display())]
     Unreadable {
-        /// The file that could not be read.
         path: PathBuf,
-        /// The underlying I/O error.
         #[source]
         error: io::Error,
     },
     /// The token file is unreadable, or readable by other users.
     #[error(transparent)]
     Secret(#[from] SecretFileError),
-    /// A line in the token file is malformed.
     #[error("{}:{line}: expected a token, or an address such as https://10.0.0.1:8100 and a token", path.display())]
-    TokenLine {
-        /// The token file's path.
-        path: PathBuf,
-        /// The line number, starting at 1.
-        line: usize,
-    },
-    /// The token file contains no token.
+    TokenLine { path: PathBuf, line: usize },
     #[error("{} holds no token", .0.display())]
     NoToken(PathBuf),
     /// The CA file contains no valid certificate.
     #[error("{} holds no certificate in PEM form{}", path.display(), reason_suffix(why))]
     NoCertificate {
-        /// The CA file's path.
         path: PathBuf,
         /// The parser's error message, if there is one.
         why: Option<String>,
@@ -88,7 +76,6 @@ impl fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    /// Reads a token file.
     pub(super) fn read(path: &Path) -> Result<Self, ClientSettingsError> {
         let unreadable = |error| ClientSettingsError::Unreadable { path: path.to_owned(), error };
         let text =

@@ -18,7 +18,6 @@ use rustls::{
 
 use super::settings::ClientSettingsError;
 
-/// The certificates that a client trusts.
 #[derive(Clone, Debug)]
 pub(super) struct TrustStore {
     authorities: RootCertStore,

@@ -89,7 +89,6 @@ pub const LINGER_BYTES: usize = 64 * 1024 * 1024;
 /// The maximum time that a shutdown waits for requests in flight.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The connection limits and timeouts of one server.
 #[derive(Clone, Debug)]
 pub struct ServerLimits {
     /// The maximum number of open connections. Defaults to [`MAX_CONNECTIONS`].

@@ -11,7 +11,6 @@ use std::{
 
 use super::{HttpCounters, ServerLimits, TerminationReason};
 
-/// The connection permits of one server.
 #[derive(Debug)]
 pub(super) struct ConnectionLimiter {
     max_total: usize,

@@ -25,7 +25,6 @@ pub enum TerminationReason {
     AddressFull,
     /// The TLS handshake took too long.
     HandshakeTimeout,
-    /// The TLS handshake failed.
     HandshakeFailed,
     /// The request head did not arrive in time.
     HeaderTimeout,
@@ -41,9 +40,7 @@ pub enum TerminationReason {
     AnswerNotTaken,
     /// The request head is too large or has too many fields.
     HeadTooLarge,
-    /// The request target is too long.
     TargetTooLong,
-    /// The request body is too large.
     BodyTooLarge,
     /// The request is not valid HTTP/1.
     Malformed,
@@ -52,7 +49,6 @@ pub enum TerminationReason {
 }
 
 impl TerminationReason {
-    /// All termination reasons.
     pub const ALL: [Self; Self::VARIANTS.len()] =
         *Self::VARIANTS.first_chunk().expect("the lengths are equal");
 
@@ -63,7 +59,6 @@ impl TerminationReason {
     }
 }
 
-/// A server's counters.
 #[derive(Debug, Default)]
 pub struct HttpCounters {
     accepted: AtomicU64,
@@ -94,13 +89,11 @@ impl HttpCounters {
         self.requests.fetch_add(1, Relaxed);
     }
 
-    /// Returns the number of connections and requests terminated for this reason.
     #[must_use]
     pub fn terminations(&self, cut: TerminationReason) -> u64 {
         self.cut[cut as usize].load(Relaxed)
     }
 
-    /// Returns the number of open connections.
     #[must_use]
     pub fn open_connections(&self) -> u64 {
         self.open.load(Relaxed)

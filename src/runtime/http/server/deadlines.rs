@@ -54,7 +54,6 @@ struct ConnectionDeadlineState {
     responded_early: bool,
 }
 
-/// The current phase and deadlines of one connection.
 #[derive(Debug)]
 pub(super) struct ConnectionDeadlines {
     bounds: Arc<ServerLimits>,

@@ -31,7 +31,6 @@ use super::{
 /// because such a client would retry a 503 and block its task in the meantime.
 pub const LINEAGE_PATHS: [&str; 2] = ["/api/v1/lineage", "/api/v1/lineage/batch"];
 
-/// The service that handles the requests of one connection.
 #[derive(Clone, Debug)]
 pub(super) struct RequestService {
     pub(super) router: Router,
@@ -134,7 +133,6 @@ impl RequestService {
     }
 }
 
-/// The progress of receiving a request body.
 #[derive(Debug)]
 struct BodyProgress {
     state: Mutex<BodyProgressState>,
@@ -186,7 +184,6 @@ impl BodyProgress {
     }
 }
 
-/// A request body that records its progress.
 struct ProgressTrackingBody {
     body: Limited<Body>,
     progress: Arc<BodyProgress>,

@@ -41,12 +41,9 @@ pub struct TlsFiles {
 /// An error from loading the server's certificate or key.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// A file cannot be read.
     #[error("cannot read {}", path.display())]
     Unreadable {
-        /// The file that could not be read.
         path: PathBuf,
-        /// The underlying I/O error.
         #[source]
         error: io::Error,
     },
@@ -56,29 +53,17 @@ pub enum TlsError {
     /// A file does not contain the expected PEM data.
     #[error("{} holds no {what} in PEM form: {why}", path.display())]
     Malformed {
-        /// The malformed file.
         path: PathBuf,
         /// The expected content: `certificate` or `key`.
         what: &'static str,
-        /// The parser's error message.
         why: String,
     },
     /// The certificate has expired, so clients would reject it.
     #[error("{}: the certificate expired on {}", path.display(), Utc(*at))]
-    Expired {
-        /// The certificate file's path.
-        path: PathBuf,
-        /// The certificate's expiry time.
-        at: UnixMillis,
-    },
+    Expired { path: PathBuf, at: UnixMillis },
     /// The TLS library rejected the certificate and key, for example because they do not match.
     #[error("{}: {why}", path.display())]
-    Refused {
-        /// The certificate file's path.
-        path: PathBuf,
-        /// The TLS library's error.
-        why: rustls::Error,
-    },
+    Refused { path: PathBuf, why: rustls::Error },
 }
 
 /// A handle to the server's current certificate.
