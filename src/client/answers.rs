@@ -5,11 +5,11 @@
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use std::{collections::BTreeSet, fmt::Display, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 use tokio::time::Instant;
 
 use crate::{
-    ClientError, ReplicaClient, ReplicaClientError, Round,
+    ClientError, NoAnswer, ReplicaClient, ReplicaClientError, Round,
     access::{ClusterAccess, Connection},
     files::read_root,
 };
@@ -24,15 +24,6 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// How long to wait for the last f replicas, so that a slow or faulty one cannot hold up the answer.
 const STRAGGLER_WAIT: Duration = Duration::from_secs(3);
-
-/// The reason why a request to a replica returned no result.
-#[derive(Clone, Debug, thiserror::Error)]
-#[error("{message}")]
-pub struct NoAnswer {
-    pub message: String,
-    /// Whether the replica responded that it has no such thing.
-    pub(crate) is_definite: bool,
-}
 
 /// The answers of the replicas that gave one.
 #[derive(Debug)]
@@ -158,17 +149,6 @@ pub fn with_query(path: &str, query: &[(&str, Option<String>)]) -> String {
         Some(format!("{key}={}", utf8_percent_encode(value.as_ref()?, NON_ALPHANUMERIC)))
     });
     format!("{path}?{}", Vec::from_iter(pairs).join("&"))
-}
-
-impl NoAnswer {
-    pub fn new(message: impl Display) -> Self {
-        Self::unescaped(escape_line(&message.to_string()))
-    }
-
-    /// Keeps control characters, for a message that is escaped later or encoded as JSON.
-    pub fn unescaped(message: impl Into<String>) -> Self {
-        Self { message: message.into(), is_definite: false }
-    }
 }
 
 fn describe_failure(replica: &ReplicaClient, error: &ReplicaClientError) -> NoAnswer {

@@ -2,11 +2,12 @@
 //!
 //! This crate prints nothing. The command line turns a kind into an exit code, and the console into an HTTP status.
 
-use std::{error::Error, io, path::PathBuf};
+use std::{error::Error, fmt::Display, io, path::PathBuf};
 
-use crate::{NoAnswer, OperatorClientError, ReplicaClientError, RootChainError};
+use crate::{OperatorClientError, ReplicaClientError, RootChainError};
 use quorate_config::{IncompleteTarget, key_file::KeyFileError, signer::SignerError};
 use quorate_documents::root::RootError;
+use quorate_explain::text::escape_line;
 use quorate_knowledge::operator_request::MAX_TARGET_CHANGE_BYTES;
 use quorate_runtime::{
     causes::error_chain,
@@ -186,4 +187,24 @@ impl Diagnosis for OperatorClientError {
 /// Returns whether a refusal indicates that the cluster's release or rules do not define the request.
 pub(crate) fn is_unknown_request(refusal: &str) -> bool {
     refusal.contains("unknown variant")
+}
+
+/// The reason why a request to a replica returned no result.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct NoAnswer {
+    pub message: String,
+    /// Whether the replica responded that it has no such thing.
+    pub(crate) is_definite: bool,
+}
+
+impl NoAnswer {
+    pub fn new(message: impl Display) -> Self {
+        Self::unescaped(escape_line(&message.to_string()))
+    }
+
+    /// Keeps control characters, for a message that is escaped later or encoded as JSON.
+    pub fn unescaped(message: impl Into<String>) -> Self {
+        Self { message: message.into(), is_definite: false }
+    }
 }

@@ -36,9 +36,8 @@ pub mod text;
 pub mod why;
 
 pub use access::ClusterAccess;
-pub use answers::NoAnswer;
 pub use connection::{ClusterConnection, served_genesis};
-pub use error::{ClientError, Diagnosis, ErrorKind, describe_error};
+pub use error::{ClientError, Diagnosis, ErrorKind, NoAnswer, describe_error};
 pub use operator::OperatorSession;
 pub use operator_client::{
     ActiveStops, AwaitingPlan, ClusterTopology, CommittedRequest, OperatorClient, OperatorClientError,

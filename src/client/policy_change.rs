@@ -12,10 +12,10 @@ pub use progress::PolicyProgress;
 
 use std::collections::BTreeSet;
 
-use crate::{ClusterConnection, Diagnosis as _, ErrorKind, OperatorSession, served_genesis};
+use crate::{ClusterConnection, served_genesis};
 use quorate_api::ServedPolicies;
 use quorate_config::{PolicyDiff, PolicyFile, coverage::CoverageReport};
-use quorate_documents::{genesis::Genesis, root::VerifiedRoot};
+use quorate_documents::genesis::Genesis;
 use quorate_knowledge::{
     fold::requested_change_digest,
     operator_request::{
@@ -54,40 +54,10 @@ impl PolicyChange {
         Self::compare(file, cluster.await_policies(|_| true).await?, cluster).await
     }
 
-    pub fn progress(&self, root: &VerifiedRoot) -> PolicyProgress {
-        PolicyProgress::new(self, root)
-    }
-
     /// Returns whether a signature for `owner` would count towards the change.
     pub fn needs_owner(&self, owner: &str) -> bool {
         let (must_sign, needed) = self.required_owners();
         needed > 0 || must_sign.contains(owner)
-    }
-
-    /// Signs the change, and returns how many signatures it still needs, without repeating the change itself.
-    pub async fn sign(self, session: &OperatorSession) -> Result<PolicyProgress, PolicyChangeError> {
-        session.commit(self.build_request()).await.map_err(|error| {
-            if self.lacks_removed && error.kind() == ErrorKind::Refused {
-                PolicyChangeError::RefusedWithoutRemovedTargets(error)
-            } else {
-                error.into()
-            }
-        })?;
-        let me = session.operator().map_or("", |operator| &operator.name);
-        // Replicas that have not applied the request yet still serve the previous state.
-        let is_reported = |served: &ServedPolicies| {
-            let mut signatures = served.status.waiting.iter();
-            served.text != self.served.text
-                || signatures.any(|one| one.operator == me && one.policies == self.digest)
-        };
-        let served = session.replicas.await_policies(is_reported).await?;
-        let is_changed = served.text != self.served.text;
-        let after = if is_changed { Self::new(self.file, served)? } else { Self { served, ..self } };
-        let progress = after.progress(&session.replicas.root);
-        if is_changed && !progress.in_force {
-            return Err(PolicyChangeError::Overtaken);
-        }
-        Ok(PolicyProgress { changes: None, coverage: None, warnings: Vec::new(), ..progress })
     }
 
     /// Compares the file with the active policies, including the entries of removed targets that the file

@@ -10,7 +10,7 @@ use serde::{Deserialize, de::DeserializeOwned};
 
 use crate::{
     Round,
-    operator_client::{RESPONSE_LIMITS, pagination::UNPAGED_RESPONSE_LIMITS},
+    operator_client::endpoint::{RESPONSE_LIMITS, UNPAGED_RESPONSE_LIMITS},
     roots::{ROOT_LIMITS, append_successors, root_path, successor_path},
 };
 use quorate_api::{

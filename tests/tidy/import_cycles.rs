@@ -12,9 +12,11 @@ use super::{
 
 /// The crates that must have no import cycle. A nested crate comes before the crate whose directory contains
 /// it.
-const ACYCLIC_CRATES: [&str; 8] = [
+const ACYCLIC_CRATES: [&str; 10] = [
     "src/analyze/",
     "src/cli/",
+    "src/client/",
+    "src/console/",
     "src/consensus/io/",
     "src/consensus/",
     "src/disk/",

@@ -4,12 +4,11 @@
 //! Invariant: what a single replica reports about its own links or a drill is returned under that replica's
 //! name, never as an agreed value.
 
-use std::time::Duration;
-use tokio::time::Instant;
-
 use super::{
-    OperatorClient, OperatorClientError, StatusPart, SubmitResponse,
-    poll::{RESPONSE_LIMITS, Resource, error_messages},
+    OperatorClient, OperatorClientError, SubmitResponse,
+    endpoint::RESPONSE_LIMITS,
+    pagination::StatusPart,
+    poll::{Resource, error_messages},
 };
 use crate::{Agreement, round::Tally};
 use quorate_api::{routes, status::StatusSnapshot};
@@ -18,13 +17,6 @@ use quorate_knowledge::conduct::{ConductOverview, VerifiedCase};
 use quorate_types::{Envelope, KeyId, ReplicaIndex};
 
 impl OperatorClient {
-    /// Returns a copy of this client whose deadline is `by` later. If the deadline has passed, the extension
-    /// counts from now.
-    #[must_use]
-    pub fn with_extended_deadline(&self, by: Duration) -> Self {
-        Self { deadline: self.deadline.max(Instant::now()) + by, ..self.clone() }
-    }
-
     /// Waits until enough replicas return the same conduct overview and `is_awaited` accepts it. Also returns
     /// the status of each replica that responded. The overview is `None` under rules version 1.
     pub async fn await_conduct(

@@ -3,17 +3,28 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{
-    CommittedRequest, OperatorClient, OperatorClientError, SubmitResponse,
-    poll::{Endpoint, POLL_INTERVAL, RESPONSE_LIMITS, error_messages},
+    OperatorClient, OperatorClientError, SubmitResponse,
+    endpoint::{Endpoint, RESPONSE_LIMITS},
+    poll::{POLL_INTERVAL, error_messages},
 };
 use crate::round::{Agreement, Reply, ReplySender, Round, Tally};
-use quorate_api::{RequestEffect, RequestOutcome, routes};
+use quorate_api::{HeadMark, RequestEffect, RequestOutcome, routes};
 use quorate_documents::root::VerifiedRoot;
 use quorate_runtime::http::client::ResponseLimits;
 use quorate_types::{Digest, Envelope};
 
 /// How long a replica holds a request for an outcome before it responds without one.
 const LONG_POLL: Duration = Duration::from_secs(2);
+
+/// A request that took effect.
+#[derive(Clone, Debug)]
+pub struct CommittedRequest {
+    pub outcome: RequestOutcome,
+    /// For each affected shard, a reference to the first head that includes the request's effect.
+    pub marks: Vec<HeadMark>,
+    /// The number of replicas that had reported this outcome when the client accepted it.
+    pub said_by: usize,
+}
 
 impl OperatorClient {
     /// Submits the request to all replicas, and waits until enough of them report the same outcome. Replicas

@@ -6,8 +6,10 @@ use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    OperatorClient, OperatorClientError, StatusPart, SubmitResponse,
-    poll::{RESPONSE_LIMITS, Resource, error_messages},
+    OperatorClient, OperatorClientError, SubmitResponse,
+    endpoint::RESPONSE_LIMITS,
+    pagination::StatusPart,
+    poll::{Resource, error_messages},
 };
 use crate::{
     Agreement, most_frequent,

@@ -3,7 +3,7 @@
 //! Replicas of earlier releases lack the paged routes. They respond with 404, or with 403 because of the
 //! token's scope. The client then falls back to their single large response.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc};
 
 use axum::http::StatusCode;
 use serde::de::DeserializeOwned;
@@ -11,7 +11,8 @@ use tokio::time::Instant;
 
 use super::{
     OperatorClient, OperatorClientError, SubmitResponse,
-    poll::{Endpoint, Poll, RESPONSE_LIMITS},
+    endpoint::{Endpoint, RESPONSE_LIMITS, UNPAGED_RESPONSE_LIMITS},
+    poll::Poll,
 };
 use crate::Agreement;
 use quorate_api::{
@@ -23,11 +24,6 @@ use quorate_api::{
 use quorate_documents::{policy::Target, root::VerifiedRoot};
 use quorate_runtime::http::client::ResponseLimits;
 use quorate_types::{Digest, TargetId};
-
-/// The size limit and timeout for a response that lists all targets. The largest such response is about 300
-/// MB, for 20,000 targets that each have a stop from all 64 operators.
-pub(crate) const UNPAGED_RESPONSE_LIMITS: ResponseLimits =
-    ResponseLimits { timeout: Duration::from_secs(60), body_bytes: 512 * 1024 * 1024 };
 
 /// The maximum number of target names in one query. It keeps the URL below 2,200 bytes.
 const NAMES_PER_QUERY: usize = 16;

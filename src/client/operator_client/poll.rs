@@ -1,79 +1,15 @@
-//! Polls all replicas until the client's deadline, and classifies their errors as temporary or permanent.
-//!
-//! Invariant: every request except a suspension waits for its replica's circuit breaker.
+//! Polls all replicas until the client's deadline, and reports those that fail.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use axum::http::StatusCode;
-use serde::Deserialize;
 use tokio::time::Instant;
 
-use super::{OperatorClient, OperatorClientError, SubmitResponse};
+use super::{OperatorClient, OperatorClientError, SubmitResponse, endpoint::Endpoint};
 use crate::round::{Agreement, Reply, Round, Tally};
-use quorate_runtime::{
-    dependencies::SharedCircuitBreaker,
-    http::client::{HttpClient, HttpResponse, ResponseLimits, record_attempt_outcome},
-};
+use quorate_runtime::http::client::{HttpResponse, ResponseLimits};
 
 /// The delay between two polls of one replica. It prevents a busy loop when the replica responds immediately.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
-
-/// The limits for one response. Pages, heads, roots and outcomes are all smaller.
-pub(crate) const RESPONSE_LIMITS: ResponseLimits =
-    ResponseLimits { timeout: Duration::from_secs(5), body_bytes: 16 * 1024 * 1024 };
-
-/// One replica, as the operator's client reaches it.
-#[derive(Clone, Debug)]
-pub(super) struct Endpoint {
-    pub(super) client: HttpClient,
-    pub(super) breaker: SharedCircuitBreaker,
-    pub(super) url: String,
-}
-
-impl Endpoint {
-    pub(super) async fn get(
-        &self,
-        path: &str,
-        limits: ResponseLimits,
-    ) -> Result<HttpResponse, SubmitResponse> {
-        self.require_success(self.get_any_status(path, limits).await?)
-    }
-
-    pub(super) async fn get_any_status(
-        &self,
-        path: &str,
-        limits: ResponseLimits,
-    ) -> Result<HttpResponse, SubmitResponse> {
-        let attempt = self.breaker.wait_and_start().await;
-        let answer = self.client.get(&format!("{}{path}", self.url), limits).await;
-        record_attempt_outcome(attempt, &answer);
-        answer.map_err(|error| SubmitResponse::Unanswered(error.to_string()))
-    }
-
-    pub(super) async fn post(&self, path: &str, body: Vec<u8>) -> Result<HttpResponse, SubmitResponse> {
-        let attempt = self.breaker.wait_and_start().await;
-        let answer =
-            self.client.post(&format!("{}{path}", self.url), "application/json", body, RESPONSE_LIMITS).await;
-        record_attempt_outcome(attempt, &answer);
-        self.require_success(answer.map_err(|error| SubmitResponse::Unanswered(error.to_string()))?)
-    }
-
-    pub(super) fn require_success(&self, answer: HttpResponse) -> Result<HttpResponse, SubmitResponse> {
-        if answer.status.is_success() { Ok(answer) } else { Err(self.classify_error(&answer)) }
-    }
-
-    /// Classifies an error response. A 4xx status is permanent, except for 408 and 429.
-    pub(super) fn classify_error(&self, answer: &HttpResponse) -> SubmitResponse {
-        let message = error_message(answer);
-        let is_temporary =
-            matches!(answer.status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS);
-        if answer.status.is_client_error() && !is_temporary {
-            SubmitResponse::Refused(message)
-        } else {
-            SubmitResponse::Unanswered(format!("{}: {message}", self.url))
-        }
-    }
-}
 
 /// Whether a successful response may differ from the next one.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -206,14 +142,4 @@ pub(super) fn error_messages<'a>(responses: impl IntoIterator<Item = &'a SubmitR
 /// Sorts and removes duplicates, because replicas that reject a request usually return the same message.
 fn distinct(messages: impl Iterator<Item = String>) -> Vec<String> {
     BTreeSet::from_iter(messages).into_iter().collect()
-}
-
-/// Returns the error message in a response's body, or else its HTTP status.
-pub(crate) fn error_message(answer: &HttpResponse) -> String {
-    #[derive(Deserialize)]
-    struct ErrorResponseBody {
-        error: String,
-    }
-    let reported = serde_json::from_slice::<ErrorResponseBody>(&answer.body);
-    reported.map_or_else(|_| answer.status.to_string(), |reported| reported.error)
 }

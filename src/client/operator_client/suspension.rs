@@ -6,7 +6,9 @@
 use axum::http::StatusCode;
 use serde::Deserialize;
 
-use super::{OperatorClient, OperatorClientError, StatusPart, SubmitResponse, poll::RESPONSE_LIMITS};
+use super::{
+    OperatorClient, OperatorClientError, SubmitResponse, endpoint::RESPONSE_LIMITS, pagination::StatusPart,
+};
 use crate::Agreement;
 use quorate_api::{routes, status::StatusSnapshot};
 use quorate_documents::root::VerifiedRoot;

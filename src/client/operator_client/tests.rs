@@ -347,7 +347,7 @@ async fn each_refusal_of_a_root_is_reported_once() {
 #[tokio::test]
 async fn an_older_replicas_unpaged_status_is_read_even_above_the_page_size_limit() {
     let body = serde_json::to_string(&snapshot()).expect("it is JSON")
-        + &" ".repeat(super::RESPONSE_LIMITS.body_bytes);
+        + &" ".repeat(super::endpoint::RESPONSE_LIMITS.body_bytes);
     let earlier = Router::new().route("/v1/status", get(body));
     let client = client(vec![earlier], TIMEOUT).await;
     let (_, time) =

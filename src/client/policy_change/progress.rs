@@ -1,9 +1,11 @@
-//! Works out who has signed a policy change, and who still must.
+//! Signs a policy change, and works out who has signed it and who still must.
 
 use serde::Serialize;
 use std::collections::BTreeSet;
 
-use super::PolicyChange;
+use super::{PolicyChange, PolicyChangeError};
+use crate::{Diagnosis as _, ErrorKind, OperatorSession};
+use quorate_api::ServedPolicies;
 use quorate_config::{PolicyDiff, coverage::CoverageReport, time_zones::time_zone_warnings};
 use quorate_documents::root::VerifiedRoot;
 use quorate_runtime::clock::wall_clock;
@@ -36,8 +38,40 @@ pub struct PolicyProgress {
     pub until_ms: Option<UnixMillis>,
 }
 
+impl PolicyChange {
+    pub fn progress(&self, root: &VerifiedRoot) -> PolicyProgress {
+        PolicyProgress::new(self, root)
+    }
+
+    /// Signs the change, and returns how many signatures it still needs, without repeating the change itself.
+    pub async fn sign(self, session: &OperatorSession) -> Result<PolicyProgress, PolicyChangeError> {
+        session.commit(self.build_request()).await.map_err(|error| {
+            if self.lacks_removed && error.kind() == ErrorKind::Refused {
+                PolicyChangeError::RefusedWithoutRemovedTargets(error)
+            } else {
+                error.into()
+            }
+        })?;
+        let me = session.operator().map_or("", |operator| &operator.name);
+        // Replicas that have not applied the request yet still serve the previous state.
+        let is_reported = |served: &ServedPolicies| {
+            let mut signatures = served.status.waiting.iter();
+            served.text != self.served.text
+                || signatures.any(|one| one.operator == me && one.policies == self.digest)
+        };
+        let served = session.replicas.await_policies(is_reported).await?;
+        let is_changed = served.text != self.served.text;
+        let after = if is_changed { Self::new(self.file, served)? } else { Self { served, ..self } };
+        let progress = after.progress(&session.replicas.root);
+        if is_changed && !progress.in_force {
+            return Err(PolicyChangeError::Overtaken);
+        }
+        Ok(PolicyProgress { changes: None, coverage: None, warnings: Vec::new(), ..progress })
+    }
+}
+
 impl PolicyProgress {
-    pub(super) fn new(wanted: &PolicyChange, root: &VerifiedRoot) -> Self {
+    fn new(wanted: &PolicyChange, root: &VerifiedRoot) -> Self {
         let status = &wanted.served.status;
         let policies = wanted.digest;
         let settled = Self {

@@ -6,7 +6,7 @@ use axum::http::StatusCode;
 use std::{fs, io, path::PathBuf};
 
 use super::{ROOT_LIMITS, append_successors, successor_path, to_json_lines};
-use crate::{Agreement, Round, operator_client::error_message};
+use crate::{Agreement, Round, operator_client::endpoint::error_message};
 use quorate_documents::root::{Roots, VerifiedRoot};
 use quorate_runtime::{durable::replace_file, http::client::HttpClient};
 

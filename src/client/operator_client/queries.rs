@@ -1,0 +1,287 @@
+//! Reads the first root, stops, agents, plans, policies and heads from all replicas.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use super::{
+    OperatorClient, OperatorClientError, SubmitResponse,
+    endpoint::RESPONSE_LIMITS,
+    pagination::{PageReader, StatusPart},
+    poll::Resource,
+};
+use crate::{Agreement, roots::root_path};
+use quorate_api::{
+    HeadMark, Heads, Plans, ServedPolicies,
+    status::{AwaitedApprovals, StatusSnapshot, StopStatus, TargetStatus},
+};
+use quorate_documents::{
+    certified::Certified,
+    head::Head,
+    plan::Plan,
+    root::{Roots, VerifiedRoot},
+};
+use quorate_knowledge::operator_request::TargetSelection;
+use quorate_runtime::http::client::HttpResponse;
+use quorate_types::{
+    CycleNumber, Digest, Envelope, Epoch, HeadNumber, KeyId, Shard, TargetId, UnixMillis, from_strict_json,
+};
+
+/// A root that was fetched from the replicas instead of being pinned by the operator.
+#[derive(Clone, Debug)]
+pub struct ServedRoot {
+    /// The verified root.
+    pub root: VerifiedRoot,
+    /// The number of replicas that serve this root. It is more than half of the replicas that the client
+    /// queries.
+    pub served_by: usize,
+}
+
+/// The operator stops that are currently in force.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ActiveStops {
+    pub stops: BTreeMap<TargetId, Vec<StopStatus>>,
+    /// The number of replicas that had returned this result when the client accepted it.
+    pub said_by: usize,
+}
+
+/// A logged plan that agents may not apply until operators have approved it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AwaitingPlan {
+    pub target: TargetId,
+    /// The control cycle that produced the plan.
+    pub seq: CycleNumber,
+    /// SHA-256 of the plan's body.
+    pub plan: Digest,
+    /// The approvals that the plan needs.
+    pub awaits: AwaitedApprovals,
+}
+
+impl OperatorClient {
+    /// Fetches the root of epoch 1, as served by more than half of the given replicas. Calls `progress` for
+    /// replicas that fail to respond.
+    ///
+    /// # Errors
+    /// Returns [`OperatorClientError::Root`] as soon as no root can reach a majority.
+    pub async fn fetch_first_root(
+        &self,
+        progress: impl FnMut(&str, &SubmitResponse),
+    ) -> Result<ServedRoot, OperatorClientError> {
+        let mut poll = self.poll_path(&root_path(Epoch::new(1)), Resource::Immutable, RESPONSE_LIMITS);
+        let verify = |response: &HttpResponse| VerifiedRoot::verify_first(&response.body).ok();
+        if let Ok((root, served_by)) = poll.agree(Agreement::Majority, progress, verify).await {
+            return Ok(ServedRoot { root, served_by });
+        }
+        let failures = poll.errors().join("; ");
+        let why = format!(
+            "no root is served by more than half of the {} replicas given: check their addresses \
+             (--replica, or the profile), and omit the replicas that no longer exist",
+            self.replica_count()
+        );
+        Err(OperatorClientError::Root(if failures.is_empty() { why } else { format!("{why} ({failures})") }))
+    }
+
+    /// Fetches the active stops of these targets. Calls `progress` for replicas that fail to respond.
+    ///
+    /// # Errors
+    /// Returns [`OperatorClientError::NoAgreement`] or [`OperatorClientError::UnknownTarget`].
+    pub async fn fetch_active_stops(
+        &self,
+        targets: &TargetSelection,
+        root: &VerifiedRoot,
+        progress: impl FnMut(&str, &SubmitResponse),
+    ) -> Result<ActiveStops, OperatorClientError> {
+        let part = match targets {
+            TargetSelection::All(_) => StatusPart::Targets,
+            TargetSelection::These(names) => StatusPart::Named(Arc::new(names.clone())),
+        };
+        let stops = |status: &StatusSnapshot| Some(collect_active_stops(status, targets));
+        let (stops, confirmed_by) =
+            self.poll_status(part).agree(Agreement::one_honest(root), progress, stops).await?;
+        if let TargetSelection::These(names) = targets
+            && let Some(unknown) = names.iter().find(|name| !stops.contains_key(*name))
+        {
+            return Err(OperatorClientError::UnknownTarget(unknown.clone()));
+        }
+        Ok(ActiveStops { stops, said_by: confirmed_by })
+    }
+
+    /// Fetches the agent keys that are bound to each target.
+    pub async fn fetch_agent_keys(
+        &self,
+        root: &VerifiedRoot,
+        progress: impl FnMut(&str, &SubmitResponse),
+    ) -> Result<BTreeMap<TargetId, Vec<KeyId>>, OperatorClientError> {
+        let agents = |status: &StatusSnapshot| {
+            Some(status.targets.iter().map(|line| (line.target.clone(), line.agents.clone())).collect())
+        };
+        Ok(self
+            .poll_status(StatusPart::Targets)
+            .agree(Agreement::one_honest(root), progress, agents)
+            .await?
+            .0)
+    }
+
+    /// Fetches the plans that await approval. Calls `progress` for replicas that fail to respond.
+    pub async fn fetch_pending_plans(
+        &self,
+        root: &VerifiedRoot,
+        progress: impl FnMut(&str, &SubmitResponse),
+    ) -> Result<Vec<AwaitingPlan>, OperatorClientError> {
+        let awaiting = |status: &StatusSnapshot| {
+            let awaiting =
+                status.targets.iter().filter_map(|TargetStatus { target, seq, plan, awaits, .. }| {
+                    awaits.clone().map(|awaits| AwaitingPlan {
+                        target: target.clone(),
+                        seq: *seq,
+                        plan: *plan,
+                        awaits,
+                    })
+                });
+            // Replicas of earlier releases list targets in another order.
+            let mut awaiting: Vec<AwaitingPlan> = awaiting.collect();
+            awaiting.sort_by(|one, other| one.target.cmp(&other.target));
+            Some(awaiting)
+        };
+        Ok(self
+            .poll_status(StatusPart::Targets)
+            .agree(Agreement::one_honest(root), progress, awaiting)
+            .await?
+            .0)
+    }
+
+    /// Fetches a plan that awaits approval. One replica's response is enough, because the plan's certificate
+    /// is verified.
+    ///
+    /// # Errors
+    /// Returns [`OperatorClientError::NoPlan`] if no replica serves the plan before the deadline.
+    pub async fn fetch_pending_plan(
+        &self,
+        awaiting: &AwaitingPlan,
+        roots: &Roots,
+    ) -> Result<Certified<Plan>, OperatorClientError> {
+        let AwaitingPlan { target, seq, plan, .. } = awaiting;
+        let before = seq.number().saturating_sub(1);
+        let path = format!("/v1/plans?target={target}&after={before}");
+        let mut poll = self.poll_path(&path, Resource::Changing, RESPONSE_LIMITS);
+        while poll.next(|_, _| {}).await {
+            let mut served = poll.responses().flat_map(|answer| parse_certified_plans(answer, roots));
+            if let Some(found) = served.find(|served| served.digest() == *plan) {
+                return Ok(found);
+            }
+        }
+        Err(OperatorClientError::NoPlan(*plan))
+    }
+
+    /// Fetches the newest request counter of an operator's key, and the agreed time.
+    ///
+    /// Each result is the largest value that f + 1 replicas have reached. A malicious replica therefore
+    /// cannot raise it, and a lagging replica cannot lower it.
+    pub async fn fetch_counter_and_time(
+        &self,
+        key: KeyId,
+        root: &VerifiedRoot,
+        mut progress: impl FnMut(&str, &SubmitResponse),
+    ) -> Result<(u64, UnixMillis), OperatorClientError> {
+        let quorum = Agreement::Quorum(root.committee().size()).needed(self.replica_count());
+        let enough = Agreement::one_honest(root).needed(self.replica_count());
+        let mut poll = self.poll_status(StatusPart::Summary);
+        while poll.next(&mut progress).await && !poll.is_hopeless(enough) {
+            let answered = poll.responses().count();
+            if answered >= quorum || (answered >= enough && poll.pending_count() == 0) {
+                let counter =
+                    |status: &StatusSnapshot| status.counters.get(&key).copied().unwrap_or_default();
+                let mut counters = Vec::from_iter(poll.responses().map(counter));
+                let mut times = Vec::from_iter(poll.responses().map(|status| status.agreed_time_ms));
+                counters.sort_unstable();
+                times.sort_unstable();
+                return Ok((counters[answered - enough], times[answered - enough]));
+            }
+        }
+        Err(poll.no_agreement(enough))
+    }
+
+    /// Waits until enough replicas return the same policies and pending signatures, and `is_awaited` accepts
+    /// them. Calls `progress` for replicas that fail to respond.
+    ///
+    /// # Errors
+    /// Returns [`OperatorClientError::NoAgreement`] if that does not happen before the deadline.
+    pub async fn await_policies(
+        &self,
+        root: &VerifiedRoot,
+        is_awaited: impl Fn(&ServedPolicies) -> bool,
+        progress: impl FnMut(&str, &SubmitResponse),
+    ) -> Result<ServedPolicies, OperatorClientError> {
+        let awaited = |served: &ServedPolicies| is_awaited(served).then(|| served.clone());
+        let mut poll = self.poll(|replica| PageReader::new(replica).fetch_policies());
+        Ok(poll.agree(Agreement::one_honest(root), progress, awaited).await?.0)
+    }
+
+    /// Waits, for each shard and head number in `marks`, for a certified head of that shard with at least
+    /// that number. If `marks` is empty, fetches any certified head of every shard.
+    pub async fn await_heads(
+        &self,
+        marks: &[HeadMark],
+        root: &VerifiedRoot,
+    ) -> Result<Vec<Certified<Head>>, OperatorClientError> {
+        let mut heads = Vec::new();
+        for mark in marks {
+            heads.extend(self.await_head(*mark, root, false).await?);
+        }
+        if marks.is_empty() {
+            for shard in 0..=u16::MAX {
+                let mark = HeadMark { shard: Shard::new(shard), number: HeadNumber::ZERO };
+                let Some(head) = self.await_head(mark, root, shard > 0).await? else { break };
+                heads.push(head);
+            }
+        }
+        Ok(heads)
+    }
+
+    /// Waits for a certified head with the shard in `mark` and at least the head number in `mark`. If
+    /// `may_not_exist` is set, returns `None` once enough replicas report that the shard has no head.
+    async fn await_head(
+        &self,
+        mark: HeadMark,
+        root: &VerifiedRoot,
+        may_not_exist: bool,
+    ) -> Result<Option<Certified<Head>>, OperatorClientError> {
+        let mut poll =
+            self.poll_path(&format!("/v1/heads?shard={}", mark.shard), Resource::Changing, RESPONSE_LIMITS);
+        let needed = Agreement::one_honest(root).needed(self.replica_count());
+        let is_awaited = |head: &Certified<Head>| {
+            head.document().shard == mark.shard && head.document().number >= mark.number
+        };
+        while poll.next(|_, _| {}).await {
+            let head =
+                poll.responses().flat_map(|answer| parse_certified_heads(answer, root)).find(is_awaited);
+            if head.is_some() || may_not_exist && poll.responses().count() >= needed {
+                return Ok(head);
+            }
+        }
+        Err(OperatorClientError::NoHead)
+    }
+}
+
+/// Returns the active operator stops of each selected target.
+fn collect_active_stops(
+    status: &StatusSnapshot,
+    targets: &TargetSelection,
+) -> BTreeMap<TargetId, Vec<StopStatus>> {
+    let wanted = |target: &TargetId| match targets {
+        TargetSelection::All(_) => true,
+        TargetSelection::These(names) => names.contains(target),
+    };
+    let lines = status.targets.iter().filter(|line| wanted(&line.target));
+    lines.map(|line| (line.target.clone(), line.stopped_by.clone())).collect()
+}
+
+fn parse_certified_heads(answer: &HttpResponse, root: &VerifiedRoot) -> Vec<Certified<Head>> {
+    let Ok(Heads { heads }) = from_strict_json(&answer.body) else { return Vec::new() };
+    let verified = heads.into_iter().map(|head| Certified::verify_envelope(head, root.committee()));
+    verified.filter_map(Result::ok).collect()
+}
+
+fn parse_certified_plans(answer: &HttpResponse, roots: &Roots) -> Vec<Certified<Plan>> {
+    let Ok(Plans { plans }) = from_strict_json(&answer.body) else { return Vec::new() };
+    let verified = |plan: Envelope| Certified::verify_with_any_committee(&plan.to_json(), roots.committees());
+    plans.into_iter().map(verified).filter_map(Result::ok).collect()
+}
