@@ -1,8 +1,8 @@
 //! Follows the chain of roots, for agents, relays and operators alike.
 //!
-//! Invariant: a root is adopted only if it is a valid successor, and f + 1 replicas of the previous committee
-//! serve it, or all listed replicas if there are fewer (AGENT-10). Signatures alone are not enough, because
-//! owners can sign a root that never takes effect.
+//! Invariant: a root is adopted only if it is a valid successor, and f + 1 replicas serve it, or all listed
+//! replicas if there are fewer (AGENT-10). Signatures alone are not enough, because owners can sign a root that
+//! never takes effect.
 
 mod follower;
 
@@ -10,13 +10,18 @@ pub use follower::{KeyRefused, RootFollower, pin_replicas};
 
 use std::{collections::BTreeMap, time::Duration};
 
+use tokio::time::Instant;
+
 use crate::round::{Agreement, Round, Tally};
 use quorate_documents::root::{Roots, VerifiedRoot};
 use quorate_runtime::http::client::{HttpResponse, ResponseLimits};
-use quorate_types::{Epoch, MAX_ENVELOPE_BYTES};
+use quorate_types::{CommitteeSize, Epoch, MAX_ENVELOPE_BYTES};
 
 pub(crate) const ROOT_LIMITS: ResponseLimits =
     ResponseLimits { timeout: Duration::from_secs(3), body_bytes: MAX_ENVELOPE_BYTES };
+
+/// How long to wait for silent replicas once f + 1 others do not serve a successor.
+const WAIT_AFTER_DENIALS: Duration = Duration::from_secs(2);
 
 #[must_use]
 pub fn successor_path(root: &VerifiedRoot) -> String {
@@ -32,7 +37,10 @@ pub async fn agree_on_successor<E>(
     round: &mut Round<Result<HttpResponse, E>>,
     newest: &VerifiedRoot,
 ) -> Option<VerifiedRoot> {
-    let agreement = Agreement::one_honest(newest);
+    // The listed replicas may belong to a later and larger committee, in which more of them may be faulty.
+    let committee = newest.committee().size();
+    let listed = CommitteeSize::new(round.listed().max(committee.replicas()));
+    let agreement = Agreement::OneHonest(listed.unwrap_or(committee));
     let mut served = BTreeMap::new();
     while let Some((index, response)) = round.next().await {
         if let Ok(response) = response
@@ -42,11 +50,11 @@ pub async fn agree_on_successor<E>(
         }
         let digest = |root: &VerifiedRoot| root.committee().root();
         // Retrying replicas that are down would use up the caller's time, although the others can serve it.
-        let has_enough_answers =
-            round.have_all_answered() && round.final_count() >= agreement.needed(round.listed());
+        let is_denied = round.final_count().saturating_sub(served.len()) >= agreement.needed(round.listed());
         match round.tally(agreement, |index, _| served.get(&index).map(digest)) {
             Tally::Agreed(agreed, _) => return served.into_values().find(|root| digest(root) == agreed),
-            Tally::Open if !has_enough_answers => {}
+            Tally::Open if !is_denied => {}
+            Tally::Open if !round.have_all_answered() => round.end_by(Instant::now() + WAIT_AFTER_DENIALS),
             Tally::Open | Tally::Impossible => break,
         }
     }

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     Agreement, most_frequent,
-    roots::{ROOT_LIMITS, append_successors, root_path, successor_path},
+    roots::{append_successors, root_path, successor_path},
 };
 use quorate_api::OutdatedAgents;
 use quorate_documents::root::{Roots, VerifiedRoot};
@@ -36,7 +36,7 @@ impl OperatorClient {
     pub async fn fetch_root_chain(&self, pinned: VerifiedRoot) -> Roots {
         let mut roots = Roots::new(pinned);
         let ask = |newest: &VerifiedRoot| {
-            self.poll_path(&successor_path(newest), Resource::Immutable, ROOT_LIMITS).round
+            self.poll_path(&successor_path(newest), Resource::Immutable, RESPONSE_LIMITS).round
         };
         append_successors(&mut roots, ask).await;
         roots
