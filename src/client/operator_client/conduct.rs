@@ -77,7 +77,7 @@ impl OperatorClient {
         let after_request = |status: &StatusSnapshot| {
             (*status.counters.get(&key)? >= counter).then_some(status.conduct.clone()?)
         };
-        let mut poll = self.poll_status(StatusPart::Summary);
+        let mut poll = self.poll_status(StatusPart::Summary).outlasting_refusals();
         Ok(poll.agree(Agreement::one_honest(root), progress, after_request).await?.0)
     }
 

@@ -60,7 +60,7 @@ impl OperatorClient {
             }
         });
         round.end_by(self.deadline);
-        Poll { round, client: self.clone(), failing: BTreeSet::new() }
+        Poll { round, client: self.clone(), failing: BTreeSet::new(), outlasts_refusals: false }
     }
 }
 
@@ -69,9 +69,16 @@ pub(super) struct Poll<A> {
     pub(super) round: Round<Result<A, SubmitResponse>>,
     client: OperatorClient,
     failing: BTreeSet<usize>,
+    outlasts_refusals: bool,
 }
 
 impl<A> Poll<A> {
+    /// Makes [`Self::agree`] wait until the deadline even if replicas refuse, for callers that await a change.
+    pub(super) const fn outlasting_refusals(mut self) -> Self {
+        self.outlasts_refusals = true;
+        self
+    }
+
     /// Waits for the next response or error from any replica. Returns `false` at the deadline. Calls
     /// `progress` when a replica starts to fail.
     pub(super) async fn next(&mut self, mut progress: impl FnMut(&str, &SubmitResponse)) -> bool {
@@ -98,8 +105,8 @@ impl<A> Poll<A> {
         while self.next(&mut progress).await {
             match self.round.tally(agreement, |_, response| part(response.as_ref().ok()?)) {
                 Tally::Agreed(value, count) => return Ok((value, count)),
-                Tally::Open => {}
-                Tally::Impossible => break,
+                Tally::Impossible if !self.outlasts_refusals => break,
+                Tally::Open | Tally::Impossible => {}
             }
         }
         Err(self.no_agreement(agreement.needed(self.round.listed())))

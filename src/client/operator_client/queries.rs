@@ -211,7 +211,7 @@ impl OperatorClient {
         progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<ServedPolicies, OperatorClientError> {
         let awaited = |served: &ServedPolicies| is_awaited(served).then(|| served.clone());
-        let mut poll = self.poll(|replica| PageReader::new(replica).fetch_policies());
+        let mut poll = self.poll(|replica| PageReader::new(replica).fetch_policies()).outlasting_refusals();
         Ok(poll.agree(Agreement::one_honest(root), progress, awaited).await?.0)
     }
 
