@@ -38,7 +38,8 @@ pub(crate) struct ProxyConnector {
 #[derive(Debug, thiserror::Error)]
 enum ProxyError {
     #[error(
-        "the proxy {0} is not supported; set HTTPS_PROXY to an http:// address, or add the server to NO_PROXY"
+        "the proxy {0} in HTTPS_PROXY or ALL_PROXY is not supported; set HTTPS_PROXY to an http:// address, or \
+         add the server to NO_PROXY"
     )]
     Unsupported(Uri),
     #[error("cannot connect through the proxy {0}; check HTTPS_PROXY, or add the server to NO_PROXY")]
