@@ -12,7 +12,15 @@ use std::{
 const WORKSPACE: &str = "../..";
 
 /// The paths that determine the binary, relative to the workspace.
-const SOURCES: [&str; 4] = ["src", "migrations", "Cargo.toml", "Cargo.lock"];
+const SOURCES: [&str; 7] = [
+    "src",
+    "migrations",
+    "Cargo.toml",
+    "Cargo.lock",
+    "docs/openapi.json",
+    "examples/lineage/airflow-races.jsonl.gz",
+    "examples/policies/airflow.toml",
+];
 
 fn main() -> io::Result<()> {
     let mut cargo = io::stdout();
