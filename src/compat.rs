@@ -76,17 +76,10 @@ pub mod backtest {
 
 pub mod bench {
     #[cfg(feature = "service")]
-    pub use quorate_bench::BenchTempDir as TemporaryFolder;
-    #[cfg(feature = "service")]
-    pub use quorate_bench::BenchTempDirError as FolderError;
-    #[cfg(feature = "service")]
-    pub use quorate_bench::Durations;
-    #[cfg(feature = "service")]
-    pub use quorate_bench::ProcessUsage as Usage;
-    #[cfg(feature = "service")]
-    pub use quorate_bench::Quantiles;
-    #[cfg(feature = "service")]
-    pub use quorate_bench::UsageError;
+    pub use quorate_bench::{
+        BenchTempDir as TemporaryFolder, BenchTempDirError as FolderError, Durations, ProcessUsage as Usage,
+        Quantiles, UsageError,
+    };
     #[cfg(feature = "service")]
     pub mod consensus {
         pub use quorate_bench::consensus::{
@@ -105,9 +98,7 @@ pub mod bench {
     pub mod detectors {
         pub use quorate_analyze::series::clean::CleanSeries;
         #[cfg(feature = "service")]
-        pub use quorate_bench::detectors::DetectorBenchResults as Figures;
-        #[cfg(feature = "service")]
-        pub use quorate_bench::detectors::measure;
+        pub use quorate_bench::detectors::{DetectorBenchResults as Figures, measure};
     }
     #[cfg(feature = "service")]
     pub mod edges {
@@ -328,13 +319,9 @@ pub(crate) mod consensus {
             JournalOpenError as OpenError, JournalRecovery as Recovery, MAX_ENTRY_BYTES, SEGMENT_BYTES,
             TornTail,
         };
-        #[cfg(feature = "service")]
-        pub use quorate_disk::FileDisk;
-        #[cfg(feature = "service")]
-        pub use quorate_disk::FileDiskError;
-        #[cfg(feature = "service")]
-        pub use quorate_disk::LOCK_FILE;
         pub use quorate_disk::{Disk, DiskError, SALT_BYTES, Salt};
+        #[cfg(feature = "service")]
+        pub use quorate_disk::{FileDisk, FileDiskError, LOCK_FILE};
     }
     pub mod limits {
         pub use quorate_consensus::limits::{
@@ -652,43 +639,12 @@ pub mod knowledge {
     pub mod store {
         pub use quorate_knowledge::StoreFailureKind as StoreTrouble;
         #[cfg(feature = "service")]
-        pub use quorate_store::AppliedBlock;
-        #[cfg(feature = "service")]
-        pub use quorate_store::AppliedHeight;
-        #[cfg(feature = "service")]
-        pub use quorate_store::ApplyError;
-        #[cfg(feature = "service")]
-        pub use quorate_store::ApplyOutcome;
-        #[cfg(feature = "service")]
-        pub use quorate_store::BlockHeader;
-        #[cfg(feature = "service")]
-        pub use quorate_store::ConnectError;
-        #[cfg(feature = "service")]
-        pub use quorate_store::CorruptRow;
-        #[cfg(feature = "service")]
-        pub use quorate_store::LogGap;
-        #[cfg(feature = "service")]
-        pub use quorate_store::NewestDocuments;
-        #[cfg(feature = "service")]
-        pub use quorate_store::PRECREATED_DAYS as AHEAD_DAYS;
-        #[cfg(feature = "service")]
-        pub use quorate_store::RecordHeadError;
-        #[cfg(feature = "service")]
-        pub use quorate_store::StatementError;
-        #[cfg(feature = "service")]
-        pub use quorate_store::StorageBudget as Budget;
-        #[cfg(feature = "service")]
-        pub use quorate_store::StoreCheckpoint as StoreBase;
-        #[cfg(feature = "service")]
-        pub use quorate_store::StoreIdentity;
-        #[cfg(feature = "service")]
-        pub use quorate_store::StoreReadError as ReadError;
-        #[cfg(feature = "service")]
-        pub use quorate_store::StoreWriter as Writer;
-        #[cfg(feature = "service")]
-        pub use quorate_store::SweepOutcome as Swept;
-        #[cfg(feature = "service")]
-        pub use quorate_store::connect_options;
+        pub use quorate_store::{
+            AppliedBlock, AppliedHeight, ApplyError, ApplyOutcome, BlockHeader, ConnectError, CorruptRow,
+            LogGap, NewestDocuments, PRECREATED_DAYS as AHEAD_DAYS, RecordHeadError, StatementError,
+            StorageBudget as Budget, StoreCheckpoint as StoreBase, StoreIdentity,
+            StoreReadError as ReadError, StoreWriter as Writer, SweepOutcome as Swept, connect_options,
+        };
     }
     pub mod target_list {
         pub use quorate_knowledge::operator_request::target_list::{
@@ -724,17 +680,9 @@ pub mod monitor {
     };
     pub mod body {
         #[cfg(feature = "service")]
-        pub use quorate_ingest::body::DecodeError;
-        #[cfg(feature = "service")]
-        pub use quorate_ingest::body::Encoding;
-        #[cfg(feature = "service")]
-        pub use quorate_ingest::body::MAX_ATTRIBUTES;
-        #[cfg(feature = "service")]
-        pub use quorate_ingest::body::MAX_BODY_BYTES;
-        #[cfg(feature = "service")]
-        pub use quorate_ingest::body::MAX_DECOMPRESSED_BYTES;
-        #[cfg(feature = "service")]
-        pub use quorate_ingest::body::MAX_NAME_BYTES;
+        pub use quorate_ingest::body::{
+            DecodeError, Encoding, MAX_ATTRIBUTES, MAX_BODY_BYTES, MAX_DECOMPRESSED_BYTES, MAX_NAME_BYTES,
+        };
         pub use quorate_monitor::MAX_IDENTITY_BYTES;
     }
     #[cfg(feature = "service")]
