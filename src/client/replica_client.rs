@@ -72,6 +72,7 @@ pub enum ReplicaClientError {
 
 /// The reason why one replica's chain of roots cannot be used.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum RootChainError {
     #[error(transparent)]
     Request(#[from] ReplicaClientError),
