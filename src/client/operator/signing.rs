@@ -1,9 +1,10 @@
 //! Signs an operator's request and waits until it is committed.
 //!
 //! A key's request counters must increase in log order (FOLD-O2), so some concurrent requests are refused for
-//! a stale counter. Such a request can never take effect, so a stop, a resume, a proposal or a request to disable a
-//! proposer is signed again with a higher counter. Other requests are not retried, because the concurrent request that was committed first may have
-//! been meant to cancel them. A counter given with `--counter` is never replaced.
+//! a stale counter. Such a request can never take effect, so a stop, a resume, a proposal or a request to
+//! disable a proposer is signed again with a higher counter. Other requests are not retried, because the
+//! concurrent request that was committed first may have been meant to cancel them. A counter given with
+//! `--counter` is never replaced.
 
 use std::time::Duration;
 

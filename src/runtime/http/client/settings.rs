@@ -19,8 +19,8 @@ use crate::secret_file::{SecretFileError, open_secret};
 /// of a committee.
 const MAX_TOKEN_FILE_BYTES: u64 = 64 * 1024;
 
-/// The settings for connections to replicas and relays, which every client command accepts. The default trusts the system's certificate
-/// authorities and has no token.
+/// The settings for connections to replicas and relays, which every client command accepts. The default
+/// trusts the system's certificate authorities and has no token.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientSettings {
     /// A PEM file of CA certificates for verifying servers. If absent, the system's are used.
