@@ -404,7 +404,7 @@ impl AgentReplicaClient {
     pub(crate) async fn fetch_next_root(&self, newest: &VerifiedRoot) -> Option<VerifiedRoot> {
         let limits = ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_ENVELOPE_BYTES };
         let mut asked = self.ask(&self.endpoints().heads, &successor_path(newest), None, limits);
-        agree_on_successor(&mut asked, newest).await
+        agree_on_successor(&mut asked, newest, Agreement::one_honest(newest)).await
     }
 
     /// Requests all heads from each replica once, regardless of backoff, and returns the responses by address.

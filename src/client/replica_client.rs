@@ -9,7 +9,7 @@ use axum::http::StatusCode;
 use serde::{Deserialize, de::DeserializeOwned};
 
 use crate::{
-    Round,
+    Agreement, Round,
     operator_client::endpoint::{RESPONSE_LIMITS, UNPAGED_RESPONSE_LIMITS},
     roots::{ROOT_LIMITS, append_successors, root_path, successor_path},
 };
@@ -236,7 +236,7 @@ impl ReplicaClient {
             Round::ask([async move { client.get(&address, ROOT_LIMITS).await }])
         };
         let mut roots = Roots::new(pinned);
-        let last_round = append_successors(&mut roots, ask).await;
+        let last_round = append_successors(&mut roots, Agreement::one_honest, ask).await;
         for response in last_round.into_answers().flatten() {
             let address = address(successor_path(roots.newest_root()));
             let body = success_body(address.clone(), &response.map_err(ReplicaClientError::Http)?, 300);

@@ -1,8 +1,10 @@
 //! Follows the chain of roots, for agents, relays and operators alike.
 //!
-//! Invariant: a root is adopted only if it is a valid successor, and f + 1 replicas serve it, or all listed
-//! replicas if there are fewer (AGENT-10). Signatures alone are not enough, because owners can sign a root that
-//! never takes effect.
+//! Invariant: a root is adopted only if it is a valid successor, and as many replicas serve it as the caller's
+//! [`Agreement`] needs. Signatures alone are not enough, because owners can sign a root that never takes effect.
+//!
+//! Agents and relays need f + 1 replicas of the previous committee (AGENT-10). A command needs a majority of
+//! its list, because it starts from the pinned root each time, and that root's f says nothing about the list.
 
 mod follower;
 
@@ -10,18 +12,13 @@ pub use follower::{KeyRefused, RootFollower, pin_replicas};
 
 use std::{collections::BTreeMap, time::Duration};
 
-use tokio::time::Instant;
-
 use crate::round::{Agreement, Round, Tally};
 use quorate_documents::root::{Roots, VerifiedRoot};
 use quorate_runtime::http::client::{HttpResponse, ResponseLimits};
-use quorate_types::{CommitteeSize, Epoch, MAX_ENVELOPE_BYTES};
+use quorate_types::{Epoch, MAX_ENVELOPE_BYTES};
 
 pub(crate) const ROOT_LIMITS: ResponseLimits =
     ResponseLimits { timeout: Duration::from_secs(3), body_bytes: MAX_ENVELOPE_BYTES };
-
-/// How long to wait for silent replicas once f + 1 others do not serve a successor.
-const WAIT_AFTER_DENIALS: Duration = Duration::from_secs(2);
 
 #[must_use]
 pub fn successor_path(root: &VerifiedRoot) -> String {
@@ -36,11 +33,8 @@ pub(crate) fn root_path(epoch: Epoch) -> String {
 pub async fn agree_on_successor<E>(
     round: &mut Round<Result<HttpResponse, E>>,
     newest: &VerifiedRoot,
+    agreement: Agreement,
 ) -> Option<VerifiedRoot> {
-    // The listed replicas may belong to a later and larger committee, in which more of them may be faulty.
-    let committee = newest.committee().size();
-    let listed = CommitteeSize::new(round.listed().max(committee.replicas()));
-    let agreement = Agreement::OneHonest(listed.unwrap_or(committee));
     let mut served = BTreeMap::new();
     while let Some((index, response)) = round.next().await {
         if let Ok(response) = response
@@ -49,13 +43,10 @@ pub async fn agree_on_successor<E>(
             served.insert(index, next);
         }
         let digest = |root: &VerifiedRoot| root.committee().root();
-        // Retrying replicas that are down would use up the caller's time, although the others can serve it.
-        let is_denied = round.final_count().saturating_sub(served.len()) >= agreement.needed(round.listed());
         match round.tally(agreement, |index, _| served.get(&index).map(digest)) {
             Tally::Agreed(agreed, _) => return served.into_values().find(|root| digest(root) == agreed),
-            Tally::Open if !is_denied => {}
-            Tally::Open if !round.have_all_answered() => round.end_by(Instant::now() + WAIT_AFTER_DENIALS),
-            Tally::Open | Tally::Impossible => break,
+            Tally::Open => {}
+            Tally::Impossible => break,
         }
     }
     None
@@ -65,11 +56,13 @@ pub async fn agree_on_successor<E>(
 /// that root's replicas. Returns the last round, which shows why the chain ends.
 pub(crate) async fn append_successors<E>(
     roots: &mut Roots,
+    agreement: fn(&VerifiedRoot) -> Agreement,
     mut ask: impl FnMut(&VerifiedRoot) -> Round<Result<HttpResponse, E>>,
 ) -> Round<Result<HttpResponse, E>> {
     loop {
-        let mut round = ask(roots.newest_root());
-        match agree_on_successor(&mut round, roots.newest_root()).await {
+        let newest = roots.newest_root();
+        let mut round = ask(newest);
+        match agree_on_successor(&mut round, newest, agreement(newest)).await {
             Some(next) => roots.push(next),
             None => return round,
         }

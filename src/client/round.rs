@@ -21,7 +21,7 @@ pub enum Agreement {
     OneHonest(CommitteeSize),
     /// A quorum, or all listed replicas if there are fewer.
     Quorum(CommitteeSize),
-    /// More than half of the listed replicas, for use before any root states the committee's size.
+    /// More than half of the listed replicas, for use when the current committee's size is not known.
     Majority,
 }
 

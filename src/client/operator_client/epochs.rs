@@ -32,13 +32,13 @@ pub struct ClusterTopology {
 }
 
 impl OperatorClient {
-    /// Returns the chain of roots from `pinned` to the newest root that enough replicas serve.
+    /// Returns the chain of roots from `pinned` to the newest root that a majority of the replicas serve.
     pub async fn fetch_root_chain(&self, pinned: VerifiedRoot) -> Roots {
         let mut roots = Roots::new(pinned);
         let ask = |newest: &VerifiedRoot| {
             self.poll_path(&successor_path(newest), Resource::Immutable, RESPONSE_LIMITS).round
         };
-        append_successors(&mut roots, ask).await;
+        append_successors(&mut roots, |_| Agreement::Majority, ask).await;
         roots
     }
 

@@ -395,7 +395,7 @@ async fn heads_are_read_one_shard_at_a_time() {
 }
 
 #[tokio::test]
-async fn a_later_root_is_adopted_once_f_plus_one_replicas_serve_it() {
+async fn a_later_root_is_adopted_once_a_majority_of_the_replicas_serve_it() {
     let next = || signed_envelope(ROOT_TYPE, next_root().to_bytes(), &owner_keys());
     let serving = || Router::new().route("/v1/roots/2", get(next()));
     let restarting = || {
@@ -406,22 +406,15 @@ async fn a_later_root_is_adopted_once_f_plus_one_replicas_serve_it() {
         };
         Router::new().route("/v1/roots/2", get(answer))
     };
-    let and_others = |mut replicas: Vec<Router>| {
-        replicas.resize_with(7, Router::new);
-        replicas
-    };
     let forging = || Router::new().route("/v1/roots/2", get(forged_root()));
     let down = || Router::new().fallback(StatusCode::SERVICE_UNAVAILABLE);
     for (replicas, epoch) in [
-        (vec![serving(), serving(), down(), down()], 2),
-        (vec![serving(), Router::new(), Router::new(), Router::new()], 1),
+        (vec![serving(), serving(), serving(), down()], 2),
+        (vec![serving(), serving(), Router::new(), Router::new()], 1),
         (vec![forging(), forging(), forging(), forging()], 1),
-        (vec![Router::new(), Router::new(), down(), down()], 1),
+        (vec![Router::new(), Router::new(), down(), unresponsive_replica()], 1),
         (vec![serving(), Router::new(), restarting(), restarting()], 2),
-        (vec![Router::new(), Router::new(), unresponsive_replica(), unresponsive_replica()], 1),
         (vec![serving()], 2),
-        (and_others(vec![serving(), serving()]), 1),
-        (and_others(vec![serving(), serving(), serving()]), 2),
     ] {
         let client = client(replicas, TIMEOUT).await;
         let roots = client.fetch_root_chain(verified_root()).await;

@@ -84,7 +84,7 @@ impl RootFollower {
                 async move { client.get(&address, ROOT_LIMITS).await }
             }))
         };
-        let mut last_round = append_successors(&mut chain, ask).await;
+        let mut last_round = append_successors(&mut chain, Agreement::one_honest, ask).await;
         if chain.newest_root().committee().epoch() > known {
             *roots = chain;
             *urls = chain_urls;
