@@ -52,14 +52,12 @@ impl ProxyConnector {
     }
 
     pub(super) fn from_env() -> Self {
-        let first_set = |names: &[&str]| {
-            let mut values = names.iter().filter_map(|name| std::env::var(name).ok());
-            values.find(|value| !value.is_empty()).unwrap_or_default()
+        // An empty value counts as set, so that it can turn off an inherited lower-case variable.
+        let read = |name: &str| {
+            std::env::var(name).or_else(|_| std::env::var(name.to_lowercase())).unwrap_or_default()
         };
-        Self::new(
-            first_set(&["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"]),
-            first_set(&["NO_PROXY", "no_proxy"]),
-        )
+        let proxy_url = ["HTTPS_PROXY", "ALL_PROXY"].map(read).into_iter().find(|url| !url.is_empty());
+        Self::new(proxy_url.unwrap_or_default(), read("NO_PROXY"))
     }
 
     fn proxy_for(&self, server: &Uri) -> Option<Intercept> {
