@@ -42,6 +42,9 @@ enum ProxyError {
          add the server to NO_PROXY"
     )]
     Unsupported(Uri),
+    /// The value is not shown, because it may contain a password.
+    #[error("HTTPS_PROXY or ALL_PROXY is not an address such as http://HOST:PORT; correct or unset it")]
+    Malformed,
     #[error("cannot connect through the proxy {0}; check HTTPS_PROXY, or add the server to NO_PROXY")]
     Tunnel(Uri, #[source] BoxedError),
 }
@@ -60,15 +63,22 @@ impl ProxyConnector {
         Self::new(proxy_url.unwrap_or_default(), read("NO_PROXY"))
     }
 
-    fn proxy_for(&self, server: &Uri) -> Option<Intercept> {
+    fn proxy_for(&self, server: &Uri) -> Result<Option<Intercept>, ProxyError> {
         // `Matcher` ignores ports, and does not apply `*` to IP addresses.
         let port = server.port_u16().unwrap_or(443);
         let excluded: Vec<&str> =
             self.no_proxy.split([',', ' ']).filter_map(|entry| excluded_host(entry, port)).collect();
-        if excluded.contains(&"*") || server.host().is_some_and(is_loopback_host) {
-            return None;
+        let proxy_url = self.proxy_url.trim();
+        if proxy_url.is_empty() || excluded.contains(&"*") || server.host().is_some_and(is_loopback_host) {
+            return Ok(None);
         }
-        Matcher::builder().https(&self.proxy_url).no(excluded.join(",")).build().intercept(server)
+        let intercept =
+            |url: &str| Matcher::builder().https(url).no(excluded.join(",")).build().intercept(server);
+        // `Matcher` treats a malformed address as unset. A valid one shows whether the server needs the proxy.
+        match intercept(proxy_url) {
+            None if intercept("http://proxy.invalid").is_some() => Err(ProxyError::Malformed),
+            proxy => Ok(proxy),
+        }
     }
 }
 
@@ -109,7 +119,7 @@ impl Service<Uri> for ProxyConnector {
 
     fn call(&mut self, server: Uri) -> Self::Future {
         let proxy = self.proxy_for(&server);
-        Box::pin(connect(server, proxy))
+        Box::pin(async move { connect(server, proxy?).await })
     }
 }
 
@@ -149,7 +159,27 @@ mod tests {
         ] {
             let connector = ProxyConnector::new("proxy.example:3128".to_owned(), no_proxy.to_owned());
             let proxy = connector.proxy_for(&format!("https://{server}/").parse().expect("an address"));
-            assert_eq!(proxy.is_some(), is_proxied, "NO_PROXY={no_proxy} for {server}");
+            assert_eq!(
+                proxy.expect("a valid proxy").is_some(),
+                is_proxied,
+                "NO_PROXY={no_proxy} for {server}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_malformed_proxy_is_an_error_only_for_servers_that_need_it() {
+        for (proxy_url, server, is_proxied) in [
+            ("http://proxy.example:3128 ", "https://chat.example/", Some(true)),
+            ("http://proxy example", "https://chat.example/", None),
+            ("ftp://proxy.example", "https://chat.example/", None),
+            ("http://proxy example", "https://direct.example/", Some(false)),
+            ("http://proxy example", "http://chat.example/", Some(false)),
+            ("", "https://chat.example/", Some(false)),
+        ] {
+            let connector = ProxyConnector::new(proxy_url.to_owned(), "direct.example".to_owned());
+            let proxy = connector.proxy_for(&server.parse().expect("an address"));
+            assert_eq!(proxy.ok().map(|proxy| proxy.is_some()), is_proxied, "{proxy_url} for {server}");
         }
     }
 }
