@@ -78,10 +78,12 @@ impl RootFollower {
             if newest.committee().epoch() > known {
                 update_urls(client, newest, &mut chain_urls);
             }
-            Round::ask(chain_urls.iter().map(|url| {
+            // A root without API addresses may leave fewer than f + 1 of them. The missing ones must still count.
+            let listed = chain_urls.len().max(newest.committee().size().weak_quorum());
+            Round::ask_some((0..listed).map(|index| {
                 let client = client.clone();
-                let address = format!("{url}{}", successor_path(newest));
-                async move { client.get(&address, ROOT_LIMITS).await }
+                let address = format!("{}{}", chain_urls.get(index)?, successor_path(newest));
+                Some(async move { client.get(&address, ROOT_LIMITS).await })
             }))
         };
         let mut last_round = append_successors(&mut chain, Agreement::one_honest, ask).await;
