@@ -41,12 +41,12 @@ enum ProxyError {
         "the proxy {0} in HTTPS_PROXY or ALL_PROXY is not supported; set HTTPS_PROXY to an http:// address, or \
          add the server to NO_PROXY"
     )]
-    Unsupported(Uri),
+    Unsupported(String),
     /// The value is not shown, because it may contain a password.
     #[error("HTTPS_PROXY or ALL_PROXY is not an address such as http://HOST:PORT; correct or unset it")]
     Malformed,
     #[error("cannot connect through the proxy {0}; check HTTPS_PROXY, or add the server to NO_PROXY")]
-    Tunnel(Uri, #[source] BoxedError),
+    Tunnel(String, #[source] BoxedError),
 }
 
 impl ProxyConnector {
@@ -59,7 +59,7 @@ impl ProxyConnector {
         let read = |name: &str| {
             std::env::var(name).or_else(|_| std::env::var(name.to_lowercase())).unwrap_or_default()
         };
-        let proxy_url = ["HTTPS_PROXY", "ALL_PROXY"].map(read).into_iter().find(|url| !url.is_empty());
+        let proxy_url = ["HTTPS_PROXY", "ALL_PROXY"].map(read).into_iter().find(|url| !url.trim().is_empty());
         Self::new(proxy_url.unwrap_or_default(), read("NO_PROXY"))
     }
 
@@ -94,18 +94,27 @@ fn excluded_host(entry: &str, port: u16) -> Option<&str> {
     Some(host.trim_start_matches("*.").trim_matches(['[', ']']))
 }
 
+/// Returns a proxy's address for messages. If its password contains `@`, a part of it is still in `proxy`.
+fn without_credentials(proxy: &Uri) -> String {
+    let port = proxy.port_u16().map(|port| format!(":{port}")).unwrap_or_default();
+    format!("{}://{}{port}/", proxy.scheme_str().unwrap_or("http"), proxy.host().unwrap_or_default())
+}
+
 async fn connect(server: Uri, proxy: Option<Intercept>) -> Result<Connection, BoxedError> {
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
     let Some(proxy) = proxy else { return Ok(tcp.oneshot(server).await?) };
     if proxy.uri().scheme_str() != Some("http") {
-        return Err(ProxyError::Unsupported(proxy.uri().clone()).into());
+        return Err(ProxyError::Unsupported(without_credentials(proxy.uri())).into());
     }
     let mut tunnel = Tunnel::new(proxy.uri().clone(), tcp);
     if let Some(authorization) = proxy.basic_auth() {
         tunnel = tunnel.with_auth(authorization.clone());
     }
-    tunnel.oneshot(server).await.map_err(|error| ProxyError::Tunnel(proxy.uri().clone(), error.into()).into())
+    tunnel
+        .oneshot(server)
+        .await
+        .map_err(|error| ProxyError::Tunnel(without_credentials(proxy.uri()), error.into()).into())
 }
 
 impl Service<Uri> for ProxyConnector {
@@ -131,7 +140,14 @@ impl fmt::Debug for ProxyConnector {
 
 #[cfg(test)]
 mod tests {
-    use super::ProxyConnector;
+    use super::{ProxyConnector, without_credentials};
+
+    #[test]
+    fn messages_show_no_part_of_a_password() {
+        let connector = ProxyConnector::new("http://user:p@ss@proxy:3128".to_owned(), String::new());
+        let proxy = connector.proxy_for(&"https://engine.example".parse().unwrap()).unwrap().unwrap();
+        assert_eq!(without_credentials(proxy.uri()), "http://proxy:3128/");
+    }
 
     #[test]
     fn no_proxy_excludes_hosts_domains_networks_and_single_ports() {
