@@ -150,3 +150,51 @@ pub(super) fn error_messages<'a>(responses: impl IntoIterator<Item = &'a SubmitR
 fn distinct(messages: impl Iterator<Item = String>) -> Vec<String> {
     BTreeSet::from_iter(messages).into_iter().collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::{Agreement, Arc, Duration, OperatorClient, OperatorClientError, Poll, SubmitResponse};
+    use quorate_runtime::http::client::HttpClient;
+
+    /// A timeout that is long enough for a heavily loaded machine.
+    const TIMEOUT: Duration = Duration::from_secs(60);
+
+    /// Polls a mock replica that refuses the first `refusals` queries and then returns 7. Opens no connection.
+    fn poll_refusing_replica(refusals: usize, timeout: Duration) -> Poll<u8> {
+        let client = OperatorClient::new(HttpClient::new(), &["http://replica.invalid".to_owned()], timeout);
+        let queries = Arc::new(AtomicUsize::new(0));
+        client.poll(move |_| {
+            let is_refused = queries.fetch_add(1, Ordering::Relaxed) < refusals;
+            let refusal = SubmitResponse::Refused("unknown key".to_owned());
+            std::future::ready(if is_refused { Err(refusal) } else { Ok(7) })
+        })
+    }
+
+    async fn agreed_value(mut poll: Poll<u8>) -> Result<u8, OperatorClientError> {
+        Ok(poll.agree(Agreement::Majority, |_, _| {}, |value| Some(*value)).await?.0)
+    }
+
+    #[tokio::test]
+    async fn a_refusal_ends_a_poll_by_default() {
+        let poll = poll_refusing_replica(1, TIMEOUT);
+        let error = agreed_value(poll).await.expect_err("the first query is refused");
+        assert!(error.to_string().contains("unknown key"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn a_poll_that_outlasts_refusals_accepts_a_later_response() {
+        let poll = poll_refusing_replica(1, TIMEOUT).outlasting_refusals();
+        assert_eq!(agreed_value(poll).await.expect("the second query succeeds"), 7);
+    }
+
+    #[tokio::test]
+    async fn a_poll_that_outlasts_refusals_ends_at_the_deadline() {
+        let poll = poll_refusing_replica(usize::MAX, Duration::from_millis(300)).outlasting_refusals();
+        let client = poll.client.clone();
+        let result = tokio::time::timeout(TIMEOUT, agreed_value(poll)).await.expect("the poll ends");
+        assert!(matches!(result, Err(OperatorClientError::NoAgreement { needed: 1, .. })), "{result:?}");
+        assert_eq!(client.time_left(), Duration::ZERO, "the poll lasts until the deadline");
+    }
+}
