@@ -1,4 +1,5 @@
-//! Sends the target states that the workers observe to the replicas as state reports.
+//! Sends the target states that the workers observe to the replicas as state reports, and the errors of their
+//! engines.
 //!
 //! A change is sent immediately, and all observations are sent periodically. The periodic report shows which
 //! targets have a live agent and makes up for any report that the cluster missed, so reports need not be
@@ -13,15 +14,19 @@ use std::{
 use tokio::{sync::Notify, time::Instant};
 
 use crate::context::{AgentContext, MIN_POLL_INTERVAL};
-use quorate_documents::state_report::{
-    MAX_REPORTED_TARGETS, StateReport, TargetObservation, TargetReadResult,
+use quorate_documents::{
+    engine_errors::{EngineError, EngineErrorReport, MAX_REPORTED_ERRORS},
+    state_report::{MAX_REPORTED_TARGETS, StateReport, TargetObservation, TargetReadResult},
 };
 use quorate_runtime::clock::wall_clock;
-use quorate_types::TargetId;
+use quorate_types::{CycleNumber, TargetId};
 
 /// The delay before the agent resends all observed target states, after too few replicas accepted a state
 /// report.
 const REPORT_RETRY_DELAY: Duration = Duration::from_secs(3);
+
+/// The number of errors that are reported at a time. An engine's outage fails thousands of targets in the same way.
+const MAX_SENT_ERRORS: usize = 8 * MAX_REPORTED_ERRORS;
 
 /// The latest observed state of each target that the agent is able to act on.
 #[derive(Debug, Default)]
@@ -34,11 +39,26 @@ pub(crate) struct Observations {
 struct LatestObservations {
     all: BTreeMap<TargetId, TargetObservation>,
     unsent: BTreeSet<TargetId>,
+    /// The errors that still apply.
+    errors: BTreeMap<TargetId, (FailedStep, EngineError)>,
+    has_unsent_error: bool,
+}
+
+/// What the agent was doing when its engine returned an error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FailedStep {
+    Read,
+    Change,
 }
 
 impl Observations {
     pub(crate) fn record(&self, target: &TargetId, observation: TargetObservation) {
         let mut newest = self.lock();
+        if observation.found != TargetReadResult::Unreadable
+            && newest.errors.get(target).is_some_and(|(step, _)| *step == FailedStep::Read)
+        {
+            newest.errors.remove(target);
+        }
         let before = newest.all.insert(target.clone(), observation);
         let is_same =
             |before: TargetObservation| (before.seq, before.found) == (observation.seq, observation.found);
@@ -46,6 +66,30 @@ impl Observations {
         if before.is_none_or(|before| !is_same(before) && observation.found != TargetReadResult::Served) {
             newest.unsent.insert(target.clone());
             self.changed.notify_one();
+        }
+    }
+
+    /// Reports an engine's error to the replicas, until the failed step succeeds or a later plan is finished.
+    pub(crate) fn record_error(&self, target: &TargetId, step: FailedStep, error: EngineError) {
+        let mut newest = self.lock();
+        // The next good read would delete the reason why a change failed.
+        if step == FailedStep::Read
+            && newest.errors.get(target).is_some_and(|(step, _)| *step == FailedStep::Change)
+        {
+            return;
+        }
+        let seq = error.seq;
+        if newest.errors.insert(target.clone(), (step, error)).is_none_or(|(_, before)| before.seq != seq) {
+            newest.has_unsent_error = true;
+            self.changed.notify_one();
+        }
+    }
+
+    /// Stops reporting a target's error, unless it concerns the plan `failed`.
+    pub(crate) fn forget_error(&self, target: &TargetId, failed: Option<CycleNumber>) {
+        let errors = &mut self.lock().errors;
+        if errors.get(target).is_some_and(|(_, error)| Some(error.seq) != failed) {
+            errors.remove(target);
         }
     }
 
@@ -70,6 +114,9 @@ pub(crate) async fn report_states(common: &AgentContext) -> ! {
         // Wait briefly to batch changes, which often arrive together.
         tokio::time::sleep(MIN_POLL_INTERVAL).await;
         let mut targets = std::mem::take(&mut observations.lock().unsent);
+        if std::mem::take(&mut observations.lock().has_unsent_error) || Instant::now() >= all_due {
+            send_errors(common);
+        }
         if Instant::now() >= all_due {
             all_due = Instant::now() + period();
             targets = observations.lock().all.keys().cloned().collect();
@@ -85,6 +132,21 @@ pub(crate) async fn report_states(common: &AgentContext) -> ! {
         if !is_taken {
             all_due = all_due.min(Instant::now() + REPORT_RETRY_DELAY);
         }
+    }
+}
+
+/// Sends the errors that still apply, those of changes first. A lost report is made up for by the next one.
+fn send_errors(common: &AgentContext) {
+    let cluster = common.view.borrow().roots.newest_root().committee().cluster();
+    let newest = common.observations.lock();
+    let of_step = |wanted| newest.errors.iter().filter(move |(_, (step, _))| *step == wanted);
+    let errors = of_step(FailedStep::Change).chain(of_step(FailedStep::Read)).take(MAX_SENT_ERRORS);
+    let errors = Vec::from_iter(errors.map(|(target, (_, error))| (target.clone(), error.clone())));
+    drop(newest);
+    for batch in errors.chunks(MAX_REPORTED_ERRORS) {
+        let report =
+            EngineErrorReport { v: 1, cluster, at: wall_clock(), errors: batch.iter().cloned().collect() };
+        common.replicas.send_engine_errors(&report.sign(&common.key));
     }
 }
 

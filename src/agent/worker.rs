@@ -25,9 +25,11 @@ use crate::{
     error::AgentError,
     event::AgentEvent,
     fault::{ResponseFault, ResponseFaultKind},
+    reporter::FailedStep,
 };
 use quorate_documents::{
     certified::Certified,
+    engine_errors::EngineError,
     head::{Head, HeadEntry},
     plan::{DesiredState, Limits, Plan},
     receipt::{ReceiptOutcome, Refusal},
@@ -169,6 +171,7 @@ impl<A: Actuator> TargetWorker<A> {
             self.permit = None;
             if self.should_exit {
                 self.context.observations.forget(&self.trust.target);
+                self.context.observations.forget_error(&self.trust.target, None);
                 return Ok(self.trust.target);
             }
             // Replicas refuse receipts for a removed target.
@@ -406,6 +409,11 @@ impl<A: Actuator> TargetWorker<A> {
 
         self.report_observed_state(TargetReadResult::Unreadable, wall_clock());
         let error = error_chain(error);
+        self.context.observations.record_error(
+            &self.trust.target,
+            FailedStep::Read,
+            EngineError::new(seq, &error),
+        );
         if self.last_emitted.error.as_ref() == Some(&error) {
             return Ok(());
         }

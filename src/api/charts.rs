@@ -1,6 +1,6 @@
-//! The responses of `GET /v1/readings` and `GET /v1/hazards`.
+//! The responses of `GET /v1/readings`, `/v1/readings/current` and `/v1/hazards`.
 //!
-//! Both are one replica's claims. Clients compare those of several replicas.
+//! All are one replica's claims. Clients compare those of several replicas.
 
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +18,14 @@ pub struct ReadingsPage {
     pub points: Vec<ReadingPoint>,
     /// The newest 100 versions of the policy's condition in the period, oldest first.
     pub thresholds: Vec<ThresholdPeriod>,
+}
+
+/// The main reading of each policy in the newest closed window.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct CurrentReadings {
+    /// The value or range as text, by policy name. A policy without a value is left out.
+    pub readings: std::collections::BTreeMap<String, String>,
 }
 
 /// The readings of the windows that start in one step.

@@ -33,6 +33,7 @@ routes! {
     KEDA = "/v1/keda", READER_SCOPES;
     HAZARDS = "/v1/hazards", READER_SCOPES;
     READINGS = "/v1/readings", READER_SCOPES;
+    CURRENT_READINGS = "/v1/readings/current", READER_SCOPES;
     HISTORY = "/v1/history", READER_SCOPES;
     REVIEW = "/v1/review", READER_SCOPES;
     REVIEW_CHANGE = "/v1/review/changes/{digest}", READER_SCOPES;
@@ -56,6 +57,7 @@ routes! {
     ROSTER = "/v1/rosters/{shard}", AGENT_AND_READER_SCOPES;
     RECEIPTS = "/v1/receipts", AGENT_SCOPES;
     STATE_REPORTS = "/v1/state-reports", AGENT_SCOPES;
+    ENGINE_ERRORS = "/v1/engine-errors", AGENT_SCOPES;
     NEXT_ROOT = "/v1/roots", OPERATOR_SCOPES;
     OPERATOR_REQUESTS = "/v1/operator-requests", OPERATOR_SCOPES;
     OPERATOR_REQUEST = "/v1/operator-requests/{digest}", OPERATOR_SCOPES;

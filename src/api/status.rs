@@ -10,17 +10,18 @@ use serde::{Deserialize, Serialize};
 use strum::IntoStaticStr;
 
 mod drill;
+mod faults;
 mod margin;
 mod policies;
-mod service_level;
 mod sources;
 mod targets;
 mod vitals;
 
 pub use drill::{DrillMeasurements, DrillReport};
+pub use faults::{FaultContext, StatusReport, infer_problems, list_faults, show_problems};
 pub use margin::Margin;
 pub use policies::{BlockedPolicyStatus, PoliciesStatus, PolicySignatureStatus, RecordStatus};
-pub use service_level::ServiceLevel;
+pub use quorate_explain::problems::ServiceLevel;
 pub use sources::{DataGapStatus, QuotaLoss, SourceStatus};
 pub use targets::{
     AdviceStatus, ApprovalStatus, AwaitedApprovals, PendingAdviceStatus, StopStatus, TargetStatus,

@@ -6,15 +6,20 @@ use std::{error::Error, fmt::Display, io, path::PathBuf};
 
 use crate::{OperatorClientError, ReplicaClientError, RootChainError};
 use quorate_config::{IncompleteTarget, key_file::KeyFileError, signer::SignerError};
-use quorate_documents::root::RootError;
+use quorate_documents::{genesis::format_truncated_names, root::RootError};
 use quorate_explain::text::escape_line;
-use quorate_knowledge::operator_request::MAX_TARGET_CHANGE_BYTES;
+use quorate_knowledge::operator_request::{MAX_TARGET_CHANGE_BYTES, TargetSelection};
 use quorate_runtime::{
     causes::error_chain,
     config_file::ConfigError,
     http::client::{ClientSettingsError, HttpError},
 };
 use quorate_types::ReplicaIndex;
+
+/// What to do when the replicas cannot commit a stop.
+pub const STOP_THE_AGENTS: &str = "a stop needs a quorum of replicas. Until it is back, stop the agents instead: run \
+    `systemctl stop 'quorate-agent@*'` on their machines, or scale their Deployment to 0. Then see `quorate status`, and \
+    repeat this stop before you start them again";
 
 /// What the user must do about an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,12 +103,33 @@ pub enum ClientError {
     ConductNotTracked,
     #[error("new evidence against {0} has cancelled the operators' vote to lift its quarantine")]
     LiftCancelled(ReplicaIndex),
+    /// A stop has failed, or has not taken effect in time. The text names its targets.
+    #[error("NOT stopped: {0}")]
+    NotStopped(String, #[source] Box<Self>),
+}
+
+impl ClientError {
+    /// Makes the error state first that these targets are not stopped.
+    #[must_use]
+    pub fn of_stop(self, targets: &TargetSelection) -> Self {
+        Self::NotStopped(describe_targets(targets), Box::new(self))
+    }
+}
+
+/// Names the selected targets, or the first few of them.
+#[must_use]
+pub fn describe_targets(targets: &TargetSelection) -> String {
+    match targets {
+        TargetSelection::All(_) => "all targets".to_owned(),
+        TargetSelection::These(names) => format_truncated_names(names),
+    }
 }
 
 impl Diagnosis for ClientError {
     fn kind(&self) -> ErrorKind {
         match self {
             Self::Cluster(error) => error.kind(),
+            Self::NotStopped(_, error) => error.kind(),
             Self::Unreadable(..)
             | Self::SessionKey(_)
             | Self::Replica(_)
@@ -134,6 +160,8 @@ impl Diagnosis for ClientError {
     fn next_step(&self) -> Option<String> {
         let step = match self {
             Self::Cluster(error) => return error.next_step(),
+            Self::NotStopped(_, error) if error.kind() != ErrorKind::Failed => return error.next_step(),
+            Self::NotStopped(..) => STOP_THE_AGENTS,
             Self::UnreadableProfile(..) => "see `quorate profile list`",
             Self::KeyRequired => "pass --operator-key, or see `quorate profile --help`",
             Self::NoSigningKey => "pass the flag, or save the key with `quorate profile new`",

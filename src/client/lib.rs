@@ -37,7 +37,9 @@ pub mod why;
 
 pub use access::ClusterAccess;
 pub use connection::{ClusterConnection, served_genesis};
-pub use error::{ClientError, Diagnosis, ErrorKind, NoAnswer, describe_error};
+pub use error::{
+    ClientError, Diagnosis, ErrorKind, NoAnswer, STOP_THE_AGENTS, describe_error, describe_targets,
+};
 pub use operator::OperatorSession;
 pub use operator_client::{
     ActiveStops, AwaitingPlan, ClusterTopology, CommittedRequest, OperatorClient, OperatorClientError,

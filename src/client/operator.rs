@@ -100,6 +100,17 @@ impl OperatorSession {
     /// Signs the request, sends it to all replicas, and waits for the result. A stop is repeated without its
     /// reason and end if the cluster's rules do not support them.
     pub async fn submit(&self, request: OperatorAction) -> Result<RequestCommittedEvent, ClientError> {
+        let stopped = request.stopped_targets().cloned();
+        self.submit_with_fallback(request).await.map_err(|error| match stopped {
+            Some(targets) => error.of_stop(&targets),
+            None => error,
+        })
+    }
+
+    async fn submit_with_fallback(
+        &self,
+        request: OperatorAction,
+    ) -> Result<RequestCommittedEvent, ClientError> {
         // Trying is faster than asking for the cluster's rules first, and a stop is urgent.
         match (self.submit_once(request.clone()).await, request) {
             (Err(error), OperatorAction::StopWithDetails { targets, mode, .. })

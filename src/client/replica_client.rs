@@ -14,7 +14,9 @@ use crate::{
     roots::{ROOT_LIMITS, append_successors, root_path, successor_path},
 };
 use quorate_api::{
-    Heads, PlanPage, Plans, ProvenOffences, SeriesList, ServedPolicies, status::StatusSnapshot,
+    Heads, PlanPage, Plans, ProvenOffences, SeriesList, ServedPolicies,
+    routes::STATUS,
+    status::{StatusReport, StatusSnapshot, infer_problems},
 };
 use quorate_documents::{
     genesis::{MAX_INSTANCES, MAX_POLICIES},
@@ -22,6 +24,7 @@ use quorate_documents::{
     root::{RootError, Roots, VerifiedRoot},
 };
 use quorate_execute::feed::{MAX_PLANS_PER_RESPONSE, PLANS_KEPT_PER_TARGET};
+use quorate_explain::problems::Problem;
 use quorate_knowledge::evidence::MAX_EVIDENCE_DOCUMENT_BYTES;
 use quorate_plan::MAX_BUNDLE_BYTES;
 use quorate_runtime::http::client::{HttpClient, HttpError, HttpResponse, ResponseLimits};
@@ -93,30 +96,38 @@ impl ReplicaClient {
     }
 
     pub async fn status(&self) -> Result<StatusSnapshot, ReplicaClientError> {
+        self.parse_status(&self.fetch_status_body().await?)
+    }
+
+    /// Fetches the status with the list of problems. For a replica of an earlier release, the list is inferred.
+    pub(crate) async fn status_and_problems(&self) -> Result<StatusReport, ReplicaClientError> {
+        #[derive(Deserialize)]
+        struct Listed {
+            problems: Option<Vec<Problem>>,
+        }
+        let body = self.fetch_status_body().await?;
+        let status = self.parse_status(&body)?;
+        let Listed { problems } = self.parse_status(&body)?;
+        Ok(StatusReport { problems: problems.unwrap_or_else(|| infer_problems(&status)), status })
+    }
+
+    async fn fetch_status_body(&self) -> Result<Vec<u8>, ReplicaClientError> {
         // The status of a large fleet takes seconds. A small request first detects a replica that is down
         // within the usual timeout. Any response will do, because earlier releases lack this route.
         let probe = ResponseLimits { timeout: REQUEST_TIMEOUT, body_bytes: RESPONSE_LIMITS.body_bytes };
         self.client.get(&format!("{}/v1/status/summary", self.url), probe).await?;
-        self.fetch_status_with_limit(UNPAGED_RESPONSE_LIMITS).await
+        self.fetch(STATUS, UNPAGED_RESPONSE_LIMITS, 200).await
     }
 
     /// Fetches the status as another type. Relays and agents serve their own formats at the same path.
     pub async fn fetch_status_as<T: DeserializeOwned>(&self) -> Result<T, ReplicaClientError> {
-        self.fetch_status_with_limit(ResponseLimits {
-            timeout: REQUEST_TIMEOUT,
-            body_bytes: MAX_STATUS_BYTES,
-        })
-        .await
+        let limits = ResponseLimits { timeout: REQUEST_TIMEOUT, body_bytes: MAX_STATUS_BYTES };
+        self.parse_status(&self.fetch(STATUS, limits, 200).await?)
     }
 
-    async fn fetch_status_with_limit<T: DeserializeOwned>(
-        &self,
-        bounds: ResponseLimits,
-    ) -> Result<T, ReplicaClientError> {
-        let path = "/v1/status";
-        let body = self.fetch(path, bounds, 200).await?;
-        serde_json::from_slice(&body).map_err(|error| {
-            self.malformed_response_error(path, "the response is not a valid status: ", &error)
+    fn parse_status<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, ReplicaClientError> {
+        serde_json::from_slice(body).map_err(|error| {
+            self.malformed_response_error(STATUS, "the response is not a valid status: ", &error)
         })
     }
 

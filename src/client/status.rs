@@ -1,16 +1,15 @@
-//! Fetches the replicas' status responses, and derives the overall health from them.
+//! Fetches the replicas' status responses.
 //!
 //! Status responses are unsigned, so they are only displayed and never acted on.
 
-use std::collections::BTreeSet;
-
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::Instant;
 
-use crate::{Agreement, NoAnswer, ReplicaClient, ReplicaClientError, Round, answers::escape_strings};
-use quorate_api::status::{ServiceLevel, StatusSnapshot};
+use crate::{Agreement, NoAnswer, ReplicaClient, Round, answers::escape_strings};
+use quorate_api::status::{StatusReport, StatusSnapshot};
+use quorate_explain::problems::Problem;
 use quorate_runtime::{causes::error_chain, dependencies::DependencyStatus, http::client::HttpClient};
 use quorate_types::TargetId;
 
@@ -27,9 +26,9 @@ pub async fn fetch_all_statuses(client: &HttpClient, replicas: &[String]) -> Vec
     let began = Instant::now();
     let round = Round::ask(replicas.iter().map(|url| {
         let replica = ReplicaClient::new(client.clone(), url);
-        async move { replica.status().await }
+        fetch_status(replica)
     }));
-    let patience = |round: &Round<Result<StatusSnapshot, _>>| {
+    let patience = |round: &Round<Result<StatusReport, _>>| {
         let grace = match round.answers().flatten().count() {
             0 => return None,
             answered if answered >= Agreement::Majority.needed(replicas.len()) => {
@@ -39,16 +38,20 @@ pub async fn fetch_all_statuses(client: &HttpClient, replicas: &[String]) -> Vec
         };
         Some(began.elapsed().max(grace))
     };
-    let line = |(url, response): (&String, Option<Result<_, ReplicaClientError>>)| ReplicaStatusResult {
-        url: url.clone(),
-        response: match response {
-            Some(response) => response.map_err(|error| NoAnswer::unescaped(error_chain(&error))),
-            None => Err(NoAnswer::unescaped(
+    let line = |(url, response): (&String, Option<Result<_, NoAnswer>>)| {
+        let late = || {
+            NoAnswer::unescaped(
                 "timed out: still no response, although other replicas have already responded",
-            )),
-        },
+            )
+        };
+        ReplicaStatusResult::new(url, response.unwrap_or_else(|| Err(late())))
     };
     replicas.iter().zip(round.gather(patience).await).map(line).collect()
+}
+
+/// Fetches one replica's status with its problems.
+pub async fn fetch_status(replica: ReplicaClient) -> Result<StatusReport, NoAnswer> {
+    replica.status_and_problems().await.map_err(|error| NoAnswer::unescaped(error_chain(&error)))
 }
 
 /// The dependency status that a relay or an agent reports.
@@ -76,9 +79,23 @@ pub async fn fetch_service_dependencies(
 pub struct ReplicaStatusResult {
     pub url: String,
     pub response: Result<StatusSnapshot, NoAnswer>,
+    /// The problems that the replica lists.
+    pub problems: Vec<Problem>,
 }
 
 impl ReplicaStatusResult {
+    pub fn new(url: &str, response: Result<StatusReport, NoAnswer>) -> Self {
+        let (response, problems) = match response {
+            Ok(StatusReport { status, problems }) => (Ok(status), problems),
+            Err(error) => (Err(error), Vec::new()),
+        };
+        Self { url: url.to_owned(), response, problems }
+    }
+
+    pub fn is_ready(&self) -> bool {
+        self.response.as_ref().is_ok_and(StatusSnapshot::is_ready)
+    }
+
     /// Returns whether the replica is ready and has seen a complete window since it started. If so, another
     /// replica can be restarted safely.
     pub fn is_fully_ready(&self) -> bool {
@@ -88,48 +105,16 @@ impl ReplicaStatusResult {
 
 /// Returns a copy in which no text has control characters. Much of it comes from telemetry and from peers.
 pub fn escape_texts(lines: &[ReplicaStatusResult]) -> Vec<ReplicaStatusResult> {
-    let escape = |status: &StatusSnapshot| {
-        let mut value = serde_json::to_value(status)?;
-        escape_strings(&mut value);
-        serde_json::from_value(value)
-    };
-    let escaped = |line: &ReplicaStatusResult| match &line.response {
-        Ok(status) => {
-            escape(status).map_err(|error| NoAnswer::new(format_args!("its status is malformed: {error}")))
-        }
-        Err(error) => Err(NoAnswer::new(error)),
-    };
-    lines.iter().map(|line| ReplicaStatusResult { url: line.url.clone(), response: escaped(line) }).collect()
-}
-
-/// Returns the overall health according to these replicas, and the components that are unavailable.
-pub fn overall_health(lines: &[ReplicaStatusResult]) -> (ServiceLevel, BTreeSet<String>) {
-    let status: Vec<_> = lines.iter().filter_map(|line| line.response.as_ref().ok()).collect();
-    let silent = lines.iter().filter(|line| line.response.is_err());
-    let mut without: BTreeSet<String> = silent.map(|line| format!("the replica at {}", line.url)).collect();
-    for one in &status {
-        // If only one replica reports a component as unavailable, name that replica.
-        let is_shared = |missing: &String| {
-            status.len() == 1 || status.iter().filter(|other| other.without.contains(missing)).count() > 1
-        };
-        let named = |missing: &String| {
-            if is_shared(missing) { missing.clone() } else { format!("{missing} at {}", one.replica) }
-        };
-        without.extend(one.without.iter().map(named));
+    fn escape<T: Serialize + DeserializeOwned>(original: &T) -> Result<T, NoAnswer> {
+        let escaped = serde_json::to_value(original).and_then(|mut value| {
+            escape_strings(&mut value);
+            serde_json::from_value(value)
+        });
+        escaped.map_err(|error| NoAnswer::new(format_args!("its status is malformed: {error}")))
     }
-    let quorum = status.first().map_or(0, |first| first.quorum);
-    let works = |word| status.iter().filter(|one| one.works == word).count();
-    let holding = works(ServiceLevel::Holding);
-    let lacks_quorum = status.len() >= quorum && status.len() - holding < quorum;
-    let word = if holding == status.len() || holding > 0 && lacks_quorum {
-        ServiceLevel::Holding
-    } else if works(ServiceLevel::Blind) > 0 && works(ServiceLevel::Full) + works(ServiceLevel::Degraded) == 0
-    {
-        ServiceLevel::Blind
-    } else if without.is_empty() {
-        ServiceLevel::Full
-    } else {
-        ServiceLevel::Degraded
+    let escaped = |line: &ReplicaStatusResult| {
+        let status = line.response.as_ref().map_err(NoAnswer::new)?;
+        Ok(StatusReport { status: escape(status)?, problems: escape(&line.problems)? })
     };
-    (word, without)
+    lines.iter().map(|line| ReplicaStatusResult::new(&line.url, escaped(line))).collect()
 }

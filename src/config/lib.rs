@@ -14,6 +14,7 @@ pub mod coverage;
 pub mod draft;
 mod example;
 pub mod key_file;
+mod on_call;
 mod policy_diff;
 mod policy_file;
 mod policy_text;
@@ -26,6 +27,7 @@ mod webhook;
 
 pub use check::{ValidatedFile, check_file};
 pub use example::{POLICY_EXAMPLE, REPLICA_EXAMPLE};
+pub use on_call::OnCallSettings;
 pub use policy_diff::{DifferenceKind, PolicyDiff, PolicyDiffEntry};
 pub use policy_file::{
     DiscoveredState, DiscoveryProposal, EngineListing, GenesisDefaults, IncompleteTarget, MetricLabel,

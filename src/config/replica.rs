@@ -15,6 +15,7 @@ use std::{
 };
 use toml::Spanned;
 
+use crate::OnCallSettings;
 use quorate_api::listener::{ListenerConfig, ListenerFlags};
 use quorate_runtime::{
     config_file::{ConfigError, ConfigText},
@@ -177,6 +178,8 @@ struct ReplicaFileText {
     database_lag_max_blocks: Option<NonZeroU64>,
     otlp_traces: Option<String>,
     webhook_url_file: Option<PathBuf>,
+    webhook_shadow_plans: Option<bool>,
+    page_after: Option<Spanned<String>>,
     log: Option<LogFormat>,
 }
 
@@ -189,7 +192,7 @@ struct TlsText {
 
 impl ReplicaConfig {
     /// The top-level keys of a replica file. A replica file has at least one of them.
-    pub(crate) const REPLICA_FILE_KEYS: [&str; 19] = [
+    pub(crate) const REPLICA_FILE_KEYS: [&str; 21] = [
         "data_dir",
         "key_file",
         "root_file",
@@ -208,6 +211,8 @@ impl ReplicaConfig {
         "database_lag_max_blocks",
         "otlp_traces",
         "webhook_url_file",
+        "webhook_shadow_plans",
+        "page_after",
         "log",
     ];
 
@@ -380,10 +385,31 @@ fn check_file(file: &ReplicaFileText, source: ConfigText<'_>) -> Result<(), Conf
     if let (Some(url), Some(_)) = (&file.database_url, &file.database_url_file) {
         return Err(source.error(url.span(), "set either database_url or database_url_file, not both"));
     }
+    on_call_settings(file, source)?;
     match &file.peers {
         Some(peers) => check_peers(peers.get_ref()).map_err(|message| source.error(peers.span(), message)),
         None => Ok(()),
     }
+}
+
+impl OnCallSettings {
+    /// Reads the settings from a replica file. Without one, they have their defaults.
+    pub fn read(replica_file: Option<&Path>) -> Result<Self, ConfigError> {
+        let Some(path) = replica_file else { return Ok(Self::default()) };
+        let name = path.display().to_string();
+        let (text, file) = read_file(path, &name)?;
+        on_call_settings(&file, ConfigText { file: &name, text: &text })
+    }
+}
+
+fn on_call_settings(file: &ReplicaFileText, source: ConfigText<'_>) -> Result<OnCallSettings, ConfigError> {
+    let mut settings = OnCallSettings::default();
+    if let Some(text) = &file.page_after {
+        settings.page_after = OnCallSettings::parse_page_after(text.get_ref())
+            .map_err(|error| source.error(text.span(), format!("page_after: {error}")))?;
+    }
+    settings.webhook_shadow_plans = file.webhook_shadow_plans.unwrap_or_default();
+    Ok(settings)
 }
 
 fn check_peers(peers: &[String]) -> Result<(), String> {

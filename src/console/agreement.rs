@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_api::status::{BlockedPolicyStatus, StatusSnapshot, TargetStatus};
-use quorate_client::{health::Health, most_frequent, status::ReplicaStatusResult};
+use quorate_client::{health::median_status, most_frequent, status::ReplicaStatusResult};
 use quorate_types::{Digest, Epoch, TargetId, UnixMillis};
 
 /// The epoch, the policies in force and the time of the last change, which together identify a configuration.
@@ -32,7 +32,7 @@ impl Agreement {
         let all = Vec::from_iter(lines.iter().filter_map(|line| line.response.as_ref().ok()));
         // With fewer answers, nothing can be confirmed, and the pages label their data as claims.
         let least = needed.min(all.len());
-        let mut status = Health { lines }.median()?.1.summary();
+        let mut status = median_status(lines)?.1.summary();
         let mut rows = BTreeMap::new();
         for versions in group(&all, |status| &status.targets, |row| &row.target)
             .filter(|versions| versions.len() >= least)
@@ -148,6 +148,7 @@ mod tests {
         liar.waiting_proposals = 9;
         for position in 0..4 {
             let line = |index| ReplicaStatusResult {
+                problems: Vec::new(),
                 url: String::new(),
                 response: Ok(StatusSnapshot::clone(if index == position { &liar } else { &honest })),
             };

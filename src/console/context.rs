@@ -5,7 +5,7 @@ use axum::{
     http::{StatusCode, request::Parts},
 };
 use maud::{Markup, html};
-use std::{convert::Infallible, sync::Arc};
+use std::{collections::BTreeMap, convert::Infallible, sync::Arc};
 use tokio::sync::Mutex;
 
 use super::{
@@ -16,12 +16,15 @@ use super::{
 use quorate_client::{Progress, operator::RequestCommittedEvent, pending_plan::PlanDescriber};
 use quorate_documents::{genesis::Genesis, root::Operator};
 use quorate_html::Tone;
+use quorate_types::Digest;
 
 /// The state shared by all console requests.
 pub(crate) struct Console {
     pub(crate) source: Source,
     pub(crate) is_read_only: bool,
     pub(crate) plans: Mutex<PlanDescriber>,
+    /// What waiting plans and policy changes would change, by the digests of the policies in force and of the item.
+    pub(crate) changes: Mutex<BTreeMap<(Digest, Digest), String>>,
     pub(crate) progress: Progress,
     pub(crate) on_commit: Box<dyn Fn(&RequestCommittedEvent) + Send + Sync>,
 }

@@ -79,7 +79,7 @@ impl History {
 
 fn history_row(entry: &HistoryEntry, trust: Trust) -> Markup {
     let tone = match (entry.kind, entry.outcome.as_deref()) {
-        (HistoryKind::Stop, _) | (_, Some("worse" | "refused")) => Tone::Bad,
+        (HistoryKind::Stop, _) | (_, Some("worse" | "refused" | "lost" | "outage" | "paged")) => Tone::Bad,
         (HistoryKind::ManualChange, _) | (_, Some("started" | "overridden" | "withdrawn" | "bottleneck")) => {
             Tone::Warning
         }

@@ -8,6 +8,7 @@ use super::{
     parts::notice,
     waiting::items_to_review,
 };
+use quorate_documents::genesis::Genesis;
 use quorate_explain::text::{format_count, format_date, format_time};
 use quorate_html::{Tone, document};
 
@@ -35,7 +36,7 @@ impl Context {
             a.skip href="#main" { "Skip to the content" }
             header.bar {
                 span.brand { "quorate" }
-                nav aria-label="Sections" { @for (path, name) in SECTIONS {
+                nav aria-label="Sections" { @for (path, name) in SECTIONS.into_iter().filter(|(path, _)| *path == section || self.uses(path)) {
                     a href=(path) aria-current=[(path == section).then_some("page")] {
                         (name)
                         @if path == "review" { span #waiting { @if waiting > 0 { " (" (waiting) ")" } } }
@@ -56,9 +57,35 @@ impl Context {
         (status, Html(document(&title, &head, &body))).into_response()
     }
 
+    /// Returns whether the cluster uses what a section shows.
+    pub(crate) fn uses(&self, section: &str) -> bool {
+        let root = self.link.roots.newest_root();
+        let genesis = self.view.as_ref().and_then(|view| view.genesis());
+        match section {
+            "committee" => root.committee().size().replicas() > 1,
+            "hazards" => genesis.is_some_and(|genesis| {
+                genesis
+                    .named_sources()
+                    .iter()
+                    .any(|source| source.as_str() == quorate_monitor::LINEAGE_SOURCE)
+            }),
+            "review" => {
+                let needs_approvals = |genesis: &Genesis| {
+                    let mut actions = genesis.declarations().filter_map(|(policy, _)| policy.action.as_ref());
+                    !genesis.governance.proposers.is_empty()
+                        || actions.any(|action| action.controls.approvals.needed > 0)
+                };
+                root.operators().iter().count() > 1
+                    || genesis.is_some_and(needs_approvals)
+                    || self.loaded().is_ok_and(|loaded| !items_to_review(loaded, None).is_empty())
+            }
+            _ => true,
+        }
+    }
+
     pub(crate) fn quorum_warning(&self) -> Markup {
         html! { @if self.view.as_ref().is_some_and(|view| view.lacks_quorum()) {
-            (notice(Tone::Bad, &html! { "The replicas report that the quorum is lost. Until it is back, no plan, stop or approval can be committed." }))
+            (notice(Tone::Bad, &html! { "The replicas report that the quorum is lost. Until it is back, no plan, stop or approval can be committed. To stop all changes, stop the agents." }))
         } }
     }
 

@@ -86,6 +86,7 @@ impl RunningConsole {
             source: Source::start(access, link),
             is_read_only,
             plans: Mutex::default(),
+            changes: Mutex::default(),
             progress,
             on_commit: Box::new(on_commit),
         };

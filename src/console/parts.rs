@@ -3,7 +3,7 @@
 use maud::{Markup, Render, html};
 
 use quorate_client::{ClientError, Diagnosis as _, answers::with_query};
-use quorate_explain::text::format_count;
+use quorate_explain::{problems::Severity, text::format_count};
 use quorate_html::Tone;
 use quorate_types::CycleNumber;
 
@@ -51,6 +51,14 @@ pub(crate) fn prose(text: &str) -> Markup {
     }
 }
 
+pub(crate) const fn tone_of(severity: Severity) -> Tone {
+    match severity {
+        Severity::Page => Tone::Bad,
+        Severity::Warning => Tone::Warning,
+        Severity::Note => Tone::Active,
+    }
+}
+
 pub(crate) fn notice(tone: Tone, content: &Markup) -> Markup {
     html! { p.notice.(tone.class()) { (content) } }
 }
@@ -83,6 +91,11 @@ pub(crate) fn plan_address(target: &str, seq: CycleNumber) -> String {
     address("plan", &[("target", target), ("seq", &seq.to_string())])
 }
 
+/// Returns the index of the first row on a page of a list. A page beyond the end is the last one.
+pub(crate) fn first_row(rows: usize, page: usize) -> usize {
+    page.min(rows.saturating_sub(1) / PAGE_ROWS) * PAGE_ROWS
+}
+
 /// Returns the rows of one page of a list, and the links to the others.
 pub(crate) fn paged<'a, T>(
     rows: &'a [T],
@@ -90,7 +103,7 @@ pub(crate) fn paged<'a, T>(
     path: &str,
     query: &[(&str, &str)],
 ) -> (&'a [T], Markup) {
-    let page = page.min(rows.len().saturating_sub(1) / PAGE_ROWS);
+    let page = first_row(rows.len(), page) / PAGE_ROWS;
     let shown = page * PAGE_ROWS..rows.len().min((page + 1) * PAGE_ROWS);
     let link = |page: usize| address(path, &[query, &[("page", &page.to_string())]].concat());
     let links = html! {

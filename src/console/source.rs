@@ -12,8 +12,13 @@ use super::agreement::{Agreement, ConfigurationKey};
 use crate::ConsoleError;
 use quorate_api::proposals::ProposalStatus;
 use quorate_client::{
-    ClusterAccess, ClusterConnection, NoAnswer, OperatorClient, ReplicaClient, access::Connection,
-    answers::Replicas, files::read_root, served_genesis, status::ReplicaStatusResult,
+    ClusterAccess, ClusterConnection, NoAnswer, OperatorClient, ReplicaClient,
+    access::Connection,
+    answers::Replicas,
+    files::read_root,
+    health::Health,
+    served_genesis,
+    status::{ReplicaStatusResult, fetch_status},
 };
 use quorate_config::signer::Signer;
 use quorate_documents::{
@@ -22,7 +27,8 @@ use quorate_documents::{
     head::{Head, HeadEntry},
     root::{Operator, Roots},
 };
-use quorate_runtime::{causes::error_chain, clock::wall_clock};
+use quorate_explain::problems::ProblemKind;
+use quorate_runtime::clock::wall_clock;
 use quorate_types::{Shard, TargetId, UnixMillis};
 
 /// The time limit of one question to the replicas.
@@ -58,6 +64,7 @@ pub(crate) struct View {
     /// Each replica's unverified status, or the error from requesting it.
     pub(crate) statuses: Vec<ReplicaStatusResult>,
     pub(crate) agreement: Option<Agreement>,
+    pub(crate) health: Health,
     /// The targets and policies that enough replicas confirmed most recently.
     pub(crate) configuration: Option<(ConfigurationKey, Arc<Genesis>)>,
     pub(crate) heads: Option<VerifiedHeads>,
@@ -67,9 +74,8 @@ pub(crate) struct View {
 
 /// The newest certified head of each shard.
 pub(crate) struct VerifiedHeads {
-    /// The time of the oldest of them, and its number of signatures.
+    /// The time of the oldest of them.
     pub(crate) time: UnixMillis,
-    pub(crate) signers: usize,
     pub(crate) entries: BTreeMap<TargetId, HeadEntry>,
 }
 
@@ -133,17 +139,19 @@ impl Link {
     async fn fetch_statuses(&self) -> Vec<ReplicaStatusResult> {
         let cluster = self.roots.newest_root().committee().cluster();
         let ask = |replica: ReplicaClient| async move {
-            let status = replica.status().await.map_err(|error| NoAnswer::new(error_chain(&error)))?;
-            (status.cluster == cluster)
-                .then_some(status)
+            let report = fetch_status(replica).await?;
+            (report.status.cluster == cluster)
+                .then_some(report)
                 .ok_or_else(|| NoAnswer::new("it belongs to another cluster than the pinned root"))
         };
         // The status of a large fleet takes longer than other answers.
         let patient = Replicas { straggler_wait: 2 * STRAGGLER_WAIT, ..self.replicas.clone() };
         let mut results = BTreeMap::from_iter(patient.gather(ask).await);
-        let line = |url: &String| ReplicaStatusResult {
-            url: url.clone(),
-            response: results.remove(url).unwrap_or_else(|| Err(NoAnswer::new("no response in time"))),
+        let line = |url: &String| {
+            ReplicaStatusResult::new(
+                url,
+                results.remove(url).unwrap_or_else(|| Err(NoAnswer::new("no response in time"))),
+            )
         };
         self.replicas.urls.iter().map(line).collect()
     }
@@ -157,6 +165,7 @@ impl View {
         let agreement = Agreement::new(&statuses, link.replicas.needed);
         let configuration = before.and_then(|view| view.configuration.clone());
         let mut view = Self {
+            health: Health::assess(&statuses),
             link,
             fetched_ms,
             fetched_at,
@@ -202,11 +211,8 @@ impl View {
         self.configuration.as_ref().map(|(_, genesis)| &**genesis)
     }
 
-    /// Returns whether the replicas that agree most widely count fewer working replicas than a quorum.
     pub(crate) fn lacks_quorum(&self) -> bool {
-        self.agreement.as_ref().is_some_and(|agreement| {
-            agreement.status.margin.as_ref().is_some_and(|margin| margin.failures < 0)
-        })
+        self.health.iter().any(|problem| problem.kind == ProblemKind::QuorumLost)
     }
 
     pub(crate) fn is_outdated(&self) -> bool {
@@ -246,7 +252,6 @@ impl Link {
         let entries = newest.values().flat_map(|head| &head.document().targets);
         Some(VerifiedHeads {
             time: oldest.document().time,
-            signers: oldest.signers().len(),
             entries: entries.map(|entry| (entry.target.clone(), entry.clone())).collect(),
         })
     }

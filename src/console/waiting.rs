@@ -1,30 +1,92 @@
 //! The plans, proposals, policy changes and motions that wait for operators, as lines of a list.
 
 use maud::{Markup, html};
+use std::time::Duration;
 
 use super::{
     context::{Context, Loaded},
     parts::{Trust, address},
 };
 use quorate_api::on_call::{ReviewItem, review_items};
-use quorate_client::{operator::has_signed, text::ApprovalProgress};
+use quorate_client::{
+    AwaitingPlan, ClusterConnection, operator::has_signed, policy_change::PolicyChange,
+    text::ApprovalProgress,
+};
 use quorate_documents::root::Operator;
-use quorate_explain::text::format_count;
+use quorate_explain::text::{describe_change, format_count};
 use quorate_html::{Tone, badge};
 use quorate_knowledge::proposal::{Party, Proposal, ProposalState};
 use quorate_types::Digest;
+
+/// The time limit for fetching the changes of one page.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// The number of items whose change is fetched for one page.
+const MAX_DESCRIBED: usize = 100;
+/// The number of descriptions that are kept.
+const MAX_KNOWN_CHANGES: usize = 1_000;
+/// The number of lines of a policy change that the list shows. Its own page has all of them.
+const MAX_DIFF_LINES: usize = 12;
 
 /// One line of the list.
 pub(crate) struct Waiting {
     kind: &'static str,
     title: String,
     progress: String,
+    /// Where to find what would change, unless the title states it.
+    source: Option<ChangeSource>,
+    /// What would change, once [`describe_changes`] has fetched it.
+    change: Option<String>,
     /// The address of its confirmation page.
     link: String,
     /// Whether the console's operator can add a signature.
     pub(crate) needs_me: bool,
     /// The number of replicas that report it, unless it is known to be confirmed.
     shared_by: Option<usize>,
+}
+
+enum ChangeSource {
+    Plan(AwaitingPlan),
+    Policies(Digest),
+}
+
+/// Fetches and verifies what the first items would change. Descriptions are kept while the policies stay the same.
+pub(crate) async fn describe_changes(context: &Context, loaded: Loaded<'_>, items: &mut [Waiting]) {
+    let cluster = context.responding().cluster(TIMEOUT);
+    let in_force = loaded.agreement.status.policies.in_force;
+    let mut known = context.console.changes.lock().await;
+    if known.len() > MAX_KNOWN_CHANGES {
+        known.clear();
+    }
+    for item in items.iter_mut().take(MAX_DESCRIBED) {
+        let Some(source) = &item.source else { continue };
+        let (ChangeSource::Plan(AwaitingPlan { plan: digest, .. }) | ChangeSource::Policies(digest)) = source;
+        let key = (in_force, *digest);
+        if !known.contains_key(&key)
+            && let Some(change) = fetch_change(&cluster, source).await
+        {
+            known.insert(key, change);
+        }
+        item.change = known.get(&key).cloned();
+    }
+}
+
+async fn fetch_change(cluster: &ClusterConnection, source: &ChangeSource) -> Option<String> {
+    match source {
+        ChangeSource::Plan(awaiting) => {
+            let certified = cluster.client.fetch_pending_plan(awaiting, &cluster.roots).await.ok()?;
+            let plan = certified.document();
+            Some(describe_change(plan.preconditions.state, plan.desired, Some(&plan.limits)))
+        }
+        ChangeSource::Policies(digest) => {
+            let diff = PolicyChange::fetch_pending(cluster, *digest).await.ok()?.diff.to_string();
+            let mut lines = diff.lines();
+            let shown = Vec::from_iter(lines.by_ref().take(MAX_DIFF_LINES)).join("\n");
+            Some(match lines.count() {
+                0 => shown,
+                more => format!("{shown}\n{}", format_count(more, "more line")),
+            })
+        }
+    }
 }
 
 /// Returns what waits for `me`, or for any operator.
@@ -54,6 +116,8 @@ pub(crate) fn all_items(Loaded { view, agreement, .. }: Loaded<'_>, me: Option<&
                 link: link("plan", Some(target.as_str()), plan),
                 needs_me,
                 shared_by: agreement.target(&target).map(|(_, count)| count),
+                source: Some(ChangeSource::Plan(AwaitingPlan { target, seq, plan, awaits })),
+                change: None,
             },
             ReviewItem::PolicyChange { digest, signatures } => Waiting {
                 kind: "policy change",
@@ -65,6 +129,8 @@ pub(crate) fn all_items(Loaded { view, agreement, .. }: Loaded<'_>, me: Option<&
                 link: link("policies", None, digest),
                 needs_me,
                 shared_by: Some(agreement.policies_shared_by),
+                source: Some(ChangeSource::Policies(digest)),
+                change: None,
             },
             ReviewItem::Motion { open } => Waiting {
                 kind: "motion",
@@ -73,6 +139,8 @@ pub(crate) fn all_items(Loaded { view, agreement, .. }: Loaded<'_>, me: Option<&
                 link: link("motion", None, Digest::of_value(&open.motion)),
                 needs_me,
                 shared_by: Some(agreement.conduct_shared_by),
+                source: None,
+                change: None,
             },
         }
     };
@@ -83,6 +151,8 @@ pub(crate) fn all_items(Loaded { view, agreement, .. }: Loaded<'_>, me: Option<&
         link: link("proposal", Some(proposal.change.target.as_str()), proposal.id),
         needs_me: me.is_none_or(|me| proposal.needs_approval_from(&Party::from(me))),
         shared_by: None,
+        source: None,
+        change: None,
     };
     let proposals = view
         .proposals
@@ -97,6 +167,11 @@ pub(crate) fn review_table(context: &Context, items: &[Waiting]) -> Markup {
     html! { ul.list { @for item in items { li {
         (badge(Tone::Active, item.kind)) " " a href=(item.link) { (item.title) } " "
         @if let Some(trust) = item.shared_by.map(|count| context.trust(count)).filter(|trust| Trust::is_claim(*trust)) { (trust) }
+        @match (&item.change, &item.source) {
+            (Some(diff), Some(ChangeSource::Policies(_))) => pre { (diff) },
+            (Some(change), _) => small { strong { (change) } },
+            (None, _) => {},
+        }
         small { (item.progress) }
     } } } }
 }

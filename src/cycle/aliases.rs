@@ -8,7 +8,7 @@ use quorate_documents::{genesis::Parameters, observation::WindowSummary, root::V
 use quorate_monitor::UnseenSources;
 use quorate_types::{ConductCounts, Digest, Evidence, Millis, ReplicaIndex, UnixMillis, WindowIndex};
 
-use crate::{Cycle, EpochEndProof, ReportSchedule, SigningRecord, WithheldEndorsements, health::TargetFault};
+use crate::{Cycle, EpochEndProof, ReportSchedule, SigningRecord, WithheldEndorsements};
 
 quorate_types::aliases! {
     impl Cycle: fn caution(&self) -> TimerAdjustment = timer_adjustment;
@@ -36,5 +36,4 @@ quorate_types::aliases! {
     impl ReportSchedule: fn due(&mut self, now: UnixMillis) -> Option<WindowIndex> = take_due_window;
     impl ReportSchedule: const fn go_on_after(window: WindowIndex, parameters: Parameters) -> Self = continue_after;
     impl ReportSchedule: fn beat(parameters: &Parameters) -> Millis = check_interval;
-    impl TargetFault: fn of(is_unreadable: bool, is_contested: bool, is_backing_off: bool) -> Option<Self> = from_flags;
 }

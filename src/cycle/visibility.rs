@@ -112,7 +112,9 @@ impl TelemetryProblemTracker {
     }
 }
 
-fn undecided_reason(policy: &Policy, reading: IndicatorReading) -> Option<UndecidedReason> {
+/// Returns why a policy cannot evaluate its condition with this reading of its main indicator, if it cannot.
+#[must_use]
+pub fn undecided_reason(policy: &Policy, reading: IndicatorReading) -> Option<UndecidedReason> {
     let Some(value) = reading.value() else {
         return (reading == IndicatorReading::Unknown).then_some(UndecidedReason::Unknown);
     };

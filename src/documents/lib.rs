@@ -8,6 +8,7 @@
 pub mod advice;
 mod aliases;
 pub mod certified;
+pub mod engine_errors;
 pub mod finding;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]

@@ -4,12 +4,17 @@
 //! really checked.
 
 mod inputs;
+mod losses;
 mod plan;
+mod verdict;
 
+use self::verdict::Demand;
+pub(crate) use self::verdict::{Judgement, Verdict};
 use crate::{
     evaluation::Evaluation,
     explanation::{Explanation, Link, Obstacle, Step, StepState},
     holds,
+    problems::InputActivity,
     text::{describe_change, describe_stop_details, escape_line, format_date},
 };
 use quorate_cycle::Cycle;
@@ -28,10 +33,14 @@ pub struct LocalFacts<'a> {
     /// What the replica lacks, if no new plans are being certified.
     pub stalled_without: Option<&'a str>,
     /// Returns the time since which a target has had no live agent.
-    pub agent_silent_since: Option<&'a TargetTimeLookup<'a>>,
+    pub agent_silent_since: Option<&'a TargetLookup<'a, UnixMillis>>,
+    /// Returns the newest error of a target's engine, as its agent reported it.
+    pub engine_error: Option<&'a TargetLookup<'a, String>>,
+    /// What the replica has observed of the policies' inputs.
+    pub inputs: Option<&'a InputActivity>,
 }
 
-type TargetTimeLookup<'a> = dyn Fn(&TargetId) -> Option<UnixMillis> + 'a;
+type TargetLookup<'a, T> = dyn Fn(&TargetId) -> Option<T> + 'a;
 
 impl std::fmt::Debug for LocalFacts<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -100,6 +109,25 @@ pub(crate) fn explain(
     }
 }
 
+/// Judges the policy at `index`. Returns `None` if it can see and has nothing to do.
+pub(crate) fn judge(
+    cycle: &Cycle,
+    evaluation: &Evaluation,
+    index: usize,
+    local: LocalFacts<'_>,
+) -> Option<Judgement> {
+    let policy = &cycle.state().genesis().policies[index];
+    ChainWalk { cycle, evaluation, local, index, policy, steps: Vec::new() }.judge()
+}
+
+/// Returns whether the policy at `index` lacks an input that it needs, according to the log alone.
+pub(crate) fn has_lost_input(cycle: &Cycle, evaluation: &Evaluation, index: usize) -> bool {
+    let policy = &cycle.state().genesis().policies[index];
+    ChainWalk { cycle, evaluation, local: LocalFacts::default(), index, policy, steps: Vec::new() }
+        .lost_input()
+        .is_some()
+}
+
 pub(crate) fn is_target_stopped(cycle: &Cycle, policy: &Policy) -> bool {
     let state = cycle.state();
     let index = policy.action.as_ref().and_then(|action| state.genesis().target_index(&action.target));
@@ -111,6 +139,10 @@ fn awaits_cycle(detail: &str) -> Box<Obstacle> {
 }
 
 impl ChainWalk<'_> {
+    fn of_policy(&self, index: usize) -> Self {
+        Self { index, policy: &self.cycle.state().genesis().policies[index], steps: Vec::new(), ..*self }
+    }
+
     fn pass(&mut self, link: Link, detail: impl Into<String>) {
         self.steps.push(Step { link, state: StepState::Ok, detail: detail.into() });
     }
@@ -151,8 +183,14 @@ impl ChainWalk<'_> {
         if !action.witnesses.is_empty() && action.witnesses.iter().all(confirms) {
             self.pass(Link::Witness, format!("confirmed by {}", action.witnesses.join(", ")));
         }
-        self.check_mode(action, decision)?;
+        self.shadow_obstacle(action).map_or(Ok(()), Err)?;
+        self.pass(Link::Mode, "act");
         self.check_stops(action)?;
+        let is_deliberate =
+            matches!(decision, PolicyDecision::Held { why } if holds::verdict(why) == Verdict::Held);
+        if let Some(dead_end) = self.dead_end(action).filter(|_| !is_deliberate) {
+            return Err(self.standing_hold(action).unwrap_or(dead_end));
+        }
         match decision {
             PolicyDecision::Held { why: HoldReason::Stopped { .. } } => Ok(()),
             PolicyDecision::Held { why: HoldReason::Awaiting { .. } }
@@ -180,7 +218,8 @@ impl ChainWalk<'_> {
         }
     }
 
-    fn check_mode(&mut self, action: &PolicyAction, decision: &PolicyDecision) -> Check {
+    fn shadow_obstacle(&self, action: &PolicyAction) -> Option<Box<Obstacle>> {
+        let (decision, _) = self.evaluation.decision(self.index);
         let genesis = self.cycle.state().genesis();
         let target = genesis.target(&action.target);
         let next = if action.controls.mode == PolicyMode::Shadow {
@@ -190,8 +229,7 @@ impl ChainWalk<'_> {
         } else if check_witness_independence(self.policy, action, genesis).is_err() {
             "a policy above low risk acts only with a `witness` that reads another owner's sources; add one"
         } else {
-            self.pass(Link::Mode, "act");
-            return Ok(());
+            return None;
         };
         let detail = if let PolicyDecision::Advised { from, to, .. } = decision {
             let limits = target.map(|target| target.kind.limits());
@@ -201,8 +239,10 @@ impl ChainWalk<'_> {
         } else {
             "shadow".to_owned()
         };
-        Err(Obstacle::new((Link::Mode, StepState::Blocked), "shadow", "it is in shadow mode", detail)
-            .next(next))
+        Some(
+            Obstacle::new((Link::Mode, StepState::Blocked), "shadow", "it is in shadow mode", detail)
+                .next(next),
+        )
     }
 
     /// Checks the current stops, because a stop takes effect between two cycles.
@@ -239,26 +279,20 @@ impl ChainWalk<'_> {
     }
 
     fn explain_hold(&mut self, why: &HoldReason, action: &PolicyAction) -> Box<Obstacle> {
-        if let Some(limit) = self
-            .cycle
-            .learned_scaling(self.index)
-            .and_then(|it| it.limit)
-            .filter(|_| *why == HoldReason::Noop)
-        {
-            return holds::bottleneck(limit, action);
-        } else if let Some((need, max)) =
-            self.cycle.required_size_above_max(self.index).filter(|_| *why == HoldReason::Noop)
-        {
-            let detail = format!("its load and backlog need {need} slots, but its `max` is {max}");
-            return Obstacle::new(
-                (Link::Change, StepState::Blocked),
-                "at_maximum",
-                "the pool is at its largest size",
-                detail,
-            )
-            .next("if the backlog does not fall, check what the workers share, or raise `max`");
+        if let Some(limit) = self.scaling_limit(action).filter(|_| *why == HoldReason::Noop) {
+            return limit;
         }
         let mut obstacle = holds::obstacle(why, self.policy, action);
+        // The planner checks its limits first, but their end leads to no plan if nothing is left to do.
+        let is_limit = holds::LIMIT_CHECKS.iter().any(|(link, _)| *link == obstacle.step.link);
+        if is_limit && self.symptom().is_some_and(|finding| self.demand(action, finding) == Demand::Met) {
+            let why = if self.evaluation.is_answered(&self.policy.name) {
+                HoldReason::Answered
+            } else {
+                HoldReason::Noop
+            };
+            return holds::obstacle(&why, self.policy, action);
+        }
         self.pass_limits(holds::passed_limit_checks(why), obstacle.step.link);
         let is_after_plan = matches!(obstacle.step.link, Link::Cooldown | Link::Effect | Link::Approval)
             && !matches!(why, HoldReason::ChangedByHand { .. });

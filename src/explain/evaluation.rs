@@ -1,6 +1,9 @@
 //! The readings, findings and decisions of the newest control cycle, for each policy.
 
-use std::{collections::BTreeMap, ops::Range};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use quorate_cycle::{Cycle, CycleResult};
 use quorate_documents::{finding::Finding, policy::Condition, reading::IndicatorReading};
@@ -21,6 +24,8 @@ pub(crate) struct Evaluation {
     findings: BTreeMap<usize, Finding>,
     /// Why detectors cannot produce findings yet.
     unready: BTreeMap<usize, String>,
+    /// The policies whose events a plan or a manual change has already responded to.
+    answered: BTreeSet<String>,
 }
 
 impl Evaluation {
@@ -50,6 +55,8 @@ impl Evaluation {
             // The chain reports a bottleneck after the finding.
             .filter(|(_, by, _)| *by != "bottleneck")
             .filter_map(|(policy, _, why)| Some((genesis.policy_index(policy)?, why)));
+        let has_holds =
+            result.report.policies.iter().any(|line| matches!(line.decision, PolicyDecision::Held { .. }));
         let mut this = Self {
             window: window.without_series(),
             extra_readings: extra_readings.collect(),
@@ -58,6 +65,7 @@ impl Evaluation {
                 .collect(),
             findings: findings.collect(),
             unready: unready.collect(),
+            answered: if has_holds { cycle.state().answered_policies() } else { BTreeSet::new() },
         };
         // A capacity model decides only in windows with new samples. Its decision holds in between.
         let Some(mut before) = before else { return this };
@@ -92,10 +100,18 @@ impl Evaluation {
         self.unready.get(&policy).map(String::as_str)
     }
 
+    pub(crate) fn is_answered(&self, policy: &str) -> bool {
+        self.answered.contains(policy)
+    }
+
+    /// Returns the positions of a policy's indicators among those of all policies, with the main one first.
+    pub(crate) fn indicator_indexes(&self, policy: usize) -> impl Iterator<Item = usize> + use<> {
+        std::iter::once(policy).chain(self.extra_readings.get(policy).cloned().unwrap_or_default())
+    }
+
     /// Returns a policy's readings, with that of its main indicator first.
     pub(crate) fn readings(&self, policy: usize) -> impl Iterator<Item = IndicatorReading> {
-        let extra = self.extra_readings.get(policy).cloned().unwrap_or_default();
         let reading = |index| self.window.readings.get(index).copied().unwrap_or(IndicatorReading::Unknown);
-        std::iter::once(policy).chain(extra).map(reading)
+        self.indicator_indexes(policy).map(reading)
     }
 }

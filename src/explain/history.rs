@@ -6,8 +6,15 @@ use serde::{Deserialize, Serialize};
 use strum::IntoStaticStr;
 
 pub(crate) use self::builder::HistoryBuilder;
+use crate::{
+    problems::{Problem, Subject},
+    text::escape_line,
+};
 use quorate_documents::{plan::DesiredState, policy::split_instance_name};
 use quorate_types::{CycleNumber, Digest, Height, UnixMillis};
+
+const PAGED: &str = "paged";
+const PAGE_ENDED: &str = "page_ended";
 
 /// One event in the history of the control loop.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,7 +48,8 @@ pub struct HistoryEntry {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<Digest>,
     /// A plan's effect or a receipt's outcome, which is `overridden` if a manual change undid the plan.
-    /// For a plan, `awaiting_approval` or `rollback` if either applies.
+    /// For a plan, `awaiting_approval` or `rollback` if either applies. For a finding, `started`, `ended`, `lost`,
+    /// `outage`, `paged` or `page_ended`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome: Option<String>,
     /// For a policy change, the digest of the policies that came into force.
@@ -59,6 +67,47 @@ impl HistoryEntry {
     /// The element of [`Self::targets`] that stands for every target.
     pub const ALL_TARGETS: &str = "*";
 
+    /// Returns the entry for a problem that has started or stopped paging. The caller sets its position and time.
+    #[must_use]
+    pub fn for_page(problem: &Problem, has_started: bool) -> Self {
+        let (outcome, verb) = if has_started { (PAGED, "paged") } else { (PAGE_ENDED, "stopped paging") };
+        let mut entry =
+            Self::new(HistoryKind::Finding, "the replicas", &format!("{verb}: {}", problem.summary));
+        entry.outcome = Some(outcome.to_owned());
+        entry.why =
+            Some(escape_line(&problem.cause).into_owned()).filter(|cause| has_started && !cause.is_empty());
+        if let Subject::Policy(name) = &problem.subject {
+            entry.policies.push(name.clone());
+        }
+        entry
+    }
+
+    /// Returns whether each replica records this entry by its own clock, so that its block differs between replicas.
+    #[must_use]
+    pub fn is_page(&self) -> bool {
+        matches!(self.outcome.as_deref(), Some(PAGED | PAGE_ENDED))
+    }
+
+    fn new(kind: HistoryKind, who: &str, what: &str) -> Self {
+        Self {
+            height: Height::ZERO,
+            ordinal: 0,
+            time_ms: UnixMillis::ZERO,
+            kind,
+            who: escape_line(who).into_owned(),
+            what: escape_line(what).into_owned(),
+            why: None,
+            targets: Vec::new(),
+            policies: Vec::new(),
+            plan: None,
+            digest: None,
+            outcome: None,
+            in_force: None,
+            diff: None,
+            states: None,
+        }
+    }
+
     /// Returns the names under which a policy filter finds this entry: its policies and their templates.
     pub fn policy_names(&self) -> impl Iterator<Item = &str> {
         self.policies.iter().flat_map(|name| {
@@ -73,7 +122,7 @@ impl HistoryEntry {
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum HistoryKind {
-    /// A policy's symptom started or ended.
+    /// A policy's symptom started or ended, its data was lost, the loop was down, or a page started or ended.
     Finding,
     /// A policy in shadow mode would have made a plan.
     ShadowPlan,

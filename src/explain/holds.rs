@@ -1,6 +1,7 @@
 //! Translates the planner's reasons for holding a policy back into links of the chain.
 
 use crate::{
+    chain::Verdict,
     explanation::{
         Link, Obstacle,
         StepState::{Blocked, Quiet, Waiting},
@@ -40,6 +41,54 @@ pub(crate) fn passed_limit_checks(why: &Hold) -> usize {
         3
     } else {
         0
+    }
+}
+
+/// Returns what this reason means for a symptom that still asks for a change.
+pub(crate) const fn verdict(why: &Hold) -> Verdict {
+    match why {
+        Hold::Disputed | Hold::Unconfirmed => Verdict::Unchanged,
+        Hold::Unwitnessed { .. }
+        | Hold::Awaiting { .. }
+        | Hold::UpPaused
+        | Hold::DownPaused
+        | Hold::PausedByHand
+        | Hold::Proposal { .. }
+        | Hold::Frozen { .. }
+        | Hold::NotScheduled { .. } => Verdict::Held,
+        // Stops are read from the current state, so this one has been lifted since the last cycle.
+        Hold::Stopped { .. }
+        | Hold::Judging { .. }
+        | Hold::PolicyCooldown { .. }
+        | Hold::TargetCooldown { .. }
+        | Hold::ChangedByHand { .. }
+        | Hold::Reversal { .. }
+        | Hold::FellBack { .. }
+        | Hold::TargetTaken { .. }
+        | Hold::Noop
+        | Hold::DeadBand { .. }
+        | Hold::NeededByLoad { .. }
+        | Hold::Told
+        | Hold::Answered
+        // A surge often outgrows the first plan.
+        | Hold::BackedOff { times: ..=1, .. } => Verdict::InProgress,
+        Hold::Withheld
+        | Hold::BackedOff { .. }
+        | Hold::PlansPerHour { .. }
+        | Hold::PolicyPlansPerHour { .. }
+        | Hold::SlotsPerHour { .. } => Verdict::Exhausted,
+        Hold::KeepsFailing { .. }
+        | Hold::Unapplied { .. }
+        | Hold::TooManyChanging { .. }
+        | Hold::Halted { .. }
+        | Hold::Contradicted { .. }
+        | Hold::Contested { .. }
+        | Hold::OutOfBounds
+        | Hold::UnknownTarget
+        | Hold::WrongKind
+        | Hold::Unrepresentable
+        | Hold::Rejected { .. }
+        | Hold::CalendarUnknown { .. } => Verdict::Unanswered,
     }
 }
 
@@ -94,7 +143,13 @@ pub(crate) fn obstacle(why: &Hold, policy: &Policy, action: &PolicyAction) -> Bo
         }
         Hold::BackedOff { until, times } => {
             let detail = format!("the cooldown doubles with each plan that does not help ({times} in a row)");
-            Obstacle::new((Link::Cooldown, Waiting), "backoff", "backoff", detail).until(Some(*until))
+            Obstacle::new(
+                (Link::Cooldown, Waiting),
+                "backoff",
+                "backoff after plans that did not help",
+                detail,
+            )
+            .until(Some(*until))
         }
         Hold::KeepsFailing { .. } => {
             new(Link::Effect, Blocked, "keeps_failing", "it is suspended after plans that did not help").next(
@@ -153,7 +208,7 @@ pub(crate) fn obstacle(why: &Hold, policy: &Policy, action: &PolicyAction) -> Bo
         // One reason for both, because a capacity model alternates between them.
         Hold::Noop | Hold::DeadBand { .. } => {
             let detail = if *why == Hold::Noop {
-                "the target is already in the desired state, or at its limit".to_owned()
+                "the target is already in the state that the policy asks for, or at its `min`".to_owned()
             } else {
                 why.to_string()
             };
@@ -177,6 +232,11 @@ pub(crate) fn obstacle(why: &Hold, policy: &Policy, action: &PolicyAction) -> Bo
             new(Link::Change, Quiet, "answered", "it has already responded to this symptom")
         }
     }
+}
+
+pub(crate) fn at_maximum(detail: String) -> Box<Obstacle> {
+    Obstacle::new((Link::Change, Blocked), "at_maximum", "the target is at its `max`", detail)
+        .next("check what the workers share, or raise `max` with `quorate policy apply`")
 }
 
 /// Explains why a pool stays below the size that its load needs.

@@ -1,5 +1,5 @@
-//! Explains the control loop to people: why a policy acted or did not ([`Explanation`]), and what changed
-//! ([`HistoryEntry`]).
+//! Explains the control loop to people: why a policy acted or did not ([`Explanation`]), what changed
+//! ([`HistoryEntry`]), and what is wrong ([`problems`]).
 //!
 //! A [`DecisionRecorder`] observes the committed blocks and the results of control cycles. It is not part of
 //! the replicated state, and no decision depends on it. Invariant: its records depend only on the log, so
@@ -10,6 +10,7 @@ mod evaluation;
 mod explanation;
 mod history;
 mod holds;
+pub mod problems;
 mod recorder;
 pub mod text;
 mod thresholds;

@@ -6,16 +6,20 @@ use std::{
 };
 
 use crate::{
-    chain::{self, LocalFacts},
+    chain::{
+        Judgement, LocalFacts, Verdict, {self},
+    },
     evaluation::Evaluation,
     explanation::Explanation,
     history::{HistoryBuilder, HistoryEntry},
+    problems::{JobCounts, progress_limit},
     thresholds::PolicyThresholds,
 };
 use quorate_cycle::{Cycle, CycleResult, FoldedBlock};
 use quorate_documents::{
     finding::{Certainty, Symptom},
     genesis::Genesis,
+    policy::{Condition, TargetKind},
     reading::IndicatorReading,
 };
 use quorate_knowledge::{
@@ -23,7 +27,7 @@ use quorate_knowledge::{
     windows::snapshot::Finality,
 };
 use quorate_plan::PolicyDecision;
-use quorate_types::{TargetId, UnixMillis};
+use quorate_types::{Quantity, TargetId, UnixMillis};
 
 /// The number of cycles after which all reasons are recorded again, about an hour. It fills a database that
 /// missed the first complete record. The store skips reasons that it already has.
@@ -69,6 +73,8 @@ pub struct DecisionRecorder {
     has_recorded_thresholds: bool,
     /// The policies whose symptom has started and not ended.
     firing: BTreeSet<String>,
+    /// The end of the newest window that closed with a quorum of reports.
+    running_until: Option<UnixMillis>,
 }
 
 impl DecisionRecorder {
@@ -77,7 +83,10 @@ impl DecisionRecorder {
     pub fn new(cycle: &Cycle, render_diff: DiffRenderer) -> Self {
         let genesis = cycle.state().genesis().clone();
         let firing = cycle.policies_with_symptom().map(str::to_owned).collect();
+        let running_until =
+            cycle.state().newest_closed_window().map(|window| window.end_time(genesis.parameters.window));
         Self {
+            running_until,
             render_diff,
             by_target: index_by_target(&genesis),
             genesis,
@@ -103,6 +112,58 @@ impl DecisionRecorder {
         chain::explain(cycle, self.evaluation.as_ref(), index, local)
     }
 
+    /// Judges the policy at `index`. Returns `None` if it can see and has nothing to do.
+    pub(crate) fn judge(&self, cycle: &Cycle, index: usize, local: LocalFacts<'_>) -> Option<Judgement> {
+        match self.evaluation.as_ref().filter(|evaluation| evaluation.window.finality == Finality::Confirmed)
+        {
+            Some(evaluation) => chain::judge(cycle, evaluation, index, local),
+            None => Some(Judgement::new(Verdict::NotEvaluated, None)),
+        }
+    }
+
+    pub(crate) fn jobs_of_models_without_a_counter(&self) -> impl Iterator<Item = (&str, JobCounts)> {
+        let policies = self.genesis.policies.iter().enumerate();
+        let models =
+            policies.filter(|(_, it)| matches!(it.condition, Condition::Capacity(_) | Condition::Goal(_)));
+        models.filter_map(|(index, policy)| {
+            let evaluation = self.evaluation.as_ref()?;
+            let [arrivals, _work, completions, backlog] = Vec::from_iter(evaluation.readings(index))[..]
+            else {
+                return None;
+            };
+            let target = self.genesis.target(&policy.action.as_ref()?.target)?;
+            let (TargetKind::Pool { max, .. } | TargetKind::Number { max, .. }) = target.kind else {
+                return None;
+            };
+            let count = |reading| match reading {
+                IndicatorReading::Fresh(value) => Some(value.low),
+                IndicatorReading::NoSamples { since: Some(_), .. } => None,
+                IndicatorReading::Held { .. }
+                | IndicatorReading::NoSamples { .. }
+                | IndicatorReading::Unknown => Some(Quantity::ZERO),
+            };
+            let jobs = JobCounts {
+                window: evaluation.window.window,
+                arrived: count(arrivals),
+                completed: count(completions),
+                waiting: backlog.value()?.low,
+                slots: Quantity::from_u64(max.into()),
+            };
+            jobs.arrived.and(jobs.completed).is_none().then_some((policy.name.as_str(), jobs))
+        })
+    }
+
+    /// Describes the main reading of each policy that had a value in the newest window.
+    #[must_use]
+    pub fn current_readings(&self) -> BTreeMap<String, String> {
+        let readings = self.evaluation.iter().flat_map(|evaluation| &evaluation.window.readings);
+        let policies = self.genesis.policies.iter().zip(readings);
+        let measured = policies.filter(|(policy, _)| policy.calendar_condition().is_none());
+        measured
+            .filter_map(|(policy, reading)| Some((policy.name.clone(), reading.value()?.to_string())))
+            .collect()
+    }
+
     /// Records a block that `cycle` has just applied. `results` are the control cycles that it triggered.
     pub fn record_block(
         &mut self,
@@ -119,6 +180,9 @@ impl DecisionRecorder {
         let mut thresholds = None;
         for (position, change) in folded.changes.iter().enumerate() {
             history.add_change(change, self.evaluation.as_ref());
+            if let FoldChange::WindowClosed(window) = change {
+                self.record_outage(window, &mut history);
+            }
             if let FoldChange::WindowClosed(window) = change
                 && let Some(result) = results.iter().find(|result| result.cycle == window.cycle)
                 && last_change < Some(position)
@@ -160,6 +224,18 @@ impl DecisionRecorder {
         record
     }
 
+    /// Records the end of a period in which no window closed with a quorum of reports.
+    fn record_outage(&mut self, window: &MergedWindow, history: &mut HistoryBuilder<'_>) {
+        let parameters = &self.genesis.parameters;
+        let start = window.window.start(parameters.window);
+        if window.finality == Finality::Confirmed
+            && let Some(since) = self.running_until.replace(window.window.end_time(parameters.window))
+            && start.since(since) > progress_limit(parameters)
+        {
+            history.add_outage(since, start);
+        }
+    }
+
     fn unrecorded_thresholds(
         &mut self,
         window: &MergedWindow,
@@ -194,7 +270,9 @@ impl DecisionRecorder {
                         && self.firing.remove(&policy.name)
                 }
             };
-            if has_changed {
+            if has_changed && finding.is_none() && chain::has_lost_input(cycle, &evaluation, index) {
+                history.add_data_loss(policy);
+            } else if has_changed {
                 history.add_finding(policy, finding);
             }
             if let (PolicyDecision::Advised { target, from, to, .. }, _) = evaluation.decision(index) {

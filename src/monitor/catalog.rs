@@ -40,6 +40,8 @@ struct CatalogMetric {
 struct CatalogSource {
     metrics: BTreeMap<String, CatalogMetric>,
     bytes: usize,
+    /// Whether the source has a series that is exported even if nothing happens.
+    is_periodic: bool,
 }
 
 /// The metrics that arrived since the replica started, by source and name.
@@ -89,6 +91,19 @@ impl Catalog {
         });
     }
 
+    pub(crate) fn mark_periodic(&mut self, source: &SourceId) {
+        if let Some(source) = self.sources.get_mut(source).filter(|source| !source.is_periodic) {
+            source.is_periodic = true;
+            self.version += 1;
+        }
+    }
+
+    /// Returns whether the source has sent a gauge, a running total or a heartbeat. Other sources may only report events.
+    #[must_use]
+    pub fn is_periodic(&self, source: &SourceId) -> bool {
+        self.sources.get(source).is_some_and(|source| source.is_periodic)
+    }
+
     pub(crate) fn add_refusal(
         &mut self,
         source: &SourceId,
@@ -100,7 +115,7 @@ impl Catalog {
     }
 
     pub(crate) fn set_bounds(&mut self, source: &str, name: &str, bounds: &[f64]) {
-        let Some(CatalogSource { metrics, bytes }) = self.sources.get_mut(source) else { return };
+        let Some(CatalogSource { metrics, bytes, .. }) = self.sources.get_mut(source) else { return };
         let Some(metric) = metrics.get_mut(name) else { return };
         let bounds = &bounds[..bounds.len().min(MAX_BUCKET_BOUNDS)];
         let is_same = metric.bounds.iter().map(|it| it.to_bits()).eq(bounds.iter().map(|it| it.to_bits()));
@@ -122,6 +137,24 @@ impl Catalog {
             .flat_map(|(id, source)| source.metrics.iter().map(move |metric| (id, metric)));
         let histograms = all.filter(|(_, (_, metric))| !metric.bounds.is_empty());
         histograms.map(|(source, (name, metric))| (source, name.as_str(), metric.bounds.as_slice()))
+    }
+
+    /// Returns whether the indicator's source has sent its metric, in any form.
+    #[must_use]
+    pub fn has_metric(&self, indicator: &Indicator) -> bool {
+        self.find_metric_for(indicator).is_some()
+    }
+
+    /// Returns the sources that have sent a metric.
+    pub fn senders_of<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a SourceId> {
+        self.sources.iter().filter(move |(_, source)| source.metrics.contains_key(name)).map(|(id, _)| id)
+    }
+
+    /// Returns whether the indicator's metric has arrived as a level, such as a queue's length.
+    #[must_use]
+    pub fn is_level(&self, indicator: &Indicator) -> bool {
+        let kind = self.find_metric_for(indicator).and_then(|metric| metric.kind);
+        matches!(kind, Some(MetricKind::Gauge | MetricKind::Sum))
     }
 
     fn sources_with_metric(&self, name: &str) -> impl Iterator<Item = (&SourceId, &CatalogMetric)> {

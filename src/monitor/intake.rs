@@ -18,7 +18,10 @@ use crate::{
     loss::LossCause,
     origins::Origins,
     partition::{SortedSummaries, SourcePartition, SummariesByKind},
-    point::{ANY_METRIC, Batch, BatchPoint, RefusalCounts, RefusalExample, RefusalExamples},
+    point::{
+        ANY_METRIC, Batch, BatchPoint, RefusalCounts, RefusalExample, RefusalExamples, SampleValue,
+        Temporality,
+    },
     quota::{QuotaLossesBySource, Quotas},
     reason::{RefusalReason, describe_refusals},
     selection_tracker::SelectionTracker,
@@ -442,6 +445,11 @@ impl Monitor {
             self.dedicated.get_mut(source).map_or((false, &mut self.others), |own| (true, own));
         let catalog = |key: &SeriesKey, is_read: bool| {
             self.catalog.add_series(&key.source, &key.name, point.sample.kind, is_read && has_quota);
+            if is_heartbeat(key)
+                || !matches!(point.sample.measure, SampleValue::Growth(Temporality::Delta, _))
+            {
+                self.catalog.mark_periodic(&key.source);
+            }
         };
         let taken = share.add_point(
             point,

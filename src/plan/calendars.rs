@@ -4,13 +4,23 @@ use std::{cell::OnceCell, collections::BTreeMap};
 
 use crate::report::HoldReason;
 use quorate_documents::{
+    genesis::Genesis,
     governance::{Governance, Schedule},
     plan::{Limits, Plan},
+    policy::Policy,
 };
-use quorate_types::{Millis, UnixMillis};
+use quorate_types::{Millis, TargetId, UnixMillis};
 
 /// How far ahead to look for a calendar's next change. It exceeds a plan's lifetime, and covers weekly periods.
 const HORIZON: Millis = Millis::from_secs(8 * 86_400);
+
+/// Returns why the calendars would forbid a plan of this policy at `now`, if they would.
+#[must_use]
+pub fn calendar_hold(genesis: &Genesis, policy: &Policy, now: UnixMillis) -> Option<HoldReason> {
+    let target = genesis.target(&policy.action.as_ref()?.target)?;
+    let schedule = genesis.governance.schedule_for(&policy.name);
+    Calendars::new(&genesis.governance, now).allowed_until(&target.id, &target.kind.limits(), schedule).err()
+}
 
 /// The calendars at the time of one cycle.
 pub(crate) struct Calendars<'a> {
@@ -27,7 +37,20 @@ impl<'a> Calendars<'a> {
 
     /// Checks that the calendars allow the plan now, and makes it expire when they no longer do.
     pub(crate) fn restrict(&self, plan: &mut Plan, schedule: Option<&Schedule>) -> Result<(), HoldReason> {
-        let freezes = self.governance.freezes_for(&plan.target).filter(|_| plan.limits != Limits::Notice {});
+        let until = self.allowed_until(&plan.target, &plan.limits, schedule)?;
+        plan.expires_at = until.map_or(plan.expires_at, |until| until.min(plan.expires_at));
+        Ok(())
+    }
+
+    /// Checks that the calendars allow a plan for the target now. Returns when that ends, if it does soon.
+    fn allowed_until(
+        &self,
+        target: &TargetId,
+        limits: &Limits,
+        schedule: Option<&Schedule>,
+    ) -> Result<Option<UnixMillis>, HoldReason> {
+        let mut earliest = None;
+        let freezes = self.governance.freezes_for(target).filter(|_| *limits != Limits::Notice {});
         let freezes = freezes.map(|(name, _)| (name, None));
         for (name, schedule) in freezes.chain(schedule.map(|it| (&it.calendar, Some(it)))) {
             let unknown = || HoldReason::CalendarUnknown { calendar: name.clone() };
@@ -44,11 +67,9 @@ impl<'a> Calendars<'a> {
                         until,
                     });
                 }
-                None | Some(_) => {
-                    plan.expires_at = until.map_or(plan.expires_at, |until| until.min(plan.expires_at));
-                }
+                None | Some(_) => earliest = earliest.into_iter().chain(until).min(),
             }
         }
-        Ok(())
+        Ok(earliest)
     }
 }

@@ -132,6 +132,7 @@ mod testing;
 mod witness;
 
 pub use bundle::{BundleError, EvidenceBundle, MAX_BUNDLE_BYTES};
+pub use calendars::calendar_hold;
 pub use check::{CheckContext, PlanViolation, check, check_with_context};
 pub use cooldown::MAX_CONSECUTIVE_FAILURES;
 pub use planner::{PlanningResult, plan};

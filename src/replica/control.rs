@@ -23,6 +23,7 @@ mod events;
 mod feed;
 mod on_call;
 mod oversight;
+pub(crate) mod problems;
 pub(crate) mod publisher;
 mod store;
 #[cfg(test)]
@@ -102,6 +103,8 @@ pub(crate) enum ControlExit {
     Epoch(Option<Box<FinalState>>),
     /// The consensus task has exited.
     ConsensusGone,
+    /// The clock was set far back. The schedule and the monitor would wait until it is ahead again.
+    ClockSetBack,
     /// The certified state at this height could not be decoded.
     Unreadable(Height, RestoreError),
 }
@@ -126,6 +129,8 @@ pub(crate) struct ControlTask {
     links: LinkSender,
     /// External dependencies, shown in the status.
     outside: ExternalState,
+    /// The latest time that a tick has seen.
+    latest_time: UnixMillis,
 }
 
 impl ControlTask {
@@ -138,7 +143,7 @@ impl ControlTask {
         mut recovered: ControlRecoveryData,
         http: String,
     ) -> ControlExit {
-        let now = clock::wall_clock();
+        let now = clock::steady_clock();
         let start = DriverStart {
             signing_records: std::mem::take(&mut recovered.seals),
             has_checkpoint: recovered.base.is_some(),
@@ -162,9 +167,9 @@ impl ControlTask {
                 Some(submission) = inputs.submissions.next() => control.endorsements.submit_for_ordering(submission).await,
                 closed = control.windows.next_closed_window() => control.report_window(closed),
                 Some(question) = inputs.questions.recv() => {
-                    control.on_call.answer(question, control.driver.cycle(), &control.status.borrow(), &control.windows.catalog());
+                    control.on_call.answer(question, control.driver.cycle(), &control.status_builder);
                 }
-                _ = beats.tick() => control.run_periodic_work().await,
+                _ = beats.tick() => if let Err(exit) = control.run_periodic_work().await { return exit },
                 () = wait_for_stop(&mut inputs.stop) => {
                     control.report_closing_windows().await;
                     return ControlExit::Stopped;
@@ -204,13 +209,19 @@ impl ControlTask {
     }
 
     /// Polls consensus, the peer links and the store for the driver and the status, and starts a tick.
-    async fn run_periodic_work(&mut self) {
-        let now = clock::wall_clock();
+    async fn run_periodic_work(&mut self) -> Result<(), ControlExit> {
+        let (now, step) = clock::steady_clock_and_step();
+        if self.latest_time.since(now) > clock::FAR_STEP {
+            return Err(ControlExit::ClockSetBack);
+        }
+        self.latest_time = self.latest_time.max(now);
+        self.status_builder.record_clock_step(step);
         let consensus = self.consensus.borrow().clone();
         let links = self.links.status();
         let store = self.store.progress();
         self.driver.update_conditions(&PolledConditions {
             peer_clocks_ahead_ms: links.peers.iter().filter_map(|link| link.clock_ahead_ms).collect(),
+            clock_step_ms: step.map(|step| step.as_millis().cast_signed()),
             is_journal_refused: consensus.forgotten.is_some(),
             is_key_in_use: !consensus.key_in_use.is_empty(),
             committed: consensus.height,
@@ -226,6 +237,7 @@ impl ControlTask {
         self.status_builder.update_health(vitals, self.oversight.drill_report(), blockers, state);
         self.status_builder.set_reported_window(self.driver.cycle().newest_reported_window());
         self.publish_status();
+        Ok(())
     }
 
     fn report_window(&mut self, closed: Option<WindowResult>) {
@@ -237,7 +249,7 @@ impl ControlTask {
         let unseen = closed.unseen.clone();
         // Signing a large report takes long, and a borrow would block the consensus task meanwhile.
         let observed = self.consensus.borrow().observed.clone();
-        let now = clock::wall_clock();
+        let now = clock::steady_clock();
         if !self.driver.report_window(closed, Some(&observed), now) {
             tracing::debug!(
                 target: LOG_TARGET,
@@ -267,7 +279,7 @@ impl ControlTask {
             ConsensusEvent::Committed(committed) => self.commit(&committed).await,
             ConsensusEvent::Endorsement { from, endorsement } => {
                 if let Err(error) = self.driver.handle_endorsement(from, endorsement) {
-                    self.status_builder.raise_bad_signature_alarm(from, &error, clock::wall_clock());
+                    self.status_builder.raise_bad_signature_alarm(from, &error, clock::steady_clock());
                     self.endorsements.report_invalid_endorsement(from).await;
                 }
             }
@@ -313,13 +325,14 @@ impl ControlTask {
                         self.store.push_head(&head);
                     }
                     self.status_builder.record_head(head.document());
+                    self.on_call.record_head();
                     self.feed.publish_head(*head);
                 }
                 DriverOutput::ServeAdvice(policy, advice) => self.feed.publish_shadow_plan(&policy, *advice),
                 DriverOutput::Folded(folded) => self.on_block_folded(folded),
                 DriverOutput::Decided(decided) => self.on_decision(&decided),
                 DriverOutput::PlanCertified(plan) => {
-                    self.times.record_certification(&plan, clock::wall_clock());
+                    self.times.record_certification(&plan, clock::steady_clock());
                     self.events.emit_plan_certified(&plan);
                 }
                 DriverOutput::Alarm(alarm) => self.raise_alarm(&alarm),
@@ -335,7 +348,7 @@ impl ControlTask {
         let OutgoingBatch { records, endorsements, commands, held } = batch;
         let commands = to_commands(commands);
         for command in &commands {
-            self.oversight.pace.record_submission(command, clock::wall_clock());
+            self.oversight.pace.record_submission(command, clock::steady_clock());
         }
         let (notify, durable) = held.is_some().then(oneshot::channel).unzip();
         self.endorsements.send(records, endorsements, commands, notify).await;
@@ -351,7 +364,7 @@ impl ControlTask {
         let cycle = self.driver.cycle();
         let is_replaying = self.driver.is_replaying();
         let record = self.on_call.record_block(cycle, &folded, &self.driver.pending_results(), is_replaying);
-        let now = clock::wall_clock();
+        let now = clock::steady_clock();
         let state = cycle.state();
         let FoldedBlock { block, changes, .. } = &folded;
         self.published.publish_changes(changes, state);
@@ -389,7 +402,7 @@ impl ControlTask {
 
     /// Passes the cycle's findings and plans to each component.
     fn on_decision(&mut self, decided: &CycleResult) {
-        self.times.record_decision(decided, clock::wall_clock());
+        self.times.record_decision(decided, clock::steady_clock());
         let proven =
             decided.findings.iter().filter(|finding| finding.symptom.certainty() == Certainty::Proven);
         let found = proven
@@ -404,7 +417,7 @@ impl ControlTask {
     }
 
     fn raise_alarm(&mut self, alarm: &CycleAlarm) {
-        let by = self.status_builder.raise_alarm(alarm, self.me, clock::wall_clock());
+        let by = self.status_builder.raise_alarm(alarm, self.me, clock::steady_clock());
         self.events.emit_alarm(&by, alarm);
     }
 
@@ -421,7 +434,7 @@ impl ControlTask {
             target: LOG_TARGET, %height, %certified, %own, "this replica's state differs from the certified state"
         );
         self.driver.handle_divergence(height);
-        self.status_builder.raise_divergence_alarm(detail.clone(), self.me, clock::wall_clock());
+        self.status_builder.raise_divergence_alarm(detail.clone(), self.me, clock::steady_clock());
         self.events.emit_divergence_alarm(detail);
         self.publish_status();
     }
@@ -461,6 +474,9 @@ impl ControlTask {
     /// Publishes the status, then emits the buffered events.
     fn publish_status(&mut self) {
         self.status_builder.update_rejections(self.published.refused_documents());
+        if !self.driver.is_replaying() {
+            self.on_call.update_problems(self.driver.cycle(), &mut self.status_builder);
+        }
         self.status.send_if_modified(|shown| self.status_builder.publish_into(shown));
         self.events.flush();
     }

@@ -29,7 +29,7 @@ pub use storing::StoreStartError;
 
 use self::process::running::{CrossEpochState, ExitReason, ReplicaTasks, initial_status};
 use quorate_api::status::StatusSnapshot;
-use quorate_config::ReplicaConfig;
+use quorate_config::{OnCallSettings, ReplicaConfig};
 use quorate_cycle::{EpochEndProofError, FinalState};
 use quorate_runtime::telemetry::CycleTracer;
 
@@ -53,11 +53,22 @@ pub struct Replica {
 impl Replica {
     pub async fn start(
         config: &ReplicaConfig,
+        member: Membership,
+        tracer: CycleTracer,
+    ) -> Result<Self, ReplicaError> {
+        Self::start_with_settings(config, OnCallSettings::default(), member, tracer).await
+    }
+
+    /// Starts a replica with other than the default settings for pages and chat.
+    #[doc(hidden)]
+    pub async fn start_with_settings(
+        config: &ReplicaConfig,
+        on_call: OnCallSettings,
         mut member: Membership,
         tracer: CycleTracer,
     ) -> Result<Self, ReplicaError> {
         let (reported, events) = mpsc::channel(EVENT_QUEUE_CAPACITY);
-        let mut lasting = CrossEpochState::new(config, &member, tracer, reported);
+        let mut lasting = CrossEpochState::new(config, on_call, &member, tracer, reported);
         let running = Some(ReplicaTasks::start(config, &mut member, &mut lasting, None).await?);
         let status = lasting.status.subscribe();
         Ok(Self { config: config.clone(), member, lasting, events, status, running })
@@ -85,6 +96,11 @@ impl Replica {
             let entered = match over {
                 ExitReason::Failed(error) => return Ok(Some(error)),
                 ExitReason::Ended(state) => self.enter_next_epoch(state.map(|state| *state)).await,
+                ExitReason::ClockSetBack => {
+                    tracing::warn!(target: LOG_TARGET, "the clock was set back; restarting this replica's tasks");
+                    self.lasting.forget_future_times();
+                    self.enter_next_epoch(None).await
+                }
                 ExitReason::PeerEnded(ending) => {
                     match self.member.epochs.record_ending(&ending, running.progress()) {
                         Ok(()) => self.enter_next_epoch(None).await,
@@ -124,7 +140,7 @@ impl Replica {
         Ok(None)
     }
 
-    /// Stops the tasks of the current epoch and starts those of the next.
+    /// Stops the tasks of the current epoch and starts those of the newest epoch in the journals.
     async fn enter_next_epoch(&mut self, ended: Option<FinalState>) -> Result<(), ReplicaError> {
         self.lasting.servers.end_epoch();
         if let Some(running) = self.running.take() {

@@ -2,8 +2,17 @@
 //!
 //! Invariant: [`Stopwatch`] never goes backwards, even if the wall clock does.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+mod steps;
 
+use std::sync::{
+    Mutex, PoisonError,
+    atomic::{AtomicU64, Ordering},
+};
+
+use rustix::time::{ClockId, clock_gettime};
+
+use self::steps::StepFilter;
+pub use self::steps::{FAR_STEP, STEP_HOLD};
 use quorate_types::{Millis, UnixMillis};
 
 /// The sum of all calls to [`skip_ahead`], in milliseconds.
@@ -16,6 +25,37 @@ pub fn wall_clock() -> UnixMillis {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     UnixMillis::new(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
         .plus(Millis::new(SKIPPED_MS.load(Ordering::Relaxed)))
+}
+
+/// Returns the wall-clock time, without a far forward step that has not lasted for [`STEP_HOLD`] yet.
+#[must_use]
+pub fn steady_clock() -> UnixMillis {
+    steady_clock_and_step().0
+}
+
+/// Returns [`steady_clock`], and the size of the step that it leaves out.
+#[must_use]
+pub fn steady_clock_and_step() -> (UnixMillis, Option<Millis>) {
+    static FILTER: Mutex<StepFilter> = Mutex::new(StepFilter::new());
+    let mut filter = FILTER.lock().unwrap_or_else(PoisonError::into_inner);
+    loop {
+        // A pause between the two readings would look like a step.
+        let before = uptime();
+        let wall = wall_clock();
+        if uptime() <= before.plus(Millis::from_secs(1)) {
+            return filter.read(wall, before);
+        }
+    }
+}
+
+/// Returns the time since boot, including the time for which the machine was suspended.
+fn uptime() -> Millis {
+    #[cfg(target_os = "linux")]
+    let time = clock_gettime(ClockId::Boottime);
+    #[cfg(not(target_os = "linux"))]
+    let time = clock_gettime(ClockId::Monotonic);
+    let millis = time.tv_sec.unsigned_abs() * 1_000 + time.tv_nsec.unsigned_abs() / 1_000_000;
+    Millis::new(millis + SKIPPED_MS.load(Ordering::Relaxed))
 }
 
 /// Moves this process's wall clock forward, so that a benchmark can skip idle time. `clippy.toml` forbids

@@ -38,7 +38,7 @@ fn four_parties_go_live_and_replace_a_machine_without_exchanging_a_secret() {
         let before = applied_plans(&parties);
         engine.set_backlog(30);
         parties.wait_for("a plan of the new committee", |it| applied_plans(it) > before);
-        parties.assert_fails(0, "doctor", 1, "r0, r1, r3 cannot connect to r2");
+        parties.assert_fails(0, "doctor", 1, "its peers cannot connect to r2");
         parties.assert_secrets_stayed();
     });
 }

@@ -176,7 +176,7 @@ fn an_incident_can_be_explained_reviewed_and_audited() {
     ];
     assert_output(&run_typing(&cluster, &review, "y\n"), 0, &shown);
     await_reason(&cluster, &[], "approval");
-    assert_output(&run_typing(&cluster, &review, "approve\n"), 0, &["committed at height"]);
+    assert_output(&run_typing(&cluster, &review, "approve\n"), 0, &["committed"]);
     let receipt = await_entry(&cluster, &["--policy", POLICY], "receipt");
     assert_eq!((&receipt["outcome"], &receipt["plan"]), (&"applied".into(), &waiting["plan"]));
     await_reason(&cluster, &[], "evaluating");
@@ -204,7 +204,7 @@ fn an_incident_can_be_explained_reviewed_and_audited() {
         1,
         &["nothing was recorded", "the records cover 2"],
     );
-    assert!(text(&run(&cluster, &["status"])).contains("1 target is stopped"));
+    assert!(text(&run(&cluster, &["status"])).contains("has been stopped"));
 
     co_sign_without_the_file(&cluster);
     audit_detects_tampering(&cluster);

@@ -54,6 +54,14 @@ impl AgentReplicaClient {
         }
     }
 
+    /// Sends a report of engine errors to all replicas, without waiting. Earlier releases refuse it.
+    pub(crate) fn send_engine_errors(&self, report: &Envelope) {
+        let limits = ResponseLimits { timeout: RESPONSE_TIMEOUT, body_bytes: MAX_ENVELOPE_BYTES };
+        let body = report.to_json().into();
+        self.ask(&self.endpoints().background, quorate_api::routes::ENGINE_ERRORS, Some(&body), limits)
+            .detach();
+    }
+
     /// Sends a report of observed target states to all replicas. Each replica responds with the set of
     /// targets whose reported state it does not have yet. Returns the sets of f + 1 replicas, or `None` if
     /// fewer replicas accepted the report.

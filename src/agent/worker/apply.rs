@@ -12,9 +12,11 @@ use crate::{
     engine::Priority,
     error::AgentError,
     event::{AgentEvent, RollbackReason},
+    reporter::FailedStep,
 };
 use quorate_documents::{
     certified::Certified,
+    engine_errors::EngineError,
     plan::{DesiredState, Plan},
     receipt::{ReceiptOutcome, Refusal},
     state_report::TargetReadResult,
@@ -87,7 +89,13 @@ impl<A: Actuator> TargetWorker<A> {
                 } else if error.is_conflict() {
                     when = ChangeTiming::Atomic;
                 }
-                self.emit(AgentEvent::TargetFailed { seq, error: error_chain(&error) }).await?;
+                let text = error_chain(&error);
+                // A conflict shows someone else's change, and the next plan starts from it.
+                if !error.is_conflict() {
+                    let reported = EngineError::new(seq, &text);
+                    self.context.observations.record_error(&self.trust.target, FailedStep::Change, reported);
+                }
+                self.emit(AgentEvent::TargetFailed { seq, error: text }).await?;
             }
         }
         self.read_back_and_finish(when).await
@@ -214,6 +222,10 @@ impl<A: Actuator> TargetWorker<A> {
         let every = self.context.observation_interval(&self.rounds.borrow());
         self.next_routine_read = Some(Instant::now() + Duration::from_millis(every.as_millis()));
         self.report_observed_state(TargetReadResult::Served, self.changed_at);
+        let is_applied = matches!(outcome, ReceiptOutcome::Applied {} | ReceiptOutcome::Noop {});
+        self.context
+            .observations
+            .forget_error(&self.trust.target, (!is_applied).then(|| plan.document().seq));
         let account = ReceiptDetails { outcome, before, after, at: self.changed_at };
         let lost_before = self.state.lost_receipts();
         let receipt = self.state.record_outcome(plan, progress, account, &self.context.key).clone();

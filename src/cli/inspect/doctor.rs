@@ -17,9 +17,9 @@ Examples:
       check the files in this directory, and the cluster of the default profile
   quorate doctor --dir /etc/quorate --root root.json --operator-key operator.key
 
-It checks secret files and their permissions, replica.toml, the operator's key, clocks, databases, the links between \
-replicas in both directions, telemetry at every replica, agents, versions, and what is about to expire. To check an \
-agent's access to its engine, run `quorate agent check` on its machine.
+It lists the same problems as `quorate status`. It also checks secret files and their permissions, replica.toml, the \
+operator's key, this machine's clock, and the replicas' versions. To check an agent's access to its engine, run `quorate \
+agent check` on its machine.
 
 Exit codes: 0 no problems, 3 only warnings, 1 a check failed.";
 

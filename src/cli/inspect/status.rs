@@ -4,6 +4,7 @@
 //! that does not respond gets its own line.
 
 mod dependencies;
+mod problems;
 mod summary;
 mod table;
 
@@ -20,11 +21,13 @@ use crate::{
 use quorate_api::status::{ServiceLevel, StatusSnapshot};
 use quorate_client::{
     access::Connection,
+    health::Health,
     status::{
         ReplicaStatusResult, ServiceDependencies, escape_texts, fetch_all_statuses,
-        fetch_service_dependencies, overall_health,
+        fetch_service_dependencies,
     },
 };
+use quorate_explain::problems::{MergedProblem, Problem};
 use quorate_runtime::clock::Stopwatch;
 use quorate_types::Millis;
 
@@ -36,12 +39,12 @@ Examples:
   quorate status --replica http://10.0.0.1:8100 --replica http://10.0.0.2:8100
   quorate status -o jsonl | jq 'select(.ready | not)'
 
-The first line shows the overall health: full, degraded (something is unavailable), blind (no series arrive, or too few \
-replicas receive them) or holding (nothing new is certified). `running, but ...` means that the health is full, \
-but there are problems. Some of them, such as a policy without data, still give exit code 0.
+The first line shows the overall health: full, degraded (a problem pages, or something is unavailable), blind (no series \
+arrive, or too few replicas receive them) or holding (nothing new is certified). One entry for each cause follows. PAGE \
+needs a person now, warn needs one soon, and note is on purpose.
 
-Exit codes: 0 fully healthy, with no alarms and no evidence against any replica, 3 at least one replica responds but \
-there is a problem, 1 no replica responds.";
+Exit codes: 0 the health is full, even if there are warnings or notes, 3 a problem pages or the health is not full, 1 no \
+replica responds. With --wait-ready, only the replicas themselves count.";
 
 /// The polling interval for `--wait-ready`.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -81,8 +84,9 @@ pub async fn run(arguments: StatusArgs, reported: CliOutput) -> Result<ExitCode,
             lines = fetch_all_statuses(&client, &urls).await;
         }
     }
+    let health = Health::assess(&lines);
     for line in &lines {
-        reported.record(&ReplicaStatusRecord::from_result(line))?;
+        reported.record(&ReplicaStatusRecord::new(line, &health))?;
     }
     if arguments.dependencies {
         let mut neighbours = Vec::new();
@@ -101,7 +105,7 @@ pub async fn run(arguments: StatusArgs, reported: CliOutput) -> Result<ExitCode,
     } else if reported.format() == OutputFormat::Human {
         reported.human_line(StatusSummary::fetch(&escape_texts(&lines), &client).await)?;
     }
-    let verdict = exit_code(&lines);
+    let verdict = exit_code(&lines, &health, arguments.wait_whole.is_some());
     let is_late = |line: &&ReplicaStatusResult| arguments.wait_whole.is_some() && !line.is_fully_ready();
     if let Some(ReplicaStatusResult { url, .. }) =
         lines.iter().find(is_late).filter(|_| verdict == ExitCode::Done)
@@ -114,18 +118,13 @@ pub async fn run(arguments: StatusArgs, reported: CliOutput) -> Result<ExitCode,
     Ok(verdict)
 }
 
-fn exit_code(lines: &[ReplicaStatusResult]) -> ExitCode {
-    let well = |line: &ReplicaStatusResult| {
-        line.response.as_ref().is_ok_and(|status| {
-            status.is_ready()
-                && status.alarms.is_empty()
-                && status.recovery_alarm.is_none()
-                && status.evidence.is_empty()
-        })
-    };
+/// During a rollout, the state of policies, agents and sources must not keep the next replica from restarting.
+fn exit_code(lines: &[ReplicaStatusResult], health: &Health, is_rollout: bool) -> ExitCode {
     if lines.iter().all(|line| line.response.is_err()) {
         ExitCode::Failed
-    } else if lines.iter().all(well) && overall_health(lines).0 == ServiceLevel::Full {
+    } else if health.level == ServiceLevel::Full
+        || is_rollout && health.are_replicas_well() && lines.iter().all(ReplicaStatusResult::is_ready)
+    {
         ExitCode::Done
     } else {
         ExitCode::Degraded
@@ -150,29 +149,39 @@ struct ReplicaStatusRecord<'a> {
     error: Option<&'a str>,
     #[serde(flatten)]
     status: Option<&'a StatusSnapshot>,
+    /// The problems that this replica lists.
+    problems: &'a [Problem],
+    /// The merged list, which is the same in every record.
+    cluster_problems: &'a [MergedProblem],
 }
 
 impl<'a> ReplicaStatusRecord<'a> {
-    fn from_result(line: &'a ReplicaStatusResult) -> Self {
+    fn new(line: &'a ReplicaStatusResult, health: &'a Health) -> Self {
         let (status, error) = match &line.response {
             Ok(status) => (Some(status), None),
             Err(error) => (None, Some(error.message.as_str())),
         };
-        Self { url: &line.url, ready: status.is_some_and(StatusSnapshot::is_ready), error, status }
+        Self {
+            url: &line.url,
+            ready: status.is_some_and(StatusSnapshot::is_ready),
+            error,
+            status,
+            problems: &line.problems,
+            cluster_problems: &health.problems,
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{
-        DependencyList, ReplicaStatusRecord, ReplicaStatusResult, StatusTable, exit_code, overall_health,
-    };
+    use super::{DependencyList, Health, ReplicaStatusRecord, ReplicaStatusResult, StatusTable, exit_code};
     use crate::ExitCode;
     use quorate_api::{
         listener::Expiry,
         status::{
             AdviceStatus, AlarmKind, BlockedPolicyStatus, CheckpointStatus, GapStatus, NotReady,
-            NotReadyReason, PendingAdviceStatus, RecordStatus, ServiceLevel, StatusSnapshot,
+            NotReadyReason, PendingAdviceStatus, RecordStatus, ServiceLevel, StatusReport, StatusSnapshot,
+            infer_problems,
         },
         testing::snapshot,
     };
@@ -183,10 +192,23 @@ mod tests {
     use quorate_types::{CycleNumber, Digest, Height, UnixMillis};
 
     fn status_result(response: Result<StatusSnapshot, String>) -> ReplicaStatusResult {
-        ReplicaStatusResult {
-            url: "http://127.0.0.1:1".to_owned(),
-            response: response.map_err(NoAnswer::new),
-        }
+        let report = |status| StatusReport { problems: infer_problems(&status), status };
+        let url = if response.is_ok() { "http://127.0.0.1:2" } else { "http://127.0.0.1:1" };
+        ReplicaStatusResult::new(url, response.map(report).map_err(NoAnswer::new))
+    }
+
+    /// Returns the answers of a committee of four whose links work. Replicas beyond `statuses` are healthy.
+    fn committee(statuses: Vec<Result<StatusSnapshot, String>>) -> Vec<ReplicaStatusResult> {
+        let all = statuses.into_iter().chain(std::iter::repeat_with(|| Ok(snapshot()))).take(4);
+        let line = |(index, response): (usize, Result<StatusSnapshot, String>)| {
+            let named = response.map(|status| StatusSnapshot {
+                replica: format!("r{index}"),
+                peers: Vec::new(),
+                ..status
+            });
+            ReplicaStatusResult { url: format!("http://127.0.0.1:{index}"), ..status_result(named) }
+        };
+        all.enumerate().map(line).collect()
     }
 
     fn not_ready_status() -> StatusSnapshot {
@@ -210,25 +232,27 @@ mod tests {
     }
 
     #[test]
-    fn the_exit_code_distinguishes_healthy_degraded_and_unreachable() {
-        let gone = || status_result(Err("it does not answer".to_owned()));
+    fn the_level_and_the_exit_code_follow_the_merged_list() {
+        use ExitCode::{Degraded, Done, Failed};
+        let gone = || Err("it does not answer".to_owned());
+        let blind = || Ok(StatusSnapshot { works: ServiceLevel::Blind, ..snapshot() });
+        let cut_off = || Ok(not_ready_status());
+        // The answers, the level, and the exit codes without and with --wait-ready.
         let cases = [
-            (vec![status_result(Ok(snapshot())), status_result(Ok(snapshot()))], ExitCode::Done),
-            (vec![status_result(Ok(snapshot())), status_result(Ok(not_ready_status()))], ExitCode::Degraded),
-            (
-                vec![status_result(Ok(StatusSnapshot {
-                    works: ServiceLevel::Blind,
-                    without: vec!["series".to_owned()],
-                    ..snapshot()
-                }))],
-                ExitCode::Degraded,
-            ),
-            (vec![status_result(Ok(snapshot())), status_result(Ok(status_with_alarm()))], ExitCode::Degraded),
-            (vec![status_result(Ok(snapshot())), gone()], ExitCode::Degraded),
-            (vec![gone(), gone()], ExitCode::Failed),
+            (vec![], ServiceLevel::Full, [Done, Done]),
+            (vec![cut_off()], ServiceLevel::Degraded, [Degraded, Degraded]),
+            (vec![cut_off(), cut_off()], ServiceLevel::Holding, [Degraded, Degraded]),
+            (vec![blind()], ServiceLevel::Degraded, [Degraded, Done]),
+            (vec![blind(), blind()], ServiceLevel::Blind, [Degraded, Done]),
+            (vec![Ok(status_with_alarm())], ServiceLevel::Degraded, [Degraded, Degraded]),
+            (vec![gone()], ServiceLevel::Degraded, [Degraded, Degraded]),
+            (vec![gone(), gone(), gone(), gone()], ServiceLevel::Degraded, [Failed, Failed]),
         ];
-        for (lines, expected) in cases {
-            assert_eq!(exit_code(&lines), expected);
+        for (statuses, level, codes) in cases {
+            let lines = committee(statuses);
+            let health = Health::assess(&lines);
+            let found = [false, true].map(|is_rollout| exit_code(&lines, &health, is_rollout));
+            assert_eq!((health.level, found), (level, codes), "{health:?}");
         }
     }
 
@@ -290,77 +314,44 @@ mod tests {
 
     #[test]
     fn the_table_shows_reasons_alarms_and_unreachable_replicas() {
-        let lines = [
-            status_result(Ok(status_with_many_problems())),
-            status_result(Ok(status_with_alarm())),
-            status_result(Err("it does not answer".to_owned())),
-        ];
+        let many = || Ok(status_with_many_problems());
+        let lines =
+            committee(vec![many(), Ok(status_with_alarm()), Err("it does not answer".to_owned()), many()]);
         let table = StatusTable(&lines).to_string();
         for part in [
-            "degraded, without the replica at http://127.0.0.1:1\nREPLICA",
+            "holding: no new plans are certified
+",
             "r0       no     9",
-            "r0       yes    9",
-            "2/3",
-            "r0 is not ready: 2 of at least 3 replicas are linked",
-            "alarm at replica r0: other_plan caused by r3, raised 1 time, most recently at 1970-01-01 \
-                 00:00:01.000 UTC: it signed another plan",
-            "http://127.0.0.1:1: it does not answer",
-            "r0: the certificate expires on 1970-01-10 00:16:40.500 UTC, in 9 days\n",
-            "r0: the token relay expired on 1970-01-01 00:16:40.500 UTC\n",
-            "checkpoint at height 512 (state 0000000000000000) (only r0)\n",
-            "r0's database does not hold heights 1 to 512",
+            "r1       yes    9",
+            "warn  the quorum has been lost\n",
+            "      - 2 of at least 3 replicas are linked\n",
+            "PAGE  r1 has had an alarm since 1970-01-01",
+            "other_plan caused by r3
+      - it signed another plan
+",
+            "http://127.0.0.1:2: it does not answer",
+            "- the certificate expires on 1970-01-10",
+            "PAGE  r0 has needed a renewal: the token relay expired on 1970-01-01",
+            "checkpoint at height 512 (state 0000000000000000) (only r0, r3)
+",
+            "it lacks the blocks from 1 to 512",
             "policies: 0 (df3f6198..) from the genesis\n",
             "found by scheduler-silent: absence since 1970-01-01 00:16:00.000 UTC: no activity for longer than 30 s\n",
             "target pool: plan 4 (0000000000000000), active\n",
-            "target pool: its telemetry has contradicted the state that its agent reports since \
-                 1970-01-01 00:00:01.000 UTC; planning is paused",
-            "policy mistyped is idle: the policy has not read a value yet\n",
-            "policy goal is limited: it is full\n",
+            "pool has been contradicted by its metrics since 1970-01-01",
+            "policy mistyped (never seen): the policy has not read a value yet
+",
+            "policy goal (bottleneck): it is full
+",
             "plans of backlog for pool: 3 helped, 1 did not, 2 inconclusive\n",
             "shadow-mode plans of backlog for pool: proposing 3 slots -> 6 slots since cycle 6; \
                  outcomes of unapplied plans: 4 regretted (needed, as the symptom persisted), 1 needless \
                  (the symptom ended by itself), 2 unknown",
-            "1 of 3 queried replicas are ready; the quorum is 3 of 4",
+            "1 of 4 queried replicas are ready; the quorum is 3 of 4",
         ] {
             assert!(table.contains(part), "{part} is missing in\n{table}");
         }
         assert!(!table.contains("healthy") && !table.contains("the root expires"), "{table}");
-    }
-
-    #[test]
-    fn the_first_line_summarizes_the_health_of_all_replicas() {
-        let says = |works, without: &str| {
-            let without = if without.is_empty() { Vec::new() } else { vec![without.to_owned()] };
-            status_result(Ok(StatusSnapshot { works, without, ..snapshot() }))
-        };
-        let full = || says(ServiceLevel::Full, "");
-        let degraded = |what| says(ServiceLevel::Degraded, what);
-        let holding = || says(ServiceLevel::Holding, "a quorum");
-        let rows = [
-            (vec![full(), full(), full(), full()], ServiceLevel::Full, ""),
-            (
-                vec![full(), full(), full(), degraded("its database")],
-                ServiceLevel::Degraded,
-                "its database at r0",
-            ),
-            (
-                vec![degraded("the agent of pool"), degraded("the agent of pool")],
-                ServiceLevel::Degraded,
-                "the agent of pool",
-            ),
-            (vec![full(), full(), full(), holding()], ServiceLevel::Degraded, "a quorum at r0"),
-            (vec![full(), full(), holding(), holding()], ServiceLevel::Holding, "a quorum"),
-            (
-                vec![says(ServiceLevel::Blind, "series"), says(ServiceLevel::Blind, "series")],
-                ServiceLevel::Blind,
-                "series",
-            ),
-            (vec![holding()], ServiceLevel::Holding, "a quorum"),
-        ];
-        for (lines, word, missing) in rows {
-            let (works, without) = overall_health(&lines);
-            assert_eq!((works, without.into_iter().collect::<Vec<_>>().join(" ").as_str()), (word, missing));
-        }
     }
 
     #[test]
@@ -401,13 +392,16 @@ mod tests {
 
     #[test]
     fn json_output_has_one_object_per_replica() {
-        let record =
-            |line| serde_json::to_value(ReplicaStatusRecord::from_result(&line)).expect("it has a JSON form");
+        let record = |line| {
+            let health = Health::assess(std::slice::from_ref(&line));
+            serde_json::to_value(ReplicaStatusRecord::new(&line, &health)).expect("it has a JSON form")
+        };
         let status = record(status_result(Ok(not_ready_status())));
         assert_eq!(
             (&status["ready"], &status["replica"], &status["height"]),
             (&false.into(), &"r0".into(), &7.into())
         );
+        assert_eq!(status["cluster_problems"][0]["kind"], "quorum_lost");
         let gone = record(status_result(Err("it does not answer".to_owned())));
         assert_eq!((&gone["ready"], &gone["error"]), (&false.into(), &"it does not answer".into()));
     }
@@ -423,11 +417,11 @@ mod tests {
             ..snapshot().targets.remove(0)
         };
         status.targets = (0..5_000).map(row).collect();
-        status.not_ready[0].detail = "a\u{1b}[2J\nall is well".to_owned();
+        status.expires[2].what = "a\u{1b}[2J\nall is well".to_owned();
         let lines = super::escape_texts(&[status_result(Ok(status)), status_result(Err("gone".to_owned()))]);
         let text = super::StatusSummary { lines: &lines, reasons: Vec::new() }.to_string();
         assert!(text.lines().count() <= 24 && text.lines().all(|line| line.chars().count() <= 160), "{text}");
-        assert!(text.lines().nth(1).is_some_and(|line| line.contains(r"a\u{1b}[2J\nall is well")), "{text}");
+        assert!(text.contains(r"a\u{1b}[2J\nall is well"), "{text}");
         assert!(text.contains("5000 targets have no live agent"), "{text}");
     }
 
@@ -441,7 +435,9 @@ mod tests {
         let text =
             super::StatusSummary { lines: &[status_result(Ok(status))], reasons: Vec::new() }.to_string();
         assert!(
-            text.contains("! policy goal is limited: it is full\n    next: `quorate why goal`"),
+            text.contains(
+                "the symptom of goal has been unanswered: it is full\n      next: `quorate why goal`"
+            ),
             "{text}"
         );
     }

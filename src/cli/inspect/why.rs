@@ -58,7 +58,8 @@ pub(crate) struct WhyArgs {
 }
 
 pub(crate) async fn run(arguments: WhyArgs, output: CliOutput) -> Result<ExitCode, Failure> {
-    let name = &arguments.name;
+    // Chat messages may have a zero-width space after `@`.
+    let name = &arguments.name.replace('\u{200b}', "");
     let at = arguments.at.as_ref().map(|time| time.at);
     if let Some(time) = &arguments.at {
         if time.at > wall_clock() {

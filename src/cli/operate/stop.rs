@@ -10,7 +10,10 @@ use crate::{
     },
     output::CliOutput,
 };
-use quorate_client::operator::{parse_hold_duration, stop_request};
+use quorate_client::{
+    ProgressLevel, STOP_THE_AGENTS, describe_targets,
+    operator::{parse_hold_duration, stop_request},
+};
 use quorate_knowledge::operator_request::StopMode;
 
 const HELP_EXAMPLES: &str = "\
@@ -31,6 +34,9 @@ are made for the target until the operator who stopped it, or an operator of its
 
 Exit codes: 0 a certified head shows the stop, 1 no replica accepted the request or the head did not arrive in time, \
 3 the target was resumed in the meantime, 4 the key or the request was refused.";
+
+/// How long a stop may take before the operator is told about another way. With a quorum it takes under a second.
+const USUAL_WAIT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// Stop targets, so that their agents apply no new plans
 #[derive(Debug, clap::Args)]
@@ -54,7 +60,34 @@ pub struct StopArgs {
 /// Submits the stop request and prints the certified head that reflects it.
 pub async fn run(arguments: StopArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let mode = if arguments.revoke { StopMode::Revoked } else { StopMode::Hold };
-    let session = arguments.operator.open_session(output).await?;
-    let request = stop_request(arguments.targets.selection(), mode, arguments.reason, arguments.lasts);
-    submit_and_report(&session, request, output).await
+    let targets = arguments.targets.selection();
+    let names = describe_targets(&targets);
+    let stop = async {
+        let session =
+            arguments.operator.open_session(output).await.map_err(|failure| not_stopped(failure, &names))?;
+        submit_and_report(&session, stop_request(targets, mode, arguments.reason, arguments.lasts), output)
+            .await
+    };
+    let mut stop = Box::pin(stop);
+    output
+        .progress()
+        .report(ProgressLevel::Step, format_args!("not stopped yet: {names}; asking the replicas"));
+    if let Ok(result) = tokio::time::timeout(USUAL_WAIT, &mut stop).await {
+        return result;
+    }
+    output
+        .progress()
+        .report(ProgressLevel::Warning, format_args!("NOT stopped yet: {names}; {STOP_THE_AGENTS}"));
+    stop.await
+}
+
+/// Makes a failure to reach the replicas state first that nothing is stopped.
+fn not_stopped(failure: Failure, names: &str) -> Failure {
+    match failure {
+        Failure::Told { code: ExitCode::Failed, error, .. } => {
+            Failure::operation_error(error.context(format!("NOT stopped: {names}")))
+                .with_hint(STOP_THE_AGENTS)
+        }
+        Failure::Told { .. } | Failure::OutputClosed => failure,
+    }
 }

@@ -4,7 +4,7 @@
 //! stop.
 
 use crate::{ExitCode, Failure, output::CliOutput};
-use quorate_config::{ReplicaConfig, ReplicaFlags};
+use quorate_config::{OnCallSettings, ReplicaConfig, ReplicaFlags};
 use quorate_consensus::{HistoryOpenError, journal::JournalOpenError};
 use quorate_consensus_io::task::StartError;
 use quorate_replica::{Participation, Replica, ReplicaError, StoreStartError, hand_over};
@@ -29,6 +29,9 @@ explains them. Events go to standard output and logs to standard error.";
 pub struct RunArgs {
     #[command(flatten)]
     replica: ReplicaFlags,
+    /// How long a symptom may go unanswered, or an acting policy may be blind, before it pages [default: 10m]
+    #[arg(long, env = "QUORATE_PAGE_AFTER", value_name = "DURATION", value_parser = OnCallSettings::parse_page_after)]
+    page_after: Option<quorate_types::Millis>,
     /// Log filter, such as `info` or `quorate=debug`
     #[arg(long, env = "QUORATE_LOG_FILTER", value_name = "FILTER", default_value = "info")]
     log_filter: String,
@@ -38,6 +41,9 @@ pub struct RunArgs {
 pub async fn run(arguments: RunArgs, output: CliOutput) -> Result<ExitCode, Failure> {
     let mut hangups = listen_for_sighup();
     let config = resolve_config(arguments.replica.clone())?;
+    let in_file = OnCallSettings::read(arguments.replica.config.as_deref()).map_err(Failure::config_error)?;
+    let mut on_call = in_file;
+    on_call.page_after = arguments.page_after.unwrap_or(in_file.page_after);
     let participation = match Participation::read(&config) {
         Err(left @ ReplicaError::Left { .. }) => Err(left),
         other => Ok(other.map_err(replica_failure)?),
@@ -65,15 +71,16 @@ pub async fn run(arguments: RunArgs, output: CliOutput) -> Result<ExitCode, Fail
             }
         }
     };
-    let mut replica = match Replica::start(&config, membership, telemetry.tracer()).await {
-        Ok(replica) => replica,
-        Err(error) => return refuse_start(error, &config, end).await,
-    };
+    let mut replica =
+        match Replica::start_with_settings(&config, on_call, membership, telemetry.tracer()).await {
+            Ok(replica) => replica,
+            Err(error) => return refuse_start(error, &config, end).await,
+        };
     notify_ready();
     let reloads = async {
         loop {
             wait_for_reload_request(&mut hangups).await;
-            log_config_changes(&config, &arguments.replica);
+            log_config_changes(&config, in_file, &arguments.replica);
         }
     };
     let failed = tokio::select! {
@@ -128,9 +135,19 @@ pub(crate) fn resolve_config(flags: ReplicaFlags) -> Result<ReplicaConfig, Failu
 }
 
 /// Rereads the configuration and logs the changed settings that need a restart.
-fn log_config_changes(running: &ReplicaConfig, flags: &ReplicaFlags) {
-    match ReplicaConfig::resolve(flags.clone()) {
-        Ok(now) => match running.changed_keys(&now).as_slice() {
+fn log_config_changes(running: &ReplicaConfig, on_call: OnCallSettings, flags: &ReplicaFlags) {
+    let changed_keys = ReplicaConfig::resolve(flags.clone()).and_then(|now| {
+        let on_call_now = OnCallSettings::read(flags.config.as_deref())?;
+        let mut keys = running.changed_keys(&now);
+        keys.extend((on_call.page_after != on_call_now.page_after).then_some("page_after"));
+        keys.extend(
+            (on_call.webhook_shadow_plans != on_call_now.webhook_shadow_plans)
+                .then_some("webhook_shadow_plans"),
+        );
+        Ok(keys)
+    });
+    match changed_keys {
+        Ok(keys) => match keys.as_slice() {
             [] => {}
             changed => tracing::warn!(
                 target: LOG_TARGET, "restart this replica to apply the changed settings: {}", changed.join(", ")

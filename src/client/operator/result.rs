@@ -8,8 +8,9 @@ use quorate_documents::{
     certified::Certified,
     head::{Head, Mode},
 };
+use quorate_explain::text::format_time;
 use quorate_knowledge::operator_request::{OperatorAction, TargetSelection};
-use quorate_types::{Digest, HeadNumber, Height, Shard, TargetId, UnixMillis, Utc};
+use quorate_types::{Digest, HeadNumber, Height, Shard, TargetId, UnixMillis};
 
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "ordered")]
@@ -52,11 +53,11 @@ impl fmt::Display for RequestCommittedEvent {
         let Self { request, operator, height, said_by: confirmed_by, asked, root_served_by, targets, .. } =
             self;
         let when = match height {
-            Some(height) => format!("committed at height {height}"),
-            None => "already in effect (`quorate status` shows the current state)".to_owned(),
+            Some(_) => "committed",
+            None => "already in effect (`quorate status` shows the current state)",
         };
         write!(f, "operator {operator}: {request}: {when}, confirmed by {confirmed_by} of {asked} replicas")?;
-        for TargetModeLine { target, mode, head, time_ms, signers, .. } in targets {
+        for TargetModeLine { target, mode, time_ms, signers, .. } in targets {
             let mode = match (mode, request) {
                 (Mode::Act, _) => mode_name(*mode),
                 (Mode::Waiting, OperatorAction::Approve { .. }) => "waiting for the remaining approvals",
@@ -69,16 +70,12 @@ impl fmt::Display for RequestCommittedEvent {
                 }
                 (Mode::Waiting | Mode::Hold | Mode::Revoked, _) => mode_name(*mode),
             };
-            write!(
-                f,
-                "\n  {target}: {mode} (head {head} from {}, signed by {signers} replicas)",
-                Utc(*time_ms)
-            )?;
+            write!(f, "\n  {target}: {mode} (signed by {signers} replicas at {})", format_time(*time_ms))?;
         }
         if let Some(served_by) = root_served_by {
             write!(
                 f,
-                "\n  the root is not pinned: the heads were verified against the root that {served_by} \
+                "\n  the root is not pinned: the signatures were verified against the root that {served_by} \
                      of {asked} replicas serve; pin a root with --root"
             )?;
         }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use super::{ReplicaConfig, ReplicaFlags};
-use crate::REPLICA_EXAMPLE;
+use crate::{OnCallSettings, REPLICA_EXAMPLE};
 use quorate_runtime::{
     config_file::{ConfigError, FilePosition},
     telemetry::LogFormat,
@@ -191,4 +191,18 @@ fn a_url_file_that_others_can_read_is_accepted_with_a_warning() {
             "{warnings:?}"
         );
     }
+}
+
+#[test]
+fn the_delay_of_pages_is_read_from_the_file_and_must_be_in_range() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let path = directory.path().join("replica.toml");
+    let read = |text: &str| {
+        fs::write(&path, text).expect("the file is written");
+        OnCallSettings::read(Some(&path)).map(|settings| settings.page_after.as_millis())
+    };
+    assert_eq!(read("").ok(), Some(600_000));
+    assert_eq!(read("page_after = '1h30m'").ok(), Some(5_400_000));
+    let error = read("page_after = '0s'").expect_err("it would page for every symptom").to_string();
+    assert!(error.contains("page_after"), "{error}");
 }

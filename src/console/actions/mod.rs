@@ -26,7 +26,7 @@ use super::{
 };
 use crate::ConsoleError;
 use quorate_client::{
-    Diagnosis as _, ErrorKind, OperatorSession, ProgressLevel,
+    ClientError, Diagnosis as _, ErrorKind, OperatorSession, ProgressLevel,
     operator::{RequestCommittedEvent, parse_hold_duration, stop_request},
 };
 use quorate_html::Tone;
@@ -148,6 +148,9 @@ async fn check_and_sign(
         }
         Err(error) if error.kind() == ErrorKind::Refused => {
             Err(Box::new(Page::error(StatusCode::FORBIDDEN, "The request was refused", &error.describe())))
+        }
+        Err(error @ ClientError::NotStopped(..)) => {
+            Err(Box::new(Page::error(StatusCode::BAD_GATEWAY, "Not stopped", &error.describe())))
         }
         Err(error) => Err(unconfirmed(error.describe())),
     }

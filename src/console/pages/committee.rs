@@ -11,7 +11,7 @@ use crate::{
 };
 use quorate_api::status::StatusSnapshot;
 use quorate_html::{Tone, badge, date, table};
-use quorate_knowledge::conduct::comma_separated;
+use quorate_knowledge::conduct::{ThreatLevel, comma_separated};
 
 pub(crate) async fn show(context: Context) -> Response {
     let build = || {
@@ -54,7 +54,7 @@ fn members(context: &Context, agreement: Option<&Agreement>) -> Markup {
     let marks = html! {
         (Trust::Verified)
         @if let Some((agreement, conduct)) = agreement.zip(conduct) {
-            span.muted { "Threat level " (conduct.threat.level) ". Standing and conduct:" } (context.trust(agreement.conduct_shared_by))
+            span.muted { @if conduct.threat.level > ThreatLevel::Low { "Threat level " (conduct.threat.level) ". " } "Standing and conduct:" } (context.trust(agreement.conduct_shared_by))
         }
     };
     let operators =

@@ -8,7 +8,7 @@ use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::{
-    lists::{PolicyStates, target_state, target_trust},
+    lists::{States, target_trust},
     missing, parameters,
     timeline::{Span, timeline},
 };
@@ -61,9 +61,9 @@ async fn build_target(context: &Context, query: Parameters) -> Result<Page, Box<
     let acts_on_it =
         |policy: &&Policy| policy.action.as_ref().is_some_and(|action| action.target == target.id);
     let policies = Vec::from_iter(loaded.genesis.policies.iter().filter(acts_on_it));
-    let (tone, state) = target_state(row);
+    let (tone, state) = States::new(loaded).of_target(row);
     let content = html! {
-        div.heading { h1 { (target.id) } (badge(tone, state)) (target_trust(context, loaded, row)) (buttons(context, row)) }
+        div.heading { h1 { (target.id) } (badge(tone, &state)) (target_trust(context, loaded, row)) (buttons(context, row)) }
         (restrictions(loaded, row))
         (sections(context, ("target", &query), &policies, Some(row), &target_facts(loaded, target, row)).await)
     };
@@ -83,9 +83,9 @@ async fn build_policy(context: &Context, query: Parameters) -> Result<Page, Box<
     };
     let row =
         policy.action.as_ref().and_then(|action| loaded.agreement.target(&action.target)).map(|(row, _)| row);
-    let states = PolicyStates::new(loaded);
+    let states = States::new(loaded);
     let described = PolicyThresholds::from_policy(policy);
-    let (tone, state) = states.state(policy);
+    let (tone, state) = states.of_policy(policy);
     let facts = html! { dl.facts {
         dt { "Reads" } dd { (described.indicator) }
         dt { "Condition" } dd { (described.condition) }
@@ -99,7 +99,7 @@ async fn build_policy(context: &Context, query: Parameters) -> Result<Page, Box<
         }
     } };
     let content = html! {
-        div.heading { h1 { (policy.name) } (badge(tone, state)) @if let Some(row) = row { (buttons(context, row)) } }
+        div.heading { h1 { (policy.name) } (badge(tone, &state)) @if let Some(row) = row { (buttons(context, row)) } }
         @if let Some(row) = row { (restrictions(loaded, row)) }
         (sections(context, ("policy", &query), &[policy], row, &facts).await)
     };
@@ -175,7 +175,7 @@ fn target_facts(loaded: Loaded<'_>, target: &Target, row: &TargetStatus) -> Mark
             @if row.seq == CycleNumber::ZERO { "none" } @else { a href=(plan_address(target.id.as_str(), row.seq)) { "plan " (row.seq) } }
         }
         @if let Some((heads, entry)) = heads.and_then(|heads| Some((heads, heads.entries.get(&target.id)?))) {
-            dt { "Plan's mode" } dd { (mode_name(entry.mode)) " " (Trust::Verified) small { "in the head of " (date(heads.time)) } }
+            dt { "Plan's mode" } dd { (mode_name(entry.mode)) " " (Trust::Verified) small { "signed at " (date(heads.time)) } }
         }
     } }
 }

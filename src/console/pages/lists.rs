@@ -11,17 +11,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::parameters;
 use crate::{
     context::{Context, Loaded, Page},
-    parts::{Trust, empty, named_link, paged, plan_address},
+    parts::{Trust, empty, named_link, paged, plan_address, tone_of},
 };
-use quorate_api::status::{BlockedPolicyStatus, TargetStatus};
-use quorate_client::health::{firing_policies, lacks_data};
+use quorate_api::{charts::CurrentReadings, routes, status::TargetStatus};
+use quorate_client::{ReplicaClient, answers::fetch_page, health::firing_policies};
 use quorate_documents::{
     head::Mode,
-    policy::{Policy, PolicyMode},
+    policy::{Policy, PolicyMode, split_instance_name},
 };
-use quorate_explain::{PolicyThresholds, text::describe_selector};
+use quorate_explain::{
+    PolicyThresholds,
+    problems::{Problem, Severity, Subject},
+    text::describe_selector,
+};
 use quorate_html::{Tone, badge, table};
-use quorate_types::CycleNumber;
+use quorate_types::{CycleNumber, TargetId};
+
+/// The number of readings that are shown for one target.
+const MAX_READINGS: usize = 3;
 
 /// The value and the label of each filter.
 type Filters = [(&'static str, &'static str); 4];
@@ -85,12 +92,21 @@ impl ListQuery {
 }
 
 pub(crate) async fn targets(context: Context, query: Result<Query<ListQuery>, QueryRejection>) -> Response {
+    let readings = fetch_readings(&context).await;
     let build = || {
         let query = parameters(query)?;
         let loaded = context.loaded()?;
+        let states = States::new(loaded);
+        let mut by_target: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for policy in &loaded.genesis.policies {
+            if let Some((action, reading)) = policy.action.as_ref().zip(readings.get(&policy.name)) {
+                by_target.entry(&action.target).or_default().push((&policy.indicator.selector.name, reading));
+            }
+        }
+        by_target.values_mut().for_each(Vec::dedup);
         let is_shown = |row: &&TargetStatus| {
             let passes = match query.show.as_str() {
-                "attention" => target_state(row).0 <= Tone::Warning,
+                "attention" => states.of_target(row).0 <= Tone::Warning,
                 "stopped" => !row.stopped_by.is_empty(),
                 "waiting" => row.awaits.is_some(),
                 _ => true,
@@ -98,13 +114,14 @@ pub(crate) async fn targets(context: Context, query: Result<Query<ListQuery>, Qu
             passes && query.matches(&[row.target.as_str(), &row.owner])
         };
         let mut rows = Vec::from_iter(loaded.agreement.status.targets.iter().filter(is_shown));
-        rows.sort_by_key(|row| target_state(row).0.min(Tone::Good));
+        rows.sort_by_cached_key(|row| states.of_target(row).0.min(Tone::Good));
         let row = |row: &&TargetStatus| {
-            let (tone, state) = target_state(row);
+            let (tone, state) = states.of_target(row);
             html! { tr {
                 td.wide { (named_link("target", row.target.as_str())) }
-                td { (badge(tone, state)) }
+                td { (badge(tone, &state)) }
                 td.fit { @if let Some(state) = row.state { (state) } @else { span.muted { "not reported" } } }
+                td { @for (metric, reading) in by_target.get(&row.target).into_iter().flatten().take(MAX_READINGS) { div { (reading) " " span.muted { (metric) } } } }
                 td.fit { @if row.seq != CycleNumber::ZERO { a href=(plan_address(row.target.as_str(), row.seq)) { "plan " (row.seq) } } }
                 td.fit { (row.owner) }
                 td.fit { (target_trust(&context, loaded, row)) }
@@ -112,7 +129,7 @@ pub(crate) async fn targets(context: Context, query: Result<Query<ListQuery>, Qu
         };
         let mut page = query.page(
             ("Targets", TARGET_FILTERS),
-            &["Target", "Status", "State", "Newest plan", "Owner", "Source"],
+            &["Target", "Status", "State", "Readings", "Newest plan", "Owner", "Source"],
             &rows,
             row,
         );
@@ -124,64 +141,93 @@ pub(crate) async fn targets(context: Context, query: Result<Query<ListQuery>, Qu
     context.respond("targets", build())
 }
 
-/// Returns the most important thing about a target.
-pub(super) fn target_state(row: &TargetStatus) -> (Tone, &'static str) {
-    let states = [
-        (!row.stopped_by.is_empty(), Tone::Bad, "stopped"),
-        (row.unreadable_since_ms.is_some(), Tone::Warning, "unreadable"),
-        (row.agent_silent_since_ms.is_some(), Tone::Warning, "no agent"),
-        (row.contradicted_since_ms.is_some(), Tone::Warning, "contradicted"),
-        (row.contested.is_some(), Tone::Warning, "reset from outside"),
-        (row.backoff_until_ms.is_some(), Tone::Warning, "in backoff"),
-        (row.unapplied_since_ms.is_some(), Tone::Warning, "no receipt"),
-        (row.awaits.is_some(), Tone::Active, "awaiting approval"),
-        (row.mode != Mode::Act, Tone::Quiet, "awaiting its next plan"),
-    ];
-    states
-        .into_iter()
-        .find(|(applies, ..)| *applies)
-        .map_or((Tone::Good, "active"), |(_, tone, name)| (tone, name))
+/// Returns the main reading of each policy on which enough replicas agree. Earlier releases serve none.
+async fn fetch_readings(context: &Context) -> BTreeMap<String, String> {
+    let ask = |replica: ReplicaClient| async move {
+        fetch_page::<CurrentReadings>(&replica, routes::CURRENT_READINGS, &[]).await
+    };
+    let Ok(answers) = context.responding().replicas.ask_all(ask, |_| false).await else {
+        return BTreeMap::new();
+    };
+    let mut counts = BTreeMap::<(&String, &String), usize>::new();
+    for reading in answers.by_url.iter().flat_map(|(_, page)| &page.readings) {
+        *counts.entry(reading).or_default() += 1;
+    }
+    let confirmed = counts.into_iter().filter(|(_, count)| *count >= answers.needed);
+    confirmed.map(|((policy, reading), _)| (policy.clone(), reading.clone())).collect()
+}
+
+fn describe_problem(problem: &Problem) -> (Tone, String) {
+    (tone_of(problem.severity), problem.kind.as_str().replace('_', " "))
 }
 
 pub(super) fn target_trust(context: &Context, loaded: Loaded<'_>, row: &TargetStatus) -> Trust {
     context.trust(loaded.agreement.target(&row.target).map_or(0, |(_, count)| count))
 }
 
-/// The policies that are firing or blocked.
-pub(super) struct PolicyStates<'a> {
+/// The most important thing about each target and policy.
+pub(super) struct States<'a> {
     loaded: Loaded<'a>,
     firing: BTreeSet<&'a str>,
-    blocked: BTreeMap<&'a str, &'a BlockedPolicyStatus>,
+    learning: BTreeSet<&'a str>,
+    /// The most urgent problem of each subject.
+    problems: BTreeMap<&'a Subject, &'a Problem>,
+    /// A page about one of each target's policies.
+    pages: BTreeMap<&'a TargetId, &'a Problem>,
 }
 
-impl<'a> PolicyStates<'a> {
+impl<'a> States<'a> {
     pub(super) fn new(loaded: Loaded<'a>) -> Self {
         let status = &loaded.agreement.status;
-        let blocked =
-            status.hindered.iter().filter(|blocked| blocked.by != BlockedPolicyStatus::INSIDE_BUCKET);
+        let learning =
+            status.hindered.iter().filter(|blocked| ["learning", "constant"].contains(&blocked.by.as_str()));
+        let mut problems = Vec::from_iter(loaded.view.health.iter());
+        // The last one of each subject stays in the map.
+        problems.sort_by_key(|problem| std::cmp::Reverse((problem.severity, problem.kind)));
+        let genesis = loaded.genesis;
+        let pages =
+            problems.iter().filter(|problem| problem.severity == Severity::Page).filter_map(|problem| {
+                let Subject::Policy(name) = &problem.subject else { return None };
+                Some((&genesis.policies[genesis.policy_index(name)?].action.as_ref()?.target, *problem))
+            });
         Self {
             loaded,
+            pages: pages.collect(),
             firing: firing_policies(status).collect(),
-            blocked: blocked.map(|blocked| (blocked.policy.as_str(), blocked)).collect(),
+            learning: learning.map(|blocked| blocked.policy.as_str()).collect(),
+            problems: problems.into_iter().map(|problem| (&problem.subject, problem)).collect(),
         }
     }
 
-    fn blocked(&self, policy: &Policy) -> Option<&BlockedPolicyStatus> {
-        let template = policy.name.split('@').next().unwrap_or_default();
-        self.blocked.get(policy.name.as_str()).or_else(|| self.blocked.get(template)).copied()
+    pub(super) fn of_target(&self, row: &TargetStatus) -> (Tone, String) {
+        let own = self.problems.get(&Subject::Target(row.target.to_string()));
+        let (tone, state) = match self.pages.get(&row.target).or(own) {
+            _ if !row.stopped_by.is_empty() => (Tone::Bad, "stopped"),
+            Some(problem) => return describe_problem(problem),
+            None if row.awaits.is_some() => (Tone::Active, "awaiting approval"),
+            None if row.mode != Mode::Act => (Tone::Quiet, "awaiting its next plan"),
+            None => (Tone::Good, "active"),
+        };
+        (tone, state.to_owned())
     }
 
-    pub(super) fn state(&self, policy: &Policy) -> (Tone, &'static str) {
-        match self.blocked(policy) {
-            _ if self.firing.contains(policy.name.as_str()) => (Tone::Warning, "firing"),
-            Some(blocked) if lacks_data(blocked) => (Tone::Bad, "no data"),
-            Some(blocked) if ["learning", "constant"].contains(&blocked.by.as_str()) => {
-                (Tone::Active, "learning")
-            }
-            Some(_) => (Tone::Bad, "blocked"),
+    /// Returns what keeps a policy, or its whole template, from doing its job.
+    fn blocked(&self, policy: &Policy) -> Option<&Problem> {
+        let template = split_instance_name(&policy.name).map(|(template, _)| template);
+        let names = std::iter::once(policy.name.as_str()).chain(template);
+        let problems = names.filter_map(|name| self.problems.get(&Subject::Policy(name.to_owned())).copied());
+        problems.filter(|problem| problem.severity != Severity::Note).min_by_key(|problem| problem.severity)
+    }
+
+    pub(super) fn of_policy(&self, policy: &Policy) -> (Tone, String) {
+        let (tone, state) = match self.blocked(policy) {
+            Some(problem) => return describe_problem(problem),
+            None if self.firing.contains(policy.name.as_str()) => (Tone::Warning, "firing"),
+            None if self.learning.contains(policy.name.as_str()) => (Tone::Active, "learning"),
             None if policy.recommends() => (Tone::Good, "scaling"),
             None => (Tone::Quiet, "not firing"),
-        }
+        };
+        (tone, state.to_owned())
     }
 
     pub(super) fn mode(&self, policy: &Policy) -> &'static str {
@@ -195,10 +241,11 @@ impl<'a> PolicyStates<'a> {
 }
 
 pub(crate) async fn policies(context: Context, query: Result<Query<ListQuery>, QueryRejection>) -> Response {
+    let readings = fetch_readings(&context).await;
     let build = || {
         let query = parameters(query)?;
         let loaded = context.loaded()?;
-        let states = PolicyStates::new(loaded);
+        let states = States::new(loaded);
         let is_shown = |policy: &&Policy| {
             let passes = match query.show.as_str() {
                 "firing" => states.firing.contains(policy.name.as_str()),
@@ -211,13 +258,14 @@ pub(crate) async fn policies(context: Context, query: Result<Query<ListQuery>, Q
         };
         let mut rows = Vec::from_iter(loaded.genesis.policies.iter().filter(is_shown));
         rows.sort_by_cached_key(|policy| {
-            (!states.firing.contains(policy.name.as_str()), states.state(policy).0.min(Tone::Good))
+            (!states.firing.contains(policy.name.as_str()), states.of_policy(policy).0.min(Tone::Good))
         });
         let row = |policy: &&Policy| {
-            let (tone, state) = states.state(policy);
+            let (tone, state) = states.of_policy(policy);
             html! { tr {
                 td { (named_link("policy", &policy.name)) }
-                td { (badge(tone, state)) }
+                td { (badge(tone, &state)) }
+                td.fit { @if let Some(reading) = readings.get(&policy.name) { (reading) } }
                 td.wide { (describe_selector(&policy.indicator.selector)) small { (PolicyThresholds::from_policy(policy).condition) } }
                 td { @if let Some(action) = &policy.action { (named_link("target", action.target.as_str())) } }
                 td.fit { (states.mode(policy)) }
@@ -225,7 +273,7 @@ pub(crate) async fn policies(context: Context, query: Result<Query<ListQuery>, Q
         };
         Ok(query.page(
             ("Policies", POLICY_FILTERS),
-            &["Policy", "Status", "Reads", "Target", "Mode"],
+            &["Policy", "Status", "Now", "Reads", "Target", "Mode"],
             &rows,
             row,
         ))

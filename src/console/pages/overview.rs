@@ -6,16 +6,16 @@ use maud::{Markup, html};
 use crate::{
     context::{Context, Loaded, Page},
     history::History,
-    parts::{Trust, card, empty, named_link, or_failure, prose},
-    waiting::{items_to_review, review_table},
+    parts::{address, card, empty, named_link, or_failure, prose, tone_of},
+    waiting::{describe_changes, items_to_review, review_table},
 };
 use quorate_api::status::{ServiceLevel, StatusSnapshot};
-use quorate_client::{
-    health::{Health, Problem, firing_policies, review_problem},
-    status::overall_health,
+use quorate_client::health::{Health, firing_policies};
+use quorate_explain::{
+    problems::{Area, Problem, ProblemKind, ProblemLine, Severity, Subject, summarize},
+    text::format_time,
 };
-use quorate_explain::text::{format_elapsed, format_time};
-use quorate_html::Tone;
+use quorate_html::{Tone, badge};
 
 const MAX_PROBLEMS: usize = 12;
 const MAX_LISTED: usize = 5;
@@ -27,32 +27,24 @@ pub(crate) async fn show(context: Context) -> Response {
 
 async fn build(context: &Context) -> Result<Page, Box<Page>> {
     let loaded @ Loaded { view, agreement, .. } = context.loaded()?;
-    let summary = Health { lines: &view.statuses };
-    let mut problems = summary.problems(&agreement.status);
-    let mut headline = summary.headline(&agreement.status, &problems);
-    let level = overall_health(&view.statuses).0;
-    let mut tone = match level {
-        ServiceLevel::Holding | ServiceLevel::Blind => Tone::Bad,
-        ServiceLevel::Full if problems.is_empty() => Tone::Good,
-        ServiceLevel::Full | ServiceLevel::Degraded => Tone::Warning,
+    let stale = stale_head(loaded).filter(|_| view.health.level != ServiceLevel::Holding);
+    let (tone, headline) = match (view.health.level, view.health.severity()) {
+        _ if stale.is_some() => (Tone::Bad, "no recent head is certified, so agents apply nothing"),
+        (ServiceLevel::Holding | ServiceLevel::Blind, _) => (Tone::Bad, view.health.headline()),
+        (ServiceLevel::Full | ServiceLevel::Degraded, severity) => {
+            (severity.map_or(Tone::Good, tone_of), view.health.headline())
+        }
     };
     // What waits for operators has its own section.
-    let review = review_problem(&agreement.status);
-    problems.retain(|problem| review.as_ref().is_none_or(|review| review.text != problem.text));
-    if problems.is_empty() && level == ServiceLevel::Full && review.is_some() {
-        (tone, headline) = (Tone::Active, "running, and something waits for a signature".to_owned());
-    }
-    if let Some(problem) = stale_head(loaded) {
-        problems.insert(0, problem);
-        if level != ServiceLevel::Holding {
-            (tone, headline) = (Tone::Bad, "no recent head is certified, so agents apply nothing".to_owned());
-        }
-    }
+    let mut problems = summarize(stale.iter().chain(view.health.iter()), view.fetched_ms);
+    problems.retain(|line| line.cause().kind != ProblemKind::AwaitingReview);
     let history = History::fetch(context, &[], MAX_ENTRIES).await;
-    let waiting = items_to_review(loaded, context.operator());
+    let mut waiting = items_to_review(loaded, context.operator());
+    let listed = waiting.len().min(MAX_LISTED);
+    describe_changes(context, loaded, &mut waiting[..listed]).await;
     let whom = if context.operator().is_some() { "Waiting for you" } else { "Waiting for operators" };
     let to_review = html! {
-        @if waiting.is_empty() { (empty("Nothing needs a signature.")) } @else { (review_table(context, &waiting[..waiting.len().min(MAX_LISTED)])) }
+        @if waiting.is_empty() { (empty("Nothing needs a signature.")) } @else { (review_table(context, &waiting[..listed])) }
         @if waiting.len() > MAX_LISTED { p { a href="review" { "All " (waiting.len()) " items" } } }
     };
     let activity = history.as_ref().map(|history| {
@@ -67,8 +59,8 @@ async fn build(context: &Context) -> Result<Page, Box<Page>> {
         h1.health.(tone.class()) { (first.to_uppercase()) (rest) }
         (tiles(context, loaded))
         div.columns {
-            (card("Problems", &resume, &problem_list(context, &problems)))
-            (card(whom, &html! {}, &to_review))
+            (card("Problems", &resume, &problem_list(context, &view.health, &problems)))
+            @if context.uses("review") { (card(whom, &html! {}, &to_review)) }
         }
         (card("Recent activity", &html! {}, &or_failure(activity)))
     };
@@ -82,21 +74,48 @@ fn stale_head(Loaded { view, genesis, .. }: Loaded<'_>) -> Option<Problem> {
         Some(heads) => format!("the newest certified head is from {}", format_time(heads.time)),
         None => "no replica serves a head that this epoch's committee has certified".to_owned(),
     };
-    Some(Problem::new(
-        text,
-        "check that a quorum of replicas runs, and that this machine's clock is right".to_owned(),
-    ))
+    let next = "check that a quorum of replicas runs, and that this machine's clock is right".to_owned();
+    Some(Problem {
+        next,
+        severity: Severity::Page,
+        ..Problem::new(ProblemKind::Stalled, Subject::Cluster, text)
+    })
 }
 
-fn problem_list(context: &Context, problems: &[Problem]) -> Markup {
+fn problem_list(context: &Context, health: &Health, lines: &[ProblemLine<'_>]) -> Markup {
+    let reported_by = |cause: &Problem| {
+        let merged = health.problems.iter().find(|merged| std::ptr::eq(&merged.problem, cause));
+        merged.map(|merged| merged.reported_by).filter(|count| *count > 0 && !cause.kind.is_local())
+    };
     html! {
-        @if problems.is_empty() { (empty("No problems.")) }
-        ul.list { @for Problem { text, next, reporters } in problems.iter().take(MAX_PROBLEMS) { li {
-            (text) " "
-            @if let Some(count) = reporters { (context.trust(*count)) }
-            small { "Next: " (prose(next)) }
-        } } }
-        @if problems.len() > MAX_PROBLEMS { p.muted { (prose("`quorate status --details` lists the others.")) } }
+        @if lines.is_empty() { (empty("No problems.")) }
+        ul.list {
+            @for line in lines.iter().take(MAX_PROBLEMS) {
+                li {
+                    (badge(tone_of(line.severity), line.severity.into())) " " (line.headline) " "
+                    @if let Some(count) = reported_by(line.cause()) { (context.trust(count)) }
+                    @for detail in line.details.iter().take(MAX_LISTED) { small { (detail) } }
+                    small { "Next: " a href=(next_page(line)) { (prose(&line.cause().next)) } }
+                }
+            }
+        }
+        @if lines.len() > MAX_PROBLEMS { p.muted { (prose("`quorate status --details` lists the others.")) } }
+    }
+}
+
+/// Returns the address of the page on which a problem's next step is taken or explained.
+fn next_page(line: &ProblemLine<'_>) -> String {
+    let cause = line.cause();
+    let is_one = line.problems.get(1).is_none_or(|next| next.kind != cause.kind);
+    match &cause.subject {
+        Subject::Policy(name) if is_one => address("policy", &[("name", name)]),
+        Subject::Target(name) if is_one => address("target", &[("name", name)]),
+        Subject::Target(_) => address("targets", &[("show", "attention")]),
+        Subject::Policy(_) | Subject::Source(_) => address("policies", &[("show", "blocked")]),
+        Subject::Cluster if cause.kind.area() == Area::Telemetry => {
+            address("policies", &[("show", "blocked")])
+        }
+        Subject::Cluster | Subject::Replica(_) => "committee".to_owned(),
     }
 }
 
@@ -114,10 +133,6 @@ fn tiles(context: &Context, Loaded { view, agreement, genesis }: Loaded<'_>) -> 
     html! {
         div.tiles {
             (tile("committee", "Replicas ready", format!("{ready} of {}", view.statuses.len()), html! { "a quorum is " (quorum) }))
-            @if let Some(heads) = &view.heads {
-                @let age = format!("{} ago", format_elapsed(view.fetched_ms.since(heads.time)));
-                (tile("committee", "Newest head", age, html! { (heads.signers) " signatures " (Trust::Verified) }))
-            }
             (tile(if stopped > 0 { "targets?show=stopped" } else { "targets" }, "Targets", status.targets.len().to_string(), html! { (stopped) " stopped" }))
             (tile(if firing.is_empty() { "policies" } else { "policies?show=firing" }, "Policies firing", firing.len().to_string(), html! { "of " (genesis.policies.len()) }))
         }

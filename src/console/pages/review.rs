@@ -10,8 +10,8 @@ use serde::Deserialize;
 use super::parameters;
 use crate::{
     context::{Context, Page},
-    parts::{card, empty, notice, paged},
-    waiting::{Waiting, all_items, review_table},
+    parts::{card, empty, first_row, notice, paged},
+    waiting::{Waiting, all_items, describe_changes, review_table},
 };
 use quorate_html::Tone;
 
@@ -22,11 +22,15 @@ pub(crate) struct ReviewQuery {
 }
 
 pub(crate) async fn show(context: Context, query: Result<Query<ReviewQuery>, QueryRejection>) -> Response {
-    let build = || {
+    let build = async {
         let query = parameters(query)?;
         let loaded = context.loaded()?;
-        let (mine, others): (Vec<_>, Vec<_>) =
+        let (mut mine, mut others): (Vec<_>, Vec<_>) =
             all_items(loaded, context.operator()).into_iter().partition(|item| item.needs_me);
+        for items in [&mut mine, &mut others] {
+            let first = first_row(items.len(), query.page);
+            describe_changes(&context, loaded, &mut items[first..]).await;
+        }
         let list = |items: &[Waiting]| {
             let (shown, links) = paged(items, query.page, "review", &[]);
             html! { @if items.is_empty() { (empty("Nothing needs a signature.")) } @else { (review_table(&context, shown)) (links) } }
@@ -39,5 +43,5 @@ pub(crate) async fn show(context: Context, query: Result<Query<ReviewQuery>, Que
         };
         Ok(Page::new("Review", content))
     };
-    context.respond("review", build())
+    context.respond("review", build.await)
 }

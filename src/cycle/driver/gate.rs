@@ -10,6 +10,8 @@ use quorate_types::{Height, Millis};
 pub struct PolledConditions {
     /// How far each peer's clock is ahead of this replica's, for the peers whose clocks are known.
     pub peer_clocks_ahead_ms: Vec<i64>,
+    /// The size of a recent forward step of this clock, while it may still be taken back.
+    pub clock_step_ms: Option<i64>,
     /// Whether the journal is lost or stale, or the replica has closed the epoch for recovery.
     pub is_journal_refused: bool,
     /// Whether another process uses this replica's key.
@@ -23,7 +25,7 @@ pub struct PolledConditions {
 /// The conditions that keep a replica from reporting or signing.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BlockingConditions {
-    /// This clock's offset from the quorum's median, if it exceeds the tolerance.
+    /// This clock's offset from the quorum's median, if it exceeds the tolerance, or else its recent forward step.
     pub clock_off_ms: Option<i64>,
     /// Whether the replica must not sign because it might contradict an earlier signature. This applies if
     /// its journal is lost or stale, it has closed the epoch for recovery, or another process uses its key.
@@ -53,7 +55,8 @@ impl SafetyGate {
         let lag = polled.stored.map_or(0, |stored| polled.committed.number().saturating_sub(stored.number()));
         self.blockers.holds_plans = lag > self.store_lag_max;
         self.blockers.clock_off_ms =
-            excessive_clock_offset(&polled.peer_clocks_ahead_ms, self.quorum, clock_tolerance);
+            excessive_clock_offset(&polled.peer_clocks_ahead_ms, self.quorum, clock_tolerance)
+                .or(polled.clock_step_ms);
         self.blockers.is_silent = polled.is_journal_refused || polled.is_key_in_use;
     }
 
@@ -127,6 +130,7 @@ mod tests {
     enum GateInput {
         Healthy,
         ClockOff,
+        ClockStep,
         JournalLost,
         KeyInUse,
         /// The height stored in the database. The committed height in this test is 100.
@@ -145,6 +149,7 @@ mod tests {
         match step {
             GateInput::Healthy => {}
             GateInput::ClockOff => polled.peer_clocks_ahead_ms.fill(2_001),
+            GateInput::ClockStep => polled.clock_step_ms = Some(3_600_000),
             GateInput::JournalLost => polled.is_journal_refused = true,
             GateInput::KeyInUse => polled.is_key_in_use = true,
             GateInput::Stored(height) => polled.stored = Some(Height::new(height)),
@@ -157,7 +162,9 @@ mod tests {
 
     #[test]
     fn each_fault_blocks_only_the_operations_it_makes_unsafe_until_it_clears() {
-        use GateInput::{AwaitState, ClockOff, Diverge, Healthy, Install, JournalLost, KeyInUse, Stored};
+        use GateInput::{
+            AwaitState, ClockOff, ClockStep, Diverge, Healthy, Install, JournalLost, KeyInUse, Stored,
+        };
         use WithheldEndorsements::{Everything, Nothing, Plans};
         // The steps, whether the replica may then fold, report and store, and what it withholds.
         let rows: &[(&[GateInput], [bool; 3], WithheldEndorsements)] = &[
@@ -165,6 +172,7 @@ mod tests {
             (&[Healthy], [true, true, true], Nothing),
             (&[ClockOff], [true, false, true], Nothing),
             (&[ClockOff, Healthy], [true, true, true], Nothing),
+            (&[ClockStep], [true, false, true], Nothing),
             (&[JournalLost], [true, false, true], Everything),
             (&[JournalLost, Install], [true, false, true], Everything),
             (&[KeyInUse], [true, false, true], Everything),

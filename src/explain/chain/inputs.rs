@@ -1,21 +1,23 @@
 //! The links from telemetry to a finding.
 
-use super::{ChainWalk, Check};
+use super::{
+    ChainWalk, Check,
+    losses::{Loss, LostInput},
+};
 use crate::{
     explanation::{Link, Obstacle, StepState},
     text::{
-        describe_condition, describe_reading, describe_selector, describe_symptom, format_date,
-        format_duration, format_time,
+        describe_condition, describe_reading, describe_selector, describe_symptom, format_duration,
+        format_time,
     },
 };
 use quorate_documents::{
     finding::Symptom,
     governance::Schedule,
-    policy::{Condition, Indicator, Statistic, ThresholdSide},
+    policy::{Condition, ThresholdSide},
     reading::IndicatorReading,
 };
 use quorate_knowledge::windows::snapshot::Finality;
-use quorate_monitor::MissingValueDiagnosis;
 use quorate_plan::{HoldReason, PolicyDecision, QuietReason};
 use quorate_types::{Millis, UnixMillis};
 
@@ -24,26 +26,29 @@ impl ChainWalk<'_> {
         let (decision, _) = self.evaluation.decision(self.index);
         let finding = self.evaluation.finding(self.index);
         if self.evaluation.window.finality == Finality::Unconfirmed {
-            let detail =
-                format!("{} reported the last window, which is less than a quorum", self.reporters());
-            return Err(Obstacle::new(
-                (Link::Telemetry, StepState::Blocked),
-                "unconfirmed",
-                "too few replicas report",
-                detail,
-            )
-            .next("see `quorate status`"));
+            return Err(self.too_few_reports());
         }
         if let Some(schedule) = self.policy.calendar_condition() {
             return self.check_calendar(&schedule);
         }
         let is_unconfirmed = finding.is_some_and(|finding| finding.symptom == Symptom::Unconfirmed);
-        // An expression can be false without all of its inputs.
-        let is_decided = matches!(self.policy.condition, Condition::Expression { .. })
-            && matches!(decision, PolicyDecision::Quiet { why: QuietReason::NoSymptom });
         let is_quiet = matches!(decision, PolicyDecision::Quiet { .. });
-        if is_unconfirmed || is_quiet && !is_decided {
-            self.check_readings_exist()?;
+        let is_first_obstacle = |lost: &LostInput<'_>| match lost.loss {
+            // A policy with a fallback acts on this loss.
+            Loss::Stopped(_) | Loss::SourceSilent(_) => {
+                finding.is_none_or(|finding| finding.symptom != Symptom::Blind)
+            }
+            Loss::NeverRead | Loss::Unusable | Loss::Unknown { .. } => is_quiet || is_unconfirmed,
+            Loss::Imprecise => is_quiet,
+        };
+        if let Some(lost) = self.lost_input().filter(is_first_obstacle) {
+            if lost.loss == Loss::Imprecise {
+                self.pass_readings();
+            }
+            return Err(self.loss_obstacle(&lost));
+        }
+        if is_quiet && !self.is_decided() && !self.watches_silence() {
+            self.no_events().map_or(Ok(()), Err)?;
         }
         self.pass_readings();
         if let Some(learned) = self.cycle.learned_scaling(self.index) {
@@ -84,6 +89,12 @@ impl ChainWalk<'_> {
         }
     }
 
+    fn too_few_reports(&self) -> Box<Obstacle> {
+        let detail = format!("{} reported the last window, which is less than a quorum", self.reporters());
+        Obstacle::new((Link::Telemetry, StepState::Blocked), "unconfirmed", "too few replicas report", detail)
+            .next("see `quorate status`")
+    }
+
     fn check_calendar(&mut self, schedule: &Schedule) -> Check {
         let calendar = self.cycle.state().genesis().governance.calendars.get(&schedule.calendar);
         let obstacle =
@@ -107,12 +118,6 @@ impl ChainWalk<'_> {
         }
     }
 
-    fn inputs(&self) -> Vec<(&Indicator, IndicatorReading)> {
-        let indicators =
-            std::iter::once(&self.policy.indicator).chain(self.policy.condition.additional_indicators());
-        indicators.zip(self.evaluation.readings(self.index)).collect()
-    }
-
     fn reading(&self) -> IndicatorReading {
         self.evaluation.readings(self.index).next().unwrap_or(IndicatorReading::Unknown)
     }
@@ -124,67 +129,6 @@ impl ChainWalk<'_> {
 
     fn window_end(&self) -> UnixMillis {
         self.evaluation.window.window.end_time(self.cycle.state().genesis().parameters.window)
-    }
-
-    fn check_readings_exist(&self) -> Check {
-        let watches_silence =
-            matches!(self.policy.condition, Condition::Absence { .. } | Condition::Inactivity { .. });
-        for (indicator, reading) in self.inputs() {
-            let series = describe_selector(&indicator.selector);
-            match reading {
-                IndicatorReading::Fresh(_) | IndicatorReading::Held { .. } => {}
-                IndicatorReading::Unknown => {
-                    let detail = format!("too few replicas have complete data for {series}");
-                    return Err(Obstacle::new(
-                        (Link::Telemetry, StepState::Blocked),
-                        "unknown",
-                        "its reading is unknown",
-                        detail,
-                    )
-                    .next("`quorate status --details` names the source and the cause"));
-                }
-                IndicatorReading::NoSamples { since: None, .. } => {
-                    return Err(self.never_read(indicator, &series));
-                }
-                IndicatorReading::NoSamples { .. } if watches_silence => {}
-                IndicatorReading::NoSamples { since: Some(since), .. } => {
-                    let detail = format!("no samples of {series} since {}", format_date(since));
-                    // Many engines export a counter only while it increases.
-                    return Err(if indicator.statistic == Statistic::Increase {
-                        Obstacle::new(
-                            (Link::Telemetry, StepState::Quiet),
-                            "no_events",
-                            "no events are reported",
-                            detail,
-                        )
-                    } else {
-                        Obstacle::new(
-                            (Link::Telemetry, StepState::Blocked),
-                            "no_samples",
-                            "its series has stopped",
-                            detail,
-                        )
-                        .next("check the engine's exporter and the relay")
-                    });
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn never_read(&self, indicator: &Indicator, series: &str) -> Box<Obstacle> {
-        let (link, detail) = match self.local.catalog.map(|catalog| catalog.explain_missing_value(indicator))
-        {
-            Some(MissingValueDiagnosis::Nothing) => {
-                (Link::Telemetry, format!("no samples of {series} have been received"))
-            }
-            Some(MissingValueDiagnosis::Pending(why) | MissingValueDiagnosis::Unusable(why)) => {
-                (Link::Series, why)
-            }
-            None => (Link::Series, format!("no value of {series} has been read")),
-        };
-        Obstacle::new((link, StepState::Blocked), "never_seen", "it has never had a reading", detail)
-            .next("`quorate policy check FILE --replica URL` compares the policy with the series that arrive")
     }
 
     /// Adds the satisfied links for the main reading, if it has a value.
@@ -203,7 +147,7 @@ impl ChainWalk<'_> {
         self.pass(Link::Series, describe_selector(&indicator.selector));
     }
 
-    fn undecided(&self) -> Box<Obstacle> {
+    pub(super) fn undecided(&self) -> Box<Obstacle> {
         let detail = format!(
             "{} is not precise enough to decide: {}",
             describe_reading(&self.reading()),

@@ -42,6 +42,18 @@ impl NewestPlan<'_> {
         self.awaited.is_some() || self.mode == Mode::Act && !self.has_receipt
     }
 
+    fn approval_obstacle(&self) -> Option<Box<Obstacle>> {
+        let (approvals, deadline) = self.awaited?;
+        let required = approvals.required_approvals();
+        let owner =
+            if required.of_owner == OwnersApproval::Required { ", including the target's owner" } else { "" };
+        let detail = format!("{} of {} approvals{owner}", approvals.approver_keys().count(), required.needed);
+        let summary = format!("plan {} waits for approval", self.document.seq);
+        let obstacle = Obstacle::new((Link::Approval, StepState::Waiting), "approval", summary, detail);
+        let next = format!("`quorate review`, or `quorate plan approve {:.12}`", self.digest.to_string());
+        Some(obstacle.until(Some(deadline)).next(next))
+    }
+
     fn change(&self) -> String {
         describe_change(self.record.from, self.record.to, Some(&self.document.limits))
     }
@@ -64,29 +76,29 @@ impl<'a> ChainWalk<'a> {
         })
     }
 
+    /// Returns the obstacle if the target's newest plan waits for operators.
+    pub(super) fn pending_approval(&self) -> Option<Box<Obstacle>> {
+        self.newest_plan()?.approval_obstacle()
+    }
+
+    /// Returns how many of the target's recent plans in a row were not applied. A plan in flight does not count.
+    pub(super) fn unapplied_plans(&self) -> usize {
+        let state = self.cycle.state();
+        let Some(newest) = self.newest_plan() else { return 0 };
+        let target =
+            state.genesis().target_index(&newest.document.target).and_then(|index| state.target(index));
+        let plans = target.into_iter().flat_map(|target| target.recent_plans.iter().rev());
+        plans.skip(usize::from(newest.is_in_flight())).take_while(|plan| !plan.applied).count()
+    }
+
     /// Checks whether this policy's newest plan waits for operators or for an agent.
     pub(super) fn check_plan_in_flight(&mut self) -> Check {
         let Some(plan) = self.newest_plan().filter(|plan| plan.record.policy == self.policy.name) else {
             return Ok(());
         };
         let (seq, now) = (plan.document.seq, self.cycle.state().now().unwrap_or_default());
-        let obstacle = if let Some((approvals, deadline)) = plan.awaited {
-            let required = approvals.required_approvals();
-            let owner = if required.of_owner == OwnersApproval::Required {
-                ", including the target's owner"
-            } else {
-                ""
-            };
-            let detail =
-                format!("{} of {} approvals{owner}", approvals.approver_keys().count(), required.needed);
-            Obstacle::new(
-                (Link::Approval, StepState::Waiting),
-                "approval",
-                format!("plan {seq} waits for approval"),
-                detail,
-            )
-            .until(Some(deadline))
-            .next(format!("`quorate review`, or `quorate plan approve {:.12}`", plan.digest.to_string()))
+        let obstacle = if let Some(approval) = plan.approval_obstacle() {
+            approval
         } else if plan.mode == Mode::Act && !plan.has_receipt && now < plan.document.expires_at {
             let silent =
                 self.local.agent_silent_since.and_then(|silent_since| silent_since(&plan.document.target));
@@ -128,14 +140,7 @@ impl<'a> ChainWalk<'a> {
                 "{} is derived, but not logged with a quorum's signatures yet",
                 describe_change(from, to, None)
             );
-            // The cycle number is left out: a plan that is not certified is derived again in every cycle.
-            return Err(Obstacle::new(
-                (Link::Certificate, StepState::Waiting),
-                "certificate",
-                "its plan waits for a certificate",
-                detail,
-            )
-            .next("if this lasts, `quorate status` shows which replicas do not sign"));
+            return Err(awaits_certificate(detail));
         };
         self.pass_certificate(&plan);
         Err(if plan.record.applied {
@@ -165,4 +170,15 @@ impl<'a> ChainWalk<'a> {
         }
         .about(seq))
     }
+}
+
+/// The cycle number is left out: a plan that is not certified is derived again in every cycle.
+pub(super) fn awaits_certificate(detail: impl Into<String>) -> Box<Obstacle> {
+    Obstacle::new(
+        (Link::Certificate, StepState::Waiting),
+        "certificate",
+        "its plan waits for a certificate",
+        detail,
+    )
+    .next("if this lasts, `quorate status` shows which replicas do not sign")
 }

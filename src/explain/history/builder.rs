@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{HistoryEntry, HistoryKind};
 use crate::{
     evaluation::Evaluation,
-    text::{describe_change, describe_selector, describe_symptom, escape_line, format_count},
+    text::{describe_change, describe_selector, describe_symptom, format_count, format_date},
 };
 use quorate_documents::{
     certified::Certified,
@@ -37,18 +37,7 @@ impl HistoryBuilder<'_> {
             height: self.height,
             ordinal,
             time_ms: self.state.now().unwrap_or(UnixMillis::ZERO),
-            kind,
-            who: escape_line(who).into_owned(),
-            what: escape_line(what).into_owned(),
-            why: None,
-            targets: Vec::new(),
-            policies: Vec::new(),
-            plan: None,
-            digest: None,
-            outcome: None,
-            in_force: None,
-            diff: None,
-            states: None,
+            ..HistoryEntry::new(kind, who, what)
         })
     }
 
@@ -95,6 +84,21 @@ impl HistoryBuilder<'_> {
         );
         entry.outcome = Some(if finding.is_some() { "started" } else { "ended" }.to_owned());
         entry.why = finding.map(|finding| describe_cause(policy, finding));
+    }
+
+    /// Adds the end of a finding whose policy has lost its data. The symptom may well continue.
+    pub(crate) fn add_data_loss(&mut self, policy: &Policy) {
+        let entry = self.add_for_policy(HistoryKind::Finding, policy, "lost its data during the symptom");
+        entry.outcome = Some("lost".to_owned());
+        entry.why = Some("its series has stopped, so nothing shows that the symptom is over".to_owned());
+    }
+
+    pub(crate) fn add_outage(&mut self, since: UnixMillis, until: UnixMillis) {
+        let what = format!("made no decisions from {} to {}", format_date(since), format_date(until));
+        let entry = self.add(HistoryKind::Finding, "the replicas", &what);
+        entry.outcome = Some("outage".to_owned());
+        entry.why = Some("no quorum of them reported".to_owned());
+        entry.targets.push(HistoryEntry::ALL_TARGETS.to_owned());
     }
 
     pub(crate) fn add_shadow_plan(

@@ -88,6 +88,10 @@ impl IndicatorHistory {
         self.distances.len() <= MAX_STORED_INTERVALS && self.values.len() <= MAX_RECENT_VALUES
     }
 
+    pub(super) fn has_values(&self) -> bool {
+        !self.values.is_empty()
+    }
+
     /// Returns the newest values, oldest first.
     pub(super) fn recent_values(&self) -> Vec<IndicatorObservation> {
         self.values.iter().copied().collect()

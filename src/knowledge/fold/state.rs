@@ -353,6 +353,18 @@ impl ReplicatedState {
         self.windows.should_submit_clock_reading(replica, reported, clock, size, &self.agreed, parameters)
     }
 
+    /// Returns whether the indicator at this position of `Genesis::indicators` has ever had a value.
+    #[must_use]
+    pub fn has_had_value(&self, indicator: usize) -> bool {
+        self.histories.get(indicator).is_some_and(IndicatorHistory::has_values)
+    }
+
+    /// Returns the policies whose events a plan or a manual change has already responded to (FOLD-S6).
+    #[must_use]
+    pub fn answered_policies(&self) -> BTreeSet<String> {
+        self.targets.restraints(&self.genesis, &self.sliding_counts).answered
+    }
+
     /// Returns the state root: the digest of the canonical encoding of the whole state.
     #[must_use]
     pub fn state_digest(&self) -> Digest {

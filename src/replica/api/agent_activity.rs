@@ -1,4 +1,4 @@
-//! Tracks which targets have a live agent. A target's plans are not applied without one.
+//! Tracks which targets have a live agent, and the errors of their engines. A target's plans are not applied without one.
 //!
 //! Current agents sign state reports for the targets that they serve. Agents of the second release only send
 //! their target or key in an unauthenticated header when they request heads. Agents of the first release do
@@ -15,10 +15,11 @@ use std::{
 
 use axum::http::{HeaderMap, header::USER_AGENT};
 
-use quorate_documents::rules::Rules;
+use quorate_documents::{engine_errors::EngineError, rules::Rules};
 use quorate_execute::feed::{AGENT_HEADER, RULES_HEADER, TARGET_HEADER};
-use quorate_runtime::clock::wall_clock;
-use quorate_types::{KeyId, Millis, TargetId, UnixMillis};
+use quorate_explain::text::escape_line;
+use quorate_runtime::clock::steady_clock;
+use quorate_types::{CycleNumber, KeyId, Millis, TargetId, UnixMillis};
 
 /// The maximum number of stored agent names, which exceeds the number of targets in a cluster. Further names
 /// are dropped.
@@ -32,13 +33,16 @@ pub(super) const SILENCE_TIMEOUT: Millis = Millis::from_secs(60);
 /// logged, an agent sends a request after every block.
 const KEY_LOOKUP_INTERVAL: Millis = Millis::from_secs(5);
 
+/// How long an engine's error is shown. An agent repeats it every 20 s for as long as it applies.
+const ENGINE_ERROR_LIFETIME: Millis = Millis::from_secs(300);
+
 /// The time of the last request from each target's agent, by this replica's clock.
 #[derive(Clone, Debug)]
 pub struct AgentActivity(Arc<Mutex<AgentActivityState>>);
 
 impl Default for AgentActivity {
     fn default() -> Self {
-        Self::with_start_time(wall_clock())
+        Self::with_start_time(steady_clock())
     }
 }
 
@@ -67,6 +71,10 @@ struct AgentActivityState {
     outdated: BTreeMap<(AgentName, u32), UnixMillis>,
     /// The time when this replica started to record agents' requests.
     started: UnixMillis,
+    /// The newest error of each target's engine, and when it was last reported.
+    engine_errors: BTreeMap<TargetId, (EngineError, UnixMillis)>,
+    /// The targets whose error concerns a new plan, and has not been passed on yet.
+    new_errors: BTreeSet<TargetId>,
 }
 
 impl AgentActivityState {
@@ -169,11 +177,40 @@ impl AgentActivity {
         reported.get(target).is_none_or(|(reader, at)| *reader == key || now.since(*at) >= SILENCE_TIMEOUT)
     }
 
+    pub(super) fn record_engine_errors(&self, errors: BTreeMap<TargetId, EngineError>, now: UnixMillis) {
+        let mut received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        for (target, EngineError { seq, text }) in errors {
+            let error = EngineError { seq, text: escape_line(&text).into_owned() };
+            let before = received.engine_errors.insert(target.clone(), (error, now));
+            if seq != CycleNumber::ZERO && before.is_none_or(|(before, _)| before.seq != seq) {
+                received.new_errors.insert(target);
+            }
+        }
+    }
+
+    /// Returns the newest error of each target's engine, unless its agent has stopped reporting it.
+    pub(crate) fn engine_errors(&self, now: UnixMillis) -> BTreeMap<TargetId, String> {
+        let received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let current =
+            received.engine_errors.iter().filter(|(_, (_, at))| now.since(*at) < ENGINE_ERROR_LIFETIME);
+        current.map(|(target, (error, _))| (target.clone(), error.text.clone())).collect()
+    }
+
+    /// Returns the error of each failed plan once.
+    pub(crate) fn take_new_engine_errors(&self) -> Vec<(TargetId, String)> {
+        let mut received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let targets = std::mem::take(&mut received.new_errors).into_iter();
+        targets
+            .filter_map(|target| Some((target.clone(), received.engine_errors.get(&target)?.0.text.clone())))
+            .collect()
+    }
+
     /// Drops the entries of removed targets and of keys and agents that have gone silent.
     pub(crate) fn retain(&self, is_present: impl Fn(&TargetId) -> bool, now: UnixMillis) {
         let mut received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         received.named.retain(|target, _| is_present(target));
         received.reported.retain(|target, _| is_present(target));
+        received.engine_errors.retain(|target, _| is_present(target));
         received.keys.retain(|_, last| now.since(*last) < SILENCE_TIMEOUT);
         received.outdated.retain(|_, last| now.since(*last) < SILENCE_TIMEOUT);
     }

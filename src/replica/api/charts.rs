@@ -1,4 +1,4 @@
-//! `GET /v1/readings` and `GET /v1/hazards`: what the console draws.
+//! `GET /v1/readings`, `/v1/readings/current` and `/v1/hazards`: what the console draws.
 
 use axum::{
     Json, Router,
@@ -11,7 +11,7 @@ use serde::Deserialize;
 
 use super::{AgentApi, ApiError, OnCallSources};
 use quorate_api::{
-    charts::{HazardsPage, MAX_READING_STEPS},
+    charts::{CurrentReadings, HazardsPage, MAX_READING_STEPS},
     routes,
 };
 use quorate_types::{Millis, UnixMillis};
@@ -20,7 +20,10 @@ use quorate_types::{Millis, UnixMillis};
 const MAX_PERIOD: Millis = Millis::from_secs(2 * 86_400);
 
 pub(super) fn router() -> Router<AgentApi> {
-    Router::new().route(routes::READINGS, get(get_readings)).route(routes::HAZARDS, get(get_hazards))
+    Router::new()
+        .route(routes::READINGS, get(get_readings))
+        .route(routes::CURRENT_READINGS, get(get_current_readings))
+        .route(routes::HAZARDS, get(get_hazards))
 }
 
 #[cfg(test)]
@@ -34,6 +37,10 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
             (404, "The replica has no database"),
             (503, "The replica cannot read its database"),
         ]);
+    document
+        .get("/v1/readings/current", "The main reading of each policy in the newest closed window")
+        .json_response::<CurrentReadings>(200, "The readings")
+        .error_responses(&[(503, "The replica is shutting down")]);
     document
         .get("/v1/hazards", "The newest races and deadlocks, with their timelines")
         .json_response::<HazardsPage>(200, "The hazards that the replica has found since it started");
@@ -65,6 +72,10 @@ async fn get_readings(
     }
     let page = sources.require_archive("a chart")?.fetch_readings(&policy, since..until, step).await?;
     Ok(([(header::CONTENT_TYPE, "application/json")], page))
+}
+
+async fn get_current_readings(sources: OnCallSources) -> Result<Json<CurrentReadings>, ApiError> {
+    Ok(Json(CurrentReadings { readings: sources.current_readings().await? }))
 }
 
 async fn get_hazards(sources: OnCallSources) -> Json<HazardsPage> {

@@ -14,7 +14,7 @@ use super::{AgentApi, ApiError, agent_activity::declared_rules_version, poll_fee
 use quorate_api::{Heads, routes};
 use quorate_documents::{head::Head, rules::Rules};
 use quorate_execute::feed::{AGENT_HEADER, HEADS_HEADER};
-use quorate_runtime::clock::wall_clock;
+use quorate_runtime::clock::steady_clock;
 use quorate_types::{HeadNumber, Shard};
 
 pub(super) fn router() -> Router<AgentApi> {
@@ -58,7 +58,7 @@ async fn get_heads(
     api.heard.record_supported_rules(
         &headers,
         shard.is_some() && after.is_some() && wait.is_some(),
-        wall_clock(),
+        steady_clock(),
     );
     let (shard, after) = (shard.map(Shard::new), HeadNumber::new(after.unwrap_or(0)));
     let known = headers.get(HEADS_HEADER).map(parse_known_heads).transpose()?;
@@ -92,12 +92,12 @@ fn record_agent_request(api: &AgentApi, headers: &HeaderMap) {
         return;
     }
     let Some(key) = headers.get(AGENT_HEADER).and_then(|key| key.to_str().ok()?.parse().ok()) else {
-        return api.heard.record_request(headers, wall_clock());
+        return api.heard.record_request(headers, steady_clock());
     };
     let (in_force, operations) = (Arc::clone(&api.in_force.borrow()), Arc::clone(&api.operations.borrow()));
     let is_bound = |index| operations.target(index).is_some_and(|permit| permit.is_bound(key));
     let bound = in_force.genesis.present_targets().filter(|(index, _)| is_bound(*index));
-    api.heard.record_key_request(key, bound.map(|(_, target)| &target.id), wall_clock());
+    api.heard.record_key_request(key, bound.map(|(_, target)| &target.id), steady_clock());
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ mod audit;
 mod bundles;
 mod charts;
 mod conduct;
+mod engine_errors;
 mod heads;
 mod history;
 mod offences;
@@ -128,6 +129,7 @@ pub fn router(api: AgentApi) -> Router {
         .merge(receipts::router())
         .merge(rosters::router())
         .merge(state_reports::router())
+        .merge(engine_errors::router())
         .merge(operator_requests::router())
         .merge(outdated_agents::router())
         .merge(policies::router())

@@ -2,7 +2,7 @@
 //! `hazards`.
 
 use axum::{Extension, Router, extract::FromRequestParts, http::request::Parts};
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use super::ApiError;
@@ -25,6 +25,8 @@ const MAX_QUEUED_READS: usize = 2;
 pub(crate) enum Question {
     /// Explain these policies.
     Why { policies: Vec<String>, answer: oneshot::Sender<Vec<Explanation>> },
+    /// Describe the main reading of each policy.
+    Readings(oneshot::Sender<BTreeMap<String, String>>),
     /// Run a short function on the state.
     Read(Box<dyn FnOnce(&ReplicatedState) + Send>),
 }
@@ -72,6 +74,14 @@ impl OnCallSources {
         let permit = Arc::clone(&self.read_permits).acquire_owned().await.map_err(|_| ApiError::Stopping)?;
         let question = Question::Read(Box::new(move |state| drop((answer.send(read(state)), permit))));
         self.questions.send(question).await.map_err(|_| ApiError::Stopping)?;
+        answered.await.map_err(|_| ApiError::Stopping)
+    }
+
+    /// Returns the main reading of each policy as text.
+    pub(super) async fn current_readings(&self) -> Result<BTreeMap<String, String>, ApiError> {
+        let (answer, answered) = oneshot::channel();
+        let _permit = self.read_permits.acquire().await.map_err(|_| ApiError::Stopping)?;
+        self.questions.send(Question::Readings(answer)).await.map_err(|_| ApiError::Stopping)?;
         answered.await.map_err(|_| ApiError::Stopping)
     }
 

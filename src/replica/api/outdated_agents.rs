@@ -13,7 +13,7 @@ use serde::Deserialize;
 use super::{AgentApi, ApiError, agent_activity::AgentName};
 use quorate_api::{OutdatedAgents, routes};
 use quorate_documents::rules::Rules;
-use quorate_runtime::clock::wall_clock;
+use quorate_runtime::clock::steady_clock;
 
 /// The maximum number of targets in a response. One agent may serve thousands of targets, and a few names are
 /// enough to find it.
@@ -60,7 +60,7 @@ pub(super) fn find_outdated_agents(api: &AgentApi, rules: Rules) -> OutdatedAgen
         return OutdatedAgents { complete: true, ..OutdatedAgents::default() };
     }
     let (in_force, operations) = (Arc::clone(&api.in_force.borrow()), Arc::clone(&api.operations.borrow()));
-    let now = wall_clock();
+    let now = steady_clock();
     let outdated = api.heard.outdated_agents(rules, now);
     let has_outdated_key = |index| {
         operations.target(index).is_some_and(|permit| {

@@ -19,8 +19,8 @@ use super::{AgentApi, ApiError, RejectionStage, SubmissionKind, receipts};
 use quorate_api::{StateReportResponse, routes};
 use quorate_documents::state_report::{STATE_REPORT_LIFETIME, TargetReadResult, VerifiedStateReport};
 use quorate_knowledge::{fold::TargetControls, log::command::ControlCommand};
-use quorate_runtime::clock::wall_clock;
-use quorate_types::{MAX_ENVELOPE_BYTES, TargetId};
+use quorate_runtime::clock::steady_clock;
+use quorate_types::{MAX_ENVELOPE_BYTES, TargetId, UnixMillis};
 
 pub(super) fn router() -> Router<AgentApi> {
     Router::new()
@@ -58,7 +58,7 @@ async fn post_state_report(
     body: Result<Bytes, BytesRejection>,
 ) -> Result<(StatusCode, Json<StateReportResponse>), ApiError> {
     let (in_force, operations) = (Arc::clone(&api.in_force.borrow()), Arc::clone(&api.operations.borrow()));
-    let (genesis, beliefs, now) = (&in_force.genesis, Arc::clone(&api.beliefs.borrow()), wall_clock());
+    let (genesis, beliefs, now) = (&in_force.genesis, Arc::clone(&api.beliefs.borrow()), steady_clock());
     let agents = |target: &TargetId| {
         operations.target(genesis.target_index(target)?).map(TargetControls::bound_agent_keys)
     };
@@ -72,13 +72,7 @@ async fn post_state_report(
             receipts::rejection_error(&error, None)
         })?;
     let (report, signer) = (verified.report(), verified.signer());
-    if now.since(report.at).max(report.at.since(now)) > STATE_REPORT_LIFETIME {
-        return Err(ApiError::Conflict(
-            "the report's timestamp is more than two minutes off from this replica's clock; check the \
-                 agent's clock"
-                .to_owned(),
-        ));
-    }
+    check_timestamp(report.at, now)?;
     let mut news = Vec::new();
     for (target, observation) in &report.targets {
         let is_bound =
@@ -101,6 +95,18 @@ async fn post_state_report(
     Ok((StatusCode::ACCEPTED, Json(StateReportResponse::default())))
 }
 
+/// Checks that an agent's report is recent, so that an old one cannot be sent again.
+pub(super) fn check_timestamp(at: UnixMillis, now: UnixMillis) -> Result<(), ApiError> {
+    if now.since(at).max(at.since(now)) > STATE_REPORT_LIFETIME {
+        return Err(ApiError::Conflict(
+            "the report's timestamp is more than two minutes off from this replica's clock; check the \
+             agent's clock"
+                .to_owned(),
+        ));
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use axum::http::StatusCode;
@@ -112,7 +118,7 @@ mod tests {
         plan::DesiredState,
         state_report::{StateReport, TargetObservation, TargetReadResult},
     };
-    use quorate_runtime::clock::wall_clock;
+    use quorate_runtime::clock::steady_clock;
     use quorate_types::{CycleNumber, Millis, SecretKey, TargetId};
 
     fn signed_state_report(
@@ -121,7 +127,7 @@ mod tests {
         age: u64,
         key: &SecretKey,
     ) -> Vec<u8> {
-        let at = wall_clock().minus(Millis::from_secs(age));
+        let at = steady_clock().minus(Millis::from_secs(age));
         let observation = TargetObservation { seq: CycleNumber::ZERO, at, found };
         let targets = targets.iter().map(|target| (target.clone(), observation)).collect();
         StateReport { v: 1, cluster: committee().cluster(), at, targets }.sign(key).to_json()

@@ -8,7 +8,8 @@ use tokio::sync::{mpsc, watch};
 
 use super::{
     ControlTask, endorsements::ConsensusRequestSender, events::ReplicaEventEmitter, feed::FeedPublisher,
-    on_call::OnCallRecorder, oversight::DrillAndHealthTracker, store::StoreHandle, windows::WindowCloser,
+    on_call::OnCallRecorder, oversight::DrillAndHealthTracker, problems::ProblemHandle, store::StoreHandle,
+    windows::WindowCloser,
 };
 use crate::{
     api::{Question, SubmissionReceiver},
@@ -45,6 +46,7 @@ pub(crate) struct ControlContext {
     pub(crate) questions: mpsc::Receiver<Question>,
     pub(crate) recent: RecentHistory,
     pub(crate) webhook: Option<WebhookQueue>,
+    pub(crate) problems: ProblemHandle,
     pub(crate) store: Option<StoreChannels>,
     /// The number of blocks by which the database may lag before the replica stops signing plans.
     pub(crate) store_lag_max: u64,
@@ -89,12 +91,19 @@ impl ControlContext {
             status,
             events: ReplicaEventEmitter::new(me, committee, parameters.window, event_sender),
             store: StoreHandle(store),
-            on_call: OnCallRecorder::new(driver.cycle(), self.recent, self.webhook),
+            on_call: OnCallRecorder::new(
+                driver.cycle(),
+                self.recent,
+                self.webhook,
+                self.problems,
+                outside.agents.clone(),
+            ),
+            latest_time: clock::steady_clock(),
             oversight: DrillAndHealthTracker::new(
                 me,
                 self.injected_fault,
                 self.data_dir,
-                clock::wall_clock(),
+                clock::steady_clock(),
             ),
             consensus,
             links,

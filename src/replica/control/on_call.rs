@@ -1,34 +1,44 @@
-//! Records the history and the reasons of each block, and answers `GET /v1/why` for the present.
+//! Records the history and the reasons of each block, lists the problems, and answers `GET /v1/why` for the present.
 //!
 //! Invariant: a question costs at most one page of explanations, so the API cannot stall the control loop.
 
 use std::{cell::LazyCell, collections::BTreeMap};
 
+use super::problems::ProblemHandle;
 use crate::{
-    api::Question,
+    api::{AgentActivity, Question},
     observability::{
         recent_history::{RecentHistory, new_recorder},
         webhook::WebhookQueue,
     },
+    status::builder::ReplicaStatusBuilder,
 };
 use quorate_api::{
     on_call::MAX_ITEMS_PER_PAGE,
-    status::{ServiceLevel, StatusSnapshot},
+    status::{FaultContext, ServiceLevel, list_faults},
 };
 use quorate_cycle::{Cycle, CycleResult, FoldedBlock};
 use quorate_explain::{BlockRecord, DecisionRecorder, LocalFacts};
-use quorate_monitor::Catalog;
+use quorate_runtime::clock::steady_clock;
 use quorate_types::TargetId;
 
 pub(super) struct OnCallRecorder {
     recorder: DecisionRecorder,
     recent: RecentHistory,
     webhook: Option<WebhookQueue>,
+    problems: ProblemHandle,
+    agents: AgentActivity,
 }
 
 impl OnCallRecorder {
-    pub(super) fn new(cycle: &Cycle, recent: RecentHistory, webhook: Option<WebhookQueue>) -> Self {
-        Self { recorder: new_recorder(cycle), recent, webhook }
+    pub(super) fn new(
+        cycle: &Cycle,
+        recent: RecentHistory,
+        webhook: Option<WebhookQueue>,
+        problems: ProblemHandle,
+        agents: AgentActivity,
+    ) -> Self {
+        Self { recorder: new_recorder(cycle), recent, webhook, problems, agents }
     }
 
     pub(super) fn restore_from(&mut self, cycle: &Cycle) {
@@ -47,38 +57,100 @@ impl OnCallRecorder {
         results: &[&CycleResult],
         is_replaying: bool,
     ) -> BlockRecord {
-        let record = self.recorder.record_block(cycle, folded, results);
-        self.recent.add_block(folded, &record.entries, cycle.state());
-        if let Some(webhook) = self.webhook.as_ref().filter(|_| !is_replaying) {
-            webhook.notify(&record.entries, cycle.state().genesis().parameters.window);
+        let state = cycle.state();
+        let mut record = self.recorder.record_block(cycle, folded, results);
+        let mut problems = self.problems.lock();
+        let now = problems.now();
+        for change in &folded.changes {
+            problems.needs_review |= problems.watch.record_change(change, now);
         }
+        if !is_replaying {
+            if let Some(webhook) = &self.webhook {
+                webhook.notify(&record.entries, state.genesis().parameters.window);
+            }
+            for mut entry in problems.entries.drain(..) {
+                entry.height = folded.block.height();
+                entry.ordinal = u32::try_from(record.entries.len()).unwrap_or(u32::MAX);
+                entry.time_ms = state.now().unwrap_or_default();
+                record.entries.push(entry);
+            }
+        }
+        self.recent.add_block(folded, &record.entries, state);
         record
     }
 
-    pub(super) fn answer(
-        &self,
-        question: Question,
-        cycle: &Cycle,
-        status: &StatusSnapshot,
-        catalog: &Catalog,
-    ) {
+    pub(super) fn record_head(&self) {
+        let mut problems = self.problems.lock();
+        let now = problems.now();
+        problems.watch.record_head(now);
+    }
+
+    /// Renews the list of problems and the fields of the status that summarize it, if that is due.
+    pub(super) fn update_problems(&self, cycle: &Cycle, status: &mut ReplicaStatusBuilder) {
+        let mut problems = self.problems.lock();
+        if !problems.start_renewal(status.snapshot()) {
+            return;
+        }
+        let state = cycle.state();
+        let now = problems.now();
+        let accepted =
+            status.snapshot().sources.iter().filter_map(|it| Some((it.source.as_ref()?, it.accepted)));
+        problems.watch.record_sources(accepted, status.catalog(), &state.genesis().parameters, now);
+        if std::mem::take(&mut problems.needs_review) {
+            self.with_local_facts(status, |local| {
+                problems.watch.review_policies(&self.recorder, cycle, local, now);
+            });
+        }
+        let context = FaultContext {
+            is_warming_up: status.is_warming_up(),
+            operators: Some(state.operators()),
+            engine_errors: self.agents.engine_errors(now.wall),
+        };
+        let faults = list_faults(status.snapshot(), &state.genesis().parameters, &context);
+        let list = problems.watch.assess(faults, state, now);
+        status.show_problems(&list);
+        let new_errors = self.agents.take_new_engine_errors();
+        if let Some(webhook) = &self.webhook {
+            new_errors.iter().for_each(|(target, error)| webhook.notify_engine_error(target, error));
+        }
+        problems.publish(list, self.webhook.as_ref());
+    }
+
+    pub(super) fn answer(&self, question: Question, cycle: &Cycle, status: &ReplicaStatusBuilder) {
         let (policies, answer) = match question {
             Question::Why { policies, answer } => (policies, answer),
             Question::Read(read) => return read(cycle.state()),
+            // The client may have disconnected.
+            Question::Readings(answer) => return drop(answer.send(self.recorder.current_readings())),
         };
-        let without = (status.works == ServiceLevel::Holding).then(|| status.without.first()).flatten();
-        let silent: LazyCell<BTreeMap<_, _>, _> = LazyCell::new(|| {
-            status.targets.iter().filter_map(|row| Some((&row.target, row.agent_silent_since_ms?))).collect()
+        let problems = self.problems.lock();
+        let snapshot = status.snapshot();
+        let missing = snapshot.without.first().filter(|_| snapshot.works == ServiceLevel::Holding);
+        let explanations = self.with_local_facts(status, |local| {
+            let inputs = Some(problems.watch.inputs());
+            let local = LocalFacts { stalled_without: missing.map(String::as_str), inputs, ..local };
+            let indices = policies.iter().filter_map(|name| cycle.state().genesis().policy_index(name));
+            indices.take(MAX_ITEMS_PER_PAGE).map(|index| self.recorder.explain(cycle, index, local)).collect()
         });
-        let local = LocalFacts {
-            catalog: Some(catalog),
-            stalled_without: without.map(String::as_str),
-            agent_silent_since: Some(&|target: &TargetId| silent.get(target).copied()),
-        };
-        let indices = policies.iter().filter_map(|name| cycle.state().genesis().policy_index(name));
-        let explanations =
-            indices.take(MAX_ITEMS_PER_PAGE).map(|index| self.recorder.explain(cycle, index, local));
         // The client may have disconnected.
-        let _ = answer.send(explanations.collect());
+        let _ = answer.send(explanations);
+    }
+
+    fn with_local_facts<T>(
+        &self,
+        status: &ReplicaStatusBuilder,
+        read: impl FnOnce(LocalFacts<'_>) -> T,
+    ) -> T {
+        let silent: LazyCell<BTreeMap<_, _>, _> = LazyCell::new(|| {
+            let rows = status.snapshot().targets.iter();
+            rows.filter_map(|row| Some((&row.target, row.agent_silent_since_ms?))).collect()
+        });
+        let errors = LazyCell::new(|| self.agents.engine_errors(steady_clock()));
+        read(LocalFacts {
+            catalog: Some(status.catalog()),
+            agent_silent_since: Some(&|target: &TargetId| silent.get(target).copied()),
+            engine_error: Some(&|target: &TargetId| errors.get(target).cloned()),
+            ..LocalFacts::default()
+        })
     }
 }

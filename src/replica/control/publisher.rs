@@ -17,7 +17,7 @@ use quorate_knowledge::{
     log::change::FoldChange,
 };
 use quorate_monitor::{Catalog, UnselectedSeries};
-use quorate_runtime::clock::wall_clock;
+use quorate_runtime::clock::steady_clock;
 use quorate_types::{SecretKey, TargetId};
 
 /// The sending ends of the channels through which the API reads the replicated state.
@@ -43,6 +43,7 @@ impl StatePublisher {
         key: SecretKey,
         feed: watch::Receiver<Arc<Feed>>,
         closed: ClosedEpoch,
+        heard: AgentActivity,
     ) -> (Self, AgentApi, SubmissionReceiver) {
         let (operations, seen) = watch::channel(Arc::new(state.operator_state().clone()));
         let (beliefs, believed) = watch::channel(Arc::new(last_known_target_states(state)));
@@ -66,7 +67,7 @@ impl StatePublisher {
             series: known,
             evidence: proven,
             conduct: held,
-            heard: AgentActivity::default(),
+            heard,
             submitter,
             refused: refused.clone(),
             closed,
@@ -201,7 +202,7 @@ impl StatePublisher {
     fn publish_policies(&self, state: &ReplicatedState) {
         if self.in_force.borrow().genesis != *state.genesis() {
             self.in_force.send_replace(ActivePolicies::new(state.genesis()));
-            self.seen_agents.retain(|target| state.genesis().target_index(target).is_some(), wall_clock());
+            self.seen_agents.retain(|target| state.genesis().target_index(target).is_some(), steady_clock());
         }
         self.beliefs.send_replace(Arc::new(last_known_target_states(state)));
     }

@@ -150,6 +150,7 @@ impl ControlFixture {
             replica_keys()[0].clone(),
             feed_receiver,
             ClosedEpoch::default(),
+            Default::default(),
         );
         let (status_sender, status) =
             watch::channel(StatusSnapshot::new_at_startup(&committee, LOCAL_REPLICA, &genesis(), 1_000));
@@ -173,6 +174,10 @@ impl ControlFixture {
             questions: mpsc::channel(1).1,
             recent: Default::default(),
             webhook: None,
+            problems: super::problems::ProblemHandle::new(
+                quorate_explain::problems::DEFAULT_PAGE_AFTER,
+                Default::default(),
+            ),
             store: None,
             store_lag_max: 1_000,
             feed: feed_sender,

@@ -6,6 +6,7 @@
 //! Invariant: labels come from closed sets and the committee, never from telemetry or clients.
 
 mod conduct;
+mod problems;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,7 +35,8 @@ use prometheus_client::{
 };
 use tokio::sync::watch;
 
-use crate::api::RefusedDocuments;
+use self::problems::ProblemMetrics;
+use crate::{api::RefusedDocuments, status::problems::SharedProblems};
 use quorate_api::{
     listener::{ListenerMetrics, encode_expiries},
     routes,
@@ -113,6 +115,7 @@ pub struct Metrics {
     roots_refused: Family<KindLabel, Counter>,
     malformed_commands: Counter,
     plan_seconds: Histogram,
+    pub(crate) problems: SharedProblems,
 }
 
 impl Metrics {
@@ -143,6 +146,7 @@ impl Metrics {
             roots_refused: Family::default(),
             malformed_commands: Counter::default(),
             plan_seconds: Histogram::new(PLAN_LATENCY_BUCKETS),
+            problems: SharedProblems::default(),
         }
     }
 
@@ -732,6 +736,8 @@ pub fn router(metrics: &Metrics, sources: MetricSources) -> Router {
     let mut registry = Registry::with_prefix("quorate");
     metrics.register(&mut registry);
     registry.register_collector(Box::new(sources.entrance.clone()));
+    let problems = ProblemMetrics { problems: metrics.problems.clone(), status: sources.status.clone() };
+    registry.register_collector(Box::new(problems));
     registry.register_collector(Box::new(sources));
     Router::new().route(routes::METRICS, get(serve_metrics)).with_state(Arc::new(registry))
 }

@@ -1,9 +1,11 @@
-//! Posts a message to a chat webhook when a plan needs approval, is applied, fails or is rolled back.
+//! Posts a message to a chat webhook when a problem starts or stops paging, and when a plan needs approval, is
+//! applied, fails or is rolled back.
 //!
 //! The body is `{"text": ...}`, which Slack, Mattermost and Rocket.Chat accept. Invariants: the control loop
 //! never waits for the webhook, and the webhook's URL, which is a secret, appears in no message.
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -13,14 +15,18 @@ use std::{
 use tokio::{sync::mpsc, time::Instant};
 
 use quorate_config::WebhookUrl;
-use quorate_explain::{HistoryEntry, HistoryKind, text::format_time};
+use quorate_explain::{
+    HistoryEntry, HistoryKind,
+    problems::{Problem, ProblemKey, summarize},
+    text::format_time,
+};
 use quorate_runtime::{
     circuit_breaker::CircuitBreakerLimits,
-    clock::wall_clock,
+    clock::steady_clock,
     dependencies::SharedCircuitBreaker,
     http::client::{HttpClient, ResponseLimits},
 };
-use quorate_types::{Digest, Millis};
+use quorate_types::{Digest, Millis, TargetId};
 
 /// The number of events that may wait: one for each target of a large fleet. Further events are only counted.
 const QUEUE_CAPACITY: usize = 8_192;
@@ -47,23 +53,40 @@ const BACKOFF: CircuitBreakerLimits = CircuitBreakerLimits {
 const RESPONSE_LIMITS: ResponseLimits =
     ResponseLimits { timeout: Duration::from_secs(10), body_bytes: 64 * 1024 };
 
+/// The number of consequences and details that are posted with a page.
+const DETAILS_PER_PAGE: usize = 3;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Urgency {
+    Page,
+    Attention,
+    Routine,
+}
+
+#[derive(Debug)]
+struct ChatEvent {
+    urgency: Urgency,
+    text: String,
+}
+
 /// The control loop's handle to the task that posts. The task ends when the last handle is dropped.
 #[derive(Clone, Debug)]
 pub(crate) struct WebhookQueue {
-    events: mpsc::Sender<String>,
+    events: mpsc::Sender<ChatEvent>,
     /// The number of events that were dropped since the last message.
     dropped: Arc<AtomicUsize>,
     breaker: SharedCircuitBreaker,
+    posts_shadow_plans: bool,
 }
 
 impl WebhookQueue {
-    pub(crate) fn start(url: &WebhookUrl, cluster: Digest) -> Self {
+    pub(crate) fn start(url: &WebhookUrl, cluster: Digest, posts_shadow_plans: bool) -> Self {
         let (events, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let dropped = Arc::default();
         let breaker = SharedCircuitBreaker::new("webhook", BACKOFF);
         let sender = WebhookSender { url: url.clone(), client: HttpClient::new(), breaker: breaker.clone() };
         tokio::spawn(sender.run(cluster, receiver, Arc::clone(&dropped)));
-        Self { events, dropped, breaker }
+        Self { events, dropped, breaker, posts_shadow_plans }
     }
 
     pub(crate) fn circuit_breaker(&self) -> SharedCircuitBreaker {
@@ -72,19 +95,66 @@ impl WebhookQueue {
 
     /// Queues the entries of a block that people should see, unless the block is old.
     pub(crate) fn notify(&self, entries: &[HistoryEntry], window: Millis) {
-        let oldest = wall_clock().minus(window.times(3).plus(MAX_EVENT_AGE));
-        for event in entries.iter().filter(|entry| entry.time_ms >= oldest).filter_map(describe_event) {
-            if self.events.try_send(event).is_err() {
-                self.dropped.fetch_add(1, Ordering::Relaxed);
+        let oldest = steady_clock().minus(window.times(3).plus(MAX_EVENT_AGE));
+        let is_wanted = |entry: &&HistoryEntry| {
+            entry.time_ms >= oldest && (self.posts_shadow_plans || entry.kind != HistoryKind::ShadowPlan)
+        };
+        entries
+            .iter()
+            .filter(is_wanted)
+            .filter_map(describe_event)
+            .for_each(|(urgency, text)| self.push(urgency, text));
+    }
+
+    /// Queues one event for each cause that has `started` to page, and for each page that has `ended`.
+    pub(crate) fn notify_pages(
+        &self,
+        started: &[&Problem],
+        ended: &BTreeMap<ProblemKey, Problem>,
+        all: &[Problem],
+    ) {
+        if started.is_empty() && ended.is_empty() {
+            return;
+        }
+        let now = steady_clock();
+        let started_keys = BTreeSet::from_iter(started.iter().map(|page| page.key()));
+        for line in summarize(all, now) {
+            if line.problems.iter().any(|problem| started_keys.contains(&problem.key())) {
+                let details = line.details.iter().take(DETAILS_PER_PAGE).map(|detail| format!(" - {detail}"));
+                let text = escape_chat_text(&format!("{}{}", line.headline, String::from_iter(details)));
+                self.push(
+                    Urgency::Page,
+                    format!("*Needs a person*: {text}. Next: {}", escape_markup(&line.cause().next)),
+                );
             }
+        }
+        // A page that another one about the same thing replaces has not ended for people.
+        let replaced = BTreeSet::from_iter(started.iter().map(|page| &page.subject));
+        for line in summarize(ended.values().filter(|page| !replaced.contains(&page.subject)), now) {
+            self.push(
+                Urgency::Page,
+                format!("*No longer paging* at {}: {}", format_time(now), escape_chat_text(&line.headline)),
+            );
+        }
+    }
+
+    pub(crate) fn notify_engine_error(&self, target: &TargetId, error: &str) {
+        let text = escape_chat_text(&format!("the agent of {target} reports: {error}"));
+        self.push(Urgency::Attention, format!("*Engine error*: {text} Run `quorate why {target}`"));
+    }
+
+    fn push(&self, urgency: Urgency, text: String) {
+        if self.events.try_send(ChatEvent { urgency, text }).is_err() {
+            self.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
 
 /// Returns the line for an entry, or `None` if the entry is not worth a message.
-fn describe_event(entry: &HistoryEntry) -> Option<String> {
+fn describe_event(entry: &HistoryEntry) -> Option<(Urgency, String)> {
     let history = || format!("quorate history --target {}", entry.targets.join(" "));
-    let (title, command) = match (entry.kind, entry.outcome.as_deref()?) {
+    let (title, command) = match (entry.kind, entry.outcome.as_deref().unwrap_or_default()) {
+        (HistoryKind::ShadowPlan, _) => ("Shadow mode", format!("quorate why {}", entry.policies.first()?)),
         (HistoryKind::Plan, "awaiting_approval") => (
             "Approval needed",
             format!("quorate plan approve {:.12} --operator-key KEY", entry.digest?.to_string()),
@@ -106,13 +176,28 @@ fn describe_event(entry: &HistoryEntry) -> Option<String> {
     let why = entry.why.as_ref().map_or_else(String::new, |why| format!(" Why: {why}."));
     let subject = if entry.kind == HistoryKind::Plan { String::new() } else { format!("{} ", entry.who) };
     let text = escape_chat_text(&format!("{subject}{}.{policy}{why}", entry.what));
-    Some(format!("*{title}* at {}: {text} Run `{command}`", format_time(entry.time_ms)))
+    let is_routine = entry.kind == HistoryKind::ShadowPlan || entry.outcome.as_deref() == Some("applied");
+    let urgency = if is_routine { Urgency::Routine } else { Urgency::Attention };
+    Some((urgency, format!("*{title}* at {}: {text} Run `{command}`", format_time(entry.time_ms))))
 }
 
-/// Keeps names from becoming links, mentions or code. A zero-width space after `@` prevents a mention.
+/// Keeps outside text from becoming links, mentions or code.
 fn escape_chat_text(text: &str) -> String {
-    let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
-    text.replace('`', "'").replace('@', "@\u{200b}").replace("](", "]\u{200b}(")
+    escape_markup(&text.replace('`', "'"))
+}
+
+/// Escapes links and mentions, and keeps code. A zero-width space after `@` prevents a mention. No chat program reads
+/// one in the middle of a word, so a name such as `failing@etl` can be copied as it is.
+fn escape_markup(text: &str) -> String {
+    let text =
+        text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace("](", "]\u{200b}(");
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        let starts_a_word = !escaped.ends_with(|last: char| last.is_ascii_alphanumeric());
+        escaped.push(character);
+        escaped.extend((character == '@' && starts_a_word).then_some('\u{200b}'));
+    }
+    escaped
 }
 
 struct WebhookSender {
@@ -122,17 +207,20 @@ struct WebhookSender {
 }
 
 impl WebhookSender {
-    async fn run(self, cluster: Digest, mut receiver: mpsc::Receiver<String>, dropped: Arc<AtomicUsize>) {
-        let mut events = Vec::new();
+    async fn run(self, cluster: Digest, mut receiver: mpsc::Receiver<ChatEvent>, dropped: Arc<AtomicUsize>) {
+        let mut events: Vec<ChatEvent> = Vec::new();
         while receiver.recv_many(&mut events, QUEUE_CAPACITY).await > 0 {
             let unlisted =
                 events.len().saturating_sub(EVENTS_PER_MESSAGE) + dropped.swap(0, Ordering::Relaxed);
             // In a burst, the events that need a person come first.
-            events.sort_by_key(|event| event.starts_with("*Applied*"));
+            events.sort_by_key(|event| event.urgency);
             events.truncate(EVENTS_PER_MESSAGE);
-            let mut text = format!("quorate cluster {:.8}\n{}", cluster.to_string(), events.join("\n"));
+            let lines = Vec::from_iter(events.iter().map(|event| event.text.as_str()));
+            let mut text = format!("quorate cluster {:.8}\n{}", cluster.to_string(), lines.join("\n"));
             if unlisted > 0 {
-                text += &format!("\nMore events: {unlisted}. Run `quorate history` and `quorate review`");
+                text += &format!(
+                    "\nMore events: {unlisted}. Run `quorate status`, `quorate history` and `quorate review`"
+                );
             }
             if !self.post(&text).await {
                 dropped.fetch_add(events.len() + unlisted, Ordering::Relaxed);
@@ -184,7 +272,7 @@ impl WebhookSender {
 mod tests {
     #[test]
     fn names_cannot_mention_people_or_add_links() {
-        let escaped = super::escape_chat_text("<!channel> @all [a](http://b) `c` &");
-        assert_eq!(escaped, "&lt;!channel&gt; @\u{200b}all [a]\u{200b}(http://b) 'c' &amp;");
+        let escaped = super::escape_chat_text("<!channel> @all [a](http://b) `c` & failing@etl/a");
+        assert_eq!(escaped, "&lt;!channel&gt; @\u{200b}all [a]\u{200b}(http://b) 'c' &amp; failing@etl/a");
     }
 }

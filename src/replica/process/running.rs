@@ -20,8 +20,11 @@ use tokio::{
 
 use crate::{
     Membership, ReplicaError, ReplicaEvent, StoreStartError,
-    api::{self, AgentApi, ClosedEpoch, OnCallSources},
-    control::{ControlContext, ControlExit, ControlRecoveryData, ControlTask, publisher::StatePublisher},
+    api::{self, AgentActivity, AgentApi, ClosedEpoch, OnCallSources},
+    control::{
+        ControlContext, ControlExit, ControlRecoveryData, ControlTask, problems::ProblemHandle,
+        publisher::StatePublisher,
+    },
     drills::drill::reject_during_drill,
     epochs::history::{EnteredEpoch, restore_cycle},
     observability::{
@@ -35,7 +38,7 @@ use crate::{
     storing::{PreviousEpoch, StoreChannels, StoreConfig, StoreTask, StoreTaskInputs, connect_at_startup},
 };
 use quorate_api::status::StatusSnapshot;
-use quorate_config::ReplicaConfig;
+use quorate_config::{OnCallSettings, ReplicaConfig};
 use quorate_consensus::{QuorumCertificate, Slot, journal::JournalError, limits::MIN_CHECKPOINT_INTERVAL};
 use quorate_consensus_io::{
     task::{self, ConsensusHandles, ConsensusStatus},
@@ -62,8 +65,8 @@ const LOG_TARGET: &str = "quorate::replica::running";
 /// The time to wait for an exiting task to return its result.
 const TASK_EXIT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
-/// The state that is kept across epochs: the HTTP servers, data about sources, metrics, and the status and
-/// event channels.
+/// The state that is kept across epochs: the HTTP servers, data about sources and agents, metrics, problems, and
+/// the status and event channels.
 #[derive(Debug)]
 pub(crate) struct CrossEpochState {
     pub(crate) tracer: CycleTracer,
@@ -85,11 +88,16 @@ pub(crate) struct CrossEpochState {
     feed: Option<watch::Receiver<Arc<Feed>>>,
     recent: RecentHistory,
     webhook: Option<WebhookQueue>,
+    problems: ProblemHandle,
+    agents: AgentActivity,
+    /// Whether the clock was set back, so that the monitor's windows lie in the future.
+    needs_new_monitor: bool,
 }
 
 impl CrossEpochState {
     pub(crate) fn new(
         config: &ReplicaConfig,
+        on_call: OnCallSettings,
         member: &Membership,
         tracer: CycleTracer,
         event_sender: mpsc::Sender<ReplicaEvent>,
@@ -103,6 +111,9 @@ impl CrossEpochState {
         let monitor_parameters = monitor_parameters(&member.genesis);
         let metrics = Arc::new(Metrics::new());
         Self {
+            problems: ProblemHandle::new(on_call.page_after, metrics.problems.clone()),
+            agents: AgentActivity::default(),
+            needs_new_monitor: false,
             tracer,
             servers: HttpServers::default(),
             monitor_parameters,
@@ -117,11 +128,16 @@ impl CrossEpochState {
             event_sender,
             feed: None,
             recent: RecentHistory::default(),
-            webhook: config
-                .webhook
-                .as_ref()
-                .map(|url| WebhookQueue::start(url, member.root.committee().cluster())),
+            webhook: config.webhook.as_ref().map(|url| {
+                WebhookQueue::start(url, member.root.committee().cluster(), on_call.webhook_shadow_plans)
+            }),
         }
+    }
+
+    /// Discards what was recorded with times that now lie in the future.
+    pub(crate) fn forget_future_times(&mut self) {
+        self.agents = AgentActivity::default();
+        self.needs_new_monitor = true;
     }
 
     /// Starts the tasks that save lineage and source routes to disk. Also restarts the monitor if its
@@ -132,7 +148,9 @@ impl CrossEpochState {
         if self.saving.is_empty() {
             self.saving.spawn(self.origins.clone().save_on_change(config.data_dir.clone()));
         }
-        if self.monitor_parameters != monitor_parameters(genesis) {
+        if std::mem::take(&mut self.needs_new_monitor)
+            || self.monitor_parameters != monitor_parameters(genesis)
+        {
             (self.monitor, self.ingest_endpoint, self.ingest_counters) =
                 start_monitor(genesis, self.lineage.lineage.clone(), self.origins.clone());
             self.monitor_parameters = monitor_parameters(genesis);
@@ -170,6 +188,8 @@ pub(crate) enum ExitReason {
     Ended(Option<Box<FinalState>>),
     /// A peer sent this proof that the epoch has ended.
     PeerEnded(Bytes),
+    /// The clock was set far back, so the epoch's tasks must start again.
+    ClockSetBack,
     Failed(ReplicaError),
 }
 
@@ -220,8 +240,13 @@ impl ReplicaTasks {
         let (feed_sender, feed_receiver) = watch::channel(Arc::new(feed.clone()));
         lasting.feed = Some(feed_receiver.clone());
         let closed = ClosedEpoch { consensus: consensus_status.clone(), ended: links.epoch_ending_channel() };
-        let (published, agent_api, submissions) =
-            StatePublisher::new(cycle.state(), member.key.clone(), feed_receiver, closed);
+        let (published, agent_api, submissions) = StatePublisher::new(
+            cycle.state(),
+            member.key.clone(),
+            feed_receiver,
+            closed,
+            lasting.agents.clone(),
+        );
         let sources = metrics::MetricSources {
             status: lasting.status.subscribe(),
             consensus: consensus_status.clone(),
@@ -266,6 +291,7 @@ impl ReplicaTasks {
             questions,
             recent: lasting.recent.clone(),
             webhook: lasting.webhook.clone(),
+            problems: lasting.problems.clone(),
             store,
             store_lag_max: config.database_lag_max_blocks.get(),
             feed: feed_sender,
@@ -336,6 +362,7 @@ impl ReplicaTasks {
     async fn exit_reason(&mut self, control: Option<ControlExit>) -> ExitReason {
         match control {
             Some(ControlExit::Epoch(state)) => return ExitReason::Ended(state),
+            Some(ControlExit::ClockSetBack) => return ExitReason::ClockSetBack,
             Some(ControlExit::Unreadable(height, error)) => {
                 return ExitReason::Failed(ReplicaError::Snapshot { height, error });
             }
@@ -396,6 +423,7 @@ fn start_links(
         listener,
         peers: member.addresses(config),
         past: member.epochs.past_epochs(),
+        // Peers must see a step of this clock before the replica follows it.
         now: clock::wall_clock,
     })
 }
@@ -406,8 +434,8 @@ pub(crate) fn start_monitor(
     lineage: SharedLineageState,
     origins: SharedOrigins,
 ) -> (MonitorHandle, Router, Arc<EndpointCounters>) {
-    let monitor = Monitor::new(monitor_parameters(genesis), clock::wall_clock());
-    let (monitor, _) = quorate_ingest::task::spawn_resumed(monitor, lineage, origins, clock::wall_clock);
+    let monitor = Monitor::new(monitor_parameters(genesis), clock::steady_clock());
+    let (monitor, _) = quorate_ingest::task::spawn_resumed(monitor, lineage, origins, clock::steady_clock);
     monitor.set_sources_from_genesis(genesis);
     monitor.set_selection(Arc::new(SeriesSelection::from_genesis(genesis)));
     let (endpoint, counters) = quorate_ingest::endpoint::routes(monitor.clone());
@@ -416,7 +444,8 @@ pub(crate) fn start_monitor(
 
 /// Returns the HTTP routes that depend on one epoch's tasks.
 pub(crate) fn epoch_routes(agents: AgentApi, metrics: &Metrics, sources: metrics::MetricSources) -> Router {
-    api::router(agents).merge(status::router(sources.status.clone())).merge(metrics::router(metrics, sources))
+    let status = status::router(sources.status.clone()).layer(Extension(metrics.problems.clone()));
+    api::router(agents).merge(status).merge(metrics::router(metrics, sources))
 }
 
 /// Runs a task on a dedicated thread, so that journal syncs and large windows do not block other tasks.

@@ -33,6 +33,7 @@ use quorate_documents::{
     genesis::{Genesis, Parameters},
     head::Head,
 };
+use quorate_explain::{problems::Problem, text::format_elapsed};
 use quorate_knowledge::{
     fold::ReplicatedState,
     log::change::{FoldChange, MergedWindow},
@@ -40,6 +41,7 @@ use quorate_knowledge::{
 };
 use quorate_monitor::{Catalog, IngestTally};
 use quorate_plan::PlanningReport;
+use quorate_runtime::clock::STEP_HOLD;
 use quorate_types::{KeyId, Millis, ReplicaIndex, UnixMillis, WindowIndex};
 
 /// The number of committed blocks by which the store may lag before the replica reports not ready.
@@ -59,6 +61,8 @@ pub(crate) struct ReplicaStatusBuilder {
     progress: WindowProgress,
     visibility: TelemetryProblemTracker,
     catalog: Arc<Catalog>,
+    /// The size of a recent forward step of the clock.
+    clock_step: Option<Millis>,
 }
 
 impl ReplicaStatusBuilder {
@@ -73,7 +77,29 @@ impl ReplicaStatusBuilder {
             progress: WindowProgress::default(),
             visibility: TelemetryProblemTracker::default(),
             catalog: Arc::default(),
+            clock_step: None,
         }
+    }
+
+    pub(crate) const fn snapshot(&self) -> &StatusSnapshot {
+        &self.snapshot
+    }
+
+    pub(crate) fn catalog(&self) -> &Catalog {
+        &self.catalog
+    }
+
+    /// Returns whether the replica may not have seen all sources that its relays forward.
+    pub(crate) fn is_warming_up(&self) -> bool {
+        !self.progress.is_past_warm_up(self.snapshot.agreed_time_ms, &self.parameters)
+    }
+
+    pub(crate) fn show_problems(&mut self, problems: &[Problem]) {
+        quorate_api::status::show_problems(&mut self.snapshot, problems);
+    }
+
+    pub(crate) const fn record_clock_step(&mut self, step: Option<Millis>) {
+        self.clock_step = step;
     }
 
     pub(crate) const fn update_parameters(&mut self, genesis: &Genesis) {
@@ -176,7 +202,7 @@ impl ReplicaStatusBuilder {
         self.snapshot.not_ready = self.not_ready_reasons(consensus, blockers);
     }
 
-    /// Updates the status of external dependencies and agents, and recomputes the overall health level.
+    /// Updates the status of external dependencies and agents.
     pub(crate) fn update_dependencies(
         &mut self,
         outside: &ExternalState,
@@ -197,8 +223,6 @@ impl ReplicaStatusBuilder {
             .count();
         self.snapshot.recovery_alarm = outside.recovery_alarm.get().cloned();
         self.lines.check_agents(&mut self.snapshot.targets, outside, state, now);
-        let is_settled = self.progress.is_past_warm_up(self.snapshot.agreed_time_ms, &self.parameters);
-        self.snapshot.update_service_level(&self.parameters, is_settled);
     }
 
     /// Updates the fault tolerance margin, the drill report and, if newly measured, the health indicators.
@@ -299,14 +323,25 @@ impl ReplicaStatusBuilder {
         if let Some((kind, detail)) = store_not_ready_reason(&self.snapshot.store) {
             reason(kind, detail);
         }
-        if let Some(off) = blockers.clock_off_ms {
-            let detail = format!(
-                "the clock is {off} ms from the median of the quorum's clocks: correct this machine's \
-                     clock"
-            );
+        if let Some(detail) = self.describe_wrong_clock(blockers.clock_off_ms) {
             reason(NotReadyReason::ClockOff, detail);
         }
         reasons
+    }
+
+    fn describe_wrong_clock(&self, off_ms: Option<i64>) -> Option<String> {
+        if let Some(step) = self.clock_step {
+            return Some(format!(
+                "the clock has stepped forward by {}; this replica signs no time until that has lasted {}: correct \
+                 the clock, or restart the replica if the new time is right",
+                format_elapsed(step),
+                format_elapsed(STEP_HOLD)
+            ));
+        }
+        let off = off_ms?;
+        Some(format!(
+            "the clock is {off} ms from the median of the quorum's clocks: correct this machine's clock"
+        ))
     }
 
     /// Updates the status with a block's changes. A block that only advances time is reflected at the next

@@ -5,19 +5,20 @@
 use std::collections::BTreeSet;
 
 use axum::{
-    Json, Router,
+    Extension, Json, Router,
     extract::{Query, State, rejection::QueryRejection},
     routing::get,
 };
 use serde::Deserialize;
 use tokio::sync::watch;
 
-use crate::api::ApiError;
+use crate::{api::ApiError, status::problems::SharedProblems};
 use quorate_api::{
     pages::{TargetPage, page_after_cursor},
     routes,
-    status::{StatusSnapshot, TargetStatus},
+    status::{StatusReport, StatusSnapshot, TargetStatus, show_problems},
 };
+use quorate_explain::problems::service_level;
 use quorate_types::TargetId;
 
 pub fn router(status: watch::Receiver<StatusSnapshot>) -> Router {
@@ -32,7 +33,7 @@ pub fn router(status: watch::Receiver<StatusSnapshot>) -> Router {
 pub(crate) fn describe(document: &mut crate::api::OpenApiBuilder) {
     document
         .get("/v1/status", "The replica's state")
-        .json_response::<StatusSnapshot>(200, "The status as reported by this replica");
+        .json_response::<StatusReport>(200, "The status and the problems as reported by this replica");
     document
         .get("/v1/status/summary", "The replica's state without the lists that grow with the fleet")
         .json_response::<StatusSnapshot>(
@@ -46,8 +47,17 @@ pub(crate) fn describe(document: &mut crate::api::OpenApiBuilder) {
         .error_responses(&[(400, "A parameter is unknown or malformed")]);
 }
 
-async fn serve_status(State(status): State<watch::Receiver<StatusSnapshot>>) -> Json<StatusSnapshot> {
-    Json(status.borrow().clone())
+async fn serve_status(
+    State(status): State<watch::Receiver<StatusSnapshot>>,
+    problems: Option<Extension<SharedProblems>>,
+) -> Json<StatusReport> {
+    let mut status = status.borrow().clone();
+    let problems = problems.unwrap_or_default().current(&status);
+    // The control task sets the level, unless it hangs.
+    if service_level(&problems) > status.works {
+        show_problems(&mut status, &problems);
+    }
+    Json(StatusReport { status, problems })
 }
 
 async fn serve_summary(State(status): State<watch::Receiver<StatusSnapshot>>) -> Json<StatusSnapshot> {
@@ -97,7 +107,7 @@ mod tests {
     use super::router;
     use quorate_api::{
         pages::MAX_TARGETS_PER_PAGE,
-        status::{StatusSnapshot, TargetStatus},
+        status::{ServiceLevel, StatusSnapshot, TargetStatus},
         testing::snapshot,
     };
     use quorate_client::OperatorClient;
@@ -107,7 +117,7 @@ mod tests {
     use quorate_types::{Digest, Height, TargetId};
 
     #[tokio::test]
-    async fn the_status_is_the_newest_snapshot() {
+    async fn the_status_is_the_newest_snapshot_and_its_level_is_no_better_than_its_problems() {
         let (sender, receiver) = watch::channel(snapshot());
         let app = router(receiver);
         sender.send_modify(|status| status.height = Height::new(8));
@@ -115,7 +125,8 @@ mod tests {
         let response = app.oneshot(request).await.expect("a router does not fail");
         let body = response.into_body().collect().await.expect("the body is in memory").to_bytes();
         let status: StatusSnapshot = serde_json::from_slice(&body).expect("the response is a valid status");
-        assert_eq!(status, StatusSnapshot { height: Height::new(8), ..snapshot() });
+        let (works, without) = (ServiceLevel::Degraded, vec!["replica r3".to_owned()]);
+        assert_eq!(status, StatusSnapshot { height: Height::new(8), works, without, ..snapshot() });
     }
 
     #[tokio::test]

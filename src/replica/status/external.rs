@@ -8,7 +8,7 @@ use crate::api::{AgentActivity, AgentApi};
 use quorate_api::listener::{ApiListener, Expiry, ListenerMetrics};
 use quorate_documents::root::VerifiedRoot;
 use quorate_runtime::{
-    clock::wall_clock,
+    clock::steady_clock,
     dependencies::{DependencyStatus, SharedCircuitBreaker},
 };
 use quorate_types::UnixMillis;
@@ -42,7 +42,7 @@ impl ExternalState {
             agents: api.heard.clone(),
             listener: listener.metrics(),
             root_expires_at: root.root().not_after,
-            started_at: wall_clock(),
+            started_at: steady_clock(),
             recovery_alarm: Arc::default(),
         }
     }

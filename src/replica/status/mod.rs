@@ -6,6 +6,7 @@ pub(crate) mod builder;
 pub(crate) mod endpoint;
 pub(crate) mod external;
 pub mod health;
+pub(crate) mod problems;
 pub(crate) mod trend;
 pub(crate) mod vitals;
 

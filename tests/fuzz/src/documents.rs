@@ -19,6 +19,7 @@ use quorate_cycle::EpochEndProof;
 use quorate_documents::{
     advice::Advice,
     certified::{Certified, QuorumDocument},
+    engine_errors::{ENGINE_ERRORS_TYPE, EngineErrorReport, MAX_ERROR_BYTES},
     head::Head,
     plan::Plan,
     receipt::{RECEIPT_TYPE, VerifiedReceipt, claimed_target},
@@ -78,6 +79,7 @@ pub fn fuzz_documents(bytes: &[u8]) {
             let (agent, key) = (&CLUSTER.agents[0], CLUSTER.agents[0].public());
             let verify =
                 |bytes: &[u8]| VerifiedStateReport::verify(bytes, |_| Some([&key].into_iter()), cluster);
+            check_engine_errors(body);
             if let Ok(verified) = verify(&signed_envelope(STATE_REPORT_TYPE, body.to_vec(), [agent])) {
                 let again = verify(&verified.report().sign(agent).to_json());
                 assert_eq!(again.expect("a state report round-trips").report(), verified.report());
@@ -94,6 +96,17 @@ pub fn fuzz_documents(bytes: &[u8]) {
                 assert_eq!(again.map(|again| again.root().clone()).as_ref(), Ok(root.root()));
             }
         }
+    }
+}
+
+fn check_engine_errors(body: &[u8]) {
+    let (agent, key) = (&CLUSTER.agents[0], CLUSTER.agents[0].public());
+    let verify = |bytes: &[u8]| {
+        EngineErrorReport::verify(bytes, |_| Some([&key].into_iter()), CLUSTER.committee().cluster())
+    };
+    if let Ok(report) = verify(&signed_envelope(ENGINE_ERRORS_TYPE, body.to_vec(), [agent])) {
+        assert!(report.errors.values().all(|error| error.text.len() <= MAX_ERROR_BYTES));
+        assert_eq!(verify(&report.sign(agent).to_json()).expect("a report of errors round-trips"), report);
     }
 }
 

@@ -32,6 +32,7 @@ use quorate_consensus_io::{
 use quorate_cycle::{EpochEndProof, SigningRecord};
 use quorate_documents::{
     advice::Advice,
+    engine_errors::{EngineError, EngineErrorReport},
     head::HEAD_TYPE,
     observation::ClockReading,
     plan::{DesiredState, PLAN_TYPE},
@@ -637,6 +638,13 @@ pub(crate) fn example_state_report() -> Vec<u8> {
     serde_json::to_vec(&state_report(CLUSTER.target(1), observation)).expect("a report is valid JSON")
 }
 
+fn example_engine_errors() -> Vec<u8> {
+    let errors = [(CLUSTER.target(1), EngineError::new(CycleNumber::new(4), "403 Forbidden"))].into();
+    let report =
+        EngineErrorReport { v: 1, cluster: CLUSTER.committee().cluster(), at: UnixMillis::new(1), errors };
+    serde_json::to_vec(&report).expect("a report is valid JSON")
+}
+
 /// Returns the documents and scripts for proposals, configuration changes, next roots and state reports.
 fn governance_seeds() -> Vec<Seed> {
     let begin: &[u8] = &[5, 1, 1, 1, 1];
@@ -661,6 +669,7 @@ fn governance_seeds() -> Vec<Seed> {
     let mut seeds = vec![
         seed("documents", "next-root", [&[5], &*next_root].concat()),
         seed("documents", "state-report", [&[6], &*example_state_report()].concat()),
+        seed("documents", "engine-errors", [&[6], &*example_engine_errors()].concat()),
         seed("epoch_ends", "lost", encode_borsh(&lost)),
         seed("epoch_ends", "next-root-chunk", chunk),
     ];

@@ -1,21 +1,30 @@
-//! The checks of `quorate doctor` that compare the replicas' own reports.
+//! The checks of `quorate doctor` that need the cluster: its list of problems, and how this machine and the
+//! configuration fit it.
 //!
 //! Invariant: a check that lacks its data is never reported as passed.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use super::report::Report;
 use crate::{Failure, common::connection::ClusterFlags};
-use quorate_api::status::{NotReadyReason, StatusSnapshot, StoreState, TargetStatus};
+use quorate_api::status::{ServiceLevel, StatusSnapshot, StoreState, TargetStatus};
 use quorate_client::{
-    OperatorClient, ReplicaClient, Round, access::Connection, files::read_root, served_genesis,
+    OperatorClient, access::Connection, files::read_root, health::Health, served_genesis,
+    status::fetch_all_statuses,
 };
 use quorate_documents::{
     genesis::{Genesis, format_truncated_names},
+    policy::PolicyMode,
     root::VerifiedRoot,
 };
-use quorate_explain::text::{format_count, format_date, format_elapsed};
-use quorate_runtime::{causes::error_chain, clock::wall_clock};
+use quorate_explain::{
+    problems::{Area, Severity},
+    text::format_elapsed,
+};
+use quorate_runtime::clock::wall_clock;
 use quorate_types::Millis;
 
 /// How long to wait for the replicas to agree on the root and the policies.
@@ -24,14 +33,18 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// How far a clock may be from the agreed time, beyond the delay with which that time advances.
 const CLOCK_TOLERANCE: Millis = Millis::from_secs(5);
 
-const EXPIRY_WARNING: Millis = Millis::from_secs(30 * 86_400);
+/// The number of consequences and details that are shown for each cause.
+const MAX_DETAILS: usize = 5;
 
 pub(super) async fn check(flags: &ClusterFlags, report: &mut Report) {
     let connection = match flags.to_access().connect().await {
         Ok(connection) => connection,
         Err(error) => return report_failure("access", error.into(), report),
     };
-    let statuses = fetch_statuses(&connection, report).await;
+    let lines = fetch_all_statuses(&connection.client, &connection.urls).await;
+    let health = Health::assess(&lines);
+    report_problems(&health, report);
+    let statuses = Vec::from_iter(lines.iter().filter_map(|line| line.response.as_ref().ok()));
     if statuses.is_empty() {
         return report.warn(
             "cluster",
@@ -44,15 +57,96 @@ pub(super) async fn check(flags: &ClusterFlags, report: &mut Report) {
         Ok(configuration) => configuration,
         Err(failure) => return report_failure("cluster", failure, report),
     };
-    let statuses: Vec<&StatusSnapshot> = statuses.iter().collect();
-    check_replicas(&statuses, &root, report);
+    check_membership(&statuses, &root, report);
     check_operators(&statuses, &connection, (&root, &genesis), report);
-    check_clocks(&statuses, &genesis, report);
-    check_databases(&statuses, report);
-    check_links(&statuses, report);
-    check_telemetry(&statuses, &genesis, report);
-    check_agents(&statuses, report);
-    check_versions_and_expiry(&statuses, &root, report);
+    check_clock(&statuses, &health, &genesis, report);
+    check_setup(&statuses, &genesis, report);
+    for area in [Area::Database, Area::Links, Area::Telemetry, Area::Agents, Area::Policies, Area::Expiry] {
+        if health.level == ServiceLevel::Holding
+            && matches!(area, Area::Telemetry | Area::Agents | Area::Policies)
+        {
+            continue;
+        }
+        // A link that fails in one direction is seen by only one replica, so it is listed as unconfirmed.
+        if area == Area::Links && statuses.iter().flat_map(|status| &status.peers).any(|peer| !peer.connected)
+        {
+            continue;
+        }
+        // A consequence is reported under its cause, which may lie in another area.
+        if health.iter().all(|problem| problem.kind.area() != area || problem.severity == Severity::Note) {
+            report.otherwise_pass(area.into(), "the replicas list no problem");
+        }
+    }
+}
+
+fn report_problems(health: &Health, report: &mut Report) {
+    for line in health.lines(wall_clock()) {
+        let cause = line.cause();
+        let details = line.details.iter().take(MAX_DETAILS).map(|detail| format!("; {detail}"));
+        let text = format!("{}{}", line.headline, String::from_iter(details));
+        if line.problems.iter().any(|problem| problem.level() > ServiceLevel::Full) {
+            report.fail(cause.kind.area().into(), text, &cause.next);
+        } else if line.severity == Severity::Warning {
+            report.warn(cause.kind.area().into(), text, &cause.next);
+        } else {
+            report.pass(cause.kind.area().into(), text);
+        }
+    }
+}
+
+fn check_membership(statuses: &[&StatusSnapshot], root: &VerifiedRoot, report: &mut Report) {
+    let committee = root.committee();
+    let differences = |status: &StatusSnapshot| {
+        let foreign =
+            (status.cluster != committee.cluster()).then(|| "it belongs to another cluster".to_owned());
+        let epoch = (status.epoch != committee.epoch())
+            .then(|| format!("it is in epoch {}, not {}", status.epoch, committee.epoch()));
+        foreign.into_iter().chain(epoch).collect()
+    };
+    for (replicas, difference) in group(statuses, differences) {
+        report.fail(
+            "replicas",
+            format_args!("{replicas}: {difference}"),
+            "docs/runbooks.md has the steps for each cause",
+        );
+    }
+    let all = committee.size().replicas();
+    report.otherwise_pass(
+        "replicas",
+        format_args!("{} of {all} respond, in epoch {}", statuses.len(), committee.epoch()),
+    );
+}
+
+/// Checks what is no problem for a running cluster, but shows that its setup or an upgrade is not finished.
+fn check_setup(statuses: &[&StatusSnapshot], genesis: &Genesis, report: &mut Report) {
+    let without_database = statuses.iter().filter(|status| status.store.state == StoreState::Absent);
+    let names = format_truncated_names(without_database.map(|status| &status.replica));
+    if !names.is_empty() {
+        let next = "set `database_url_file` in replica.toml, to keep the history and to use the dashboards";
+        report.warn("database", format_args!("{names}: no database"), next);
+    }
+    // An agent is missed only after a minute.
+    let is_known = |row: &&TargetStatus| {
+        row.agent_asked_ms.or(row.agent_silent_since_ms).is_some() || !row.stopped_by.is_empty()
+    };
+    let known: BTreeSet<_> =
+        statuses.iter().flat_map(|status| &status.targets).filter(is_known).map(|row| &row.target).collect();
+    let acting =
+        genesis.present_targets().map(|(_, target)| target).filter(|target| target.mode == PolicyMode::Act);
+    let names =
+        format_truncated_names(acting.map(|target| &target.id).filter(|target| !known.contains(target)));
+    if !names.is_empty() {
+        let next = "start the agent, or run `quorate agent check` on its machine";
+        report.fail("agents", format_args!("no agent has connected for {names} yet"), next);
+    }
+    let own = env!("CARGO_PKG_VERSION");
+    for (replicas, version) in
+        group(statuses, |status| Vec::from_iter((status.version != own).then(|| status.version.clone())))
+    {
+        let detail = format_args!("{replicas}: version {version}, but this program is {own}");
+        report.warn("versions", detail, "finish the upgrade (docs/upgrade.md)");
+    }
+    report.otherwise_pass("versions", format_args!("this program and the replicas are version {own}"));
 }
 
 fn report_failure(area: &'static str, failure: Failure, report: &mut Report) {
@@ -60,21 +154,6 @@ fn report_failure(area: &'static str, failure: Failure, report: &mut Report) {
         let next = next.unwrap_or_else(|| "check --root, --operator-key and the profile".to_owned());
         report.fail(area, format_args!("{error:#}; the cluster was not checked further"), next);
     }
-}
-
-async fn fetch_statuses(connection: &Connection, report: &mut Report) -> Vec<StatusSnapshot> {
-    let round = Round::ask(connection.urls.iter().map(|url| {
-        let replica = ReplicaClient::new(connection.client.clone(), url);
-        async move { replica.status().await }
-    }));
-    let responses = round.gather(|_| None).await.into_iter().flatten();
-    let next =
-        "start that replica, open its port for this machine, and check that the root has its address and key";
-    responses
-        .filter_map(|response| {
-            response.map_err(|error| report.fail("replicas", error_chain(&error), next)).ok()
-        })
-        .collect()
 }
 
 async fn fetch_configuration(
@@ -108,41 +187,6 @@ fn group(
         texts(status).into_iter().for_each(|text| replicas.entry(text).or_default().push(&status.replica));
     }
     replicas.into_iter().map(|(text, replicas)| (format_truncated_names(replicas), text)).collect()
-}
-
-fn check_replicas(statuses: &[&StatusSnapshot], root: &VerifiedRoot, report: &mut Report) {
-    let committee = root.committee();
-    let problems = |status: &StatusSnapshot| {
-        let has_own_check =
-            |reason| matches!(reason, NotReadyReason::ClockOff | NotReadyReason::StoreFailing);
-        let not_ready = status
-            .not_ready
-            .iter()
-            .filter(|cause| !has_own_check(cause.reason))
-            .map(|cause| cause.detail.clone());
-        let foreign =
-            (status.cluster != committee.cluster()).then(|| "it belongs to another cluster".to_owned());
-        let epoch = (status.epoch != committee.epoch())
-            .then(|| format!("it is in epoch {}, not {}", status.epoch, committee.epoch()));
-        not_ready
-            .chain(foreign)
-            .chain(epoch)
-            .chain(status.alarms.iter().map(|alarm| format!("alarm: {}", alarm.detail)))
-            .collect()
-    };
-    for (replicas, problem) in group(statuses, problems) {
-        report.fail(
-            "replicas",
-            format_args!("{replicas}: {problem}"),
-            "docs/runbooks.md has the steps for each cause",
-        );
-    }
-    let count = statuses.len();
-    let all = committee.size().replicas();
-    report.otherwise_pass(
-        "replicas",
-        format_args!("{count} of {all} respond and are ready, in epoch {}", committee.epoch()),
-    );
 }
 
 fn check_operators(
@@ -180,26 +224,16 @@ fn check_operators(
     }
 }
 
-fn check_clocks(statuses: &[&StatusSnapshot], genesis: &Genesis, report: &mut Report) {
-    let next = "synchronize that machine's clock, for example with chrony";
-    let off = |status: &StatusSnapshot| {
-        status
-            .not_ready
-            .iter()
-            .filter(|cause| cause.reason == NotReadyReason::ClockOff)
-            .map(|cause| cause.detail.clone())
-            .collect()
-    };
-    group(statuses, off)
-        .iter()
-        .for_each(|(replicas, detail)| report.fail("clock", format_args!("{replicas}: {detail}"), next));
+/// Compares this machine's clock with the agreed time, which is current only while the loop runs.
+fn check_clock(statuses: &[&StatusSnapshot], health: &Health, genesis: &Genesis, report: &mut Report) {
+    let next = "synchronize this machine's clock, for example with chrony";
     let mut times: Vec<_> = statuses
         .iter()
         .filter(|status| status.not_ready.is_empty() && status.agreed_time_ms.as_millis() > 0)
         .map(|status| status.agreed_time_ms)
         .collect();
     times.sort_unstable();
-    let Some(agreed) = times.get(times.len() / 2) else {
+    let Some(agreed) = times.get(times.len() / 2).filter(|_| health.level != ServiceLevel::Holding) else {
         return report.warn(
             "clock",
             "not checked, because the replicas have no current agreed time",
@@ -222,168 +256,4 @@ fn check_clocks(statuses: &[&StatusSnapshot], genesis: &Genesis, report: &mut Re
         );
     }
     report.otherwise_pass("clock", "this machine and the replicas are close to the agreed time");
-}
-
-fn check_databases(statuses: &[&StatusSnapshot], report: &mut Report) {
-    let failure = |status: &StatusSnapshot| match status.store.state {
-        StoreState::Absent | StoreState::Storing => Vec::new(),
-        state @ (StoreState::Connecting | StoreState::Trouble(_)) => {
-            vec![status.store.failure.clone().unwrap_or_else(|| state.as_str().to_owned())]
-        }
-    };
-    for (replicas, why) in group(statuses, failure) {
-        report.fail(
-            "database",
-            format_args!("{replicas}: {why}"),
-            "check Postgres and `database_url_file` there (docs/knowledge.md)",
-        );
-    }
-    let names = format_truncated_names(
-        statuses
-            .iter()
-            .filter(|status| status.store.state == StoreState::Absent)
-            .map(|status| &status.replica),
-    );
-    if !names.is_empty() {
-        let next = "set `database_url_file` in replica.toml, to keep the history and to use the dashboards";
-        report.warn("database", format_args!("{names}: no database"), next);
-    }
-    report.otherwise_pass("database", "every replica that responds stores its history");
-}
-
-fn check_links(statuses: &[&StatusSnapshot], report: &mut Report) {
-    let address = |of: &str| {
-        let peer = statuses.iter().flat_map(|status| &status.peers).find(|peer| peer.replica == of);
-        peer.map_or("its peer address", |peer| &peer.address).to_owned()
-    };
-    let mut blocked: BTreeMap<&str, std::collections::BTreeSet<&str>> = BTreeMap::new();
-    for status in statuses {
-        for peer in status.peers.iter().filter(|peer| !peer.connected) {
-            let own = &status.replica;
-            let other = &peer.replica;
-            let (from, to) = if peer.only_outbound == Some(true) { (other, own) } else { (own, other) };
-            blocked.entry(to).or_default().insert(from);
-        }
-    }
-    for (to, from) in blocked {
-        let detail =
-            format_args!("{} cannot connect to {to} at {}", format_truncated_names(from), address(to));
-        report.fail(
-            "links",
-            detail,
-            format_args!("check that {to} runs and listens there, and open that port for the other replicas"),
-        );
-    }
-    report.otherwise_pass(
-        "links",
-        "every replica that responds is connected to all others, in both directions",
-    );
-}
-
-fn check_telemetry(statuses: &[&StatusSnapshot], genesis: &Genesis, report: &mut Report) {
-    let named = genesis.named_sources();
-    let missing = |status: &StatusSnapshot| {
-        let has_series = |source| {
-            status.sources.iter().any(|received| {
-                received.source.as_ref() == Some(source) && received.series + received.unselected > 0
-            })
-        };
-        let names = format_truncated_names(named.iter().filter(|source| !has_series(**source)));
-        Vec::from_iter((!names.is_empty()).then_some(names))
-    };
-    for (replicas, sources) in group(statuses, missing) {
-        let next = "check that the engine exports to a relay, and that a [[relay]] in `quorate policy show` lists the source, or that the relay's --to lists the replica";
-        report.fail("telemetry", format_args!("{replicas}: no telemetry from {sources}"), next);
-    }
-    let losses = |status: &StatusSnapshot| {
-        let losses = status.sources.iter().filter_map(|source| {
-            source.unknown_silence_message().or_else(|| source.rejected_points_warning())
-        });
-        losses.take(2).collect()
-    };
-    for (replicas, loss) in group(statuses, losses) {
-        report.warn(
-            "telemetry",
-            format_args!("{replicas}: {loss}"),
-            "see docs/telemetry.md, \"Silence and data loss\"",
-        );
-    }
-    match named.len() {
-        0 => report.otherwise_pass("telemetry", "no policy names a source, so there is nothing to compare"),
-        count => report.otherwise_pass(
-            "telemetry",
-            format_args!(
-                "every replica that responds has series from the {} that policies name",
-                format_count(count, "source")
-            ),
-        ),
-    }
-}
-
-fn check_agents(statuses: &[&StatusSnapshot], report: &mut Report) {
-    // An agent needs only f + 1 replicas, so it is missing only if no replica sees it.
-    let everywhere = |has_problem: fn(&TargetStatus) -> bool| {
-        let mut counts = BTreeMap::new();
-        let targets = statuses.iter().flat_map(|status| &status.targets).filter(|target| has_problem(target));
-        targets.for_each(|target| *counts.entry(&target.target).or_insert(0) += 1);
-        format_truncated_names(
-            counts.into_iter().filter(|(_, count)| *count >= statuses.len()).map(|(target, _)| target),
-        )
-    };
-    let checks = [
-        (
-            "no agent serves",
-            everywhere(|target| target.agent_silent_since_ms.is_some() || target.agent_asked_ms.is_none()),
-        ),
-        ("the agent cannot read", everywhere(|target| target.unreadable_since_ms.is_some())),
-    ];
-    for (problem, names) in checks.into_iter().filter(|(_, names)| !names.is_empty()) {
-        report.fail(
-            "agents",
-            format_args!("{problem} {names}"),
-            "start the agent, or run `quorate agent check` on its machine",
-        );
-    }
-    report.otherwise_pass(
-        "agents",
-        format_args!("{} served", format_count(statuses[0].targets.len(), "target")),
-    );
-}
-
-fn check_versions_and_expiry(statuses: &[&StatusSnapshot], root: &VerifiedRoot, report: &mut Report) {
-    let own = env!("CARGO_PKG_VERSION");
-    for (replicas, version) in
-        group(statuses, |status| vec![status.version.clone()]).iter().filter(|(_, version)| version != own)
-    {
-        report.warn(
-            "versions",
-            format_args!("{replicas}: version {version}, but this program is {own}"),
-            "finish the upgrade (docs/upgrade.md)",
-        );
-    }
-    report.otherwise_pass("versions", format_args!("this program and the replicas are version {own}"));
-    let soon = wall_clock().plus(EXPIRY_WARNING);
-    let until = root.root().not_after;
-    if until < soon {
-        report.warn(
-            "expiry",
-            format_args!("the root expires on {}", format_date(until)),
-            "renew it with `quorate cluster propose`",
-        );
-    }
-    let expiring = |status: &StatusSnapshot| {
-        let expiring = status.expires.iter().filter(|expiry| expiry.at_ms < soon && expiry.what != "root");
-        expiring
-            .take(3)
-            .map(|expiry| format!("the {} expires on {}", expiry.what, format_date(expiry.at_ms)))
-            .collect()
-    };
-    for (replicas, what) in group(statuses, expiring) {
-        report.warn(
-            "expiry",
-            format_args!("{replicas}: {what}"),
-            "replace it; the replica reloads the file by itself",
-        );
-    }
-    report.otherwise_pass("expiry", "no root, certificate or token expires within 30 days");
 }

@@ -49,10 +49,14 @@ impl Report {
         });
     }
 
+    pub(super) fn pass(&mut self, area: &'static str, detail: impl Display) {
+        self.0.push(Check { area, outcome: Outcome::Ok, detail: detail.to_string(), next: None });
+    }
+
     /// Records that the area is fine, unless it already has a result.
     pub(super) fn otherwise_pass(&mut self, area: &'static str, detail: impl Display) {
         if self.0.iter().all(|check| check.area != area) {
-            self.0.push(Check { area, outcome: Outcome::Ok, detail: detail.to_string(), next: None });
+            self.pass(area, detail);
         }
     }
 

@@ -4,19 +4,21 @@
 
 use std::fmt;
 
+use super::problems::ProblemList;
 use quorate_api::{on_call::WhyPage, status::StatusSnapshot};
 use quorate_client::{
     ReplicaClient,
     answers::fetch_page,
-    health::{Health, Problem, SEE_DETAILS, firing_policies},
+    health::{Health, firing_policies, median_status},
     status::ReplicaStatusResult,
 };
 use quorate_documents::head::Mode;
-use quorate_explain::text::format_count;
-use quorate_runtime::http::client::HttpClient;
+use quorate_runtime::{clock::wall_clock, http::client::HttpClient};
 
-/// The number of problems that are listed. Each takes two lines.
-const MAX_PROBLEMS: usize = 7;
+/// The number of lines that the problems may take.
+const MAX_PROBLEM_LINES: usize = 15;
+/// The number of consequences and details that are shown for each cause.
+const MAX_DETAILS: usize = 3;
 
 /// The number of firing policies whose reason is shown.
 const MAX_REASONS: usize = 3;
@@ -33,7 +35,7 @@ pub(super) struct StatusSummary<'a> {
 impl<'a> StatusSummary<'a> {
     pub(super) async fn fetch(lines: &'a [ReplicaStatusResult], client: &HttpClient) -> Self {
         let mut summary = Self { lines, reasons: Vec::new() };
-        let Some((url, status)) = (Health { lines }).median() else { return summary };
+        let Some((url, status)) = median_status(lines) else { return summary };
         let replica = ReplicaClient::new(client.clone(), url);
         for policy in firing_policies(status).take(MAX_REASONS) {
             let page = fetch_page::<WhyPage>(&replica, "/v1/why", &[("name", Some(policy.to_owned()))]).await;
@@ -55,30 +57,29 @@ impl fmt::Display for StatusSummary<'_> {
             Some(_) => writeln!(f, "{}...", String::from_iter(line.chars().take(MAX_LINE_CHARS - 3))),
             None => writeln!(f, "{line}"),
         };
-        let health = Health { lines: self.lines };
-        let Some((_, median)) = health.median() else {
-            let errors = self
-                .lines
-                .iter()
-                .filter_map(|line| Some(format!("{}: {}", line.url, line.response.as_ref().err()?)));
-            errors.take(2 * MAX_PROBLEMS).try_for_each(|line| writeln!(f, "{line}"))?;
-            return f.write_str("no replica answers");
+        let health = Health::assess(self.lines);
+        let list = ProblemList {
+            health: &health,
+            now: wall_clock(),
+            max_lines: MAX_PROBLEM_LINES,
+            max_details: MAX_DETAILS,
         };
-        let problems = health.problems(median);
-        write(health.headline(median, &problems))?;
-        for Problem { text, next, .. } in problems.iter().take(MAX_PROBLEMS) {
-            write(format!("! {text}"))?;
-            write(format!("    next: {next}"))?;
-        }
-        if let more @ 1.. = problems.len().saturating_sub(MAX_PROBLEMS) {
-            write(format!("! {}: see {SEE_DETAILS}", format_count(more, "more problem")))?;
-        }
-        let ready = health.statuses().filter(|status| status.is_ready()).count();
+        let Some((_, median)) = median_status(self.lines) else {
+            writeln!(f, "no replica answers")?;
+            let errors =
+                self.lines.iter().filter_map(|line| Some((&line.url, line.response.as_ref().err()?)));
+            errors
+                .take(MAX_PROBLEM_LINES)
+                .try_for_each(|(url, error)| writeln!(f, "      - {url}: {error}"))?;
+            return f.write_str(
+                "      next: check the addresses, that the replicas run, and that your key or token is valid",
+            );
+        };
+        list.to_string().lines().try_for_each(|line| write(line.to_owned()))?;
+        let ready = self.lines.iter().filter(|line| line.is_ready()).count();
         let asked = self.lines.len();
-        let StatusSnapshot { quorum, replicas, epoch, cycle, targets, .. } = median;
-        write(format!(
-            "replicas  {ready} of {asked} ready; the quorum is {quorum} of {replicas}; epoch {epoch}, cycle {cycle}"
-        ))?;
+        let StatusSnapshot { quorum, replicas, targets, .. } = median;
+        write(format!("replicas  {ready} of {asked} ready; the quorum is {quorum} of {replicas}"))?;
         let active = targets.iter().filter(|target| target.mode == Mode::Act).count();
         write(format!("targets   {}, of which {active} neither stopped nor waiting", targets.len()))?;
         write(format!(
@@ -87,6 +88,6 @@ impl fmt::Display for StatusSummary<'_> {
             firing_policies(median).count()
         ))?;
         self.reasons.iter().try_for_each(|reason| write(format!("    {reason}")))?;
-        write!(f, "more: {SEE_DETAILS}, `quorate why NAME`, `quorate history`")
+        write!(f, "more: `quorate status --details`, `quorate why NAME`, `quorate history`")
     }
 }

@@ -5,24 +5,23 @@
 
 use std::{collections::BTreeMap, fmt};
 
+use super::problems::ProblemList;
 use crate::common::text::write_table;
-use quorate_api::{
-    listener::Expiry,
-    status::{
-        AdviceStatus, BlockedPolicyStatus, EvidenceStatus, FindingStatus, GapStatus, NotReady,
-        PendingAdviceStatus, PoliciesStatus, PolicySignatureStatus, RecordStatus, RefusedStatus,
-        SourceStatus, StatusSnapshot, StopStatus, StoreState, TargetStatus,
-    },
+use quorate_api::status::{
+    AdviceStatus, BlockedPolicyStatus, EvidenceStatus, FindingStatus, PendingAdviceStatus, PoliciesStatus,
+    PolicySignatureStatus, RecordStatus, RefusedStatus, SourceStatus, StatusSnapshot, StopStatus, StoreState,
+    TargetStatus,
 };
 use quorate_client::{
-    health::EXPIRY_WARNING_PERIOD,
-    status::{ReplicaStatusResult, overall_health},
+    health::Health,
+    status::ReplicaStatusResult,
     text::{ApprovalProgress, mode_name},
 };
 use quorate_documents::head::Mode;
 use quorate_knowledge::conduct::ThreatLevel;
 use quorate_replica::finding_details;
-use quorate_types::{Digest, Millis, UnixMillis, Utc};
+use quorate_runtime::clock::wall_clock;
+use quorate_types::{Digest, UnixMillis, Utc};
 
 pub(super) struct StatusTable<'a>(pub(super) &'a [ReplicaStatusResult]);
 
@@ -58,33 +57,28 @@ impl fmt::Display for StatusTable<'_> {
         let rows: Vec<_> =
             self.0.iter().filter_map(|line| line.response.as_ref().ok()).map(replica_row).collect();
         if !rows.is_empty() {
-            let (word, without) = overall_health(self.0);
-            let mut without = Vec::from_iter(without);
-            // List quorum and replica problems first, so that a long list of targets cannot hide them.
-            without.sort_by_key(|missing| {
-                !["a quorum", "replica ", "the replica "].iter().any(|first| missing.starts_with(first))
-            });
-            let without = without.join("; without ");
-            let separator = if without.is_empty() { "" } else { ", without " };
-            writeln!(f, "{}{separator}{without}", word.as_str())?;
+            let health = Health::assess(self.0);
+            let list = ProblemList {
+                health: &health,
+                now: wall_clock(),
+                max_lines: 5 * MAX_SECTION_LINES,
+                max_details: MAX_SECTION_LINES,
+            };
+            write!(f, "{list}")?;
             write_table(f, &COLUMN_HEADINGS, rows.into_iter().map(Vec::from))?;
         }
-        for line in self.0 {
-            match &line.response {
-                Ok(status) => write_problems(f, status)?,
-                Err(error) => writeln!(f, "{}: {error}", line.url)?,
-            }
+        for (url, error) in self.0.iter().filter_map(|line| Some((&line.url, line.response.as_ref().err()?)))
+        {
+            writeln!(f, "{url}: {error}")?;
         }
-        write_expiries(f, self.0)?;
         write_checkpoints(f, self.0)?;
         write_truncated(f, "findings", |f| write_findings(f, self.0))?;
         write_evidence(f, self.0)?;
         write_conduct(f, self.0)?;
         write_targets(f, self.0)?;
         write_policies(f, self.0)?;
-        write_blocked_policies(f, self.0)?;
+        write_truncated(f, "policies", |f| write_unready_policies(f, self.0))?;
         write_sources(f, self.0)?;
-        write_truncated(f, "lines about agents", |f| write_agents(f, self.0))?;
         write_truncated(f, "records", |f| write_plan_outcomes(f, self.0))?;
         write_refused_documents(f, self.0)?;
         write_summary(f, self.0)
@@ -107,54 +101,7 @@ fn write_truncated(
     }
 }
 
-fn write_problems(f: &mut fmt::Formatter<'_>, status: &StatusSnapshot) -> fmt::Result {
-    for NotReady { reason: _, detail } in &status.not_ready {
-        writeln!(f, "{} is not ready: {detail}", status.replica)?;
-    }
-    for warning in status.vitals.iter().filter_map(|vital| vital.warning.as_ref()) {
-        writeln!(f, "{} warns: {warning}", status.replica)?;
-    }
-    if let Some(detail) = &status.recovery_alarm {
-        writeln!(f, "alarm at replica {}: {detail}", status.replica)?;
-    }
-    for alarm in &status.alarms {
-        let kind = alarm.kind.as_str();
-        let times = if alarm.count == 1 { "time" } else { "times" };
-        writeln!(
-            f,
-            "alarm at replica {}: {kind} caused by {}, raised {} {times}, most recently at {}: {}",
-            status.replica,
-            alarm.replica,
-            alarm.count,
-            Utc(alarm.last_ms),
-            alarm.detail
-        )?;
-    }
-    Ok(())
-}
-
-/// Writes each replica's certificates, keys and other items that expire within three weeks.
-fn write_expiries(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
-    for status in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
-        for Expiry { what, at_ms } in &status.expires {
-            let left = at_ms.since(status.agreed_time_ms);
-            if status.agreed_time_ms == UnixMillis::ZERO || left > EXPIRY_WARNING_PERIOD {
-                continue;
-            }
-            let replica = &status.replica;
-            let days = left.as_millis() / 86_400_000;
-            if left == Millis::ZERO {
-                writeln!(f, "{replica}: the {what} expired on {}", Utc(*at_ms))?;
-            } else {
-                writeln!(f, "{replica}: the {what} expires on {}, in {days} days", Utc(*at_ms))?;
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Writes the newest checkpoint of each replica, grouping replicas that have the same one. Also writes any
-/// permanent gaps in the replicas' databases.
+/// Writes the newest checkpoint of each replica, grouping replicas that have the same one.
 fn write_checkpoints(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     let statuses = || lines.iter().filter_map(|line| line.response.as_ref().ok());
     let mut checkpoints: BTreeMap<(u64, String), Vec<&str>> = BTreeMap::new();
@@ -171,11 +118,6 @@ fn write_checkpoints(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) 
             "checkpoint at height {height} (state {state}){}",
             format_replica_subset_suffix(&replicas, lines)
         )?;
-    }
-    for status in statuses() {
-        if let Some(GapStatus { first, last }) = status.store.gap {
-            writeln!(f, "{}'s database does not hold heights {first} to {last}", status.replica)?;
-        }
     }
     Ok(())
 }
@@ -217,8 +159,7 @@ fn write_evidence(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> 
     Ok(())
 }
 
-/// Writes how many more faults the cluster can tolerate, the cluster-wide threat level, the sanctions imposed
-/// against misbehaving replicas, and any running fault drill.
+/// Writes how many more faults the cluster can tolerate, and a raised threat level.
 fn write_conduct(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
     let mut reported_by: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for status in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
@@ -229,13 +170,6 @@ fn write_conduct(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
                 (level > ThreatLevel::Low)
                     .then(|| format!("cluster-wide threat level {level}; see `quorate replica list`")),
             );
-            facts.extend(conduct.reach.problems());
-            let answered = conduct.replicas.iter().filter(|summary| !summary.responses.is_empty());
-            facts.extend(answered.map(|summary| {
-                format!("replica {}: {}", summary.replica, summary.format_responses(conduct.settings.respond))
-            }));
-            let drill = conduct.drill.as_ref().filter(|record| record.end.is_none());
-            facts.extend(drill.map(|record| format!("a drill is running: {}", record.drill)));
         }
         facts.into_iter().for_each(|fact| reported_by.entry(fact).or_default().push(&status.replica));
     }
@@ -325,28 +259,16 @@ fn write_policies(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> 
     Ok(())
 }
 
-/// Writes each policy that cannot act or has imprecise input, with the reason, according to the most
-/// up-to-date replica.
-fn write_blocked_policies(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
-    let Some(newest) = most_up_to_date_status(lines) else { return Ok(()) };
-    for BlockedPolicyStatus { policy, detail, by } in newest.hindered.iter().take(MAX_SECTION_LINES) {
-        let state = match by.as_str() {
-            BlockedPolicyStatus::INSIDE_BUCKET => "imprecise",
-            "bottleneck" | "at_maximum" => "limited",
-            _ => "idle",
-        };
-        writeln!(f, "policy {policy} is {state}: {detail}")?;
-    }
-    if let more @ 1.. = newest.hindered.len().saturating_sub(MAX_SECTION_LINES) {
-        writeln!(f, "{more} more policies are idle; `-o jsonl` lists them")?;
-    }
-    Ok(())
+/// Writes the policies that cannot decide or act now, including those that are only learning.
+fn write_unready_policies(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
+    let mut blocked = most_up_to_date_status(lines).into_iter().flat_map(|newest| &newest.hindered);
+    blocked.try_for_each(|BlockedPolicyStatus { policy, detail, by }| {
+        writeln!(f, "policy {policy} ({}): {detail}", by.replace('_', " "))
+    })
 }
 
-/// Writes each replica's warnings about sources: a source exceeds its quota, most of its points are rejected,
-/// or it is unknown whether the source has stopped sending or its data is delayed.
+/// Writes what each replica has rejected from each source, whether or not a policy reads it.
 fn write_sources(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
-    let mut unknown: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for reported in lines.iter().filter_map(|line| line.response.as_ref().ok()) {
         for (source, over) in
             reported.sources.iter().filter_map(|status| status.source.as_ref().zip(status.over_quota))
@@ -359,15 +281,6 @@ fn write_sources(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> f
         for refused in reported.sources.iter().filter_map(SourceStatus::rejected_points_warning) {
             writeln!(f, "{}: {refused}", reported.replica)?;
         }
-        for stopped in reported.sources.iter().filter_map(SourceStatus::unknown_silence_message) {
-            unknown.entry(stopped).or_default().push(reported.replica.as_str());
-        }
-    }
-    for (stopped, replicas) in unknown.iter().take(MAX_SECTION_LINES) {
-        writeln!(f, "{stopped}{}", format_replica_subset_suffix(replicas, lines))?;
-    }
-    if let more @ 1.. = unknown.len().saturating_sub(MAX_SECTION_LINES) {
-        writeln!(f, "{more} more lines about sources whose data may be missing; `-o jsonl` lists them")?;
     }
     Ok(())
 }
@@ -405,62 +318,6 @@ fn describe_target_mode(target: &TargetStatus) -> String {
             format!("{mode} until the target gets a new plan")
         }
     }
-}
-
-/// Writes the targets whose agents are silent, failing or contradicted by telemetry, according to the most
-/// up-to-date replica.
-fn write_agents(f: &mut fmt::Formatter<'_>, lines: &[ReplicaStatusResult]) -> fmt::Result {
-    let Some(newest) = most_up_to_date_status(lines) else { return Ok(()) };
-    let mut targets = newest.targets.iter().filter(|target| {
-        let times = [
-            target.unreadable_since_ms,
-            target.agent_silent_since_ms,
-            target.backoff_until_ms,
-            target.contradicted_since_ms,
-        ];
-        target.contested.is_some() || times.iter().any(Option::is_some)
-    });
-    for target in targets.by_ref().take(MAX_SECTION_LINES) {
-        let name = &target.target;
-        if let Some(since) = target.unreadable_since_ms {
-            writeln!(
-                f,
-                "target {name}: its agent has been unable to read the target's state since {}; the \
-                     agent's log has the error",
-                Utc(since)
-            )?;
-        } else if let Some(since) = target.agent_silent_since_ms {
-            let problem =
-                target.agent_asked_ms.map_or("no agent has connected", |_| "its agent has been silent");
-            writeln!(f, "target {name}: {problem} since {}; its plans are not being applied", Utc(since))?;
-        }
-        if let Some(times) = target.contested {
-            writeln!(
-                f,
-                "target {name}: another system or a person reset the target after each of {times} \
-                     consecutive plans; the target gets no plan until you run `quorate resume --target \
-                     {name}`"
-            )?;
-        } else if let Some(until) = target.backoff_until_ms {
-            writeln!(
-                f,
-                "target {name}: its last plan was not applied; the target gets no new plan until {}",
-                Utc(until)
-            )?;
-        }
-        if let Some(since) = target.contradicted_since_ms {
-            writeln!(
-                f,
-                "target {name}: its telemetry has contradicted the state that its agent reports since \
-                     {}; planning is paused",
-                Utc(since)
-            )?;
-        }
-    }
-    if let more @ 1.. = targets.count() {
-        writeln!(f, "{more} more targets have problems with their agents or plans; `-o jsonl` lists them")?;
-    }
-    Ok(())
 }
 
 /// Writes the evaluated outcomes of applied plans and of shadow-mode plans, according to the most up-to-date

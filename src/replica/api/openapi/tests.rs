@@ -45,6 +45,7 @@ fn generate_document() -> Value {
         api::bundles::describe,
         api::conduct::describe,
         api::offences::describe,
+        api::engine_errors::describe,
         api::heads::describe,
         api::operator_requests::describe,
         api::outdated_agents::describe,

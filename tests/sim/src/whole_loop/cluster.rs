@@ -53,7 +53,12 @@ impl LoopCluster {
     }
 
     pub(super) fn has_quorum(&self) -> bool {
-        self.running_replicas().count() >= self.size.quorum()
+        self.spare_replicas().is_some()
+    }
+
+    /// Returns how many more replicas are running than a quorum needs, or `None` without a quorum.
+    pub(super) fn spare_replicas(&self) -> Option<usize> {
+        self.running_replicas().count().checked_sub(self.size.quorum())
     }
 
     /// Returns whether at least f + 1 replicas are up. With fewer, an agent accepts no response.

@@ -10,11 +10,11 @@ use super::{
     network::ARRIVAL_DEADLINE,
     policy::{PolicyKind, PolicyWithTarget},
     scenario::LoopScenario,
-    status::{LoopStatus, OVERDUE_THRESHOLD, ReportedProblem},
+    status::{LoopStatus, OVERDUE_THRESHOLD},
     target::SimulatedTarget,
     time::{Seconds, WINDOW},
 };
-use quorate_cycle::health::TargetFault;
+use quorate_explain::problems::ProblemKind;
 
 /// Checks that a replica's status reports a problem with a target if and only if the target has no agent that
 /// both serves it and can read it.
@@ -24,11 +24,9 @@ pub(super) fn check_target_status(
     now: Seconds,
 ) -> Result<(), String> {
     let has_lasted = |since: Seconds| since.max(status.started) + OVERDUE_THRESHOLD + 2 * WINDOW <= now;
-    let named = [
-        ReportedProblem::SilentAgent(target.id.clone()),
-        ReportedProblem::Faulty(target.id.clone(), TargetFault::Unreadable),
-    ];
-    let is_named = named.iter().any(|obstacle| status.obstacles.contains(obstacle));
+    let mut own = status.problems.iter().filter(|problem| problem.subject.name() == target.id.as_str());
+    let is_named =
+        own.any(|problem| matches!(problem.kind, ProblemKind::NoAgent | ProblemKind::TargetUnreadable));
     let (replica, id) = (status.replica, &target.id);
     if target.unserved_since.is_some_and(has_lasted) && (status.is_full || !is_named) {
         Err(format!("the status of r{replica} does not list {id}, which has no agent"))

@@ -18,6 +18,7 @@ mod ledger;
 mod manual_changes;
 mod network;
 mod operator;
+mod paged;
 mod policy;
 mod proposals;
 mod relay;
@@ -34,6 +35,7 @@ mod time;
 mod worker;
 mod world;
 
+use scenario::LoopScenario;
 pub use summary::{LoopOutcome, LoopSummary};
 
 /// Runs one seed.
@@ -47,14 +49,24 @@ pub fn run_traced(seed: u64, trace: &mut dyn FnMut(&str)) -> LoopOutcome {
     run_scenarios(seed, Some(trace))
 }
 
-/// Runs the seed's scenario. An even seed then also runs a scenario with proposals and calendars.
+/// Runs the seed's scenario. An even seed then also runs a scenario with proposals and calendars, and an odd one may
+/// run its scenario again without faults.
 fn run_scenarios(seed: u64, mut trace: Option<&mut dyn FnMut(&str)>) -> LoopOutcome {
     let reborrowed = trace.as_mut().map(|trace| &mut **trace as &mut dyn FnMut(&str));
-    let mut outcome = world::run(&scenario::LoopScenario::draw(seed), reborrowed);
-    if outcome.violation.is_none() && seed.is_multiple_of(2) {
-        let second = proposals::run(seed, trace);
+    let mut outcome = world::run(&LoopScenario::draw(seed), reborrowed);
+    let second = if outcome.violation.is_some() {
+        None
+    } else if seed.is_multiple_of(2) {
+        Some(proposals::run(seed, trace))
+    } else {
+        paged::without_faults(LoopScenario::draw(seed)).map(|healthy| world::run(&healthy, trace))
+    };
+    if let Some(second) = second {
         outcome.violation = second.violation;
-        outcome.counts.extend(second.counts);
+        second
+            .counts
+            .into_iter()
+            .for_each(|(event, count)| *outcome.counts.entry(event).or_default() += count);
     }
     outcome
 }

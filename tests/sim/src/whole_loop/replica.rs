@@ -11,7 +11,7 @@ use super::{
     network::TelemetryRequest,
     root::{agent_key, replica_key},
     scenario::LoopScenario,
-    status::StatusBuilder,
+    status::{PAGE_AFTER, StatusBuilder},
     time::{Seconds, wall_time},
 };
 use quorate_consensus::CommittedBlock;
@@ -28,10 +28,15 @@ use quorate_documents::{
     state_report::{StateReport, TargetReadResult},
 };
 use quorate_execute::feed::Feed;
-use quorate_explain::DecisionRecorder;
+use quorate_explain::{
+    DecisionRecorder,
+    problems::{Moment, ProblemWatch},
+};
 use quorate_knowledge::log::change::FoldChange;
 use quorate_monitor::{LossCause, Monitor, MonitorParameters, Origins, RequestOrigin, heartbeat::Heartbeat};
-use quorate_types::{ConductCounter, ConductCounts, Height, ReplicaIndex, SourceId, TargetId, UnixMillis};
+use quorate_types::{
+    ConductCounter, ConductCounts, Height, Millis, ReplicaIndex, SourceId, TargetId, UnixMillis,
+};
 
 /// A source's series quota. The production quotas are too large to fill in a short run.
 pub(super) const SERIES_QUOTA: usize = 96;
@@ -49,6 +54,7 @@ pub(super) struct ReplicaProcess {
     pub(super) monitor: Monitor,
     pub(super) feed: Feed,
     pub(super) status: StatusBuilder,
+    pub(super) watch: ProblemWatch,
     origins: Origins,
     /// The sources that the current policies refer to.
     named: BTreeSet<SourceId>,
@@ -102,6 +108,10 @@ impl LoopReplica {
         self.now.1
     }
 
+    pub(super) const fn moment(&self) -> Moment {
+        Moment { wall: self.now.1, elapsed: Millis::from_secs(self.now.0) }
+    }
+
     /// Sets the clock, and crashes, suspends or starts the process according to the active faults.
     pub(super) fn apply_faults(&mut self, scenario: &LoopScenario, now: Seconds) {
         let is_weak = self.index == scenario.weak;
@@ -141,6 +151,7 @@ impl LoopReplica {
             monitor: self.new_monitor(cycle.state().genesis()),
             feed: self.new_feed(&cycle),
             status: StatusBuilder::new(self.now.0),
+            watch: ProblemWatch::new(Millis::from_secs(PAGE_AFTER), self.moment()),
             origins: self.saved_origins.as_deref().and_then(Origins::restore).unwrap_or_default(),
             named: BTreeSet::new(),
             observed: None,
@@ -276,7 +287,7 @@ impl LoopReplica {
     /// Handles the outputs that are local to the replica, and appends the others to `outputs` with the
     /// replica's index.
     pub(super) fn poll(&mut self, outputs: &mut Vec<(usize, DriverOutput)>) {
-        let now = self.clock();
+        let now = self.moment();
         let Some(process) = &mut self.process else { return };
         while let Some(output) = process.driver.poll_output() {
             outputs.extend(process.handle_output(output, now).map(|output| (self.index, output)));
@@ -306,7 +317,7 @@ impl LoopReplica {
             process.monitor = self.new_monitor(cycle.state().genesis());
         }
         process.feed = self.new_feed(&cycle);
-        process.status = StatusBuilder::new(self.now.0);
+        process.status.start_next_epoch(self.now.0);
         process.recorder = new_recorder(&cycle);
         process.driver = self.start_driver(cycle, start);
         process.update_monitor_selection();
@@ -346,7 +357,8 @@ impl ReplicaProcess {
 
     /// Executes the part of an output that is local to the replica. Returns the output if the cluster or the
     /// checks need it too.
-    fn handle_output(&mut self, mut output: DriverOutput, now: UnixMillis) -> Option<DriverOutput> {
+    fn handle_output(&mut self, mut output: DriverOutput, moment: Moment) -> Option<DriverOutput> {
+        let now = moment.wall;
         match output {
             DriverOutput::CloseWindow(window) => {
                 self.monitor.record_unconfirmed_deliveries(window, &mut self.origins, now);
@@ -357,6 +369,7 @@ impl ReplicaProcess {
             }
             DriverOutput::ServeHead(head) => {
                 self.feed.publish_head(*head);
+                self.watch.record_head(moment);
                 return None;
             }
             // A crash loses no signing record here, so each one is durable at once.
@@ -367,7 +380,10 @@ impl ReplicaProcess {
             }
             DriverOutput::Folded(ref folded) => {
                 self.recorder.record_block(self.driver.cycle(), folded, &self.driver.pending_results());
-                folded.changes.iter().for_each(|change| self.apply_fold_change(change));
+                for change in &folded.changes {
+                    self.watch.record_change(change, moment);
+                    self.apply_fold_change(change);
+                }
             }
             DriverOutput::Decided(ref decided) => {
                 self.status.blocked = blocked_policies::list_blocked_policies(

@@ -12,22 +12,24 @@ use super::{
     fault::{LoopFault, LoopFaultKind},
     fault_effects::is_undisturbed,
     ledger::{ExportRecord, Ledger},
+    paged::PageDeadline,
     policy::{
         AGGREGATION_PERIOD, BACKLOG_THRESHOLD, FAILURE_THRESHOLD, FLEET_VERIFY_TIMEOUT, LOW_JOB_THRESHOLD,
         LOW_POLLER_THRESHOLD, POLICY_COOLDOWN, PolicyKind, PolicyWithTarget,
     },
     scenario::LoopScenario,
     setup::TargetOwnership,
-    status::{LoopStatus, OVERDUE_THRESHOLD, ReportedProblem},
+    status::{LoopStatus, OVERDUE_THRESHOLD},
     target::{MAX_OBSERVATION_DELAY, SimulatedTarget},
     time::{Seconds, WINDOW, window_end},
 };
 use quorate_documents::{plan::DesiredState, policy::ActionKind};
+use quorate_explain::problems::{Problem, ProblemKind, Subject};
 use quorate_monitor::Temporality;
 
 /// The maximum time from a window's last sample until the resulting plan is applied. It covers the grace
 /// period, closing the window, ordering and signing, with some slack.
-const PIPELINE_LATENCY: Seconds = 3 * WINDOW;
+pub(super) const PIPELINE_LATENCY: Seconds = 3 * WINDOW;
 
 /// The number of windows with completions and waiting jobs that the stall detector needs to warm up.
 const STALL_WARM_UP: usize = 20;
@@ -45,6 +47,7 @@ pub(super) struct PlanDeadline {
     /// a plan, or there was such a problem that no replica could detect.
     explained: Seconds,
     causes: RecentCauses,
+    pub(super) page: PageDeadline,
 }
 
 /// The ground truth about one policy at one point in time.
@@ -117,10 +120,16 @@ impl PlanDeadline {
         if is_waiting && scenario.active_faults(now).any(stops_reports) {
             self.in_force_since = now + 1 + 9 * WINDOW;
         }
-        let mut named = statuses.iter().flat_map(|status| &status.obstacles);
-        if named.any(|obstacle| situation.is_affected_by(obstacle)) || situation.has_undetectable_loss() {
+        let is_unprepared =
+            statuses.iter().flat_map(|status| &status.unprepared).any(|(policy, _)| *policy == watch.name());
+        let mut named = statuses.iter().flat_map(|status| &status.problems);
+        if is_unprepared
+            || named.any(|problem| situation.is_affected_by(problem))
+            || situation.has_undetectable_loss()
+        {
             self.explained = now;
         }
+        self.page.update(situation, is_unprepared || now <= self.in_force_since);
         let (patience, waited) = (situation.allowed_delay(), now.saturating_sub(self.due));
         self.causes.update(situation, situation.has_undetectable_loss(), situation.awaits_resume());
         if waited > patience {
@@ -148,9 +157,9 @@ impl PlanDeadline {
         situation: PolicyContext<'_>,
         statuses: &[LoopStatus],
     ) -> Result<(), String> {
-        for (status, obstacle) in statuses.iter().flat_map(|it| it.obstacles.iter().map(move |one| (it, one)))
+        for (status, (policy, by)) in
+            statuses.iter().flat_map(|it| it.unprepared.iter().map(move |one| (it, one)))
         {
-            let ReportedProblem::Unprepared { policy, by } = obstacle else { continue };
             if *policy != situation.watch.name() {
                 continue;
             }
@@ -212,7 +221,7 @@ impl PolicyContext<'_> {
     }
 
     /// Returns whether the engine clearly has the symptom now, and the action would change the target.
-    fn has_symptom(&self) -> bool {
+    pub(super) fn has_symptom(&self) -> bool {
         let newest = self.history[self.history.len() - 1];
         let ago = |seconds| self.history.get(usize::try_from(self.now.checked_sub(seconds)?).ok()?);
         let (dag, state) = (self.watch.dag, self.targets[self.index].state);
@@ -245,7 +254,7 @@ impl PolicyContext<'_> {
 
     /// Returns how long the policy is allowed to take to produce a plan. The limit depends on the policy's
     /// settings, and includes time to recover from lost telemetry.
-    fn allowed_delay(&self) -> Seconds {
+    pub(super) fn allowed_delay(&self) -> Seconds {
         let gap = self.scenario.engines[self.watch.engine].longest_gap();
         let own = match self.watch.kind {
             PolicyKind::Absent | PolicyKind::Inactive => gap * u64::from(self.watch.milli_intervals) / 1_000,
@@ -281,7 +290,7 @@ impl PolicyContext<'_> {
     }
 
     /// Returns whether a worker's newest export was lost in a way that no replica can detect.
-    fn has_undetectable_loss(&self) -> bool {
+    pub(super) fn has_undetectable_loss(&self) -> bool {
         let mut newest = self.ledger.0[self.watch.engine].iter().rev().take(WORKER_COUNT);
         newest.any(|export| export.at + AGGREGATION_PERIOD > self.now && export.is_hidden)
     }
@@ -339,20 +348,19 @@ impl PolicyContext<'_> {
         }
     }
 
-    fn is_affected_by(&self, obstacle: &ReportedProblem) -> bool {
-        match obstacle {
-            ReportedProblem::Replica
-            | ReportedProblem::Windows
-            | ReportedProblem::UnevenTelemetry
-            | ReportedProblem::Series => true,
-            ReportedProblem::Source(named) => *named == source(self.watch.engine),
-            ReportedProblem::Undecided(policy)
-            | ReportedProblem::Halted(policy)
-            | ReportedProblem::Unprepared { policy, .. } => *policy == self.watch.name(),
-            ReportedProblem::Stopped(target)
-            | ReportedProblem::SilentAgent(target)
-            | ReportedProblem::MissingReceipt(target)
-            | ReportedProblem::Faulty(target, _) => *target == self.targets[self.index].id,
+    /// Returns whether the subject is this policy or its template.
+    pub(super) fn is_policy(&self, subject: &Subject) -> bool {
+        let names = [self.watch.name(), format!("{}@{}", self.watch.name(), self.watch.target_id())];
+        matches!(subject, Subject::Policy(name) if names.contains(name))
+    }
+
+    fn is_affected_by(&self, problem: &Problem) -> bool {
+        match &problem.subject {
+            Subject::Cluster | Subject::Replica(_) => true,
+            Subject::Source(named) => named == source(self.watch.engine).as_str(),
+            Subject::Target(target) => target == self.targets[self.index].id.as_str(),
+            // That a symptom is unanswered does not explain it.
+            Subject::Policy(_) => problem.kind != ProblemKind::Unanswered && self.is_policy(&problem.subject),
         }
     }
 }

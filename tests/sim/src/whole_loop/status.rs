@@ -1,64 +1,37 @@
 //! Builds a replica's status. This file collects the facts, and the production code in
-//! `quorate_cycle::health` evaluates them.
+//! `quorate_explain::problems` evaluates them.
 
 use std::collections::BTreeMap;
 
 use super::{
     cluster::LoopCluster,
     replica::{LoopReplica, ReplicaProcess},
-    time::{Seconds, end_of_window},
+    time::{Seconds, end_of_window, wall_time},
 };
 use quorate_cycle::{
     TelemetryProblemTracker,
     blocked_policies::{self, BlockedPolicy},
-    health::{
-        HealthInputs, HealthLevel, HealthProblem, TargetFault, UnservedTarget, WindowProgress, needs_agent,
-    },
+    health::{WindowProgress, needs_agent},
 };
 use quorate_documents::{certified::Certified, genesis::Genesis, head::Mode};
+use quorate_explain::{
+    LocalFacts,
+    problems::{
+        Fault, Moment, Problem, ProblemKind, ServiceLevel, Subject, TargetFacts, WindowFacts, service_level,
+    },
+};
 use quorate_knowledge::{
     fold::{ReplicatedState, TargetControls},
     log::change::MergedWindow,
     windows::uneven_telemetry::TelemetryDifference,
 };
-use quorate_types::{Millis, SourceId, TargetId};
+use quorate_types::{Millis, TargetId, UnixMillis};
 
 /// The time for which an agent may be silent, or no new window may close, before the status reports it.
 pub(super) const OVERDUE_THRESHOLD: Seconds = 60;
 
-/// A problem that a replica's status reports.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum ReportedProblem {
-    /// A peer is down, or this replica's clock is off.
-    Replica,
-    /// No new windows close.
-    Windows,
-    /// The replica receives no telemetry series at all.
-    Series,
-    /// A target has no live agent.
-    SilentAgent(TargetId),
-    /// A target's receipt is overdue.
-    MissingReceipt(TargetId),
-    /// A target is unreadable, is backing off, or is contested (its plans keep being undone).
-    Faulty(TargetId, TargetFault),
-    /// A policy template has halted, because its plans on several targets were harmful or were undone.
-    Halted(String),
-    /// A source's data may have been lost, so its silence is inconclusive.
-    Source(SourceId),
-    /// A replica lacks a source that the others receive.
-    UnevenTelemetry,
-    /// A policy has no usable reading.
-    Undecided(String),
-    /// A policy cannot decide yet, because it has not learned enough or its threshold lies inside a histogram
-    /// bucket. The replica's status can still be `full` (fully operational).
-    Unprepared {
-        policy: String,
-        /// The reason's label in the status.
-        by: &'static str,
-    },
-    /// An operator has stopped a target. The replica's status can still be `full` (fully operational).
-    Stopped(TargetId),
-}
+/// The delay after which a lasting fault pages. The default is longer than a run.
+pub(super) const PAGE_AFTER: Seconds = 90;
 
 /// One replica's status and the problems that it reports.
 #[derive(Clone, Debug)]
@@ -69,7 +42,9 @@ pub(super) struct LoopStatus {
     /// The end of the newest window that the status reflects.
     pub(super) closed: Seconds,
     pub(super) is_full: bool,
-    pub(super) obstacles: Vec<ReportedProblem>,
+    pub(super) problems: Vec<Problem>,
+    /// The policies that cannot decide yet, for example because they are learning, with the reason's label.
+    pub(super) unprepared: Vec<(String, &'static str)>,
     /// What `quorate why` shows for each policy.
     pub(super) explanations: Vec<quorate_explain::Explanation>,
 }
@@ -85,11 +60,17 @@ pub(super) struct StatusBuilder {
     /// For each target, when the agent last reported that the target is readable. Before the first such
     /// report, it is the time at which the target first needed an agent.
     pub(super) agent_seen: BTreeMap<TargetId, Seconds>,
+    problems: Vec<Problem>,
 }
 
 impl StatusBuilder {
     pub(super) fn new(started: Seconds) -> Self {
         Self { started, ..Self::default() }
+    }
+
+    /// Forgets everything but the agents' activity.
+    pub(super) fn start_next_epoch(&mut self, started: Seconds) {
+        *self = Self { agent_seen: std::mem::take(&mut self.agent_seen), ..Self::new(started) };
     }
 
     /// Starts the timeout within which each new target's agent must report.
@@ -102,32 +83,33 @@ impl StatusBuilder {
         }
     }
 
-    /// Returns why the target with this index is not being served, if it is not.
-    fn unserved_reason<'a>(
+    fn agent_silent_since(&self, target: &TargetId, now: Seconds) -> Option<UnixMillis> {
+        let seen = self.agent_seen.get(target).filter(|seen| now >= *seen + OVERDUE_THRESHOLD);
+        seen.map(|seen| wall_time(*seen, 0))
+    }
+
+    fn target_facts<'a>(
         &self,
         state: &'a ReplicatedState,
         index: usize,
         now: Seconds,
-    ) -> Option<UnservedTarget<'a>> {
+    ) -> Option<TargetFacts<'a>> {
         let target = &state.genesis().targets[index].id;
         let agreed = state.now().unwrap_or_default();
         let belief = state.target_view(index)?;
-        let fault = TargetFault::from_flags(
-            belief.unreadable_since.is_some(),
-            belief.restraints.has_too_many_undone_plans(),
-            belief.restraints.backoff_until.is_some_and(|until| agreed < until),
-        );
         let may_act = state.operator_state().target(index)?.mode() == Mode::Act;
         let unreported = state.plan_without_receipt(index).filter(|_| may_act).map(Certified::document);
         let overdue =
             unreported.filter(|plan| agreed.since(plan.issued_at) > Millis::from_secs(OVERDUE_THRESHOLD));
-        let unapplied = overdue.map(|plan| (plan.seq, plan.issued_at));
-        let is_agent_silent = self.agent_seen.get(target).is_some_and(|seen| now >= seen + OVERDUE_THRESHOLD);
-        (is_agent_silent || fault.is_some() || unapplied.is_some()).then_some(UnservedTarget {
+        Some(TargetFacts {
             target,
-            is_agent_silent,
-            fault,
-            unapplied,
+            agent_silent_since: self.agent_silent_since(target, now),
+            unreadable_since: belief.unreadable_since,
+            contradicted_since: None,
+            undone_plans: belief.restraints.has_too_many_undone_plans().then_some(0),
+            backoff_until: belief.restraints.backoff_until.filter(|until| agreed < *until),
+            overdue_plan: overdue.map(|plan| (plan.seq, plan.issued_at)),
+            engine_error: None,
         })
     }
 
@@ -137,105 +119,93 @@ impl StatusBuilder {
     }
 }
 
-/// Returns the status of a running replica.
-pub(super) fn read_status(
-    cluster: &LoopCluster,
-    (replica, process): (&LoopReplica, &ReplicaProcess),
-    now: Seconds,
-) -> LoopStatus {
+/// Renews the list of problems of each running replica.
+pub(super) fn update_problems(cluster: &mut LoopCluster, now: Seconds) {
+    let is_down = |replica: &&LoopReplica| replica.process.is_none();
+    let down = Vec::from_iter(cluster.replicas.iter().filter(is_down).map(|replica| replica.index));
+    let spare = cluster.spare_replicas();
+    for replica in &mut cluster.replicas {
+        let moment = replica.moment();
+        let Some(process) = &mut replica.process else { continue };
+        let mut faults = component_faults(process, replica.index, moment, now);
+        faults.extend(spare.is_none().then(|| Fault::new(ProblemKind::QuorumLost, Subject::Cluster, "")));
+        faults.extend(down.iter().map(|peer| {
+            Fault::new(ProblemKind::ReplicaDown, replica_subject(*peer), "").paging_only_if(spare <= Some(0))
+        }));
+        let silent_since = |target: &TargetId| process.status.agent_silent_since(target, now);
+        let local = LocalFacts {
+            catalog: Some(process.monitor.catalog()),
+            agent_silent_since: Some(&silent_since),
+            ..LocalFacts::default()
+        };
+        let cycle = process.driver.cycle();
+        let accepted = process.monitor.counts_by_source().by_source.iter().map(|(id, it)| (id, it.accepted));
+        process.watch.record_sources(
+            accepted,
+            process.monitor.catalog(),
+            &cycle.state().genesis().parameters,
+            moment,
+        );
+        process.watch.review_policies(&process.recorder, cycle, local, moment);
+        process.status.problems = process.watch.assess(faults, cycle.state(), moment);
+    }
+}
+
+fn replica_subject(index: usize) -> Subject {
+    Subject::Replica(format!("r{index}"))
+}
+
+fn component_faults(process: &ReplicaProcess, me: usize, moment: Moment, now: Seconds) -> Vec<Fault> {
     let builder = &process.status;
     let state = process.driver.cycle().state();
     let genesis = state.genesis();
-    let agreed = state.now().unwrap_or_default();
     let parameters = &genesis.parameters;
-    let not_ready = [
-        (!cluster.has_quorum()).then_some(("a quorum", true)),
-        process.driver.blockers().clock_off_ms.is_some().then_some(("a correct clock", false)),
-    ];
-    let unserved =
-        genesis.present_targets().filter_map(|(index, _)| builder.unserved_reason(state, index, now));
-    let sources = process.monitor.counts_by_source().by_source.iter();
-    let facts = HealthInputs {
-        not_ready: not_ready.into_iter().flatten().collect(),
-        now: agreed,
-        window_lag: builder.progress.window_lag(state.newest_closed_window(), replica.clock(), parameters),
+    let windows = WindowFacts {
+        agreed_time: state.now().unwrap_or_default(),
+        lag: builder.progress.window_lag(state.newest_closed_window(), moment.wall, parameters),
         without_series_since: builder.progress.empty_windows_since(),
-        is_settled: builder.progress.is_past_warm_up(agreed, parameters),
-        unreachable_peers: vec!["a peer"; cluster.replicas.len() - cluster.running_replicas().count()],
-        peers_not_voting: Vec::new(),
-        unserved_targets: unserved.collect(),
-        unknown_sources: sources
-            .filter_map(|(id, counts)| counts.incomplete.as_ref().map(|_| (id, "a loss")))
-            .collect(),
-        replicas_without_telemetry: vec![
-            "a peer";
-            builder
-                .visibility
-                .replicas_with_uneven_telemetry(TelemetryDifference::Missing)
-                .len()
-        ],
-        // The replicas without telemetry already rule out `full`.
-        has_unreadable_source: false,
-        blocked_policies: builder
-            .blocked
-            .iter()
-            .map(|blocked| (blocked.policy.as_str(), blocked.by))
-            .collect(),
-        failing_collectors: Vec::new(),
     };
-    let (level, problems) = facts.assess(parameters);
-    let mut obstacles: Vec<ReportedProblem> = problems.into_iter().flat_map(to_reported_problems).collect();
+    let mut faults = Vec::from_iter(windows.faults(parameters));
+    let mut add = |kind, subject| faults.push(Fault::new(kind, subject, ""));
+    if process.driver.blockers().clock_off_ms.is_some() {
+        add(ProblemKind::WrongClock, replica_subject(me));
+    }
+    if builder.progress.is_past_warm_up(windows.agreed_time, parameters) {
+        let sources = process.monitor.counts_by_source().by_source.iter();
+        for (source, _) in sources.filter(|(_, counts)| counts.incomplete.is_some()) {
+            add(ProblemKind::SourceLoss, Subject::Source(source.to_string()));
+        }
+        if !builder.visibility.replicas_with_uneven_telemetry(TelemetryDifference::Missing).is_empty() {
+            add(ProblemKind::UnevenTelemetry, Subject::Cluster);
+        }
+    }
+    let is_stopped = |index| state.operator_state().target(index).is_some_and(TargetControls::is_stopped);
+    for (_, target) in genesis.present_targets().filter(|(index, _)| is_stopped(*index)) {
+        add(ProblemKind::Stopped, Subject::Target(target.id.to_string()));
+    }
+    let targets = genesis.present_targets().filter_map(|(index, _)| builder.target_facts(state, index, now));
+    targets.for_each(|facts| facts.add_faults(&mut faults));
+    faults
+}
+
+/// Returns the status of a running replica.
+pub(super) fn read_status((replica, process): (&LoopReplica, &ReplicaProcess)) -> LoopStatus {
+    let builder = &process.status;
+    let cycle = process.driver.cycle();
     let unprepared = builder.blocked.iter().filter(|blocked| {
         !blocked_policies::reason_prevents_detection(blocked.by)
             && blocked.by != blocked_policies::REASON_TEMPLATE_HALTED
             && blocked.by != blocked_policies::REASON_AT_MAXIMUM
     });
-    obstacles.extend(
-        unprepared
-            .map(|blocked| ReportedProblem::Unprepared { policy: blocked.policy.clone(), by: blocked.by }),
-    );
-    let is_stopped = |index| state.operator_state().target(index).is_some_and(TargetControls::is_stopped);
-    let stopped = genesis.present_targets().filter(|(index, _)| is_stopped(*index));
-    obstacles.extend(stopped.map(|(_, target)| ReportedProblem::Stopped(target.id.clone())));
     LoopStatus {
         replica: replica.index,
         started: builder.started,
-        closed: state.newest_closed_window().map_or(0, end_of_window),
-        is_full: level == HealthLevel::Full,
-        obstacles,
-        explanations: (0..genesis.policies.len())
-            .map(|index| {
-                process.recorder.explain(
-                    process.driver.cycle(),
-                    index,
-                    quorate_explain::LocalFacts::default(),
-                )
-            })
+        closed: cycle.state().newest_closed_window().map_or(0, end_of_window),
+        is_full: service_level(&builder.problems) == ServiceLevel::Full,
+        problems: builder.problems.clone(),
+        unprepared: unprepared.map(|blocked| (blocked.policy.clone(), blocked.by)).collect(),
+        explanations: (0..cycle.state().genesis().policies.len())
+            .map(|index| process.recorder.explain(cycle, index, LocalFacts::default()))
             .collect(),
-    }
-}
-
-fn to_reported_problems(problem: HealthProblem<'_>) -> Vec<ReportedProblem> {
-    match problem {
-        HealthProblem::NotReady(_) | HealthProblem::UnreachablePeer(_) | HealthProblem::PeerNotVoting(_) => {
-            vec![ReportedProblem::Replica]
-        }
-        HealthProblem::StaleWindows(_) => vec![ReportedProblem::Windows],
-        HealthProblem::NoSeries(_) => vec![ReportedProblem::Series],
-        HealthProblem::SilentAgent(target) => vec![ReportedProblem::SilentAgent(target.clone())],
-        HealthProblem::MissingReceipt(target, ..) => vec![ReportedProblem::MissingReceipt(target.clone())],
-        HealthProblem::FaultyTarget(target, fault) => vec![ReportedProblem::Faulty(target.clone(), fault)],
-        HealthProblem::UnknownSources(_, sources) => {
-            sources.into_iter().cloned().map(ReportedProblem::Source).collect()
-        }
-        HealthProblem::ReplicaWithoutTelemetry(_) => vec![ReportedProblem::UnevenTelemetry],
-        HealthProblem::BlindPolicies(policies) => {
-            policies.into_iter().map(|policy| ReportedProblem::Undecided(policy.to_owned())).collect()
-        }
-        HealthProblem::HaltedPolicies(policies) => {
-            policies.into_iter().map(|policy| ReportedProblem::Halted(policy.to_owned())).collect()
-        }
-        // No run has enough targets for the status to omit any.
-        HealthProblem::MoreTargets(_) | HealthProblem::FailingCollector(_) => Vec::new(),
     }
 }

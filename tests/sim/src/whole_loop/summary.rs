@@ -4,7 +4,8 @@
 use std::{collections::BTreeMap, fmt};
 use strum::VariantArray;
 
-use super::{fault::LoopFaultKind, policy::PolicyKind, sound::FalseReasonException};
+use super::{fault::LoopFaultKind, paged::EXPECTED_PAGES, policy::PolicyKind, sound::FalseReasonException};
+use quorate_explain::problems::ProblemKind;
 
 /// A kind of event that a run counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,6 +35,10 @@ pub(super) enum CoverageEvent {
     Full,
     /// A replica status other than `full` (fully operational).
     NotFull,
+    /// A moment at which the merged list had a page of this kind.
+    Paged(ProblemKind),
+    /// A moment at which the world had always been healthy, for longer than any delay of a page.
+    Healthy,
     Proposals(ProposalEvent),
     /// A proposal that was refused because of one of the [`PROPOSAL_LIMITS`].
     ProposalRefused(&'static str),
@@ -121,17 +126,23 @@ impl LoopSummary {
         let faults = LoopFaultKind::VARIANTS.iter().copied().map(CoverageEvent::Fault);
         let proposals = ProposalEvent::VARIANTS.iter().copied().map(CoverageEvent::Proposals);
         let refusals = PROPOSAL_LIMITS.map(CoverageEvent::ProposalRefused);
-        let all = plans.chain(faults).chain(proposals).chain(refusals).chain([
-            CoverageEvent::ScaleDown,
-            CoverageEvent::Rollback,
-            CoverageEvent::Answered,
-            CoverageEvent::Contested,
-            CoverageEvent::Halted,
-            CoverageEvent::Withdrawn,
-            CoverageEvent::StandbySwitch,
-            CoverageEvent::Full,
-            CoverageEvent::NotFull,
-        ]);
+        let all = plans
+            .chain(faults)
+            .chain(proposals)
+            .chain(refusals)
+            .chain(EXPECTED_PAGES.map(CoverageEvent::Paged))
+            .chain([
+                CoverageEvent::ScaleDown,
+                CoverageEvent::Rollback,
+                CoverageEvent::Answered,
+                CoverageEvent::Contested,
+                CoverageEvent::Halted,
+                CoverageEvent::Withdrawn,
+                CoverageEvent::StandbySwitch,
+                CoverageEvent::Full,
+                CoverageEvent::NotFull,
+                CoverageEvent::Healthy,
+            ]);
         all.filter(|what| !self.counts.contains_key(what)).map(|what| format!("{what:?}")).collect()
     }
 }

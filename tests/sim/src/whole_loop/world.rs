@@ -12,19 +12,21 @@ use super::{
     honest, manual_changes,
     network::TelemetryNetwork,
     operator::SimulatedOperator,
+    paged,
     policy::{AGGREGATION_PERIOD, PolicyKind},
     responsive::{PlanDeadline, PolicyContext},
     root::{OWNER, agent_key},
     scenario::LoopScenario,
     setup::TargetOwnership,
     sound::{FalseReasonException, StatedPlanReason},
-    status::{self, LoopStatus, ReportedProblem},
+    status::{self, LoopStatus, PAGE_AFTER},
     summary::{CoverageEvent, LoopOutcome},
     target::SimulatedTarget,
     time::{RUN_DURATION, Seconds, WINDOW, end_of_window},
 };
-use quorate_cycle::{CycleResult, DriverOutput, health::TargetFault};
+use quorate_cycle::{CycleResult, DriverOutput};
 use quorate_documents::{finding::Symptom, plan::PlanReason, rules::Rules};
+use quorate_explain::problems::{Problem, ProblemKind, Subject};
 use quorate_knowledge::{
     fold::TargetControls,
     log::change::{FoldChange, TargetUpdate},
@@ -339,31 +341,33 @@ impl LoopWorld<'_, '_> {
         (applied..=self.now).any(|end| in_span(end) > in_span(applied.saturating_sub(WINDOW)))
     }
 
-    fn check_status_and_deadlines(&mut self) -> Result<(), String> {
-        let scenario = self.scenario;
+    /// Reads and checks the status of each running replica.
+    fn check_statuses(&mut self) -> Result<Vec<LoopStatus>, String> {
         let now = self.now;
-        let mut statuses: Vec<LoopStatus> = Vec::new();
-        if now % WINDOW == WINDOW - 1 {
-            self.update_active_policies();
-            statuses.extend(
-                self.cluster
-                    .running_replicas()
-                    .map(|running| status::read_status(&self.cluster, running, now)),
-            );
-        }
+        self.update_active_policies();
+        status::update_problems(&mut self.cluster, now);
+        let statuses = Vec::from_iter(self.cluster.running_replicas().map(status::read_status));
         for status in &statuses {
             self.count_coverage(if status.is_full { CoverageEvent::Full } else { CoverageEvent::NotFull });
-            for obstacle in &status.obstacles {
-                if matches!(obstacle, ReportedProblem::Faulty(_, TargetFault::Contested)) {
+            for problem in &status.problems {
+                if problem.kind == ProblemKind::Contested {
                     self.count_coverage(CoverageEvent::Contested);
-                } else if matches!(obstacle, ReportedProblem::Halted(_)) {
+                } else if problem.kind == ProblemKind::PolicyHalted {
                     self.count_coverage(CoverageEvent::Halted);
                 }
+                self.trace_line(|| {
+                    format!(
+                        "status of r{}: {:?}: {}",
+                        status.replica,
+                        problem.severity,
+                        problem.headline(None)
+                    )
+                });
             }
-            if !status.obstacles.is_empty() {
-                self.trace_line(|| format!("status of r{}: {:?}", status.replica, status.obstacles));
+            if !status.unprepared.is_empty() {
+                self.trace_line(|| format!("status of r{}: {:?}", status.replica, status.unprepared));
             }
-            honest::check_full_status(scenario, &self.network.ledger, &self.watched_since, status, now)
+            honest::check_full_status(self.scenario, &self.network.ledger, &self.watched_since, status, now)
                 .and_then(|()| {
                     self.targets
                         .iter()
@@ -371,6 +375,30 @@ impl LoopWorld<'_, '_> {
                 })
                 .map_err(|why| format!("not honest: {why}"))?;
         }
+        Ok(statuses)
+    }
+
+    /// Returns the merged pages, and checks that a healthy world has none.
+    fn check_pages(&mut self, statuses: &[LoopStatus]) -> Result<Vec<Problem>, String> {
+        let pages = paged::merged_pages(self.scenario, statuses);
+        pages.iter().for_each(|page| self.count_coverage(CoverageEvent::Paged(page.kind)));
+        if paged::is_healthy(self.scenario, self.now) {
+            if let Some(page) = pages.first() {
+                return Err(format!("paged in a healthy world: {}", page.headline(None)));
+            }
+            if self.now > 2 * PAGE_AFTER {
+                self.count_coverage(CoverageEvent::Healthy);
+            }
+        }
+        Ok(pages)
+    }
+
+    fn check_status_and_deadlines(&mut self) -> Result<(), String> {
+        let scenario = self.scenario;
+        let now = self.now;
+        let is_read = now % WINDOW == WINDOW - 1;
+        let mut statuses = if is_read { self.check_statuses()? } else { Vec::new() };
+        let pages = (!statuses.is_empty()).then(|| self.check_pages(&statuses)).transpose()?;
         // A cluster without any running replica has no status, which an operator notices.
         if self.cluster.running_replicas().next().is_none() {
             statuses.push(LoopStatus {
@@ -378,7 +406,8 @@ impl LoopWorld<'_, '_> {
                 started: now,
                 closed: 0,
                 is_full: false,
-                obstacles: vec![ReportedProblem::Replica],
+                problems: vec![Problem::new(ProblemKind::QuorumLost, Subject::Cluster, "")],
+                unprepared: Vec::new(),
                 explanations: Vec::new(),
             });
         }
@@ -401,6 +430,12 @@ impl LoopWorld<'_, '_> {
                 now,
             };
             deadline.check_deadline(situation, &statuses).map_err(|why| format!("not responsive: {why}"))?;
+            if is_read {
+                deadline
+                    .page
+                    .check(situation, pages.as_deref())
+                    .map_err(|why| format!("not paged: {why}"))?;
+            }
             if target.answered == Some(now) {
                 *self.counts.entry(CoverageEvent::Answered).or_default() += 1;
             }

@@ -1,0 +1,388 @@
+//! Collects the faults that a replica's status shows. [`quorate_explain::problems`] turns them into problems.
+//!
+//! A client uses the same code for a replica of an earlier release, which sends no list of problems.
+
+use serde::Serialize;
+use std::collections::BTreeMap;
+
+use super::{NotReadyReason, PeerStatus, ServiceLevel, SourceStatus, StatusSnapshot, TargetStatus};
+use crate::on_call::{ReviewItem, review_items};
+use quorate_cycle::blocked_policies::{REASON_AT_MAXIMUM, REASON_METRIC_NEVER_SEEN, REASON_TEMPLATE_HALTED};
+use quorate_documents::{genesis::Parameters, root::Operators};
+use quorate_explain::{
+    problems::{
+        DEFAULT_PAGE_AFTER, Fault, Problem, ProblemKind, Subject, TargetFacts, WindowFacts, describe_missing,
+        list_problems, service_level,
+    },
+    text::{describe_stop_details, format_count, format_date},
+};
+use quorate_knowledge::conduct::{ThreatLevel, comma_separated};
+use quorate_types::{Millis, SourceId, TargetId, UnixMillis};
+
+/// How long before a certificate, a token or the root expires that becomes a problem. It leaves time to get a new one.
+const EXPIRY_WARNING: Millis = Millis::from_secs(21 * 86_400);
+/// How long before the expiry it pages. It covers a weekend.
+const EXPIRY_PAGE: Millis = Millis::from_secs(3 * 86_400);
+/// How long an alarm pages after it was last raised.
+const ALARM_PAGE: Millis = Millis::from_secs(3600);
+
+/// The number of windows after which a critical threat level pages. Replicas that return from an outage keep it
+/// critical for a little over thirty.
+const THREAT_WINDOWS: u64 = 60;
+
+/// The response of `GET /v1/status`.
+#[derive(Debug, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct StatusReport {
+    #[serde(flatten)]
+    pub status: StatusSnapshot,
+    /// The problems that this replica sees, in the order of their kinds.
+    pub problems: Vec<Problem>,
+}
+
+/// What a replica knows beyond its status. The default is what a client knows.
+#[derive(Debug, Default)]
+pub struct FaultContext<'a> {
+    /// Whether the replica has just started, and may not have seen all sources that its relays forward.
+    pub is_warming_up: bool,
+    pub operators: Option<&'a Operators>,
+    /// The newest error of each target's engine.
+    pub engine_errors: BTreeMap<TargetId, String>,
+}
+
+impl StatusSnapshot {
+    /// Recomputes the service level (`works`) and the list of what the replica lacks (`without`) from the
+    /// rest of the status. `is_settled` is false for the first few windows after a start, while it is not yet
+    /// known which sources the relays forward.
+    pub fn update_service_level(&mut self, parameters: &Parameters, is_settled: bool) {
+        let context = FaultContext { is_warming_up: !is_settled, ..FaultContext::default() };
+        let mut faults = list_faults(self, parameters, &context);
+        faults.extend(policy_faults(self).filter(|_| is_settled));
+        show_problems(self, &list_problems(faults, DEFAULT_PAGE_AFTER));
+    }
+}
+
+/// Sets the fields of a status that summarize its problems.
+pub fn show_problems(status: &mut StatusSnapshot, problems: &[Problem]) {
+    status.works = service_level(problems);
+    status.without = describe_missing(problems);
+}
+
+/// Returns the faults in a replica's status, other than those that need a history.
+#[must_use]
+pub fn list_faults(
+    status: &StatusSnapshot,
+    parameters: &Parameters,
+    context: &FaultContext<'_>,
+) -> Vec<Fault> {
+    let windows = WindowFacts {
+        agreed_time: status.agreed_time_ms,
+        lag: status.windows.lag_ms,
+        without_series_since: status.windows.without_series_since_ms,
+    };
+    let mut faults = component_faults(status, context);
+    faults.extend(windows.faults(parameters));
+    faults.extend(threat_fault(status, parameters.window.times(THREAT_WINDOWS)));
+    faults
+}
+
+/// Returns the problems of a replica that has sent no list of them. Those that page only after a delay do not page.
+#[must_use]
+pub fn infer_problems(status: &StatusSnapshot) -> Vec<Problem> {
+    let mut faults = component_faults(status, &FaultContext::default());
+    faults.extend(policy_faults(status).chain(threat_fault(status, DEFAULT_PAGE_AFTER)));
+    let problems = list_problems(faults.clone(), DEFAULT_PAGE_AFTER);
+    // The limits on windows are not in the status, but its level shows their result.
+    let (kind, since) = match status.works {
+        level if level <= service_level(&problems) => return problems,
+        ServiceLevel::Full | ServiceLevel::Degraded => return problems,
+        ServiceLevel::Blind => (ProblemKind::NoTelemetry, status.windows.without_series_since_ms),
+        ServiceLevel::Holding => (ProblemKind::Stalled, None),
+    };
+    faults.push(Fault::new(kind, Subject::Cluster, "").since(since));
+    list_problems(faults, DEFAULT_PAGE_AFTER)
+}
+
+/// Returns the faults of policies as far as a status shows them. A replica takes them from the chain of `why`.
+fn policy_faults(status: &StatusSnapshot) -> impl Iterator<Item = Fault> {
+    status.hindered.iter().filter_map(|blocked| {
+        let kind = match blocked.by.as_str() {
+            _ if blocked.prevents_detection() => ProblemKind::PolicyBlind,
+            REASON_TEMPLATE_HALTED => ProblemKind::PolicyHalted,
+            REASON_METRIC_NEVER_SEEN | "no_samples" => ProblemKind::NoData,
+            REASON_AT_MAXIMUM | "bottleneck" => ProblemKind::Unanswered,
+            _ => return None,
+        };
+        Some(Fault::new(kind, Subject::Policy(blocked.policy.clone()), &blocked.detail))
+    })
+}
+
+fn component_faults(status: &StatusSnapshot, context: &FaultContext<'_>) -> Vec<Fault> {
+    let mut faults = own_faults(status);
+    let is_working = |peer: &&PeerStatus| peer.connected && !peer.not_voting;
+    let has_margin = 1 + status.peers.iter().filter(is_working).count() > status.quorum;
+    let absent = status.peers.iter().filter(|peer| !is_working(peer));
+    faults.extend(absent.map(|peer| peer_fault(peer, context.operators, has_margin)));
+    faults.extend(conduct_faults(status));
+    faults.extend(expiry_faults(status));
+    faults.extend(telemetry_faults(status, context));
+    for row in &status.targets {
+        add_target_faults(row, context, &mut faults);
+    }
+    faults.extend(status.hindered.iter().filter(|blocked| blocked.by == "keeps_failing").map(|blocked| {
+        let subject = Subject::Policy(blocked.policy.clone());
+        Fault::new(ProblemKind::PolicySuspended, subject, "its plans did not help")
+            .details([blocked.detail.clone()])
+    }));
+    faults.extend(review_fault(status));
+    faults
+}
+
+fn own_faults(status: &StatusSnapshot) -> Vec<Fault> {
+    let own = |kind, cause: &str| Fault::new(kind, Subject::Replica(status.replica.clone()), cause);
+    let mut faults = Vec::from_iter(status.not_ready.iter().map(|not_ready| {
+        let fault = match not_ready.reason {
+            NotReadyReason::NoQuorum => Fault::new(ProblemKind::QuorumLost, Subject::Cluster, ""),
+            NotReadyReason::Starting => own(ProblemKind::NotSigning, "it is starting"),
+            NotReadyReason::JournalRefused => own(ProblemKind::NotSigning, "its journal is lost or too old"),
+            NotReadyReason::EpochClosed => own(ProblemKind::NotSigning, "it has closed its epoch"),
+            NotReadyReason::KeyInUse => own(ProblemKind::NotSigning, "another process uses its key"),
+            NotReadyReason::Diverged => {
+                own(ProblemKind::NotSigning, "its state differs from the certified one")
+            }
+            NotReadyReason::CatchingUp => own(ProblemKind::CatchingUp, ""),
+            NotReadyReason::StoreFailing => {
+                own(ProblemKind::DatabaseFailing, &status.store.state.as_str().replace('_', " "))
+            }
+            NotReadyReason::StoreBehind => own(ProblemKind::DatabaseFailing, "it is far behind"),
+            NotReadyReason::ClockOff => own(ProblemKind::WrongClock, ""),
+        };
+        fault.details([not_ready.detail.clone()])
+    }));
+    faults.extend(status.alarms.iter().map(|alarm| {
+        own(ProblemKind::Alarm, &format!("{} caused by {}", alarm.kind.as_str(), alarm.replica))
+            .since(Some(alarm.first_ms))
+            .details([
+                alarm.detail.clone(),
+                format!(
+                    "raised {}, most recently at {}",
+                    format_count(usize::try_from(alarm.count).unwrap_or(usize::MAX), "time"),
+                    format_date(alarm.last_ms)
+                ),
+            ])
+            .paging_only_if(status.agreed_time_ms.since(alarm.last_ms) < ALARM_PAGE)
+    }));
+    let refused = status.recovery_alarm.iter();
+    faults.extend(
+        refused.map(|detail| own(ProblemKind::Alarm, "it refuses a recovery root").details([detail.clone()])),
+    );
+    // A failure of the database is already a reason for not being ready.
+    let failing = status.edges.iter().filter(|edge| edge.next_try_ms.is_some() && edge.name != "database");
+    faults.extend(
+        failing.map(|edge| own(ProblemKind::ExportFailing, &edge.name).details(edge.trouble.clone())),
+    );
+    faults.extend(
+        status.vitals.iter().filter_map(|vital| Some(own(ProblemKind::Declining, vital.warning.as_ref()?))),
+    );
+    faults.extend(status.store.gap.map(|gap| {
+        own(ProblemKind::DatabaseGap, "")
+            .details([format!("it lacks the blocks from {} to {}", gap.first, gap.last)])
+    }));
+    faults
+}
+
+fn peer_fault(peer: &PeerStatus, operators: Option<&Operators>, has_margin: bool) -> Fault {
+    let owner =
+        operators.zip(peer.replica.parse().ok()).and_then(|(operators, index)| operators.owner_of(index));
+    let name = owner.map_or_else(|| peer.replica.clone(), |owner| format!("{} ({owner})", peer.replica));
+    let link = match (peer.connected, peer.only_outbound) {
+        (true, _) => format!("{} is connected, but does not vote", peer.replica),
+        (false, Some(true)) => format!("{} cannot connect to this replica", peer.replica),
+        (false, Some(false) | None) => {
+            format!("its peers cannot connect to {} at {}", peer.replica, peer.address)
+        }
+    };
+    let cause = if has_margin { "" } else { "the cluster has no replica to spare" };
+    Fault::new(ProblemKind::ReplicaDown, Subject::Replica(peer.replica.clone()), cause)
+        .named(&name)
+        .details([link])
+        .paging_only_if(!has_margin)
+}
+
+fn conduct_faults(status: &StatusSnapshot) -> Vec<Fault> {
+    let mut faults = Vec::from_iter(status.evidence.iter().map(|proof| {
+        Fault::new(ProblemKind::Evidence, Subject::Replica(proof.replica.clone()), proof.kind.as_str())
+            .since(proof.at_ms)
+    }));
+    let Some(conduct) = &status.conduct else { return faults };
+    let any_down = || {
+        status.peers.iter().map(|peer| ProblemKind::ReplicaDown.about(Subject::Replica(peer.replica.clone())))
+    };
+    let links = conduct.reach.problems().into_iter();
+    faults.extend(
+        links.map(|link| Fault::new(ProblemKind::BadLink, Subject::Cluster, link).caused_by(any_down())),
+    );
+    for summary in conduct.replicas.iter().filter(|summary| !summary.responses.is_empty()) {
+        let subject = Subject::Replica(summary.replica.to_string());
+        let causes =
+            [ProblemKind::Evidence, ProblemKind::ReplicaDown].map(|kind| kind.about(subject.clone()));
+        let responses = summary.format_responses(conduct.settings.respond);
+        faults.push(Fault::new(ProblemKind::Conduct, subject, responses).caused_by(causes));
+    }
+    let drill = conduct.drill.as_ref().filter(|record| record.end.is_none());
+    faults.extend(drill.map(|record| {
+        Fault::new(ProblemKind::Drill, Subject::Cluster, record.drill.to_string())
+            .since(Some(record.began_ms))
+    }));
+    faults
+}
+
+fn threat_fault(status: &StatusSnapshot, delay: Millis) -> Option<Fault> {
+    let threat =
+        status.conduct.as_ref().map(|it| &it.threat).filter(|it| it.level == ThreatLevel::Critical)?;
+    let critical = threat.history.iter().rev().take_while(|change| change.level == ThreatLevel::Critical);
+    let since = critical.last().map(|change| change.at_ms);
+    let cause = "more replicas are suspected than the cluster can tolerate";
+    let has_lasted = since.is_none_or(|since| status.agreed_time_ms.since(since) >= delay);
+    Some(Fault::new(ProblemKind::Threat, Subject::Cluster, cause).since(since).paging_only_if(has_lasted))
+}
+
+fn expiry_faults(status: &StatusSnapshot) -> impl Iterator<Item = Fault> {
+    let now = status.agreed_time_ms;
+    let soon = status
+        .expires
+        .iter()
+        .filter(move |expiry| now != UnixMillis::ZERO && expiry.at_ms.since(now) <= EXPIRY_WARNING);
+    soon.map(move |expiry| {
+        let subject =
+            if expiry.what == "root" { Subject::Cluster } else { Subject::Replica(status.replica.clone()) };
+        let verb = if expiry.at_ms <= now { "expired" } else { "expires" };
+        Fault::new(
+            ProblemKind::Expiring,
+            subject,
+            format!("the {} {verb} on {}", expiry.what, format_date(expiry.at_ms)),
+        )
+        .paging_only_if(expiry.at_ms.since(now) <= EXPIRY_PAGE)
+    })
+}
+
+fn telemetry_faults(status: &StatusSnapshot, context: &FaultContext<'_>) -> Vec<Fault> {
+    let about =
+        |kind, source: &SourceId, cause: &str| Fault::new(kind, Subject::Source(source.to_string()), cause);
+    let unseen = status.margin.iter().flat_map(|margin| &margin.unseen_sources);
+    let mut faults = Vec::from_iter(unseen.map(|source| about(ProblemKind::SourceUnreadable, source, "")));
+    if context.is_warming_up {
+        return faults;
+    }
+    for (replica, sources) in status.margin.iter().flat_map(|margin| &margin.without_telemetry) {
+        let subject = Subject::Replica(replica.clone());
+        let down = ProblemKind::ReplicaDown.about(subject.clone());
+        let cause = format!("it receives nothing from {}", comma_separated(sources));
+        faults.push(Fault::new(ProblemKind::UnevenTelemetry, subject, cause).caused_by([down]));
+    }
+    // The monitor records a loss only for series that a policy reads, so other rejected points are no fault.
+    for counts in &status.sources {
+        let SourceStatus { source: Some(source), unknown, unheard, over_quota, .. } = counts else {
+            continue;
+        };
+        if unknown.is_some() || *unheard {
+            // A replica of an earlier release reports no cause.
+            let cause =
+                unknown.as_ref().map_or("a relay that forwards it is down or lagging", |gap| &gap.detail);
+            let mut loss =
+                about(ProblemKind::SourceLoss, source, cause).since(unknown.as_ref().map(|gap| gap.since_ms));
+            if let Some(relay) = unknown.as_ref().and_then(|gap| gap.relay.as_ref()) {
+                let relay = relay.escape_debug();
+                loss = loss.next(format!(
+                    "start the relay, or run `quorate relay --forget {relay} --to ...` if it is gone"
+                ));
+            }
+            faults.push(loss.details(over_quota.map(|over| format!("source {source} {over}"))));
+        }
+    }
+    faults
+}
+
+fn add_target_faults(row: &TargetStatus, context: &FaultContext<'_>, faults: &mut Vec<Fault>) {
+    let facts = TargetFacts {
+        target: &row.target,
+        agent_silent_since: row.agent_silent_since_ms,
+        unreadable_since: row.unreadable_since_ms,
+        contradicted_since: row.contradicted_since_ms,
+        undone_plans: row.contested,
+        backoff_until: row.backoff_until_ms,
+        overdue_plan: row.unapplied_since_ms.map(|issued| (row.seq, issued)),
+        engine_error: context.engine_errors.get(&row.target).map(String::as_str),
+    };
+    facts.add_faults(faults);
+    faults.extend(row.stopped_by.iter().map(|stop| {
+        let cause =
+            format!("by {}{}", stop.operator, describe_stop_details(stop.until_ms, stop.reason.as_deref()));
+        Fault::new(ProblemKind::Stopped, Subject::Target(row.target.to_string()), cause).since(stop.since_ms)
+    }));
+}
+
+fn review_fault(status: &StatusSnapshot) -> Option<Fault> {
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    for item in review_items(status).values() {
+        let noun = match item {
+            ReviewItem::Motion { .. } => "motion",
+            ReviewItem::PolicyChange { .. } => "policy change",
+            ReviewItem::Plan { .. } => "plan",
+        };
+        *counts.entry(noun).or_default() += 1;
+    }
+    counts.extend((status.waiting_proposals > 0).then_some(("proposal", status.waiting_proposals)));
+    let counts = Vec::from_iter(counts.into_iter().map(|(noun, count)| format_count(count, noun))).join(", ");
+    (!counts.is_empty()).then(|| Fault::new(ProblemKind::AwaitingReview, Subject::Cluster, counts))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{
+        status::{NotReady, NotReadyReason, ServiceLevel, StatusSnapshot},
+        testing::snapshot,
+    };
+    use quorate_documents::genesis::Parameters;
+    use quorate_types::{Millis, UnixMillis};
+
+    #[test]
+    fn the_status_has_a_service_level_and_lists_what_is_missing() {
+        const SINCE: Option<UnixMillis> = Some(UnixMillis::new(900_000));
+        type StatusMutation = fn(&mut StatusSnapshot);
+        let rows: [(StatusMutation, ServiceLevel, &str); 7] = [
+            (|_| {}, ServiceLevel::Full, ""),
+            (|status| status.peers[2].connected = false, ServiceLevel::Degraded, "replica r3"),
+            (
+                |status| status.targets[0].agent_silent_since_ms = SINCE,
+                ServiceLevel::Degraded,
+                "the agent of pool (silent)",
+            ),
+            (
+                |status| status.targets[0].unapplied_since_ms = SINCE,
+                ServiceLevel::Degraded,
+                "a receipt for the newest plan of pool",
+            ),
+            (|status| status.windows.without_series_since_ms = SINCE, ServiceLevel::Blind, "series"),
+            (|status| status.windows.lag_ms = Millis::from_secs(61), ServiceLevel::Holding, "new windows"),
+            (
+                |status| {
+                    let reason = |reason| NotReady { reason, detail: String::new() };
+                    status.not_ready =
+                        vec![reason(NotReadyReason::NoQuorum), reason(NotReadyReason::StoreFailing)];
+                },
+                ServiceLevel::Holding,
+                "a quorum, its database",
+            ),
+        ];
+        for (change, works, missing) in rows {
+            let mut status = snapshot();
+            status.peers[2].connected = true;
+            change(&mut status);
+            status.update_service_level(&Parameters::for_window(Millis::from_secs(10)), true);
+            assert_eq!((status.works, status.without.join(", ").as_str()), (works, missing));
+            let inferred = quorate_explain::problems::service_level(&super::infer_problems(&status));
+            assert_eq!(inferred, works, "a client finds the same level for an earlier release: {missing}");
+        }
+    }
+}

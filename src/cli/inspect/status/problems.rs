@@ -1,0 +1,47 @@
+//! The headline and the problems, as both views of `quorate status` show them.
+
+use std::fmt;
+
+use quorate_client::health::Health;
+use quorate_explain::{problems::Severity, text::format_count};
+use quorate_types::UnixMillis;
+
+/// Displays the overall health, and then the most urgent causes with their details and next steps.
+pub(super) struct ProblemList<'a> {
+    pub(super) health: &'a Health,
+    pub(super) now: UnixMillis,
+    /// The number of output lines that the causes may take.
+    pub(super) max_lines: usize,
+    /// The number of details that are shown for each cause.
+    pub(super) max_details: usize,
+}
+
+impl fmt::Display for ProblemList<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{}", self.health.headline())?;
+        let causes = self.health.lines(self.now);
+        let mut left = self.max_lines;
+        for (index, cause) in causes.iter().enumerate() {
+            let Some(spare) = left.checked_sub(2) else {
+                let more = format_count(causes.len() - index, "more problem");
+                return writeln!(f, "{more}: `quorate status -o jsonl` lists them");
+            };
+            // Details must not push out the causes that follow.
+            let details = cause
+                .details
+                .len()
+                .min(self.max_details)
+                .min(spare.saturating_sub(2 * (causes.len() - index - 1)));
+            left = spare - details;
+            let mark = match cause.severity {
+                Severity::Page => "PAGE",
+                Severity::Warning => "warn",
+                Severity::Note => "note",
+            };
+            writeln!(f, "{mark}  {}", cause.headline)?;
+            cause.details[..details].iter().try_for_each(|detail| writeln!(f, "      - {detail}"))?;
+            writeln!(f, "      next: {}", cause.cause().next)?;
+        }
+        Ok(())
+    }
+}

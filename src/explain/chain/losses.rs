@@ -1,0 +1,233 @@
+//! Decides whether a policy has lost an input, or merely has no events to count.
+//!
+//! Many engines export a counter only while it rises, and none exports the failures of a pipeline that has never
+//! failed. Invariant: a missing counter is a loss only if something else shows that it should be there.
+
+use super::ChainWalk;
+use crate::{
+    explanation::{Link, Obstacle, StepState},
+    problems::SourceState,
+    text::{describe_selector, format_date},
+};
+use quorate_cycle::undecided_reason;
+use quorate_documents::{
+    finding::Certainty,
+    policy::{Condition, Indicator, Statistic, ThresholdSide},
+    reading::IndicatorReading,
+};
+use quorate_monitor::MissingValueDiagnosis;
+use quorate_plan::{PolicyDecision, QuietReason};
+use quorate_types::{Quantity, UnixMillis};
+
+/// The way in which an input is unusable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Loss {
+    NeverRead,
+    /// The metric arrives, but in a form that the policy cannot read.
+    Unusable,
+    /// The series has had no samples since this time.
+    Stopped(UnixMillis),
+    /// The series' whole source has sent nothing since this time.
+    SourceSilent(UnixMillis),
+    /// Samples may have been lost on their way.
+    Unknown {
+        has_had_data: bool,
+    },
+    /// The value is a range that is too wide for the condition.
+    Imprecise,
+}
+
+pub(super) struct LostInput<'a> {
+    pub(super) indicator: &'a Indicator,
+    pub(super) reading: IndicatorReading,
+    pub(super) loss: Loss,
+}
+
+impl<'a> ChainWalk<'a> {
+    /// Returns the policy's inputs with their readings, the main one first.
+    pub(super) fn inputs(&self) -> impl Iterator<Item = (&'a Indicator, IndicatorReading)> + use<'a> {
+        let indicators =
+            std::iter::once(&self.policy.indicator).chain(self.policy.condition.additional_indicators());
+        indicators.zip(self.evaluation.readings(self.index))
+    }
+
+    /// Returns whether the condition was decided in the newest window. An expression may not need all its inputs.
+    pub(super) fn is_decided(&self) -> bool {
+        let (decision, _) = self.evaluation.decision(self.index);
+        match self.evaluation.finding(self.index) {
+            Some(finding) => finding.symptom.certainty() == Certainty::Proven && !self.sizes_a_pool(),
+            None => {
+                matches!(self.policy.condition, Condition::Expression { .. })
+                    && matches!(decision, PolicyDecision::Quiet { why: QuietReason::NoSymptom })
+            }
+        }
+    }
+
+    /// Returns whether some input has only an earlier value, or none.
+    pub(super) fn is_between_samples(&self) -> bool {
+        self.inputs().any(|(_, reading)| !matches!(reading, IndicatorReading::Fresh(_)))
+    }
+
+    /// Returns the most serious loss among the inputs that the policy needs.
+    pub(super) fn lost_input(&self) -> Option<LostInput<'a>> {
+        if self.is_decided() || self.policy.calendar_condition().is_some() {
+            return None;
+        }
+        let lost = self.inputs().enumerate().filter_map(|(position, (indicator, reading))| {
+            Some(LostInput { indicator, reading, loss: self.loss(position, indicator, reading)? })
+        });
+        lost.min_by_key(|lost| matches!(lost.loss, Loss::NeverRead | Loss::Unknown { has_had_data: false }))
+    }
+
+    fn loss(&self, position: usize, indicator: &Indicator, reading: IndicatorReading) -> Option<Loss> {
+        let source = || {
+            let inputs = self.local.inputs;
+            inputs.map_or(SourceState::Unknown, |inputs| inputs.source_state(indicator, self.local.catalog))
+        };
+        let has_source = || matches!(source(), SourceState::Present | SourceState::SilentSince(_));
+        let watches_silence = self.watches_silence();
+        let since = match reading {
+            IndicatorReading::Fresh(_) | IndicatorReading::Held { .. } => {
+                let is_imprecise = position == 0 && undecided_reason(self.policy, reading).is_some();
+                return is_imprecise.then_some(Loss::Imprecise);
+            }
+            IndicatorReading::Unknown => {
+                let index = self.evaluation.indicator_indexes(self.index).nth(position)?;
+                let has_had_data = self.cycle.state().has_had_value(index) || has_source();
+                return Some(Loss::Unknown { has_had_data });
+            }
+            IndicatorReading::NoSamples { since: Some(_), .. } if watches_silence => return None,
+            // Replicas derive these series only for the data sets that have recent events.
+            IndicatorReading::NoSamples { .. } if indicator.selector.name.starts_with("lineage.") => {
+                return None;
+            }
+            IndicatorReading::NoSamples { since, .. } => since,
+        };
+        // A lack of events would only ask for the state that the target already has.
+        let is_harmless = || {
+            indicator.statistic == Statistic::Increase
+                && self.policy.action.as_ref().is_some_and(|it| self.is_at_rest(it))
+        };
+        let needs_samples = (watches_silence || !self.counts_events(indicator)) && !is_harmless();
+        match (since, source()) {
+            (Some(since), _) if needs_samples || self.other_counters_rise(position) => {
+                Some(Loss::Stopped(since))
+            }
+            (None, _) if self.is_unusable(indicator, !needs_samples && has_source()) => Some(Loss::Unusable),
+            (None, _) if needs_samples || self.sizes_a_pool() => Some(Loss::NeverRead),
+            (None, SourceState::Absent) => Some(Loss::NeverRead),
+            // The source may have stopped before this process started.
+            (Some(since), SourceState::Absent) | (_, SourceState::SilentSince(since)) => {
+                Some(Loss::SourceSilent(since))
+            }
+            (_, SourceState::Unknown | SourceState::Present) => None,
+        }
+    }
+
+    pub(super) const fn watches_silence(&self) -> bool {
+        matches!(self.policy.condition, Condition::Absence { .. } | Condition::Inactivity { .. })
+    }
+
+    const fn sizes_a_pool(&self) -> bool {
+        matches!(self.policy.condition, Condition::Capacity(_) | Condition::Goal(_))
+    }
+
+    /// Returns whether the policy can treat a lack of samples as a lack of events.
+    fn counts_events(&self, indicator: &Indicator) -> bool {
+        let fires_without_events =
+            matches!(self.policy.condition, Condition::Threshold { side: ThresholdSide::Below, .. });
+        match indicator.statistic {
+            Statistic::Last | Statistic::Min | Statistic::Max => false,
+            Statistic::Increase => !fires_without_events,
+            Statistic::Mean => self.local.catalog.is_some_and(|catalog| !catalog.is_level(indicator)),
+            Statistic::P50 | Statistic::P90 | Statistic::P99 => true,
+        }
+    }
+
+    /// Returns whether a model's other counters show jobs that the counter at `position` should have counted.
+    fn other_counters_rise(&self, position: usize) -> bool {
+        if !self.sizes_a_pool() {
+            return false;
+        }
+        let is_positive =
+            |reading: IndicatorReading| reading.value().is_some_and(|value| value.low > Quantity::ZERO);
+        let positive = Vec::from_iter(self.inputs().map(|(_, reading)| is_positive(reading)));
+        let [_arrivals, work, completions, _backlog] = positive[..] else { return false };
+        let (inputs, name) = (self.local.inputs, &self.policy.name);
+        if position == 0 {
+            inputs.is_some_and(|inputs| inputs.has_uncounted_arrivals(name))
+        } else {
+            work || completions || inputs.is_some_and(|inputs| inputs.has_uncounted_completions(name))
+        }
+    }
+
+    /// Returns whether the metric arrives in a form that the policy cannot read. If `may_lack_events`, it is no fault
+    /// that only another source has the metric.
+    fn is_unusable(&self, indicator: &Indicator, may_lack_events: bool) -> bool {
+        let catalog = self.local.catalog.filter(|catalog| !may_lack_events || catalog.has_metric(indicator));
+        let diagnosis = catalog.map(|catalog| catalog.explain_missing_value(indicator));
+        matches!(diagnosis, Some(MissingValueDiagnosis::Unusable(_)))
+    }
+
+    pub(super) fn loss_obstacle(&self, lost: &LostInput<'_>) -> Box<Obstacle> {
+        let series = describe_selector(&lost.indicator.selector);
+        let blocked = |reason, summary, detail: String| {
+            Obstacle::new((Link::Telemetry, StepState::Blocked), reason, summary, detail)
+        };
+        match lost.loss {
+            Loss::NeverRead | Loss::Unusable => self.never_read(lost.indicator, &series),
+            Loss::Stopped(since) => {
+                let detail = format!("no samples of {series} since {}", format_date(since));
+                blocked("no_samples", "its series has stopped", detail)
+                    .next("check the engine's exporter and the relay")
+            }
+            Loss::SourceSilent(since) => {
+                let detail = format!("the source of {series} has sent nothing since {}", format_date(since));
+                blocked("no_samples", "its source has stopped", detail)
+                    .next("check the engine's exporter and the relay")
+            }
+            Loss::Unknown { .. } => blocked(
+                "unknown",
+                "its reading is unknown",
+                format!("too few replicas have complete data for {series}"),
+            )
+            .next("`quorate status --details` names the source and the cause"),
+            Loss::Imprecise => self.undecided(),
+        }
+    }
+
+    fn never_read(&self, indicator: &Indicator, series: &str) -> Box<Obstacle> {
+        let (link, detail) = match self.local.catalog.map(|catalog| catalog.explain_missing_value(indicator))
+        {
+            Some(MissingValueDiagnosis::Nothing) => {
+                (Link::Telemetry, format!("no samples of {series} have been received"))
+            }
+            Some(MissingValueDiagnosis::Pending(why) | MissingValueDiagnosis::Unusable(why)) => {
+                (Link::Series, why)
+            }
+            None => (Link::Series, format!("no value of {series} has been read")),
+        };
+        Obstacle::new((link, StepState::Blocked), "never_seen", "it has never had a reading", detail)
+            .next(CHECK_POLICY)
+    }
+
+    /// Returns the reason of a policy that has no events to count, and has lost nothing.
+    pub(super) fn no_events(&self) -> Option<Box<Obstacle>> {
+        let (indicator, since) = self.inputs().find_map(|(indicator, reading)| {
+            let IndicatorReading::NoSamples { since, .. } = reading else { return None };
+            Some((indicator, since))
+        })?;
+        let series = describe_selector(&indicator.selector);
+        let quiet = |detail| {
+            Obstacle::new((Link::Telemetry, StepState::Quiet), "no_events", "no events are reported", detail)
+        };
+        Some(match since {
+            Some(since) => quiet(format!("no samples of {series} since {}", format_date(since))),
+            None => quiet(format!("no event of {series} has ever been counted"))
+                .next(format!("if there were some, {CHECK_POLICY}")),
+        })
+    }
+}
+
+const CHECK_POLICY: &str =
+    "`quorate policy check FILE --replica URL` compares the policy with the series that arrive";

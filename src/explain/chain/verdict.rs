@@ -1,0 +1,429 @@
+//! Judges whether the loop is doing its job for one policy, from the same links that `why` shows.
+//!
+//! The planner reports only the first limit that it meets, so a cooldown can hide that a pool is at its maximum, and a
+//! spent budget can hide that nothing is left to do. Invariant: a verdict does not depend on that order.
+
+use super::{ChainWalk, losses::Loss};
+use crate::{
+    explanation::{Link, Obstacle, StepState},
+    holds,
+    problems::{ProblemKey, ProblemKind, Subject},
+    text::{describe_symptom, format_date},
+};
+use quorate_documents::{
+    finding::{Certainty, Finding, Symptom},
+    plan::DesiredState,
+    policy::{
+        ActionKind, Condition, PolicyAction, SuccessCriterion, TargetKind, ThresholdSide, split_instance_name,
+    },
+    reading::IndicatorReading,
+};
+use quorate_plan::{HoldReason, PolicyDecision, calendar_hold, referenced_policies};
+use quorate_types::{Quantity, UnixMillis};
+
+/// The state of a policy that has a symptom or lacks data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// No confirmed window has been evaluated for the policies in force.
+    NotEvaluated,
+    /// The policy has its inputs, but no new decision.
+    Unchanged,
+    /// The loop is acting on the symptom, or waits for a cooldown.
+    InProgress,
+    /// A plan is derived, but not logged yet.
+    Uncertified,
+    /// People have decided that the policy must not act now.
+    Held,
+    /// The loop cannot do more.
+    Unanswered,
+    /// The loop cannot do more until a limit resets. Its occasional further attempts do not answer the symptom.
+    Exhausted,
+    /// The policy cannot tell whether it has its symptom.
+    Blind { would_act: bool },
+    /// The policy has never had data, or has lost it while it would not act anyway.
+    NoData,
+}
+
+impl Verdict {
+    pub(crate) const fn lacks_data(self) -> bool {
+        matches!(self, Self::Blind { .. } | Self::NoData)
+    }
+}
+
+/// A verdict with its reason.
+pub(crate) struct Judgement {
+    pub(crate) verdict: Verdict,
+    /// The start of the symptom or of the loss of data, if the replicated state has it.
+    pub(crate) since: Option<UnixMillis>,
+    /// Whether the missing series is sampled less often than values are held, so that long gaps are usual.
+    pub(crate) has_rare_samples: bool,
+    pub(crate) obstacle: Option<Box<Obstacle>>,
+    /// The problems that cause this state if they exist.
+    pub(crate) causes: Vec<ProblemKey>,
+    /// The problems that only repeat this state.
+    pub(crate) consequences: Vec<ProblemKey>,
+}
+
+impl Judgement {
+    pub(crate) const fn new(verdict: Verdict, obstacle: Option<Box<Obstacle>>) -> Self {
+        Self {
+            verdict,
+            since: None,
+            has_rare_samples: false,
+            obstacle,
+            causes: Vec::new(),
+            consequences: Vec::new(),
+        }
+    }
+}
+
+/// What a policy's symptom asks of its target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Demand {
+    /// The target is in the state that the policy asks for, or a scale-down has reached `min`.
+    Met,
+    /// A model would shrink the pool, which can wait.
+    Optional,
+    Change,
+    /// The policy asks for more than the target's limits or a bottleneck allow.
+    BeyondLimit,
+}
+
+impl ChainWalk<'_> {
+    /// Returns `None` if the policy can see and has nothing to do.
+    pub(super) fn judge(&self) -> Option<Judgement> {
+        let blindness = self.judge_inputs();
+        if blindness.as_ref().is_some_and(|blindness| blindness.verdict == Verdict::Blind { would_act: true })
+        {
+            return blindness;
+        }
+        // A model sizes its pool from the backlog even before the first job has finished.
+        let has_symptom = self.symptom().is_some();
+        let judgement = (blindness.is_none() || has_symptom).then(|| self.judge_finding()).flatten();
+        let awaits_witness = |it: &Judgement| {
+            it.obstacle.as_ref().is_some_and(|it| it.step.link == Link::Witness)
+                && self.dependencies().any(|index| self.of_policy(index).lost_input().is_some())
+        };
+        match (judgement, blindness) {
+            // A witness without data will never confirm the symptom.
+            (Some(held), Some(blind)) if awaits_witness(&held) => {
+                Some(Judgement { since: held.since, ..Judgement::new(Verdict::Unanswered, blind.obstacle) })
+            }
+            (judgement, blindness) => judgement.or(blindness),
+        }
+    }
+
+    fn judge_finding(&self) -> Option<Judgement> {
+        let action = self.policy.action.as_ref()?;
+        let Some(finding) = self.symptom() else {
+            let decides_on_new_samples = matches!(
+                self.policy.condition,
+                Condition::Capacity(_) | Condition::Goal(_) | Condition::Brake { .. }
+            );
+            let is_between_samples = decides_on_new_samples && self.is_between_samples();
+            let is_doubtful = self.evaluation.finding(self.index).is_some();
+            return (is_between_samples || is_doubtful).then(|| Judgement::new(Verdict::Unchanged, None));
+        };
+        if matches!(self.demand(action, finding), Demand::Met | Demand::Optional) {
+            return None;
+        }
+        let target = || Subject::Target(action.target.to_string());
+        let mut judgement = self.judge_symptom(action);
+        // A model has a new finding in every window.
+        judgement.since = (finding.symptom != Symptom::Capacity).then_some(finding.since);
+        if judgement.verdict == Verdict::Held {
+            judgement.causes.push(ProblemKind::Stopped.about(target()));
+            if judgement.obstacle.as_ref().is_some_and(|obstacle| obstacle.step.link == Link::Approval) {
+                judgement.causes.push(ProblemKind::AwaitingReview.about(Subject::Cluster));
+            }
+        } else {
+            let template = split_instance_name(&self.policy.name).map(|(template, _)| template.to_owned());
+            judgement
+                .causes
+                .extend(template.map(|name| ProblemKind::PolicyHalted.about(Subject::Policy(name))));
+            if judgement.obstacle.as_ref().is_some_and(|obstacle| obstacle.step.link == Link::Agent) {
+                let unserved = [ProblemKind::TargetUnreadable, ProblemKind::NoAgent];
+                judgement.causes.extend(unserved.map(|kind| kind.about(target())));
+            }
+            let repeated = [ProblemKind::NotApplied, ProblemKind::Contested, ProblemKind::Contradicted];
+            judgement.consequences.extend(repeated.map(|kind| kind.about(target())));
+            judgement
+                .consequences
+                .push(ProblemKind::PolicySuspended.about(Subject::Policy(self.policy.name.clone())));
+        }
+        Some(judgement)
+    }
+
+    /// Returns the policy's finding, if it is certain or only its detector's budget holds it back.
+    pub(super) fn symptom(&self) -> Option<&Finding> {
+        let is_present = |finding: &&Finding| {
+            finding.symptom.certainty() == Certainty::Proven || finding.symptom == Symptom::Withheld
+        };
+        self.evaluation.finding(self.index).filter(is_present)
+    }
+
+    /// Judges the inputs of the policy, and those of the policies that it depends on.
+    fn judge_inputs(&self) -> Option<Judgement> {
+        let (walk, lost) =
+            self.lost_input().map(|lost| (self.of_policy(self.index), lost)).or_else(|| {
+                let mut walks = self.dependencies().map(|index| self.of_policy(index));
+                walks.find_map(|walk| walk.lost_input().map(|lost| (walk, lost)))
+            })?;
+        let would_act = || {
+            let action = self.policy.action.as_ref();
+            action.is_some_and(|action| !self.is_at_rest(action) && self.standing_hold(action).is_none())
+        };
+        let verdict = match lost.loss {
+            Loss::NeverRead => Verdict::NoData,
+            Loss::Stopped(_) | Loss::SourceSilent(_) if !would_act() => Verdict::NoData,
+            Loss::Unusable | Loss::Unknown { has_had_data: false } => Verdict::Blind { would_act: false },
+            Loss::Stopped(_) | Loss::SourceSilent(_) => Verdict::Blind { would_act: true },
+            Loss::Unknown { .. } | Loss::Imprecise => Verdict::Blind { would_act: would_act() },
+        };
+        let mut obstacle = walk.loss_obstacle(&lost);
+        if walk.index != self.index {
+            obstacle.summary = format!("it depends on {}, and {}", walk.policy.name, obstacle.summary);
+        }
+        let mut judgement = Judgement::new(verdict, Some(obstacle));
+        if let Loss::Stopped(since) | Loss::SourceSilent(since) = lost.loss {
+            judgement.since = Some(since);
+        }
+        judgement.has_rare_samples =
+            matches!(lost.reading, IndicatorReading::NoSamples { since: Some(_), learned_interval_ms: 0 });
+        if let Some(source) = &lost.indicator.selector.source {
+            let kinds = [ProblemKind::SourceUnreadable, ProblemKind::SourceSilent, ProblemKind::SourceLoss];
+            judgement.causes.extend(kinds.map(|kind| kind.about(Subject::Source(source.to_string()))));
+        }
+        Some(judgement)
+    }
+
+    /// Returns whether the target is where the policy would put it, so that a symptom would change nothing. A paused
+    /// pipeline may export nothing, and so may a counter of rejections once a rate is back at its maximum.
+    pub(super) fn is_at_rest(&self, action: &PolicyAction) -> bool {
+        let state = self.target_state();
+        let kind = self.cycle.state().genesis().target(&action.target).map(|target| &target.kind);
+        match (action.change, kind) {
+            (ActionKind::Pause, _) => state == Some(DesiredState::Paused {}),
+            (ActionKind::Resume | ActionKind::ResumeManualPause, _) => {
+                state == Some(DesiredState::Running {})
+            }
+            (ActionKind::SetSlots(wanted), _) => state.and_then(DesiredState::numeric_value) == Some(wanted),
+            (
+                ActionKind::AddSlots(1..),
+                Some(TargetKind::Pool { max, .. } | TargetKind::Number { max, .. }),
+            ) => self.restores_capacity(action) && state.and_then(DesiredState::numeric_value) == Some(*max),
+            _ => false,
+        }
+    }
+
+    /// Returns whether the policy raises its target because there is room for that, and not because of a load.
+    fn restores_capacity(&self, action: &PolicyAction) -> bool {
+        let is_calm =
+            matches!(self.policy.condition, Condition::Threshold { side: ThresholdSide::Below, .. });
+        self.policy.calendar_condition().is_some()
+            || is_calm && action.controls.judged == SuccessCriterion::ByNothing
+    }
+
+    /// Returns the policy's witnesses, and the policies to which an undecided expression refers.
+    fn dependencies(&self) -> impl Iterator<Item = usize> {
+        let genesis = self.cycle.state().genesis();
+        let is_undecided =
+            matches!(self.policy.condition, Condition::Expression { .. }) && !self.is_decided();
+        let referenced =
+            is_undecided.then(|| referenced_policies(self.policy, genesis)).into_iter().flatten();
+        let witnesses = self.policy.action.iter().flat_map(|action| &action.witnesses);
+        witnesses
+            .chain(referenced.skip(1).map(|policy| &policy.name))
+            .filter_map(|name| genesis.policy_index(name))
+    }
+
+    fn judge_symptom(&self, action: &PolicyAction) -> Judgement {
+        let (decision, _) = self.evaluation.decision(self.index);
+        let judged = |verdict, obstacle| Judgement::new(verdict, Some(obstacle));
+        let hold = match decision {
+            PolicyDecision::Held { why } => Some((holds::verdict(why), why)),
+            PolicyDecision::Quiet { .. }
+            | PolicyDecision::Found
+            | PolicyDecision::Fired { .. }
+            | PolicyDecision::TookBack { .. }
+            | PolicyDecision::Advised { .. } => None,
+        };
+        if let Some(obstacle) = self.standing_hold(action).or_else(|| self.pending_approval()) {
+            judged(Verdict::Held, obstacle)
+        } else if let Some((Verdict::Held, why)) = hold {
+            judged(Verdict::Held, holds::obstacle(why, self.policy, action))
+        } else if let Some(obstacle) = self.dead_end(action) {
+            judged(Verdict::Unanswered, obstacle)
+        } else if let Some((verdict, why)) = hold {
+            judged(verdict, holds::obstacle(why, self.policy, action))
+        } else if self.newest_plan().is_none_or(|plan| !self.is_of_recent_cycle(plan.document.seq)) {
+            judged(
+                Verdict::Uncertified,
+                super::plan::awaits_certificate("it is derived in every cycle, but never logged"),
+            )
+        } else {
+            Judgement::new(Verdict::InProgress, None)
+        }
+    }
+
+    /// Returns whether a plan is from the newest control cycle or the one before it.
+    fn is_of_recent_cycle(&self, seq: quorate_types::CycleNumber) -> bool {
+        seq.number() + 1 >= self.evaluation.window.cycle.number()
+    }
+
+    /// Returns what keeps the policy from acting on purpose, whether or not it has a symptom.
+    pub(super) fn standing_hold(&self, action: &PolicyAction) -> Option<Box<Obstacle>> {
+        let state = self.cycle.state();
+        self.shadow_obstacle(action).or_else(|| self.check_stops(action).err()).or_else(|| {
+            let why = calendar_hold(state.genesis(), self.policy, state.now()?)?;
+            (holds::verdict(&why) == Verdict::Held).then(|| holds::obstacle(&why, self.policy, action))
+        })
+    }
+
+    /// Returns why no plan can answer the symptom, if that is so.
+    pub(super) fn dead_end(&self, action: &PolicyAction) -> Option<Box<Obstacle>> {
+        let finding = self.symptom()?;
+        match self.demand(action, finding) {
+            Demand::Met => None,
+            Demand::BeyondLimit => Some(self.limit_obstacle(action, finding)),
+            Demand::Optional | Demand::Change => self.agent_obstacle(action),
+        }
+    }
+
+    fn limit_obstacle(&self, action: &PolicyAction, finding: &Finding) -> Box<Obstacle> {
+        self.scaling_limit(action).unwrap_or_else(|| {
+            let state = self.target_state().map_or_else(String::new, |state| format!(" at {state}"));
+            holds::at_maximum(format!(
+                "{}, with {}{state}",
+                describe_symptom(self.policy, finding),
+                action.target
+            ))
+        })
+    }
+
+    /// Returns why a model's pool stays below the size that its load needs.
+    pub(super) fn scaling_limit(&self, action: &PolicyAction) -> Option<Box<Obstacle>> {
+        if let Some(limit) = self.cycle.learned_scaling(self.index).and_then(|learned| learned.limit) {
+            return Some(holds::bottleneck(limit, action));
+        }
+        let (need, max) = self.cycle.required_size_above_max(self.index)?;
+        Some(holds::at_maximum(format!("its load and backlog need {need} slots, but its `max` is {max}")))
+    }
+
+    /// Returns why plans do not reach the target.
+    fn agent_obstacle(&self, action: &PolicyAction) -> Option<Box<Obstacle>> {
+        let (state, target) = (self.cycle.state(), &action.target);
+        let view = state.target_view(state.genesis().target_index(target)?)?;
+        let blocked = |reason, summary: String, detail: String| {
+            Obstacle::new((Link::Agent, StepState::Blocked), reason, summary, detail)
+        };
+        let error = self.local.engine_error.and_then(|engine_error| engine_error(target));
+        if let Some(since) = view.unreadable_since {
+            let detail = error.unwrap_or_else(|| format!("it has failed since {}", format_date(since)));
+            let obstacle = blocked("unreadable", format!("the agent cannot read {target}"), detail);
+            return Some(obstacle.next("run `quorate agent check` on the agent's machine"));
+        }
+        if let Some(since) = self.local.agent_silent_since.and_then(|silent_since| silent_since(target)) {
+            let detail = format!("no agent has served the target since {}", format_date(since));
+            let obstacle = blocked("no_agent", format!("{target} has no live agent"), detail);
+            return Some(obstacle.next("start the agent, or read its log"));
+        }
+        let failed = self.unapplied_plans().max(view.restraints.unapplied as usize);
+        let (decision, _) = self.evaluation.decision(self.index);
+        let is_suspended = matches!(decision, PolicyDecision::Held { why: HoldReason::KeepsFailing { .. } });
+        let then = if is_suspended { "`quorate stop` and `quorate resume`" } else { "`quorate resume`" };
+        let obstacle = match error {
+            Some(error) if failed > 0 => {
+                blocked("engine_refuses", format!("the engine refuses to change {target}"), error)
+                    .next(format!("fix that error; {then} with `--target {target}` then ends the backoff"))
+            }
+            // A single plan may have met a manual change, and one that needs approval may not have got it.
+            None if failed > 1 && action.controls.approvals.needed == 0 => {
+                let detail = format!("the last {failed} plans for {target} were not applied");
+                blocked("unapplied", "its plans are not applied".to_owned(), detail)
+                    .next(format!("`quorate history --target {target}` shows what the agent reported"))
+            }
+            Some(_) | None => return None,
+        };
+        Some(obstacle.until(view.restraints.backoff_until.filter(|until| Some(*until) > state.now())))
+    }
+
+    fn target_state(&self) -> Option<DesiredState> {
+        let state = self.cycle.state();
+        Some(state.target(state.genesis().target_index(&self.policy.action.as_ref()?.target)?)?.state)
+    }
+
+    pub(super) fn demand(&self, action: &PolicyAction, finding: &Finding) -> Demand {
+        let state = self.target_state();
+        let is_met = match action.change {
+            _ if self.evaluation.is_answered(&self.policy.name) => true,
+            ActionKind::AddSlots(_) | ActionKind::SetSlots(_) | ActionKind::Scale => {
+                return self.demand_on_amount(action, finding).unwrap_or(Demand::Change);
+            }
+            ActionKind::Pause => state == Some(DesiredState::Paused {}),
+            ActionKind::Resume | ActionKind::ResumeManualPause => state == Some(DesiredState::Running {}),
+            ActionKind::Choose(choice) => state == Some(DesiredState::Chosen { choice }),
+            ActionKind::Notify => self.has_notified(action, finding),
+            ActionKind::Retry => false,
+        };
+        if is_met { Demand::Met } else { Demand::Change }
+    }
+
+    fn has_notified(&self, action: &PolicyAction, finding: &Finding) -> bool {
+        let state = self.cycle.state();
+        let target = state.genesis().target_index(&action.target).and_then(|index| state.target(index));
+        let Some(target) = target else { return false };
+        let is_planned =
+            target.records.get(&self.policy.name).is_some_and(|record| record.told == Some(finding.since));
+        let newest = target.recent_plans.iter().rfind(|plan| plan.policy == self.policy.name);
+        is_planned && newest.is_none_or(|plan| plan.applied)
+    }
+
+    fn demand_on_amount(&self, action: &PolicyAction, finding: &Finding) -> Option<Demand> {
+        let amount = i64::from(self.target_state()?.numeric_value()?);
+        let (TargetKind::Pool { min, max, .. } | TargetKind::Number { min, max, .. }) =
+            self.cycle.state().genesis().target(&action.target)?.kind
+        else {
+            return None;
+        };
+        let (min, max) = (i64::from(min), i64::from(max));
+        // A dead band forbids smaller steps, also the last one to a limit.
+        let can_rise_to =
+            |wanted: i64| wanted.min(max) - amount >= i64::from(action.controls.up.dead_band.max(1));
+        let can_fall_to =
+            |wanted: i64| amount - wanted.max(min) >= i64::from(action.controls.down.dead_band.max(1));
+        let change_if = |is_possible, otherwise| if is_possible { Demand::Change } else { otherwise };
+        Some(match action.change {
+            ActionKind::AddSlots(1..) if amount > max => Demand::Change,
+            ActionKind::AddSlots(1..) if !self.restores_capacity(action) => {
+                change_if(can_rise_to(max), Demand::BeyondLimit)
+            }
+            ActionKind::AddSlots(1..) => change_if(can_rise_to(max), Demand::Met),
+            ActionKind::AddSlots(_) => change_if(can_fall_to(min), Demand::Met),
+            ActionKind::SetSlots(wanted) => {
+                change_if(can_rise_to(wanted.into()) || can_fall_to(wanted.into()), Demand::Met)
+            }
+            ActionKind::Scale => {
+                let size = finding.observed?;
+                let whole = |slots: Quantity| slots.to_i64().unwrap_or(i64::MAX);
+                let has_bottleneck = finding.against > Some(Quantity::ZERO);
+                let needs_more = has_bottleneck || self.cycle.required_size_above_max(self.index).is_some();
+                if can_rise_to(whole(size.low)) {
+                    Demand::Change
+                } else if needs_more && (has_bottleneck || !can_rise_to(max)) {
+                    Demand::BeyondLimit
+                } else if can_fall_to(whole(size.high)) {
+                    Demand::Optional
+                } else {
+                    Demand::Met
+                }
+            }
+            ActionKind::Pause
+            | ActionKind::Resume
+            | ActionKind::ResumeManualPause
+            | ActionKind::Retry
+            | ActionKind::Choose(_)
+            | ActionKind::Notify => return None,
+        })
+    }
+}

@@ -1,0 +1,286 @@
+//! The one list of problems, from which every view of the cluster's health is rendered.
+//!
+//! A replica collects [`Fault`]s, which are facts, and [`list_problems`] decides how severe each is and which one
+//! causes which. Clients [`merge()`] the lists of several replicas, and [`summarize`] gives one line for each cause.
+//! Invariant: no decision of the control loop depends on a problem.
+
+mod facts;
+mod inputs;
+mod kind;
+mod merge;
+mod summary;
+#[cfg(test)]
+mod tests;
+mod watch;
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use strum::IntoStaticStr;
+
+pub(crate) use self::inputs::{JobCounts, SourceState};
+use self::kind::Paging;
+pub use self::{
+    facts::{TargetFacts, WindowFacts, progress_limit},
+    inputs::InputActivity,
+    kind::{Area, ProblemKind, ServiceLevel},
+    merge::{MergedProblem, merge},
+    summary::{ProblemLine, summarize},
+    watch::{Moment, ProblemWatch},
+};
+use quorate_types::{Millis, UnixMillis};
+
+/// How long a symptom may go unanswered, or a policy may be blind, before it pages, unless it is configured.
+pub const DEFAULT_PAGE_AFTER: Millis = Millis::from_secs(600);
+/// How long a fault must have been observed before it pages. A restart or an epoch change takes less.
+const SETTLING_TIME: Millis = Millis::from_secs(60);
+/// The number of problems that [`describe_missing`] names. One agent may serve thousands of targets.
+const MAX_MISSING: usize = 16;
+
+/// Something that keeps the control loop from doing its job, or that an operator should see.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct Problem {
+    /// The kind of problem. Later releases may add kinds.
+    pub kind: ProblemKind,
+    /// What the problem is about.
+    pub subject: Subject,
+    /// Whether the problem needs a person now.
+    pub severity: Severity,
+    /// The time at which the problem started, or at which the replica first saw it.
+    pub since_ms: Option<UnixMillis>,
+    /// The kind and the subject in words, such as "r3 (acme) has been down".
+    pub summary: String,
+    /// The reason, in a few words. It may be empty, and may quote an engine's error.
+    pub cause: String,
+    /// Numbers and raw errors.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub details: Vec<String>,
+    /// The suggested next step for an operator.
+    pub next: String,
+    /// The problem of which this one is a consequence.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub caused_by: Option<ProblemKey>,
+}
+
+/// The identity of a problem. A list has at most one problem with each key.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ProblemKey {
+    /// The kind of problem.
+    pub kind: ProblemKind,
+    /// What the problem is about.
+    pub subject: Subject,
+}
+
+/// The cluster, or one named part of it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "ProblemSubject"))]
+#[serde(tag = "type", content = "name", rename_all = "snake_case")]
+pub enum Subject {
+    /// The whole cluster.
+    Cluster,
+    /// A replica, by its name. A client uses the address if it cannot tell the name.
+    Replica(String),
+    /// A telemetry source.
+    Source(String),
+    /// A target.
+    Target(String),
+    /// A policy, a policy with `for_each`, or one of its instances.
+    Policy(String),
+}
+
+/// How urgent a problem is, from the most to the least urgent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, IntoStaticStr)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "ProblemSeverity"))]
+#[serde(rename_all = "snake_case")]
+#[strum(serialize_all = "snake_case")]
+pub enum Severity {
+    /// A person must act now.
+    Page,
+    /// A person should look at it. Some warnings become pages if they last.
+    Warning,
+    /// Someone has asked for this state, for example with a stop.
+    Note,
+}
+
+/// A fact that will be listed as a problem.
+#[derive(Clone, Debug)]
+pub struct Fault {
+    problem: Problem,
+    may_page: bool,
+    /// How long the fault has lasted according to the replicated state, which survives restarts.
+    lasted: Millis,
+    /// How long this process has observed the fault, by the monotonic clock.
+    observed_for: Millis,
+    /// Whether this process has itself observed all of `lasted`.
+    is_settled: bool,
+    /// The problems that cause this one if they exist, the likeliest first.
+    causes: Vec<ProblemKey>,
+    /// The problems that are consequences of this one if they exist.
+    consequences: Vec<ProblemKey>,
+}
+
+impl Subject {
+    /// Returns the name, which is empty for the cluster.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Cluster => "",
+            Self::Replica(name) | Self::Source(name) | Self::Target(name) | Self::Policy(name) => name,
+        }
+    }
+}
+
+impl Problem {
+    /// Creates a problem that does not page, with the kind's usual summary and next step.
+    #[must_use]
+    pub fn new(kind: ProblemKind, subject: Subject, cause: impl Into<String>) -> Self {
+        Self {
+            kind,
+            severity: if kind.paging() == Paging::Deliberate { Severity::Note } else { Severity::Warning },
+            since_ms: None,
+            summary: kind.summary(subject.name()),
+            cause: cause.into(),
+            details: Vec::new(),
+            next: kind.next_step(subject.name()),
+            caused_by: None,
+            subject,
+        }
+    }
+
+    #[must_use]
+    pub fn key(&self) -> ProblemKey {
+        self.kind.about(self.subject.clone())
+    }
+
+    /// Returns the best service level that a replica with this problem can have.
+    #[must_use]
+    pub fn level(&self) -> ServiceLevel {
+        match self.severity {
+            Severity::Page => self.kind.level().max(ServiceLevel::Degraded),
+            Severity::Warning => self.kind.level(),
+            Severity::Note => ServiceLevel::Full,
+        }
+    }
+}
+
+impl Fault {
+    #[must_use]
+    pub fn new(kind: ProblemKind, subject: Subject, cause: impl Into<String>) -> Self {
+        Self {
+            problem: Problem::new(kind, subject, cause),
+            may_page: true,
+            lasted: Millis::ZERO,
+            observed_for: Millis::ZERO,
+            is_settled: false,
+            causes: Vec::new(),
+            consequences: Vec::new(),
+        }
+    }
+
+    #[must_use]
+    pub const fn since(mut self, since: Option<UnixMillis>) -> Self {
+        self.problem.since_ms = since;
+        self
+    }
+
+    #[must_use]
+    pub fn details(mut self, details: impl IntoIterator<Item = String>) -> Self {
+        self.problem.details.extend(details);
+        self
+    }
+
+    #[must_use]
+    pub fn next(mut self, next: impl Into<String>) -> Self {
+        self.problem.next = next.into();
+        self
+    }
+
+    /// Names the subject differently in the summary, for example with its owner.
+    #[must_use]
+    pub fn named(mut self, name: &str) -> Self {
+        self.problem.summary = self.problem.kind.summary(name);
+        self
+    }
+
+    /// Keeps the fault a warning, however long it lasts, unless `may_page` is true.
+    #[must_use]
+    pub const fn paging_only_if(mut self, may_page: bool) -> Self {
+        self.may_page = may_page;
+        self
+    }
+
+    /// Makes the fault a consequence of the first of these problems that exists.
+    #[must_use]
+    pub fn caused_by(mut self, causes: impl IntoIterator<Item = ProblemKey>) -> Self {
+        self.causes.extend(causes);
+        self
+    }
+
+    fn pages(&self, page_after: Millis) -> bool {
+        let is_settled = self.is_settled || self.observed_for >= SETTLING_TIME.min(page_after);
+        self.may_page
+            && match self.problem.kind.paging() {
+                Paging::AtOnce => true,
+                Paging::Settled => is_settled,
+                Paging::Lasting => is_settled && self.lasted.max(self.observed_for) >= page_after,
+                Paging::Never | Paging::Deliberate => false,
+            }
+    }
+
+    /// Adds a second fault with the same key. The headline is that of a fault that may page.
+    fn absorb(&mut self, mut other: Self) {
+        if other.may_page && !self.may_page {
+            std::mem::swap(self, &mut other);
+        }
+        let Problem { cause, details, .. } = other.problem;
+        self.problem.details.extend(std::iter::once(cause).chain(details));
+    }
+}
+
+/// Turns facts into problems, in the order of their kinds.
+#[must_use]
+pub fn list_problems(faults: Vec<Fault>, page_after: Millis) -> Vec<Problem> {
+    let mut by_key: BTreeMap<ProblemKey, Fault> = BTreeMap::new();
+    let mut explained: BTreeMap<ProblemKey, ProblemKey> = BTreeMap::new();
+    for fault in faults {
+        let key = fault.problem.key();
+        explained.extend(fault.consequences.iter().map(|consequence| (consequence.clone(), key.clone())));
+        match by_key.get_mut(&key) {
+            Some(first) => first.absorb(fault),
+            None => drop(by_key.insert(key, fault)),
+        }
+    }
+    let problem = |(key, fault): (&ProblemKey, &Fault)| {
+        let cluster_causes = key.kind.cluster_causes().iter().map(|kind| kind.about(Subject::Cluster));
+        let mut causes = cluster_causes.chain(fault.causes.iter().chain(explained.get(key)).cloned());
+        let mut problem = fault.problem.clone();
+        problem.caused_by = causes.find(|cause| by_key.contains_key(cause));
+        if fault.pages(page_after) {
+            problem.severity = Severity::Page;
+        }
+        problem
+    };
+    by_key.iter().map(problem).collect()
+}
+
+/// Returns the service level of a replica with these problems.
+#[must_use]
+pub fn service_level(problems: &[Problem]) -> ServiceLevel {
+    problems.iter().map(Problem::level).max().unwrap_or_default()
+}
+
+/// Describes what a replica lacks to work fully, such as "a quorum". It is empty only if the level is `full`.
+#[must_use]
+pub fn describe_missing(problems: &[Problem]) -> Vec<String> {
+    let mut lowering = Vec::from_iter(problems.iter().filter(|problem| problem.level() > ServiceLevel::Full));
+    lowering.sort_by_key(|problem| std::cmp::Reverse(problem.level()));
+    let mut lowering = lowering.into_iter();
+    let mut missing = Vec::from_iter(
+        lowering.by_ref().take(MAX_MISSING).map(|problem| problem.kind.missing(problem.subject.name())),
+    );
+    if let more @ 1.. = lowering.count() {
+        missing.push(format!("{more} more things"));
+    }
+    missing
+}

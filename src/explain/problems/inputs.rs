@@ -1,0 +1,264 @@
+//! Remembers what shows that a missing counter should be there: whether its source still sends, and whether a model's
+//! other series show jobs that it should have counted.
+
+use std::collections::BTreeMap;
+
+use super::watch::{Moment, time_between};
+use quorate_documents::policy::Indicator;
+use quorate_monitor::Catalog;
+use quorate_types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex};
+
+/// The number of sources that are remembered. The monitor has fewer at a time.
+const MAX_SOURCES: usize = 1_024;
+
+/// What one replica has observed of the policies' inputs since its process started.
+#[derive(Debug, Default)]
+pub struct InputActivity {
+    sources: BTreeMap<SourceId, SourceRun>,
+    /// Whether every live source has had the time to send.
+    is_complete: bool,
+    balances: BTreeMap<String, JobBalance>,
+}
+
+/// A source's newest run of exports without a long pause.
+#[derive(Clone, Copy, Debug)]
+struct SourceRun {
+    accepted: u64,
+    started: Millis,
+    last: Moment,
+    /// Whether a periodic source has had a run of `page_after`. Silence is normal for a source that only reports events.
+    is_steady: bool,
+    is_paused: bool,
+}
+
+/// What one window shows of a model's jobs. A counter is `None` if it had samples and now has none.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct JobCounts {
+    pub(crate) window: WindowIndex,
+    pub(crate) arrived: Option<Quantity>,
+    pub(crate) completed: Option<Quantity>,
+    pub(crate) waiting: Quantity,
+    /// The largest number of jobs that can be running.
+    pub(crate) slots: Quantity,
+}
+
+/// Counts a model's jobs while a counter is missing. Jobs are conserved, so the others can prove that it should have risen.
+#[derive(Clone, Copy, Debug)]
+struct JobBalance {
+    newest: JobCounts,
+    /// While arrivals are missing: the lowest backlog, and how many more jobs can complete without an arrival.
+    without_arrivals: Option<(Quantity, Quantity)>,
+    /// While completions are missing: how many more jobs can start without a completion.
+    without_completions: Option<Quantity>,
+}
+
+impl JobBalance {
+    fn after(before: Option<Self>, now: JobCounts) -> Self {
+        if let Some(same) = before.filter(|before| before.newest.window == now.window) {
+            return same;
+        }
+        let without_arrivals =
+            now.arrived.is_none().then(|| match before.and_then(|it| it.without_arrivals) {
+                Some((lowest, left)) => {
+                    (lowest.min(now.waiting), left.minus(now.completed.unwrap_or(Quantity::ZERO)))
+                }
+                None => (now.waiting, now.waiting.plus(now.slots)),
+            });
+        let without_completions = now.completed.is_none().then(|| {
+            let known = before.and_then(|it| Some((it.without_completions?, it.newest.waiting)));
+            known.map_or(now.slots, |(free, waited)| {
+                free.minus(now.arrived.unwrap_or(Quantity::ZERO)).plus(now.waiting).minus(waited)
+            })
+        });
+        Self { newest: now, without_arrivals, without_completions }
+    }
+}
+
+/// The state of the sources from which an input can come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SourceState {
+    /// The replica has only just started.
+    Unknown,
+    /// They have sent nothing since the replica started.
+    Absent,
+    /// One of them sends, or they have only ever reported occasional events.
+    Present,
+    SilentSince(UnixMillis),
+}
+
+/// The durations by which activity is judged.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Durations {
+    pub(super) observed: Millis,
+    pub(super) longest_pause: Millis,
+    pub(super) steady_after: Millis,
+}
+
+impl InputActivity {
+    /// Records how many points of each source have been accepted, including those that no policy reads.
+    pub(super) fn record_sources<'a>(
+        &mut self,
+        counts: impl Iterator<Item = (&'a SourceId, u64)>,
+        is_periodic: impl Fn(&SourceId) -> bool,
+        now: Moment,
+        durations: Durations,
+    ) {
+        for (source, accepted) in counts.filter(|(_, accepted)| *accepted > 0) {
+            let first =
+                SourceRun { accepted, started: now.elapsed, last: now, is_steady: false, is_paused: false };
+            let has_capacity = self.sources.len() < MAX_SOURCES;
+            match self.sources.get_mut(source) {
+                Some(run) if run.accepted != accepted => {
+                    let started = if run.is_paused { now.elapsed } else { run.started };
+                    let is_steady = run.is_steady
+                        || is_periodic(source)
+                            && time_between(started, now.elapsed) >= durations.steady_after;
+                    *run = SourceRun { started, is_steady, ..first };
+                }
+                None if has_capacity => drop(self.sources.insert(source.clone(), first)),
+                Some(_) | None => {}
+            }
+        }
+        for run in self.sources.values_mut() {
+            run.is_paused = time_between(run.last.elapsed, now.elapsed) > durations.longest_pause;
+        }
+        self.is_complete = durations.observed > durations.longest_pause;
+    }
+
+    /// Records the jobs of each model that lacks a counter.
+    pub(super) fn record_jobs<'a>(&mut self, models: impl Iterator<Item = (&'a str, JobCounts)>) {
+        let before = std::mem::take(&mut self.balances);
+        let balance = |(policy, jobs): (&str, _)| {
+            (policy.to_owned(), JobBalance::after(before.get(policy).copied(), jobs))
+        };
+        self.balances = models.map(balance).collect();
+    }
+
+    /// Returns whether jobs must have arrived since a model's counter of arrivals had a sample.
+    pub(crate) fn has_uncounted_arrivals(&self, policy: &str) -> bool {
+        self.balances.get(policy).is_some_and(|balance| {
+            balance
+                .without_arrivals
+                .is_some_and(|(lowest, left)| balance.newest.waiting > lowest || left < Quantity::ZERO)
+        })
+    }
+
+    /// Returns whether jobs must have completed since a model's counter of completions had a sample.
+    pub(crate) fn has_uncounted_completions(&self, policy: &str) -> bool {
+        self.balances
+            .get(policy)
+            .and_then(|balance| balance.without_completions)
+            .is_some_and(|free| free < Quantity::ZERO)
+    }
+
+    pub(super) fn has_sending_source(&self) -> bool {
+        self.sources.values().any(|run| !run.is_paused)
+    }
+
+    /// Returns the time since which a steady source has sent nothing.
+    pub(super) fn silent_since(&self, source: &SourceId) -> Option<UnixMillis> {
+        self.sources.get(source).filter(|run| run.is_steady && run.is_paused).map(|run| run.last.wall)
+    }
+
+    /// Judges the source that an input names. If it names none, judges those that have sent its metric, or else all.
+    pub(crate) fn source_state(&self, input: &Indicator, catalog: Option<&Catalog>) -> SourceState {
+        let runs = if let Some(source) = &input.selector.source {
+            Vec::from_iter(self.sources.get(source))
+        } else {
+            let senders = catalog.into_iter().flat_map(|catalog| catalog.senders_of(&input.selector.name));
+            let runs = Vec::from_iter(senders.filter_map(|source| self.sources.get(source)));
+            if runs.is_empty() { self.sources.values().collect() } else { runs }
+        };
+        match runs.iter().map(|run| run.last.wall).max() {
+            None if self.is_complete => SourceState::Absent,
+            None => SourceState::Unknown,
+            Some(last) if runs.iter().all(|run| run.is_paused) && runs.iter().any(|run| run.is_steady) => {
+                SourceState::SilentSince(last)
+            }
+            Some(_) => SourceState::Present,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        Durations, Indicator, InputActivity, JobCounts, Millis, Moment, Quantity, SourceId, SourceState,
+        UnixMillis, WindowIndex,
+    };
+    use quorate_documents::policy::{Selector, SeriesAggregation, Statistic};
+
+    const LONGEST_PAUSE: Millis = Millis::from_secs(120);
+
+    /// Returns the state at `end` of a source that sent every 10 s until `last`.
+    fn state_after(last: u64, end: u64, is_named: bool) -> SourceState {
+        let source = SourceId::new("engine").expect("a valid name");
+        let mut activity = InputActivity::default();
+        for second in (0..=end).step_by(10) {
+            let elapsed = Millis::from_secs(second);
+            let now = Moment { wall: UnixMillis::new(second * 1_000), elapsed };
+            let durations = Durations {
+                observed: elapsed,
+                longest_pause: LONGEST_PAUSE,
+                steady_after: Millis::from_secs(600),
+            };
+            activity.record_sources([(&source, second.min(last))].into_iter(), |_| true, now, durations);
+        }
+        let selector = Selector {
+            source: is_named.then_some(source),
+            name: "failures".to_owned(),
+            attributes: [].into(),
+        };
+        let input = Indicator { selector, statistic: Statistic::Increase, combine: SeriesAggregation::Sum };
+        activity.source_state(&input, None)
+    }
+
+    #[test]
+    fn only_a_source_that_has_sent_steadily_can_fall_silent() {
+        for (last, end, state) in [
+            (0, 60, SourceState::Unknown),
+            (0, 200, SourceState::Absent),
+            (60, 900, SourceState::Present),
+            (700, 800, SourceState::Present),
+            (700, 900, SourceState::SilentSince(UnixMillis::new(700_000))),
+        ] {
+            assert_eq!(
+                [true, false].map(|is_named| state_after(last, end, is_named)),
+                [state; 2],
+                "{last}, {end}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_missing_counter_is_lost_only_if_the_other_series_prove_it() {
+        // The arrivals, completions and backlogs of three windows with 10 slots, and whether each counter is lost.
+        for (name, arrived, completed, backlogs, lost) in [
+            ("a backlog drains", None, Some(100), [900, 800, 700], [false, false]),
+            ("the last long jobs finish", None, Some(4), [0, 0, 0], [false, false]),
+            ("jobs wait behind long ones", Some(5), None, [5, 10, 15], [false, false]),
+            ("nothing moves", None, None, [900, 900, 900], [false, false]),
+            ("jobs keep completing", None, Some(100), [0, 0, 0], [true, false]),
+            ("the backlog grows", None, None, [900, 900, 950], [true, false]),
+            ("jobs keep leaving the backlog", Some(100), None, [900, 900, 900], [false, true]),
+        ] {
+            let mut activity = InputActivity::default();
+            for (window, waiting) in (0..).zip(backlogs) {
+                let jobs = JobCounts {
+                    window: WindowIndex::new(window),
+                    arrived: arrived.map(Quantity::from_u64),
+                    completed: completed.map(Quantity::from_u64),
+                    waiting: Quantity::from_u64(waiting),
+                    slots: Quantity::from_u64(10),
+                };
+                // An operator's request causes a second review of the same window.
+                (0..2).for_each(|_| activity.record_jobs([("goal", jobs)].into_iter()));
+            }
+            assert_eq!(
+                [activity.has_uncounted_arrivals("goal"), activity.has_uncounted_completions("goal")],
+                lost,
+                "{name}"
+            );
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Turns a list of problems into one line for each cause, for people.
+//!
+//! Invariant: every problem belongs to exactly one line, which is as severe as its most severe problem.
+
+use std::collections::BTreeMap;
+
+use super::{Problem, ProblemKey, Severity};
+use crate::text::{format_date, format_time};
+use quorate_types::{Millis, UnixMillis};
+
+/// The number of problems of one kind from which they share a line.
+const MIN_GROUPED: usize = 3;
+/// The number of causes on one line that get details of their own.
+const MAX_NAMED: usize = 40;
+/// The age up to which a time is shown without its date.
+const RECENT: Millis = Millis::from_secs(12 * 3600);
+/// The length of the longest chain of causes that is followed. A faulty replica could send a cycle.
+const MAX_CHAIN: usize = 8;
+
+/// One cause with its consequences, or several causes of one kind.
+#[derive(Clone, Debug)]
+pub struct ProblemLine<'a> {
+    pub severity: Severity,
+    pub headline: String,
+    /// The headlines of the consequences, the most severe first, and then the details.
+    pub details: Vec<String>,
+    /// The causes, and then the consequences. The first has the next step.
+    pub problems: Vec<&'a Problem>,
+}
+
+impl<'a> ProblemLine<'a> {
+    /// Returns the problem whose next step applies to the line.
+    #[must_use]
+    pub fn cause(&self) -> &'a Problem {
+        self.problems[0]
+    }
+}
+
+impl Problem {
+    /// Returns the summary, the start and the cause. The start is left out if the time `now` is not given.
+    #[must_use]
+    pub fn headline(&self, now: Option<UnixMillis>) -> String {
+        let since = self.since_ms.zip(now).map(|(since, now)| {
+            format!(
+                " since {}",
+                if now.since(since) < RECENT { format_time(since) } else { format_date(since) }
+            )
+        });
+        let separator = if self.cause.is_empty() { "" } else { ": " };
+        format!("{}{}{separator}{}", self.summary, since.unwrap_or_default(), self.cause)
+    }
+}
+
+/// Returns the lines for these problems, the most urgent first.
+pub fn summarize<'a>(
+    problems: impl IntoIterator<Item = &'a Problem>,
+    now: UnixMillis,
+) -> Vec<ProblemLine<'a>> {
+    let by_key: BTreeMap<ProblemKey, &Problem> =
+        problems.into_iter().map(|problem| (problem.key(), problem)).collect();
+    let mut consequences: BTreeMap<&ProblemKey, Vec<&Problem>> = BTreeMap::new();
+    for (key, problem) in &by_key {
+        let root = root_cause(key, &by_key).unwrap_or(key);
+        consequences.entry(root).or_default().extend((root != key).then_some(*problem));
+    }
+    let mut causes = Vec::from_iter(consequences.into_iter().map(|(key, consequences)| {
+        let cause = by_key[key];
+        let severity =
+            consequences.iter().map(|problem| problem.severity).fold(cause.severity, Severity::min);
+        (severity, cause, consequences)
+    }));
+    causes.sort_by_key(|(severity, ..)| *severity);
+    let mut lines = Vec::new();
+    for alike in causes.chunk_by(|one, next| (one.0, one.1.kind) == (next.0, next.1.kind)) {
+        for group in alike.chunks(group_size(alike.len())) {
+            let causes = Vec::from_iter(group.iter().map(|(_, cause, _)| *cause));
+            let consequences = group.iter().flat_map(|(_, _, consequences)| consequences).copied().collect();
+            lines.push(build_line(group[0].0, causes, consequences, now));
+        }
+    }
+    lines
+}
+
+const fn group_size(alike: usize) -> usize {
+    if alike >= MIN_GROUPED { alike } else { 1 }
+}
+
+/// Follows the causes of a problem to the first one that has none. Returns `None` if they form a cycle.
+fn root_cause<'a>(key: &'a ProblemKey, by_key: &'a BTreeMap<ProblemKey, &Problem>) -> Option<&'a ProblemKey> {
+    let cause_of =
+        |key: &ProblemKey| by_key[key].caused_by.as_ref().filter(|cause| by_key.contains_key(*cause));
+    let mut chain = std::iter::successors(Some(key), |key| cause_of(key)).take(MAX_CHAIN);
+    chain.find(|key| cause_of(key).is_none())
+}
+
+fn build_line<'a>(
+    severity: Severity,
+    causes: Vec<&'a Problem>,
+    mut consequences: Vec<&'a Problem>,
+    now: UnixMillis,
+) -> ProblemLine<'a> {
+    consequences.sort_by_key(|problem| (problem.severity, problem.kind));
+    let mut details = Vec::new();
+    for alike in consequences.chunk_by(|one, next| (one.severity, one.kind) == (next.severity, next.kind)) {
+        details.extend(alike.chunks(group_size(alike.len())).map(|group| group_headline(group, now)));
+    }
+    for cause in causes.iter().take(MAX_NAMED) {
+        details.extend((causes.len() > 1).then(|| cause.headline(Some(now))));
+        details.extend_from_slice(&cause.details);
+    }
+    details.extend(consequences.iter().take(MIN_GROUPED).flat_map(|problem| &problem.details).cloned());
+    let headline = group_headline(&causes, now);
+    ProblemLine { severity, headline, details, problems: [causes, consequences].concat() }
+}
+
+/// Returns the headline of one problem, or of several of one kind.
+fn group_headline(problems: &[&Problem], now: UnixMillis) -> String {
+    let [first, second, rest @ ..] = problems else { return problems[0].headline(Some(now)) };
+    let others = match rest {
+        [third] => third.subject.name().to_owned(),
+        _ => format!("{} more", rest.len()),
+    };
+    let summary = first.kind.summary_of_many(problems.len());
+    format!("{summary}: {}, {} and {others}", first.subject.name(), second.subject.name())
+}

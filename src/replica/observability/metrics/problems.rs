@@ -1,0 +1,63 @@
+//! The list of problems as metrics, with the numbers that alerts need to merge the lists of several replicas.
+
+use std::collections::BTreeMap;
+
+use prometheus_client::{
+    collector::Collector,
+    encoding::{DescriptorEncoder, EncodeMetric as _},
+    metrics::{MetricType, gauge::ConstGauge},
+};
+use tokio::sync::watch;
+
+use crate::status::problems::SharedProblems;
+use quorate_api::status::StatusSnapshot;
+use quorate_documents::policy::split_instance_name;
+use quorate_explain::problems::Subject;
+use quorate_types::CommitteeSize;
+
+#[derive(Debug)]
+pub(super) struct ProblemMetrics {
+    pub(super) problems: SharedProblems,
+    pub(super) status: watch::Receiver<StatusSnapshot>,
+}
+
+impl Collector for ProblemMetrics {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
+        let (problems, replicas, quorum) = {
+            let status = self.status.borrow();
+            (self.problems.current(&status), status.replicas, status.quorum)
+        };
+        let max_faults = CommitteeSize::new(replicas).map_or(0, CommitteeSize::max_faults);
+        for (name, help, value) in [
+            ("committee_size", "Replicas in the current root", replicas),
+            ("committee_quorum", "Replicas that form a quorum under the current root", quorum),
+            (
+                "committee_max_faults",
+                "Faulty replicas that the current root's committee tolerates",
+                max_faults,
+            ),
+        ] {
+            ConstGauge::new(value as u64).encode(encoder.encode_descriptor(
+                name,
+                help,
+                None,
+                MetricType::Gauge,
+            )?)?;
+        }
+        let mut counts = BTreeMap::<[&str; 3], u64>::new();
+        for problem in &problems {
+            let name = problem.subject.name();
+            let template =
+                split_instance_name(name).filter(|_| matches!(problem.subject, Subject::Policy(_)));
+            let subject = template.map_or(name, |(template, _)| template);
+            *counts.entry([problem.kind.as_str(), subject, problem.severity.into()]).or_default() += 1;
+        }
+        let help = "1 for each problem that this replica lists; for a template, the number of its instances that have it";
+        let mut family = encoder.encode_descriptor("problem", help, None, MetricType::Gauge)?;
+        for ([kind, subject, severity], count) in counts {
+            let labels = [("kind", kind), ("subject", subject), ("severity", severity)];
+            ConstGauge::new(count).encode(family.encode_family(&labels)?)?;
+        }
+        Ok(())
+    }
+}

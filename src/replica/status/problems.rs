@@ -1,0 +1,40 @@
+//! Holds a replica's newest list of problems for the API and the metrics.
+//!
+//! Invariant: a list that the control task has stopped updating is served with a problem that says so.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use quorate_api::status::{StatusSnapshot, infer_problems};
+use quorate_explain::problems::{Problem, ProblemKind, Severity, Subject};
+use quorate_runtime::clock::{Stopwatch, steady_clock};
+use quorate_types::Millis;
+
+/// The age from which a list shows that the control task hangs, for example on a disk. It is renewed every second.
+const MAX_AGE: Millis = Millis::from_secs(120);
+
+/// The newest list with its age, once there is one.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SharedProblems(Arc<Mutex<Option<PublishedList>>>);
+
+type PublishedList = (Vec<Problem>, Stopwatch);
+
+impl SharedProblems {
+    pub(crate) fn publish(&self, problems: Vec<Problem>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((problems, Stopwatch::start()));
+    }
+
+    /// Returns the newest list. Until there is one, the problems are taken from `status`.
+    pub(crate) fn current(&self, status: &StatusSnapshot) -> Vec<Problem> {
+        let newest = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let Some((mut problems, published)) = newest else { return infer_problems(status) };
+        if published.elapsed() > MAX_AGE {
+            let mut hung =
+                Problem::new(ProblemKind::Stalled, Subject::Cluster, "the replica's control task hangs");
+            hung.severity = Severity::Page;
+            hung.since_ms = Some(steady_clock().minus(published.elapsed()));
+            problems.retain(|problem| problem.kind != ProblemKind::Stalled);
+            problems.insert(0, hung);
+        }
+        problems
+    }
+}

@@ -1,0 +1,83 @@
+//! Tells a step of the wall clock from the passing of time, by comparing it with the time since boot.
+//!
+//! The agreed time never goes back, so a quorum that signs a wrong time in the future stops the loop until then.
+//! Invariant: a far forward step is followed only after it has lasted for [`STEP_HOLD`].
+
+use quorate_types::{Millis, UnixMillis};
+
+/// The size from which a step is far. A smaller one pauses the loop for no longer than this when it is taken back.
+pub const FAR_STEP: Millis = Millis::from_secs(30);
+/// How long a far forward step must last. Time daemons correct a wrong step within a few polls.
+pub const STEP_HOLD: Millis = Millis::from_secs(300);
+
+#[derive(Debug)]
+pub(super) struct StepFilter {
+    /// The newest wall time that was followed, and the time since boot at that moment.
+    followed: Option<(UnixMillis, Millis)>,
+    /// The size of the current step, and the time since boot at which it is followed.
+    pending: Option<(Millis, Millis)>,
+    /// The value of `followed` before a recent far step back. Returning to that clock is no new step.
+    before_step_back: Option<(UnixMillis, Millis)>,
+}
+
+impl StepFilter {
+    pub(super) const fn new() -> Self {
+        Self { followed: None, pending: None, before_step_back: None }
+    }
+
+    /// Returns the time to use, and the size of the step that it leaves out. `uptime` must include suspensions.
+    pub(super) fn read(&mut self, wall: UnixMillis, uptime: Millis) -> (UnixMillis, Option<Millis>) {
+        let advanced = |(time, at): (UnixMillis, Millis)| time.plus(uptime).minus(at);
+        let expected = self.followed.map_or(wall, advanced);
+        let size = wall.since(expected);
+        self.before_step_back.take_if(|(_, at)| uptime > at.plus(STEP_HOLD));
+        if expected.since(wall) > FAR_STEP {
+            self.before_step_back = self.before_step_back.or(self.followed);
+        }
+        let is_return = self.before_step_back.is_some_and(|before| wall.since(advanced(before)) <= FAR_STEP);
+        if size > FAR_STEP && !is_return {
+            let continued = self.pending.filter(|(known, _)| size <= known.plus(FAR_STEP));
+            let (_, due) = *self.pending.insert(continued.unwrap_or((size, uptime.plus(STEP_HOLD))));
+            if uptime < due {
+                return (expected, Some(size));
+            }
+        }
+        (self.followed, self.pending) = (Some((wall, uptime)), None);
+        (wall, None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::StepFilter;
+    use quorate_types::{Millis, UnixMillis};
+
+    #[test]
+    fn a_far_forward_step_is_followed_only_after_five_minutes() {
+        // Each row has the seconds since boot, the wall clock, and the time that is used.
+        type Row = (u64, u64, u64);
+        let cases: [(&str, &[Row]); 6] = [
+            ("a step that is taken back", &[(1, 3_601, 1), (9, 3_609, 9), (10, 10, 10)]),
+            (
+                "a step that lasts",
+                &[(1, 3_601, 1), (300, 3_900, 300), (301, 3_901, 3_901), (302, 3_902, 3_902)],
+            ),
+            (
+                "a second step starts again",
+                &[(1, 101, 1), (300, 9_000, 300), (599, 9_299, 599), (600, 9_300, 9_300)],
+            ),
+            ("a suspend", &[(7_200, 7_200, 7_200)]),
+            ("a small step", &[(1, 31, 31)]),
+            ("a step back that is taken back", &[(500, 500, 500), (501, 1, 1), (509, 509, 509)]),
+        ];
+        let time = |seconds: u64| UnixMillis::new(1_800_000_000_000 + seconds * 1_000);
+        for (name, rows) in cases {
+            let mut filter = StepFilter::new();
+            filter.read(time(0), Millis::ZERO);
+            for &(uptime, wall, used) in rows {
+                let (read, step) = filter.read(time(wall), Millis::from_secs(uptime));
+                assert_eq!((read, step.is_some()), (time(used), used != wall), "{name}, at {uptime} s");
+            }
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! The invariant **Paged**: every lasting symptom is answered, held on purpose or a paging problem, and a healthy world
+//! never pages.
+//!
+//! Only the merged list counts, as for `quorate status` and the alerts.
+
+use super::{
+    engine::IncidentKind,
+    exporter::LATENCY_BUCKETS_MS,
+    fault::LoopFaultKind,
+    policy::{POLICY_COOLDOWN, PolicyKind, PolicyWithTarget},
+    responsive::{PIPELINE_LATENCY, PolicyContext},
+    scenario::LoopScenario,
+    status::{LoopStatus, OVERDUE_THRESHOLD, PAGE_AFTER},
+    time::Seconds,
+};
+use quorate_explain::problems::{Problem, ProblemKind, ServiceLevel, Severity, merge};
+
+/// What operators, people and other clients do in a healthy world.
+const ROUTINE_EVENTS: [LoopFaultKind; 9] = [
+    LoopFaultKind::Stop,
+    LoopFaultKind::PolicyChange,
+    LoopFaultKind::TargetChange,
+    LoopFaultKind::NewRoot,
+    LoopFaultKind::Removal,
+    LoopFaultKind::WrongInitial,
+    LoopFaultKind::HandChange,
+    LoopFaultKind::NoisyNeighbour,
+    LoopFaultKind::HeartbeatFlood,
+];
+
+/// Returns the problems that page in the merged list of the running replicas.
+pub(super) fn merged_pages(scenario: &LoopScenario, statuses: &[LoopStatus]) -> Vec<Problem> {
+    let names = Vec::from_iter(statuses.iter().map(|status| format!("r{}", status.replica)));
+    let lists = Vec::from_iter(names.iter().zip(statuses).map(|(name, status)| (&**name, &*status.problems)));
+    let merged = merge(&lists, scenario.tolerated_faults()).into_iter().map(|merged| merged.problem);
+    merged.filter(|problem| problem.severity == Severity::Page).collect()
+}
+
+/// Returns whether nothing has happened so far that the loop cannot handle. Symptoms that it can answer are healthy.
+pub(super) fn is_healthy(scenario: &LoopScenario, now: Seconds) -> bool {
+    let scales =
+        |engine| scenario.watches.iter().any(|it| it.engine == engine && it.kind == PolicyKind::Scale);
+    let mut incidents = scenario.incidents.iter().filter(|incident| incident.during.start <= now);
+    let mut faults = scenario
+        .faults
+        .iter()
+        .filter(|fault| fault.during.start <= now || fault.kind >= LoopFaultKind::WrongInitial);
+    // The sum of workers that export at different times is a range, and so is a histogram's bucket. A policy whose
+    // threshold lies inside that range really is blind.
+    let is_undecidable = |watch: &PolicyWithTarget| {
+        let is_in_bucket = LATENCY_BUCKETS_MS.iter().all(|bound| u64::from(*bound) != watch.latency);
+        watch.kind == PolicyKind::FewCompletions && scenario.engines[watch.engine].is_staggered()
+            || watch.kind == PolicyKind::Latency && is_in_bucket
+    };
+    // A dead engine exports nothing. A surge or a hang can take a scaled pool to its maximum.
+    faults.all(|fault| ROUTINE_EVENTS.contains(&fault.kind))
+        && !scenario.watches.iter().any(is_undecidable)
+        && !incidents.any(|incident| {
+            incident.kind == IncidentKind::Dead
+                || matches!(incident.kind, IncidentKind::Surge | IncidentKind::Hung)
+                    && scales(incident.engine)
+        })
+}
+
+/// Returns the scenario without the faults that make it unhealthy, unless its policies were set up for one of them.
+pub(super) fn without_faults(mut scenario: LoopScenario) -> Option<LoopScenario> {
+    if scenario.faults.iter().any(|fault| fault.kind >= LoopFaultKind::Upgrade) {
+        return None;
+    }
+    scenario.faults.retain(|fault| ROUTINE_EVENTS.contains(&fault.kind));
+    scenario.incidents.retain(|incident| incident.kind != IncidentKind::Dead);
+    Some(scenario)
+}
+
+/// The time by which one policy's symptom must page.
+#[derive(Clone, Debug, Default)]
+pub(super) struct PageDeadline {
+    /// The last time at which there was no symptom, or it was answered, held on purpose or paging.
+    attended: Seconds,
+    /// The number of seconds for which the policy has had its data since it, or a replica, last started.
+    with_data: Seconds,
+}
+
+impl PageDeadline {
+    /// Updates the deadline for this second. A policy that `is_unprepared` is new, or has not learned enough.
+    pub(super) fn update(&mut self, situation: PolicyContext<'_>, is_unprepared: bool) {
+        let PolicyContext { scenario, ledger, watch, index, targets, now, .. } = situation;
+        let restarts = [LoopFaultKind::ReplicaDown, LoopFaultKind::ReplicaUntold, LoopFaultKind::ClusterDown];
+        let has_restarted =
+            scenario.faults.iter().any(|it| restarts.contains(&it.kind) && it.during.end == now);
+        let is_hidden =
+            scenario.faults.iter().any(|it| it.hides_telemetry(scenario, ledger, watch.engine, now));
+        self.with_data =
+            if has_restarted || !situation.is_in_force { 0 } else { self.with_data + u64::from(!is_hidden) };
+        // A policy that has never had data is only a warning, and a replica cannot know more than it has seen.
+        let is_new = is_hidden && self.with_data < PAGE_AFTER + PIPELINE_LATENCY;
+        let is_stopped = scenario
+            .faults
+            .iter()
+            .any(|it| it.kind == LoopFaultKind::Stop && it.blocks_plans(scenario, index, now));
+        // A cooldown can be up to 25% longer than the policy specifies.
+        let is_cooling =
+            targets[index].answered.is_some_and(|answered| now <= answered + POLICY_COOLDOWN * 5 / 4);
+        // Spare slots are no emergency.
+        let has_symptom = situation.is_in_force && situation.has_symptom() && watch.kind != PolicyKind::Scale;
+        let is_unknowable = is_unprepared || is_new || has_restarted || situation.has_undetectable_loss();
+        if !has_symptom || is_cooling || is_stopped || is_unknowable {
+            self.attended = now;
+        }
+    }
+
+    /// Checks the pages. They are `None` if no replica runs, for which the alert rules page.
+    pub(super) fn check(
+        &mut self,
+        situation: PolicyContext<'_>,
+        pages: Option<&[Problem]>,
+    ) -> Result<(), String> {
+        let covers =
+            |page: &Problem| page.level() == ServiceLevel::Holding || situation.is_policy(&page.subject);
+        if pages.is_none_or(|pages| pages.iter().any(covers)) {
+            self.attended = situation.now;
+        }
+        let waited = situation.now - self.attended;
+        if waited > situation.allowed_delay() + OVERDUE_THRESHOLD + PAGE_AFTER {
+            return Err(format!("the symptom of {} has lasted for {waited} s", situation.watch.target_id()));
+        }
+        Ok(())
+    }
+}
+
+/// The kinds of page that the runs must exercise.
+pub(super) const EXPECTED_PAGES: [ProblemKind; 3] =
+    [ProblemKind::Unanswered, ProblemKind::PolicyBlind, ProblemKind::PolicyHalted];
