@@ -44,7 +44,7 @@ tests:
         eval_time: 40m
         exp_samples: []
 
-  - name: Two of four replicas go down at minute 10, so the other two are `holding`
+  - name: Before the upgrade, two of four replicas go down at minute 10, so the other two are `holding`
     interval: 1m
     input_series:
       - {series: 'up{job="quorate",instance="r0"}', values: '1+0x30'}
@@ -61,14 +61,14 @@ tests:
       - alertname: QuorateQuorumLost
         eval_time: 14m
         exp_alerts:
-          - exp_labels: {severity: page}
+          - exp_labels: {severity: page, basis: scrape_targets}
             exp_annotations:
               summary: "Quorum lost: too few replicas are working, so no plan, stop or resume can take effect"
               runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratequorumlost
       - {alertname: QuorateQuorumAtRisk, eval_time: 25m, exp_alerts: []}
       - {alertname: QuorateHeadsStale, eval_time: 25m, exp_alerts: []}
 
-  - name: One of four replicas goes down, and the quorum survives
+  - name: Before the upgrade, one of four replicas goes down, and the quorum survives
     interval: 1m
     input_series:
       - {series: 'up{job="quorate",instance="r0"}', values: '1+0x30'}
@@ -85,12 +85,12 @@ tests:
       - alertname: QuorateQuorumAtRisk
         eval_time: 21m
         exp_alerts:
-          - exp_labels: {severity: page}
+          - exp_labels: {severity: page, basis: scrape_targets}
             exp_annotations:
               summary: "Only 3 replicas are working, the minimum for a quorum: one more failure will stop the cluster"
               runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratequorumatrisk
 
-  - name: Seven replicas tolerate two failures, so losing one does not put the quorum at risk
+  - name: Before the upgrade, seven replicas tolerate two failures, so losing one does not put the quorum at risk
     interval: 1m
     input_series:
       - {series: 'up{job="quorate",instance="r0"}', values: '1+0x30'}
@@ -109,7 +109,7 @@ tests:
     alert_rule_test:
       - {alertname: QuorateQuorumAtRisk, eval_time: 25m, exp_alerts: []}
 
-  - name: A single replica is its own quorum and does not page anyone
+  - name: Before the upgrade, a single replica is its own quorum and does not page anyone
     interval: 1m
     input_series:
       - {series: 'up{job="quorate",instance="r0"}', values: '1+0x30'}
@@ -118,73 +118,239 @@ tests:
       - {alertname: QuorateQuorumLost, eval_time: 25m, exp_alerts: []}
       - {alertname: QuorateQuorumAtRisk, eval_time: 25m, exp_alerts: []}
 
-  - name: One replica never gets a new head, and from minute 10 no replica does
+  - name: Two of four replicas list a problem, and one invents another with two series
     interval: 1m
     input_series:
-      - {series: 'quorate_works{word="holding",instance="r0"}', values: '0+0x30'}
-      - {series: 'quorate_works{word="holding",instance="r1"}', values: '0+0x30'}
-      - {series: 'quorate_head_number{instance="r0"}', values: '0+6x9 54+0x20'}
-      - {series: 'quorate_head_number{instance="r1"}', values: '7+0x30'}
+      - {series: 'quorate_committee_size{instance="r0"}', values: '4+0x40'}
+      - {series: 'quorate_committee_max_faults{instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_works{word="holding",instance="r0"}', values: '0+0x40'}
+      - {series: 'quorate_committee_size{instance="r1"}', values: '4+0x40'}
+      - {series: 'quorate_committee_max_faults{instance="r1"}', values: '1+0x40'}
+      - {series: 'quorate_works{word="holding",instance="r1"}', values: '0+0x40'}
+      - {series: 'quorate_committee_size{instance="r2"}', values: '4+0x40'}
+      - {series: 'quorate_committee_max_faults{instance="r2"}', values: '1+0x40'}
+      - {series: 'quorate_works{word="holding",instance="r2"}', values: '0+0x40'}
+      - {series: 'quorate_committee_size{instance="r3"}', values: '4+0x40'}
+      - {series: 'quorate_committee_max_faults{instance="r3"}', values: '1+0x40'}
+      - {series: 'quorate_works{word="holding",instance="r3"}', values: '0+0x40'}
+      - {series: 'quorate_problem{kind="unanswered",subject="backlog",severity="page",instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="unanswered",subject="backlog",severity="page",instance="r1"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="unanswered",subject="new",severity="warning",instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="unanswered",subject="new",severity="warning",instance="r1"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="unanswered",subject="new",severity="warning",instance="r2"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="unanswered",subject="false",severity="page",instance="r3"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="unanswered",subject="false",severity="page",copy="2",instance="r3"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="policy_blind",subject="failing",severity="page",instance="r0"}', values: '7+0x40'}
+      - {series: 'quorate_problem{kind="policy_blind",subject="failing",severity="page",instance="r1"}', values: '7+0x40'}
+      - {series: 'quorate_problem{kind="policy_blind",subject="failing",severity="page",instance="r2"}', values: '7+0x40'}
     alert_rule_test:
-      - {alertname: QuorateHeadsStale, eval_time: 9m, exp_alerts: []}
-      - alertname: QuorateHeadsStale
+      - alertname: QuorateSymptomUnanswered
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: page, policy: backlog}
+            exp_annotations:
+              summary: "Policy backlog has a lasting symptom, and the loop cannot do more: run `quorate why backlog`"
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratesymptomunanswered
+      - alertname: QuoratePolicyBlind
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: page, policy: failing}
+            exp_annotations:
+              summary: "Policy failing has lost an input, so it cannot act: run `quorate why failing`"
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratepolicyblind
+
+  - name: A party scrapes only its own replica, which sees r3 vanish and then the quorum; only the cause pages
+    interval: 1m
+    input_series:
+      - {series: 'quorate_committee_size{instance="r0"}', values: '4+0x40'}
+      - {series: 'quorate_committee_max_faults{instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_works{word="holding",instance="r0"}', values: '0+0x40'}
+      - {series: 'up{job="quorate",instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="replica_down",subject="r3",severity="page",instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="quorum_lost",severity="page",instance="r0"}', values: '_x10 1+0x9 stale'}
+      - {series: 'quorate_problem{kind="stalled",severity="page",instance="r0"}', values: '_x10 1+0x9 stale'}
+      - {series: 'quorate_problem{kind="unanswered",subject="backlog",severity="page",instance="r0"}', values: '_x10 1+0x30'}
+    alert_rule_test:
+      - alertname: QuorateQuorumAtRisk
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: page, replica: r3}
+            exp_annotations:
+              summary: "Replica r3 is down, and one more failure will stop the cluster"
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratequorumatrisk
+      - {alertname: QuorateQuorumLost, eval_time: 9m, exp_alerts: []}
+      - {alertname: QuorateTooFewAnswers, eval_time: 9m, exp_alerts: []}
+      - alertname: QuorateQuorumLost
         eval_time: 15m
         exp_alerts:
           - exp_labels: {severity: page}
             exp_annotations:
-              summary: "No new head has been certified for 3 minutes although replicas are working: agents cannot apply new plans"
-              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quorateheadsstale
+              summary: "Quorum lost: too few replicas are working, so no plan, stop or resume can take effect"
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratequorumlost
+      - {alertname: QuorateQuorumAtRisk, eval_time: 15m, exp_alerts: []}
+      - {alertname: QuorateHeadsStale, eval_time: 15m, exp_alerts: []}
+      - {alertname: QuorateSymptomUnanswered, eval_time: 15m, exp_alerts: []}
+      - alertname: QuorateSymptomUnanswered
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: page, policy: backlog}
+            exp_annotations:
+              summary: "Policy backlog has a lasting symptom, and the loop cannot do more: run `quorate why backlog`"
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratesymptomunanswered
 
-  - name: Two replicas raise an alarm and three report evidence; rejected evidence does not fire the alert
+  - name: A single replica restarts at minute 5, and vanishes with its scrape target at minute 20
     interval: 1m
     input_series:
-      - {series: 'quorate_alarms{replica="r3",kind="other_plan",instance="r0"}', values: '_ _ 1+1x5'}
-      - {series: 'quorate_alarms{replica="r3",kind="other_plan",instance="r1"}', values: '_ _ 1+1x5'}
-      - {series: 'quorate_evidence_total{kind="double_vote",instance="r0"}', values: '_ _ 1+0x5'}
-      - {series: 'quorate_evidence_total{kind="double_vote",instance="r1"}', values: '_ _ 1+0x5'}
-      - {series: 'quorate_evidence_total{kind="double_vote",instance="r2"}', values: '_ _ 1+0x5'}
-      - {series: 'quorate_evidence_total{kind="double_report",instance="r2"}', values: '0+0x7'}
-      - {series: 'quorate_evidence_refused_total{kind="known",instance="r2"}', values: '1+0x7'}
+      - {series: 'quorate_committee_size{instance="r0"}', values: '1+0x4 stale stale 1+0x12 stale'}
+      - {series: 'quorate_committee_max_faults{instance="r0"}', values: '0+0x4 stale stale 0+0x12 stale'}
+      - {series: 'quorate_works{word="holding",instance="r0"}', values: '0+0x4 stale stale 0+0x12 stale'}
     alert_rule_test:
-      - {alertname: QuorateReplicaFaulty, eval_time: 1m, exp_alerts: []}
-      - alertname: QuorateReplicaFaulty
-        eval_time: 3m
+      - {alertname: QuorateQuorumLost, eval_time: 6m, exp_alerts: []}
+      - {alertname: QuorateQuorumLost, eval_time: 8m, exp_alerts: []}
+      - alertname: QuorateQuorumLost
+        eval_time: 23m
         exp_alerts:
-          - exp_labels: {severity: page, replica: r3, kind: other_plan}
+          - exp_labels: {severity: page, basis: no_answer}
             exp_annotations:
-              summary: "Alarm about r3: other_plan, reported by 2 of the replicas"
+              summary: "Prometheus reaches no replica, so nothing shows that the loop is running"
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratequorumlost
+
+  - name: Prometheus cannot reach two of four working replicas from minute 10
+    interval: 1m
+    input_series:
+      - {series: 'quorate_committee_size{instance="r0"}', values: '4+0x40'}
+      - {series: 'quorate_committee_max_faults{instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_works{word="holding",instance="r0"}', values: '0+0x40'}
+      - {series: 'quorate_committee_size{instance="r1"}', values: '4+0x40'}
+      - {series: 'quorate_committee_max_faults{instance="r1"}', values: '1+0x40'}
+      - {series: 'quorate_works{word="holding",instance="r1"}', values: '0+0x40'}
+      - {series: 'quorate_committee_size{instance="r2"}', values: '4+0x9 stale'}
+      - {series: 'quorate_committee_max_faults{instance="r2"}', values: '1+0x9 stale'}
+      - {series: 'quorate_works{word="holding",instance="r2"}', values: '0+0x9 stale'}
+      - {series: 'quorate_committee_size{instance="r3"}', values: '4+0x9 stale'}
+      - {series: 'quorate_committee_max_faults{instance="r3"}', values: '1+0x9 stale'}
+      - {series: 'quorate_works{word="holding",instance="r3"}', values: '0+0x9 stale'}
+      - {series: 'up{job="quorate",instance="r0"}', values: '1+0x40'}
+      - {series: 'up{job="quorate",instance="r1"}', values: '1+0x40'}
+      - {series: 'up{job="quorate",instance="r2"}', values: '1+0x9 0+0x30'}
+      - {series: 'up{job="quorate",instance="r3"}', values: '1+0x9 0+0x30'}
+    alert_rule_test:
+      - {alertname: QuorateTooFewAnswers, eval_time: 12m, exp_alerts: []}
+      - alertname: QuorateTooFewAnswers
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {severity: page}
+            exp_annotations:
+              summary: "Prometheus reaches only 2 of the replicas, too few to rely on their lists of problems"
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratetoofewanswers
+
+  - name: The loop stalls, and from minute 10 the cause is an agreed time in the future
+    interval: 1m
+    input_series:
+      - {series: 'quorate_committee_size{instance="r0"}', values: '4+0x40'}
+      - {series: 'quorate_committee_max_faults{instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_works{word="holding",instance="r0"}', values: '0+0x40'}
+      - {series: 'quorate_committee_size{instance="r1"}', values: '4+0x40'}
+      - {series: 'quorate_committee_max_faults{instance="r1"}', values: '1+0x40'}
+      - {series: 'quorate_works{word="holding",instance="r1"}', values: '0+0x40'}
+      - {series: 'quorate_committee_size{instance="r2"}', values: '4+0x40'}
+      - {series: 'quorate_committee_max_faults{instance="r2"}', values: '1+0x40'}
+      - {series: 'quorate_works{word="holding",instance="r2"}', values: '0+0x40'}
+      - {series: 'quorate_committee_size{instance="r3"}', values: '4+0x40'}
+      - {series: 'quorate_committee_max_faults{instance="r3"}', values: '1+0x40'}
+      - {series: 'quorate_works{word="holding",instance="r3"}', values: '0+0x40'}
+      - {series: 'quorate_problem{kind="stalled",severity="page",instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="stalled",severity="page",instance="r1"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="stalled",severity="page",instance="r2"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="time_ahead",severity="page",instance="r0"}', values: '_x10 1+0x30'}
+      - {series: 'quorate_problem{kind="time_ahead",severity="page",instance="r1"}', values: '_x10 1+0x30'}
+      - {series: 'quorate_problem{kind="time_ahead",severity="page",instance="r2"}', values: '_x10 1+0x30'}
+    alert_rule_test:
+      - alertname: QuorateHeadsStale
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: page}
+            exp_annotations:
+              summary: "No window closes or no head is certified although a quorum is connected: agents get no new plans"
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quorateheadsstale
+      - {alertname: QuorateTimeAhead, eval_time: 5m, exp_alerts: []}
+      - {alertname: QuorateHeadsStale, eval_time: 15m, exp_alerts: []}
+      - alertname: QuorateTimeAhead
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: page}
+            exp_annotations:
+              summary: "The agreed time is in the future, so no window closes: `quorate status` shows when the loop resumes"
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratetimeahead
+
+  - name: One replica has a new alarm and one an old one; three list evidence against r3, which accuses r0
+    interval: 1m
+    input_series:
+      - {series: 'quorate_committee_size{instance="r0"}', values: '4+0x40'}
+      - {series: 'quorate_committee_max_faults{instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_works{word="holding",instance="r0"}', values: '0+0x40'}
+      - {series: 'quorate_committee_size{instance="r1"}', values: '4+0x40'}
+      - {series: 'quorate_committee_max_faults{instance="r1"}', values: '1+0x40'}
+      - {series: 'quorate_works{word="holding",instance="r1"}', values: '0+0x40'}
+      - {series: 'quorate_committee_size{instance="r2"}', values: '4+0x40'}
+      - {series: 'quorate_committee_max_faults{instance="r2"}', values: '1+0x40'}
+      - {series: 'quorate_works{word="holding",instance="r2"}', values: '0+0x40'}
+      - {series: 'quorate_committee_size{instance="r3"}', values: '4+0x40'}
+      - {series: 'quorate_committee_max_faults{instance="r3"}', values: '1+0x40'}
+      - {series: 'quorate_works{word="holding",instance="r3"}', values: '0+0x40'}
+      - {series: 'quorate_problem{kind="alarm",subject="r1",severity="page",instance="r1"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="alarm",subject="r2",severity="warning",instance="r2"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="evidence",subject="r3",severity="page",instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="evidence",subject="r3",severity="page",instance="r1"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="evidence",subject="r3",severity="page",instance="r2"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="evidence",subject="r0",severity="page",instance="r3"}', values: '1+0x40'}
+    alert_rule_test:
+      - alertname: QuorateReplicaFaulty
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: page, replica: r1, kind: alarm, instance: r1}
+            exp_annotations:
+              summary: "An alarm at replica r1: run `quorate status`"
               runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratereplicafaulty
-          - exp_labels: {severity: page, kind: double_vote}
+          - exp_labels: {severity: page, replica: r3, kind: evidence}
             exp_annotations:
-              summary: "Evidence against a replica: double_vote, reported by 3 of the replicas"
+              summary: "Evidence against replica r3: run `quorate status`"
               runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratereplicafaulty
 
   - name: Three replicas agree on conduct, and r2 contradicts them on every metric
     interval: 1m
     input_series:
-      - {series: 'up{job="quorate",instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_committee_size{instance="r0"}', values: '4+0x40'}
+      - {series: 'quorate_committee_max_faults{instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_works{word="holding",instance="r0"}', values: '0+0x40'}
+      - {series: 'quorate_committee_size{instance="r1"}', values: '4+0x40'}
+      - {series: 'quorate_committee_max_faults{instance="r1"}', values: '1+0x40'}
+      - {series: 'quorate_works{word="holding",instance="r1"}', values: '0+0x40'}
+      - {series: 'quorate_committee_size{instance="r2"}', values: '4+0x40'}
+      - {series: 'quorate_committee_max_faults{instance="r2"}', values: '1+0x40'}
+      - {series: 'quorate_works{word="holding",instance="r2"}', values: '0+0x40'}
+      - {series: 'quorate_committee_size{instance="r3"}', values: '4+0x40'}
+      - {series: 'quorate_committee_max_faults{instance="r3"}', values: '1+0x40'}
+      - {series: 'quorate_works{word="holding",instance="r3"}', values: '0+0x40'}
+      - {series: 'quorate_problem{kind="threat",severity="page",instance="r0"}', values: '_x20 1+0x20'}
+      - {series: 'quorate_problem{kind="threat",severity="page",instance="r1"}', values: '_x20 1+0x20'}
+      - {series: 'quorate_problem{kind="threat",severity="page",instance="r3"}', values: '_x20 1+0x20'}
+      - {series: 'quorate_problem{kind="threat",severity="page",instance="r2"}', values: '1+0x40'}
       - {series: 'quorate_response{replica="r2",response="noted",instance="r0"}', values: '1+0x40'}
       - {series: 'quorate_response{replica="r0",response="noted",instance="r0"}', values: '0+0x40'}
       - {series: 'quorate_response{replica="r2",response="removal_proposed",instance="r0"}', values: '0+0x19 1+0x20'}
-      - {series: 'quorate_threat_level{instance="r0"}', values: '2+0x19 3+0x20'}
       - {series: 'quorate_bad_link{one="r0",other="r1",instance="r0"}', values: '1+0x40'}
-      - {series: 'up{job="quorate",instance="r1"}', values: '1+0x40'}
       - {series: 'quorate_response{replica="r2",response="noted",instance="r1"}', values: '1+0x40'}
       - {series: 'quorate_response{replica="r0",response="noted",instance="r1"}', values: '0+0x40'}
       - {series: 'quorate_response{replica="r2",response="removal_proposed",instance="r1"}', values: '0+0x19 1+0x20'}
-      - {series: 'quorate_threat_level{instance="r1"}', values: '2+0x19 3+0x20'}
       - {series: 'quorate_bad_link{one="r0",other="r1",instance="r1"}', values: '1+0x40'}
-      - {series: 'up{job="quorate",instance="r2"}', values: '1+0x40'}
       - {series: 'quorate_response{replica="r2",response="noted",instance="r2"}', values: '0+0x40'}
       - {series: 'quorate_response{replica="r0",response="noted",instance="r2"}', values: '1+0x40'}
       - {series: 'quorate_response{replica="r2",response="removal_proposed",instance="r2"}', values: '0+0x40'}
-      - {series: 'quorate_threat_level{instance="r2"}', values: '3+0x40'}
       - {series: 'quorate_bad_link{one="r0",other="r3",instance="r2"}', values: '1+0x40'}
-      - {series: 'up{job="quorate",instance="r3"}', values: '1+0x40'}
       - {series: 'quorate_response{replica="r2",response="noted",instance="r3"}', values: '1+0x40'}
       - {series: 'quorate_response{replica="r0",response="noted",instance="r3"}', values: '0+0x40'}
       - {series: 'quorate_response{replica="r2",response="removal_proposed",instance="r3"}', values: '0+0x19 1+0x20'}
-      - {series: 'quorate_threat_level{instance="r3"}', values: '2+0x19 3+0x20'}
       - {series: 'quorate_bad_link{one="r0",other="r1",instance="r3"}', values: '1+0x40'}
       - {series: 'quorate_vital_warning{kind="vote_delay",replica="r2",instance="r1"}', values: '1+0x40'}
       - {series: 'quorate_vital_warning{kind="flush_time",instance="r1"}', values: '0+0x40'}
@@ -230,36 +396,33 @@ tests:
               summary: "Replica r1 reports worsening vote_delay for r2"
               runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratehealthdeclines
 
-  - name: A repeated alarm keeps the alert firing for exactly one more hour
-    interval: 1m
-    input_series:
-      - {series: 'quorate_alarms{replica="r3",kind="bad_signature",instance="r0"}', values: '_ 1+0x69 2+0x90'}
-    alert_rule_test:
-      - {alertname: QuorateReplicaFaulty, eval_time: 65m, exp_alerts: []}
-      - alertname: QuorateReplicaFaulty
-        eval_time: 75m
-        exp_alerts:
-          - exp_labels: {severity: page, replica: r3, kind: bad_signature}
-            exp_annotations:
-              summary: "Alarm about r3: bad_signature, reported by 1 of the replicas"
-              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratereplicafaulty
-      - {alertname: QuorateReplicaFaulty, eval_time: 140m, exp_alerts: []}
-
   - name: One of four replicas never receives telemetry, and from minute 10 no replica does
     interval: 1m
     input_series:
-      - {series: 'quorate_points_accepted_total{instance="r0"}', values: '0+60x9 540+0x20'}
-      - {series: 'quorate_points_accepted_total{instance="r1"}', values: '0+60x9 540+0x20'}
-      - {series: 'quorate_points_accepted_total{instance="r2"}', values: '0+60x9 540+0x20'}
-      - {series: 'quorate_points_accepted_total{instance="r3"}', values: '0+0x30'}
+      - {series: 'quorate_committee_size{instance="r0"}', values: '4+0x40'}
+      - {series: 'quorate_committee_max_faults{instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_works{word="holding",instance="r0"}', values: '0+0x40'}
+      - {series: 'quorate_committee_size{instance="r1"}', values: '4+0x40'}
+      - {series: 'quorate_committee_max_faults{instance="r1"}', values: '1+0x40'}
+      - {series: 'quorate_works{word="holding",instance="r1"}', values: '0+0x40'}
+      - {series: 'quorate_committee_size{instance="r2"}', values: '4+0x40'}
+      - {series: 'quorate_committee_max_faults{instance="r2"}', values: '1+0x40'}
+      - {series: 'quorate_works{word="holding",instance="r2"}', values: '0+0x40'}
+      - {series: 'quorate_committee_size{instance="r3"}', values: '4+0x40'}
+      - {series: 'quorate_committee_max_faults{instance="r3"}', values: '1+0x40'}
+      - {series: 'quorate_works{word="holding",instance="r3"}', values: '0+0x40'}
+      - {series: 'quorate_problem{kind="no_telemetry",severity="warning",instance="r3"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="no_telemetry",severity="warning",instance="r0"}', values: '_x10 1+0x30'}
+      - {series: 'quorate_problem{kind="no_telemetry",severity="warning",instance="r1"}', values: '_x10 1+0x30'}
+      - {series: 'quorate_problem{kind="no_telemetry",severity="warning",instance="r2"}', values: '_x10 1+0x30'}
     alert_rule_test:
       - {alertname: QuorateTelemetryStopped, eval_time: 9m, exp_alerts: []}
       - alertname: QuorateTelemetryStopped
         eval_time: 17m
         exp_alerts:
-          - exp_labels: {severity: page}
+          - exp_labels: {severity: ticket}
             exp_annotations:
-              summary: "No telemetry accepted for 5 minutes: policies have no data to evaluate"
+              summary: "No telemetry has arrived for 5 minutes or more: policies have no data to evaluate"
               runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratetelemetrystopped
 
   - name: One relay is down and another has a full disk; a restarting relay and a healthy relay do not fire the alert
@@ -306,14 +469,26 @@ tests:
   - name: Three of four replicas report a missing receipt, approval and agent for `pool`; one replica falsely reports the same for `dag`
     interval: 1m
     input_series:
-      - {series: 'quorate_plan_unapplied{target="pool",instance="r0"}', values: '1+0x20'}
-      - {series: 'quorate_plan_unapplied{target="pool",instance="r1"}', values: '1+0x20'}
-      - {series: 'quorate_plan_unapplied{target="pool",instance="r2"}', values: '1+0x20'}
-      - {series: 'quorate_plan_unapplied{target="pool",instance="r3"}', values: '0+0x20'}
-      - {series: 'quorate_plan_unapplied{target="dag",instance="r0"}', values: '0+0x20'}
-      - {series: 'quorate_plan_unapplied{target="dag",instance="r1"}', values: '0+0x20'}
-      - {series: 'quorate_plan_unapplied{target="dag",instance="r2"}', values: '0+0x20'}
-      - {series: 'quorate_plan_unapplied{target="dag",instance="r3"}', values: '1+0x20'}
+      - {series: 'quorate_committee_size{instance="r0"}', values: '4+0x40'}
+      - {series: 'quorate_committee_max_faults{instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_works{word="holding",instance="r0"}', values: '0+0x40'}
+      - {series: 'quorate_committee_size{instance="r1"}', values: '4+0x40'}
+      - {series: 'quorate_committee_max_faults{instance="r1"}', values: '1+0x40'}
+      - {series: 'quorate_works{word="holding",instance="r1"}', values: '0+0x40'}
+      - {series: 'quorate_committee_size{instance="r2"}', values: '4+0x40'}
+      - {series: 'quorate_committee_max_faults{instance="r2"}', values: '1+0x40'}
+      - {series: 'quorate_works{word="holding",instance="r2"}', values: '0+0x40'}
+      - {series: 'quorate_committee_size{instance="r3"}', values: '4+0x40'}
+      - {series: 'quorate_committee_max_faults{instance="r3"}', values: '1+0x40'}
+      - {series: 'quorate_works{word="holding",instance="r3"}', values: '0+0x40'}
+      - {series: 'quorate_problem{kind="no_receipt",subject="pool",severity="warning",instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="no_receipt",subject="pool",severity="warning",instance="r1"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="no_receipt",subject="pool",severity="warning",instance="r2"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="no_receipt",subject="dag",severity="warning",instance="r3"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="no_agent",subject="pool",severity="warning",instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="no_agent",subject="pool",severity="warning",instance="r1"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="no_agent",subject="pool",severity="warning",instance="r2"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="no_agent",subject="dag",severity="warning",instance="r3"}', values: '1+0x40'}
       - {series: 'quorate_approvals_awaited{target="pool",instance="r0"}', values: '2+0x20'}
       - {series: 'quorate_approvals_awaited{target="pool",instance="r1"}', values: '2+0x20'}
       - {series: 'quorate_approvals_awaited{target="pool",instance="r2"}', values: '2+0x20'}
@@ -322,20 +497,12 @@ tests:
       - {series: 'quorate_approvals_awaited{target="dag",instance="r1"}', values: '0+0x20'}
       - {series: 'quorate_approvals_awaited{target="dag",instance="r2"}', values: '0+0x20'}
       - {series: 'quorate_approvals_awaited{target="dag",instance="r3"}', values: '2+0x20'}
-      - {series: 'quorate_agent_silent{target="pool",instance="r0"}', values: '1+0x20'}
-      - {series: 'quorate_agent_silent{target="pool",instance="r1"}', values: '1+0x20'}
-      - {series: 'quorate_agent_silent{target="pool",instance="r2"}', values: '1+0x20'}
-      - {series: 'quorate_agent_silent{target="pool",instance="r3"}', values: '0+0x20'}
-      - {series: 'quorate_agent_silent{target="dag",instance="r0"}', values: '0+0x20'}
-      - {series: 'quorate_agent_silent{target="dag",instance="r1"}', values: '0+0x20'}
-      - {series: 'quorate_agent_silent{target="dag",instance="r2"}', values: '0+0x20'}
-      - {series: 'quorate_agent_silent{target="dag",instance="r3"}', values: '1+0x20'}
     alert_rule_test:
       - {alertname: QuoratePlanNotApplied, eval_time: 2m, exp_alerts: []}
       - alertname: QuoratePlanNotApplied
         eval_time: 4m
         exp_alerts:
-          - exp_labels: {severity: page, target: pool}
+          - exp_labels: {severity: ticket, target: pool}
             exp_annotations:
               summary: "No agent has reported the outcome of the latest plan for pool"
               runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quorateplannotapplied
@@ -343,7 +510,7 @@ tests:
       - alertname: QuorateApprovalsWaiting
         eval_time: 3m
         exp_alerts:
-          - exp_labels: {severity: page, target: pool}
+          - exp_labels: {severity: ticket, target: pool}
             exp_annotations:
               summary: "The latest plan for pool is waiting for operator approval"
               runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quorateapprovalswaiting
@@ -387,11 +554,15 @@ tests:
               summary: "Replica r1 has been down or not ready for 10 minutes"
               runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratereplicadown
 
-  - name: A halted template fires the alert; a policy that has never received its series does not
+  - name: A halted template pages once, although its symptoms are unanswered
     interval: 1m
     input_series:
-      - {series: 'quorate_policy_hindered{policy="keeps-failing",by="halted",instance="r0"}', values: '1+0x5'}
-      - {series: 'quorate_policy_hindered{policy="silent",by="never_seen",instance="r0"}', values: '1+0x5'}
+      - {series: 'quorate_committee_size{instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_committee_max_faults{instance="r0"}', values: '0+0x40'}
+      - {series: 'quorate_works{word="holding",instance="r0"}', values: '0+0x40'}
+      - {series: 'quorate_problem{kind="policy_halted",subject="keeps-failing",severity="page",instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="unanswered",subject="keeps-failing",severity="page",instance="r0"}', values: '1+0x40'}
+      - {series: 'quorate_problem{kind="no_data",subject="silent",severity="warning",instance="r0"}', values: '1+0x40'}
     alert_rule_test:
       - alertname: QuoratePolicyHalted
         eval_time: 2m
@@ -400,6 +571,7 @@ tests:
             exp_annotations:
               summary: "Template keeps-failing has halted for all its targets"
               runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratepolicyhalted
+      - {alertname: QuorateSymptomUnanswered, eval_time: 2m, exp_alerts: []}
 
   - name: A finding without an action fires the alert if most replicas report it, and the runbook link uses the configured base
     interval: 1m

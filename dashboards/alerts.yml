@@ -1,65 +1,128 @@
 # Prometheus alerting rules. docs/runbooks.md has a runbook for each alert.
 #
-# Scrape all replicas of one cluster, and nothing else, under the job `quorate`: the rules derive the quorum from the number of scrape targets.
-# Use a different job for relays. Scrape and evaluation intervals can be up to 1 minute. The durations assume the default window of 10 s.
+# Scrape replicas of one cluster under the job `quorate`: all of them, or only your own. Use a different job for relays. Scrape and evaluation
+# intervals can be up to 1 minute. The durations assume the default window of 10 s.
 #
 # Runbook links start with the external label `runbook_base`: the URL of your copy of the docs directory, without a trailing slash. The default is
 # the copy that the package installs. alertmanager.yml is an example of how to route these alerts.
 #
-# - A replica counts as working if it was not `holding` in at least one scrape of the range: min_over_time(...) == 0. A rolling restart
-#   therefore never looks like several replicas being down at once.
+# - The replicas decide what pages and after how long, and export that as `quorate_problem`. The recording rules merge their lists as
+#   `quorate status` does.
 # - When all replicas should report the same value, the rules use the median. One faulty or lagging replica can then neither trigger nor
 #   suppress an alert.
 
 groups:
   - name: quorate
     rules:
-      # A quorum is two thirds of the replicas, rounded up.
+      - record: quorate:answers
+        expr: count(count by (instance) (quorate_committee_size))
+
+      - record: quorate:max_faults
+        expr: ceil(quantile(0.5, max by (instance) (quorate_committee_max_faults)))
+
+      # f + 1 replicas must list a problem. If fewer than 2f + 1 answer, fewer suffice, so that f replicas still cannot hide it.
+      - record: quorate:needed
+        expr: clamp(quorate:answers - quorate:max_faults, 1, scalar(quorate:max_faults) + 1)
+
+      - record: quorate:problem
+        expr: count by (kind, subject) (count by (kind, subject, instance) (quorate_problem)) >= scalar(quorate:needed)
+
+      - record: quorate:paging
+        expr: count by (kind, subject) (count by (kind, subject, instance) (quorate_problem{severity="page"})) >= scalar(quorate:needed)
+
+      # While the loop is stopped, only the cause pages. Its consequences end a few windows after it.
+      - record: quorate:stopped
+        expr: max by (kind) (max_over_time(quorate:paging{kind=~"quorum_lost|time_ahead|stalled"}[1m]))
+
       - alert: QuorateQuorumLost
-        expr: |
-          (count(min_over_time(quorate_works{word="holding"}[2m]) == 0) or vector(0))
-            < ceil(2 * count(up{job="quorate"}) / 3)
-        for: 1m
+        expr: max(quorate:paging{kind="quorum_lost"})
         labels:
           severity: page
         annotations:
           summary: "Quorum lost: too few replicas are working, so no plan, stop or resume can take effect"
           runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratequorumlost'
 
-      # The range and `for` add up to 10 minutes, which is longer than a machine takes to reboot.
-      - alert: QuorateQuorumAtRisk
+      # A replica that is gone lists no problems. 2 minutes are enough for a restart.
+      - alert: QuorateQuorumLost
+        expr: absent(quorate_works)
+        for: 2m
+        labels:
+          severity: page
+          basis: no_answer
+        annotations:
+          summary: "Prometheus reaches no replica, so nothing shows that the loop is running"
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratequorumlost'
+
+      # A party that scrapes only its own replica gets all the answers that it asks for.
+      - alert: QuorateTooFewAnswers
         expr: |
-          count(min_over_time(quorate_works{word="holding"}[5m]) == 0)
-            == ceil(2 * count(up{job="quorate"}) / 3)
-            < count(up{job="quorate"})
+          count(count by (instance) (quorate_works)) < 2 * quorate:max_faults + 1 < scalar(count(up{job="quorate"}))
+          unless on () quorate:stopped{kind="quorum_lost"}
         for: 5m
         labels:
           severity: page
         annotations:
-          summary: "Only {{ $value }} replicas are working, the minimum for a quorum: one more failure will stop the cluster"
+          summary: "Prometheus reaches only {{ $value }} of the replicas, too few to rely on their lists of problems"
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratetoofewanswers'
+
+      - alert: QuorateQuorumAtRisk
+        expr: |
+          max by (replica) (label_replace(quorate:paging{kind="replica_down"}, "replica", "$1", "subject", "(.*)"))
+          unless on () quorate:stopped{kind="quorum_lost"}
+        labels:
+          severity: page
+        annotations:
+          summary: "Replica {{ $labels.replica }} is down, and one more failure will stop the cluster"
           runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratequorumatrisk'
 
-      # A new head is due every 10 s, and agents treat a head as stale after 30 s. If all replicas are `holding`, QuorateQuorumLost fires instead.
-      - alert: QuorateHeadsStale
-        expr: max(changes(quorate_head_number[3m])) == 0 and min(quorate_works{word="holding"}) == 0
-        for: 1m
+      - alert: QuorateTimeAhead
+        expr: max(quorate:paging{kind="time_ahead"})
         labels:
           severity: page
         annotations:
-          summary: "No new head has been certified for 3 minutes although replicas are working: agents cannot apply new plans"
+          summary: "The agreed time is in the future, so no window closes: `quorate status` shows when the loop resumes"
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratetimeahead'
+
+      - alert: QuorateHeadsStale
+        expr: max(quorate:paging{kind="stalled"}) unless on () quorate:stopped{kind!="stalled"}
+        labels:
+          severity: page
+        annotations:
+          summary: "No window closes or no head is certified although a quorum is connected: agents get no new plans"
           runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quorateheadsstale'
 
-      # An alarm keeps this alert firing for 1 hour after it was last raised. The evidence metric has no label for the offending replica.
-      - alert: QuorateReplicaFaulty
+      # A template is one alert, however many of its instances have the problem.
+      - alert: QuorateSymptomUnanswered
         expr: |
-          count by (replica, kind) (quorate_alarms unless quorate_alarms offset 1h or quorate_alarms > quorate_alarms offset 1h)
-          or count by (kind) (quorate_evidence_total > 0)
+          max by (policy) (label_replace(quorate:paging{kind="unanswered"}, "policy", "$1", "subject", "(.*)"))
+          unless on () quorate:stopped
+          unless on (policy) max by (policy) (label_replace(quorate:paging{kind="policy_halted"}, "policy", "$1", "subject", "(.*)"))
         labels:
           severity: page
         annotations:
-          summary: >-
-            {{ with $labels.replica }}Alarm about {{ . }}{{ else }}Evidence against a replica{{ end -}}
-            : {{ $labels.kind }}, reported by {{ $value }} of the replicas
+          summary: "Policy {{ $labels.policy }} has a lasting symptom, and the loop cannot do more: run `quorate why {{ $labels.policy }}`"
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratesymptomunanswered'
+
+      - alert: QuoratePolicyBlind
+        expr: |
+          max by (policy) (label_replace(quorate:paging{kind="policy_blind"}, "policy", "$1", "subject", "(.*)"))
+          unless on () quorate:stopped
+        labels:
+          severity: page
+        annotations:
+          summary: "Policy {{ $labels.policy }} has lost an input, so it cannot act: run `quorate why {{ $labels.policy }}`"
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratepolicyblind'
+
+      # Only the replica that raises an alarm can observe it, so it needs no confirmation.
+      - alert: QuorateReplicaFaulty
+        expr: |
+          max by (replica, kind, instance) (label_replace(
+            quorate_problem{kind="alarm",severity="page"} or quorate:paging{kind="evidence"}, "replica", "$1", "subject", "(.*)"
+          ))
+        labels:
+          severity: page
+        annotations:
+          summary: "{{ if eq $labels.kind `alarm` }}An alarm at{{ else }}Evidence against{{ end }} replica {{ $labels.replica }}: run `quorate status`"
           runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratereplicafaulty'
 
       # 15 minutes is longer than a restart plus the time that the resulting pattern takes to decay.
@@ -82,8 +145,7 @@ groups:
           runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quorateremovalproposed'
 
       - alert: QuorateThreatCritical
-        expr: quantile(0.5, quorate_threat_level) == 3
-        for: 2m
+        expr: max(quorate:paging{kind="threat"}) unless on () quorate:stopped{kind="quorum_lost"}
         labels:
           severity: page
         annotations:
@@ -91,7 +153,7 @@ groups:
           runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratethreatcritical'
 
       - alert: QuorateBadLink
-        expr: count by (one, other) (quorate_bad_link) > scalar(count(up{job="quorate"})) / 2
+        expr: count by (one, other) (quorate_bad_link) >= scalar(quorate:needed)
         for: 15m
         labels:
           severity: ticket
@@ -108,14 +170,14 @@ groups:
           summary: "Replica {{ $labels.instance }} reports worsening {{ $labels.kind }}{{ with $labels.replica }} for {{ . }}{{ end }}"
           runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratehealthdeclines'
 
-      # Engines export telemetry at least once a minute.
+      # QuoratePolicyBlind pages for the policies that would act.
       - alert: QuorateTelemetryStopped
-        expr: quantile(0.5, increase(quorate_points_accepted_total[5m])) == 0
-        for: 1m
+        expr: max(quorate:problem{kind="no_telemetry"}) unless on () quorate:stopped
+        for: 5m
         labels:
-          severity: page
+          severity: ticket
         annotations:
-          summary: "No telemetry accepted for 5 minutes: policies have no data to evaluate"
+          summary: "No telemetry has arrived for 5 minutes or more: policies have no data to evaluate"
           runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratetelemetrystopped'
 
       # A relay drops data that has been queued for 10 minutes. This alert fires after 6, which leaves 4 to react.
@@ -143,12 +205,12 @@ groups:
           summary: "Samples from source {{ $labels.source }} keep getting lost at {{ $value }} of the replicas, so they cannot determine whether the source has gone silent"
           runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratesourceunknown'
 
-      # The metric becomes 1 one minute after the plan is issued. A plan expires after 15 minutes unless its policy overrides that.
+      # The problem is listed one minute after the plan is issued. QuorateSymptomUnanswered pages if the symptom lasts.
       - alert: QuoratePlanNotApplied
-        expr: quantile by (target) (0.5, quorate_plan_unapplied) > 0
+        expr: max by (target) (label_replace(quorate:problem{kind="no_receipt"}, "target", "$1", "subject", "(.*)"))
         for: 3m
         labels:
-          severity: page
+          severity: ticket
         annotations:
           summary: "No agent has reported the outcome of the latest plan for {{ $labels.target }}"
           runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quorateplannotapplied'
@@ -158,7 +220,7 @@ groups:
         expr: quantile by (target) (0.5, quorate_approvals_awaited) > 0
         for: 2m
         labels:
-          severity: page
+          severity: ticket
         annotations:
           summary: "The latest plan for {{ $labels.target }} is waiting for operator approval"
           runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quorateapprovalswaiting'
@@ -177,7 +239,7 @@ groups:
           runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratereplicadown'
 
       - alert: QuorateAgentSilent
-        expr: quantile by (target) (0.5, quorate_agent_silent) > 0
+        expr: max by (target) (label_replace(quorate:problem{kind=~"no_agent|target_unreadable"}, "target", "$1", "subject", "(.*)"))
         for: 5m
         labels:
           severity: ticket
@@ -186,8 +248,7 @@ groups:
           runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quorateagentsilent'
 
       - alert: QuoratePolicyHalted
-        expr: count by (policy) (quorate_policy_hindered{by="halted"})
-        for: 1m
+        expr: max by (policy) (label_replace(quorate:paging{kind="policy_halted"}, "policy", "$1", "subject", "(.*)"))
         labels:
           severity: page
         annotations:
@@ -292,3 +353,34 @@ groups:
         annotations:
           summary: "On {{ $labels.instance }}, {{ humanizePercentage $value }} of attempts to reach the {{ $labels.edge }} dependency are failing"
           runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quorateedgefailing'
+
+  # Replicas of release 0.2.0 export no list of problems. These rules watch their quorum until the first one is upgraded. A quorum is two thirds of
+  # the replicas, rounded up. A replica counts as working if it was not `holding` in one scrape of the range, so a rolling restart fires neither.
+  - name: quorate-before-upgrade
+    rules:
+      - alert: QuorateQuorumLost
+        expr: |
+          (count(min_over_time(quorate_works{word="holding"}[2m]) == 0) or vector(0))
+            < ceil(2 * count(up{job="quorate"}) / 3)
+          and on () quorate_works unless on () quorate_committee_size
+        for: 1m
+        labels:
+          severity: page
+          basis: scrape_targets
+        annotations:
+          summary: "Quorum lost: too few replicas are working, so no plan, stop or resume can take effect"
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratequorumlost'
+
+      - alert: QuorateQuorumAtRisk
+        expr: |
+          count(min_over_time(quorate_works{word="holding"}[5m]) == 0)
+            == ceil(2 * count(up{job="quorate"}) / 3)
+            < count(up{job="quorate"})
+          unless on () quorate_committee_size
+        for: 5m
+        labels:
+          severity: page
+          basis: scrape_targets
+        annotations:
+          summary: "Only {{ $value }} replicas are working, the minimum for a quorum: one more failure will stop the cluster"
+          runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratequorumatrisk'
