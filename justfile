@@ -320,6 +320,16 @@ proposers:
 # Drive a browser against the console of a real cluster, and check the dashboards against Grafana's schema
 console *arguments: (_console-python "debug" "-m unittest discover --start-directory tests/console" arguments)
 
+# Requires Prometheus and libfaketime, which `scripts/setup test` installs. Set QUORATE_PROGRAM to test an existing
+# binary.
+# Check that every view shows the same problems, and that Prometheus pages for them, on real clusters
+health:
+    #!/usr/bin/env bash
+    set -euo pipefail
+    [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --locked --bin quorate
+    QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/debug/quorate}" PYTHONPATH="{{rig_path}}" \
+        python3 -B -m unittest discover --start-directory tests/health
+
 # Regenerate the screenshots of the console in docs/images
 screenshots: (_console-python "debug" "tests/console/screenshots.py" "docs/images")
 
