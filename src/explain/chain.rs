@@ -186,6 +186,10 @@ impl ChainWalk<'_> {
         self.shadow_obstacle(action).map_or(Ok(()), Err)?;
         self.pass(Link::Mode, "act");
         self.check_stops(action)?;
+        // A halt does not end by itself, so it comes before any cooldown. It allows rollbacks.
+        if matches!(decision, PolicyDecision::Held { .. }) {
+            self.halt(action).map_or(Ok(()), Err)?;
+        }
         let is_deliberate =
             matches!(decision, PolicyDecision::Held { why } if holds::verdict(why) == Verdict::Held);
         if let Some(dead_end) = self.dead_end(action).filter(|_| !is_deliberate) {

@@ -236,7 +236,7 @@ pub(crate) fn obstacle(why: &Hold, policy: &Policy, action: &PolicyAction) -> Bo
 
 pub(crate) fn at_maximum(detail: String) -> Box<Obstacle> {
     Obstacle::new((Link::Change, Blocked), "at_maximum", "the target is at its `max`", detail)
-        .next("check what the workers share, or raise `max` with `quorate policy apply`")
+        .next("find the source of the load, or raise `max` with `quorate policy apply`")
 }
 
 /// Explains why a pool stays below the size that its load needs.

@@ -8,6 +8,7 @@ mod facts;
 mod inputs;
 mod kind;
 mod merge;
+mod policies;
 mod summary;
 #[cfg(test)]
 mod tests;
@@ -112,7 +113,7 @@ pub struct Fault {
     lasted: Millis,
     /// How long this process has observed the fault, by the monotonic clock.
     observed_for: Millis,
-    /// Whether this process has itself observed all of `lasted`.
+    /// Whether `lasted` alone decides, without a minute of observation by this process.
     is_settled: bool,
     /// The problems that cause this one if they exist, the likeliest first.
     causes: Vec<ProblemKey>,

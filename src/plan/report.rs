@@ -437,7 +437,8 @@ impl fmt::Display for HoldReason {
             Self::Contradicted { said: reported, seen, since } => {
                 write!(
                     f,
-                    "the target's agent reports {reported}, but its metrics have shown {seen} since {since}"
+                    "the target's agent reports {reported}, but its metrics have shown {seen} since {}",
+                    Utc(*since)
                 )
             }
             Self::WrongKind => f.write_str("the action does not apply to this kind of target"),

@@ -86,7 +86,7 @@ pub fn list_faults(
     faults
 }
 
-/// Returns the problems of a replica that has sent no list of them. Those that page only after a delay do not page.
+/// Returns the problems of a replica that has sent no list of them. Those whose delay needs a history do not page.
 #[must_use]
 pub fn infer_problems(status: &StatusSnapshot) -> Vec<Problem> {
     let mut faults = component_faults(status, &FaultContext::default());

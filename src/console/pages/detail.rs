@@ -15,7 +15,7 @@ use super::{
 use crate::{
     context::{Context, Loaded, Page},
     history::History,
-    parts::{Trust, address, card, empty, named_link, notice, or_failure, plan_address, prose},
+    parts::{Trust, address, card, empty, named_link, notice, or_failure, plan_address, prose, tone_of},
 };
 use quorate_api::status::TargetStatus;
 use quorate_client::{
@@ -26,6 +26,7 @@ use quorate_client::{
 use quorate_documents::policy::{Policy, Target};
 use quorate_explain::{
     Explanation, PolicyThresholds, Step, StepState,
+    problems::Subject,
     text::{describe_limits, describe_stop_details, format_date, format_duration},
 };
 use quorate_html::{Tone, badge, date};
@@ -78,7 +79,13 @@ async fn build_policy(context: &Context, query: Parameters) -> Result<Page, Box<
             return Err(missing(&format!("No policy is named {:?}. It may have been removed.", query.name)));
         }
         let instances = address("policies", &[("q", &format!("{}@", query.name))]);
-        let content = html! { h1 { (query.name) } p { "This policy has " a href=(instances) { "one instance for each of its targets" } "." } };
+        let subject = Subject::Policy(query.name.clone());
+        let problems = loaded.view.health.iter().filter(|problem| problem.subject == subject);
+        let problems = html! { @for problem in problems {
+            p { (badge(tone_of(problem.severity), problem.severity.into())) " " (problem.headline(None)) }
+            @for detail in &problem.details { p { (detail) } }
+        } };
+        let content = html! { h1 { (query.name) } (problems) p { "This policy has " a href=(instances) { "one instance for each of its targets" } "." } };
         return Ok(Page::new(&query.name, content));
     };
     let row =

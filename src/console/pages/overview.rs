@@ -95,7 +95,7 @@ fn problem_list(context: &Context, health: &Health, lines: &[ProblemLine<'_>]) -
                     (badge(tone_of(line.severity), line.severity.into())) " " (line.headline) " "
                     @if let Some(count) = reported_by(line.cause()) { (context.trust(count)) }
                     @for detail in line.details.iter().take(MAX_LISTED) { small { (detail) } }
-                    small { "Next: " a href=(next_page(line)) { (prose(&line.cause().next)) } }
+                    small { "Next: " a href=(next_page(line)) { (prose(&line.next)) } }
                 }
             }
         }

@@ -26,6 +26,10 @@ use quorate_types::{Quantity, UnixMillis};
 pub(crate) enum Verdict {
     /// No confirmed window has been evaluated for the policies in force.
     NotEvaluated,
+    /// The policy has its inputs, and has nothing to do.
+    Clear,
+    /// The condition holds, but has not held for its `for` time.
+    Pending,
     /// The policy has its inputs, but no new decision.
     Unchanged,
     /// The loop is acting on the symptom, or waits for a cooldown.
@@ -116,6 +120,9 @@ impl ChainWalk<'_> {
     fn judge_finding(&self) -> Option<Judgement> {
         let action = self.policy.action.as_ref()?;
         let Some(finding) = self.symptom() else {
+            if self.cycle.pending_symptom(self.index).is_some() && self.standing_hold(action).is_none() {
+                return Some(Judgement::new(Verdict::Pending, None));
+            }
             let decides_on_new_samples = matches!(
                 self.policy.condition,
                 Condition::Capacity(_) | Condition::Goal(_) | Condition::Brake { .. }
@@ -207,6 +214,11 @@ impl ChainWalk<'_> {
             (ActionKind::Resume | ActionKind::ResumeManualPause, _) => {
                 state == Some(DesiredState::Running {})
             }
+            (ActionKind::Choose(choice), _) => state == Some(DesiredState::Chosen { choice }),
+            (
+                ActionKind::AddSlots(..=-1),
+                Some(TargetKind::Pool { min, .. } | TargetKind::Number { min, .. }),
+            ) => state.and_then(DesiredState::numeric_value) == Some(*min),
             (ActionKind::SetSlots(wanted), _) => state.and_then(DesiredState::numeric_value) == Some(wanted),
             (
                 ActionKind::AddSlots(1..),
@@ -216,12 +228,35 @@ impl ChainWalk<'_> {
         }
     }
 
-    /// Returns whether the policy raises its target because there is room for that, and not because of a load.
+    /// Returns whether the policy raises its target because there is spare capacity, and not because of a load.
     fn restores_capacity(&self, action: &PolicyAction) -> bool {
-        let is_calm =
-            matches!(self.policy.condition, Condition::Threshold { side: ThresholdSide::Below, .. });
-        self.policy.calendar_condition().is_some()
-            || is_calm && action.controls.judged == SuccessCriterion::ByNothing
+        self.policy.calendar_condition().is_some() || self.acts_when_calm(action)
+    }
+
+    /// Returns whether a hold only limits the pace at which the policy gives up idle capacity, which is deliberate.
+    fn paces_release(&self, action: &PolicyAction, why: &HoldReason) -> bool {
+        let is_pace = matches!(
+            why,
+            HoldReason::PlansPerHour { .. }
+                | HoldReason::PolicyPlansPerHour { .. }
+                | HoldReason::SlotsPerHour { .. }
+                | HoldReason::TooManyChanging { .. }
+        );
+        is_pace && matches!(action.change, ActionKind::AddSlots(..=-1)) && self.acts_when_calm(action)
+    }
+
+    /// Returns whether the policy's condition is the absence of load, which its plans are not meant to end.
+    fn acts_when_calm(&self, action: &PolicyAction) -> bool {
+        matches!(self.policy.condition, Condition::Threshold { side: ThresholdSide::Below, .. })
+            && action.controls.judged == SuccessCriterion::ByNothing
+    }
+
+    /// Returns the halt of the policy's template.
+    pub(super) fn halt(&self, action: &PolicyAction) -> Option<Box<Obstacle>> {
+        let (template, _) = split_instance_name(&self.policy.name)?;
+        let halt = self.cycle.state().halted_templates().get(template)?;
+        let why = HoldReason::Halted { since: halt.since, targets: halt.targets.clone() };
+        Some(holds::obstacle(&why, self.policy, action))
     }
 
     /// Returns the policy's witnesses, and the policies to which an undecided expression refers.
@@ -254,6 +289,8 @@ impl ChainWalk<'_> {
             judged(Verdict::Held, holds::obstacle(why, self.policy, action))
         } else if let Some(obstacle) = self.dead_end(action) {
             judged(Verdict::Unanswered, obstacle)
+        } else if let Some((_, why)) = hold.filter(|(_, why)| self.paces_release(action, why)) {
+            judged(Verdict::Held, holds::obstacle(why, self.policy, action))
         } else if let Some((verdict, why)) = hold {
             judged(verdict, holds::obstacle(why, self.policy, action))
         } else if self.newest_plan().is_none_or(|plan| !self.is_of_recent_cycle(plan.document.seq)) {
@@ -293,11 +330,12 @@ impl ChainWalk<'_> {
     fn limit_obstacle(&self, action: &PolicyAction, finding: &Finding) -> Box<Obstacle> {
         self.scaling_limit(action).unwrap_or_else(|| {
             let state = self.target_state().map_or_else(String::new, |state| format!(" at {state}"));
-            holds::at_maximum(format!(
-                "{}, with {}{state}",
-                describe_symptom(self.policy, finding),
-                action.target
-            ))
+            let band = match action.controls.up.dead_band {
+                ..=1 => String::new(),
+                band => format!("; its dead band forbids a step of less than {band}"),
+            };
+            let symptom = describe_symptom(self.policy, finding);
+            holds::at_maximum(format!("{symptom}, with {}{state}{band}", action.target))
         })
     }
 

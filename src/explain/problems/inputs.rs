@@ -11,6 +11,9 @@ use quorate_types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 /// The number of sources that are remembered. The monitor has fewer at a time.
 const MAX_SOURCES: usize = 1_024;
 
+/// The number of windows after which jobs that went missing once, for example in a purge, no longer count.
+const IMBALANCE_WINDOWS: u32 = 12;
+
 /// What one replica has observed of the policies' inputs since its process started.
 #[derive(Debug, Default)]
 pub struct InputActivity {
@@ -50,6 +53,8 @@ struct JobBalance {
     without_arrivals: Option<(Quantity, Quantity)>,
     /// While completions are missing: how many more jobs can start without a completion.
     without_completions: Option<Quantity>,
+    /// The number of windows since a negative balance last fell.
+    unchanged_for: u32,
 }
 
 impl JobBalance {
@@ -57,6 +62,7 @@ impl JobBalance {
         if let Some(same) = before.filter(|before| before.newest.window == now.window) {
             return same;
         }
+        let before = before.filter(|before| before.unchanged_for < IMBALANCE_WINDOWS);
         let without_arrivals =
             now.arrived.is_none().then(|| match before.and_then(|it| it.without_arrivals) {
                 Some((lowest, left)) => {
@@ -70,7 +76,16 @@ impl JobBalance {
                 free.minus(now.arrived.unwrap_or(Quantity::ZERO)).plus(now.waiting).minus(waited)
             })
         });
-        Self { newest: now, without_arrivals, without_completions }
+        let balance = Self { newest: now, without_arrivals, without_completions, unchanged_for: 0 };
+        let unchanged = before
+            .filter(|before| before.deficit() < Quantity::ZERO && before.deficit() <= balance.deficit());
+        Self { unchanged_for: unchanged.map_or(0, |before| before.unchanged_for + 1), ..balance }
+    }
+
+    /// Returns the lower of the two balances, or zero if neither is negative.
+    fn deficit(self) -> Quantity {
+        let balances = [self.without_arrivals.map(|(_, left)| left), self.without_completions];
+        balances.into_iter().flatten().fold(Quantity::ZERO, Quantity::min)
     }
 }
 

@@ -147,8 +147,8 @@ kinds! {
     Alarm(Degraded, AtOnce, Replicas)
         "NAME has had an alarm" / "replicas have alarms", lacks "a record without alarms",
         next "`quorate status --details`, then docs/runbooks.md";
-    /// More replicas are suspected of being faulty than the cluster can tolerate.
-    Threat(Full, Settled, Replicas)
+    /// More replicas are suspected of being faulty than the cluster can tolerate. It pages after 60 windows.
+    Threat(Full, AtOnce, Replicas)
         "the threat level has been critical" / "", lacks "enough trusted replicas",
         next "`quorate replica list`";
     /// The replica's clock differs from its peers', or has just stepped forward.
@@ -263,8 +263,9 @@ kinds! {
         next "`quorate resume --target NAME` when it is safe";
     /// Plans, proposals, policy changes or motions wait for operators.
     AwaitingReview(Full, Deliberate, Policies)
-        "something has been waiting for operators" / "", lacks "", next "`quorate review`";
-    /// A policy has a symptom, but shadow mode, a stop, a calendar, a proposal or an approval holds it back.
+        "a change has been waiting for operators" / "", lacks "", next "`quorate review`";
+    /// A policy has a symptom, but shadow mode, a stop, a calendar, a proposal, an approval or the pace of a
+    /// scale-down holds it back.
     Held(Full, Deliberate, Policies)
         "the symptom of NAME has been left alone on purpose" / "symptoms are left alone on purpose", lacks "",
         next "`quorate why NAME`";
@@ -340,7 +341,7 @@ impl ProblemKind {
     #[expect(clippy::wildcard_enum_match_arm, reason = "most kinds have no such cause")]
     pub(super) const fn cluster_causes(self) -> &'static [Self] {
         match self {
-            Self::ReplicaDown | Self::Threat | Self::BadLink => &[Self::QuorumLost],
+            Self::ReplicaDown | Self::Threat | Self::BadLink | Self::NoAgent => &[Self::QuorumLost],
             Self::Stalled => &[Self::QuorumLost, Self::TimeAhead],
             Self::NoTelemetry | Self::NoReceipt | Self::Unanswered => {
                 &[Self::QuorumLost, Self::TimeAhead, Self::Stalled]

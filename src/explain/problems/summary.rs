@@ -2,7 +2,7 @@
 //!
 //! Invariant: every problem belongs to exactly one line, which is as severe as its most severe problem.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Problem, ProblemKey, Severity};
 use crate::text::{format_date, format_time};
@@ -24,12 +24,13 @@ pub struct ProblemLine<'a> {
     pub headline: String,
     /// The headlines of the consequences, the most severe first, and then the details.
     pub details: Vec<String>,
-    /// The causes, and then the consequences. The first has the next step.
+    pub next: String,
+    /// The causes, and then the consequences.
     pub problems: Vec<&'a Problem>,
 }
 
 impl<'a> ProblemLine<'a> {
-    /// Returns the problem whose next step applies to the line.
+    /// Returns the first cause.
     #[must_use]
     pub fn cause(&self) -> &'a Problem {
         self.problems[0]
@@ -110,7 +111,15 @@ fn build_line<'a>(
     }
     details.extend(consequences.iter().take(MIN_GROUPED).flat_map(|problem| &problem.details).cloned());
     let headline = group_headline(&causes, now);
-    ProblemLine { severity, headline, details, problems: [causes, consequences].concat() }
+    let mut seen = BTreeSet::new();
+    details.retain(|detail| seen.insert(detail.clone()));
+    let first = causes[0];
+    let next = if causes.iter().all(|cause| cause.next == first.next) {
+        first.next.clone()
+    } else {
+        format!("for each of them: {}", first.kind.next_step("NAME"))
+    };
+    ProblemLine { severity, headline, details, next, problems: [causes, consequences].concat() }
 }
 
 /// Returns the headline of one problem, or of several of one kind.

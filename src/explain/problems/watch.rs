@@ -6,9 +6,11 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Fault, Problem, ProblemKey, ProblemKind, Subject,
+    Fault, Problem, ProblemKey, ProblemKind, SETTLING_TIME, Subject,
     inputs::{Durations, InputActivity},
-    list_problems, progress_limit,
+    list_problems,
+    policies::{PolicyState, Review},
+    progress_limit,
 };
 use crate::{
     DecisionRecorder, LocalFacts,
@@ -16,14 +18,12 @@ use crate::{
     text::format_date,
 };
 use quorate_cycle::Cycle;
-use quorate_documents::{genesis::Parameters, policy::Policy};
+use quorate_documents::genesis::Parameters;
 use quorate_knowledge::{fold::ReplicatedState, log::change::FoldChange, windows::snapshot::Finality};
 use quorate_monitor::Catalog;
 use quorate_plan::HoldReason;
 use quorate_types::{Millis, SourceId, UnixMillis};
 
-/// The number of windows for which a policy must lack data before that is listed. A restart causes up to two.
-const MIN_WINDOWS_WITHOUT_DATA: u64 = 3;
 /// How far the agreed time may be ahead of this replica's clock. The loop pauses for that long.
 const MAX_TIME_AHEAD: Millis = Millis::from_secs(30);
 
@@ -40,6 +40,7 @@ pub struct Moment {
 pub struct ProblemWatch {
     page_after: Millis,
     started: Millis,
+    first_review: Option<Millis>,
     /// When each fault was first seen, and since when it has been one that may page.
     first_seen: BTreeMap<ProblemKey, (UnixMillis, Millis)>,
     last_window: Moment,
@@ -50,25 +51,13 @@ pub struct ProblemWatch {
     policies: BTreeMap<String, PolicyState>,
 }
 
-/// What is remembered of a policy that has a symptom or lacks data.
-#[derive(Debug, Default)]
-struct PolicyState {
-    fault: Option<Fault>,
-    /// Whether the fault lasts while the loop tries again.
-    outlasts_attempts: bool,
-    without_data_since: Option<Millis>,
-    /// Since when the policy would have acted, and has lacked data that it once had.
-    blind_since: Option<Millis>,
-    /// Since when the policy has derived plans, none of which was logged.
-    uncertified_since: Option<Millis>,
-}
-
 impl ProblemWatch {
     #[must_use]
     pub fn new(page_after: Millis, now: Moment) -> Self {
         Self {
             page_after,
             started: now.elapsed,
+            first_review: None,
             first_seen: BTreeMap::new(),
             last_window: now,
             last_head: now,
@@ -128,10 +117,25 @@ impl ProblemWatch {
         self.inputs.record_jobs(recorder.jobs_of_models_without_a_counter());
         let local = LocalFacts { inputs: Some(&self.inputs), ..local };
         let mut before = std::mem::take(&mut self.policies);
+        let review = Review {
+            now: now.elapsed,
+            agreed: state.now().unwrap_or_default(),
+            follows_restart: time_between(*self.first_review.get_or_insert(now.elapsed), now.elapsed)
+                < SETTLING_TIME,
+            page_after: self.page_after,
+            parameters: &state.genesis().parameters,
+        };
         for (index, policy) in state.genesis().policies.iter().enumerate() {
-            let Some(judgement) = recorder.judge(cycle, index, local) else { continue };
-            let mut known = before.remove(&policy.name).unwrap_or_default();
-            known.update(judgement, policy, state, (now.elapsed, self.page_after));
+            let known = before.remove(&policy.name);
+            let clear = || {
+                known
+                    .as_ref()
+                    .is_some_and(PolicyState::has_incident)
+                    .then(|| Judgement::new(Verdict::Clear, None))
+            };
+            let Some(judgement) = recorder.judge(cycle, index, local).or_else(clear) else { continue };
+            let mut known = known.unwrap_or_default();
+            known.update(judgement, &policy.name, review);
             self.policies.insert(policy.name.clone(), known);
         }
     }
@@ -161,13 +165,10 @@ impl ProblemWatch {
         }
         faults.extend(state.halted_templates().iter().map(|(name, halt)| {
             let why = HoldReason::Halted { since: halt.since, targets: halt.targets.clone() };
-            Fault::new(
-                ProblemKind::PolicyHalted,
-                Subject::Policy(name.clone()),
-                "its plans did not help or were undone",
-            )
-            .since(Some(halt.since))
-            .details([why.to_string()])
+            let cause = "its plans did not help or were undone";
+            let mut fault = Fault::new(ProblemKind::PolicyHalted, Subject::Policy(name.clone()), cause);
+            fault.is_settled = state.now().is_some_and(|now| now.since(halt.since) >= SETTLING_TIME);
+            fault.since(Some(halt.since)).details([why.to_string()])
         }));
         faults.extend(self.named_sources.iter().filter_map(|source| {
             let since = self.inputs.silent_since(source)?;
@@ -204,80 +205,6 @@ impl ProblemWatch {
         };
         Some(Fault::new(ProblemKind::Stalled, Subject::Cluster, cause).since(Some(last.wall)))
     }
-}
-
-impl PolicyState {
-    fn is(&self, kind: ProblemKind) -> bool {
-        self.fault.as_ref().is_some_and(|fault| fault.problem.kind == kind)
-    }
-
-    fn update(
-        &mut self,
-        judgement: Judgement,
-        policy: &Policy,
-        state: &ReplicatedState,
-        times: (Millis, Millis),
-    ) {
-        let (now, page_after) = times;
-        let parameters = &state.genesis().parameters;
-        let verdict = judgement.verdict;
-        let lasted = |since: &mut Option<Millis>, applies: bool| {
-            *since = applies.then(|| since.unwrap_or(now));
-            time_between(since.unwrap_or(now), now)
-        };
-        if verdict == Verdict::NotEvaluated {
-            return;
-        }
-        let without_data = lasted(&mut self.without_data_since, verdict.lacks_data());
-        let blind = lasted(&mut self.blind_since, verdict == Verdict::Blind { would_act: true });
-        let uncertified = lasted(&mut self.uncertified_since, verdict == Verdict::Uncertified);
-        let was_unanswered = self.is(ProblemKind::Unanswered);
-        let usual_gap = if judgement.has_rare_samples {
-            page_after
-        } else {
-            parameters.window.times(MIN_WINDOWS_WITHOUT_DATA)
-        };
-        let kind = match verdict {
-            // Lost data is no recovery, so the symptom stays listed until the loss itself pages.
-            Verdict::Blind { would_act: true } if was_unanswered && blind < page_after => return,
-            Verdict::Blind { .. } | Verdict::NoData if without_data < usual_gap.min(page_after) => None,
-            Verdict::Unchanged if was_unanswered || self.is(ProblemKind::Held) => return,
-            Verdict::Blind { .. } => Some(ProblemKind::PolicyBlind),
-            Verdict::NoData => Some(ProblemKind::NoData),
-            Verdict::Uncertified if uncertified > progress_limit(parameters) => Some(ProblemKind::Unanswered),
-            Verdict::InProgress | Verdict::Uncertified if self.outlasts_attempts => return,
-            Verdict::InProgress | Verdict::Uncertified | Verdict::Unchanged | Verdict::NotEvaluated => None,
-            Verdict::Unanswered | Verdict::Exhausted => Some(ProblemKind::Unanswered),
-            Verdict::Held => Some(ProblemKind::Held),
-        };
-        self.outlasts_attempts = verdict == Verdict::Exhausted;
-        self.fault = kind.map(|kind| {
-            let mut fault = policy_fault(kind, judgement, policy);
-            fault.lasted = match fault.problem.since_ms {
-                Some(since) if !verdict.lacks_data() => state.now().unwrap_or_default().since(since),
-                Some(_) | None => blind,
-            };
-            fault.is_settled = verdict.lacks_data();
-            fault
-        });
-    }
-}
-
-fn policy_fault(kind: ProblemKind, judgement: Judgement, policy: &Policy) -> Fault {
-    let Judgement { verdict, since, obstacle, causes, consequences, .. } = judgement;
-    let mut fault = Fault::new(kind, Subject::Policy(policy.name.clone()), "")
-        .since(since)
-        .paging_only_if(verdict != Verdict::Blind { would_act: false })
-        .caused_by(causes);
-    fault.consequences = consequences;
-    if let Some(obstacle) = obstacle {
-        fault.problem.cause = obstacle.summary;
-        fault.problem.details.push(crate::text::escape_line(&obstacle.step.detail).into_owned());
-        if let Some(next) = obstacle.next {
-            fault.problem.next = format!("{next}; see {}", fault.problem.next);
-        }
-    }
-    fault
 }
 
 pub(super) const fn time_between(earlier: Millis, later: Millis) -> Millis {

@@ -118,13 +118,19 @@ impl WebhookQueue {
         }
         let now = steady_clock();
         let started_keys = BTreeSet::from_iter(started.iter().map(|page| page.key()));
-        for line in summarize(all, now) {
+        // Older pages of the same kind must not take the place of the new ones on a shared line.
+        let causes = BTreeSet::from_iter(started.iter().filter_map(|page| page.caused_by.clone()));
+        let is_related = |problem: &&Problem| {
+            let is_consequence = problem.caused_by.as_ref().is_some_and(|cause| started_keys.contains(cause));
+            is_consequence || started_keys.contains(&problem.key()) || causes.contains(&problem.key())
+        };
+        for line in summarize(all.iter().filter(is_related), now) {
             if line.problems.iter().any(|problem| started_keys.contains(&problem.key())) {
                 let details = line.details.iter().take(DETAILS_PER_PAGE).map(|detail| format!(" - {detail}"));
                 let text = escape_chat_text(&format!("{}{}", line.headline, String::from_iter(details)));
                 self.push(
                     Urgency::Page,
-                    format!("*Needs a person*: {text}. Next: {}", escape_markup(&line.cause().next)),
+                    format!("*Needs a person*: {text}. Next: {}", escape_markup(&line.next)),
                 );
             }
         }
@@ -139,8 +145,9 @@ impl WebhookQueue {
     }
 
     pub(crate) fn notify_engine_error(&self, target: &TargetId, error: &str) {
-        let text = escape_chat_text(&format!("the agent of {target} reports: {error}"));
-        self.push(Urgency::Attention, format!("*Engine error*: {text} Run `quorate why {target}`"));
+        let text =
+            escape_chat_text(&format!("the agent of {target} reports: {}", error.trim_end_matches('.')));
+        self.push(Urgency::Attention, format!("*Engine error*: {text}. Run `quorate why {target}`"));
     }
 
     fn push(&self, urgency: Urgency, text: String) {

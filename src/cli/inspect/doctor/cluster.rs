@@ -85,9 +85,9 @@ fn report_problems(health: &Health, report: &mut Report) {
         let details = line.details.iter().take(MAX_DETAILS).map(|detail| format!("; {detail}"));
         let text = format!("{}{}", line.headline, String::from_iter(details));
         if line.problems.iter().any(|problem| problem.level() > ServiceLevel::Full) {
-            report.fail(cause.kind.area().into(), text, &cause.next);
+            report.fail(cause.kind.area().into(), text, &line.next);
         } else if line.severity == Severity::Warning {
-            report.warn(cause.kind.area().into(), text, &cause.next);
+            report.warn(cause.kind.area().into(), text, &line.next);
         } else {
             report.pass(cause.kind.area().into(), text);
         }

@@ -24,7 +24,7 @@ impl fmt::Display for ProblemList<'_> {
         for (index, cause) in causes.iter().enumerate() {
             let Some(spare) = left.checked_sub(2) else {
                 let more = format_count(causes.len() - index, "more problem");
-                return writeln!(f, "{more}: `quorate status -o jsonl` lists them");
+                return writeln!(f, "{more}: run `quorate status -o jsonl` to list all of them");
             };
             // Details must not push out the causes that follow.
             let details = cause
@@ -40,7 +40,7 @@ impl fmt::Display for ProblemList<'_> {
             };
             writeln!(f, "{mark}  {}", cause.headline)?;
             cause.details[..details].iter().try_for_each(|detail| writeln!(f, "      - {detail}"))?;
-            writeln!(f, "      next: {}", cause.cause().next)?;
+            writeln!(f, "      next: {}", cause.next)?;
         }
         Ok(())
     }
