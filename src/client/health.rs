@@ -80,8 +80,7 @@ impl Health {
             }
             (ServiceLevel::Degraded, _) => "degraded: the loop runs, but something is unavailable",
             (ServiceLevel::Full, Some(Severity::Warning)) => "running, but something needs attention",
-            (ServiceLevel::Full, Some(Severity::Note)) => "full: everything works; see the notes",
-            (ServiceLevel::Full, None) => "full: everything works",
+            (ServiceLevel::Full, Some(Severity::Note) | None) => "full: everything works",
         }
     }
 }

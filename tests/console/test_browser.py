@@ -274,4 +274,4 @@ class Console(unittest.TestCase):
         self.see("the quorum is lost. Until")
         self.click("Stop all")
         self.click("Stop", "button")
-        self.see_title(re.compile("not confirmed|not known yet"))
+        self.see_title(re.compile("Not stopped|not known yet"))

@@ -145,7 +145,8 @@ def blind(policy, series, name, **more):
     return Situation(name, [f"page policy_blind {policy}"], {"QuoratePolicyBlind"}, {series: None}, **more)
 
 
-ACTING = [pool for pool in POOLS if pool not in ("shadow", "frozen", "restored")] + [
+# The others may not act, or have their target where they would put it.
+ACTING = [pool for pool in POOLS if pool not in ("shadow", "frozen", "restored", "idle")] + [
     "late@dag/etl",
     "failing@dag/etl",
 ]
