@@ -422,7 +422,7 @@ mod tests {
         let text = super::StatusSummary { lines: &lines, reasons: Vec::new() }.to_string();
         assert!(text.lines().count() <= 24 && text.lines().all(|line| line.chars().count() <= 160), "{text}");
         assert!(text.contains(r"a\u{1b}[2J\nall is well"), "{text}");
-        assert!(text.contains("5000 targets have no live agent"), "{text}");
+        assert!(text.contains("5000 targets keep being reset"), "{text}");
     }
 
     #[test]
