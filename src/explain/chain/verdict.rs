@@ -242,7 +242,10 @@ impl ChainWalk<'_> {
                 | HoldReason::SlotsPerHour { .. }
                 | HoldReason::TooManyChanging { .. }
         );
-        is_pace && matches!(action.change, ActionKind::AddSlots(..=-1)) && self.acts_when_calm(action)
+        let amount = self.target_state().and_then(DesiredState::numeric_value);
+        let lowers = matches!(action.change, ActionKind::AddSlots(..=-1))
+            || matches!(action.change, ActionKind::SetSlots(wanted) if Some(wanted) < amount);
+        is_pace && lowers && self.acts_when_calm(action)
     }
 
     /// Returns whether the policy's condition is the absence of load, which its plans are not meant to end.

@@ -53,7 +53,7 @@ struct JobBalance {
     without_arrivals: Option<(Quantity, Quantity)>,
     /// While completions are missing: how many more jobs can start without a completion.
     without_completions: Option<Quantity>,
-    /// The number of windows since a negative balance last fell.
+    /// The number of windows since `without_completions` last fell, while it is negative.
     unchanged_for: u32,
 }
 
@@ -62,7 +62,6 @@ impl JobBalance {
         if let Some(same) = before.filter(|before| before.newest.window == now.window) {
             return same;
         }
-        let before = before.filter(|before| before.unchanged_for < IMBALANCE_WINDOWS);
         let without_arrivals =
             now.arrived.is_none().then(|| match before.and_then(|it| it.without_arrivals) {
                 Some((lowest, left)) => {
@@ -70,22 +69,20 @@ impl JobBalance {
                 }
                 None => (now.waiting, now.waiting.plus(now.slots)),
             });
+        let before = before.filter(|before| before.unchanged_for < IMBALANCE_WINDOWS);
         let without_completions = now.completed.is_none().then(|| {
             let known = before.and_then(|it| Some((it.without_completions?, it.newest.waiting)));
             known.map_or(now.slots, |(free, waited)| {
                 free.minus(now.arrived.unwrap_or(Quantity::ZERO)).plus(now.waiting).minus(waited)
             })
         });
-        let balance = Self { newest: now, without_arrivals, without_completions, unchanged_for: 0 };
-        let unchanged = before
-            .filter(|before| before.deficit() < Quantity::ZERO && before.deficit() <= balance.deficit());
-        Self { unchanged_for: unchanged.map_or(0, |before| before.unchanged_for + 1), ..balance }
-    }
-
-    /// Returns the lower of the two balances, or zero if neither is negative.
-    fn deficit(self) -> Quantity {
-        let balances = [self.without_arrivals.map(|(_, left)| left), self.without_completions];
-        balances.into_iter().flatten().fold(Quantity::ZERO, Quantity::min)
+        let is_unchanged = |before: &Self| {
+            before
+                .without_completions
+                .is_some_and(|free| free < Quantity::ZERO && Some(free) <= without_completions)
+        };
+        let unchanged_for = before.filter(is_unchanged).map_or(0, |before| before.unchanged_for + 1);
+        Self { newest: now, without_arrivals, without_completions, unchanged_for }
     }
 }
 

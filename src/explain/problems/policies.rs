@@ -81,6 +81,10 @@ impl PolicyState {
         let follows_gap = self.track_gaps(verdict, review);
         if verdict == Verdict::NotEvaluated || verdict == Verdict::Pending && (was_unanswered || follows_gap)
         {
+            // The data is complete in this window, so a page for its gaps must not start now.
+            if verdict == Verdict::Pending && !was_unanswered {
+                self.fault.iter_mut().for_each(|fault| fault.may_page &= fault.lasted >= page_after);
+            }
             return;
         }
         let (without_data, blind) = self.track_missing_data(&judgement, review);
@@ -121,7 +125,8 @@ impl PolicyState {
                 self.join_incident(&mut fault, review);
             } else {
                 (fault.lasted, fault.is_settled) = (blind, true);
-                if self.gaps >= REPEATED_GAPS {
+                let gap = review.agreed.since(fault.problem.since_ms.unwrap_or(review.agreed));
+                if self.gaps >= REPEATED_GAPS && gap <= parameters.longest_hold {
                     "gaps in its series keep restarting its `for`".clone_into(&mut fault.problem.cause);
                 }
             }
@@ -223,7 +228,7 @@ mod tests {
         let mut state = PolicyState::default();
         let (mut before, mut since) =
             (verdicts.chars().next(), START.minus(Millis::from_secs(age.unwrap_or(0))));
-        let mut pages = Vec::new();
+        let (mut pages, mut pageable) = (Vec::new(), Millis::ZERO);
         for (window, letter) in (0..120).zip(verdicts.chars().cycle()) {
             let now = Millis::from_secs(10 * window);
             let agreed = START.plus(now);
@@ -247,8 +252,11 @@ mod tests {
                 review,
             );
             if let Some(mut fault) = state.fault.clone() {
-                fault.observed_for = now.min(Millis::from_secs(60));
+                pageable = if fault.may_page { pageable } else { now };
+                fault.observed_for = super::time_between(pageable, now);
                 pages.extend(fault.pages(PAGE_AFTER).then_some(window));
+            } else {
+                pageable = now;
             }
         }
         pages
@@ -269,6 +277,7 @@ mod tests {
             ("gaps that always precede the end of `for`", "ppppppppppppppppppbb", None, Some(118)),
             ("one gap in a long `for`", "ppppppppppppppppppbbppppppppppppppppppiiii", None, None),
             ("spikes after a symptom that had returned", &format!("u.u{}", "p.".repeat(60)), None, None),
+            ("one minute with gaps in a long `for`", &format!("pbppbppb{}", "p".repeat(112)), None, None),
             ("plans that are being applied", "i", None, None),
         ] {
             assert_eq!(paging_windows(verdicts, age), Vec::from_iter(first.unwrap_or(120)..120), "{name}");
