@@ -1,4 +1,4 @@
-//! The settings of a replica file that decide when and where people are told.
+//! The settings of a replica file that decide when and where people are notified.
 //!
 //! They affect no decision, so each party may choose its own.
 

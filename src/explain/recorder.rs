@@ -123,8 +123,8 @@ impl DecisionRecorder {
 
     pub(crate) fn jobs_of_models_without_a_counter(&self) -> impl Iterator<Item = (&str, JobCounts)> {
         let policies = self.genesis.policies.iter().enumerate();
-        let models =
-            policies.filter(|(_, it)| matches!(it.condition, Condition::Capacity(_) | Condition::Goal(_)));
+        let models = policies
+            .filter(|(_, policy)| matches!(policy.condition, Condition::Capacity(_) | Condition::Goal(_)));
         models.filter_map(|(index, policy)| {
             let evaluation = self.evaluation.as_ref()?;
             let [arrivals, _work, completions, backlog] = Vec::from_iter(evaluation.readings(index))[..]

@@ -238,8 +238,11 @@ fn conduct_faults(status: &StatusSnapshot) -> Vec<Fault> {
 }
 
 fn threat_fault(status: &StatusSnapshot, delay: Millis) -> Option<Fault> {
-    let threat =
-        status.conduct.as_ref().map(|it| &it.threat).filter(|it| it.level == ThreatLevel::Critical)?;
+    let threat = status
+        .conduct
+        .as_ref()
+        .map(|conduct| &conduct.threat)
+        .filter(|threat| threat.level == ThreatLevel::Critical)?;
     let critical = threat.history.iter().rev().take_while(|change| change.level == ThreatLevel::Critical);
     let since = critical.last().map(|change| change.at_ms);
     let cause = "more replicas are suspected than the cluster can tolerate";

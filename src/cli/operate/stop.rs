@@ -35,7 +35,7 @@ are made for the target until the operator who stopped it, or an operator of its
 Exit codes: 0 a certified head shows the stop, 1 no replica accepted the request or the head did not arrive in time, \
 3 the target was resumed in the meantime, 4 the key or the request was refused.";
 
-/// How long a stop may take before the operator is told about another way. With a quorum it takes under a second.
+/// How long a stop may take before the operator is shown another way. With a quorum it takes under a second.
 const USUAL_WAIT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// Stop targets, so that their agents apply no new plans

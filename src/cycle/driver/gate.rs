@@ -10,7 +10,7 @@ use quorate_types::{Height, Millis};
 pub struct PolledConditions {
     /// How far each peer's clock is ahead of this replica's, for the peers whose clocks are known.
     pub peer_clocks_ahead_ms: Vec<i64>,
-    /// The size of a recent forward step of this clock, while it may still be taken back.
+    /// The size of a recent forward step of this clock, while it may still be corrected.
     pub clock_step_ms: Option<i64>,
     /// Whether the journal is lost or stale, or the replica has closed the epoch for recovery.
     pub is_journal_refused: bool,

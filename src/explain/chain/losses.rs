@@ -106,7 +106,7 @@ impl<'a> ChainWalk<'a> {
         // A lack of events would only ask for the state that the target already has.
         let is_harmless = || {
             indicator.statistic == Statistic::Increase
-                && self.policy.action.as_ref().is_some_and(|it| self.is_at_rest(it))
+                && self.policy.action.as_ref().is_some_and(|action| self.is_at_rest(action))
         };
         let needs_samples = (watches_silence || !self.counts_events(indicator)) && !is_harmless();
         match (since, source()) {
@@ -153,7 +153,8 @@ impl<'a> ChainWalk<'a> {
             |reading: IndicatorReading| reading.value().is_some_and(|value| value.low > Quantity::ZERO);
         let positive = Vec::from_iter(self.inputs().map(|(_, reading)| is_positive(reading)));
         let [_arrivals, work, completions, _backlog] = positive[..] else { return false };
-        let (inputs, name) = (self.local.inputs, &self.policy.name);
+        let inputs = self.local.inputs;
+        let name = &self.policy.name;
         if position == 0 {
             inputs.is_some_and(|inputs| inputs.has_uncounted_arrivals(name))
         } else {

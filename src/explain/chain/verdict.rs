@@ -104,8 +104,8 @@ impl ChainWalk<'_> {
         // A model sizes its pool from the backlog even before the first job has finished.
         let has_symptom = self.symptom().is_some();
         let judgement = (blindness.is_none() || has_symptom).then(|| self.judge_finding()).flatten();
-        let awaits_witness = |it: &Judgement| {
-            it.obstacle.as_ref().is_some_and(|it| it.step.link == Link::Witness)
+        let awaits_witness = |judgement: &Judgement| {
+            judgement.obstacle.as_ref().is_some_and(|obstacle| obstacle.step.link == Link::Witness)
                 && self.dependencies().any(|index| self.of_policy(index).lost_input().is_some())
         };
         match (judgement, blindness) {
@@ -353,7 +353,8 @@ impl ChainWalk<'_> {
 
     /// Returns why plans do not reach the target.
     fn agent_obstacle(&self, action: &PolicyAction) -> Option<Box<Obstacle>> {
-        let (state, target) = (self.cycle.state(), &action.target);
+        let state = self.cycle.state();
+        let target = &action.target;
         let view = state.target_view(state.genesis().target_index(target)?)?;
         let blocked = |reason, summary: String, detail: String| {
             Obstacle::new((Link::Agent, StepState::Blocked), reason, summary, detail)
@@ -427,7 +428,8 @@ impl ChainWalk<'_> {
         else {
             return None;
         };
-        let (min, max) = (i64::from(min), i64::from(max));
+        let min = i64::from(min);
+        let max = i64::from(max);
         // A dead band forbids smaller steps, also the last one to a limit.
         let can_rise_to =
             |wanted: i64| wanted.min(max) - amount >= i64::from(action.controls.up.dead_band.max(1));

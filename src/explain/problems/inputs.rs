@@ -63,7 +63,7 @@ impl JobBalance {
             return same;
         }
         let without_arrivals =
-            now.arrived.is_none().then(|| match before.and_then(|it| it.without_arrivals) {
+            now.arrived.is_none().then(|| match before.and_then(|before| before.without_arrivals) {
                 Some((lowest, left)) => {
                     (lowest.min(now.waiting), left.minus(now.completed.unwrap_or(Quantity::ZERO)))
                 }
@@ -71,7 +71,7 @@ impl JobBalance {
             });
         let before = before.filter(|before| before.unchanged_for < IMBALANCE_WINDOWS);
         let without_completions = now.completed.is_none().then(|| {
-            let known = before.and_then(|it| Some((it.without_completions?, it.newest.waiting)));
+            let known = before.and_then(|before| Some((before.without_completions?, before.newest.waiting)));
             known.map_or(now.slots, |(free, waited)| {
                 free.minus(now.arrived.unwrap_or(Quantity::ZERO)).plus(now.waiting).minus(waited)
             })

@@ -100,7 +100,9 @@ impl PolicyState {
             Verdict::Blind { .. } | Verdict::NoData if without_data < usual_gap.min(page_after) => None,
             Verdict::Unchanged if was_unanswered || self.is(ProblemKind::Held) => return,
             // A symptom that keeps returning stays listed, but does not start to page in a pause.
-            Verdict::Clear if was_unanswered && self.incident.is_some_and(|it| it.has_recurred) => {
+            Verdict::Clear
+                if was_unanswered && self.incident.is_some_and(|incident| incident.has_recurred) =>
+            {
                 self.outlasts_attempts = false;
                 self.fault.iter_mut().for_each(|fault| fault.may_page = fault.lasted >= page_after);
                 return;
@@ -124,7 +126,8 @@ impl PolicyState {
             if kind == ProblemKind::Unanswered {
                 self.join_incident(&mut fault, review);
             } else {
-                (fault.lasted, fault.is_settled) = (blind, true);
+                fault.lasted = blind;
+                fault.is_settled = true;
                 let gap = review.agreed.since(fault.problem.since_ms.unwrap_or(review.agreed));
                 if self.gaps >= REPEATED_GAPS && gap <= parameters.longest_hold {
                     "gaps in its series keep restarting its `for`".clone_into(&mut fault.problem.cause);
@@ -226,9 +229,10 @@ mod tests {
     fn paging_windows(verdicts: &str, age: Option<u64>) -> Vec<u64> {
         let parameters = Parameters::defaults_for_rules(Rules::Three, Millis::from_secs(10));
         let mut state = PolicyState::default();
-        let (mut before, mut since) =
-            (verdicts.chars().next(), START.minus(Millis::from_secs(age.unwrap_or(0))));
-        let (mut pages, mut pageable) = (Vec::new(), Millis::ZERO);
+        let mut before = verdicts.chars().next();
+        let mut since = START.minus(Millis::from_secs(age.unwrap_or(0)));
+        let mut pages = Vec::new();
+        let mut pageable = Millis::ZERO;
         for (window, letter) in (0..120).zip(verdicts.chars().cycle()) {
             let now = Millis::from_secs(10 * window);
             let agreed = START.plus(now);

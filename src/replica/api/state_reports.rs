@@ -58,7 +58,9 @@ async fn post_state_report(
     body: Result<Bytes, BytesRejection>,
 ) -> Result<(StatusCode, Json<StateReportResponse>), ApiError> {
     let (in_force, operations) = (Arc::clone(&api.in_force.borrow()), Arc::clone(&api.operations.borrow()));
-    let (genesis, beliefs, now) = (&in_force.genesis, Arc::clone(&api.beliefs.borrow()), steady_clock());
+    let genesis = &in_force.genesis;
+    let beliefs = Arc::clone(&api.beliefs.borrow());
+    let now = steady_clock();
     let agents = |target: &TargetId| {
         operations.target(genesis.target_index(target)?).map(TargetControls::bound_agent_keys)
     };

@@ -94,7 +94,7 @@ impl OnCallRecorder {
         let state = cycle.state();
         let now = problems.now();
         let accepted =
-            status.snapshot().sources.iter().filter_map(|it| Some((it.source.as_ref()?, it.accepted)));
+            status.snapshot().sources.iter().filter_map(|row| Some((row.source.as_ref()?, row.accepted)));
         problems.watch.record_sources(accepted, status.catalog(), &state.genesis().parameters, now);
         if std::mem::take(&mut problems.needs_review) {
             self.with_local_facts(status, |local| {

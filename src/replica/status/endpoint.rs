@@ -125,7 +125,8 @@ mod tests {
         let response = app.oneshot(request).await.expect("a router does not fail");
         let body = response.into_body().collect().await.expect("the body is in memory").to_bytes();
         let status: StatusSnapshot = serde_json::from_slice(&body).expect("the response is a valid status");
-        let (works, without) = (ServiceLevel::Degraded, vec!["replica r3".to_owned()]);
+        let works = ServiceLevel::Degraded;
+        let without = vec!["replica r3".to_owned()];
         assert_eq!(status, StatusSnapshot { height: Height::new(8), works, without, ..snapshot() });
     }
 

@@ -5,7 +5,7 @@
 
 use quorate_types::{Millis, UnixMillis};
 
-/// The size from which a step is far. A smaller one pauses the loop for no longer than this when it is taken back.
+/// The size from which a step is far. A smaller one pauses the loop for no longer than this when it is corrected.
 pub const FAR_STEP: Millis = Millis::from_secs(30);
 /// How long a far forward step must last. Time daemons correct a wrong step within a few polls.
 pub const STEP_HOLD: Millis = Millis::from_secs(300);
@@ -57,7 +57,7 @@ mod tests {
         // Each row has the seconds since boot, the wall clock, and the time that is used.
         type Row = (u64, u64, u64);
         let cases: [(&str, &[Row]); 6] = [
-            ("a step that is taken back", &[(1, 3_601, 1), (9, 3_609, 9), (10, 10, 10)]),
+            ("a step that is corrected", &[(1, 3_601, 1), (9, 3_609, 9), (10, 10, 10)]),
             (
                 "a step that lasts",
                 &[(1, 3_601, 1), (300, 3_900, 300), (301, 3_901, 3_901), (302, 3_902, 3_902)],
@@ -68,7 +68,7 @@ mod tests {
             ),
             ("a suspend", &[(7_200, 7_200, 7_200)]),
             ("a small step", &[(1, 31, 31)]),
-            ("a step back that is taken back", &[(500, 500, 500), (501, 1, 1), (509, 509, 509)]),
+            ("a step back that is corrected", &[(500, 500, 500), (501, 1, 1), (509, 509, 509)]),
         ];
         let time = |seconds: u64| UnixMillis::new(1_800_000_000_000 + seconds * 1_000);
         for (name, rows) in cases {

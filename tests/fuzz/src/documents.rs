@@ -76,7 +76,8 @@ pub fn fuzz_documents(bytes: &[u8]) {
         3 => check_certified_round_trip::<Advice>(body, Advice::to_bytes),
         5 => check_next_root(body),
         6 => {
-            let (agent, key) = (&CLUSTER.agents[0], CLUSTER.agents[0].public());
+            let agent = &CLUSTER.agents[0];
+            let key = agent.public();
             let verify =
                 |bytes: &[u8]| VerifiedStateReport::verify(bytes, |_| Some([&key].into_iter()), cluster);
             check_engine_errors(body);
@@ -100,7 +101,8 @@ pub fn fuzz_documents(bytes: &[u8]) {
 }
 
 fn check_engine_errors(body: &[u8]) {
-    let (agent, key) = (&CLUSTER.agents[0], CLUSTER.agents[0].public());
+    let agent = &CLUSTER.agents[0];
+    let key = agent.public();
     let verify = |bytes: &[u8]| {
         EngineErrorReport::verify(bytes, |_| Some([&key].into_iter()), CLUSTER.committee().cluster())
     };

@@ -38,8 +38,9 @@ pub(super) fn merged_pages(scenario: &LoopScenario, statuses: &[LoopStatus]) -> 
 
 /// Returns whether nothing has happened so far that the loop cannot handle. Symptoms that it can answer are healthy.
 pub(super) fn is_healthy(scenario: &LoopScenario, now: Seconds) -> bool {
-    let scales =
-        |engine| scenario.watches.iter().any(|it| it.engine == engine && it.kind == PolicyKind::Scale);
+    let scales = |engine| {
+        scenario.watches.iter().any(|watch| watch.engine == engine && watch.kind == PolicyKind::Scale)
+    };
     let mut incidents = scenario.incidents.iter().filter(|incident| incident.during.start <= now);
     let mut faults = scenario
         .faults
@@ -87,9 +88,9 @@ impl PageDeadline {
         let PolicyContext { scenario, ledger, watch, index, targets, now, .. } = situation;
         let restarts = [LoopFaultKind::ReplicaDown, LoopFaultKind::ReplicaUntold, LoopFaultKind::ClusterDown];
         let has_restarted =
-            scenario.faults.iter().any(|it| restarts.contains(&it.kind) && it.during.end == now);
+            scenario.faults.iter().any(|fault| restarts.contains(&fault.kind) && fault.during.end == now);
         let is_hidden =
-            scenario.faults.iter().any(|it| it.hides_telemetry(scenario, ledger, watch.engine, now));
+            scenario.faults.iter().any(|fault| fault.hides_telemetry(scenario, ledger, watch.engine, now));
         self.with_data =
             if has_restarted || !situation.is_in_force { 0 } else { self.with_data + u64::from(!is_hidden) };
         // A policy that has never had data is only a warning, and a replica cannot know more than it has seen.
@@ -97,7 +98,7 @@ impl PageDeadline {
         let is_stopped = scenario
             .faults
             .iter()
-            .any(|it| it.kind == LoopFaultKind::Stop && it.blocks_plans(scenario, index, now));
+            .any(|fault| fault.kind == LoopFaultKind::Stop && fault.blocks_plans(scenario, index, now));
         // A cooldown can be up to 25% longer than the policy specifies.
         let is_cooling =
             targets[index].answered.is_some_and(|answered| now <= answered + POLICY_COOLDOWN * 5 / 4);

@@ -158,7 +158,7 @@ impl PlanDeadline {
         statuses: &[LoopStatus],
     ) -> Result<(), String> {
         for (status, (policy, by)) in
-            statuses.iter().flat_map(|it| it.unprepared.iter().map(move |one| (it, one)))
+            statuses.iter().flat_map(|status| status.unprepared.iter().map(move |policy| (status, policy)))
         {
             if *policy != situation.watch.name() {
                 continue;

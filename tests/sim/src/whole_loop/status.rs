@@ -139,7 +139,8 @@ pub(super) fn update_problems(cluster: &mut LoopCluster, now: Seconds) {
             ..LocalFacts::default()
         };
         let cycle = process.driver.cycle();
-        let accepted = process.monitor.counts_by_source().by_source.iter().map(|(id, it)| (id, it.accepted));
+        let accepted =
+            process.monitor.counts_by_source().by_source.iter().map(|(id, counts)| (id, counts.accepted));
         process.watch.record_sources(
             accepted,
             process.monitor.catalog(),
