@@ -46,21 +46,25 @@ pub(super) fn is_healthy(scenario: &LoopScenario, now: Seconds) -> bool {
         .faults
         .iter()
         .filter(|fault| fault.during.start <= now || fault.kind >= LoopFaultKind::WrongInitial);
-    // The sum of workers that export at different times is a range, and so is a histogram's bucket. A policy whose
-    // threshold lies inside that range really is blind.
-    let is_undecidable = |watch: &PolicyWithTarget| {
-        let is_in_bucket = LATENCY_BUCKETS_MS.iter().all(|bound| u64::from(*bound) != watch.latency);
-        watch.kind == PolicyKind::FewCompletions && scenario.engines[watch.engine].is_staggered()
-            || watch.kind == PolicyKind::Latency && is_in_bucket
-    };
     // A dead engine exports nothing. A surge or a hang can take a scaled pool to its maximum.
     faults.all(|fault| ROUTINE_EVENTS.contains(&fault.kind))
-        && !scenario.watches.iter().any(is_undecidable)
         && !incidents.any(|incident| {
             incident.kind == IncidentKind::Dead
                 || matches!(incident.kind, IncidentKind::Surge | IncidentKind::Hung)
                     && scales(incident.engine)
         })
+}
+
+/// Returns whether a page is for a policy whose readings may be unable to decide its condition. The sum of workers that
+/// export at different times is a range, and so is a histogram's bucket. A threshold inside that range really is blind.
+pub(super) fn is_for_imprecise_reading(scenario: &LoopScenario, page: &Problem) -> bool {
+    let is_undecidable = |watch: &PolicyWithTarget| {
+        let is_in_bucket = LATENCY_BUCKETS_MS.iter().all(|bound| u64::from(*bound) != watch.latency);
+        watch.kind == PolicyKind::FewCompletions && scenario.engines[watch.engine].is_staggered()
+            || watch.kind == PolicyKind::Latency && is_in_bucket
+    };
+    page.kind == ProblemKind::PolicyBlind
+        && scenario.watches.iter().any(|watch| watch.is_subject(&page.subject) && is_undecidable(watch))
 }
 
 /// Returns the scenario without the faults that make it unhealthy, unless its policies were set up for one of them.
@@ -116,8 +120,9 @@ impl PageDeadline {
         situation: PolicyContext<'_>,
         pages: Option<&[Problem]>,
     ) -> Result<(), String> {
-        let covers =
-            |page: &Problem| page.level() == ServiceLevel::Holding || situation.is_policy(&page.subject);
+        let covers = |page: &Problem| {
+            page.level() == ServiceLevel::Holding || situation.watch.is_subject(&page.subject)
+        };
         if pages.is_none_or(|pages| pages.iter().any(covers)) {
             self.attended = situation.now;
         }

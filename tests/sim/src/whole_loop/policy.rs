@@ -21,6 +21,7 @@ use quorate_documents::{
     },
     rules::Rules,
 };
+use quorate_explain::problems::Subject;
 use quorate_types::{Millis, Quantity, TargetId};
 
 /// The number of waiting jobs at or above which a backlog is a symptom.
@@ -133,6 +134,12 @@ pub(super) struct PolicyWithTarget {
 }
 
 impl PolicyWithTarget {
+    /// Returns whether a problem's subject is this policy, which may be an instance of a template.
+    pub(super) fn is_subject(&self, subject: &Subject) -> bool {
+        let names = [self.name(), format!("{}@{}", self.name(), self.target_id())];
+        matches!(subject, Subject::Policy(name) if names.contains(name))
+    }
+
     /// Returns the name of the declared policy.
     pub(super) fn name(&self) -> String {
         format!("{:?}-{}", self.kind, self.engine)

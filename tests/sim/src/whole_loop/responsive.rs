@@ -348,19 +348,15 @@ impl PolicyContext<'_> {
         }
     }
 
-    /// Returns whether the subject is this policy or its template.
-    pub(super) fn is_policy(&self, subject: &Subject) -> bool {
-        let names = [self.watch.name(), format!("{}@{}", self.watch.name(), self.watch.target_id())];
-        matches!(subject, Subject::Policy(name) if names.contains(name))
-    }
-
     fn is_affected_by(&self, problem: &Problem) -> bool {
         match &problem.subject {
             Subject::Cluster | Subject::Replica(_) => true,
             Subject::Source(named) => named == source(self.watch.engine).as_str(),
             Subject::Target(target) => target == self.targets[self.index].id.as_str(),
             // That a symptom is unanswered does not explain it.
-            Subject::Policy(_) => problem.kind != ProblemKind::Unanswered && self.is_policy(&problem.subject),
+            Subject::Policy(_) => {
+                problem.kind != ProblemKind::Unanswered && self.watch.is_subject(&problem.subject)
+            }
         }
     }
 }
