@@ -3,6 +3,7 @@
 //! The links follow the order of the planner's checks. Invariant: a link is shown as satisfied only if it was
 //! really checked.
 
+mod agent;
 mod inputs;
 mod losses;
 mod plan;
@@ -18,7 +19,10 @@ use crate::{
     text::{describe_change, describe_stop_details, escape_line, format_date},
 };
 use quorate_cycle::Cycle;
-use quorate_documents::policy::{Policy, PolicyAction, PolicyMode};
+use quorate_documents::{
+    engine_errors::EngineError,
+    policy::{Policy, PolicyAction, PolicyMode},
+};
 use quorate_knowledge::fold::TargetControls;
 use quorate_monitor::Catalog;
 use quorate_plan::{HoldReason, PolicyDecision, check_witness_independence};
@@ -35,7 +39,7 @@ pub struct LocalFacts<'a> {
     /// Returns the time since which a target has had no live agent.
     pub agent_silent_since: Option<&'a TargetLookup<'a, UnixMillis>>,
     /// Returns the newest error of a target's engine, as its agent reported it.
-    pub engine_error: Option<&'a TargetLookup<'a, String>>,
+    pub engine_error: Option<&'a TargetLookup<'a, EngineError>>,
     /// What the replica has observed of the policies' inputs.
     pub inputs: Option<&'a InputActivity>,
 }
@@ -190,8 +194,8 @@ impl ChainWalk<'_> {
         if matches!(decision, PolicyDecision::Held { .. }) {
             self.halt(action).map_or(Ok(()), Err)?;
         }
-        let is_deliberate =
-            matches!(decision, PolicyDecision::Held { why } if holds::verdict(why) == Verdict::Held);
+        let is_deliberate = self.pending_approval().is_some()
+            || matches!(decision, PolicyDecision::Held { why } if holds::verdict(why) == Verdict::Held);
         if let Some(dead_end) = self.dead_end(action).filter(|_| !is_deliberate) {
             return Err(self.standing_hold(action).unwrap_or(dead_end));
         }

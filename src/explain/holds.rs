@@ -49,7 +49,6 @@ pub(crate) const fn verdict(why: &Hold) -> Verdict {
     match why {
         Hold::Disputed | Hold::Unconfirmed => Verdict::Unchanged,
         Hold::Unwitnessed { .. }
-        | Hold::Awaiting { .. }
         | Hold::UpPaused
         | Hold::DownPaused
         | Hold::PausedByHand
@@ -58,6 +57,8 @@ pub(crate) const fn verdict(why: &Hold) -> Verdict {
         | Hold::NotScheduled { .. } => Verdict::Held,
         // Stops are read from the current state, so this one has been lifted since the last cycle.
         Hold::Stopped { .. }
+        // Pending approvals are also read from the current state, so this plan waits for its agent.
+        | Hold::Awaiting { .. }
         | Hold::Judging { .. }
         | Hold::PolicyCooldown { .. }
         | Hold::TargetCooldown { .. }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::{NotReadyReason, PeerStatus, ServiceLevel, SourceStatus, StatusSnapshot, TargetStatus};
 use crate::on_call::{ReviewItem, review_items};
 use quorate_cycle::blocked_policies::{REASON_AT_MAXIMUM, REASON_METRIC_NEVER_SEEN, REASON_TEMPLATE_HALTED};
-use quorate_documents::{genesis::Parameters, root::Operators};
+use quorate_documents::{engine_errors::EngineError, genesis::Parameters, root::Operators};
 use quorate_explain::{
     problems::{
         DEFAULT_PAGE_AFTER, Fault, Problem, ProblemKind, Subject, TargetFacts, WindowFacts, describe_missing,
@@ -47,7 +47,7 @@ pub struct FaultContext<'a> {
     pub is_warming_up: bool,
     pub operators: Option<&'a Operators>,
     /// The newest error of each target's engine.
-    pub engine_errors: BTreeMap<TargetId, String>,
+    pub engine_errors: BTreeMap<TargetId, EngineError>,
 }
 
 impl StatusSnapshot {
@@ -315,7 +315,7 @@ fn add_target_faults(row: &TargetStatus, context: &FaultContext<'_>, faults: &mu
         undone_plans: row.contested,
         backoff_until: row.backoff_until_ms,
         overdue_plan: row.unapplied_since_ms.map(|issued| (row.seq, issued)),
-        engine_error: context.engine_errors.get(&row.target).map(String::as_str),
+        engine_error: context.engine_errors.get(&row.target).map(|error| error.text.as_str()),
     };
     facts.add_faults(faults);
     faults.extend(row.stopped_by.iter().map(|stop| {

@@ -76,9 +76,9 @@ impl<'a> ChainWalk<'a> {
         })
     }
 
-    /// Returns the obstacle if the target's newest plan waits for operators.
+    /// Returns the obstacle if the target's newest plan waits for operators, and an agent could apply it.
     pub(super) fn pending_approval(&self) -> Option<Box<Obstacle>> {
-        self.newest_plan()?.approval_obstacle()
+        self.newest_plan()?.approval_obstacle().filter(|_| self.missing_agent().is_none())
     }
 
     /// Returns how many of the target's recent plans in a row were not applied. A plan in flight does not count.
@@ -98,7 +98,7 @@ impl<'a> ChainWalk<'a> {
         };
         let (seq, now) = (plan.document.seq, self.cycle.state().now().unwrap_or_default());
         let obstacle = if let Some(approval) = plan.approval_obstacle() {
-            approval
+            self.missing_agent().unwrap_or(approval)
         } else if plan.mode == Mode::Act && !plan.has_receipt && now < plan.document.expires_at {
             let silent =
                 self.local.agent_silent_since.and_then(|silent_since| silent_since(&plan.document.target));

@@ -5,10 +5,10 @@
 
 use super::{ChainWalk, losses::Loss};
 use crate::{
-    explanation::{Link, Obstacle, StepState},
+    explanation::{Link, Obstacle},
     holds,
     problems::{ProblemKey, ProblemKind, Subject},
-    text::{describe_symptom, format_date},
+    text::describe_symptom,
 };
 use quorate_documents::{
     finding::{Certainty, Finding, Symptom},
@@ -349,45 +349,6 @@ impl ChainWalk<'_> {
         }
         let (need, max) = self.cycle.required_size_above_max(self.index)?;
         Some(holds::at_maximum(format!("its load and backlog need {need} slots, but its `max` is {max}")))
-    }
-
-    /// Returns why plans do not reach the target.
-    fn agent_obstacle(&self, action: &PolicyAction) -> Option<Box<Obstacle>> {
-        let state = self.cycle.state();
-        let target = &action.target;
-        let view = state.target_view(state.genesis().target_index(target)?)?;
-        let blocked = |reason, summary: String, detail: String| {
-            Obstacle::new((Link::Agent, StepState::Blocked), reason, summary, detail)
-        };
-        let error = self.local.engine_error.and_then(|engine_error| engine_error(target));
-        if let Some(since) = view.unreadable_since {
-            let detail = error.unwrap_or_else(|| format!("it has failed since {}", format_date(since)));
-            let obstacle = blocked("unreadable", format!("the agent cannot read {target}"), detail);
-            return Some(obstacle.next("run `quorate agent check` on the agent's machine"));
-        }
-        if let Some(since) = self.local.agent_silent_since.and_then(|silent_since| silent_since(target)) {
-            let detail = format!("no agent has served the target since {}", format_date(since));
-            let obstacle = blocked("no_agent", format!("{target} has no live agent"), detail);
-            return Some(obstacle.next("start the agent, or read its log"));
-        }
-        let failed = self.unapplied_plans().max(view.restraints.unapplied as usize);
-        let (decision, _) = self.evaluation.decision(self.index);
-        let is_suspended = matches!(decision, PolicyDecision::Held { why: HoldReason::KeepsFailing { .. } });
-        let then = if is_suspended { "`quorate stop` and `quorate resume`" } else { "`quorate resume`" };
-        let obstacle = match error {
-            Some(error) if failed > 0 => {
-                blocked("engine_refuses", format!("the engine refuses to change {target}"), error)
-                    .next(format!("fix that error; {then} with `--target {target}` then ends the backoff"))
-            }
-            // A single plan may have met a manual change, and one that needs approval may not have got it.
-            None if failed > 1 && action.controls.approvals.needed == 0 => {
-                let detail = format!("the last {failed} plans for {target} were not applied");
-                blocked("unapplied", "its plans are not applied".to_owned(), detail)
-                    .next(format!("`quorate history --target {target}` shows what the agent reported"))
-            }
-            Some(_) | None => return None,
-        };
-        Some(obstacle.until(view.restraints.backoff_until.filter(|until| Some(*until) > state.now())))
     }
 
     fn target_state(&self) -> Option<DesiredState> {

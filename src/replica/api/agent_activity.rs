@@ -189,11 +189,11 @@ impl AgentActivity {
     }
 
     /// Returns the newest error of each target's engine, unless its agent has stopped reporting it.
-    pub(crate) fn engine_errors(&self, now: UnixMillis) -> BTreeMap<TargetId, String> {
+    pub(crate) fn engine_errors(&self, now: UnixMillis) -> BTreeMap<TargetId, EngineError> {
         let received = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let current =
             received.engine_errors.iter().filter(|(_, (_, at))| now.since(*at) < ENGINE_ERROR_LIFETIME);
-        current.map(|(target, (error, _))| (target.clone(), error.text.clone())).collect()
+        current.map(|(target, (error, _))| (target.clone(), error.clone())).collect()
     }
 
     /// Returns the error of each failed plan once.

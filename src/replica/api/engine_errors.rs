@@ -100,7 +100,7 @@ mod tests {
         }
         let stored = replica.api.heard.engine_errors(wall_clock());
         assert_eq!(Vec::from_iter(stored.keys()), [&target()]);
-        assert!(stored[&target()].starts_with(r"403 \u{202e}é"), "{stored:?}");
+        assert!(stored[&target()].text.starts_with(r"403 \u{202e}é"), "{stored:?}");
         assert!(replica.taken.is_empty());
         assert!(replica.api.heard.engine_errors(wall_clock().plus(Millis::from_secs(600))).is_empty());
     }

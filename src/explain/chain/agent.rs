@@ -1,0 +1,82 @@
+//! Finds out why plans do not reach a policy's target.
+//!
+//! Invariant: a receipt in the log outweighs what this replica has heard, because an agent needs only f + 1 replicas.
+
+use super::ChainWalk;
+use crate::{
+    explanation::{Link, Obstacle, StepState},
+    text::format_date,
+};
+use quorate_documents::{engine_errors::EngineError, policy::PolicyAction};
+use quorate_plan::{HoldReason, PolicyDecision};
+use quorate_types::{TargetId, UnixMillis};
+
+fn blocked(reason: &'static str, summary: String, detail: String) -> Box<Obstacle> {
+    Obstacle::new((Link::Agent, StepState::Blocked), reason, summary, detail)
+}
+
+impl ChainWalk<'_> {
+    /// Returns why plans do not reach the target.
+    pub(super) fn agent_obstacle(&self, action: &PolicyAction) -> Option<Box<Obstacle>> {
+        self.missing_agent().or_else(|| self.failed_plans(action))
+    }
+
+    /// Returns the obstacle if no agent serves the target.
+    pub(super) fn missing_agent(&self) -> Option<Box<Obstacle>> {
+        let state = self.cycle.state();
+        let target = &self.policy.action.as_ref()?.target;
+        let view = state.target_view(state.genesis().target_index(target)?)?;
+        if let Some(since) = view.unreadable_since {
+            let detail = self
+                .engine_error(target)
+                .map_or_else(|| format!("it has failed since {}", format_date(since)), |error| error.text);
+            let obstacle = blocked("unreadable", format!("the agent cannot read {target}"), detail);
+            return Some(obstacle.next("run `quorate agent check` on the agent's machine"));
+        }
+        let since = self.local.agent_silent_since?(target)
+            .filter(|since| !self.applies_plans_since(target, *since))?;
+        let detail = format!("no agent has served the target since {}", format_date(since));
+        let obstacle = blocked("no_agent", format!("{target} has no live agent"), detail);
+        Some(obstacle.next("start the agent, or read its log"))
+    }
+
+    /// Returns whether a plan from after `since` was applied, and none has failed after it.
+    fn applies_plans_since(&self, target: &TargetId, since: UnixMillis) -> bool {
+        let state = self.cycle.state();
+        let target = state.genesis().target_index(target).and_then(|index| state.target(index));
+        let mut plans = target.into_iter().flat_map(|target| &target.recent_plans);
+        plans.any(|plan| plan.applied && plan.at > since) && self.unapplied_plans() == 0
+    }
+
+    fn engine_error(&self, target: &TargetId) -> Option<EngineError> {
+        self.local.engine_error?(target)
+    }
+
+    fn failed_plans(&self, action: &PolicyAction) -> Option<Box<Obstacle>> {
+        let state = self.cycle.state();
+        let target = &action.target;
+        let view = state.target_view(state.genesis().target_index(target)?)?;
+        let failed = self.unapplied_plans().max(view.restraints.unapplied as usize);
+        let (decision, _) = self.evaluation.decision(self.index);
+        let is_suspended = matches!(decision, PolicyDecision::Held { why: HoldReason::KeepsFailing { .. } });
+        let stop =
+            if is_suspended { format!("`quorate stop --target {target}` and ") } else { String::new() };
+        let obstacle = match self.engine_error(target).filter(|error| error.seq.number() > 0) {
+            Some(error) if failed > 0 => {
+                blocked("engine_refuses", format!("the engine refuses to change {target}"), error.text).next(
+                    format!(
+                        "fix that error, then end the backoff with {stop}`quorate resume --target {target}`"
+                    ),
+                )
+            }
+            // A single plan may have met a manual change, and one that needs approval may not have got it.
+            None if failed > 1 && action.controls.approvals.needed == 0 => {
+                let detail = format!("the last {failed} plans for {target} were not applied");
+                blocked("unapplied", "its plans are not applied".to_owned(), detail)
+                    .next(format!("`quorate history --target {target}` shows what the agent reported"))
+            }
+            Some(_) | None => return None,
+        };
+        Some(obstacle.until(view.restraints.backoff_until.filter(|until| Some(*until) > state.now())))
+    }
+}
