@@ -245,7 +245,9 @@ impl ChainWalk<'_> {
         let amount = self.target_state().and_then(DesiredState::numeric_value);
         let lowers = matches!(action.change, ActionKind::AddSlots(..=-1))
             || matches!(action.change, ActionKind::SetSlots(wanted) if Some(wanted) < amount);
-        is_pace && lowers && self.acts_when_calm(action)
+        let is_unjudged_expression = matches!(self.policy.condition, Condition::Expression { .. })
+            && action.controls.judged == SuccessCriterion::ByNothing;
+        is_pace && lowers && (self.acts_when_calm(action) || is_unjudged_expression)
     }
 
     /// Returns whether the policy's condition is the absence of load, which its plans are not meant to end.
