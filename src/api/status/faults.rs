@@ -120,7 +120,7 @@ fn policy_faults(status: &StatusSnapshot) -> impl Iterator<Item = Fault> {
 fn component_faults(status: &StatusSnapshot, context: &FaultContext<'_>) -> Vec<Fault> {
     let mut faults = own_faults(status);
     let is_working = |peer: &&PeerStatus| peer.connected && !peer.not_voting;
-    let has_margin = 1 + status.peers.iter().filter(is_working).count() > status.quorum;
+    let has_margin = status.margin.as_ref().is_some_and(|margin| margin.failures > 0);
     let absent = status.peers.iter().filter(|peer| !is_working(peer));
     faults.extend(absent.map(|peer| peer_fault(peer, context.operators, has_margin)));
     faults.extend(conduct_faults(status));
