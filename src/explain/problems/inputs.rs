@@ -55,6 +55,8 @@ struct JobBalance {
     without_completions: Option<Quantity>,
     /// The number of windows since `without_completions` last fell, while it is negative.
     unchanged_for: u32,
+    /// The number of windows since a job completed or the backlog grew.
+    idle_for: u32,
 }
 
 impl JobBalance {
@@ -62,13 +64,17 @@ impl JobBalance {
         if let Some(same) = before.filter(|before| before.newest.window == now.window) {
             return same;
         }
-        let without_arrivals =
-            now.arrived.is_none().then(|| match before.and_then(|before| before.without_arrivals) {
-                Some((lowest, left)) => {
-                    (lowest.min(now.waiting), left.minus(now.completed.unwrap_or(Quantity::ZERO)))
-                }
-                None => (now.waiting, now.waiting.plus(now.slots)),
-            });
+        let is_idle =
+            |before: &Self| now.completed <= Some(Quantity::ZERO) && now.waiting <= before.newest.waiting;
+        let idle_for = before.filter(is_idle).map_or(0, |before| before.idle_for.saturating_add(1));
+        let known =
+            before.and_then(|before| before.without_arrivals).filter(|_| idle_for < IMBALANCE_WINDOWS);
+        let without_arrivals = now.arrived.is_none().then(|| match known {
+            Some((lowest, left)) => {
+                (lowest.min(now.waiting), left.minus(now.completed.unwrap_or(Quantity::ZERO)))
+            }
+            None => (now.waiting, now.waiting.plus(now.slots)),
+        });
         let before = before.filter(|before| before.unchanged_for < IMBALANCE_WINDOWS);
         let without_completions = now.completed.is_none().then(|| {
             let known = before.and_then(|before| Some((before.without_completions?, before.newest.waiting)));
@@ -82,7 +88,7 @@ impl JobBalance {
                 .is_some_and(|free| free < Quantity::ZERO && Some(free) <= without_completions)
         };
         let unchanged_for = before.filter(is_unchanged).map_or(0, |before| before.unchanged_for + 1);
-        Self { newest: now, without_arrivals, without_completions, unchanged_for }
+        Self { newest: now, without_arrivals, without_completions, unchanged_for, idle_for }
     }
 }
 
@@ -240,6 +246,23 @@ mod tests {
                 "{last}, {end}"
             );
         }
+    }
+
+    #[test]
+    fn surplus_completions_stop_counting_once_the_queue_is_idle() {
+        let mut activity = InputActivity::default();
+        let is_lost_in = |window| {
+            let jobs = JobCounts {
+                window: WindowIndex::new(window),
+                arrived: None,
+                completed: (window < 3).then(|| Quantity::from_u64(100)),
+                waiting: Quantity::ZERO,
+                slots: Quantity::from_u64(10),
+            };
+            activity.record_jobs([("goal", jobs)].into_iter());
+            activity.has_uncounted_arrivals("goal").then_some(window)
+        };
+        assert_eq!(Vec::from_iter((0..100).filter_map(is_lost_in)), Vec::from_iter(1..14));
     }
 
     #[test]
