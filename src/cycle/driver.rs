@@ -192,7 +192,7 @@ impl CycleDriver {
         observed: Option<&ConductCounts>,
         now: UnixMillis,
     ) -> bool {
-        if !self.gate.may_report() {
+        if !self.may_sign_time(now) {
             return false;
         }
         if let Some(observed) = observed {
@@ -200,6 +200,10 @@ impl CycleDriver {
         }
         self.cycle.report_window(closed.window, closed.summary, &closed.unseen, now);
         true
+    }
+
+    fn may_sign_time(&self, now: UnixMillis) -> bool {
+        self.gate.may_report() && self.gate.trusts_time(now, self.cycle.state().now())
     }
 
     /// Applies the next committed block, and returns the checkpoint that is due after it (DRIVER-5).
@@ -258,7 +262,7 @@ impl CycleDriver {
                 return Some(DriverOutput::CloseWindow(window));
             }
             self.tick = None;
-            if self.gate.may_report() {
+            if self.may_sign_time(now) {
                 self.cycle.run_periodic_work(now);
             } else {
                 self.cycle.run_periodic_work_without_signing(now);

@@ -3,7 +3,10 @@
 //! Invariant: no decision depends on the status, which only displays the [`BlockingConditions`] found here.
 
 use crate::WithheldEndorsements;
-use quorate_types::{Height, Millis};
+use quorate_types::{Height, Millis, UnixMillis};
+
+/// How far a clock that no peer has confirmed may be ahead of the agreed time.
+const MAX_UNCONFIRMED_LEAD: Millis = Millis::from_secs(30);
 
 /// The measurements of consensus, the peer links and the database from which the gate decides.
 #[derive(Debug, Default)]
@@ -44,11 +47,19 @@ pub(crate) struct SafetyGate {
     store_lag_max: u64,
     blockers: BlockingConditions,
     awaits_state: bool,
+    /// Whether a quorum of clocks has been known. `None` if nothing polls them, as in a backtest.
+    has_compared_clocks: Option<bool>,
 }
 
 impl SafetyGate {
     pub(crate) fn new(quorum: usize, store_lag_max: u64) -> Self {
-        Self { quorum, store_lag_max, blockers: BlockingConditions::default(), awaits_state: false }
+        Self {
+            quorum,
+            store_lag_max,
+            blockers: BlockingConditions::default(),
+            awaits_state: false,
+            has_compared_clocks: None,
+        }
     }
 
     pub(crate) fn update_polled_blockers(&mut self, polled: &PolledConditions, clock_tolerance: Millis) {
@@ -57,6 +68,8 @@ impl SafetyGate {
         self.blockers.clock_off_ms =
             excessive_clock_offset(&polled.peer_clocks_ahead_ms, self.quorum, clock_tolerance)
                 .or(polled.clock_step_ms);
+        *self.has_compared_clocks.get_or_insert(false) |=
+            polled.peer_clocks_ahead_ms.len() + 1 >= self.quorum;
         self.blockers.is_silent = polled.is_journal_refused || polled.is_key_in_use;
     }
 
@@ -89,6 +102,13 @@ impl SafetyGate {
     /// still report, because reports are built from its own telemetry.
     pub(crate) const fn may_report(&self) -> bool {
         self.blockers.clock_off_ms.is_none() && !self.blockers.is_silent && !self.awaits_state
+    }
+
+    /// Returns whether `now` may be signed. A signed time cannot be withdrawn, so a clock that was wrong at the start
+    /// must first agree with the peers' clocks or with the agreed time.
+    pub(crate) fn trusts_time(&self, now: UnixMillis, agreed: Option<UnixMillis>) -> bool {
+        self.has_compared_clocks != Some(false)
+            || agreed.is_some_and(|agreed| now.since(agreed) <= MAX_UNCONFIRMED_LEAD)
     }
 
     /// Returns whether the results of folding may be written to the database.

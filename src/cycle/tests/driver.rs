@@ -118,6 +118,23 @@ fn a_replica_whose_clock_is_off_signs_no_report_and_no_time() {
 }
 
 #[test]
+fn a_replica_that_starts_alone_signs_no_time_until_it_knows_a_quorum_of_clocks() {
+    let mut driver = running_driver(&genesis(), &committee());
+    driver.update_conditions(&PolledConditions {
+        peer_clocks_ahead_ms: vec![0],
+        ..PolledConditions::default()
+    });
+    assert_eq!(tick(&mut driver, due_time(FIRST)).commands, []);
+
+    driver.update_conditions(&PolledConditions {
+        peer_clocks_ahead_ms: vec![0; 2],
+        ..PolledConditions::default()
+    });
+    tick(&mut driver, due_time(FIRST.next()));
+    assert_eq!(driver.cycle().newest_reported_window(), Some(FIRST.next()));
+}
+
+#[test]
 fn a_checkpoint_is_due_at_each_interval() {
     let mut genesis = genesis();
     genesis.parameters.checkpoint_interval = 2;
