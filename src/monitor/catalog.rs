@@ -150,11 +150,10 @@ impl Catalog {
         self.sources.iter().filter(move |(_, source)| source.metrics.contains_key(name)).map(|(id, _)| id)
     }
 
-    /// Returns whether the indicator's metric has arrived as a level, such as a queue's length.
+    /// Returns whether the indicator's metric has arrived as a level, such as a queue's length, if it has arrived.
     #[must_use]
-    pub fn is_level(&self, indicator: &Indicator) -> bool {
-        let kind = self.find_metric_for(indicator).and_then(|metric| metric.kind);
-        matches!(kind, Some(MetricKind::Gauge | MetricKind::Sum))
+    pub fn is_level(&self, indicator: &Indicator) -> Option<bool> {
+        Some(matches!(self.find_metric_for(indicator)?.kind?, MetricKind::Gauge | MetricKind::Sum))
     }
 
     fn sources_with_metric(&self, name: &str) -> impl Iterator<Item = (&SourceId, &CatalogMetric)> {

@@ -29,6 +29,8 @@ pub(super) enum Loss {
     Stopped(UnixMillis),
     /// The series' whole source has sent nothing since this time.
     SourceSilent(UnixMillis),
+    /// The series has had no samples since this time, and this process has not seen whether it should have any.
+    Unexplained(UnixMillis),
     /// Samples may have been lost on their way.
     Unknown {
         has_had_data: bool,
@@ -76,7 +78,12 @@ impl<'a> ChainWalk<'a> {
         let lost = self.inputs().enumerate().filter_map(|(position, (indicator, reading))| {
             Some(LostInput { indicator, reading, loss: self.loss(position, indicator, reading)? })
         });
-        lost.min_by_key(|lost| matches!(lost.loss, Loss::NeverRead | Loss::Unknown { has_had_data: false }))
+        lost.min_by_key(|lost| {
+            matches!(
+                lost.loss,
+                Loss::NeverRead | Loss::Unexplained(_) | Loss::Unknown { has_had_data: false }
+            )
+        })
     }
 
     fn loss(&self, position: usize, indicator: &Indicator, reading: IndicatorReading) -> Option<Loss> {
@@ -116,9 +123,12 @@ impl<'a> ChainWalk<'a> {
             (None, _) if self.is_unusable(indicator, !needs_samples && has_source()) => Some(Loss::Unusable),
             (None, _) if needs_samples || self.sizes_a_pool() => Some(Loss::NeverRead),
             (None, SourceState::Absent) => Some(Loss::NeverRead),
-            // The source may have stopped before this process started.
-            (Some(since), SourceState::Absent) | (_, SourceState::SilentSince(since)) => {
-                Some(Loss::SourceSilent(since))
+            (_, SourceState::SilentSince(since)) => Some(Loss::SourceSilent(since)),
+            (Some(since), SourceState::Absent) => Some(Loss::Unexplained(since)),
+            (Some(since), SourceState::Present)
+                if indicator.statistic == Statistic::Mean && self.is_level(indicator).is_none() =>
+            {
+                Some(Loss::Unexplained(since))
             }
             (_, SourceState::Unknown | SourceState::Present) => None,
         }
@@ -139,9 +149,13 @@ impl<'a> ChainWalk<'a> {
         match indicator.statistic {
             Statistic::Last | Statistic::Min | Statistic::Max => false,
             Statistic::Increase => !fires_without_events,
-            Statistic::Mean => self.local.catalog.is_some_and(|catalog| !catalog.is_level(indicator)),
+            Statistic::Mean => self.is_level(indicator) != Some(true),
             Statistic::P50 | Statistic::P90 | Statistic::P99 => true,
         }
+    }
+
+    fn is_level(&self, indicator: &Indicator) -> Option<bool> {
+        self.local.catalog?.is_level(indicator)
     }
 
     /// Returns whether a model's other counters show jobs that the counter at `position` should have counted.
@@ -186,6 +200,11 @@ impl<'a> ChainWalk<'a> {
                 let detail = format!("the source of {series} has sent nothing since {}", format_date(since));
                 blocked("no_samples", "its source has stopped", detail)
                     .next("check the engine's exporter and the relay")
+            }
+            Loss::Unexplained(since) => {
+                let detail = format!("no samples of {series} since {}", format_date(since));
+                blocked("no_samples", "its metric has not arrived since the replica started", detail)
+                    .next("unless the metric only reports events, check the engine's exporter and the relay")
             }
             Loss::Unknown { .. } => blocked(
                 "unknown",

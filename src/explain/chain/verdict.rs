@@ -181,7 +181,7 @@ impl ChainWalk<'_> {
             action.is_some_and(|action| !self.is_at_rest(action) && self.standing_hold(action).is_none())
         };
         let verdict = match lost.loss {
-            Loss::NeverRead => Verdict::NoData,
+            Loss::NeverRead | Loss::Unexplained(_) => Verdict::NoData,
             Loss::Stopped(_) | Loss::SourceSilent(_) if !would_act() => Verdict::NoData,
             Loss::Unusable | Loss::Unknown { has_had_data: false } => Verdict::Blind { would_act: false },
             Loss::Stopped(_) | Loss::SourceSilent(_) => Verdict::Blind { would_act: true },
@@ -192,7 +192,7 @@ impl ChainWalk<'_> {
             obstacle.summary = format!("it depends on {}, and {}", walk.policy.name, obstacle.summary);
         }
         let mut judgement = Judgement::new(verdict, Some(obstacle));
-        if let Loss::Stopped(since) | Loss::SourceSilent(since) = lost.loss {
+        if let Loss::Stopped(since) | Loss::SourceSilent(since) | Loss::Unexplained(since) = lost.loss {
             judgement.since = Some(since);
         }
         judgement.has_rare_samples =

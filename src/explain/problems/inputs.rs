@@ -97,7 +97,7 @@ impl JobBalance {
 pub(crate) enum SourceState {
     /// The replica has only just started.
     Unknown,
-    /// They have sent nothing since the replica started.
+    /// They have sent nothing since the replica started, and were not steady before.
     Absent,
     /// One of them sends, or they have only ever reported occasional events.
     Present,
@@ -113,6 +113,21 @@ pub(super) struct Durations {
 }
 
 impl InputActivity {
+    /// Starts with the sources that were steady in an earlier process, so that they are missed if they never return.
+    pub(super) fn new(steady: impl IntoIterator<Item = SourceId>, now: Moment) -> Self {
+        let run =
+            SourceRun { accepted: 0, started: now.elapsed, last: now, is_steady: true, is_paused: false };
+        Self {
+            sources: steady.into_iter().take(MAX_SOURCES).map(|source| (source, run)).collect(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the sources whose silence is a loss.
+    pub fn steady_sources(&self) -> impl Iterator<Item = &SourceId> {
+        self.sources.iter().filter(|(_, run)| run.is_steady).map(|(source, _)| source)
+    }
+
     /// Records how many points of each source have been accepted, including those that no policy reads.
     pub(super) fn record_sources<'a>(
         &mut self,
@@ -170,7 +185,7 @@ impl InputActivity {
     }
 
     pub(super) fn has_sending_source(&self) -> bool {
-        self.sources.values().any(|run| !run.is_paused)
+        self.sources.values().any(|run| run.accepted > 0 && !run.is_paused)
     }
 
     /// Returns the time since which a steady source has sent nothing.

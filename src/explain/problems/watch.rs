@@ -52,8 +52,9 @@ pub struct ProblemWatch {
 }
 
 impl ProblemWatch {
+    /// `steady_sources` are the [`InputActivity::steady_sources`] of this replica's previous process.
     #[must_use]
-    pub fn new(page_after: Millis, now: Moment) -> Self {
+    pub fn new(page_after: Millis, steady_sources: Vec<SourceId>, now: Moment) -> Self {
         Self {
             page_after,
             started: now.elapsed,
@@ -61,7 +62,7 @@ impl ProblemWatch {
             first_seen: BTreeMap::new(),
             last_window: now,
             last_head: now,
-            inputs: InputActivity::default(),
+            inputs: InputActivity::new(steady_sources, now),
             named_sources: Vec::new(),
             policies: BTreeMap::new(),
         }

@@ -5,9 +5,11 @@
 
 use std::{
     collections::BTreeMap,
+    path::Path,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use super::steady_sources::SteadySourcesFile;
 use crate::{observability::webhook::WebhookQueue, status::problems::SharedProblems};
 use quorate_api::status::{NotReadyReason, ServiceLevel, StatusSnapshot};
 use quorate_explain::{
@@ -29,6 +31,7 @@ pub(crate) struct ProblemHandle(Arc<Mutex<ProblemState>>);
 #[derive(Debug)]
 pub(super) struct ProblemState {
     pub(super) watch: ProblemWatch,
+    sources_file: SteadySourcesFile,
     stopwatch: Stopwatch,
     shared: SharedProblems,
     /// Whether a cycle or a request may have changed the verdicts on policies.
@@ -44,9 +47,15 @@ pub(super) struct ProblemState {
 type UrgentFacts = (Vec<NotReadyReason>, Vec<(bool, bool)>, usize);
 
 impl ProblemHandle {
-    pub(crate) fn new(page_after: Millis, shared: SharedProblems) -> Self {
+    pub(crate) fn new(page_after: Millis, data_dir: &Path, shared: SharedProblems) -> Self {
+        let (sources_file, steady_sources) = SteadySourcesFile::read(data_dir);
         Self(Arc::new(Mutex::new(ProblemState {
-            watch: ProblemWatch::new(page_after, Moment { wall: steady_clock(), elapsed: Millis::ZERO }),
+            watch: ProblemWatch::new(
+                page_after,
+                steady_sources,
+                Moment { wall: steady_clock(), elapsed: Millis::ZERO },
+            ),
+            sources_file,
             stopwatch: Stopwatch::start(),
             shared,
             needs_review: false,
@@ -103,5 +112,6 @@ impl ProblemState {
             recorded.take(capacity).map(|(page, has_started)| HistoryEntry::for_page(page, has_started)),
         );
         self.shared.publish(problems);
+        self.sources_file.save(self.watch.inputs());
     }
 }

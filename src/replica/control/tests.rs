@@ -176,6 +176,7 @@ impl ControlFixture {
             webhook: None,
             problems: super::problems::ProblemHandle::new(
                 quorate_explain::problems::DEFAULT_PAGE_AFTER,
+                &std::env::temp_dir(),
                 Default::default(),
             ),
             store: None,

@@ -111,7 +111,7 @@ impl CrossEpochState {
         let monitor_parameters = monitor_parameters(&member.genesis);
         let metrics = Arc::new(Metrics::new());
         Self {
-            problems: ProblemHandle::new(on_call.page_after, metrics.problems.clone()),
+            problems: ProblemHandle::new(on_call.page_after, &config.data_dir, metrics.problems.clone()),
             agents: AgentActivity::default(),
             needs_new_monitor: false,
             tracer,

@@ -151,7 +151,7 @@ impl LoopReplica {
             monitor: self.new_monitor(cycle.state().genesis()),
             feed: self.new_feed(&cycle),
             status: StatusBuilder::new(self.now.0),
-            watch: ProblemWatch::new(Millis::from_secs(PAGE_AFTER), self.moment()),
+            watch: ProblemWatch::new(Millis::from_secs(PAGE_AFTER), Vec::new(), self.moment()),
             origins: self.saved_origins.as_deref().and_then(Origins::restore).unwrap_or_default(),
             named: BTreeSet::new(),
             observed: None,
