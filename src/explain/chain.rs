@@ -10,7 +10,10 @@ mod plan;
 mod verdict;
 
 use self::verdict::Demand;
-pub(crate) use self::verdict::{Judgement, Verdict};
+pub(crate) use self::{
+    losses::repeated_gaps,
+    verdict::{Judgement, Verdict},
+};
 use crate::{
     evaluation::Evaluation,
     explanation::{Explanation, Link, Obstacle, Step, StepState},
@@ -152,6 +155,9 @@ impl ChainWalk<'_> {
     }
 
     fn first_obstacle(&mut self) -> Box<Obstacle> {
+        if self.local.inputs.is_some_and(|inputs| inputs.has_repeated_gaps(&self.policy.name)) {
+            return repeated_gaps();
+        }
         let inputs = self.check_inputs();
         // A plan in flight matters even if its symptom has ended.
         let walked = self.check_plan_in_flight().and(inputs).and_then(|()| self.check_decision());

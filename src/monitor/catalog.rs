@@ -34,6 +34,8 @@ struct CatalogMetric {
     /// The reason why the metric's points were refused. Set only until a point is accepted.
     refused: Option<RefusalReason>,
     is_read: bool,
+    /// Whether the metric is exported even if nothing happens, as a running total is.
+    is_periodic: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -91,11 +93,18 @@ impl Catalog {
         });
     }
 
-    pub(crate) fn mark_periodic(&mut self, source: &SourceId) {
-        if let Some(source) = self.sources.get_mut(source).filter(|source| !source.is_periodic) {
-            source.is_periodic = true;
-            self.version += 1;
+    pub(crate) fn mark_periodic(&mut self, source: &SourceId, name: &str) {
+        let Some(source) = self.sources.get_mut(source) else { return };
+        let of_metric = source.metrics.get_mut(name).map(|metric| &mut metric.is_periodic);
+        for is_periodic in of_metric.into_iter().chain([&mut source.is_periodic]) {
+            self.version += u64::from(!std::mem::replace(is_periodic, true));
         }
+    }
+
+    /// Returns whether the indicator's metric is exported even if nothing happens.
+    #[must_use]
+    pub fn is_metric_periodic(&self, indicator: &Indicator) -> bool {
+        self.find_metric_for(indicator).is_some_and(|metric| metric.is_periodic)
     }
 
     /// Returns whether the source has sent a gauge, a running total or a heartbeat. Other sources may only report events.

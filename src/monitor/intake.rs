@@ -448,7 +448,7 @@ impl Monitor {
             if is_heartbeat(key)
                 || !matches!(point.sample.measure, SampleValue::Growth(Temporality::Delta, _))
             {
-                self.catalog.mark_periodic(&key.source);
+                self.catalog.mark_periodic(&key.source, &key.name);
             }
         };
         let taken = share.add_point(

@@ -134,6 +134,22 @@ impl<'a> ChainWalk<'a> {
         }
     }
 
+    /// Returns since when a threshold's counter has had no samples, unless something shows that it had no events.
+    pub(super) fn counter_gap(&self) -> Option<UnixMillis> {
+        let (indicator, IndicatorReading::NoSamples { since: Some(since), .. }) = self.inputs().next()?
+        else {
+            return None;
+        };
+        let catalog =
+            self.local.catalog.filter(|_| matches!(self.policy.condition, Condition::Threshold { .. }))?;
+        let parameters = &self.cycle.state().genesis().parameters;
+        // A running total also ends with its process, so only a short absence is a gap.
+        let is_short = self.evaluation.window.closed_at.since(since) <= parameters.longest_hold.times(2);
+        let is_gap = is_short && catalog.is_metric_periodic(indicator)
+            || self.local.inputs?.awaits_export(indicator, catalog, since.plus(parameters.grace));
+        is_gap.then_some(since)
+    }
+
     pub(super) const fn watches_silence(&self) -> bool {
         matches!(self.policy.condition, Condition::Absence { .. } | Condition::Inactivity { .. })
     }
@@ -247,6 +263,18 @@ impl<'a> ChainWalk<'a> {
                 .next(format!("if there were some, {CHECK_POLICY}")),
         })
     }
+}
+
+/// Returns the obstacle of a policy whose condition never holds for long enough, because its series has gaps.
+pub(crate) fn repeated_gaps() -> Box<Obstacle> {
+    let detail = "its samples show the condition, but they stop before it has held for its `for` time";
+    Obstacle::new(
+        (Link::Telemetry, StepState::Blocked),
+        "no_samples",
+        "gaps in its series keep restarting its `for`",
+        detail,
+    )
+    .next("export the series more regularly, or raise `longest_hold`")
 }
 
 const CHECK_POLICY: &str =

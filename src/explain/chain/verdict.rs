@@ -30,6 +30,8 @@ pub(crate) enum Verdict {
     Clear,
     /// The condition holds, but has not held for its `for` time.
     Pending,
+    /// The policy's counter has no sample, and nothing shows that it had no events.
+    CounterGap,
     /// The policy has its inputs, but no new decision.
     Unchanged,
     /// The loop is acting on the symptom, or waits for a cooldown.
@@ -123,6 +125,9 @@ impl ChainWalk<'_> {
             if self.cycle.pending_symptom(self.index).is_some() && self.standing_hold(action).is_none() {
                 return Some(Judgement::new(Verdict::Pending, None));
             }
+            if let Some(since) = self.counter_gap().filter(|_| self.would_act(action)) {
+                return Some(Judgement { since: Some(since), ..Judgement::new(Verdict::CounterGap, None) });
+            }
             let decides_on_new_samples = matches!(
                 self.policy.condition,
                 Condition::Capacity(_) | Condition::Goal(_) | Condition::Brake { .. }
@@ -176,10 +181,7 @@ impl ChainWalk<'_> {
                 let mut walks = self.dependencies().map(|index| self.of_policy(index));
                 walks.find_map(|walk| walk.lost_input().map(|lost| (walk, lost)))
             })?;
-        let would_act = || {
-            let action = self.policy.action.as_ref();
-            action.is_some_and(|action| !self.is_at_rest(action) && self.standing_hold(action).is_none())
-        };
+        let would_act = || self.policy.action.as_ref().is_some_and(|action| self.would_act(action));
         let verdict = match lost.loss {
             Loss::NeverRead | Loss::Unexplained(_) => Verdict::NoData,
             Loss::Stopped(_) | Loss::SourceSilent(_) if !would_act() => Verdict::NoData,
@@ -202,6 +204,11 @@ impl ChainWalk<'_> {
             judgement.causes.extend(kinds.map(|kind| kind.about(Subject::Source(source.to_string()))));
         }
         Some(judgement)
+    }
+
+    /// Returns whether a symptom would lead to a plan.
+    fn would_act(&self, action: &PolicyAction) -> bool {
+        !self.is_at_rest(action) && self.standing_hold(action).is_none()
     }
 
     /// Returns whether the target is where the policy would put it, so that a symptom would change nothing. A paused

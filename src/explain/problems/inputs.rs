@@ -1,7 +1,7 @@
 //! Remembers what shows that a missing counter should be there: whether its source still sends, and whether a model's
 //! other series show jobs that it should have counted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::watch::{Moment, time_between};
 use quorate_documents::policy::Indicator;
@@ -21,6 +21,7 @@ pub struct InputActivity {
     /// Whether every live source has had the time to send.
     is_complete: bool,
     balances: BTreeMap<String, JobBalance>,
+    with_repeated_gaps: BTreeSet<String>,
 }
 
 /// A source's newest run of exports without a long pause.
@@ -193,15 +194,34 @@ impl InputActivity {
         self.sources.get(source).filter(|run| run.is_steady && run.is_paused).map(|run| run.last.wall)
     }
 
-    /// Judges the source that an input names. If it names none, judges those that have sent its metric, or else all.
+    /// Returns the source that an input names. If it names none, returns those that have sent its metric, or else all.
+    fn sources_of(&self, input: &Indicator, catalog: Option<&Catalog>) -> Vec<(&SourceId, &SourceRun)> {
+        if let Some(source) = &input.selector.source {
+            return Vec::from_iter(self.sources.get_key_value(source));
+        }
+        let senders = catalog.into_iter().flat_map(|catalog| catalog.senders_of(&input.selector.name));
+        let senders = Vec::from_iter(senders.filter_map(|source| self.sources.get_key_value(source)));
+        if senders.is_empty() { self.sources.iter().collect() } else { senders }
+    }
+
+    /// Returns whether an input comes from a periodic source, and none of its sources has exported after `time`.
+    pub(crate) fn awaits_export(&self, input: &Indicator, catalog: &Catalog, time: UnixMillis) -> bool {
+        let sources = self.sources_of(input, Some(catalog));
+        sources.iter().any(|(source, _)| catalog.is_periodic(source))
+            && sources.iter().all(|(_, run)| run.last.wall <= time)
+    }
+
+    /// Records the policies that are blind because of repeated gaps.
+    pub(super) fn record_repeated_gaps(&mut self, policies: BTreeSet<String>) {
+        self.with_repeated_gaps = policies;
+    }
+
+    pub(crate) fn has_repeated_gaps(&self, policy: &str) -> bool {
+        self.with_repeated_gaps.contains(policy)
+    }
+
     pub(crate) fn source_state(&self, input: &Indicator, catalog: Option<&Catalog>) -> SourceState {
-        let runs = if let Some(source) = &input.selector.source {
-            Vec::from_iter(self.sources.get(source))
-        } else {
-            let senders = catalog.into_iter().flat_map(|catalog| catalog.senders_of(&input.selector.name));
-            let runs = Vec::from_iter(senders.filter_map(|source| self.sources.get(source)));
-            if runs.is_empty() { self.sources.values().collect() } else { runs }
-        };
+        let runs = Vec::from_iter(self.sources_of(input, catalog).into_iter().map(|(_, run)| run));
         match runs.iter().map(|run| run.last.wall).max() {
             None if self.is_complete => SourceState::Absent,
             None => SourceState::Unknown,

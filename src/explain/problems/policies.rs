@@ -5,7 +5,7 @@
 
 use super::{Fault, ProblemKind, Subject, progress_limit, watch::time_between};
 use crate::{
-    chain::{Judgement, Verdict},
+    chain::{Judgement, Verdict, repeated_gaps},
     text::escape_line,
 };
 use quorate_documents::genesis::Parameters;
@@ -35,6 +35,8 @@ pub(super) struct PolicyState {
     pub(super) fault: Option<Fault>,
     /// Whether the fault lasts while the loop tries again.
     pub(super) outlasts_attempts: bool,
+    /// Whether the fault is that gaps keep restarting the condition's `for`.
+    pub(super) blames_gaps: bool,
     incident: Option<Incident>,
     without_data_since: Option<Millis>,
     /// Since when the policy would have acted, and has lacked data that it once had.
@@ -73,10 +75,18 @@ impl PolicyState {
         self.fault.as_ref().is_some_and(|fault| fault.problem.kind == kind)
     }
 
-    pub(super) fn update(&mut self, judgement: Judgement, policy: &str, review: Review<'_>) {
+    pub(super) fn update(&mut self, mut judgement: Judgement, policy: &str, review: Review<'_>) {
         let Review { now, page_after, parameters, .. } = review;
-        let verdict = judgement.verdict;
         let was_unanswered = self.is(ProblemKind::Unanswered);
+        let gap = review.agreed.since(judgement.since.unwrap_or(review.agreed));
+        let is_counter_gap = judgement.verdict == Verdict::CounterGap;
+        if is_counter_gap {
+            // Such a gap is usual, and matters only if it interrupts a condition.
+            let interrupts = was_unanswered || self.pending_since.is_some() || self.gaps > 0;
+            let is_blind = interrupts && gap < page_after;
+            judgement.verdict = if is_blind { Verdict::Blind { would_act: true } } else { Verdict::Clear };
+        }
+        let verdict = judgement.verdict;
         self.follow_incident(verdict, review);
         let follows_gap = self.track_gaps(verdict, review);
         if verdict == Verdict::NotEvaluated || verdict == Verdict::Pending && (was_unanswered || follows_gap)
@@ -98,6 +108,7 @@ impl PolicyState {
             // Lost data is no recovery, so the symptom stays listed until the loss itself pages.
             Verdict::Blind { would_act: true } if was_unanswered && blind < page_after => return,
             Verdict::Blind { .. } | Verdict::NoData if without_data < usual_gap.min(page_after) => None,
+            Verdict::Blind { .. } if is_counter_gap && self.gaps < REPEATED_GAPS => None,
             Verdict::Unchanged if was_unanswered || self.is(ProblemKind::Held) => return,
             // A symptom that keeps returning stays listed, but does not start to page in a pause.
             Verdict::Clear
@@ -115,12 +126,19 @@ impl PolicyState {
             Verdict::Held => Some(ProblemKind::Held),
             Verdict::Clear
             | Verdict::Pending
+            | Verdict::CounterGap
             | Verdict::InProgress
             | Verdict::Uncertified
             | Verdict::Unchanged
             | Verdict::NotEvaluated => None,
         };
         self.outlasts_attempts = verdict == Verdict::Exhausted;
+        self.blames_gaps = kind == Some(ProblemKind::PolicyBlind)
+            && self.gaps >= REPEATED_GAPS
+            && (is_counter_gap || gap <= parameters.longest_hold);
+        if self.blames_gaps {
+            judgement.obstacle = Some(repeated_gaps());
+        }
         self.fault = kind.map(|kind| {
             let mut fault = policy_fault(kind, judgement, policy);
             if kind == ProblemKind::Unanswered {
@@ -128,10 +146,6 @@ impl PolicyState {
             } else {
                 fault.lasted = blind;
                 fault.is_settled = true;
-                let gap = review.agreed.since(fault.problem.since_ms.unwrap_or(review.agreed));
-                if self.gaps >= REPEATED_GAPS && gap <= parameters.longest_hold {
-                    "gaps in its series keep restarting its `for`".clone_into(&mut fault.problem.cause);
-                }
             }
             fault
         });
@@ -243,6 +257,7 @@ mod tests {
                 'u' => Verdict::Unanswered,
                 'b' => Verdict::Blind { would_act: true },
                 'p' => Verdict::Pending,
+                'g' => Verdict::CounterGap,
                 'x' => Verdict::Exhausted,
                 'i' => Verdict::InProgress,
                 _ => Verdict::Clear,
@@ -276,6 +291,11 @@ mod tests {
             ("samples that are too rare for `for`", "bbbppppppppp", None, Some(60)),
             ("a symptom that paged before a restart", "u", Some(900), Some(0)),
             ("a policy that was blind before a restart", "b", Some(900), Some(0)),
+            ("gaps in a counter that restart `for`", "pppggg", None, Some(63)),
+            ("gaps in a counter that interrupt a symptom", "uuuuuuuuuuugggpppppp", None, Some(60)),
+            ("a counter that ends with its process", &format!("p{}", "g".repeat(119)), None, None),
+            ("gaps in a counter without a symptom", "ggg.", None, None),
+            ("bursts of events between exports without any", "ppgg.", None, None),
             ("separate short symptoms", "uuuuuu............", None, None),
             ("short gaps", "bb......", None, None),
             ("gaps that always precede the end of `for`", "ppppppppppppppppppbb", None, Some(118)),

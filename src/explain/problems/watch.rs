@@ -139,6 +139,8 @@ impl ProblemWatch {
             known.update(judgement, &policy.name, review);
             self.policies.insert(policy.name.clone(), known);
         }
+        let with_gaps = self.policies.iter().filter(|(_, state)| state.blames_gaps);
+        self.inputs.record_repeated_gaps(with_gaps.map(|(name, _)| name.clone()).collect());
     }
 
     /// Lists the problems. `faults` are those that the replica's components show at this moment.
