@@ -11,7 +11,7 @@ use quorate_explain::HistoryEntry;
 use quorate_types::Millis;
 
 /// How far apart the replicas may record the start or the end of one page.
-const MAX_PAGE_SKEW: Millis = Millis::from_secs(120);
+const MAX_LOCAL_SKEW: Millis = Millis::from_secs(120);
 
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename = "history")]
@@ -46,13 +46,13 @@ pub async fn fetch_newest(
 /// Merges the replicas' entries, oldest first. Also returns whether older entries were left out.
 pub fn merge<'a>(pages: &[&'a HistoryPage], needed: usize, limit: usize) -> (Vec<HistoryLine<'a>>, bool) {
     let mut versions: BTreeMap<_, Vec<&HistoryEntry>> = BTreeMap::new();
-    let mut page_entries = Vec::new();
+    let mut local_entries = Vec::new();
     for (replica, page) in pages.iter().enumerate() {
-        page_entries
-            .extend(page.entries.iter().filter(|entry| entry.is_page()).map(|entry| (replica, entry)));
+        local_entries
+            .extend(page.entries.iter().filter(|entry| entry.is_local()).map(|entry| (replica, entry)));
         // A block can have equal entries. Numbering them gives each replica one vote for each.
         let mut seen: BTreeMap<_, usize> = BTreeMap::new();
-        for entry in page.entries.iter().rev().filter(|entry| !entry.is_page()) {
+        for entry in page.entries.iter().rev().filter(|entry| !entry.is_local()) {
             let key = (entry.height, entry.kind, &entry.who, &entry.what);
             let nth = *seen.entry(key).and_modify(|count| *count += 1).or_default();
             versions.entry((key, nth)).or_default().push(entry);
@@ -63,7 +63,7 @@ pub fn merge<'a>(pages: &[&'a HistoryPage], needed: usize, limit: usize) -> (Vec
             most_frequent(versions, |entry| HistoryEntry { ordinal: 0, ..(*entry).clone() })?;
         Some(HistoryLine { entry, confirmed: confirmed_by >= needed, confirmed_by })
     });
-    let mut lines: Vec<HistoryLine<'_>> = chosen.chain(merge_page_entries(page_entries, needed)).collect();
+    let mut lines: Vec<HistoryLine<'_>> = chosen.chain(merge_local_entries(local_entries, needed)).collect();
     lines.sort_by_key(|line| (line.entry.height, line.entry.ordinal));
     // If enough replicas answered, only confirmed entries count, so that one replica cannot push the others'
     // entries out of view.
@@ -75,14 +75,14 @@ pub fn merge<'a>(pages: &[&'a HistoryPage], needed: usize, limit: usize) -> (Vec
     (lines.split_off(first), first > 0 || with_more >= needed.min(pages.len()).max(1))
 }
 
-/// Merges the entries about pages, each with the index of its replica. Replicas record these at slightly different times.
-fn merge_page_entries(mut entries: Vec<(usize, &HistoryEntry)>, needed: usize) -> Vec<HistoryLine<'_>> {
+/// Merges the entries about pages and lost sources, each with the index of its replica. Replicas record these at slightly different times.
+fn merge_local_entries(mut entries: Vec<(usize, &HistoryEntry)>, needed: usize) -> Vec<HistoryLine<'_>> {
     entries.sort_by_key(|(_, entry)| (&entry.what, entry.time_ms));
     let mut groups: Vec<Vec<(usize, &HistoryEntry)>> = Vec::new();
     for (replica, entry) in entries {
         let is_same_event = |group: &&mut Vec<(usize, &HistoryEntry)>| {
             let (_, first) = group[0];
-            first.what == entry.what && entry.time_ms.since(first.time_ms) <= MAX_PAGE_SKEW
+            first.what == entry.what && entry.time_ms.since(first.time_ms) <= MAX_LOCAL_SKEW
         };
         match groups.last_mut().filter(is_same_event) {
             Some(group) if group.iter().any(|(other, _)| *other == replica) => {}
@@ -92,7 +92,7 @@ fn merge_page_entries(mut entries: Vec<(usize, &HistoryEntry)>, needed: usize) -
     }
     let lines = groups.iter().filter_map(|group| {
         let (&(_, entry), confirmed_by) =
-            most_frequent(group, |(_, entry)| (&entry.who, &entry.why, &entry.policies))?;
+            most_frequent(group, |(_, entry)| (&entry.who, &entry.why, &entry.policies, &entry.targets))?;
         Some(HistoryLine { entry, confirmed: confirmed_by >= needed, confirmed_by })
     });
     lines.collect()

@@ -79,10 +79,13 @@ impl History {
 
 fn history_row(entry: &HistoryEntry, trust: Trust) -> Markup {
     let tone = match (entry.kind, entry.outcome.as_deref()) {
-        (HistoryKind::Stop, _) | (_, Some("worse" | "refused" | "lost" | "outage" | "paged")) => Tone::Bad,
+        (HistoryKind::Stop, _)
+        | (_, Some("worse" | "refused" | "lost" | "source_lost" | "outage" | "paged")) => Tone::Bad,
         (HistoryKind::ManualChange, _) | (_, Some("started" | "overridden" | "withdrawn" | "bottleneck")) => {
             Tone::Warning
         }
+        // The end of a symptom has a reason only if no recovery was observed.
+        (HistoryKind::Finding, Some("ended")) if entry.why.is_some() => Tone::Quiet,
         (HistoryKind::Resume, _) | (_, Some("better" | "applied" | "ended" | "approved")) => Tone::Good,
         (HistoryKind::Plan | HistoryKind::Proposal | HistoryKind::PolicyChange | HistoryKind::Epoch, _) => {
             Tone::Active

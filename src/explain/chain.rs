@@ -127,12 +127,15 @@ pub(crate) fn judge(
     ChainWalk { cycle, evaluation, local, index, policy, steps: Vec::new() }.judge()
 }
 
-/// Returns whether the policy at `index` lacks an input that it needs, according to the log alone.
-pub(crate) fn has_lost_input(cycle: &Cycle, evaluation: &Evaluation, index: usize) -> bool {
+/// Returns whether the policy at `index` lacks an input that it needs.
+pub(crate) fn has_lost_input(
+    cycle: &Cycle,
+    evaluation: &Evaluation,
+    index: usize,
+    local: LocalFacts<'_>,
+) -> bool {
     let policy = &cycle.state().genesis().policies[index];
-    ChainWalk { cycle, evaluation, local: LocalFacts::default(), index, policy, steps: Vec::new() }
-        .lost_input()
-        .is_some()
+    ChainWalk { cycle, evaluation, local, index, policy, steps: Vec::new() }.lost_input().is_some()
 }
 
 pub(crate) fn is_target_stopped(cycle: &Cycle, policy: &Policy) -> bool {

@@ -15,6 +15,7 @@ use quorate_types::{CycleNumber, Digest, Height, UnixMillis};
 
 const PAGED: &str = "paged";
 const PAGE_ENDED: &str = "page_ended";
+const SOURCE_LOST: &str = "source_lost";
 
 /// One event in the history of the control loop.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,7 +50,7 @@ pub struct HistoryEntry {
     pub digest: Option<Digest>,
     /// A plan's effect or a receipt's outcome, which is `overridden` if a manual change undid the plan.
     /// For a plan, `awaiting_approval` or `rollback` if either applies. For a finding, `started`, `ended`, `lost`,
-    /// `outage`, `paged` or `page_ended`.
+    /// `source_lost`, `outage`, `paged` or `page_ended`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome: Option<String>,
     /// For a policy change, the digest of the policies that came into force.
@@ -82,10 +83,21 @@ impl HistoryEntry {
         entry
     }
 
+    /// Returns the entry for a policy whose symptom turns out to have ended only because its data stopped. The caller sets
+    /// its position and time.
+    pub(crate) fn for_late_loss(policy: &str) -> Self {
+        let what = format!("found that {policy} lost its data during the symptom");
+        let mut entry = Self::new(HistoryKind::Finding, "the replicas", &what);
+        entry.outcome = Some(SOURCE_LOST.to_owned());
+        entry.why = Some("its source has stopped, so nothing shows that the symptom is over".to_owned());
+        entry.policies.push(policy.to_owned());
+        entry
+    }
+
     /// Returns whether each replica records this entry by its own clock, so that its block differs between replicas.
     #[must_use]
-    pub fn is_page(&self) -> bool {
-        matches!(self.outcome.as_deref(), Some(PAGED | PAGE_ENDED))
+    pub fn is_local(&self) -> bool {
+        matches!(self.outcome.as_deref(), Some(PAGED | PAGE_ENDED | SOURCE_LOST))
     }
 
     fn new(kind: HistoryKind, who: &str, what: &str) -> Self {

@@ -73,6 +73,8 @@ pub struct DecisionRecorder {
     has_recorded_thresholds: bool,
     /// The policies whose symptom has started and not ended.
     firing: BTreeSet<String>,
+    /// The policies whose symptom has ended without samples, and until when that may turn out to be a loss.
+    unobserved_ends: BTreeMap<String, UnixMillis>,
     /// The end of the newest window that closed with a quorum of reports.
     running_until: Option<UnixMillis>,
 }
@@ -94,6 +96,7 @@ impl DecisionRecorder {
             recorded: Vec::new(),
             has_recorded_thresholds: false,
             firing,
+            unobserved_ends: BTreeMap::new(),
         }
     }
 
@@ -270,8 +273,8 @@ impl DecisionRecorder {
                         && self.firing.remove(&policy.name)
                 }
             };
-            if has_changed && finding.is_none() && chain::has_lost_input(cycle, &evaluation, index) {
-                history.add_data_loss(policy);
+            if has_changed && finding.is_none() {
+                self.record_end_of_symptom(cycle, &evaluation, index, history);
             } else if has_changed {
                 history.add_finding(policy, finding);
             }
@@ -286,7 +289,45 @@ impl DecisionRecorder {
         if result.cycle.number().is_multiple_of(COMPLETE_RECORD_INTERVAL) {
             self.repeat_all_reasons();
         }
+        self.unobserved_ends.retain(|_, until| window.closed_at <= *until);
         self.evaluation = Some(evaluation);
+    }
+
+    /// Uses only the log, so that all replicas record the same entry.
+    fn record_end_of_symptom(
+        &mut self,
+        cycle: &Cycle,
+        evaluation: &Evaluation,
+        index: usize,
+        history: &mut HistoryBuilder<'_>,
+    ) {
+        let genesis = cycle.state().genesis();
+        let policy = &genesis.policies[index];
+        let has_stopped = |reading| matches!(reading, IndicatorReading::NoSamples { since: Some(_), .. });
+        if chain::has_lost_input(cycle, evaluation, index, LocalFacts::default()) {
+            history.add_data_loss(policy);
+        } else if evaluation.readings(index).next().is_some_and(has_stopped) {
+            history.add_end_of_events(policy);
+            // A source that had already stopped counts as silent by then.
+            let wait = genesis.parameters.longest_hold.plus(genesis.parameters.window.times(2));
+            self.unobserved_ends.insert(policy.name.clone(), evaluation.window.closed_at.plus(wait));
+        } else {
+            history.add_finding(policy, None);
+        }
+    }
+
+    /// Returns an entry for each policy whose symptom has ended without samples, once `local` shows that they are lost.
+    pub fn take_late_losses(&mut self, cycle: &Cycle, local: LocalFacts<'_>) -> Vec<HistoryEntry> {
+        let Some(evaluation) = &self.evaluation else { return Vec::new() };
+        let is_lost = |policy: &String, _: &mut UnixMillis| {
+            self.genesis
+                .policy_index(policy)
+                .is_some_and(|index| chain::has_lost_input(cycle, evaluation, index, local))
+        };
+        self.unobserved_ends
+            .extract_if(.., is_lost)
+            .map(|(policy, _)| HistoryEntry::for_late_loss(&policy))
+            .collect()
     }
 
     fn reason_if_changed(&mut self, cycle: &Cycle, index: usize) -> Option<Explanation> {

@@ -72,6 +72,9 @@ impl OnCallRecorder {
                 entry.height = folded.block.height();
                 entry.ordinal = u32::try_from(record.entries.len()).unwrap_or(u32::MAX);
                 entry.time_ms = state.now().unwrap_or_default();
+                let policy = entry.policies.first().and_then(|name| state.genesis().policy_index(name));
+                let action = policy.and_then(|index| state.genesis().policies[index].action.as_ref());
+                entry.targets.extend(action.map(|action| action.target.to_string()));
                 record.entries.push(entry);
             }
         }
@@ -86,7 +89,7 @@ impl OnCallRecorder {
     }
 
     /// Renews the list of problems and the fields of the status that summarize it, if that is due.
-    pub(super) fn update_problems(&self, cycle: &Cycle, status: &mut ReplicaStatusBuilder) {
+    pub(super) fn update_problems(&mut self, cycle: &Cycle, status: &mut ReplicaStatusBuilder) {
         let mut problems = self.problems.lock();
         if !problems.start_renewal(status.snapshot()) {
             return;
@@ -97,9 +100,12 @@ impl OnCallRecorder {
             status.snapshot().sources.iter().filter_map(|row| Some((row.source.as_ref()?, row.accepted)));
         problems.watch.record_sources(accepted, status.catalog(), &state.genesis().parameters, now);
         if std::mem::take(&mut problems.needs_review) {
-            self.with_local_facts(status, |local| {
+            let losses = with_local_facts(&self.agents, status, |local| {
                 problems.watch.review_policies(&self.recorder, cycle, local, now);
+                self.recorder
+                    .take_late_losses(cycle, LocalFacts { inputs: Some(problems.watch.inputs()), ..local })
             });
+            problems.add_entries(losses);
         }
         let context = FaultContext {
             is_warming_up: status.is_warming_up(),
@@ -126,7 +132,7 @@ impl OnCallRecorder {
         let problems = self.problems.lock();
         let snapshot = status.snapshot();
         let missing = snapshot.without.first().filter(|_| snapshot.works == ServiceLevel::Holding);
-        let explanations = self.with_local_facts(status, |local| {
+        let explanations = with_local_facts(&self.agents, status, |local| {
             let inputs = Some(problems.watch.inputs());
             let local = LocalFacts { stalled_without: missing.map(String::as_str), inputs, ..local };
             let indices = policies.iter().filter_map(|name| cycle.state().genesis().policy_index(name));
@@ -135,22 +141,22 @@ impl OnCallRecorder {
         // The client may have disconnected.
         let _ = answer.send(explanations);
     }
+}
 
-    fn with_local_facts<T>(
-        &self,
-        status: &ReplicaStatusBuilder,
-        read: impl FnOnce(LocalFacts<'_>) -> T,
-    ) -> T {
-        let silent: LazyCell<BTreeMap<_, _>, _> = LazyCell::new(|| {
-            let rows = status.snapshot().targets.iter();
-            rows.filter_map(|row| Some((&row.target, row.agent_silent_since_ms?))).collect()
-        });
-        let errors = LazyCell::new(|| self.agents.engine_errors(steady_clock()));
-        read(LocalFacts {
-            catalog: Some(status.catalog()),
-            agent_silent_since: Some(&|target: &TargetId| silent.get(target).copied()),
-            engine_error: Some(&|target: &TargetId| errors.get(target).cloned()),
-            ..LocalFacts::default()
-        })
-    }
+fn with_local_facts<T>(
+    agents: &AgentActivity,
+    status: &ReplicaStatusBuilder,
+    read: impl FnOnce(LocalFacts<'_>) -> T,
+) -> T {
+    let silent: LazyCell<BTreeMap<_, _>, _> = LazyCell::new(|| {
+        let rows = status.snapshot().targets.iter();
+        rows.filter_map(|row| Some((&row.target, row.agent_silent_since_ms?))).collect()
+    });
+    let errors = LazyCell::new(|| agents.engine_errors(steady_clock()));
+    read(LocalFacts {
+        catalog: Some(status.catalog()),
+        agent_silent_since: Some(&|target: &TargetId| silent.get(target).copied()),
+        engine_error: Some(&|target: &TargetId| errors.get(target).cloned()),
+        ..LocalFacts::default()
+    })
 }

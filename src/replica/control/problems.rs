@@ -92,6 +92,11 @@ impl ProblemState {
         is_due
     }
 
+    pub(super) fn add_entries(&mut self, entries: Vec<HistoryEntry>) {
+        let capacity = MAX_WAITING_ENTRIES - self.entries.len();
+        self.entries.extend(entries.into_iter().take(capacity));
+    }
+
     pub(super) fn publish(&mut self, problems: Vec<Problem>, webhook: Option<&WebhookQueue>) {
         let pages = problems.iter().filter(|problem| problem.severity == Severity::Page);
         let mut ended =
@@ -107,10 +112,9 @@ impl ProblemState {
             started.iter().map(|page| (*page, true)).chain(ended.values().map(|page| (page, false)));
         let recorded =
             changes.filter(|(page, _)| page.level() != ServiceLevel::Holding && !page.kind.is_local());
-        let capacity = MAX_WAITING_ENTRIES - self.entries.len();
-        self.entries.extend(
-            recorded.take(capacity).map(|(page, has_started)| HistoryEntry::for_page(page, has_started)),
-        );
+        let entries =
+            Vec::from_iter(recorded.map(|(page, has_started)| HistoryEntry::for_page(page, has_started)));
+        self.add_entries(entries);
         self.shared.publish(problems);
         self.sources_file.save(self.watch.inputs());
     }
