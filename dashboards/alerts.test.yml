@@ -697,7 +697,29 @@ tests:
               summary: "Journal syncs on r0 take 200ms on average"
               runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratejournalslow
 
-  - name: A certificate expires in 20 days, one token in 2 days, another in 22 days, and the root in 10 years
+  - name: Only the replica that lists an expiry fires the alert, for what expires first
+    interval: 1m
+    input_series:
+      - {series: 'quorate_committee_size{instance="r0"}', values: '4+0x5'}
+      - {series: 'quorate_committee_size{instance="r1"}', values: '4+0x5'}
+      - {series: 'quorate_problem{kind="expiring",subject="r0",severity="page",instance="r0"}', values: '1+0x5'}
+      - {series: 'quorate_expires_seconds{what="token airflow",instance="r0"}', values: '172800+0x5'}
+      - {series: 'quorate_expires_seconds{what="root",instance="r0"}', values: '315360000+0x5'}
+      - {series: 'quorate_expires_seconds{what="token airflow",instance="r1"}', values: '172800+0x5'}
+    alert_rule_test:
+      - alertname: QuorateExpires
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: ticket, instance: r0, what: token airflow}
+            exp_annotations:
+              summary: "The token airflow on r0 expires within 21 days"
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quorateexpires
+          - exp_labels: {severity: page, instance: r0, what: token airflow}
+            exp_annotations:
+              summary: "The token airflow on r0 expires within 3 days or has expired"
+              runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quorateexpires
+
+  - name: On release 0.2.0, a certificate expires in 20 days, one token in 2 days, another in 22 days, and the root in 10 years
     interval: 1m
     input_series:
       - {series: 'quorate_expires_seconds{what="certificate",instance="r0"}', values: '1728000+0x5'}
