@@ -145,8 +145,13 @@ impl<'a> ChainWalk<'a> {
         let parameters = &self.cycle.state().genesis().parameters;
         // A running total also ends with its process, so only a short absence is a gap.
         let is_short = self.evaluation.window.closed_at.since(since) <= parameters.longest_hold.times(2);
-        let is_gap = is_short && catalog.is_metric_periodic(indicator)
-            || self.local.inputs?.awaits_export(indicator, catalog, since.plus(parameters.grace));
+        // A histogram has no quantile or mean in an export without events.
+        let is_running_total =
+            indicator.statistic == Statistic::Increase && catalog.is_metric_periodic(indicator);
+        // The exports of a window are counted when it closes, so the next ones are counted after this time.
+        let last_counted = since.plus(parameters.grace).plus(parameters.window);
+        let is_gap = is_short && is_running_total
+            || self.local.inputs?.awaits_export(indicator, catalog, last_counted);
         is_gap.then_some(since)
     }
 
