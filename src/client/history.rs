@@ -10,7 +10,7 @@ use quorate_api::on_call::HistoryPage;
 use quorate_explain::HistoryEntry;
 use quorate_types::Millis;
 
-/// How far apart the replicas may record the start or the end of one page.
+/// How far apart the replicas may record a lost source, or the start or the end of one page.
 const MAX_LOCAL_SKEW: Millis = Millis::from_secs(120);
 
 #[derive(Debug, Serialize)]

@@ -9,7 +9,7 @@ mod losses;
 mod plan;
 mod verdict;
 
-use self::verdict::Demand;
+use self::{losses::Loss, verdict::Demand};
 pub(crate) use self::{
     losses::repeated_gaps,
     verdict::{Judgement, Verdict},
@@ -127,15 +127,17 @@ pub(crate) fn judge(
     ChainWalk { cycle, evaluation, local, index, policy, steps: Vec::new() }.judge()
 }
 
-/// Returns whether the policy at `index` lacks an input that it needs.
-pub(crate) fn has_lost_input(
+/// Returns whether a series that the policy at `index` needs has stopped.
+pub(crate) fn has_stopped_input(
     cycle: &Cycle,
     evaluation: &Evaluation,
     index: usize,
     local: LocalFacts<'_>,
 ) -> bool {
     let policy = &cycle.state().genesis().policies[index];
-    ChainWalk { cycle, evaluation, local, index, policy, steps: Vec::new() }.lost_input().is_some()
+    ChainWalk { cycle, evaluation, local, index, policy, steps: Vec::new() }
+        .lost_input()
+        .is_some_and(|lost| matches!(lost.loss, Loss::Stopped(_) | Loss::SourceSilent(_)))
 }
 
 pub(crate) fn is_target_stopped(cycle: &Cycle, policy: &Policy) -> bool {

@@ -19,7 +19,7 @@ use quorate_cycle::{Cycle, CycleResult, FoldedBlock};
 use quorate_documents::{
     finding::{Certainty, Symptom},
     genesis::Genesis,
-    policy::{Condition, TargetKind},
+    policy::{Condition, Policy, TargetKind, ThresholdSide},
     reading::IndicatorReading,
 };
 use quorate_knowledge::{
@@ -289,11 +289,15 @@ impl DecisionRecorder {
         if result.cycle.number().is_multiple_of(COMPLETE_RECORD_INTERVAL) {
             self.repeat_all_reasons();
         }
-        self.unobserved_ends.retain(|_, until| window.closed_at <= *until);
+        self.unobserved_ends.retain(|name, until| {
+            let genesis = state.genesis();
+            let index = genesis.policy_index(name).filter(|_| window.closed_at <= *until);
+            index.is_some_and(|index| may_lack_samples(&genesis.policies[index], &evaluation, index))
+        });
         self.evaluation = Some(evaluation);
     }
 
-    /// Uses only the log, so that all replicas record the same entry.
+    /// Adds the entry for a symptom that has ended. It depends only on the log, so all replicas add the same one.
     fn record_end_of_symptom(
         &mut self,
         cycle: &Cycle,
@@ -303,10 +307,9 @@ impl DecisionRecorder {
     ) {
         let genesis = cycle.state().genesis();
         let policy = &genesis.policies[index];
-        let has_stopped = |reading| matches!(reading, IndicatorReading::NoSamples { since: Some(_), .. });
-        if chain::has_lost_input(cycle, evaluation, index, LocalFacts::default()) {
+        if chain::has_stopped_input(cycle, evaluation, index, LocalFacts::default()) {
             history.add_data_loss(policy);
-        } else if evaluation.readings(index).next().is_some_and(has_stopped) {
+        } else if may_lack_samples(policy, evaluation, index) {
             history.add_end_of_events(policy);
             // A source that had already stopped counts as silent by then.
             let wait = genesis.parameters.longest_hold.plus(genesis.parameters.window.times(2));
@@ -322,7 +325,7 @@ impl DecisionRecorder {
         let is_lost = |policy: &String, _: &mut UnixMillis| {
             self.genesis
                 .policy_index(policy)
-                .is_some_and(|index| chain::has_lost_input(cycle, evaluation, index, local))
+                .is_some_and(|index| chain::has_stopped_input(cycle, evaluation, index, local))
         };
         self.unobserved_ends
             .extract_if(.., is_lost)
@@ -367,6 +370,15 @@ impl DecisionRecorder {
             chain::is_target_stopped(cycle, &self.genesis.policies[index]),
         ))
     }
+}
+
+/// Returns whether a policy's reading may be the result of missing samples. A sum over a period does not show that.
+fn may_lack_samples(policy: &Policy, evaluation: &Evaluation, index: usize) -> bool {
+    let is_upper_limit = matches!(policy.condition, Condition::Threshold { side: ThresholdSide::Above, .. });
+    policy.over.is_some() && is_upper_limit
+        || evaluation.readings(index).next().is_some_and(|reading| {
+            matches!(reading, IndicatorReading::NoSamples { since: Some(_), .. } | IndicatorReading::Unknown)
+        })
 }
 
 fn index_by_target(genesis: &Genesis) -> BTreeMap<TargetId, Vec<usize>> {

@@ -95,6 +95,12 @@ impl<'a> ChainWalk<'a> {
         let watches_silence = self.watches_silence();
         let since = match reading {
             IndicatorReading::Fresh(_) | IndicatorReading::Held { .. } => {
+                // A sum over a period has a value even without samples.
+                if self.policy.over.is_some()
+                    && let SourceState::SilentSince(since) = source()
+                {
+                    return Some(Loss::SourceSilent(since));
+                }
                 let is_imprecise = position == 0 && undecided_reason(self.policy, reading).is_some();
                 return is_imprecise.then_some(Loss::Imprecise);
             }

@@ -93,12 +93,12 @@ impl HistoryBuilder<'_> {
         entry.why = Some("its series has stopped, so nothing shows that the symptom is over".to_owned());
     }
 
-    /// Adds the end of a finding whose counter has no samples. Only the replicas know whether its source still sends.
+    /// Adds the end of a finding whose events have stopped. The log does not show whether their source still sends.
     pub(crate) fn add_end_of_events(&mut self, policy: &Policy) {
-        let entry = self.add_for_policy(HistoryKind::Finding, policy, "no more events were reported");
+        let entry =
+            self.add_for_policy(HistoryKind::Finding, policy, "too few events were reported for the symptom");
         entry.outcome = Some("ended".to_owned());
-        entry.why =
-            Some("its series has no samples, which is a recovery only if its source still sends".to_owned());
+        entry.why = Some("this is a recovery only if their source still sends".to_owned());
     }
 
     pub(crate) fn add_outage(&mut self, since: UnixMillis, until: UnixMillis) {
