@@ -1,6 +1,6 @@
 //! Finds out why plans do not reach a policy's target.
 //!
-//! Invariant: a receipt in the log outweighs what this replica has heard, because an agent needs only f + 1 replicas.
+//! Invariant: a receipt in the log outweighs what this replica has received, because an agent needs only f + 1 replicas.
 
 use super::ChainWalk;
 use crate::{

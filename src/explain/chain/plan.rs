@@ -3,7 +3,7 @@
 use super::{ChainWalk, Check};
 use crate::{
     explanation::{Link, Obstacle, StepState},
-    text::{describe_change, format_count, format_date, format_time},
+    text::{describe_change, format_count, format_time},
 };
 use quorate_documents::{
     head::Mode,
@@ -100,13 +100,8 @@ impl<'a> ChainWalk<'a> {
         let obstacle = if let Some(approval) = plan.approval_obstacle() {
             self.missing_agent().unwrap_or(approval)
         } else if plan.mode == Mode::Act && !plan.has_receipt && now < plan.document.expires_at {
-            let silent =
-                self.local.agent_silent_since.and_then(|silent_since| silent_since(&plan.document.target));
-            let (state, detail) = match silent {
-                Some(since) => (
-                    StepState::Blocked,
-                    format!("no agent has served the target since {}", format_date(since)),
-                ),
+            let (state, detail) = match self.missing_agent() {
+                Some(missing) => (StepState::Blocked, missing.step.detail),
                 None => (
                     StepState::Waiting,
                     format!("no receipt yet; the plan expires at {}", format_time(plan.document.expires_at)),
