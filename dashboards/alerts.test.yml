@@ -697,7 +697,7 @@ tests:
               summary: "Journal syncs on r0 take 200ms on average"
               runbook_url: file:///usr/share/doc/quorate/docs/runbooks.md#quoratejournalslow
 
-  - name: Only the replica that lists an expiry fires the alert, for what expires first
+  - name: Only the replica that lists an expiry fires the alert
     interval: 1m
     input_series:
       - {series: 'quorate_committee_size{instance="r0"}', values: '4+0x5'}

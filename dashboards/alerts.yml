@@ -319,11 +319,11 @@ groups:
           summary: "Journal syncs on {{ $labels.instance }} take {{ humanizeDuration $value }} on average"
           runbook_url: '{{ or $externalLabels.runbook_base "file:///usr/share/doc/quorate/docs" }}/runbooks.md#quoratejournalslow'
 
-      # The label `what` is that of the replica's next expiry. Replicas of release 0.2.0 have no list of problems.
+      # The replica's list decides whether this fires, and the time selects what expires. Replicas of release 0.2.0 have no list.
       - alert: QuorateExpires
         expr: |
-          bottomk by (instance) (1, quorate_expires_seconds) and on (instance) quorate_problem{kind="expiring"}
-          or quorate_expires_seconds - time() < 21 * 24 * 3600 unless on (instance) quorate_committee_size
+          quorate_expires_seconds - time() < 21 * 24 * 3600
+          unless on (instance) (quorate_committee_size unless on (instance) quorate_problem{kind="expiring"})
         labels:
           severity: ticket
         annotations:
@@ -332,8 +332,8 @@ groups:
 
       - alert: QuorateExpires
         expr: |
-          bottomk by (instance) (1, quorate_expires_seconds) and on (instance) quorate_problem{kind="expiring",severity="page"}
-          or quorate_expires_seconds - time() < 3 * 24 * 3600 unless on (instance) quorate_committee_size
+          quorate_expires_seconds - time() < 3 * 24 * 3600
+          unless on (instance) (quorate_committee_size unless on (instance) quorate_problem{kind="expiring",severity="page"})
         labels:
           severity: page
         annotations:
