@@ -281,7 +281,7 @@ pub fn describe_missing(problems: &[Problem]) -> Vec<String> {
         lowering.by_ref().take(MAX_MISSING).map(|problem| problem.kind.missing(problem.subject.name())),
     );
     if let more @ 1.. = lowering.count() {
-        missing.push(format!("{more} others"));
+        missing.push(format!("{more} more"));
     }
     missing
 }

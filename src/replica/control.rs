@@ -254,8 +254,8 @@ impl ControlTask {
         if !self.driver.report_window(closed, Some(&observed), now) {
             tracing::debug!(
                 target: LOG_TARGET,
-                %window, "not sending a report for this window: this replica's clock is wrong, its journal was \
-                     lost, or it is still waiting for the certified state from its peers"
+                %window, "not sending a report for this window: this replica's clock is wrong or not yet compared, its \
+                     journal was lost, or it is still waiting for the certified state from its peers"
             );
             return;
         }

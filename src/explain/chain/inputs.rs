@@ -35,7 +35,7 @@ impl ChainWalk<'_> {
         let is_quiet = matches!(decision, PolicyDecision::Quiet { .. });
         let is_first_obstacle = |lost: &LostInput<'_>| match lost.loss {
             // A policy with a fallback acts on this loss.
-            Loss::Stopped(_) | Loss::SourceSilent(_) | Loss::Unexplained(_) => {
+            Loss::Stopped(_) | Loss::SourceSilent(_) | Loss::StoppedBeforeStart(_) => {
                 finding.is_none_or(|finding| finding.symptom != Symptom::Blind)
             }
             Loss::NeverRead | Loss::Unusable | Loss::Unknown { .. } => is_quiet || is_unconfirmed,

@@ -30,7 +30,7 @@ pub(super) enum Loss {
     /// The series' whole source has sent nothing since this time.
     SourceSilent(UnixMillis),
     /// The series has had no samples since this time, and this process has not seen whether it should have any.
-    Unexplained(UnixMillis),
+    StoppedBeforeStart(UnixMillis),
     /// Samples may have been lost on their way.
     Unknown {
         has_had_data: bool,
@@ -81,7 +81,7 @@ impl<'a> ChainWalk<'a> {
         lost.min_by_key(|lost| {
             matches!(
                 lost.loss,
-                Loss::NeverRead | Loss::Unexplained(_) | Loss::Unknown { has_had_data: false }
+                Loss::NeverRead | Loss::StoppedBeforeStart(_) | Loss::Unknown { has_had_data: false }
             )
         })
     }
@@ -130,11 +130,11 @@ impl<'a> ChainWalk<'a> {
             (None, _) if needs_samples || self.sizes_a_pool() => Some(Loss::NeverRead),
             (None, SourceState::Absent) => Some(Loss::NeverRead),
             (_, SourceState::SilentSince(since)) => Some(Loss::SourceSilent(since)),
-            (Some(since), SourceState::Absent) => Some(Loss::Unexplained(since)),
+            (Some(since), SourceState::Absent) => Some(Loss::StoppedBeforeStart(since)),
             (Some(since), SourceState::Present)
                 if indicator.statistic == Statistic::Mean && self.is_level(indicator).is_none() =>
             {
-                Some(Loss::Unexplained(since))
+                Some(Loss::StoppedBeforeStart(since))
             }
             (_, SourceState::Unknown | SourceState::Present) => None,
         }
@@ -228,7 +228,7 @@ impl<'a> ChainWalk<'a> {
                 blocked("no_samples", "its source has stopped", detail)
                     .next("check the engine's exporter and the relay")
             }
-            Loss::Unexplained(since) => {
+            Loss::StoppedBeforeStart(since) => {
                 let detail = format!("no samples of {series} since {}", format_date(since));
                 blocked("no_samples", "its metric has not arrived since the replica started", detail)
                     .next("unless the metric only reports events, check the engine's exporter and the relay")

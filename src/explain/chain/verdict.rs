@@ -183,7 +183,7 @@ impl ChainWalk<'_> {
             })?;
         let would_act = || self.policy.action.as_ref().is_some_and(|action| self.would_act(action));
         let verdict = match lost.loss {
-            Loss::NeverRead | Loss::Unexplained(_) => Verdict::NoData,
+            Loss::NeverRead | Loss::StoppedBeforeStart(_) => Verdict::NoData,
             Loss::Stopped(_) | Loss::SourceSilent(_) if !would_act() => Verdict::NoData,
             Loss::Unusable | Loss::Unknown { has_had_data: false } => Verdict::Blind { would_act: false },
             Loss::Stopped(_) | Loss::SourceSilent(_) => Verdict::Blind { would_act: true },
@@ -194,7 +194,8 @@ impl ChainWalk<'_> {
             obstacle.summary = format!("it depends on {}, and {}", walk.policy.name, obstacle.summary);
         }
         let mut judgement = Judgement::new(verdict, Some(obstacle));
-        if let Loss::Stopped(since) | Loss::SourceSilent(since) | Loss::Unexplained(since) = lost.loss {
+        if let Loss::Stopped(since) | Loss::SourceSilent(since) | Loss::StoppedBeforeStart(since) = lost.loss
+        {
             judgement.since = Some(since);
         }
         judgement.has_rare_samples =

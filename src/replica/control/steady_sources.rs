@@ -22,7 +22,7 @@ pub(super) struct SteadySourcesFile {
 
 impl SteadySourcesFile {
     pub(super) fn read(directory: &Path) -> (Self, Vec<SourceId>) {
-        let path = directory.join("periodic-sources");
+        let path = directory.join("steady-sources");
         let text = fs::read_to_string(&path).unwrap_or_default();
         let sources = Vec::from_iter(text.lines().filter_map(|name| SourceId::new(name).ok()));
         (Self { path, saved: sources.len() }, sources)
