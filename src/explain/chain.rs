@@ -163,7 +163,8 @@ impl ChainWalk<'_> {
         if self.local.inputs.is_some_and(|inputs| inputs.has_repeated_gaps(&self.policy.name)) {
             return repeated_gaps();
         }
-        let inputs = self.check_inputs();
+        let own_inputs = self.check_inputs();
+        let inputs = self.blind_dependency().map_or(own_inputs, Err);
         // A plan in flight matters even if its symptom has ended.
         let walked = self.check_plan_in_flight().and(inputs).and_then(|()| self.check_decision());
         walked.err().unwrap_or_else(|| awaits_cycle("the state has changed since the last control cycle"))

@@ -174,6 +174,16 @@ impl ChainWalk<'_> {
         self.evaluation.finding(self.index).filter(is_present)
     }
 
+    /// Returns the loss of a policy that this one depends on, if that keeps this one from acting.
+    pub(super) fn blind_dependency(&self) -> Option<Box<Obstacle>> {
+        // A stored reason is not renewed when only another policy changes.
+        self.local.inputs?;
+        let judgement = self.judge_inputs().filter(|_| self.lost_input().is_none())?;
+        let is_needed = self.symptom().is_some()
+            && self.policy.action.as_ref().is_some_and(|action| self.would_act(action));
+        judgement.obstacle.filter(|_| is_needed || judgement.verdict == Verdict::Blind { would_act: true })
+    }
+
     /// Judges the inputs of the policy, and those of the policies that it depends on.
     fn judge_inputs(&self) -> Option<Judgement> {
         let (walk, lost) =
