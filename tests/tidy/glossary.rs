@@ -90,10 +90,17 @@ fn check_file(path: &str, text: &str) -> Vec<TidyViolation> {
     } else {
         without_released_code(&text)
     };
+    // Searching the whole file once rules out nearly every word, at a fraction of the cost of searching each line.
+    let lowercase = text.to_ascii_lowercase();
+    let occurs = |word: &str| word.split(' ').all(|part| lowercase.contains(part));
+    let candidates = Vec::from_iter(WORD_REPLACEMENTS.iter().filter(|(word, _)| occurs(word)));
     let mut violations = Vec::new();
+    if candidates.is_empty() {
+        return violations;
+    }
     for (index, line) in text.lines().enumerate() {
         let words = lowercase_words(line);
-        for (word, replacement) in WORD_REPLACEMENTS {
+        for (word, replacement) in &candidates {
             if words.contains(&format!(" {word} ")) || words.contains(&format!(" {word}s ")) {
                 violations.push(TidyViolation::new(
                     path,
