@@ -16,8 +16,6 @@ from typing import Any
 
 from rig import HTTP_ERRORS, REPLICAS, REPOSITORY, Cluster, fetch, make_directory, post_json
 
-POLICIES = Path(__file__).with_name("policies.toml")
-TARGETS = [target["id"] for target in tomllib.loads(POLICIES.read_text())["target"]]
 PAGE_AFTER = 10
 COUNTERS = ("arrivals", "work", "completions")
 ENGINE_ERROR = "403 Forbidden: <b>@here</b> may not edit pools"
@@ -46,24 +44,39 @@ command = ["./engine.sh", "{target.name}"]
 """
 
 
-class World(Cluster):
-    """Uses twelve ports. `depths` has the value that is sent for each target or counter, if any."""
+def read_policies(name: str) -> str:
+    return Path(__file__).with_name(name).read_text()
 
-    def __init__(self, size: int, base_port: int) -> None:
+
+def targets_of(policies: str) -> list[str]:
+    return [target["id"] for target in tomllib.loads(policies)["target"]]
+
+
+class World(Cluster):
+    """Uses twelve ports. `depths` has the value that is sent for each series, if any.
+
+    A list has one value for each second, and repeats.
+    """
+
+    def __init__(self, policies: str, size: int, base_port: int) -> None:
         program = Path(os.environ["QUORATE_PROGRAM"]).resolve()
         super().__init__(program, make_directory("health"), base_port)
         self.callback(shutil.rmtree, self.directory)
         self.names = REPLICAS[:size]
         self.replicas = [self.url(name) for name in self.names]
         self.environment |= {"QUORATE_REPLICAS": ",".join(self.replicas), "QUORATE_ROOT": "data/root.json"}
-        self.depths: dict[str, int | None] = {}
+        self.policies = policies
+        self.targets = targets_of(policies)
+        self.depths: dict[str, int | list[int | None] | None] = {}
+        self.total = 0
+        self.rare_export_due = 0
         self.sends_rejected_points = False
         self.chat: list[str] = []
         self.prometheus = f"127.0.0.1:{base_port + 10}"
         self.console = ""
 
     def start_all(self) -> None:
-        shutil.copy(POLICIES, self.directory)
+        self.replace_file("policies.toml", self.policies)
         size, port = f"--replicas={len(self.names)}", f"--base-port={self.base_port}"
         self.run("init", "--dir=data", "--policy=policies.toml", "--one-agent", size, port)
         self.start_chat()
@@ -73,7 +86,7 @@ class World(Cluster):
         for name in self.names:
             self.wait_for_readyz(name)
         (self.directory / "engine").mkdir()
-        for kind, name in (target.split("/") for target in TARGETS):
+        for kind, name in (target.split("/") for target in self.targets):
             self.set_state(name, {"kind": "slots", "slots": 2} if kind == "pool" else {"kind": "running"})
         (self.directory / "engine.sh").write_text(ACTUATOR)
         (self.directory / "engine.sh").chmod(0o755)
@@ -160,25 +173,43 @@ class World(Cluster):
         self.callback(sender.join)
         self.callback(ended.set)
 
+    def value_of(self, name: str, usual: int | None) -> int | None:
+        value = self.depths.get(name, usual)
+        return value[int(time.time()) % len(value)] if isinstance(value, list) else value
+
     def send_samples(self) -> None:
         now = int(time.time() * 1000)
-        values = {name: self.depths.get(name, 0) for name in (id.split("/")[1] for id in TARGETS)}
-        samples = [
-            {"name": "depth", "at_ms": now, "value": value, "kind": "gauge", "attributes": {"of": name}}
-            for name, value in values.items()
-            if value is not None
-        ]
+
+        def sample(name: str, kind: str, value: int | None, **more: object) -> dict[str, object]:
+            return {"name": name, "at_ms": now, "value": value, "kind": kind, **more}
+
+        gauges = [target.split("/")[1] for target in self.targets] + ["gauge", "confirmed", "witness"]
+        jobs = [sample("depth", "gauge", self.value_of(name, 0), attributes={"of": name}) for name in gauges]
         # Each second, one job arrives and one that took a second completes.
-        samples += [
-            {"name": name, "at_ms": now, "value": 1, "kind": "increase"}
-            for name in COUNTERS
-            if self.depths.get(name, 1) is not None
-        ]
+        jobs += [sample(name, "increase", self.value_of(name, 1)) for name in COUNTERS]
+        jobs.append(sample("events", "increase", self.value_of("events", None)))
+        if (rise := self.value_of("total", 0)) is not None:
+            self.total += rise
+            jobs.append(sample("total", "counter", self.total))
         if self.sends_rejected_points:
-            samples.append({"name": "unread", "at_ms": now + 3_600_000, "value": 1, "kind": "gauge"})
+            jobs.append(sample("unread", "gauge", 1, at_ms=now + 3_600_000))
+        self.post("jobs", jobs)
+        sources = ["batch", "nightly"]
+        # This source exports less often than `longest_hold`.
+        if now >= self.rare_export_due:
+            self.rare_export_due = now + 7_500
+            sources.append("rare")
+        for source in sources:
+            if (failures := self.value_of(source, 0)) is not None:
+                self.post(
+                    source, [sample("up", "gauge", 1), sample("failures", "increase", failures or None)]
+                )
+
+    def post(self, source: str, samples: list[dict[str, object]]) -> None:
+        samples = [sample for sample in samples if sample["value"] is not None]
         for url in self.replicas if samples else []:
             with contextlib.suppress(*HTTP_ERRORS):
-                post_json(f"{url}/v1/samples", {"source": "jobs", "samples": samples}, timeout=1)
+                post_json(f"{url}/v1/samples", {"source": source, "samples": samples}, timeout=1)
 
     def write_scrape_targets(self) -> None:
         addresses = [self.addresses[name] for name in self.running()]
