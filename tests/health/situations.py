@@ -296,6 +296,11 @@ SERIES_SITUATIONS = [
     unanswered("limited", "a pool is at its maximum"),
     blind("gauge", "gauge", "a gauge stops"),
     Situation("the gauge is back"),
+    Situation(
+        "short-lived processes each export a total once",
+        depths={"once": [900] + [None] * 7},
+        arrange=lambda _: time.sleep(30),
+    ),
     *(
         Situation(
             f"gaps in the series {name!r} keep restarting `for`",

@@ -188,6 +188,7 @@ class World(Cluster):
         # Each second, one job arrives and one that took a second completes.
         jobs += [sample(name, "increase", self.value_of(name, 1)) for name in COUNTERS]
         jobs.append(sample("events", "increase", self.value_of("events", None)))
+        jobs.append(sample("once", "counter", self.value_of("once", None), start_ms=now - 500))
         if (rise := self.value_of("total", 0)) is not None:
             self.total += rise
             jobs.append(sample("total", "counter", self.total))

@@ -142,7 +142,8 @@ impl<'a> ChainWalk<'a> {
 
     /// Returns since when a threshold's counter has had no samples, unless something shows that it had no events.
     pub(super) fn counter_gap(&self) -> Option<UnixMillis> {
-        let (indicator, IndicatorReading::NoSamples { since: Some(since), .. }) = self.inputs().next()?
+        let (indicator, IndicatorReading::NoSamples { since: Some(since), learned_interval_ms }) =
+            self.inputs().next()?
         else {
             return None;
         };
@@ -151,9 +152,11 @@ impl<'a> ChainWalk<'a> {
         let parameters = &self.cycle.state().genesis().parameters;
         // A running total also ends with its process, so only a short absence is a gap.
         let is_short = self.evaluation.window.closed_at.since(since) <= parameters.longest_hold.times(2);
-        // A histogram has no quantile or mean in an export without events.
-        let is_running_total =
-            indicator.statistic == Statistic::Increase && catalog.is_metric_periodic(indicator);
+        // A histogram has no quantile or mean in an export without events. Processes that export once, or a delta series
+        // that shares its name with a total, have no usual interval.
+        let is_running_total = indicator.statistic == Statistic::Increase
+            && catalog.is_metric_periodic(indicator)
+            && learned_interval_ms > 0;
         // The exports of a window are counted when it closes, so the next ones are counted after this time.
         let last_counted = since.plus(parameters.grace).plus(parameters.window);
         let is_gap = is_short && is_running_total
