@@ -121,8 +121,9 @@ impl ProblemWatch {
         let review = Review {
             now: now.elapsed,
             agreed: state.now().unwrap_or_default(),
+            // A new process needs two exports to read a total, and a minute to miss an agent.
             follows_restart: time_between(*self.first_review.get_or_insert(now.elapsed), now.elapsed)
-                < SETTLING_TIME,
+                < state.genesis().parameters.longest_hold.times(2).plus(SETTLING_TIME),
             page_after: self.page_after,
             parameters: &state.genesis().parameters,
         };
