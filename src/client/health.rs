@@ -2,7 +2,7 @@
 //!
 //! Invariant: this module judges only what no replica can, which is who has answered.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::status::ReplicaStatusResult;
 use quorate_api::status::{ServiceLevel, StatusSnapshot};
@@ -33,7 +33,13 @@ impl Health {
             let is_unique = answered.iter().filter(|(_, other)| other.replica == status.replica).count() == 1;
             (if is_unique { &*status.replica } else { &*line.url }, &line.problems[..])
         }));
-        let mut problems = merge(&lists, size.map_or(0, CommitteeSize::max_faults));
+        let max_faults = size.map_or(0, CommitteeSize::max_faults);
+        let mut problems = merge(&lists, max_faults);
+        let sent = lists.iter().zip(&answered).filter(|(_, (line, _))| !line.is_inferred);
+        let sent = Vec::from_iter(sent.map(|(list, _)| *list));
+        if (1..lists.len()).contains(&sent.len()) {
+            prefer_sent_lists(&mut problems, merge(&sent, max_faults));
+        }
         let names = Vec::from_iter(lists.iter().map(|(name, _)| *name));
         let mut own = unanswered(lines.values().copied(), &problems, &names);
         own.extend(size.and_then(|size| too_few_answers(answered.len(), lines.len(), size, &problems)));
@@ -83,6 +89,18 @@ impl Health {
             (ServiceLevel::Full, Some(Severity::Note) | None) => "full: everything works",
         }
     }
+}
+
+/// A replica of an earlier release cannot judge policies, so as in the alert rules it has no vote against the others.
+fn prefer_sent_lists(problems: &mut Vec<MergedProblem>, sent: Vec<MergedProblem>) {
+    let keys = BTreeSet::from_iter(sent.iter().map(|merged| merged.problem.key()));
+    problems.retain(|MergedProblem { problem, .. }| {
+        !matches!(problem.subject, Subject::Policy(_))
+            && problem.kind != ProblemKind::Unconfirmed
+            && !keys.contains(&problem.key())
+    });
+    problems.extend(sent);
+    problems.sort_by_cached_key(|merged| merged.problem.key());
 }
 
 /// Returns a problem for each address without an answer. `names` are the replicas that did answer.

@@ -108,7 +108,11 @@ impl ReplicaClient {
         let body = self.fetch_status_body().await?;
         let status = self.parse_status(&body)?;
         let Listed { problems } = self.parse_status(&body)?;
-        Ok(StatusReport { problems: problems.unwrap_or_else(|| infer_problems(&status)), status })
+        Ok(StatusReport {
+            is_inferred: problems.is_none(),
+            problems: problems.unwrap_or_else(|| infer_problems(&status)),
+            status,
+        })
     }
 
     async fn fetch_status_body(&self) -> Result<Vec<u8>, ReplicaClientError> {

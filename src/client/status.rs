@@ -81,15 +81,18 @@ pub struct ReplicaStatusResult {
     pub response: Result<StatusSnapshot, NoAnswer>,
     /// The problems that the replica lists.
     pub problems: Vec<Problem>,
+    /// See [`StatusReport::is_inferred`].
+    pub is_inferred: bool,
 }
 
 impl ReplicaStatusResult {
     pub fn new(url: &str, response: Result<StatusReport, NoAnswer>) -> Self {
+        let is_inferred = response.as_ref().is_ok_and(|report| report.is_inferred);
         let (response, problems) = match response {
-            Ok(StatusReport { status, problems }) => (Ok(status), problems),
+            Ok(StatusReport { status, problems, .. }) => (Ok(status), problems),
             Err(error) => (Err(error), Vec::new()),
         };
-        Self { url: url.to_owned(), response, problems }
+        Self { url: url.to_owned(), response, problems, is_inferred }
     }
 
     pub fn is_ready(&self) -> bool {
@@ -114,7 +117,11 @@ pub fn escape_texts(lines: &[ReplicaStatusResult]) -> Vec<ReplicaStatusResult> {
     }
     let escaped = |line: &ReplicaStatusResult| {
         let status = line.response.as_ref().map_err(NoAnswer::new)?;
-        Ok(StatusReport { status: escape(status)?, problems: escape(&line.problems)? })
+        Ok(StatusReport {
+            status: escape(status)?,
+            problems: escape(&line.problems)?,
+            is_inferred: line.is_inferred,
+        })
     };
     lines.iter().map(|line| ReplicaStatusResult::new(&line.url, escaped(line))).collect()
 }

@@ -148,6 +148,7 @@ mod tests {
         liar.waiting_proposals = 9;
         for position in 0..4 {
             let line = |index| ReplicaStatusResult {
+                is_inferred: false,
                 problems: Vec::new(),
                 url: String::new(),
                 response: Ok(StatusSnapshot::clone(if index == position { &liar } else { &honest })),

@@ -38,6 +38,9 @@ pub struct StatusReport {
     pub status: StatusSnapshot,
     /// The problems that this replica sees, in the order of their kinds.
     pub problems: Vec<Problem>,
+    /// Whether a client has inferred the problems, because the replica's release lists none.
+    #[serde(skip)]
+    pub is_inferred: bool,
 }
 
 /// What a replica knows beyond its status. The default is what a client knows.

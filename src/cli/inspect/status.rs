@@ -192,7 +192,7 @@ mod tests {
     use quorate_types::{CycleNumber, Digest, Height, UnixMillis};
 
     fn status_result(response: Result<StatusSnapshot, String>) -> ReplicaStatusResult {
-        let report = |status| StatusReport { problems: infer_problems(&status), status };
+        let report = |status| StatusReport { problems: infer_problems(&status), status, is_inferred: true };
         let url = if response.is_ok() { "http://127.0.0.1:2" } else { "http://127.0.0.1:1" };
         ReplicaStatusResult::new(url, response.map(report).map_err(NoAnswer::new))
     }
@@ -253,6 +253,21 @@ mod tests {
             let health = Health::assess(&lines);
             let found = [false, true].map(|is_rollout| exit_code(&lines, &health, is_rollout));
             assert_eq!((health.level, found), (level, codes), "{health:?}");
+        }
+    }
+
+    #[test]
+    fn replicas_of_an_earlier_release_have_no_vote_against_a_page() {
+        use quorate_explain::problems::{Problem, ProblemKind, Severity, Subject};
+        let page = Problem {
+            severity: Severity::Page,
+            ..Problem::new(ProblemKind::Unanswered, Subject::Policy("backlog".to_owned()), "")
+        };
+        for (upgraded, is_shown) in [(1, true), (2, true), (3, false), (4, false)] {
+            let mut lines = committee(Vec::new());
+            lines.iter_mut().take(upgraded).for_each(|line| line.is_inferred = false);
+            lines[0].problems.push(page.clone());
+            assert_eq!(Health::assess(&lines).severity() == Some(Severity::Page), is_shown, "{upgraded}");
         }
     }
 

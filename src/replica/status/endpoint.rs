@@ -57,7 +57,7 @@ async fn serve_status(
     if service_level(&problems) > status.works {
         show_problems(&mut status, &problems);
     }
-    Json(StatusReport { status, problems })
+    Json(StatusReport { is_inferred: false, status, problems })
 }
 
 async fn serve_summary(State(status): State<watch::Receiver<StatusSnapshot>>) -> Json<StatusSnapshot> {
