@@ -91,14 +91,17 @@ impl Health {
     }
 }
 
-/// A replica of an earlier release cannot judge policies, so as in the alert rules it has no vote against the others.
-fn prefer_sent_lists(problems: &mut Vec<MergedProblem>, sent: Vec<MergedProblem>) {
+/// A replica of an earlier release cannot judge pages or policies, so as in the alert rules it has no vote on them.
+fn prefer_sent_lists(problems: &mut Vec<MergedProblem>, mut sent: Vec<MergedProblem>) {
+    let is_about_policy = |problem: &Problem| matches!(problem.subject, Subject::Policy(_));
+    sent.retain(|merged| merged.problem.severity == Severity::Page || is_about_policy(&merged.problem));
     let keys = BTreeSet::from_iter(sent.iter().map(|merged| merged.problem.key()));
-    problems.retain(|MergedProblem { problem, .. }| {
-        !matches!(problem.subject, Subject::Policy(_))
-            && problem.kind != ProblemKind::Unconfirmed
-            && !keys.contains(&problem.key())
-    });
+    let is_replaced = |problem: &Problem| {
+        keys.contains(&problem.key())
+            || is_about_policy(problem) && problem.kind != ProblemKind::PolicyHalted
+            || problem.kind == ProblemKind::Unconfirmed && !keys.is_empty()
+    };
+    problems.retain(|merged| !is_replaced(&merged.problem));
     problems.extend(sent);
     problems.sort_by_cached_key(|merged| merged.problem.key());
 }
