@@ -56,7 +56,7 @@ struct JobBalance {
     without_completions: Option<Quantity>,
     /// The number of windows since `without_completions` last fell, while it is negative.
     unchanged_for: u32,
-    /// The number of windows since a job completed or waited.
+    /// The number of windows since a job completed or the backlog grew.
     idle_for: u32,
 }
 
@@ -65,8 +65,9 @@ impl JobBalance {
         if let Some(same) = before.filter(|before| before.newest.window == now.window) {
             return same;
         }
-        let is_idle = now.completed <= Some(Quantity::ZERO) && now.waiting == Quantity::ZERO;
-        let idle_for = before.filter(|_| is_idle).map_or(0, |before| before.idle_for.saturating_add(1));
+        let is_idle =
+            |before: &Self| now.completed <= Some(Quantity::ZERO) && now.waiting <= before.newest.waiting;
+        let idle_for = before.filter(is_idle).map_or(0, |before| before.idle_for.saturating_add(1));
         let known =
             before.and_then(|before| before.without_arrivals).filter(|_| idle_for < IMBALANCE_WINDOWS);
         let without_arrivals = now.arrived.is_none().then(|| match known {
