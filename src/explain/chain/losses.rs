@@ -72,7 +72,9 @@ impl<'a> ChainWalk<'a> {
 
     /// Returns the most serious loss among the inputs that the policy needs.
     pub(super) fn lost_input(&self) -> Option<LostInput<'a>> {
-        if self.is_decided() || self.policy.calendar_condition().is_some() {
+        // Missing samples also make a sum over a period low.
+        let is_low_sum = self.policy.over.is_some() && self.fires_without_events();
+        if self.is_decided() && !is_low_sum || self.policy.calendar_condition().is_some() {
             return None;
         }
         let lost = self.inputs().enumerate().filter_map(|(position, (indicator, reading))| {
@@ -101,7 +103,8 @@ impl<'a> ChainWalk<'a> {
                 {
                     return Some(Loss::SourceSilent(since));
                 }
-                let is_imprecise = position == 0 && undecided_reason(self.policy, reading).is_some();
+                let is_imprecise =
+                    position == 0 && !self.is_decided() && undecided_reason(self.policy, reading).is_some();
                 return is_imprecise.then_some(Loss::Imprecise);
             }
             IndicatorReading::Unknown => {
@@ -172,13 +175,15 @@ impl<'a> ChainWalk<'a> {
         matches!(self.policy.condition, Condition::Capacity(_) | Condition::Goal(_))
     }
 
+    const fn fires_without_events(&self) -> bool {
+        matches!(self.policy.condition, Condition::Threshold { side: ThresholdSide::Below, .. })
+    }
+
     /// Returns whether the policy can treat a lack of samples as a lack of events.
     fn counts_events(&self, indicator: &Indicator) -> bool {
-        let fires_without_events =
-            matches!(self.policy.condition, Condition::Threshold { side: ThresholdSide::Below, .. });
         match indicator.statistic {
             Statistic::Last | Statistic::Min | Statistic::Max => false,
-            Statistic::Increase => !fires_without_events,
+            Statistic::Increase => !self.fires_without_events(),
             Statistic::Mean => self.is_level(indicator) != Some(true),
             Statistic::P50 | Statistic::P90 | Statistic::P99 => true,
         }
