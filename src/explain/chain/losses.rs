@@ -155,8 +155,8 @@ impl<'a> ChainWalk<'a> {
         let parameters = &self.cycle.state().genesis().parameters;
         // A running total also ends with its process, so only a short absence is a gap.
         let is_short = self.evaluation.window.closed_at.since(since) <= parameters.longest_hold.times(2);
-        // A histogram has no quantile or mean in an export without events. Processes that export once, or a delta series
-        // that shares its name with a total, have no usual interval.
+        // A histogram has no quantile or mean in an export without events. Occasional processes that export
+        // once have no usual interval.
         let is_running_total = indicator.statistic == Statistic::Increase
             && catalog.is_metric_periodic(indicator)
             && learned_interval_ms > 0;

@@ -121,7 +121,7 @@ impl ProblemWatch {
         let review = Review {
             now: now.elapsed,
             agreed: state.now().unwrap_or_default(),
-            // A new process needs two exports to read a total, and a minute to miss an agent.
+            // A new process needs two exports to read a total, and a minute to detect a dead agent.
             follows_restart: time_between(*self.first_review.get_or_insert(now.elapsed), now.elapsed)
                 < state.genesis().parameters.longest_hold.times(2).plus(SETTLING_TIME),
             page_after: self.page_after,
