@@ -140,9 +140,11 @@ impl ChainWalk<'_> {
             IndicatorReading::NoSamples { .. } | IndicatorReading::Unknown => return,
         };
         let source = indicator.selector.source.as_ref().map_or("any source", |source| source.as_str());
+        // A sum over a period has a value in every window, even without samples.
+        let what = if self.policy.over.is_some() { "summed until" } else { "last samples by" };
         self.pass(
             Link::Telemetry,
-            format!("{source}, last samples by {}, {} reported", format_time(sampled), self.reporters()),
+            format!("{source}, {what} {}, {} reported", format_time(sampled), self.reporters()),
         );
         self.pass(Link::Series, describe_selector(&indicator.selector));
     }
