@@ -14,6 +14,9 @@ const MAX_SOURCES: usize = 1_024;
 /// The number of windows after which jobs that went missing once, for example in a purge, no longer count.
 const IMBALANCE_WINDOWS: u32 = 12;
 
+/// The number of windows by which a backlog's gauge may show the last arrivals later than their counter.
+const GAUGE_LAG_WINDOWS: u32 = 6;
+
 /// What one replica has observed of the policies' inputs since its process started.
 #[derive(Debug, Default)]
 pub struct InputActivity {
@@ -56,8 +59,10 @@ struct JobBalance {
     without_completions: Option<Quantity>,
     /// The number of windows since `without_completions` last fell, while it is negative.
     unchanged_for: u32,
-    /// The number of windows since a job completed or the backlog grew.
+    /// The number of windows since a job completed or waited.
     idle_for: u32,
+    /// The number of windows for which arrivals have been missing.
+    missing_for: u32,
 }
 
 impl JobBalance {
@@ -65,11 +70,13 @@ impl JobBalance {
         if let Some(same) = before.filter(|before| before.newest.window == now.window) {
             return same;
         }
-        let is_idle =
-            |before: &Self| now.completed <= Some(Quantity::ZERO) && now.waiting <= before.newest.waiting;
-        let idle_for = before.filter(is_idle).map_or(0, |before| before.idle_for.saturating_add(1));
-        let known =
-            before.and_then(|before| before.without_arrivals).filter(|_| idle_for < IMBALANCE_WINDOWS);
+        let is_idle = now.completed <= Some(Quantity::ZERO) && now.waiting == Quantity::ZERO;
+        let idle_for = before.filter(|_| is_idle).map_or(0, |before| before.idle_for.saturating_add(1));
+        let missing = before.filter(|before| before.without_arrivals.is_some());
+        let missing_for = missing.map_or(0, |before| before.missing_for.saturating_add(1));
+        let known = before
+            .and_then(|before| before.without_arrivals)
+            .filter(|_| idle_for < IMBALANCE_WINDOWS && missing_for >= GAUGE_LAG_WINDOWS);
         let without_arrivals = now.arrived.is_none().then(|| match known {
             Some((lowest, left)) => {
                 (lowest.min(now.waiting), left.minus(now.completed.unwrap_or(Quantity::ZERO)))
@@ -89,7 +96,7 @@ impl JobBalance {
                 .is_some_and(|free| free < Quantity::ZERO && Some(free) <= without_completions)
         };
         let unchanged_for = before.filter(is_unchanged).map_or(0, |before| before.unchanged_for + 1);
-        Self { newest: now, without_arrivals, without_completions, unchanged_for, idle_for }
+        Self { newest: now, without_arrivals, without_completions, unchanged_for, idle_for, missing_for }
     }
 }
 
@@ -284,25 +291,44 @@ mod tests {
     }
 
     #[test]
+    fn a_backlog_proves_lost_arrivals_unless_it_rose_just_after_the_last_ones() {
+        for (rises_at, completed, is_lost) in [(2, 0, false), (2, 10, false), (20, 0, true)] {
+            let mut activity = InputActivity::default();
+            for window in 0..60_u64 {
+                let worked = window.checked_sub(rises_at).map(|windows| windows * completed);
+                let jobs = JobCounts {
+                    window: WindowIndex::new(window),
+                    arrived: None,
+                    completed: Some(Quantity::from_u64(worked.map_or(0, |_| completed))),
+                    waiting: Quantity::from_u64(worked.map_or(0, |worked| 900 - worked)),
+                    slots: Quantity::from_u64(10),
+                };
+                activity.record_jobs([("goal", jobs)].into_iter());
+            }
+            assert_eq!(activity.has_uncounted_arrivals("goal"), is_lost, "{rises_at}, {completed}");
+        }
+    }
+
+    #[test]
     fn surplus_completions_stop_counting_once_the_queue_is_idle() {
         let mut activity = InputActivity::default();
         let is_lost_in = |window| {
             let jobs = JobCounts {
                 window: WindowIndex::new(window),
                 arrived: None,
-                completed: (window < 3).then(|| Quantity::from_u64(100)),
+                completed: (window < 8).then(|| Quantity::from_u64(100)),
                 waiting: Quantity::ZERO,
                 slots: Quantity::from_u64(10),
             };
             activity.record_jobs([("goal", jobs)].into_iter());
             activity.has_uncounted_arrivals("goal").then_some(window)
         };
-        assert_eq!(Vec::from_iter((0..100).filter_map(is_lost_in)), Vec::from_iter(1..14));
+        assert_eq!(Vec::from_iter((0..100).filter_map(is_lost_in)), Vec::from_iter(6..19));
     }
 
     #[test]
     fn a_missing_counter_is_lost_only_if_the_other_series_prove_it() {
-        // The arrivals, completions and backlogs of three windows with 10 slots, and whether each counter is lost.
+        // The arrivals, completions and backlogs of the last three windows with 10 slots, and whether each counter is lost.
         for (name, arrived, completed, backlogs, lost) in [
             ("a backlog drains", None, Some(100), [900, 800, 700], [false, false]),
             ("the last long jobs finish", None, Some(4), [0, 0, 0], [false, false]),
@@ -313,7 +339,8 @@ mod tests {
             ("jobs keep leaving the backlog", Some(100), None, [900, 900, 900], [false, true]),
         ] {
             let mut activity = InputActivity::default();
-            for (window, waiting) in (0..).zip(backlogs) {
+            let earlier = std::iter::repeat_n(backlogs[0], if arrived.is_none() { 5 } else { 0 });
+            for (window, waiting) in (0..).zip(earlier.chain(backlogs)) {
                 let jobs = JobCounts {
                     window: WindowIndex::new(window),
                     arrived: arrived.map(Quantity::from_u64),
