@@ -91,15 +91,16 @@ impl Health {
     }
 }
 
-/// A replica of an earlier release cannot judge pages or policies, so as in the alert rules it has no vote on them.
+/// A replica of an earlier release cannot judge policies, so as in the alert rules it cannot vote against a page.
 fn prefer_sent_lists(problems: &mut Vec<MergedProblem>, mut sent: Vec<MergedProblem>) {
     let is_about_policy = |problem: &Problem| matches!(problem.subject, Subject::Policy(_));
     sent.retain(|merged| merged.problem.severity == Severity::Page || is_about_policy(&merged.problem));
     let keys = BTreeSet::from_iter(sent.iter().map(|merged| merged.problem.key()));
+    let has_page = sent.iter().any(|merged| merged.problem.severity == Severity::Page);
     let is_replaced = |problem: &Problem| {
         keys.contains(&problem.key())
             || is_about_policy(problem) && problem.kind != ProblemKind::PolicyHalted
-            || problem.kind == ProblemKind::Unconfirmed && !keys.is_empty()
+            || problem.kind == ProblemKind::Unconfirmed && has_page
     };
     problems.retain(|merged| !is_replaced(&merged.problem));
     problems.extend(sent);
