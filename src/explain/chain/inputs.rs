@@ -141,7 +141,7 @@ impl ChainWalk<'_> {
         };
         let source = indicator.selector.source.as_ref().map_or("any source", |source| source.as_str());
         // A sum over a period has a value in every window, even without samples.
-        let what = if self.policy.over.is_some() { "summed until" } else { "last samples by" };
+        let what = if self.policy.over.is_some() { "events counted up to" } else { "last samples by" };
         self.pass(
             Link::Telemetry,
             format!("{source}, {what} {}, {} reported", format_time(sampled), self.reporters()),

@@ -72,9 +72,7 @@ impl<'a> ChainWalk<'a> {
 
     /// Returns the most serious loss among the inputs that the policy needs.
     pub(super) fn lost_input(&self) -> Option<LostInput<'a>> {
-        // Missing samples also make a sum over a period low.
-        let is_low_sum = self.policy.over.is_some() && self.fires_without_events();
-        if self.is_decided() && !is_low_sum || self.policy.calendar_condition().is_some() {
+        if self.is_decided() && !self.is_low_sum() || self.policy.calendar_condition().is_some() {
             return None;
         }
         let lost = self.inputs().enumerate().filter_map(|(position, (indicator, reading))| {
@@ -175,6 +173,11 @@ impl<'a> ChainWalk<'a> {
         matches!(self.policy.condition, Condition::Capacity(_) | Condition::Goal(_))
     }
 
+    /// Returns whether the symptom is a low sum over a period, which missing samples also cause.
+    pub(super) const fn is_low_sum(&self) -> bool {
+        self.policy.over.is_some() && self.fires_without_events()
+    }
+
     const fn fires_without_events(&self) -> bool {
         matches!(self.policy.condition, Condition::Threshold { side: ThresholdSide::Below, .. })
     }
@@ -232,7 +235,13 @@ impl<'a> ChainWalk<'a> {
                     .next("check the engine's exporter and the relay")
             }
             Loss::SourceSilent(since) => {
-                let detail = format!("the source of {series} has sent nothing since {}", format_date(since));
+                let effect = if self.is_low_sum() {
+                    "; this counts as no events, so the policy can still act"
+                } else {
+                    ""
+                };
+                let detail =
+                    format!("the source of {series} has sent nothing since {}{effect}", format_date(since));
                 blocked("no_samples", "its source has stopped", detail)
                     .next("check the engine's exporter and the relay")
             }

@@ -194,6 +194,10 @@ impl ChainWalk<'_> {
         let would_act = || self.policy.action.as_ref().is_some_and(|action| self.would_act(action));
         let verdict = match lost.loss {
             Loss::NeverRead | Loss::StoppedBeforeStart(_) => Verdict::NoData,
+            // The silence itself made a sum low, so the target's state does not answer the symptom.
+            Loss::SourceSilent(since) if self.acts_on_silence_since(since) => {
+                Verdict::Blind { would_act: true }
+            }
             Loss::Stopped(_) | Loss::SourceSilent(_) if !would_act() => Verdict::NoData,
             Loss::Unusable | Loss::Unknown { has_had_data: false } => Verdict::Blind { would_act: false },
             Loss::Stopped(_) | Loss::SourceSilent(_) => Verdict::Blind { would_act: true },
@@ -215,6 +219,13 @@ impl ChainWalk<'_> {
             judgement.causes.extend(kinds.map(|kind| kind.about(Subject::Source(source.to_string()))));
         }
         Some(judgement)
+    }
+
+    /// Returns whether the policy is free to act on a low sum that began after its source fell silent at `since`.
+    fn acts_on_silence_since(&self, since: UnixMillis) -> bool {
+        self.is_low_sum()
+            && self.evaluation.finding(self.index).is_some_and(|finding| finding.since > since)
+            && self.policy.action.as_ref().is_some_and(|action| self.standing_hold(action).is_none())
     }
 
     /// Returns whether a symptom would lead to a plan.
