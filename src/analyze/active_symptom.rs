@@ -37,7 +37,9 @@ impl ActiveSymptom {
         let mut lasting =
             before.unwrap_or(Self { since: moment.now, start_window: moment.window, is_past_hold: false });
         // ANA-T2.
-        lasting.is_past_hold |= measured.since(lasting.started_at(moment)) >= hold;
+        let started = lasting.started_at(moment);
+        let is_measured = measured >= started || !moment.rules.completes_holds_with_samples();
+        lasting.is_past_hold |= is_measured && measured.since(started) >= hold;
         lasting
     }
 

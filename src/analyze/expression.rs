@@ -91,12 +91,14 @@ impl ExpressionDetector {
     /// Returns the event time up to which the symptom counts as observed, for measuring its minimum duration
     /// (ANA-X3). This is normally the end of the current window. If one of the series was last measured when
     /// the symptom started, it is that start time instead, because that single measurement may have caused
-    /// the symptom.
+    /// the symptom. Under rules 4, it is never later than the newest measurement.
     fn observation_end_time(&self, moment: WindowContext, readings: &[IndicatorReading]) -> UnixMillis {
         let began = self.active.map(|lasting| lasting.started_at(moment));
+        let measured = readings.iter().map(|reading| moment.last_measured_at(*reading));
+        let newest = measured.max().filter(|_| moment.rules.completes_holds_with_samples());
         let is_new =
             |began: &UnixMillis| readings.iter().any(|reading| moment.last_measured_at(*reading) == *began);
-        began.filter(is_new).unwrap_or(moment.window_end())
+        began.filter(is_new).or(newest).unwrap_or(moment.window_end())
     }
 
     /// Returns the index of the series whose missing value prevents the expression from being evaluated, if

@@ -102,6 +102,7 @@ impl BacktestCommittee {
             })?;
             let mut monitor =
                 Monitor::new(MonitorParameters::from_cluster_parameters(genesis.rules, parameters), begin);
+            monitor.set_lookback(parameters.longest_hold);
             monitor.set_selection(Arc::clone(cycle.state().selection()));
             let mut driver = CycleDriver::new(cycle, DriverStart::default(), begin);
             driver.finish_replay(begin);

@@ -4,6 +4,9 @@
 //! samples therefore produce the same bytes, in whatever order the samples arrived.
 
 pub mod buckets;
+#[doc(hidden)]
+pub mod combined;
+mod incomplete;
 mod ranges;
 
 use borsh::{BorshDeserialize, BorshSerialize, io};
@@ -17,7 +20,13 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use crate::{observation::buckets::Buckets, rules::Rules};
+use crate::{
+    observation::{
+        buckets::Buckets,
+        combined::{CombinedSeries, Freshness},
+    },
+    rules::Rules,
+};
 use quorate_types::{
     Digest, Domain, Quantity, ReplicaIndex, SecretKey, Signature, SourceId, StatementKind, UnixMillis,
     WindowIndex, statement_bytes,
@@ -251,6 +260,25 @@ pub enum SeriesSummary {
     },
     /// No sample in this window, although another series of the same metric has one (since rules version 3).
     Awaited(PendingSeries),
+    /// The streams of all senders, whether or not the window has a sample (since rules version 4).
+    Combined(CombinedSeries),
+    /// Not a series, but the list of those that the replica may not know completely (since rules version 4).
+    Incomplete(Box<IncompleteSeries>),
+}
+
+/// The series of which a replica may have missed samples within the last lookback.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct IncompleteSeries {
+    pub everything: bool,
+    /// Whether this applies to the sources that no policy names.
+    pub unnamed_sources: bool,
+    pub sources: BTreeSet<SourceId>,
+    /// The sources of each affected metric. `None` stands for all sources.
+    pub metrics: BTreeMap<String, BTreeSet<Option<SourceId>>>,
+    pub series: BTreeSet<SeriesKey>,
+    /// The source, name and attributes of each selector that was added. Other selectors are not affected, even if they match the same series.
+    pub selectors: BTreeSet<(Option<SourceId>, String, Attributes)>,
 }
 
 /// The last known value of a series that is still being exported but has no sample in this window. Reports
@@ -279,7 +307,12 @@ impl SeriesSummary {
     /// Returns whether the series had no sample in the window.
     #[must_use]
     pub const fn is_awaiting_sample(&self) -> bool {
-        matches!(self, Self::Awaited(_))
+        matches!(
+            self,
+            Self::Awaited(_)
+                | Self::Incomplete(_)
+                | Self::Combined(CombinedSeries { freshness: Freshness::Carried | Freshness::Overdue, .. })
+        )
     }
 
     /// Returns whether part of the series' increase is unknown. This happens when the window contains the
@@ -303,9 +336,14 @@ impl WindowSummary {
     /// Returns whether a release that supports only these rules can decode the summary.
     #[must_use]
     pub fn is_valid_under(&self, rules: Rules) -> bool {
-        let is_exact = |summary: &SeriesSummary| matches!(summary, SeriesSummary::Distribution { buckets, .. } if buckets.is_exact());
-        (rules.quantiles_are_intervals() || !self.series.values().any(is_exact))
-            && (rules.reports_await_series() || !self.series.values().any(SeriesSummary::is_awaiting_sample))
+        self.series.values().all(|summary| match summary {
+            SeriesSummary::Level { .. } | SeriesSummary::Increase { .. } => true,
+            SeriesSummary::Distribution { buckets, .. } => {
+                rules.quantiles_are_intervals() || !buckets.is_exact()
+            }
+            SeriesSummary::Awaited(_) => rules.reports_await_series(),
+            SeriesSummary::Combined(_) | SeriesSummary::Incomplete(_) => rules.tracks_senders(),
+        })
     }
 }
 

@@ -30,6 +30,8 @@ pub enum Rules {
     Two,
     /// Rules version 3, which new clusters use.
     Three,
+    /// Rules version 4, which tracks each sender of a series. It is not released, and may still change.
+    Four,
 }
 
 /// The bytes that precede a rules version number in an encoding. They cannot be confused with a rules 1
@@ -54,6 +56,7 @@ impl Rules {
             Self::One => 1,
             Self::Two => 2,
             Self::Three => 3,
+            Self::Four => 4,
         }
     }
 
@@ -64,6 +67,7 @@ impl Rules {
             1 => Some(Self::One),
             2 => Some(Self::Two),
             3 => Some(Self::Three),
+            4 => Some(Self::Four),
             _ => None,
         }
     }
@@ -72,13 +76,14 @@ impl Rules {
     /// rules.
     ///
     /// Tests in `cycle` and `knowledge` pin the digests of sample states. If a digest changes, this number
-    /// must change too. The formats of all existing rules are released and never change.
+    /// must change too. The formats of rules 1 to 3 are released and never change.
     #[doc(hidden)]
     pub const fn state_version(self) -> u32 {
         match self {
             Self::One => 10,
             Self::Two => 17,
             Self::Three => 21,
+            Self::Four => 22,
         }
     }
 
@@ -162,9 +167,14 @@ capabilities! {
     /// If a metric arrives by Prometheus remote write without metadata, its type is inferred from the
     /// statistic that a policy computes from it (REMOTE-7).
     policies_decide_metric_types since 3;
+    /// The buckets of a classic Prometheus histogram are joined if a policy reads one of its quantiles (REMOTE-8).
+    joins_classic_histograms since 4;
 
     // Reports
 
+    /// The monitor tracks the stream of each sender, and reports combine the streams in every window. A value lasts
+    /// for a fixed lookback, and an increase covers a period (READ-1 to READ-4, MERGE-18 to MERGE-20, FOLD-R9).
+    tracks_senders since 4;
     /// A report lists the sources whose samples it missed, and stays valid for all other sources. Under
     /// earlier rules, any missed sample invalidates the whole report.
     reports_name_missed_sources since 2;
@@ -211,6 +221,8 @@ capabilities! {
     /// The time for which a condition has held is measured up to the last sample, so repeating an old value
     /// in later windows does not extend it (ANA-T2).
     holds_by_measured_time since 2;
+    /// A value from an earlier window never completes a hold time, even one of zero (ANA-T2).
+    completes_holds_with_samples since 4;
     /// A capacity model ignores its first samples when it learns the job arrival rate, and discards the
     /// learned rate when jobs stop arriving (ANA-C2, ANA-C9).
     tracks_last_arrival since 2;
@@ -328,7 +340,8 @@ mod tests {
         let count = |rules: Rules| rules.capabilities().iter().filter(|(_, has)| *has).count();
         assert_eq!(count(Rules::One), 0);
         assert_eq!(count(Rules::Two), 35, "rules 2 are released");
-        assert_eq!(count(Rules::Three), Rules::Three.capabilities().len());
+        assert_eq!(count(Rules::Three), 58, "rules 3 are released");
+        assert_eq!(count(Rules::Four), Rules::Four.capabilities().len());
     }
 
     #[test]
@@ -351,7 +364,7 @@ mod tests {
 
     #[test]
     fn unknown_rules_numbers_and_an_explicit_1_are_rejected() {
-        for number in [0, 1, 4, u32::MAX] {
+        for number in [0, 1, 5, u32::MAX] {
             let bytes = borsh::to_vec(&(0_u64, number)).expect("in memory");
             assert!(Rules::read(&mut bytes.as_slice()).is_err(), "{number}");
         }

@@ -30,6 +30,8 @@ pub(crate) enum LossScope {
     Others,
     /// A single source.
     Source(SourceId),
+    /// Some series of a source, which the report's body lists (since rules 4). It is tracked only for the status.
+    PartOf(SourceId),
 }
 
 /// The data loss that prevents the replica from concluding that a source is silent.
@@ -94,6 +96,28 @@ impl CoverageTracker {
         self.losses.entry(scope).or_default().entry(loss).or_default().record(from, to);
     }
 
+    /// Records, for the status only, that some series of a source lost samples from `from` to `to`.
+    pub(crate) fn record_part(
+        &mut self,
+        source: &SourceId,
+        has_quota: bool,
+        loss: LossCause,
+        (from, to): (UnixMillis, UnixMillis),
+    ) {
+        let scope = LossScope::PartOf(source.clone());
+        if has_quota || self.losses.len() < MAX_TRACKED_SOURCES || self.losses.contains_key(&scope) {
+            self.record(scope, loss, from, to);
+        }
+    }
+
+    /// Returns the scopes of which the monitor itself may lack samples from before `end`.
+    pub(crate) fn scopes_without_samples(&self, end: UnixMillis) -> impl Iterator<Item = &LossScope> {
+        let has_loss = move |(loss, gaps): (&LossCause, &Gaps)| {
+            loss.drops_samples() && gaps.overlaps(UnixMillis::ZERO, end)
+        };
+        self.losses.iter().filter(move |(_, losses)| losses.iter().any(has_loss)).map(|(scope, _)| scope)
+    }
+
     pub(crate) fn record_unresponsive_relay(&mut self, source: SourceId, relay: String) {
         self.relays.insert(source, relay);
     }
@@ -123,6 +147,7 @@ impl CoverageTracker {
             for (loss, _) in losses.iter().filter(|(_, gaps)| gaps.overlaps(start, close)) {
                 let Some(mark) = loss.report_marker(self.rules) else { continue };
                 match (scope, mark) {
+                    (LossScope::PartOf(_), _) => {}
                     (LossScope::All, _) => unseen.anything = true,
                     (LossScope::Source(source), LossMarker::Missed) if has_quota(source) => {
                         unseen.sources.extend([source.clone()]);
@@ -133,8 +158,9 @@ impl CoverageTracker {
                     }
                     (LossScope::Others, LossMarker::Unproven) => unseen.unheard_others = true,
                 }
-                if let LossScope::Source(source) = scope {
-                    causes.insert(source.clone(), *loss);
+                if let LossScope::Source(source) | LossScope::PartOf(source) = scope {
+                    let cause = causes.entry(source.clone()).or_insert(*loss);
+                    *cause = (*loss).max(*cause);
                 }
             }
         }

@@ -10,7 +10,7 @@ use std::{
 };
 
 use crate::{
-    awaited::{ExportTracker, condense_by_metric, lower_bound_entry},
+    before_rules_4::awaited::{ExportTracker, condense_by_metric, lower_bound_entry},
     capacity::ReportCapacity,
     catalog::Catalog,
     coverage::{CoverageTracker, LossScope},
@@ -19,19 +19,22 @@ use crate::{
     origins::Origins,
     partition::{SortedSummaries, SourcePartition, SummariesByKind},
     point::{
-        ANY_METRIC, Batch, BatchPoint, RefusalCounts, RefusalExample, RefusalExamples, SampleValue,
-        Temporality,
+        ANY_METRIC, Batch, BatchPoint, LINEAGE_SOURCE, RefusalCounts, RefusalExample, RefusalExamples,
+        SampleValue, Temporality,
     },
     quota::{QuotaLossesBySource, Quotas},
     reason::{RefusalReason, describe_refusals},
+    recent_losses::{LostPart, RecentLosses},
     selection_tracker::SelectionTracker,
+    senders::PointContext,
+    streams::Closing,
     tally::IngestTally,
     unselected::UnselectedSeries,
     windows::{MAX_OPEN_WINDOWS, PartitionLimits},
 };
 use quorate_documents::{
     genesis::Parameters,
-    observation::{PendingSeries, SeriesKey, SeriesSummary, WindowSummary},
+    observation::{IncompleteSeries, PendingSeries, SeriesKey, SeriesSummary, WindowSummary},
     rules::Rules,
 };
 use quorate_knowledge::{
@@ -60,6 +63,9 @@ const MIN_STALL_THRESHOLD: Millis = Millis::from_secs(2);
 
 /// How long OpenTelemetry exporters wait for a response by default.
 pub(crate) const EXPORT_TIMEOUT: Millis = Millis::from_secs(10);
+
+/// The lookback until one is set, in windows. It equals the default of the `longest_hold` setting.
+const DEFAULT_LOOKBACK_WINDOWS: u64 = 9;
 
 /// The configuration of a [`Monitor`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -222,6 +228,9 @@ pub struct Monitor {
     alive: ActiveSources,
     quotas: Quotas,
     coverage: CoverageTracker,
+    /// How long a value lasts without a newer sample (since rules 4).
+    lookback: Millis,
+    recent_losses: RecentLosses,
     rounds: ExportTracker,
     /// The series whose reported values will be marked as lower bounds, not exact values, in the next window
     /// that closes.
@@ -248,6 +257,8 @@ impl Monitor {
             alive: ActiveSources::new(),
             quotas: Quotas::new(),
             coverage: CoverageTracker::new(parameters.rules, parameters.window, started_at),
+            lookback: parameters.window.times(DEFAULT_LOOKBACK_WINDOWS),
+            recent_losses: RecentLosses::new(started_at),
             rounds: ExportTracker::new(started_at),
             lower_bounds: Vec::new(),
             catalog: Catalog::new(),
@@ -285,6 +296,16 @@ impl Monitor {
         }
     }
 
+    /// Sets how long a value lasts without a newer sample: the cluster's `longest_hold`. Only rules 4 use it.
+    pub fn set_lookback(&mut self, lookback: Millis) {
+        // Values that would still last may already have been dropped.
+        if lookback > self.lookback {
+            let now = self.oldest_open.start(self.parameters.window);
+            self.recent_losses.record_scope(&LossScope::All, |_| true, now.minus(self.lookback));
+        }
+        self.lookback = lookback;
+    }
+
     /// Creates a dedicated partition (separate state and quotas) for a source. The source's name must come
     /// from trusted configuration, not from a client. Returns whether the partition is new.
     pub fn reserve_partition(&mut self, source: &SourceId) -> bool {
@@ -293,6 +314,7 @@ impl Monitor {
             let share = self.others.split(self.parameters.share, source);
             self.dedicated.insert(source.clone(), share);
             self.coverage.inherit_shared_losses(source);
+            self.recent_losses.inherit_shared_losses(source);
         }
         is_new
     }
@@ -308,17 +330,17 @@ impl Monitor {
             }
         }
         self.record_refused_metrics(batch, now);
-        let mut points = batch.points().peekable();
+        let mut points = batch.points_in_context().peekable();
         // Most requests contain a single source, so look it up only once.
         let (mut source, mut accepted) = ("", 0);
-        while let Some(point) = points.next() {
+        while let Some((point, context)) = points.next() {
             if !point.has_source(source) {
                 self.count_accepted(source, std::mem::take(&mut accepted));
                 source = point.source();
             }
-            let mut taken = self.ingest_point(&point, source, now);
-            while let Some(part) = points.next_if(|next| next.continues) {
-                taken = taken.and(self.ingest_point(&part, source, now));
+            let mut taken = self.ingest_point((&point, context), source, now);
+            while let Some((part, context)) = points.next_if(|(next, _)| next.continues) {
+                taken = taken.and(self.ingest_point((&part, context), source, now));
             }
             match taken {
                 Ok(()) => {
@@ -367,7 +389,8 @@ impl Monitor {
                     );
                 }
                 if let Some(loss) = LossCause::from_refusal(*reason).filter(|_| is_read) {
-                    self.record_undated_loss(source, loss, now, now);
+                    let part = if name == ANY_METRIC { LostPart::Source } else { LostPart::Metric(name) };
+                    self.record_lost_point(source, part, loss, (now.minus(self.parameters.window), now));
                 }
             }
         }
@@ -390,13 +413,34 @@ impl Monitor {
             is_read && self.dedicated.contains_key(&key.source),
         );
 
-        match LossCause::from_refusal(reason).filter(|_| is_read) {
-            Some(loss @ (LossCause::Late | LossCause::Future)) => {
-                self.record_undated_loss(&key.source, loss, now, now);
-            }
-            Some(loss) => self.record_loss(&key.source, loss, time, time),
-            None => {}
+        if let Some(loss) = LossCause::from_refusal(reason).filter(|_| is_read) {
+            let is_open = !matches!(loss, LossCause::Late | LossCause::Future);
+            let period = if is_open { (time, time) } else { (now.minus(self.parameters.window), now) };
+            self.record_lost_point(&key.source, LostPart::Series(key), loss, period);
         }
+    }
+
+    /// Records that a point was lost within `period`. Before rules 4, that affects its whole source.
+    fn record_lost_point(
+        &mut self,
+        source: &SourceId,
+        part: LostPart<'_>,
+        loss: LossCause,
+        period: (UnixMillis, UnixMillis),
+    ) {
+        let MonitorParameters { rules, window, .. } = self.parameters;
+        let (from, to) = period;
+        if !rules.tracks_senders() || matches!(part, LostPart::Source) {
+            return self.record_loss(source, loss, from, to);
+        }
+        let has_quota = self.dedicated.contains_key(source);
+        self.recent_losses.record(
+            source,
+            has_quota,
+            part,
+            WindowIndex::from_time(to, window).end_time(window),
+        );
+        self.coverage.record_part(source, has_quota, loss, period);
     }
 
     fn count_accepted(&mut self, source: &str, points: u64) {
@@ -426,15 +470,19 @@ impl Monitor {
 
     fn ingest_point(
         &mut self,
-        point: &BatchPoint<'_>,
+        (point, context): (&BatchPoint<'_>, PointContext),
         source: &str,
         now: UnixMillis,
     ) -> Result<(), RefusalReason> {
         let time = point.sample.time.to_millis();
+        let tracks_senders = self.parameters.rules.tracks_senders();
+        let is_end = point.sample.measure == SampleValue::Ended;
         let window = WindowIndex::from_time(time, self.parameters.window);
-        if window < self.oldest_open {
+        // Prometheus dates an end marker back to the scrape that did not happen.
+        if window < self.oldest_open && !(is_end && tracks_senders) {
             return Err(RefusalReason::Late);
         }
+        let window = window.max(self.oldest_open);
         if time > self.latest_accepted_timestamp(now) {
             return Err(RefusalReason::Future);
         }
@@ -443,6 +491,9 @@ impl Monitor {
         }
         let (has_quota, share) =
             self.dedicated.get_mut(source).map_or((false, &mut self.others), |own| (true, own));
+        if tracks_senders && !is_end {
+            share.record_export(context, point.sample.time, self.parameters.window);
+        }
         let catalog = |key: &SeriesKey, is_read: bool| {
             self.catalog.add_series(&key.source, &key.name, point.sample.kind, is_read && has_quota);
             if is_heartbeat(key)
@@ -452,7 +503,7 @@ impl Monitor {
             }
         };
         let taken = share.add_point(
-            point,
+            (point, context),
             source,
             window,
             self.parameters.samples_per_stream,
@@ -567,37 +618,22 @@ impl Monitor {
             // replicas.
             kinds.retain(|((key, _), _)| selection.includes_series(key));
             let is_unread = |key: &SeriesKey| is_heartbeat(key) && !selection.is_read_by_selector(key);
-            heartbeats.extend(kinds.extract_if(.., |((key, _), _)| is_unread(key)));
-            self.rounds.record_series_selection(selection, window, self.parameters.window);
-            let entries = self.dedicated.values().chain([&self.others]).flat_map(SourcePartition::entries);
-            awaited = self.rounds.awaited_series(
-                entries,
-                |source| self.dedicated.contains_key(source),
-                |name| selection.selects_metric_from_any_source(name),
-                window,
-                self.parameters.window,
-            );
-            awaited.retain(|(key, _), summary| {
-                let is_metric = *summary == SeriesSummary::Awaited(PendingSeries::Unseen);
-                if is_metric {
-                    selection.selects_metric(&key.source, &key.name)
-                } else {
-                    selection.is_read_by_selector(key)
-                }
-            });
-            awaited.extend(
-                lower_bounds
-                    .into_iter()
-                    .filter(|key| selection.is_read_by_selector(key))
-                    .map(lower_bound_entry),
-            );
+            let unread = kinds.extract_if(.., |((key, _), _)| is_unread(key));
+            heartbeats.extend(unread.filter(|(_, summary)| !summary.is_awaiting_sample()));
+        }
+        let mut incomplete = None;
+        if self.parameters.rules.tracks_senders() {
+            drop_replaced_series(&mut kinds);
+            incomplete = self.recent_losses.to_list(lower_bounds);
+        } else if let Some(selection) = &selection {
+            awaited = self.awaited_series(window, selection, lower_bounds);
         }
         if self.selecting.take_cleanup_flag() {
             for share in self.dedicated.values_mut().chain([&mut self.others]) {
                 share.drop_unselected_series(&mut self.selecting);
             }
         }
-        let (summary, left_out) = self.summarize(window, kinds, awaited, heartbeats);
+        let (summary, left_out) = self.summarize(window, kinds, awaited, heartbeats, incomplete);
         let unseen = self.coverage.close(window, |source| self.dedicated.contains_key(source));
         self.rounds.record_data_losses(&unseen, window, self.parameters.window);
         self.update_source_statistics(window, &unseen);
@@ -605,8 +641,38 @@ impl Monitor {
         Ok(WindowResult { window, summary, unseen: UnseenSources { selection, ..unseen }, left_out })
     }
 
-    /// Marks the value of a series as a lower bound in the next window that closes. Only rules 3 can report
-    /// lower bounds.
+    /// Returns the series that are active but did not export in this window, under rules 3.
+    fn awaited_series(
+        &mut self,
+        window: WindowIndex,
+        selection: &Arc<SeriesSelection>,
+        lower_bounds: Vec<SeriesKey>,
+    ) -> SummariesByKind {
+        self.rounds.record_series_selection(selection, window, self.parameters.window);
+        let entries = self.dedicated.values().chain([&self.others]).flat_map(SourcePartition::entries);
+        let mut awaited = self.rounds.awaited_series(
+            entries,
+            |source| self.dedicated.contains_key(source),
+            |name| selection.selects_metric_from_any_source(name),
+            window,
+            self.parameters.window,
+        );
+        awaited.retain(|(key, _), summary| {
+            let is_metric = *summary == SeriesSummary::Awaited(PendingSeries::Unseen);
+            if is_metric {
+                selection.selects_metric(&key.source, &key.name)
+            } else {
+                selection.is_read_by_selector(key)
+            }
+        });
+        awaited.extend(
+            lower_bounds.into_iter().filter(|key| selection.is_read_by_selector(key)).map(lower_bound_entry),
+        );
+        awaited
+    }
+
+    /// Marks the value of a series as a lower bound in the next window that closes. Rules 1 and 2 cannot
+    /// report lower bounds.
     pub fn mark_as_lower_bound(&mut self, series: SeriesKey) {
         self.lower_bounds.push(series);
     }
@@ -618,11 +684,18 @@ impl Monitor {
         named: SortedSummaries,
         awaited: SummariesByKind,
         heartbeats: SortedSummaries,
+        incomplete: Option<IncompleteSeries>,
     ) -> (WindowSummary, usize) {
         let (rules, start) = (self.parameters.rules, window.start(self.parameters.window));
         let second_kinds = count_kind_conflicts(&named);
         let capacity = ReportCapacity { series: self.parameters.series_limit, bytes: MAX_SUMMARY_BYTES };
-        let (mut summary, left_out) = self.fill_report(named, &awaited, capacity);
+        let list =
+            incomplete.map(|list| (IncompleteSeries::key(), SeriesSummary::Incomplete(Box::new(list))));
+        let mut reserved = WindowSummary { series: list.into_iter().collect() };
+        let for_series =
+            if reserved.series.is_empty() { capacity } else { capacity.remaining_after(&reserved) };
+        let (mut summary, left_out) = self.fill_report(named, &awaited, for_series);
+        summary.series.extend(reserved.series.pop_first());
         if !awaited.is_empty() {
             self.add_series_awaiting_export(&mut summary, awaited, capacity, start);
         }
@@ -725,8 +798,20 @@ impl Monitor {
         }
         let (mut kinds, length) = (Vec::new(), self.parameters.window);
         let (mut forgotten, mut without_baseline) = (BTreeMap::new(), BTreeSet::new());
-        for share in self.dedicated.values_mut().chain([&mut self.others]) {
-            forgotten.extend(share.close(window, length, &mut kinds, &mut without_baseline));
+        self.update_recent_losses(window);
+        let dedicated = self.dedicated.values_mut().map(|share| (share, true));
+        for (share, has_quota) in dedicated.chain([(&mut self.others, false)]) {
+            let closing =
+                Closing { window, length, lookback: self.lookback, losses: &self.recent_losses, has_quota };
+            forgotten.extend(share.close(&closing, &mut kinds, &mut without_baseline));
+        }
+        for source in forgotten.keys().filter(|_| self.parameters.rules.tracks_senders()) {
+            self.recent_losses.record(
+                source,
+                self.dedicated.contains_key(source),
+                LostPart::Source,
+                window.end_time(length),
+            );
         }
         for source in &without_baseline {
             self.record_loss(source, LossCause::NoBaseline, window.start(length), window.start(length));
@@ -742,6 +827,20 @@ impl Monitor {
         // Each source is in one partition, which has sorted its series.
         kinds.sort_by(|((one, _), _), ((other, _), _)| one.source.cmp(&other.source));
         Ok(kinds)
+    }
+
+    /// Brings the losses of the last lookback up to the end of the window that is being closed.
+    fn update_recent_losses(&mut self, window: WindowIndex) {
+        let end = window.end_time(self.parameters.window);
+        if self.parameters.rules.tracks_senders() {
+            for scope in self.coverage.scopes_without_samples(end) {
+                self.recent_losses.record_scope(scope, |source| self.dedicated.contains_key(source), end);
+            }
+            if let Some(selection) = self.selecting.selection_for_window(window) {
+                self.recent_losses.record_selection(selection, window.start(self.parameters.window));
+            }
+        }
+        self.recent_losses.forget_until(end.minus(self.lookback));
     }
 
     /// Returns the catalog of received metrics.
@@ -788,7 +887,7 @@ impl Monitor {
         self.partitions().map(SourcePartition::series_count).sum()
     }
 
-    /// Returns the number of cumulative streams whose last value is stored.
+    /// Returns the number of streams whose last value is stored.
     #[must_use]
     pub fn stream_count(&self) -> usize {
         self.partitions().map(SourcePartition::stream_count).sum()
@@ -797,6 +896,20 @@ impl Monitor {
     fn partitions(&self) -> impl Iterator<Item = &SourcePartition> {
         self.dedicated.values().chain([&self.others])
     }
+}
+
+/// Drops the carried values that must not be reported: those of a series that now arrives with another kind, and those
+/// of lineage, which is derived again in every window.
+fn drop_replaced_series(kinds: &mut SortedSummaries) {
+    kinds
+        .retain(|((key, _), summary)| !summary.is_awaiting_sample() || key.source.as_str() != LINEAGE_SOURCE);
+    kinds.dedup_by(|next, kept| {
+        let is_same = next.0.1 != kept.0.1 && next.0.0 == kept.0.0;
+        if is_same && kept.1.is_awaiting_sample() {
+            std::mem::swap(next, kept);
+        }
+        is_same && next.1.is_awaiting_sample()
+    });
 }
 
 /// Counts, per source, the series that a report omits because the same identity also has another metric kind.

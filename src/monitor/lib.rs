@@ -10,17 +10,17 @@
 //! only lists the rest (`unselected`).
 //!
 //! A source without samples counts as silent only if no data was lost. `coverage` decides that from the
-//! causes defined in `loss`. A series that exports in other windows is not missing either: `awaited` lists
-//! such series.
+//! causes defined in `loss`. `recent_losses` remembers them for as long as a value lasts.
 //!
-//! `streams` defines how counters are counted, and `series` defines which attributes are excluded from a
-//! series' identity. `docs/telemetry.md` explains both. This crate only summarizes data and makes no control
+//! `streams` combines the senders of a series, and `before_rules_4` has what earlier rules do instead. `series` defines
+//! which attributes are excluded from a series' identity. This crate only summarizes data and makes no control
 //! decisions.
 
 mod aliases;
-mod awaited;
+mod before_rules_4;
 mod capacity;
 mod catalog;
+mod classic;
 mod coverage;
 pub mod delivery;
 mod gaps;
@@ -33,8 +33,10 @@ mod partition;
 mod point;
 mod quota;
 mod reason;
+mod recent_losses;
 mod samples;
 mod selection_tracker;
+mod senders;
 mod series;
 mod streams;
 mod tally;
@@ -62,7 +64,12 @@ pub use series::{
     MAX_IDENTITY_BYTES, MAX_SERIES_PER_SOURCE, MAX_SOURCES, PROCESS_ATTRIBUTES, SERIES_IDLE_TIMEOUT,
     is_process_attribute,
 };
-pub use streams::MAX_STREAMS;
+pub use streams::quota::MAX_STREAMS;
 pub use tally::{IngestTally, SourceCounts};
 pub use unselected::UnselectedSeries;
 pub use windows::{MAX_DELTAS_PER_SERIES, MAX_OPEN_WINDOWS, PartitionLimits};
+#[doc(hidden)]
+pub use {
+    classic::HistogramScrape,
+    senders::{PointContext, PointRole, SenderId},
+};

@@ -105,6 +105,11 @@ impl LossCause {
         !matches!(self, Self::NotListening | Self::NoBaseline | Self::MissingEvents | Self::RelayUnconfirmed)
     }
 
+    /// Returns whether samples did not reach their streams. The other losses affect only one window's report.
+    pub(crate) const fn drops_samples(self) -> bool {
+        !matches!(self, Self::NoBaseline | Self::MissingEvents | Self::TwoTypes | Self::ReportFull)
+    }
+
     /// Returns the name used in the status and in metric labels.
     #[must_use]
     pub fn as_str(self) -> &'static str {

@@ -8,7 +8,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    awaited::ExportIntervals,
+    before_rules_4::awaited::ExportIntervals,
     heartbeat::{Heartbeat, MAX_RELAYED_SOURCES},
 };
 use quorate_documents::policy::Selector;

@@ -8,13 +8,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
+    before_rules_4::{self, PartitionSummary, streams::Streams},
     point::{BatchPoint, MetricKind, UnixNanos},
     reason::RefusalReason,
     selection_tracker::SelectionTracker,
-    series::{SERIES_IDLE_TIMEOUT, SeriesEntry, SeriesId, SeriesIndex},
-    streams::Streams,
+    senders::PointContext,
+    series::{SERIES_IDLE_TIMEOUT, SeriesEntry, SeriesId, SeriesIndex, SeriesTable},
+    streams::{Closing, SenderStreams},
     unselected::{UnselectedList, UnselectedSeries},
-    windows::{PartitionLimits, PartitionSummary, PartitionWindows},
+    windows::{PartitionLimits, PartitionWindows, StreamKey},
 };
 use quorate_documents::{
     observation::{SeriesKey, SeriesSummary},
@@ -35,7 +37,10 @@ pub(crate) type SortedSummaries = Vec<((SeriesKey, MetricKind), SeriesSummary)>;
 /// The monitor's state for one source, or for several sources that share quotas.
 #[derive(Clone, Debug)]
 pub(crate) struct SourcePartition {
+    rules: Rules,
     index: SeriesIndex,
+    senders: SenderStreams,
+    /// The cumulative streams under rules 1 to 3.
     streams: Streams,
     windows: PartitionWindows,
     pub(crate) unselected: UnselectedList,
@@ -46,7 +51,9 @@ impl SourcePartition {
     /// `started_at`.
     pub(crate) const fn new_shared(rules: Rules, limits: PartitionLimits, started_at: UnixMillis) -> Self {
         Self {
+            rules,
             index: SeriesIndex::new(),
+            senders: SenderStreams::new(limits.streams, UnixNanos::from_millis(started_at)),
             streams: Streams::new(rules, limits.streams, UnixNanos::from_millis(started_at)),
             windows: PartitionWindows::new_shared(rules, limits),
             unselected: UnselectedList::new(),
@@ -61,7 +68,9 @@ impl SourcePartition {
     pub(crate) fn split(&mut self, limits: PartitionLimits, source: &SourceId) -> Self {
         let (index, moved) = self.index.split(source);
         Self {
+            rules: self.rules,
             index,
+            senders: self.senders.split(&moved),
             streams: self.streams.split(&moved),
             windows: self.windows.split(source, &moved, limits),
             unselected: self.unselected.split(source),
@@ -71,7 +80,7 @@ impl SourcePartition {
     /// Adds a point to its window, or skips it if its series is not selected.
     pub(crate) fn add_point(
         &mut self,
-        point: &BatchPoint<'_>,
+        (point, context): (&BatchPoint<'_>, PointContext),
         source: &str,
         window: WindowIndex,
         per_stream: usize,
@@ -79,10 +88,15 @@ impl SourcePartition {
         on_new_series: impl FnOnce(&SeriesKey, bool),
     ) -> Result<(), RefusalReason> {
         match self.resolve_series(point, source, selecting, on_new_series)? {
-            Some(series) => self.windows.add(window, series, point, source, per_stream)?,
+            Some(series) => self.windows.add(window, series, (point, context), source, per_stream)?,
             None => selecting.pin_window(window),
         }
         Ok(())
+    }
+
+    /// Records the export that a point at `time` shows, if any.
+    pub(crate) fn record_export(&mut self, context: PointContext, time: UnixNanos, window: Millis) {
+        self.senders.exports.record(context, time, window);
     }
 
     /// Returns the ID of the point's series, adding the series if needed. Returns `None` if it is not
@@ -135,6 +149,7 @@ impl SourcePartition {
                 );
             }
             self.streams.drop_series(series);
+            self.senders.drop_series(series);
             self.index.drop_series(series, UnixNanos::ZERO);
         }
     }
@@ -143,36 +158,50 @@ impl SourcePartition {
     /// the number of streams per source that were evicted to stay within the quota.
     pub(crate) fn close(
         &mut self,
-        window: WindowIndex,
-        length: Millis,
+        closing: &Closing<'_>,
         kinds: &mut SortedSummaries,
         without_baseline: &mut BTreeSet<SourceId>,
     ) -> BTreeMap<SourceId, u64> {
-        while let Some(oldest) = self.windows.oldest_window().filter(|oldest| *oldest < window) {
-            let PartitionSummary { ended, .. } = self.close_window(oldest, length);
+        while let Some(window) = self.oldest_window().filter(|oldest| *oldest < closing.window) {
+            let (_, ended) = self.close_window(&Closing { window, ..*closing }, &mut BTreeSet::new());
             self.drop_ended_gauges(&ended);
         }
-        let closed = self.close_window(window, length);
-        let entries = closed.without_baseline.iter().filter_map(|series| self.index.entry(*series));
-        without_baseline.extend(entries.map(|entry| entry.key.source.clone()));
-        let PartitionSummary { mut summaries, ended, .. } = closed;
+        let (mut summaries, ended) = self.close_window(closing, without_baseline);
         kinds.reserve(self.index.len());
         kinds.extend(self.index.in_key_order().filter_map(|(key, kind, id)| {
             let summary = summaries.slot(*id).take()?;
             Some((((**key).clone(), *kind), summary))
         }));
+        let mut evicted = self.senders.evict(closing, &mut self.index);
         self.drop_ended_gauges(&ended);
-        self.evict(window.start(length).minus(SERIES_IDLE_TIMEOUT))
+        evicted.append(&mut self.evict(closing.window.start(closing.length).minus(SERIES_IDLE_TIMEOUT)));
+        evicted
     }
 
-    fn close_window(&mut self, window: WindowIndex, length: Millis) -> PartitionSummary {
-        let mut closed = self.windows.close(window, &mut self.streams, &self.index);
-        for (series, time) in &closed.newest {
-            if let Some(summary) = closed.summaries.slot(*series) {
-                self.index.record_export_timing(*series, time.to_millis(), summary, length);
+    fn oldest_window(&self) -> Option<WindowIndex> {
+        self.windows.oldest_window().into_iter().chain(self.senders.exports.oldest_window()).min()
+    }
+
+    /// Returns the summaries and the end markers of a window.
+    fn close_window(
+        &mut self,
+        closing: &Closing<'_>,
+        without_baseline: &mut BTreeSet<SourceId>,
+    ) -> (SeriesTable<SeriesSummary>, BTreeMap<StreamKey, UnixNanos>) {
+        let mut samples = self.windows.take(closing.window);
+        if self.rules.tracks_senders() {
+            return (self.senders.close(closing, &mut samples, &self.index), samples.ended);
+        }
+        let PartitionSummary { mut summaries, newest, without_baseline: unknown } =
+            before_rules_4::summarize(&samples, self.rules, &mut self.streams, &self.index);
+        for (series, time) in newest {
+            if let Some(summary) = summaries.slot(series) {
+                self.index.record_export_timing(series, time.to_millis(), summary, closing.length);
             }
         }
-        closed
+        let entries = unknown.iter().filter_map(|series| self.index.entry(*series));
+        without_baseline.extend(entries.map(|entry| entry.key.source.clone()));
+        (summaries, samples.ended)
     }
 
     /// Returns the series whose samples are stored.
@@ -182,13 +211,13 @@ impl SourcePartition {
 
     /// Immediately drops the gauges that received an end marker and no later sample. Counters and histograms
     /// are kept, because they might receive more samples.
-    fn drop_ended_gauges(&mut self, ended: &BTreeMap<SeriesId, UnixNanos>) {
-        for (series, time) in ended {
+    fn drop_ended_gauges(&mut self, ended: &BTreeMap<StreamKey, UnixNanos>) {
+        for (StreamKey { series, .. }, time) in ended {
             let gone = |entry: &SeriesEntry| {
                 matches!(entry.kind, MetricKind::Gauge | MetricKind::Sum)
                     && entry.last_sample <= time.to_millis()
             };
-            if self.index.entry(*series).is_some_and(gone) {
+            if self.index.entry(*series).is_some_and(gone) && !self.senders.has_series(*series) {
                 self.index.drop_series(*series, UnixNanos::ZERO);
             }
         }
@@ -197,7 +226,7 @@ impl SourcePartition {
     fn evict(&mut self, idle_since: UnixMillis) -> BTreeMap<SourceId, u64> {
         self.unselected.forget_idle(idle_since);
         for series in self.index.ids_where(|entry| entry.last_sample < idle_since) {
-            let newest_start = self.streams.drop_series(series);
+            let newest_start = self.streams.drop_series(series).max(self.senders.drop_series(series));
             self.index.drop_series(series, newest_start);
         }
         self.streams.forget_idle(&mut self.index, idle_since);
@@ -214,8 +243,8 @@ impl SourcePartition {
         self.index.len() + self.unselected.len()
     }
 
-    /// Returns the number of cumulative streams whose last value is stored.
+    /// Returns the number of streams whose last value is stored.
     pub(crate) fn stream_count(&self) -> usize {
-        self.streams.len()
+        self.senders.len() + self.streams.len()
     }
 }

@@ -15,7 +15,7 @@ use std::{
     sync::Arc,
 };
 
-use crate::{loss::LossCause, reason::RefusalReason};
+use crate::{loss::LossCause, reason::RefusalReason, senders::PointContext};
 use quorate_documents::{
     observation::{SeriesKey, buckets::Buckets},
     rules::Rules,
@@ -275,6 +275,8 @@ struct BatchEntry {
 pub struct Batch {
     identities: Vec<u8>,
     entries: Vec<BatchEntry>,
+    /// The context of each run of points, with the index of the run's first point.
+    contexts: Vec<(usize, PointContext)>,
     bucket_count: usize,
     refused: RefusalCounts,
     refused_by_source: RefusedBySource,
@@ -336,8 +338,23 @@ impl Batch {
     #[doc(hidden)]
     pub fn roll_back(&mut self, mark: BatchSavepoint) {
         self.entries.truncate(mark.entries);
+        self.contexts
+            .iter_mut()
+            .rev()
+            .take_while(|(first, _)| *first > mark.entries)
+            .for_each(|(first, _)| *first = mark.entries);
         self.identities.truncate(mark.identities);
         self.bucket_count = mark.bucket_count;
+    }
+
+    /// Sets the sender and the role of the points that are added next.
+    #[doc(hidden)]
+    pub fn set_context(&mut self, context: PointContext) {
+        match self.contexts.last_mut() {
+            Some((_, current)) if *current == context => {}
+            Some((first, unused)) if *first == self.entries.len() => *unused = context,
+            Some(_) | None => self.contexts.push((self.entries.len(), context)),
+        }
     }
 
     /// Adds a point whose series is given as canonical bytes. The caller must ensure that the bytes are a
@@ -452,6 +469,18 @@ impl Batch {
         self.entries.iter().map(|entry| self.point(entry))
     }
 
+    /// Returns the points in request order, each with its sender and role.
+    pub(crate) fn points_in_context(&self) -> impl Iterator<Item = (BatchPoint<'_>, PointContext)> {
+        let mut runs = self.contexts.iter().peekable();
+        let mut current = PointContext::default();
+        self.points().enumerate().map(move |(index, point)| {
+            while let Some((_, context)) = runs.next_if(|(first, _)| *first <= index) {
+                current = *context;
+            }
+            (point, current)
+        })
+    }
+
     /// Returns the source of each point and event, omitting consecutive duplicates.
     pub fn sources_without_repeats(&self) -> impl Iterator<Item = &str> {
         let mut last = "";
@@ -543,6 +572,7 @@ impl Batch {
     #[must_use]
     pub const fn memory_bytes(&self) -> usize {
         self.identities.capacity()
+            + self.contexts.capacity() * size_of::<(usize, PointContext)>()
             + self.entries.capacity() * size_of::<BatchEntry>()
             + self.bucket_count * BUCKET_BYTES
     }

@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, fmt};
 use crate::{
     point::Batch,
     series::{MAX_SERIES_PER_SOURCE, MAX_SOURCES},
-    streams::MAX_STREAMS,
+    streams::quota::MAX_STREAMS,
 };
 use quorate_types::{Millis, SourceId, UnixMillis};
 

@@ -5,7 +5,8 @@
 use std::collections::VecDeque;
 
 use crate::point::{Amount, UnixNanos};
-use quorate_types::Quantity;
+use quorate_documents::observation::combined::CombinedLevel;
+use quorate_types::{Quantity, UnixMillis};
 
 /// The memory usage of a sample, in units of one sample without buckets.
 pub(crate) trait MemoryWeight {
@@ -76,6 +77,25 @@ impl<V: Clone + Ord + MemoryWeight> SampleSet<V> {
 
     pub(crate) const fn retained_samples(&self) -> &VecDeque<(UnixNanos, V)> {
         &self.newest
+    }
+
+    /// Returns the times of the samples, oldest first.
+    pub(crate) fn times(&self) -> impl Iterator<Item = UnixMillis> {
+        self.newest.iter().map(|(time, _)| time.to_millis())
+    }
+}
+
+impl SampleSet<Quantity> {
+    pub(crate) fn statistics(&self) -> Option<CombinedLevel> {
+        let values = || self.newest.iter().map(|(_, value)| *value);
+        Some(CombinedLevel {
+            last: values().next_back()?,
+            min: values().min()?,
+            max: values().max()?,
+            sum: values().fold(Quantity::ZERO, Quantity::plus),
+            samples: self.newest.len() as u64,
+            doubt: None,
+        })
     }
 }
 

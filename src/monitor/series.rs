@@ -12,7 +12,7 @@ use std::{
 };
 
 use crate::{
-    awaited::SeriesExportState,
+    before_rules_4::awaited::SeriesExportState,
     point::{BatchPoint, MetricKind, UnixNanos},
     reason::RefusalReason,
 };
@@ -94,7 +94,7 @@ pub(crate) struct SeriesEntry {
     /// The start time up to which this series' cumulative streams might have been evicted. A stream that
     /// started later has never been evicted.
     pub(crate) forgotten: UnixNanos,
-    /// The series' export timing. It is boxed to keep the entry small: every point looks up its entry, but
+    /// The series' export timing under rules 3. It is boxed to keep the entry small: every point looks up its entry, but
     /// the timing is needed only when a window closes.
     pub(crate) cadence: Option<Box<SeriesExportState>>,
 }
@@ -269,6 +269,12 @@ impl SeriesIndex {
     /// Returns all series, sorted by key and kind.
     pub(crate) fn in_key_order(&self) -> impl Iterator<Item = &(Arc<SeriesKey>, MetricKind, SeriesId)> {
         self.by_key.iter()
+    }
+
+    /// Returns whether a series with the entry's key has also arrived with this kind.
+    pub(crate) fn has_kind(&self, entry: &SeriesEntry, kind: MetricKind) -> bool {
+        let next = self.by_key.range((Arc::clone(&entry.key), kind, SeriesId(0))..).next();
+        next.is_some_and(|(key, found, _)| *key == entry.key && *found == kind)
     }
 
     /// Updates a series' export timing, using its summary of a closed window and the time of its newest

@@ -4,6 +4,7 @@ mod awaited;
 mod losses;
 mod partitions;
 mod selections;
+mod senders;
 
 use proptest::prelude::*;
 use std::{collections::BTreeMap, sync::Arc};
@@ -89,7 +90,11 @@ fn counter_increase(closed: &WindowResult) -> Option<i64> {
         Some(SeriesSummary::Increase { increase: Quantity::ZERO, samples: 0 }) => None,
         Some(SeriesSummary::Increase { increase, .. }) => increase.to_i64(),
         Some(
-            SeriesSummary::Level { .. } | SeriesSummary::Distribution { .. } | SeriesSummary::Awaited(_),
+            SeriesSummary::Level { .. }
+            | SeriesSummary::Distribution { .. }
+            | SeriesSummary::Awaited(_)
+            | SeriesSummary::Combined(_)
+            | SeriesSummary::Incomplete(_),
         )
         | None => None,
     }
@@ -437,7 +442,7 @@ proptest! {
             .filter_map(|closed| closed.summary.series.get(&series_key("m")))
             .map(|summary| match summary {
                 SeriesSummary::Increase { increase, .. } => *increase,
-                SeriesSummary::Level { .. } | SeriesSummary::Distribution { .. } | SeriesSummary::Awaited(_) => Quantity::ZERO,
+                SeriesSummary::Level { .. } | SeriesSummary::Distribution { .. } | SeriesSummary::Awaited(_) | SeriesSummary::Combined(_) | SeriesSummary::Incomplete(_) => Quantity::ZERO,
             })
             .fold(Quantity::ZERO, Quantity::plus);
         prop_assert_eq!(total, Quantity::from_i64(value));

@@ -4,32 +4,25 @@
 //!
 //! Invariant: `held` is the memory used by the samples of all open windows, in units of 64 bytes.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, ops::RangeInclusive};
 
 use crate::{
-    point::{Amount, BatchPoint, MetricKind, SampleValue, Temporality, UnixNanos},
+    classic::HistogramScrape,
+    point::{Amount, BatchPoint, MetricKind, MetricSample, SampleValue, Temporality, UnixNanos},
     reason::RefusalReason,
     samples::{MemoryWeight, SampleSet},
-    series::{SeriesId, SeriesIndex, SeriesTable},
-    streams::{MAX_STREAMS, StreamKey, StreamSamples, Streams},
+    senders::{PointContext, PointRole, SenderId},
+    series::SeriesId,
+    streams::quota::MAX_STREAMS,
 };
-use quorate_documents::{
-    observation::{
-        SeriesSummary,
-        buckets::{Buckets, MAX_REPORTED_BUCKETS},
-    },
-    rules::Rules,
-};
+use quorate_documents::rules::Rules;
 use quorate_types::{Quantity, SourceId, WindowIndex};
 
 /// The maximum number of open windows. They include the current window, those waiting for late samples, and
 /// those filled early by fast clocks. The replicated state keeps the same number per replica.
 pub const MAX_OPEN_WINDOWS: u64 = 8;
 
-/// The maximum number of points per delta series and window, about 400 per second in a 10 s window. All must
+/// The maximum number of points per delta stream and window, about 400 per second in a 10 s window. All must
 /// be stored until the window closes, because a duplicate can be detected only by its start time and
 /// timestamp.
 pub const MAX_DELTAS_PER_SERIES: usize = 4_096;
@@ -54,13 +47,57 @@ impl PartitionLimits {
     pub const DEFAULT: Self = Self { streams: MAX_STREAMS, samples: 2_000_000 };
 }
 
+/// The identifier of a stream: a series as one sender exports it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct StreamKey {
+    pub(crate) series: SeriesId,
+    /// Always unknown under rules 1 to 3.
+    pub(crate) sender: SenderId,
+    /// The start time of a cumulative stream, which tells processes apart even if they share an identity.
+    pub(crate) start: UnixNanos,
+}
+
+impl StreamKey {
+    /// The start time of all delta streams, whose points each have their own.
+    pub(crate) const DELTA_START: UnixNanos = UnixNanos::new(u64::MAX);
+
+    fn new(rules: Rules, series: SeriesId, sender: SenderId, sample: &MetricSample) -> Self {
+        let start = match sample.measure {
+            SampleValue::Growth(Temporality::Delta, _) => Self::DELTA_START,
+            SampleValue::Growth(Temporality::Cumulative | Temporality::Restarting, _) => sample.start,
+            SampleValue::Level(_) if sample.kind == MetricKind::Sum && rules.tracks_senders() => sample.start,
+            SampleValue::Level(_) | SampleValue::Ended => UnixNanos::ZERO,
+        };
+        Self { series, sender: if rules.tracks_senders() { sender } else { SenderId::UNKNOWN }, start }
+    }
+
+    /// Returns the key of the stream's end marker, which ends all of a sender's streams of the series.
+    pub(crate) const fn without_start(self) -> Self {
+        Self { start: UnixNanos::ZERO, ..self }
+    }
+
+    pub(crate) const fn all_of(series: SeriesId) -> RangeInclusive<Self> {
+        let first = Self { series, sender: SenderId::UNKNOWN, start: UnixNanos::ZERO };
+        first..=Self { series, sender: SenderId::LAST, start: Self::DELTA_START }
+    }
+}
+
 #[derive(Clone, Debug, Default)]
-struct WindowSamples {
-    levels: BTreeMap<SeriesId, SampleSet<Quantity>>,
-    cumulative: BTreeMap<StreamKey, StreamSamples>,
-    deltas: BTreeMap<SeriesId, SampleSet<(UnixNanos, Amount)>>,
-    /// The time of each series' end marker.
-    ended: BTreeMap<SeriesId, UnixNanos>,
+pub(crate) struct CumulativeSamples {
+    pub(crate) samples: SampleSet<Amount>,
+    /// Whether a decrease can indicate a reset to zero.
+    pub(crate) restarts: bool,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct WindowSamples {
+    pub(crate) levels: BTreeMap<StreamKey, SampleSet<Quantity>>,
+    pub(crate) cumulative: BTreeMap<StreamKey, CumulativeSamples>,
+    pub(crate) deltas: BTreeMap<StreamKey, SampleSet<(UnixNanos, Amount)>>,
+    /// The parts of classic histograms, by the time of their scrape.
+    scrapes: BTreeMap<(StreamKey, UnixNanos), HistogramScrape>,
+    /// The time of each stream's end marker.
+    pub(crate) ended: BTreeMap<StreamKey, UnixNanos>,
     held: usize,
     /// The memory that each source uses in this window. It is tracked only in the partition that several
     /// sources share.
@@ -72,19 +109,6 @@ struct WindowSamples {
 struct WindowUsage {
     streams: usize,
     samples: usize,
-}
-
-/// One partition's results for a closed window.
-#[derive(Clone, Debug)]
-pub(crate) struct PartitionSummary {
-    pub(crate) summaries: SeriesTable<SeriesSummary>,
-    /// The time of each series' newest sample. Empty before rules 3.
-    pub(crate) newest: Vec<(SeriesId, UnixNanos)>,
-    /// The time of each series' end marker.
-    pub(crate) ended: BTreeMap<SeriesId, UnixNanos>,
-    /// The series that had samples but have no summary, because their increase is unknown. Empty under
-    /// rules 3.
-    pub(crate) without_baseline: Vec<SeriesId>,
 }
 
 /// The open windows of a partition that contain samples.
@@ -146,60 +170,33 @@ impl PartitionWindows {
         &mut self,
         window: WindowIndex,
         series: SeriesId,
-        point: &BatchPoint<'_>,
+        (point, context): (&BatchPoint<'_>, PointContext),
         source: &str,
         per_stream: usize,
     ) -> Result<(), RefusalReason> {
-        let sample = point.sample;
         let taken = self.usage_of(source, window);
         if self.held + taken.samples >= self.limits.samples {
             return Err(RefusalReason::TooManySamples);
         }
+        let rules = self.rules;
         let window = self.open.entry(window).or_default();
-        let streams = window.cumulative.len();
-        let time = sample.time;
-        let gained = match &sample.measure {
-            SampleValue::Level(value) => {
-                let levels = window.levels.entry(series).or_default();
-                first_sample_overhead(levels) + levels.add(time, *value, per_stream)
-            }
-            SampleValue::Growth(reported @ (Temporality::Cumulative | Temporality::Restarting), amount) => {
-                let key = (series, sample.start);
-                // More streams could not be stored, and each one costs CPU time when the window closes.
-                if streams + taken.streams >= self.limits.streams && !window.cumulative.contains_key(&key) {
-                    return Err(RefusalReason::TooManySamples);
-                }
-                let stream = window.cumulative.entry(key).or_default();
-                stream.restarts |= *reported == Temporality::Restarting;
-                first_sample_overhead(&stream.samples)
-                    + stream.samples.add(time, amount.convert_buckets_for_rules(self.rules), per_stream)
-            }
-            SampleValue::Growth(Temporality::Delta, amount) => {
-                let deltas = window.deltas.entry(series).or_default();
-                if deltas.retained_samples().len() >= MAX_DELTAS_PER_SERIES {
-                    return Err(RefusalReason::TooManySamples);
-                }
-                first_sample_overhead(deltas)
-                    + deltas.add(
-                        time,
-                        (sample.start, amount.convert_buckets_for_rules(self.rules)),
-                        MAX_DELTAS_PER_SERIES,
-                    )
-            }
-            SampleValue::Ended => {
-                let before = window.ended.insert(series, time);
-                window.ended.insert(series, before.map_or(time, |before| before.max(time)));
-                isize::from(before.is_none())
-            }
-        };
+        let streams = window.stream_count(rules);
+        let key = StreamKey::new(rules, series, context.sender, point.sample);
+        // More streams could not be stored, and each one costs CPU time when the window closes.
+        if streams + taken.streams >= self.limits.streams && window.needs_new_stream(rules, key, point.sample)
+        {
+            return Err(RefusalReason::TooManySamples);
+        }
+        let gained = window.add(rules, key, (point.sample, context.role), per_stream)?;
         window.held = window.held.saturating_add_signed(gained);
         self.held = self.held.saturating_add_signed(gained);
         if self.is_shared {
+            let added = window.stream_count(rules) - streams;
             let taken = match window.by_source.get_mut(source) {
                 Some(taken) => taken,
                 None => window.by_source.entry(point.series_key().source).or_default(),
             };
-            taken.streams += window.cumulative.len() - streams;
+            taken.streams += added;
             taken.samples = taken.samples.saturating_add_signed(gained);
         }
         Ok(())
@@ -220,94 +217,116 @@ impl PartitionWindows {
         self.open.keys().next().copied()
     }
 
-    /// Removes and summarizes a window, and advances the streams. Windows must be closed in order. A gauge
-    /// that ended and did not resume is omitted, because it has no value at the end of the window.
-    pub(crate) fn close(
-        &mut self,
-        window: WindowIndex,
-        streams: &mut Streams,
-        index: &SeriesIndex,
-    ) -> PartitionSummary {
+    /// Removes and returns the samples of a window.
+    pub(crate) fn take(&mut self, window: WindowIndex) -> WindowSamples {
         let window = self.open.remove(&window).unwrap_or_default();
         self.held -= window.held;
-        let mut summaries = SeriesTable::for_index(index);
-        for (series, samples) in &window.levels {
-            let last = samples.retained_samples().back().map(|(time, _)| *time);
-            if window.ended.get(series).is_none_or(|ended| Some(*ended) < last) {
-                *summaries.slot(*series) = summarize_gauge(samples);
-            }
-        }
-        let mut growth: BTreeMap<SeriesId, (Amount, u64)> = BTreeMap::new();
-        let mut grow = |series: SeriesId, amount: Amount, samples: usize| {
-            let (total, count) = growth.entry(series).or_default();
-            *total = total.plus(&amount);
-            *count += samples as u64;
-        };
-        let (mut partial, mut without_baseline) = (BTreeSet::new(), Vec::new());
-        for (stream, reported) in &window.cumulative {
-            let (risen, is_whole) = streams.advance(*stream, reported, index);
-            if !is_whole && self.rules.partial_values_are_bounds() {
-                partial.insert(stream.0);
-                grow(stream.0, risen.unwrap_or_default(), 0);
-            } else if let Some(risen) = risen {
-                grow(stream.0, risen, reported.samples.values_by_time().count());
-            } else {
-                without_baseline.push(stream.0);
-            }
-        }
-        for (series, samples) in &window.deltas {
-            for (_, (_, amount)) in samples.retained_samples() {
-                grow(*series, amount.clone(), 1);
-            }
-        }
-        without_baseline.retain(|series| !growth.contains_key(series));
-        for (series, (amount, samples)) in growth {
-            if let Some(entry) = index.entry(series) {
-                let samples = if partial.contains(&series) { 0 } else { samples };
-                *summaries.slot(series) = Some(summarize_increase(entry.kind, amount, samples));
-            }
-        }
-        let newest =
-            if self.rules.reports_await_series() { window.newest_sample_times() } else { Vec::new() };
-        PartitionSummary { summaries, newest, ended: window.ended, without_baseline }
+        window
     }
 }
 
 impl WindowSamples {
+    /// Adds a sample, and returns the change in the window's memory use.
+    fn add(
+        &mut self,
+        rules: Rules,
+        key: StreamKey,
+        (sample, role): (&MetricSample, PointRole),
+        per_stream: usize,
+    ) -> Result<isize, RefusalReason> {
+        let time = sample.time;
+        Ok(match (&sample.measure, role) {
+            (SampleValue::Level(value), PointRole::Bucket(bound)) => {
+                self.add_to_scrape(key, time, Some(bound), *value)
+            }
+            (SampleValue::Level(value), PointRole::BucketSum) => self.add_to_scrape(key, time, None, *value),
+            (SampleValue::Level(value), PointRole::Alone | PointRole::Exported | PointRole::Scraped(_)) => {
+                let levels = self.levels.entry(key).or_default();
+                first_sample_overhead(levels) + levels.add(time, *value, per_stream)
+            }
+            (
+                SampleValue::Growth(reported @ (Temporality::Cumulative | Temporality::Restarting), amount),
+                _,
+            ) => {
+                let stream = self.cumulative.entry(key).or_default();
+                stream.restarts |= *reported == Temporality::Restarting;
+                first_sample_overhead(&stream.samples)
+                    + stream.samples.add(time, amount.convert_buckets_for_rules(rules), per_stream)
+            }
+            (SampleValue::Growth(Temporality::Delta, amount), _) => {
+                let deltas = self.deltas.entry(key).or_default();
+                if deltas.retained_samples().len() >= MAX_DELTAS_PER_SERIES {
+                    return Err(RefusalReason::TooManySamples);
+                }
+                let delta = (sample.start, amount.convert_buckets_for_rules(rules));
+                first_sample_overhead(deltas) + deltas.add(time, delta, MAX_DELTAS_PER_SERIES)
+            }
+            (SampleValue::Ended, _) => {
+                let before = self.ended.insert(key, time);
+                self.ended.insert(key, before.map_or(time, |before| before.max(time)));
+                isize::from(before.is_none())
+            }
+        })
+    }
+
+    fn add_to_scrape(
+        &mut self,
+        key: StreamKey,
+        time: UnixNanos,
+        bound: Option<f64>,
+        value: Quantity,
+    ) -> isize {
+        let scrape = self.scrapes.entry((key, time)).or_default();
+        let before = scrape_weight(scrape);
+        scrape.add(bound, value);
+        (scrape_weight(scrape) - before).cast_signed()
+    }
+
+    /// Turns each complete scrape of a classic histogram into a cumulative sample. The next scrape covers the values
+    /// of an incomplete one.
+    pub(crate) fn join_classic_histograms(&mut self) {
+        for ((key, time), scrape) in std::mem::take(&mut self.scrapes) {
+            if let Some(total) = scrape.to_amount() {
+                let stream = self.cumulative.entry(key).or_default();
+                stream.restarts = true;
+                stream.samples.add(time, total, usize::MAX);
+            }
+        }
+    }
+
+    /// Returns the number of streams that count towards the quota. Under rules 1 to 3, only a cumulative series can
+    /// have more than one.
+    fn stream_count(&self, rules: Rules) -> usize {
+        self.cumulative.len() + if rules.tracks_senders() { self.levels.len() + self.deltas.len() } else { 0 }
+    }
+
+    fn needs_new_stream(&self, rules: Rules, key: StreamKey, sample: &MetricSample) -> bool {
+        match sample.measure {
+            SampleValue::Growth(Temporality::Cumulative | Temporality::Restarting, _) => {
+                !self.cumulative.contains_key(&key)
+            }
+            SampleValue::Growth(Temporality::Delta, _) => {
+                rules.tracks_senders() && !self.deltas.contains_key(&key)
+            }
+            SampleValue::Level(_) => rules.tracks_senders() && !self.levels.contains_key(&key),
+            SampleValue::Ended => false,
+        }
+    }
+
     fn split(&mut self, moved: &BTreeMap<SeriesId, SeriesId>) -> Self {
+        let rekey = |key: &StreamKey| Some(StreamKey { series: *moved.get(&key.series)?, ..*key });
         let mut own = Self {
-            levels: extract_rekeyed_entries(&mut self.levels, |series| moved.get(series).copied()),
-            cumulative: extract_rekeyed_entries(&mut self.cumulative, |(series, start)| {
-                Some((*moved.get(series)?, *start))
-            }),
-            deltas: extract_rekeyed_entries(&mut self.deltas, |series| moved.get(series).copied()),
-            ended: extract_rekeyed_entries(&mut self.ended, |series| moved.get(series).copied()),
+            levels: extract_rekeyed_entries(&mut self.levels, rekey),
+            cumulative: extract_rekeyed_entries(&mut self.cumulative, rekey),
+            deltas: extract_rekeyed_entries(&mut self.deltas, rekey),
+            scrapes: extract_rekeyed_entries(&mut self.scrapes, |(key, time)| Some((rekey(key)?, *time))),
+            ended: extract_rekeyed_entries(&mut self.ended, rekey),
             held: 0,
             by_source: BTreeMap::new(),
         };
         own.held = own.weight();
         self.held = self.held.saturating_sub(own.held);
         own
-    }
-
-    /// Returns the time of each series' newest sample.
-    fn newest_sample_times(&self) -> Vec<(SeriesId, UnixNanos)> {
-        fn newest_time_of<V: Clone + Ord + MemoryWeight>(
-            series: SeriesId,
-            samples: &SampleSet<V>,
-        ) -> Option<(SeriesId, UnixNanos)> {
-            Some((series, samples.retained_samples().back()?.0))
-        }
-        let levels = self.levels.iter().filter_map(|(series, samples)| newest_time_of(*series, samples));
-        let cumulative = self
-            .cumulative
-            .iter()
-            .filter_map(|((series, _), stream)| newest_time_of(*series, &stream.samples));
-        let deltas = self.deltas.iter().filter_map(|(series, samples)| newest_time_of(*series, samples));
-        let mut newest: Vec<_> = levels.chain(cumulative).chain(deltas).collect();
-        newest.sort_by(|one, other| other.cmp(one));
-        newest.dedup_by_key(|(series, _)| *series);
-        newest
     }
 
     /// Recomputes the window's memory weight.
@@ -322,6 +341,7 @@ impl WindowSamples {
             .map(weight_of)
             .chain(cumulative)
             .chain(self.deltas.values().map(weight_of))
+            .chain(self.scrapes.values().map(scrape_weight))
             .sum::<usize>()
             + self.ended.len()
     }
@@ -341,33 +361,10 @@ fn first_sample_overhead<V: Clone + Ord + MemoryWeight>(samples: &SampleSet<V>) 
     if samples.retained_samples().is_empty() { ENTRY_OVERHEAD } else { 0 }
 }
 
-fn summarize_gauge(samples: &SampleSet<Quantity>) -> Option<SeriesSummary> {
-    let samples = samples.retained_samples();
-    let (_, last) = samples.back()?;
-    let values = || samples.iter().map(|(_, value)| *value);
-    Some(SeriesSummary::Level {
-        last: *last,
-        min: values().min()?,
-        max: values().max()?,
-        sum: values().fold(Quantity::ZERO, Quantity::plus),
-        samples: samples.len() as u64,
-    })
-}
-
-fn summarize_increase(kind: MetricKind, amount: Amount, samples: u64) -> SeriesSummary {
-    match kind {
-        MetricKind::Gauge | MetricKind::Sum | MetricKind::RisingSum => {
-            SeriesSummary::Increase { increase: amount.value, samples }
-        }
-        MetricKind::Histogram | MetricKind::ExponentialHistogram | MetricKind::Summary => {
-            let count = amount.value.to_i64().and_then(|count| u64::try_from(count).ok());
-            let buckets = amount.buckets.map_or_else(Buckets::default, Arc::unwrap_or_clone);
-            SeriesSummary::Distribution {
-                count: count.unwrap_or(u64::MAX),
-                sum: amount.sum,
-                samples,
-                buckets: buckets.limit_buckets(MAX_REPORTED_BUCKETS),
-            }
-        }
+/// Returns the memory use of a scrape, whose map has a node for 11 parts as soon as it has one.
+fn scrape_weight(scrape: &HistogramScrape) -> usize {
+    match scrape.part_count() {
+        0 => 0,
+        parts => 2 * ENTRY_OVERHEAD.unsigned_abs() + parts,
     }
 }

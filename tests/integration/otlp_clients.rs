@@ -251,7 +251,9 @@ impl ExpectedTotal {
                 SeriesSummary::Level { .. }
                 | SeriesSummary::Increase { .. }
                 | SeriesSummary::Distribution { .. }
-                | SeriesSummary::Awaited(_),
+                | SeriesSummary::Awaited(_)
+                | SeriesSummary::Combined(_)
+                | SeriesSummary::Incomplete(_),
             ) => false,
         }
     }

@@ -6,14 +6,16 @@
 mod mapping;
 
 use serde::Deserialize;
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
 use self::mapping::MetricType;
 pub use self::mapping::{MappingError, MetricQuery, NameMapping, plan_queries, to_classic_name};
 use super::{Coverage, RecordedStep};
-use quorate_documents::observation::{SeriesKey, buckets::Buckets};
+use quorate_documents::observation::SeriesKey;
 use quorate_knowledge::windows::selection::SeriesSelection;
-use quorate_monitor::{Amount, Batch, MetricKind, MetricSample, SampleValue, Temporality, UnixNanos};
+use quorate_monitor::{
+    Amount, Batch, HistogramScrape, MetricKind, MetricSample, SampleValue, Temporality, UnixNanos,
+};
 use quorate_types::{Millis, Quantity, UnixMillis};
 
 /// One series in the response to a range selector.
@@ -45,13 +47,6 @@ impl TryFrom<(f64, &str)> for RawSample {
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the conversion saturates")]
 const fn round_to_count(value: f64) -> u64 {
     value.round() as u64
-}
-
-/// The cumulative count at each bucket bound, and the sum, of one scrape of a classic histogram.
-#[derive(Default)]
-struct HistogramScrape {
-    buckets: Vec<(f64, f64)>,
-    sum: Option<f64>,
 }
 
 /// The samples of all queries in one period.
@@ -100,16 +95,17 @@ impl<'a> SamplePage<'a> {
                     let bound = series.metric.get("le").map(|bound| bound.parse().unwrap_or(f64::NAN));
                     for sample in samples {
                         let scrape = scrapes.entry(sample.at).or_default();
-                        match bound {
-                            Some(bound) => scrape.buckets.push((bound, sample.value)),
-                            None => scrape.sum = Some(sample.value),
-                        }
+                        // A count that is not finite makes the scrape inconsistent, and such a sum makes it incomplete.
+                        let value = level(sample).or(bound.map(|_| Quantity::ZERO));
+                        value.into_iter().for_each(|value| scrape.add(bound, value));
                     }
                 }
             }
         }
         for (key, scrapes) in histograms {
-            let samples = scrapes.into_iter().map(|(at, scrape)| (at, scrape.into_value()));
+            let samples = scrapes.into_iter().map(|(at, scrape)| {
+                (at, scrape.to_amount().map(|total| SampleValue::Growth(Temporality::Restarting, total)))
+            });
             self.add_series(&key, MetricKind::Histogram, samples, coverage);
         }
     }
@@ -146,27 +142,5 @@ impl<'a> SamplePage<'a> {
             batch,
             stored: None,
         })
-    }
-}
-
-impl HistogramScrape {
-    /// Returns the histogram, or `None` if the scrape is incomplete or inconsistent.
-    fn into_value(mut self) -> Option<SampleValue> {
-        self.buckets.sort_by(|one, other| one.0.total_cmp(&other.0));
-        let (&(_, total), finite) =
-            self.buckets.split_last().filter(|((bound, _), _)| bound.is_infinite())?;
-        let bounds: Vec<f64> = finite.iter().map(|(bound, _)| *bound).collect();
-        let mut below = 0;
-        let counts = self.buckets.iter().map(|(_, count)| {
-            let count = round_to_count(*count);
-            count.checked_sub(std::mem::replace(&mut below, count))
-        });
-        let buckets = Buckets::from_explicit_bounds(&bounds, &counts.collect::<Option<Vec<u64>>>()?).ok()?;
-        let amount = Amount {
-            value: Quantity::from_f64(total).ok()?,
-            sum: Quantity::from_f64(self.sum?).ok()?,
-            buckets: (!buckets.is_empty()).then(|| Arc::new(buckets)),
-        };
-        Some(SampleValue::Growth(Temporality::Restarting, amount))
     }
 }

@@ -10,7 +10,11 @@ use super::{Coverage, RecordedStep};
 use quorate_documents::{
     finding::Interval,
     genesis::Genesis,
-    observation::{SeriesKey, SeriesSummary, WindowSummary, buckets::Buckets},
+    observation::{
+        SeriesKey, SeriesSummary, WindowSummary,
+        buckets::Buckets,
+        combined::{CombinedLevel, CombinedValue},
+    },
     policy::{Condition, Policy, SeriesAggregation, Statistic},
     rules::Rules,
 };
@@ -78,7 +82,15 @@ impl StoredSummary {
     pub(crate) fn apply(mut self, rules: Rules, summary: &mut WindowSummary, unseen: &mut UnseenSources) {
         for (key, own) in &mut summary.series {
             let Some(stored) = self.series.remove(key) else { continue };
-            *own = stored;
+            // Under rules 4, the monitor's summary also states the export interval.
+            match (&mut *own, stored) {
+                (SeriesSummary::Combined(_), SeriesSummary::Increase { .. }) => {}
+                (SeriesSummary::Combined(series), SeriesSummary::Level { last, min, max, sum, samples }) => {
+                    series.value =
+                        CombinedValue::Level(CombinedLevel { last, min, max, sum, samples, doubt: None });
+                }
+                (_, stored) => *own = stored,
+            }
             if let (SeriesSummary::Distribution { buckets, .. }, false) =
                 (own, rules.quantiles_are_intervals())
             {

@@ -106,7 +106,9 @@ impl<'a> InspectedSeries<'a> {
                 buckets.quantile(990).map(to_json_number),
                 None,
             ),
-            SeriesSummary::Awaited(_) => (None, None, None, None),
+            SeriesSummary::Awaited(_) | SeriesSummary::Combined(_) | SeriesSummary::Incomplete(_) => {
+                (None, None, None, None)
+            }
         };
         Self {
             name: &key.name,

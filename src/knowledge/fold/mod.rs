@@ -103,6 +103,10 @@
 //!   (rules 3).
 //! - **FOLD-R8** For a policy with `inactive`, an increase of zero counts as "no samples", and an increase
 //!   that may be zero is `Unknown`.
+//! - **FOLD-R9** Under rules 4, the reports carry values forward and state the export interval, which replaces FOLD-R2
+//!   and FOLD-R3. A value without a new sample gives `Held`. For a policy that waits for silence, it does so only for
+//!   1.5 export intervals. The sum of FOLD-R6 is a range, whose lower end has only the increases that start inside
+//!   the period.
 //!
 //! # Plans
 //!

@@ -1,11 +1,14 @@
 //! Turns the merged value of each indicator into a reading, using the indicator's history from earlier
-//! windows (rules FOLD-R1 to FOLD-R5).
+//! windows (rules FOLD-R1 to FOLD-R9).
+
+mod before_rules_4;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::VecDeque;
 
 use crate::windows::{
-    merge::MergeOutcome,
+    merge::{MergeOutcome, readings::MergedIndicator},
+    query::Query,
     report::IncreaseMode,
     snapshot::{Finality, IndicatorObservation},
 };
@@ -14,6 +17,7 @@ use quorate_documents::{
     genesis::{Genesis, Parameters},
     policy::{Condition, Policy, Statistic},
     reading::IndicatorReading,
+    rules::Rules,
 };
 use quorate_types::{Millis, Quantity, WindowIndex};
 
@@ -35,11 +39,48 @@ pub(super) fn treat_zero_increase_as_no_samples(increase: MergeOutcome) -> Merge
     }
 }
 
-/// Returns how counter increases are read for each indicator, in the order of `Genesis::indicators`
-/// (MERGE-17).
-pub(super) fn increase_modes(policies: &[Policy]) -> impl Iterator<Item = IncreaseMode> {
-    let of = |policy: &Policy| match policy.condition {
+/// How a policy uses one of its indicators.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct IndicatorUsage {
+    statistic: Statistic,
+    pub(super) increases: IncreaseMode,
+    /// The kind of silence that the policy waits for, if any.
+    pub(super) silence: Option<Silence>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Silence {
+    NoSamples,
+    NoIncrease,
+}
+
+/// Returns how each indicator is used, in the order of `Genesis::indicators` (MERGE-17).
+pub(super) fn indicator_usages(genesis: &Genesis) -> impl Iterator<Item = IndicatorUsage> {
+    let policies = genesis.policies.iter();
+    let further = policies
+        .clone()
+        .flat_map(|policy| std::iter::repeat_n(policy, policy.condition.additional_indicators().len()));
+    let readers = policies.chain(further);
+    genesis.indicators().zip(readers).map(|(indicator, policy)| IndicatorUsage {
+        statistic: indicator.statistic,
+        increases: increase_mode(policy, genesis.rules),
+        silence: if matches!(policy.condition, Condition::Absence { .. }) {
+            Some(Silence::NoSamples)
+        } else {
+            matches!(policy.condition, Condition::Inactivity { .. }).then_some(Silence::NoIncrease)
+        },
+    })
+}
+
+fn increase_mode(policy: &Policy, rules: Rules) -> IncreaseMode {
+    match policy.condition {
         Condition::Threshold { .. } | Condition::Expression { .. } if policy.over.is_none() => {
+            IncreaseMode::Newest
+        }
+        // Only the detectors that compare two series add up their increases.
+        Condition::Detection { .. }
+            if rules.tracks_senders() && policy.condition.additional_indicators().is_empty() =>
+        {
             IncreaseMode::Newest
         }
         Condition::Capacity(_) | Condition::Goal(_) | Condition::Brake { .. } => IncreaseMode::Rate,
@@ -49,10 +90,7 @@ pub(super) fn increase_modes(policies: &[Policy]) -> impl Iterator<Item = Increa
         | Condition::Inactivity { .. }
         | Condition::Conservation { .. }
         | Condition::Detection { .. } => IncreaseMode::InWindow,
-    };
-    let further =
-        move |policy| std::iter::repeat_n(of(policy), policy.condition.additional_indicators().len());
-    policies.iter().map(of).chain(policies.iter().flat_map(further))
+    }
 }
 
 /// How a policy interprets a counter metric: which of its increases are included, and whether an increase of
@@ -62,11 +100,9 @@ pub(super) type CounterSemantics = Option<(IncreaseMode, bool)>;
 /// Returns how each indicator's counter is read, in the order of `Genesis::indicators`. Under rules 3,
 /// policies that read a counter differently have separate histories (FOLD-F1).
 pub(super) fn counter_semantics(genesis: &Genesis) -> impl Iterator<Item = CounterSemantics> {
-    let is_progress = genesis.policies.iter().map(|it| matches!(it.condition, Condition::Inactivity { .. }));
-    let meanings = increase_modes(&genesis.policies).zip(is_progress.chain(std::iter::repeat(false)));
-    genesis.indicators().zip(meanings).map(|(indicator, meaning)| {
-        (genesis.rules.reports_await_series() && indicator.statistic == Statistic::Increase)
-            .then_some(meaning)
+    indicator_usages(genesis).map(|usage| {
+        (genesis.rules.reports_await_series() && usage.statistic == Statistic::Increase)
+            .then_some((usage.increases, usage.silence == Some(Silence::NoIncrease)))
     })
 }
 
@@ -75,7 +111,8 @@ pub(super) fn counter_semantics(genesis: &Genesis) -> impl Iterator<Item = Count
 pub(super) struct IndicatorHistory {
     /// The newest values, oldest first.
     values: VecDeque<IndicatorObservation>,
-    /// Distances between successive windows with samples, in milliseconds, oldest first.
+    /// Distances between successive windows with samples, in milliseconds, oldest first. Under rules 4, only
+    /// the export interval that the reports state.
     distances: VecDeque<u64>,
     /// The newest window after the last value in which samples may have been missed: it had no reports, fewer
     /// than a quorum of reports, or an unknown value.
@@ -108,115 +145,86 @@ impl IndicatorHistory {
         self.last_uncertain = Some(window);
     }
 
-    /// Returns the reading for a closed window and updates the history. `is_staggered` is true if some of the
-    /// indicator's series are exported in other windows.
-    pub(super) fn update_and_read(
+    /// Returns how the indicator is read in `window`, under rules 4.
+    pub(super) fn query(&self, usage: IndicatorUsage, window: WindowIndex, length: Millis) -> Query {
+        let sampled = self.values.back().map_or(window.start(length), |last| last.window.end_time(length));
+        let period = window.end_time(length).since(sampled);
+        Query {
+            increases: usage.increases,
+            period: if usage.increases == IncreaseMode::Rate { period } else { Millis::ZERO },
+            needs_sample: usage.silence == Some(Silence::NoSamples),
+        }
+    }
+
+    /// Returns the reading for a closed window and updates the history, under rules 4 (FOLD-R9).
+    pub(super) fn read(
         &mut self,
-        window: WindowIndex,
-        finality: Finality,
-        merged: MergeOutcome,
-        is_staggered: bool,
-        genesis: &Genesis,
+        (window, finality): (WindowIndex, Finality),
+        merged: &MergedIndicator,
+        usage: IndicatorUsage,
+        parameters: &Parameters,
     ) -> IndicatorReading {
-        let parameters = &genesis.parameters;
-        let reading = match merged {
-            MergeOutcome::Value(value) => IndicatorReading::Fresh(value), // FOLD-R1
-            MergeOutcome::Unknown => IndicatorReading::Unknown,           // FOLD-R1
-            MergeOutcome::NoSamples => self.reading_without_samples(window, genesis),
+        if finality == Finality::Confirmed {
+            self.record_interval(merged);
+        }
+        let last = self.values.back().map(|last| (last.value, last.window.end_time(parameters.window)));
+        let age = last.map(|(_, since)| window.end_time(parameters.window).since(since));
+        let last_value = last.map(|(value, since)| IndicatorReading::Held { value, since });
+        let counts_once = usage.statistic == Statistic::Increase && usage.increases != IncreaseMode::Newest;
+        let reading = match merged.outcome {
+            MergeOutcome::Unknown => Some(IndicatorReading::Unknown),
+            MergeOutcome::Value(value) if merged.is_sampled => Some(IndicatorReading::Fresh(value)),
+            MergeOutcome::Value(_) if counts_once => last_value,
+            MergeOutcome::Value(value) => {
+                let since = last.map_or(window.start(parameters.window), |(_, since)| since);
+                Some(IndicatorReading::Held { value, since })
+            }
+            MergeOutcome::NoSamples if usage.silence.is_some() => {
+                last_value.filter(|_| age.is_some_and(|age| age.times(2) <= self.learned_interval().times(3)))
+            }
+            // A histogram that is exported without new values has no mean or quantile.
+            MergeOutcome::NoSamples => last_value.filter(|_| {
+                (usage.statistic == Statistic::Mean || usage.statistic.quantile().is_some())
+                    && merged.interval.is_some()
+                    && age <= Some(parameters.longest_hold)
+            }),
         };
-        match (finality, merged) {
-            (Finality::Confirmed, MergeOutcome::Value(value)) => {
-                self.record_value(window, value, is_staggered, parameters);
-            }
-            (Finality::Confirmed, MergeOutcome::NoSamples) => {}
-            (Finality::Confirmed, MergeOutcome::Unknown)
-            | (
-                Finality::Unconfirmed,
-                MergeOutcome::Value(_) | MergeOutcome::NoSamples | MergeOutcome::Unknown,
-            ) => {
-                self.mark_uncertain(window); // FOLD-R4
-            }
+        let reading = reading.unwrap_or_else(|| self.silence(parameters));
+        match reading {
+            _ if finality == Finality::Unconfirmed => self.mark_uncertain(window), // FOLD-R4
+            IndicatorReading::Unknown => self.mark_uncertain(window),              // FOLD-R4
+            IndicatorReading::Fresh(value) => self.push_value(window, value),
+            IndicatorReading::Held { .. } | IndicatorReading::NoSamples { .. } => {}
         }
         reading
     }
 
-    /// Returns the reading for a window without samples: the last value while it is recent enough to reuse,
-    /// and `NoSamples` after that (FOLD-R2, FOLD-R5).
-    fn reading_without_samples(&self, window: WindowIndex, genesis: &Genesis) -> IndicatorReading {
-        let (learned, parameters) = (self.learned_interval(), &genesis.parameters);
-        let learned_interval_ms = learned.as_millis();
-        let Some(IndicatorObservation { window: last, value }) = self.values.back().copied() else {
-            return IndicatorReading::NoSamples { since: None, learned_interval_ms };
-        };
-        let since = last.end_time(parameters.window);
-        let age = window.end_time(parameters.window).since(since);
-        // With staggered exports, the interval is learned only after two rounds. Until then, use the recent
-        // distances, so that a condition's hold time does not restart in every gap.
-        let is_learning =
-            self.distances.is_empty() && self.values.len() > 2 && genesis.rules.reports_await_series();
-        let recent = self
-            .recent_sample_intervals(None, parameters)
-            .filter(|it| is_learning && *it <= parameters.longest_hold);
-        if age.times(2) <= recent.max().unwrap_or(learned).times(3) && age <= parameters.longest_hold {
-            IndicatorReading::Held { value, since }
-        } else {
-            // FOLD-R5: an uncertain window may contain a sample that was not observed.
-            let unsure = self.last_uncertain.map(|unsure| unsure.end_time(parameters.window));
-            IndicatorReading::NoSamples { since: unsure.max(Some(since)), learned_interval_ms }
+    /// Stores the export interval that the reports state. It does not shrink during a silence, in which the
+    /// slowest sender expires first.
+    fn record_interval(&mut self, merged: &MergedIndicator) {
+        let Some(interval) = merged.interval.filter(|interval| *interval > Millis::ZERO) else { return };
+        let interval = if merged.is_sampled { interval } else { interval.max(self.learned_interval()) };
+        self.distances.clear();
+        self.distances.push_back(interval.as_millis());
+    }
+
+    /// Returns the reading of an indicator that has no value.
+    fn silence(&self, parameters: &Parameters) -> IndicatorReading {
+        // FOLD-R5: an uncertain window may contain a sample that was not observed.
+        let newest =
+            self.values.back().map(|last| self.last_uncertain.unwrap_or(last.window).max(last.window));
+        IndicatorReading::NoSamples {
+            since: newest.map(|window| window.end_time(parameters.window)),
+            learned_interval_ms: self.learned_interval().as_millis(),
         }
     }
 
-    /// Stores the value of a window that had a quorum of reports, and the time since the previous value
-    /// (FOLD-R3, FOLD-R4).
-    fn record_value(
-        &mut self,
-        window: WindowIndex,
-        value: Interval,
-        is_staggered: bool,
-        parameters: &Parameters,
-    ) {
-        if let Some(distance) = self.measure_export_interval(window, is_staggered, parameters) {
-            self.distances.push_back(distance.as_millis());
-            if self.distances.len() > MAX_STORED_INTERVALS {
-                self.distances.pop_front();
-            }
-        }
+    fn push_value(&mut self, window: WindowIndex, value: Interval) {
         self.values.push_back(IndicatorObservation { window, value });
         if self.values.len() > MAX_RECENT_VALUES {
             self.values.pop_front();
         }
         self.last_uncertain = None;
-    }
-
-    /// Returns the measurement of a metric's export interval that a window with samples provides. Returns
-    /// `None` if there is no usable measurement, for example after an outage.
-    fn measure_export_interval(
-        &self,
-        window: WindowIndex,
-        is_staggered: bool,
-        parameters: &Parameters,
-    ) -> Option<Millis> {
-        let distances = self.recent_sample_intervals(Some(window), parameters);
-        let is_cadence = |distance: &Millis| *distance <= parameters.longest_hold;
-        let newest = distances.clone().last().filter(|it| self.last_uncertain.is_none() && is_cadence(it))?;
-        if !is_staggered {
-            return Some(newest);
-        }
-        // Use the longest distance. Workers that export 10 s apart once a minute are silent for 50 s in every
-        // round, although half of the distances are 10 s.
-        distances.max().filter(|longest| self.values.len() == MAX_RECENT_VALUES && is_cadence(longest))
-    }
-
-    /// Returns the time between each two successive windows in which a value was stored. If `next` is given,
-    /// it is treated as one more such window.
-    fn recent_sample_intervals(
-        &self,
-        next: Option<WindowIndex>,
-        parameters: &Parameters,
-    ) -> impl Iterator<Item = Millis> + Clone {
-        let closes =
-            self.values.iter().map(|seen| seen.window).chain(next).map(|it| it.end_time(parameters.window));
-        closes.clone().skip(1).zip(closes).map(|(next, one)| next.since(one))
     }
 
     /// Returns the learned export interval: the lower median of the stored intervals between samples

@@ -1,12 +1,17 @@
 //! Sums merged values over a sliding period, for policies with `over` (rules FOLD-R6 and FOLD-R7).
 //!
-//! Invariant: the error of a count never makes the policy's symptom more likely, and is at most the events of
-//! one thirtieth of the period.
+//! An increase is certain while the start of its period lies inside the sliding period, and possible while its end does.
+//! Invariant: the sum's range contains the events that were exported and happened inside the sliding period.
+
+mod before_rules_4;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::windows::{merge::MergeOutcome, snapshot::Finality};
+use crate::windows::{
+    merge::{MergeOutcome, readings::MergedIndicator},
+    snapshot::Finality,
+};
 use quorate_documents::{
     finding::Interval,
     genesis::Genesis,
@@ -33,7 +38,8 @@ struct SlidingCount {
     covered: (UnixMillis, UnixMillis),
 }
 
-/// The sum of the events in the windows that closed from `first` to `last`.
+/// The certain events whose period starts from `first` to `last`, and the possible ones that were exported then. Under
+/// rules 1 to 3, both are those of the windows that closed then.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
 struct EventBucket {
     first: UnixMillis,
@@ -41,57 +47,90 @@ struct EventBucket {
     events: Interval,
 }
 
+impl SlidingCount {
+    /// Adds events to the bucket of the step of `over` that contains `time`.
+    fn add(&mut self, time: UnixMillis, events: Interval, over: Millis) {
+        let step = |time: UnixMillis| time.as_millis() / over.as_millis().div_ceil(BUCKETS_PER_PERIOD);
+        let position = self.buckets.partition_point(|bucket| step(bucket.first) < step(time));
+        match self.buckets.get_mut(position) {
+            _ if events == NO_EVENTS => {}
+            Some(bucket) if step(bucket.first) == step(time) => {
+                bucket.first = bucket.first.min(time);
+                bucket.last = bucket.last.max(time);
+                bucket.events = bucket.events.plus(events);
+            }
+            Some(_) | None => self.buckets.insert(position, EventBucket { first: time, last: time, events }),
+        }
+    }
+
+    /// Drops the events before `start`, and returns the range of the sum of the others.
+    fn sum_since(&mut self, start: UnixMillis) -> Interval {
+        self.buckets.retain(|bucket| bucket.last >= start);
+        let mut low = Quantity::ZERO;
+        let mut high = Quantity::ZERO;
+        for bucket in &self.buckets {
+            if bucket.first >= start {
+                low = low.plus(bucket.events.low);
+            }
+            if bucket.last > start {
+                high = high.plus(bucket.events.high);
+            }
+        }
+        Interval { low, median: low, high: high.max(low) }
+    }
+}
+
 impl SlidingCounts {
-    /// Adds a window's value for the indicator at this index, and returns the sum over the policy's `over`
-    /// period. For a policy without `over`, returns the value unchanged.
-    pub(super) fn add_and_sum(
+    /// Adds a window's increases for the indicator at this index, and replaces its value with the sum over the
+    /// policy's `over` period. Does nothing for a policy without `over`.
+    pub(super) fn replace_with_sum(
         &mut self,
         genesis: &Genesis,
         index: usize,
         (window, finality): (WindowIndex, Finality),
-        merged: MergeOutcome,
-    ) -> MergeOutcome {
+        merged: &mut MergedIndicator,
+    ) {
         let Some((over, side)) = genesis.policies.get(index).and_then(period_and_threshold_side) else {
-            return merged;
+            return;
         };
-        let events = match (finality, merged) {
+        let events = match (finality, merged.outcome) {
             // FOLD-R7
-            (Finality::Unconfirmed, _) | (_, MergeOutcome::Unknown) => return MergeOutcome::Unknown,
-            (_, MergeOutcome::NoSamples) if !self.0.contains_key(&index) => return merged, // FOLD-R6
+            (Finality::Unconfirmed, _) | (_, MergeOutcome::Unknown) => {
+                merged.outcome = MergeOutcome::Unknown;
+                return;
+            }
+            (_, MergeOutcome::NoSamples) if !self.0.contains_key(&index) => return, // FOLD-R6
             (_, MergeOutcome::NoSamples) => NO_EVENTS,
             (_, MergeOutcome::Value(events)) => events,
         };
         let length = genesis.parameters.window;
-        let (start, close) = (window.start(length), window.end_time(length));
-        let is_bound = side == ThresholdSide::Above && genesis.rules.partial_values_are_bounds();
-        // A series had no events before its first sample, so the earlier windows do not count as a gap.
-        let first = SlidingCount {
-            covered: (UnixMillis::ZERO, if is_bound { start } else { UnixMillis::ZERO }),
-            ..SlidingCount::default()
+        let start = window.start(length);
+        let end = window.end_time(length);
+        // A series had no events before its first sample, but that cannot prove that there were too few.
+        let covered_since = if side == ThresholdSide::Above { UnixMillis::ZERO } else { start };
+        let first = SlidingCount { covered: (covered_since, start), ..SlidingCount::default() };
+        let count = self.0.entry(index).or_insert(first);
+        count.covered = (if count.covered.1 >= start { count.covered.0 } else { start }, end);
+        let period_start = end.minus(over);
+        for (age, increase) in &merged.increases {
+            let began = age.windows().map(|windows| start.minus(length.times(windows)));
+            if let Some(began) = began.filter(|began| *began >= period_start) {
+                count.add(began, Interval { high: Quantity::ZERO, ..Interval::point(*increase) }, over);
+            }
+        }
+        count.add(end, Interval { high: events.high, ..NO_EVENTS }, over);
+        let sum = count.sum_since(period_start);
+        let has_gap = end.since(count.covered.0) < over && count.covered.0 > UnixMillis::ZERO;
+        merged.is_sampled = true;
+        // The median is the end that is further from the symptom, so that a range alone disputes nothing.
+        merged.outcome = match side {
+            ThresholdSide::Below if has_gap => MergeOutcome::Unknown, // FOLD-R7
+            ThresholdSide::Below if !sum.is_unbounded() => {
+                MergeOutcome::Value(Interval { median: sum.high, ..sum })
+            }
+            ThresholdSide::Above if has_gap => MergeOutcome::Value(sum.without_upper_bound()), // FOLD-R7
+            ThresholdSide::Above | ThresholdSide::Below => MergeOutcome::Value(sum),
         };
-        let SlidingCount { buckets, covered } = self.0.entry(index).or_insert(first);
-        *covered = (if covered.1 >= start { covered.0 } else { start }, close);
-        match buckets.back_mut() {
-            _ if events == NO_EVENTS => {}
-            Some(bucket) if close.since(bucket.first).times(BUCKETS_PER_PERIOD) < over => {
-                (bucket.last, bucket.events) = (close, bucket.events.plus(events));
-            }
-            Some(_) | None => buckets.push_back(EventBucket { first: close, last: close, events }),
-        }
-        buckets.retain(|bucket| match side {
-            ThresholdSide::Above => close.since(bucket.first) < over,
-            ThresholdSide::Below => close.since(bucket.last) < over,
-        });
-        let sum = buckets.iter().fold(NO_EVENTS, |sum, bucket| sum.plus(bucket.events));
-        // FOLD-R7.
-        let has_gap = close.since(covered.0) < over;
-        match side {
-            ThresholdSide::Below if has_gap => MergeOutcome::Unknown,
-            ThresholdSide::Above if has_gap && is_bound && covered.0 > UnixMillis::ZERO => {
-                MergeOutcome::Value(sum.without_upper_bound())
-            }
-            ThresholdSide::Below | ThresholdSide::Above => MergeOutcome::Value(sum),
-        }
     }
 
     /// Returns the policies that are over their event-count threshold only because of events that a plan or
@@ -107,7 +146,10 @@ impl SlidingCounts {
             let Condition::Threshold { side: ThresholdSide::Above, enter, .. } = policy.condition else {
                 return None;
             };
-            let until = until(policy)?.plus(genesis.parameters.window);
+            // Under rules 1 to 3, a bucket has the time of its first window's end.
+            let offset =
+                if genesis.rules.tracks_senders() { Millis::ZERO } else { genesis.parameters.window };
+            let until = until(policy)?.plus(offset);
             let (old, new): (Vec<&EventBucket>, Vec<&EventBucket>) =
                 count.buckets.iter().partition(|bucket| bucket.first < until);
             let events = new.iter().fold(NO_EVENTS, |sum, bucket| sum.plus(bucket.events));
@@ -131,9 +173,11 @@ impl SlidingCounts {
 
     /// Returns whether every count belongs to a policy with `over` and is within the bucket limit.
     pub(super) fn is_consistent_with(&self, genesis: &Genesis) -> bool {
+        // Under rules 4, each end of the period cuts a step, and a bucket from before an upgrade can span two.
+        let most = BUCKETS_PER_PERIOD + if genesis.rules.tracks_senders() { 3 } else { 1 };
         self.0.iter().all(|(index, count)| {
             genesis.policies.get(*index).and_then(period_and_threshold_side).is_some()
-                && count.buckets.len() as u64 <= BUCKETS_PER_PERIOD + 1
+                && count.buckets.len() as u64 <= most
         })
     }
 }

@@ -60,6 +60,15 @@
 //!   contributes its last value. An overdue gauge may or may not contribute, so the value is a range. The
 //!   same holds for a counter's last increase, if one window's value is compared with a threshold. Until the
 //!   replica has received a full round of exports, the value is a bound as in MERGE-14.
+//! - **MERGE-18** Under rules 4, `combined` computes each report's value, which replaces MERGE-17. The merged value is
+//!   new only if f + 1 reports have a sample for it. The export interval is the longest one that f + 1 reports reach,
+//!   if 2f + 1 state one.
+//! - **MERGE-19** Under rules 4, if f + 1 reports have a counter, a complete report without it counts as an increase
+//!   of zero. A replica that has restarted does not know the delta counters that have not risen since.
+//! - **MERGE-20** Under rules 4, the increases up to each age are merged like any other value. A faulty replica
+//!   therefore cannot make an increase look recent.
+
+pub(crate) mod readings;
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::{
@@ -70,6 +79,7 @@ use std::{
 
 pub use super::selection::selector_matches;
 use super::{
+    query::Query,
     report::{IncreaseMode, IndexedReport, compute_statistic},
     selection::EarlierSelection,
 };
@@ -183,11 +193,14 @@ impl<'a> CountedReports<'a> {
     /// Merges an indicator's value across all reports that cover its source and its series.
     #[must_use]
     pub fn merge_in_window(&self, indicator: &Indicator) -> MergeOutcome {
+        if self.rules.tracks_senders() {
+            return self.merge_reading(indicator, Query::new(IncreaseMode::InWindow)).outcome;
+        }
         self.merge_indicator(indicator, IncreaseMode::InWindow)
     }
 
     /// Merges an indicator's value like [`Self::merge_in_window`]. `rises` selects which counter increases
-    /// are included.
+    /// are included. Only rules 1 to 3 use it.
     pub(crate) fn merge_indicator(&self, indicator: &Indicator, rises: IncreaseMode) -> MergeOutcome {
         let (mut values, mut silent) = (Vec::with_capacity(self.counted), 0);
         let reports = self.distinct.iter().zip(&self.indexed);
@@ -245,6 +258,14 @@ impl<'a> CountedReports<'a> {
             {
                 let is_outlying = match (merged, indexed.indicator_value(indicator, IncreaseMode::InWindow)) {
                     (MergeOutcome::Value(interval), Some(value)) => is_outside_tolerance(interval, value),
+                    // MERGE-19
+                    (MergeOutcome::Value(value), None)
+                        if self.rules.tracks_senders()
+                            && indicator.statistic == Statistic::Increase
+                            && value.low <= Quantity::ZERO =>
+                    {
+                        false
+                    }
                     (MergeOutcome::Value(_), None) => indexed.proves_no_samples(selector),
                     (MergeOutcome::NoSamples, value) => value.is_some(),
                     (MergeOutcome::Unknown, _) => false,
@@ -294,13 +315,15 @@ impl<'a> CountedReports<'a> {
         // here.
         let mut selectors: Vec<_> = indicators.iter().map(|indicator| &indicator.selector).collect();
         selectors.retain(|selector| self.has_enough_reports_for(selector));
+        let increases =
+            if self.rules.tracks_senders() { IncreaseMode::Newest } else { IncreaseMode::InWindow };
         let reports = (self.distinct.iter().zip(&self.indexed))
             .filter(|(weighted, _)| {
                 selectors.iter().all(|selector| self.is_usable_for_selector(weighted, selector))
             })
             .map(|(weighted, indexed)| {
                 let median = |indicator: &&Indicator| {
-                    indexed.indicator_value(indicator, IncreaseMode::InWindow).map(|value| value.median)
+                    indexed.indicator_value(indicator, increases).map(|value| value.median)
                 };
                 (indicators.iter().map(median).collect(), weighted.reports)
             })

@@ -1,16 +1,22 @@
 //! Computes indicator values within a single report (rules MERGE-7, MERGE-14, MERGE-15 and MERGE-17). It does
-//! not compare reports.
+//! not compare reports. Under rules 4, it only finds the series, and `combined` computes the value.
 
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
 };
 
-use super::selection::SeriesLookup;
+pub(crate) use super::query::IncreaseMode;
+use super::{
+    combined::{self, ReportReading},
+    query::{Query, to_one_sided_interval},
+    selection::SeriesLookup,
+};
 use quorate_documents::{
     finding::Interval,
     observation::{
-        PendingSeries, SeriesKey, SeriesSummary, UnconfirmedSources, WindowSummary, buckets::Buckets,
+        IncompleteSeries, PendingSeries, SeriesKey, SeriesSummary, UnconfirmedSources, WindowSummary,
+        buckets::Buckets,
     },
     policy::{Indicator, Selector, SeriesAggregation, Statistic},
     rules::Rules,
@@ -27,6 +33,10 @@ pub(crate) struct AwaitedSeries<'a> {
     series: SeriesLookup<'a, SeriesSummary>,
     /// For each metric, the sources from which the replica may not have received every series yet.
     unseen: BTreeMap<&'a str, BTreeSet<&'a SourceId>>,
+    /// What the replica may not know completely, and an index of the single series among that (rules 4).
+    incomplete: Option<(&'a IncompleteSeries, SeriesLookup<'a, ()>)>,
+    /// The series that have samples, which do not determine their value (rules 4).
+    inexact: SeriesLookup<'a, SeriesSummary>,
 }
 
 impl<'a> AwaitedSeries<'a> {
@@ -38,7 +48,29 @@ impl<'a> AwaitedSeries<'a> {
         {
             unseen.entry(key.name.as_str()).or_default().insert(&key.source);
         }
-        Self { series: SeriesLookup::new(rules, awaited()), unseen }
+        let index = |list: &'a IncompleteSeries| {
+            (list, SeriesLookup::new(rules, list.series.iter().map(|key| (key, &()))))
+        };
+        let is_inexact = |summary: &SeriesSummary| {
+            !summary.is_awaiting_sample()
+                && matches!(summary, SeriesSummary::Combined(series) if !series.is_exact())
+        };
+        Self {
+            series: SeriesLookup::new(rules, awaited()),
+            unseen,
+            incomplete: summary.incomplete_series().map(index),
+            inexact: SeriesLookup::new(
+                rules,
+                summary.series.iter().filter(|(_, summary)| is_inexact(summary)),
+            ),
+        }
+    }
+
+    /// Returns whether the replica may have missed samples for the selector within the last lookback.
+    fn may_lack_senders(&self, selector: &Selector) -> bool {
+        self.incomplete.as_ref().is_some_and(|(list, series)| {
+            list.covers(selector) || series.matching_values(selector).next().is_some()
+        })
     }
 
     fn may_have_unreceived_series(&self, selector: &Selector) -> bool {
@@ -53,22 +85,15 @@ impl<'a> AwaitedSeries<'a> {
     /// Returns whether the window's samples for the selector may be incomplete. That is the case if it
     /// matches a series that did not export in this window, or one that the replica may never have received.
     pub(crate) fn may_be_incomplete_for(&self, selector: &Selector) -> bool {
-        self.may_have_unreceived_series(selector) || self.series.matching_values(selector).next().is_some()
+        self.may_have_unreceived_series(selector)
+            || self.may_lack_senders(selector)
+            || self
+                .series
+                .matching_values(selector)
+                .chain(self.inexact.matching_values(selector))
+                .next()
+                .is_some()
     }
-}
-
-/// Selects which counter increases a value includes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum IncreaseMode {
-    /// Only the counter increases that were exported in the window itself, so that a sum over several windows
-    /// counts each increase once.
-    InWindow,
-    /// Like `InWindow`, but the value is marked as a lower bound while some series may not have been received
-    /// yet. A rate that is computed before every process has exported its counter would be too low.
-    Rate,
-    /// The increase in each counter's most recent export, even if that was in an earlier window. The value
-    /// then covers all processes, although they export at different times.
-    Newest,
 }
 
 /// One distinct report, indexed for evaluating indicators.
@@ -79,6 +104,7 @@ pub(super) struct IndexedReport<'a> {
     awaited: AwaitedSeries<'a>,
     unheard: UnconfirmedSources,
     cache: RefCell<BTreeMap<(Indicator, IncreaseMode), Option<Interval>>>,
+    readings: RefCell<BTreeMap<(Indicator, Query), ReportReading>>,
 }
 
 impl<'a> IndexedReport<'a> {
@@ -91,6 +117,7 @@ impl<'a> IndexedReport<'a> {
             awaited: AwaitedSeries::new(rules, summary),
             unheard,
             cache: RefCell::default(),
+            readings: RefCell::default(),
         }
     }
 
@@ -118,7 +145,9 @@ impl<'a> IndexedReport<'a> {
     /// Returns whether this report is complete enough that having no value for `selector` proves that no
     /// samples were sent (MERGE-11).
     pub(super) fn proves_no_samples(&self, selector: &Selector) -> bool {
-        self.is_complete(selector.source.as_ref()) && !self.has_partial_series(selector)
+        self.is_complete(selector.source.as_ref())
+            && !self.has_partial_series(selector)
+            && !self.awaited.may_lack_senders(selector)
     }
 
     fn has_partial_series(&self, selector: &Selector) -> bool {
@@ -126,8 +155,27 @@ impl<'a> IndexedReport<'a> {
             && self.series.matching_values(selector).any(SeriesSummary::is_partial)
     }
 
+    /// Reads an indicator under rules 4.
+    pub(super) fn read(&self, indicator: &Indicator, query: Query) -> ReportReading {
+        let selector = &indicator.selector;
+        let matching =
+            self.series.matching_values(selector).chain(self.awaited.series.matching_values(selector));
+        let is_small = matching.size_hint().1.is_some_and(|candidates| candidates < CACHE_THRESHOLD_SERIES);
+        let compute = || {
+            let matching: Vec<_> = matching.filter_map(combined::to_combined).collect();
+            combined::read(indicator, query, &matching, self.proves_no_samples(selector))
+        };
+        if is_small {
+            return compute();
+        }
+        self.readings.borrow_mut().entry((indicator.clone(), query)).or_insert_with(compute).clone()
+    }
+
     /// Returns an indicator's value, or `None` if the report has no samples for it.
     pub(super) fn indicator_value(&self, indicator: &Indicator, rises: IncreaseMode) -> Option<Interval> {
+        if self.rules.tracks_senders() {
+            return self.read(indicator, Query::new(rises)).value;
+        }
         let Indicator { selector, statistic, .. } = indicator;
         let selected = self.series.matching_values(selector);
         let awaited = self.awaited.series.matching_values(selector);
@@ -170,23 +218,6 @@ fn combine_with_awaited<'a>(
     // A gauge usually keeps its value, but a counter's events have happened only once.
     let median = if indicator.statistic == Statistic::Increase { without.median } else { with.median };
     Some(Interval { low: without.low.min(with.low), median, high: without.high.max(with.high) })
-}
-
-/// Turns a value into a one-sided interval, which is unbounded in the direction in which missing samples
-/// could move the value (MERGE-14).
-fn to_one_sided_interval(value: Interval, indicator: &Indicator) -> Interval {
-    match (indicator.combine, indicator.statistic) {
-        (SeriesAggregation::Sum | SeriesAggregation::Max, _) => value.without_upper_bound(),
-        // A missing series may be smaller, and a series that is present may have increased further.
-        (SeriesAggregation::Min, Statistic::Increase) => {
-            Interval { low: Quantity::ZERO, ..value.without_upper_bound() }
-        }
-        // A hazard gauge that is present may be too low as well.
-        (SeriesAggregation::Min, _) if indicator.selector.name.starts_with("lineage.") => {
-            Interval { low: Quantity::ZERO, ..value.without_upper_bound() }
-        }
-        (SeriesAggregation::Min, _) => value.without_lower_bound(),
-    }
 }
 
 /// Computes an indicator's statistic and combines it across the selected series.
@@ -235,6 +266,9 @@ pub(super) fn compute_statistic(
     summary: &SeriesSummary,
 ) -> Option<Interval> {
     let value = match (summary, statistic) {
+        (SeriesSummary::Combined(series), _) => {
+            return combined::series_value(series, statistic, Query::new(IncreaseMode::InWindow));
+        }
         (SeriesSummary::Level { last, .. }, Statistic::Last) => *last,
         (SeriesSummary::Level { min, .. }, Statistic::Min) => *min,
         (SeriesSummary::Level { max, .. }, Statistic::Max) => *max,
@@ -253,7 +287,7 @@ pub(super) fn compute_statistic(
             return quantile(rules, statistic, buckets, *count);
         }
         (SeriesSummary::Level { .. }, Statistic::Increase)
-        | (SeriesSummary::Awaited(_), _)
+        | (SeriesSummary::Awaited(_) | SeriesSummary::Incomplete(_), _)
         | (
             SeriesSummary::Increase { .. } | SeriesSummary::Distribution { .. },
             Statistic::Last | Statistic::Min | Statistic::Max,
@@ -286,6 +320,8 @@ const fn sum_and_count(summary: &SeriesSummary) -> Option<(Quantity, u64)> {
             Some((*value, 1))
         }
         SeriesSummary::Increase { .. }
+        | SeriesSummary::Combined(_)
+        | SeriesSummary::Incomplete(_)
         | SeriesSummary::Awaited(PendingSeries::Increase(_) | PendingSeries::Unseen) => None,
     }
 }
@@ -294,6 +330,10 @@ const fn sum_and_count(summary: &SeriesSummary) -> Option<(Quantity, u64)> {
 const fn buckets_and_count(summary: &SeriesSummary) -> Option<(&Buckets, u64)> {
     match summary {
         SeriesSummary::Distribution { buckets, count, .. } => Some((buckets, *count)),
-        SeriesSummary::Level { .. } | SeriesSummary::Increase { .. } | SeriesSummary::Awaited(_) => None,
+        SeriesSummary::Level { .. }
+        | SeriesSummary::Increase { .. }
+        | SeriesSummary::Awaited(_)
+        | SeriesSummary::Combined(_)
+        | SeriesSummary::Incomplete(_) => None,
     }
 }

@@ -4,14 +4,16 @@
 //! formats.
 
 use borsh::{BorshDeserialize, BorshSerialize};
+use std::sync::Arc;
 
 use crate::{
     body::DecodeError,
     lineage,
     otlp::{self, METRICS_PATHS, OtlpFormat},
     plain_json,
-    remote_write::{self, DecodeContext},
+    remote_write::{self, DecodeContext, TypeHints},
 };
+use quorate_documents::genesis::Genesis;
 use quorate_monitor::Batch;
 use quorate_runtime::http::server::LINEAGE_PATHS;
 
@@ -106,6 +108,14 @@ impl BodyFormat {
             Some(why) => Err(lineage::malformed_body_error(why)),
             None => Ok(batch),
         }
+    }
+
+    /// Decodes an uncompressed or snappy body as a replica with this configuration does, if it has had no metadata.
+    #[doc(hidden)]
+    pub fn decode_for(self, genesis: &Genesis, body: &[u8]) -> Result<Batch, DecodeError> {
+        let hints = Arc::new(TypeHints::from_genesis(genesis));
+        let context = DecodeContext { rules: genesis.rules, hints, ..DecodeContext::default() };
+        self.decode_with_context(&context, body, (self == Self::RemoteWrite).then_some("snappy"), usize::MAX)
     }
 
     /// Decodes a body like [`Self::decode`], using the rules version and metric types in `context`.

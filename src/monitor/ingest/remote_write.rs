@@ -23,6 +23,10 @@
 //!   metadata, the active policies, its name (rules version 3). A metric that policies and targets read only
 //!   as a level is a gauge, and one that they read only as an increase is a counter. If they read it both
 //!   ways, the name decides. A selector that names a source applies only to that `job`.
+//! - **REMOTE-8** If a policy reads a quantile of `x` or `x_bucket`, the series `x_bucket` and `x_sum` become the parts
+//!   of one histogram with the policy's name (rules version 4). The monitor joins them.
+//! - **REMOTE-9** The sender is `job` and `instance`. Only `up` shows that it was scraped, and with which target
+//!   labels. Prometheus writes some other series even while a target is down.
 //!
 //! This module is stateless and independent of HTTP. Invariant: a body is either rejected entirely, or
 //! accepted except for individually rejected points.
@@ -45,7 +49,7 @@ use crate::body::{
     wire::{Field, FieldReader, ProtobufError},
 };
 use quorate_documents::rules::Rules;
-use quorate_monitor::{Batch, MetricKind, RefusalReason, Temporality};
+use quorate_monitor::{Batch, MetricKind, PointContext, PointRole, RefusalReason, SenderId, Temporality};
 
 /// The metric name suffixes that indicate a counter.
 const COUNTER_SUFFIXES: [&str; 4] = ["_total", "_count", "_sum", "_bucket"];
@@ -53,6 +57,9 @@ const COUNTER_SUFFIXES: [&str; 4] = ["_total", "_count", "_sum", "_bucket"];
 /// The label in which Prometheus 3 can send a series' metric type. The label is also kept as an attribute, so
 /// that the series has the same key under every rules version.
 const TYPE_LABEL: &str = "__type__";
+
+const INSTANCE_LABEL: &str = "instance";
+const BUCKET_BOUND_LABEL: &str = "le";
 
 /// The bits of Prometheus' staleness marker, a NaN that marks the end of a series.
 const STALE_MARKER_BITS: u64 = 0x7ff0_0000_0000_0002;
@@ -114,6 +121,7 @@ pub(crate) fn decode(
     let mut reader = WriteRequestReader {
         into: &mut assembler,
         source: None,
+        sender: None,
         context,
         declared_types: BTreeMap::new(),
         labels: SeriesLabels::default(),
@@ -181,7 +189,9 @@ struct WriteRequestReader<'r, 'a> {
     into: &'r mut BatchAssembler<'a>,
     /// The `job` label of the previous series, or `Some(None)` if it had none.
     source: Option<Option<&'a str>>,
-    context: &'r DecodeContext,
+    /// The `instance` label and the sender of the previous series, if it had the same `job`.
+    sender: Option<(Option<&'a str>, SenderId)>,
+    context: &'a DecodeContext,
     /// Whether each metric in this body's metadata is a counter.
     declared_types: BTreeMap<&'a str, bool>,
     labels: SeriesLabels<'a>,
@@ -233,33 +243,16 @@ impl<'a> WriteRequestReader<'_, 'a> {
     fn read_series(&mut self, message: PositionedMessage<'a>) -> Result<(), RemoteWriteError> {
         // Read the labels first, because they may appear after the samples.
         let rest = self.labels.read(message, self.context.rules)?;
-        let SeriesLabels { name, job, has_invalid_label, .. } = self.labels;
-        if self.source != Some(job) {
-            self.into.begin_attributes();
-            if let Some(job) = job {
-                self.into.add_attribute(SERVICE_NAME_ATTRIBUTE, &DecodedAttribute::Text(job));
-            }
-            self.into.end_resource();
-            self.source = Some(job);
+        let SeriesLabels { name, job, .. } = self.labels;
+        let sender = self.begin_sender(job);
+        let mut is_replaced = false;
+        for histogram in self.context.hints.histograms_of(job, name) {
+            is_replaced |= histogram == name;
+            self.read_histogram_part(histogram, sender, rest)?;
         }
-        self.into.begin_metric(name);
-        self.into.begin_attributes();
-        if has_invalid_label {
-            self.into.mark_invalid_attribute();
+        if !is_replaced {
+            self.read_number_series(sender, rest)?;
         }
-        let mut type_label = None;
-        for (label, value) in &self.labels.attributes {
-            if *label == TYPE_LABEL {
-                type_label = Some(*value);
-            }
-            self.into.add_attribute(label, &DecodedAttribute::Text(value));
-        }
-        let shape = if self.is_counter(job, name, type_label) {
-            MetricShape { kind: MetricKind::RisingSum, temporality: Some(Temporality::Restarting) }
-        } else {
-            MetricShape::GAUGE
-        };
-        for_each_message(rest, 2, |sample, byte| self.read_sample(shape, sample, byte))?;
         for_each_message(rest, 4, |_, _| {
             self.into.refuse(RefusalReason::UnknownKind, 1); // REMOTE-5
             Ok(())
@@ -281,26 +274,107 @@ impl<'a> WriteRequestReader<'_, 'a> {
         }
     }
 
-    fn read_sample(
-        &mut self,
-        shape: MetricShape,
-        mut sample: PositionedMessage<'a>,
-        byte: usize,
-    ) -> Result<(), RemoteWriteError> {
-        let (mut value, mut time_ms) = (0.0_f64, 0_i64);
-        while let Some(field) = sample.next()? {
-            match field.number {
-                1 => value = field.as_double().map_err(|error| error_at(byte, error))?,
-                2 => time_ms = field.as_varint().map_err(|error| error_at(byte, error))?.cast_signed(),
-                _ => {}
+    /// Makes the job the current resource, and returns the sender of the current series (REMOTE-9).
+    fn begin_sender(&mut self, job: Option<&'a str>) -> SenderId {
+        if self.source != Some(job) {
+            self.into.begin_attributes();
+            if let Some(job) = job {
+                self.into.add_attribute(SERVICE_NAME_ATTRIBUTE, &DecodedAttribute::Text(job));
             }
+            self.into.end_resource();
+            self.source = Some(job);
+            self.sender = None;
         }
-        let flags = if value.to_bits() == STALE_MARKER_BITS { NO_RECORDED_VALUE_FLAG } else { 0 }; // REMOTE-4
-        // A time before 1970 is treated as missing.
-        let time = u64::try_from(time_ms).unwrap_or(0).saturating_mul(NANOS_PER_MILLI);
-        self.into.add_number(shape, PointHeader { start: 0, time, flags }, Some(PointValue::Double(value)));
-        Ok(())
+        if !self.context.rules.tracks_senders() {
+            return SenderId::default();
+        }
+        let instance = self.labels.value(INSTANCE_LABEL);
+        let known = self.sender.filter(|(previous, _)| *previous == instance).map(|(_, sender)| sender);
+        let sender = known.unwrap_or_else(|| SenderId::new((job, instance), instance.is_some()));
+        self.sender = Some((instance, sender));
+        sender
     }
+
+    /// Starts a metric with the labels of the current series, except for `omitted`.
+    fn begin_series(&mut self, name: &'a str, omitted: Option<&str>) {
+        self.into.begin_metric(name);
+        self.into.begin_attributes();
+        if self.labels.has_invalid_label {
+            self.into.mark_invalid_attribute();
+        }
+        for (label, value) in self.labels.attributes.iter().filter(|(label, _)| Some(*label) != omitted) {
+            self.into.add_attribute(label, &DecodedAttribute::Text(value));
+        }
+    }
+
+    fn read_number_series(
+        &mut self,
+        sender: SenderId,
+        samples: PositionedMessage<'a>,
+    ) -> Result<(), RemoteWriteError> {
+        let SeriesLabels { name, job, .. } = self.labels;
+        self.begin_series(name, None);
+        let shape = if self.is_counter(job, name, self.labels.value(TYPE_LABEL)) {
+            MetricShape { kind: MetricKind::RisingSum, temporality: Some(Temporality::Restarting) }
+        } else {
+            MetricShape::GAUGE
+        };
+        for_each_message(samples, 2, |sample, byte| {
+            let (head, value) = read_sample(sample, byte)?;
+            if self.context.rules.tracks_senders() {
+                let labels = || SenderId::new(&self.labels.attributes, false);
+                let role =
+                    if name == "up" && value > 0.0 { PointRole::Scraped(labels()) } else { PointRole::Alone }; // REMOTE-9
+                self.into.set_context(PointContext { sender, role });
+            }
+            self.into.add_number(shape, head, Some(PointValue::Double(value)));
+            Ok(())
+        })
+    }
+
+    /// Adds the current series as a bucket or the sum of the histogram `name` (REMOTE-8).
+    fn read_histogram_part(
+        &mut self,
+        name: &'a str,
+        sender: SenderId,
+        samples: PositionedMessage<'a>,
+    ) -> Result<(), RemoteWriteError> {
+        self.begin_series(name, Some(BUCKET_BOUND_LABEL));
+        let bound = self.labels.value(BUCKET_BOUND_LABEL).and_then(|bound| bound.parse().ok());
+        let role = match bound.filter(|bound: &f64| !bound.is_nan()) {
+            _ if self.labels.name.ends_with("_sum") => Some(PointRole::BucketSum),
+            bound => bound.map(PointRole::Bucket),
+        };
+        for_each_message(samples, 2, |sample, byte| {
+            let (head, value) = read_sample(sample, byte)?;
+            if let Some(role) = role {
+                self.into.set_context(PointContext { sender, role });
+                self.into.add_histogram_part(head, value);
+            } else {
+                self.into.refuse(RefusalReason::BadBuckets, 1);
+            }
+            Ok(())
+        })
+    }
+}
+
+fn read_sample(
+    mut sample: PositionedMessage<'_>,
+    byte: usize,
+) -> Result<(PointHeader, f64), RemoteWriteError> {
+    let mut value = 0.0_f64;
+    let mut time_ms = 0_i64;
+    while let Some(field) = sample.next()? {
+        match field.number {
+            1 => value = field.as_double().map_err(|error| error_at(byte, error))?,
+            2 => time_ms = field.as_varint().map_err(|error| error_at(byte, error))?.cast_signed(),
+            _ => {}
+        }
+    }
+    let flags = if value.to_bits() == STALE_MARKER_BITS { NO_RECORDED_VALUE_FLAG } else { 0 }; // REMOTE-4
+    // A time before 1970 is treated as missing.
+    let time = u64::try_from(time_ms).unwrap_or(0).saturating_mul(NANOS_PER_MILLI);
+    Ok((PointHeader { start: 0, time, flags }, value))
 }
 
 /// Returns whether a metric name has a counter suffix (REMOTE-3).

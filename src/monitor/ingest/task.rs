@@ -210,6 +210,7 @@ pub struct MonitorHandle {
     /// The sources that the active policies name.
     named_sources: watch::Sender<BTreeSet<SourceId>>,
     selection: watch::Sender<Option<Arc<SeriesSelection>>>,
+    lookback: watch::Sender<Millis>,
     clock: fn() -> UnixMillis,
 }
 
@@ -265,6 +266,7 @@ pub(crate) fn create_task(monitor: Monitor, clock: fn() -> UnixMillis) -> (Monit
         ),
         named_sources: watch::Sender::default(),
         selection: watch::Sender::default(),
+        lookback: watch::Sender::default(),
         clock,
     };
     let owner = MonitorTask {
@@ -277,6 +279,7 @@ pub(crate) fn create_task(monitor: Monitor, clock: fn() -> UnixMillis) -> (Monit
         lineage: handle.lineage.clone(),
         named_sources: handle.named_sources.subscribe(),
         selection: handle.selection.subscribe(),
+        lookback: handle.lookback.subscribe(),
         log_state: BTreeMap::new(),
     };
     (handle, owner)
@@ -296,6 +299,7 @@ pub(crate) struct MonitorTask {
     lineage: SharedLineageState,
     named_sources: watch::Receiver<BTreeSet<SourceId>>,
     selection: watch::Receiver<Option<Arc<SeriesSelection>>>,
+    lookback: watch::Receiver<Millis>,
     /// The log rate limits for each source. The key `None` covers all sources that are not tracked
     /// individually because they have no series.
     log_state: BTreeMap<Option<SourceId>, SourceLogState>,
@@ -387,6 +391,9 @@ impl MonitorTask {
                 self.origins.with_locked_origins(|origins| origins.register_named_source(source));
             }
             self.monitor.set_named_sources(sources);
+        }
+        if self.lookback.has_changed().unwrap_or(false) {
+            self.monitor.set_lookback(*self.lookback.borrow_and_update());
         }
         if self.selection.has_changed().unwrap_or(false) {
             let selection = self.selection.borrow_and_update().clone();
@@ -550,8 +557,9 @@ impl MonitorHandle {
     }
 
     /// Sets the sources that the genesis and its policies name. Each gets a reserved quota and priority in
-    /// reports. The change applies before any later request.
+    /// reports. Also sets the metric types and the lookback. The change applies before any later request.
     pub fn set_sources_from_genesis(&self, genesis: &Genesis) {
+        self.lookback.send_replace(genesis.parameters.longest_hold);
         self.type_hints.send_replace(Arc::new(TypeHints::from_genesis(genesis)));
         self.set_named_sources(genesis.named_sources().into_iter().cloned().collect());
     }

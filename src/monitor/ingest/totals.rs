@@ -65,7 +65,11 @@ pub fn totals(requests: &[RecordedRequest]) -> RecordingTotals {
     }
     let rises = close_only_window(&mut rising).into_iter().filter_map(|((key, _), summary)| match summary {
         SeriesSummary::Increase { increase, .. } => Some((key, increase)),
-        SeriesSummary::Level { .. } | SeriesSummary::Distribution { .. } | SeriesSummary::Awaited(_) => None,
+        SeriesSummary::Level { .. }
+        | SeriesSummary::Distribution { .. }
+        | SeriesSummary::Awaited(_)
+        | SeriesSummary::Combined(_)
+        | SeriesSummary::Incomplete(_) => None,
     });
     let rises = rises.collect();
     RecordingTotals { series: close_only_window(&mut monitor), rises, accepted, rejected, refused_requests }
@@ -85,7 +89,8 @@ fn sums_as_counters(batch: &Batch) -> Batch {
 
 fn monitor_with_unbounded_window(started_at: UnixMillis) -> Monitor {
     let parameters = MonitorParameters {
-        rules: Rules::NEWEST,
+        // Later rules report each sender's newest export, and not the total of a window.
+        rules: Rules::Three,
         window: Millis::new(u64::MAX),
         ahead: Millis::new(u64::MAX),
         series_limit: usize::MAX,

@@ -50,7 +50,9 @@ fn simulate_workers(
             SeriesSummary::Awaited(PendingSeries::Unseen) => Some("unseen".to_owned()),
             SeriesSummary::Level { .. }
             | SeriesSummary::Increase { .. }
-            | SeriesSummary::Distribution { .. } => None,
+            | SeriesSummary::Distribution { .. }
+            | SeriesSummary::Combined(_)
+            | SeriesSummary::Incomplete(_) => None,
         });
         awaited
             .chain((!closed.unseen.unheard.is_empty()).then(|| "loss".to_owned()))

@@ -33,7 +33,11 @@ fn series_increase(closed: &WindowResult, key: &SeriesKey) -> Option<i64> {
     match closed.summary.series.get(key) {
         Some(SeriesSummary::Increase { increase, .. }) => increase.to_i64(),
         Some(
-            SeriesSummary::Level { .. } | SeriesSummary::Distribution { .. } | SeriesSummary::Awaited(_),
+            SeriesSummary::Level { .. }
+            | SeriesSummary::Distribution { .. }
+            | SeriesSummary::Awaited(_)
+            | SeriesSummary::Combined(_)
+            | SeriesSummary::Incomplete(_),
         )
         | None => None,
     }

@@ -47,7 +47,7 @@ async fn large_windows_come_back_exactly_and_are_packed_only_under_rules_2() {
         assert_eq!(statistics("window_values").await, statistics("all_values").await, "dashboards list them");
         let rows = match rules {
             Rules::One => (count_rows(&url, "dashboard_values").await, 2_200),
-            Rules::Two | Rules::Three => (statistics("all_values").await, 0),
+            Rules::Two | Rules::Three | Rules::Four => (statistics("all_values").await, 0),
         };
         assert_eq!(
             (count_rows(&url, "window_values").await, count_rows(&url, "readings").await),

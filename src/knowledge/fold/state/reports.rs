@@ -6,7 +6,8 @@ use std::{cell::LazyCell, collections::BTreeMap, sync::Arc};
 use super::{MAX_REPORT_BODY_BYTES, ReplicatedState};
 use crate::{
     fold::{
-        readings::{increase_modes, treat_zero_increase_as_no_samples},
+        readings::{IndicatorHistory, Silence, indicator_usages, treat_zero_increase_as_no_samples},
+        sliding_counts::SlidingCounts,
         windows::{
             ClosingWindow, ReportsByReplica, StoredReport, awaited_series, is_selector_too_new,
             is_sum_incomplete, weighted_summaries,
@@ -24,8 +25,9 @@ use crate::{
     },
 };
 use quorate_documents::{
+    genesis::Genesis,
     observation::{MissedSamples, SeriesKey, SignedClockReading, SignedReport, WindowSummary},
-    policy::{Condition, Policy, Selector},
+    policy::{Condition, Selector},
     reading::IndicatorReading,
 };
 use quorate_types::{ReplicaIndex, UnixMillis, WindowIndex};
@@ -153,25 +155,13 @@ impl ReplicatedState {
         };
         let uneven = uneven_telemetry::compare(&summaries, is_read, size);
         let counted = CountedReports::new(self.genesis.rules, size, reports, named);
-        let indicators = self.genesis.indicators().zip(increase_modes(&self.genesis.policies));
-        let readings =
-            indicators.zip(&mut self.histories).enumerate().map(|(index, ((indicator, rises), memory))| {
-                let mut merged = counted.merge_indicator(indicator, rises);
-                if let Some(Policy { condition: Condition::Inactivity { .. }, .. }) =
-                    self.genesis.policies.get(index)
-                {
-                    merged = treat_zero_increase_as_no_samples(merged); // FOLD-R8
-                }
-                let merged =
-                    self.sliding_counts.add_and_sum(&self.genesis, index, (closing.window, finality), merged);
-                memory.update_and_read(
-                    closing.window,
-                    finality,
-                    merged,
-                    counted.has_awaited_series(&indicator.selector),
-                    &self.genesis,
-                )
-            });
+        let readings = read_indicators(
+            &self.genesis,
+            &counted,
+            (closing.window, finality),
+            &mut self.histories,
+            &mut self.sliding_counts,
+        );
         MergedWindow {
             window: closing.window,
             cycle: self.cycle,
@@ -187,7 +177,7 @@ impl ReplicatedState {
                     Ok(_) | Err(_) => (held.header.replica, MissedSamples::Anything), // COND-R4, MERGE-12
                 })
                 .collect(),
-            readings: readings.collect(),
+            readings,
             series: counted.merge_all_series(),
             by_report: self.per_report_values(&counted),
             uneven,
@@ -215,4 +205,35 @@ impl ReplicatedState {
         });
         compared.collect()
     }
+}
+
+/// Returns the reading of each indicator in a closed window, and updates what the fold remembers about them.
+fn read_indicators(
+    genesis: &Genesis,
+    counted: &CountedReports<'_>,
+    closed: (WindowIndex, Finality),
+    histories: &mut [IndicatorHistory],
+    counts: &mut SlidingCounts,
+) -> Vec<IndicatorReading> {
+    let (window, finality) = closed;
+    let indicators = genesis.indicators().zip(indicator_usages(genesis)).zip(histories).enumerate();
+    let readings = indicators.map(|(index, ((indicator, usage), history))| {
+        let as_used = |outcome| match usage.silence {
+            Some(Silence::NoIncrease) => treat_zero_increase_as_no_samples(outcome), // FOLD-R8
+            Some(Silence::NoSamples) | None => outcome,
+        };
+        if genesis.rules.tracks_senders() {
+            let query = history.query(usage, window, genesis.parameters.window);
+            let mut merged = counted.merge_reading(indicator, query);
+            merged.outcome = as_used(merged.outcome);
+            counts.replace_with_sum(genesis, index, closed, &mut merged);
+            history.read(closed, &merged, usage, &genesis.parameters)
+        } else {
+            let merged = as_used(counted.merge_indicator(indicator, usage.increases));
+            let merged = counts.add_and_sum(genesis, index, closed, merged);
+            let is_staggered = counted.has_awaited_series(&indicator.selector);
+            history.update_and_read(window, finality, merged, is_staggered, genesis)
+        }
+    });
+    readings.collect()
 }

@@ -9,8 +9,8 @@ use std::{ops::Range, sync::Arc};
 use super::nested;
 use quorate_documents::observation::buckets::{Buckets, BucketsError};
 use quorate_monitor::{
-    Amount, Batch, MAX_IDENTITY_BYTES, MetricKind, MetricSample, RefusalReason, SampleValue, Temporality,
-    UnixNanos, is_process_attribute,
+    Amount, Batch, MAX_IDENTITY_BYTES, MetricKind, MetricSample, PointContext, PointRole, RefusalReason,
+    SampleValue, SenderId, Temporality, UnixNanos, is_process_attribute,
 };
 use quorate_types::{Quantity, QuantityError, SourceId};
 
@@ -28,6 +28,8 @@ const MAX_QUOTED_CHARACTERS: usize = 80;
 
 /// The resource attribute that names the source.
 pub(crate) const SERVICE_NAME_ATTRIBUTE: &str = "service.name";
+/// The resource attributes whose value belongs to one process. A pod or a container may run several.
+const INSTANCE_ATTRIBUTES: [&str; 3] = ["service.instance.id", "process.pid", "faas.instance"];
 /// OpenTelemetry's default name for a service that does not set `service.name`.
 pub(crate) const DEFAULT_SERVICE_NAME: &str = "unknown_service";
 /// The attribute that distinguishes a summary's quantiles, named as in other metrics systems.
@@ -219,6 +221,13 @@ impl<'a> BatchAssembler<'a> {
         }
         let mut source = Vec::new();
         push_text(&mut source, service);
+        let mut whole = Vec::new();
+        self.encode_attributes(&mut whole);
+        let is_one_process = self.attributes.iter().any(|(key, _)| INSTANCE_ATTRIBUTES.contains(key));
+        self.batch.set_context(PointContext {
+            sender: SenderId::new(&whole, is_one_process),
+            role: PointRole::Exported,
+        });
         self.attributes.retain(|(key, _)| *key != SERVICE_NAME_ATTRIBUTE && !is_process_attribute(key));
         let mut resource = Vec::new();
         self.encode_attributes(&mut resource);
@@ -227,6 +236,16 @@ impl<'a> BatchAssembler<'a> {
         } else {
             Ok((source, resource))
         }
+    }
+
+    /// Replaces the sender that the resource implies, for the points that follow.
+    pub(crate) fn set_context(&mut self, context: PointContext) {
+        self.batch.set_context(context);
+    }
+
+    /// Adds one series of a classic histogram, whose role must have been set with [`Self::set_context`].
+    pub(crate) fn add_histogram_part(&mut self, head: PointHeader, value: f64) {
+        self.add_point(MetricKind::Histogram, head, || Ok(SampleValue::Level(to_quantity(value)?)));
     }
 
     /// Records whether metadata declares a metric as a counter.

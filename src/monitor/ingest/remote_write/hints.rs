@@ -1,6 +1,6 @@
 //! Infers metric types from how the active policies read each metric (REMOTE-7).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::has_counter_suffix;
 use crate::body::assemble::DEFAULT_SERVICE_NAME;
@@ -8,13 +8,19 @@ use quorate_documents::{
     genesis::Genesis,
     policy::{Condition, Selector, Statistic},
 };
+use quorate_types::SourceId;
 
 /// The metrics whose names suggest one type (counter or gauge), but which policies or targets use as the
 /// other type.
 ///
 /// Other metrics are not stored, so the map is empty in most clusters and the per-series lookup is cheap.
 #[derive(Debug, Default, PartialEq)]
-pub struct TypeHints(BTreeMap<String, MetricUsage>);
+pub struct TypeHints {
+    numbers: BTreeMap<String, MetricUsage>,
+    /// For each name that a part of a classic histogram can have, the names under which policies read its quantiles,
+    /// each with the sources that they name (REMOTE-8).
+    histograms: BTreeMap<String, BTreeMap<String, BTreeSet<Option<SourceId>>>>,
+}
 
 /// Whether policies and targets use one metric as a counter or as a gauge. Selectors that name a source are
 /// recorded separately from those that match any source.
@@ -44,6 +50,11 @@ impl TypeHints {
                     hints.add(&indicator.selector, false);
                 }
                 Statistic::Increase => hints.add(&indicator.selector, true),
+                Statistic::P50 | Statistic::P90 | Statistic::P99
+                    if genesis.rules.joins_classic_histograms() =>
+                {
+                    hints.add_histogram(&indicator.selector);
+                }
                 // Neither a gauge nor a counter has quantiles.
                 Statistic::P50 | Statistic::P90 | Statistic::P99 => {}
             }
@@ -57,14 +68,14 @@ impl TypeHints {
         for selector in genesis.present_targets().flat_map(|(_, target)| &target.seen) {
             hints.add(selector, false);
         }
-        hints.0.retain(|_, readers| {
+        hints.numbers.retain(|_, readers| {
             readers.any_source.as_other || readers.by_source.values().any(|usage| usage.as_other)
         });
         hints
     }
 
     fn add(&mut self, selector: &Selector, as_counter: bool) {
-        let readers = self.0.entry(selector.name.clone()).or_default();
+        let readers = self.numbers.entry(selector.name.clone()).or_default();
         let usage = match &selector.source {
             Some(source) => readers.by_source.entry(source.as_str().to_owned()).or_default(),
             None => &mut readers.any_source,
@@ -76,10 +87,27 @@ impl TypeHints {
         }
     }
 
+    fn add_histogram(&mut self, selector: &Selector) {
+        let family = selector.name.strip_suffix("_bucket").unwrap_or(&selector.name);
+        for part in [format!("{family}_bucket"), format!("{family}_sum")] {
+            let readers = self.histograms.entry(part).or_default();
+            readers.entry(selector.name.clone()).or_default().insert(selector.source.clone());
+        }
+    }
+
+    /// Returns the names of the histograms that a series of this job is a part of.
+    pub(super) fn histograms_of(&self, job: Option<&str>, name: &str) -> impl Iterator<Item = &str> {
+        let is_job = move |source: &Option<SourceId>| {
+            source.as_ref().is_none_or(|source| source.as_str() == job.unwrap_or(DEFAULT_SERVICE_NAME))
+        };
+        let readers = self.histograms.get(name).into_iter().flatten();
+        readers.filter(move |(_, sources)| sources.iter().any(is_job)).map(|(name, _)| name.as_str())
+    }
+
     /// Returns whether policies override the type that a metric's name suggests for this job, because they
     /// read it only as the other type (counter or gauge).
     pub(super) fn overrides_type_from_name(&self, job: Option<&str>, name: &str) -> bool {
-        self.0.get(name).is_some_and(|readers| {
+        self.numbers.get(name).is_some_and(|readers| {
             let any = readers.any_source;
             let own = readers.by_source.get(job.unwrap_or(DEFAULT_SERVICE_NAME)).copied().unwrap_or_default();
             (any.as_other || own.as_other) && !any.as_named && !own.as_named

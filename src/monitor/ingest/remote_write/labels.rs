@@ -61,6 +61,12 @@ impl<'a> SeriesLabels<'a> {
         Ok(rest)
     }
 
+    /// Returns the value of a label other than the metric name and `job`.
+    #[inline]
+    pub(super) fn value(&self, name: &str) -> Option<&'a str> {
+        self.attributes.iter().rfind(|(label, _)| *label == name).map(|(_, value)| *value)
+    }
+
     #[inline]
     fn add(&mut self, name: &'a str, value: &'a str, rules: Rules) {
         match name {

@@ -68,7 +68,9 @@ fn assert_totals_match(
         SeriesSummary::Level { .. } if kind == MetricKind::Sum => {
             close(*rise.expect("a non-monotonic sum has an increase"), "increase");
         }
-        SeriesSummary::Awaited(_) => panic!("totals never contain pending summaries"),
+        SeriesSummary::Awaited(_) | SeriesSummary::Combined(_) | SeriesSummary::Incomplete(_) => {
+            panic!("totals never contain pending summaries")
+        }
         SeriesSummary::Level { last, .. } => close(*last, "last"),
         SeriesSummary::Increase { increase, .. } => {
             assert_eq!(increase.to_i64(), line["increase"].as_i64(), "{line}");

@@ -1,4 +1,4 @@
-//! Computes the increase of each cumulative stream from window to window.
+//! Computes the increase of each cumulative stream from window to window, under rules 1 to 3.
 //!
 //! The counting rules:
 //!
@@ -10,11 +10,8 @@
 //!    is unknown.
 //! 3. After that, each point adds max(0, value - last value), in timestamp order. Among points with the same
 //!    timestamp the largest is used, so a duplicate adds nothing.
-//! 4. A stream reported by a single process may reset to zero, and its new value then counts in full. Under
-//!    rules 1, every decrease is a reset. From rules 2 on, a decrease is a reset if the value falls to half
-//!    or less and does not regain its previous level within the window. It is not a reset if at least 90%
-//!    remains, because two servers that scrape one target can report its values out of order. In all other
-//!    cases the increase is unknown, and counting resumes in the next window.
+//! 4. A stream reported by a single process may reset to zero, and its new value then counts in full.
+//!    [`CounterDrop`] decides that. If it is unclear, the increase is unknown, and counting resumes in the next window.
 //! 5. An increase belongs to the window of the later point.
 //!
 //! The rules are evaluated over the set of a window's samples when it closes, so the result does not depend
@@ -26,58 +23,17 @@ use std::collections::BTreeMap;
 
 use crate::{
     point::{Amount, UnixNanos},
-    samples::SampleSet,
     series::{SeriesId, SeriesIndex},
+    streams::{drops::CounterDrop, quota},
+    windows::{CumulativeSamples, StreamKey},
 };
 use quorate_documents::rules::Rules;
-use quorate_types::{Quantity, SourceId, UnixMillis};
-
-/// The maximum number of cumulative streams per partition whose last value is stored. Above it, the streams
-/// that have been idle longest are evicted. Streams idle for [`crate::SERIES_IDLE_TIMEOUT`] are always
-/// evicted. With one process per task, 10 streams per process and 20 tasks per second, the limit is reached
-/// in 8 minutes.
-pub const MAX_STREAMS: usize = 100_000;
-
-/// The number of histogram buckets that may be stored for each stream in the stream quota, 32 MB in total.
-/// Above that total, the streams that have been idle longest are evicted.
-const BUCKETS_PER_STREAM: usize = 20;
-
-/// The identifier of a stream: its series and its start time.
-pub(crate) type StreamKey = (SeriesId, UnixNanos);
+use quorate_types::{SourceId, UnixMillis};
 
 #[derive(Clone, Debug)]
 struct StreamPosition {
     last: Amount,
     time: UnixNanos,
-}
-
-#[derive(Clone, Debug, Default)]
-pub(crate) struct StreamSamples {
-    pub(crate) samples: SampleSet<Amount>,
-    /// Whether a decrease can indicate a reset to zero.
-    pub(crate) restarts: bool,
-}
-
-/// The interpretation of a decrease in a stream that a single process reports.
-enum CounterDrop {
-    Reset,
-    /// The sample is out of order: another scraper read the value earlier, but gave it a later timestamp.
-    OutOfOrder,
-    Unclear,
-}
-
-impl CounterDrop {
-    fn classify(rules: Rules, before: Quantity, after: Quantity, comes_back: impl FnOnce() -> bool) -> Self {
-        if !rules.tolerates_small_counter_drops() {
-            Self::Reset
-        } else if after.times(10) >= before.times(9) {
-            Self::OutOfOrder
-        } else if after.times(2) <= before && !comes_back() {
-            Self::Reset
-        } else {
-            Self::Unclear
-        }
-    }
 }
 
 /// The last value of every cumulative stream in a partition, as of the newest closed window.
@@ -100,11 +56,11 @@ impl Streams {
     pub(crate) fn split(&mut self, moved: &BTreeMap<SeriesId, SeriesId>) -> Self {
         let mut own = Self::new(self.rules, self.max_streams, self.started_at);
         let keys: Vec<StreamKey> =
-            self.positions.keys().filter(|(series, _)| moved.contains_key(series)).copied().collect();
+            self.positions.keys().filter(|key| moved.contains_key(&key.series)).copied().collect();
         for key in keys {
             if let Some(position) = self.remove(&key) {
                 own.buckets += position.last.bucket_count();
-                own.positions.insert((moved[&key.0], key.1), position);
+                own.positions.insert(StreamKey { series: moved[&key.series], ..key }, position);
             }
         }
         own
@@ -116,10 +72,11 @@ impl Streams {
     pub(crate) fn advance(
         &mut self,
         key: StreamKey,
-        reported: &StreamSamples,
+        reported: &CumulativeSamples,
         index: &SeriesIndex,
     ) -> (Option<Amount>, bool) {
-        let ((series, start), mut had_baseline) = (key, true);
+        let StreamKey { series, start, .. } = key;
+        let mut had_baseline = true;
         let mut samples = reported.samples.values_by_time().peekable();
         let mut position = match self.positions.get(&key) {
             Some(position) => position.clone(),
@@ -162,11 +119,11 @@ impl Streams {
     /// their series stays active.
     pub(crate) fn forget_idle(&mut self, index: &mut SeriesIndex, since: UnixMillis) {
         let buckets = &mut self.buckets;
-        self.positions.retain(|(series, start), position| {
+        self.positions.retain(|key, position| {
             let stays = position.time.to_millis() >= since;
             if !stays {
                 *buckets -= position.last.bucket_count();
-                index.forget_stream(*series, *start);
+                index.forget_stream(key.series, key.start);
             }
             stays
         });
@@ -176,51 +133,19 @@ impl Streams {
     /// the most. Returns the number of evicted streams per source.
     pub(crate) fn evict(&mut self, index: &mut SeriesIndex) -> BTreeMap<SourceId, u64> {
         let mut forgotten = BTreeMap::new();
-        let (most, most_buckets) = (self.max_streams, self.max_streams.saturating_mul(BUCKETS_PER_STREAM));
-        if self.positions.len() <= most && self.buckets <= most_buckets {
+        if quota::fits(self.positions.len(), self.buckets, self.max_streams) {
             return forgotten;
         }
-        let (mut streams, mut buckets) = (0, 0);
-        for (key, held) in self.streams_by_retention_priority(index) {
-            streams += 1;
-            buckets += held;
-            if streams <= most && buckets <= most_buckets {
-                continue;
-            }
+        let usage =
+            self.positions.iter().map(|(key, position)| (*key, position.time, position.last.bucket_count()));
+        for key in quota::surplus(usage.collect(), index, self.max_streams) {
             self.remove(&key);
-            if let Some(entry) = index.entry(key.0) {
+            if let Some(entry) = index.entry(key.series) {
                 *forgotten.entry(entry.key.source.clone()).or_default() += 1;
             }
-            index.forget_stream(key.0, key.1);
+            index.forget_stream(key.series, key.start);
         }
         forgotten
-    }
-
-    /// Returns every cumulative stream with its bucket count, ordered so that the streams to evict first come
-    /// last. Within a source, the most recently active streams come first. Sources are interleaved so that
-    /// each keeps a similar amount of memory.
-    fn streams_by_retention_priority(&self, index: &SeriesIndex) -> Vec<(StreamKey, usize)> {
-        // Compare series by key, because their IDs depend on arrival order.
-        let name = |series| index.entry(series).map(|entry| (&*entry.key, entry.kind));
-        let source = |series| index.entry(series).map(|entry| &entry.key.source);
-        let mut newest_first: Vec<(&StreamKey, &StreamPosition)> = self.positions.iter().collect();
-        newest_first.sort_unstable_by(|(key, position), (other_key, other)| {
-            let by_source = source(key.0).cmp(&source(other_key.0));
-            let by_time = (other.time, other_key.1).cmp(&(position.time, key.1));
-            by_source.then(by_time).then_with(|| name(other_key.0).cmp(&name(key.0)))
-        });
-        let (mut of, mut turn) = (None, 0);
-        let mut line: Vec<(usize, StreamKey, usize)> = Vec::with_capacity(newest_first.len());
-        for (key, position) in newest_first {
-            if of != source(key.0) {
-                (of, turn) = (source(key.0), 0);
-            }
-            let buckets = position.last.bucket_count();
-            turn += buckets.max(BUCKETS_PER_STREAM);
-            line.push((turn, *key, buckets));
-        }
-        line.sort_by_key(|(turn, ..)| *turn);
-        line.into_iter().map(|(_, key, buckets)| (key, buckets)).collect()
     }
 
     fn remove(&mut self, key: &StreamKey) -> Option<StreamPosition> {
@@ -231,12 +156,12 @@ impl Streams {
 
     /// Removes all streams of a series. Returns their latest start time, or zero if there were none.
     pub(crate) fn drop_series(&mut self, series: SeriesId) -> UnixNanos {
-        let range = (series, UnixNanos::ZERO)..=(series, UnixNanos::new(u64::MAX));
-        let starts: Vec<UnixNanos> = self.positions.range(range).map(|((_, start), _)| *start).collect();
-        for start in &starts {
-            self.remove(&(series, *start));
+        let keys: Vec<StreamKey> =
+            self.positions.range(StreamKey::all_of(series)).map(|(key, _)| *key).collect();
+        for key in &keys {
+            self.remove(key);
         }
-        starts.last().copied().unwrap_or_default()
+        keys.last().map_or(UnixNanos::ZERO, |key| key.start)
     }
 
     pub(crate) fn len(&self) -> usize {

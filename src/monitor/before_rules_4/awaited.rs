@@ -1,4 +1,4 @@
-//! Finds the series that are missing from a window only because they export at other times.
+//! Finds the series that are missing from a window only because they export at other times, under rules 3.
 //!
 //! Workers that export less than once per window rarely export at the same time, so a sum over one window's
 //! samples would cover only some of them. The monitor therefore measures each series' export interval and
@@ -61,7 +61,9 @@ impl SeriesExportState {
             SeriesSummary::Level { last, samples, .. } => (last, samples),
             SeriesSummary::Increase { increase, samples } => (increase, samples),
             SeriesSummary::Distribution { count, samples, .. } => (Quantity::from_u64(count), samples),
-            SeriesSummary::Awaited(_) => (Quantity::ZERO, 0),
+            SeriesSummary::Awaited(_) | SeriesSummary::Combined(_) | SeriesSummary::Incomplete(_) => {
+                (Quantity::ZERO, 0)
+            }
         };
         let gap = before.map(|before| time.since(before.time)).filter(|gap| *gap <= longest_interval(window));
         // Several samples in one window show that the interval is at most one window.

@@ -1,0 +1,168 @@
+//! What a report says about a series under rules 4: the streams of all its senders, combined into one value.
+//!
+//! The monitor builds these types, and the fold reads them. Their size does not depend on the number of senders.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+
+use super::buckets::Buckets;
+use quorate_types::{Millis, Quantity};
+
+/// The period to which [`CombinedGrowth::hourly_rate`] refers. Common export intervals divide it exactly.
+const RATE_PERIOD_MS: i64 = 3_600_000;
+
+/// One series at the end of one window.
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct CombinedSeries {
+    pub freshness: Freshness,
+    /// The longest export interval among the senders, or zero if none is known.
+    pub interval: Millis,
+    pub value: CombinedValue,
+}
+
+/// How recently the most punctual sender of a series has exported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
+pub enum Freshness {
+    /// Every sender is overdue or has exported only once, so the series may have ended.
+    Overdue,
+    /// The window has no sample, and the next one is not overdue.
+    Carried,
+    /// The window has a sample.
+    Sampled,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub enum CombinedValue {
+    /// A gauge or an up-down counter.
+    Level(CombinedLevel),
+    /// A counter or histogram that did not rise. Most counters of a fleet are in this state.
+    Unchanged,
+    /// A counter or histogram that rose.
+    Growth(Box<CombinedGrowth>),
+}
+
+/// The statistics of a gauge or an up-down counter. Without a sample in the window, all are its last value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct CombinedLevel {
+    pub last: Quantity,
+    pub min: Quantity,
+    pub max: Quantity,
+    /// The mean multiplied by `samples`.
+    pub sum: Quantity,
+    pub samples: u64,
+    /// How far each statistic would fall and rise without the senders that may have ended. `None` for a gauge,
+    /// whose senders are not added up.
+    pub doubt: Option<(Quantity, Quantity)>,
+}
+
+/// The increases of a counter, or the new values of a histogram.
+#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct CombinedGrowth {
+    /// The increases that were exported in this window, by the age of their period's start, youngest first.
+    pub increases: Vec<(IncreaseAge, Quantity)>,
+    /// The sum of each sender's increase in its newest window with samples.
+    pub newest: Quantity,
+    /// What may have to be added to `newest`: the increases of senders that may have ended, and increases that cover
+    /// more than one export interval.
+    pub doubtful: Quantity,
+    /// The sum of the rates of the senders that export regularly, in events per hour.
+    pub hourly_rate: Quantity,
+    /// The increases in this window of the other senders, such as tasks that export once.
+    pub unpaced: Quantity,
+    /// Whether the rate of some sender is unknown, because only its running total is.
+    pub lacks_rates: bool,
+    /// The values behind `newest` and `doubtful`, if the series is a histogram or a summary.
+    pub values: Option<NewestValues>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+pub struct NewestValues {
+    pub sum: Quantity,
+    pub doubtful_sum: Quantity,
+    /// The distribution of the values that [`CombinedGrowth::newest`] counts, or empty if it is unknown.
+    pub buckets: Buckets,
+}
+
+/// How many windows before the current one an increase's period starts. Ages above 16 are rounded up to a power of
+/// two, so a faulty replica cannot make the fold handle more than a few dozen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
+pub struct IncreaseAge(u8);
+
+impl IncreaseAge {
+    /// The age of an increase that may have started at any time, or may not have happened.
+    pub const UNKNOWN: Self = Self(u8::MAX);
+    /// The number of ages that are stored exactly, and its binary logarithm.
+    const EXACT: (u8, u8) = (16, 4);
+    /// The binary logarithm of the oldest known age, which exceeds the longest `over` even with 10 ms windows.
+    const MAX_EXPONENT: u8 = 30;
+
+    #[must_use]
+    pub fn from_windows(windows: u64) -> Self {
+        let (exact, exact_exponent) = Self::EXACT;
+        if let Some(age) = u8::try_from(windows).ok().filter(|age| *age < exact) {
+            return Self(age);
+        }
+        let exponent = (exact_exponent..=Self::MAX_EXPONENT).find(|exponent| windows <= 1 << exponent);
+        exponent.map_or(Self::UNKNOWN, |exponent| Self(exact + exponent - exact_exponent))
+    }
+
+    /// Returns the largest number of windows that this age stands for, if it is known.
+    #[must_use]
+    pub fn windows(self) -> Option<u64> {
+        let (exact, exact_exponent) = Self::EXACT;
+        match self.0.checked_sub(exact) {
+            None => Some(self.0.into()),
+            Some(doublings) => {
+                let exponent = doublings + exact_exponent;
+                (exponent <= Self::MAX_EXPONENT).then(|| 1 << exponent)
+            }
+        }
+    }
+}
+
+impl CombinedGrowth {
+    /// Adds a sender that rose by `increase` in `period`.
+    pub fn add_rate(&mut self, increase: Quantity, period: Millis) {
+        let rate = increase.times(RATE_PERIOD_MS).divided_by(period.as_millis());
+        self.hourly_rate = self.hourly_rate.plus(rate.unwrap_or(Quantity::ZERO));
+    }
+
+    /// Returns the increase in the `period` that ends with this window, at the senders' current rates.
+    #[must_use]
+    pub fn increase_at_rate(&self, period: Millis) -> Quantity {
+        let scaled = self.hourly_rate.times(i64::try_from(period.as_millis()).unwrap_or(i64::MAX));
+        scaled.divided_by(RATE_PERIOD_MS.cast_unsigned()).unwrap_or(Quantity::ZERO).plus(self.unpaced)
+    }
+
+    /// Returns whether the window has an increase that may have started at any time.
+    #[must_use]
+    pub fn has_undated_increase(&self) -> bool {
+        self.increases.iter().any(|(age, _)| age.windows().is_none())
+    }
+}
+
+impl CombinedSeries {
+    /// Returns whether the window's samples alone determine the series' value.
+    #[must_use]
+    pub fn is_exact(&self) -> bool {
+        self.freshness == Freshness::Sampled
+            && match &self.value {
+                CombinedValue::Level(level) => level.doubt.is_none_or(|doubt| doubt == Default::default()),
+                CombinedValue::Unchanged => true,
+                CombinedValue::Growth(growth) => !growth.has_undated_increase(),
+            }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::IncreaseAge;
+
+    #[test]
+    fn an_age_is_never_rounded_down() {
+        for (windows, rounded) in [(0, 0), (15, 15), (16, 16), (17, 32), (1_000, 1_024), (1 << 30, 1 << 30)] {
+            assert_eq!(IncreaseAge::from_windows(windows).windows(), Some(rounded), "{windows}");
+        }
+        assert_eq!(IncreaseAge::from_windows((1 << 30) + 1), IncreaseAge::UNKNOWN);
+        assert_eq!(IncreaseAge::UNKNOWN.windows(), None);
+    }
+}

@@ -1,0 +1,55 @@
+//! The part of a report that says which series the replica may not know completely (since rules 4).
+//!
+//! A value lasts for one lookback. After a start, a loss or a new selector, a replica may therefore lack senders for
+//! that long, although it receives everything in the current window.
+
+use super::{Attributes, IncompleteSeries, SeriesKey, SeriesSummary, WindowSummary};
+use crate::policy::Selector;
+use quorate_types::SourceId;
+
+impl IncompleteSeries {
+    /// Returns the key under which a report stores this list. No client can send a metric without a name.
+    #[must_use]
+    pub fn key() -> SeriesKey {
+        SeriesKey {
+            source: SourceId::new("quorate").expect("the name is valid"),
+            name: String::new(),
+            attributes: Attributes::new(),
+            resource: Attributes::new(),
+        }
+    }
+
+    /// Returns whether the list covers the selector as a whole. The caller matches [`Self::series`].
+    #[must_use]
+    pub fn covers(&self, selector: &Selector) -> bool {
+        let of_metric = self.metrics.get(&selector.name);
+        let covers_source = match &selector.source {
+            None => self.unnamed_sources || !self.sources.is_empty() || of_metric.is_some(),
+            Some(source) => {
+                self.sources.contains(source)
+                    || of_metric
+                        .is_some_and(|sources| sources.contains(&None) || sources.contains(&selector.source))
+            }
+        };
+        self.everything
+            || covers_source
+            || !self.selectors.is_empty()
+                && self.selectors.contains(&(
+                    selector.source.clone(),
+                    selector.name.clone(),
+                    selector.attributes.clone(),
+                ))
+    }
+}
+
+impl WindowSummary {
+    /// Returns the series that the replica may not know completely, if there are any.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn incomplete_series(&self) -> Option<&IncompleteSeries> {
+        let SeriesSummary::Incomplete(incomplete) = self.series.get(&IncompleteSeries::key())? else {
+            return None;
+        };
+        Some(incomplete)
+    }
+}

@@ -1,0 +1,65 @@
+//! Sliding counts under rules 1 to 3, which treat an increase as if it happened in the window of its export.
+//!
+//! Invariant: the error of a count never makes the policy's symptom more likely, and is at most the events of
+//! one thirtieth of the period.
+
+use super::{
+    BUCKETS_PER_PERIOD, EventBucket, NO_EVENTS, SlidingCount, SlidingCounts, period_and_threshold_side,
+};
+use crate::windows::{merge::MergeOutcome, snapshot::Finality};
+use quorate_documents::{genesis::Genesis, policy::ThresholdSide};
+use quorate_types::{UnixMillis, WindowIndex};
+
+impl SlidingCounts {
+    /// Adds a window's value for the indicator at this index, and returns the sum over the policy's `over`
+    /// period. For a policy without `over`, returns the value unchanged.
+    pub(in crate::fold) fn add_and_sum(
+        &mut self,
+        genesis: &Genesis,
+        index: usize,
+        (window, finality): (WindowIndex, Finality),
+        merged: MergeOutcome,
+    ) -> MergeOutcome {
+        let Some((over, side)) = genesis.policies.get(index).and_then(period_and_threshold_side) else {
+            return merged;
+        };
+        let events = match (finality, merged) {
+            // FOLD-R7
+            (Finality::Unconfirmed, _) | (_, MergeOutcome::Unknown) => return MergeOutcome::Unknown,
+            (_, MergeOutcome::NoSamples) if !self.0.contains_key(&index) => return merged, // FOLD-R6
+            (_, MergeOutcome::NoSamples) => NO_EVENTS,
+            (_, MergeOutcome::Value(events)) => events,
+        };
+        let length = genesis.parameters.window;
+        let (start, close) = (window.start(length), window.end_time(length));
+        let is_bound = side == ThresholdSide::Above && genesis.rules.partial_values_are_bounds();
+        // A series had no events before its first sample, so the earlier windows do not count as a gap.
+        let first = SlidingCount {
+            covered: (UnixMillis::ZERO, if is_bound { start } else { UnixMillis::ZERO }),
+            ..SlidingCount::default()
+        };
+        let SlidingCount { buckets, covered } = self.0.entry(index).or_insert(first);
+        *covered = (if covered.1 >= start { covered.0 } else { start }, close);
+        match buckets.back_mut() {
+            _ if events == NO_EVENTS => {}
+            Some(bucket) if close.since(bucket.first).times(BUCKETS_PER_PERIOD) < over => {
+                (bucket.last, bucket.events) = (close, bucket.events.plus(events));
+            }
+            Some(_) | None => buckets.push_back(EventBucket { first: close, last: close, events }),
+        }
+        buckets.retain(|bucket| match side {
+            ThresholdSide::Above => close.since(bucket.first) < over,
+            ThresholdSide::Below => close.since(bucket.last) < over,
+        });
+        let sum = buckets.iter().fold(NO_EVENTS, |sum, bucket| sum.plus(bucket.events));
+        // FOLD-R7.
+        let has_gap = close.since(covered.0) < over;
+        match side {
+            ThresholdSide::Below if has_gap => MergeOutcome::Unknown,
+            ThresholdSide::Above if has_gap && is_bound && covered.0 > UnixMillis::ZERO => {
+                MergeOutcome::Value(sum.without_upper_bound())
+            }
+            ThresholdSide::Below | ThresholdSide::Above => MergeOutcome::Value(sum),
+        }
+    }
+}

@@ -1,0 +1,267 @@
+//! Computes an indicator from the series of one report, under rules 4. `docs/readings.md` is the contract.
+//!
+//! - **READ-1** An overdue series may or may not still exist. The value is a range that covers both cases. If all
+//!   series are overdue, at least one is assumed to exist.
+//! - **READ-2** If the replica may lack samples, a sum or maximum is a lower bound, and a minimum of gauges is an upper
+//!   bound. A pooled mean or a quantile has no value, and neither has a selector whose series are all overdue.
+//! - **READ-3** An increase whose start is unknown counts only towards the upper end of a range.
+//! - **READ-4** A rate is the sum of each sender's increase divided by the period that it covers.
+
+use std::{borrow::Cow, collections::BTreeMap};
+
+use super::query::{IncreaseMode, Query, to_one_sided_interval};
+use quorate_documents::{
+    finding::Interval,
+    observation::{
+        SeriesSummary,
+        buckets::Buckets,
+        combined::{
+            CombinedGrowth, CombinedLevel, CombinedSeries, CombinedValue, Freshness, IncreaseAge,
+            NewestValues,
+        },
+    },
+    policy::{Indicator, SeriesAggregation, Statistic},
+};
+use quorate_types::{Millis, Quantity};
+
+const ZERO: Interval = Interval::point(Quantity::ZERO);
+
+/// What one report says about one indicator.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ReportReading {
+    pub(super) value: Option<Interval>,
+    pub(super) is_sampled: bool,
+    /// The longest export interval of the matching series, or `None` if there are none.
+    pub(super) interval: Option<Millis>,
+    /// The sum of the window's increases of each known age. Filled only for [`IncreaseMode::InWindow`].
+    pub(super) increases: BTreeMap<IncreaseAge, Quantity>,
+}
+
+/// Returns the series in the form of rules 4. A summary of the earlier form counts as one sender's export.
+pub(super) fn to_combined(summary: &SeriesSummary) -> Option<Cow<'_, CombinedSeries>> {
+    let growth = |increase, values| {
+        CombinedValue::Growth(Box::new(CombinedGrowth {
+            increases: vec![(IncreaseAge::from_windows(0), increase)],
+            newest: increase,
+            unpaced: increase,
+            values,
+            ..CombinedGrowth::default()
+        }))
+    };
+    let value = match *summary {
+        SeriesSummary::Combined(ref series) => return Some(Cow::Borrowed(series)),
+        SeriesSummary::Awaited(_) | SeriesSummary::Incomplete(_) => return None,
+        SeriesSummary::Level { last, min, max, sum, samples } => {
+            CombinedValue::Level(CombinedLevel { last, min, max, sum, samples, doubt: None })
+        }
+        SeriesSummary::Increase { increase, .. } => growth(increase, None),
+        SeriesSummary::Distribution { count, sum, ref buckets, .. } => {
+            let values = NewestValues { sum, doubtful_sum: Quantity::ZERO, buckets: buckets.clone() };
+            growth(Quantity::from_u64(count), Some(values))
+        }
+    };
+    Some(Cow::Owned(CombinedSeries { freshness: Freshness::Sampled, interval: Millis::ZERO, value }))
+}
+
+/// Reads an indicator from the series that match it. `is_complete` is false if the replica may lack samples.
+pub(super) fn read(
+    indicator: &Indicator,
+    query: Query,
+    matching: &[Cow<'_, CombinedSeries>],
+    is_complete: bool,
+) -> ReportReading {
+    let statistic = indicator.statistic;
+    let mut series: Vec<&CombinedSeries> =
+        matching.iter().map(Cow::as_ref).filter(|series| has_statistic(series, statistic)).collect();
+    let freshness = series.iter().map(|series| series.freshness).max();
+    let is_sampled = freshness == Some(Freshness::Sampled);
+    let interval = matching.iter().map(|series| series.interval).max();
+    let counts_once = statistic == Statistic::Increase && query.increases != IncreaseMode::Newest;
+    let is_usable = match freshness {
+        None => false,
+        Some(Freshness::Overdue) => is_complete && !counts_once && !query.needs_sample,
+        Some(Freshness::Carried) => !query.needs_sample,
+        Some(Freshness::Sampled) => true,
+    };
+    if !is_usable {
+        return ReportReading { interval, ..ReportReading::default() };
+    }
+    let mut increases = BTreeMap::new();
+    if counts_once && query.increases == IncreaseMode::InWindow {
+        series.retain(|series| Some(series.freshness) == freshness);
+        let dated = series.iter().filter_map(|series| growth_of(series)).flat_map(|growth| &growth.increases);
+        for (age, increase) in dated.filter(|(age, _)| age.windows().is_some()) {
+            let sum: &mut Quantity = increases.entry(*age).or_default();
+            *sum = sum.plus(*increase);
+        }
+    } else if counts_once {
+        series.retain(|series| series.freshness > Freshness::Overdue);
+    }
+    let value = combine(indicator, query, &series);
+    let value = if is_complete { value } else { value.and_then(|value| to_bound(value, indicator, &series)) };
+    ReportReading { value, is_sampled, interval, increases }
+}
+
+/// Returns the bound that a value gives if samples may be missing (READ-2).
+fn to_bound(value: Interval, indicator: &Indicator, series: &[&CombinedSeries]) -> Option<Interval> {
+    let is_gauge = |series: &&CombinedSeries| {
+        matches!(series.value, CombinedValue::Level(CombinedLevel { doubt: None, .. }))
+    };
+    let has_bound = match (indicator.statistic, indicator.combine) {
+        (Statistic::Increase, _) => true,
+        (Statistic::P50 | Statistic::P90 | Statistic::P99, _) | (Statistic::Mean, SeriesAggregation::Sum) => {
+            false
+        }
+        (Statistic::Mean, SeriesAggregation::Max) => {
+            series.iter().all(|series| matches!(series.value, CombinedValue::Level(_)))
+        }
+        (Statistic::Last | Statistic::Min | Statistic::Max | Statistic::Mean, SeriesAggregation::Min) => {
+            series.iter().all(is_gauge)
+        }
+        (
+            Statistic::Last | Statistic::Min | Statistic::Max,
+            SeriesAggregation::Sum | SeriesAggregation::Max,
+        ) => true,
+    };
+    has_bound.then(|| to_one_sided_interval(value, indicator))
+}
+
+/// Combines the statistic of several series (READ-1).
+fn combine(indicator: &Indicator, query: Query, series: &[&CombinedSeries]) -> Option<Interval> {
+    let statistic = indicator.statistic;
+    let is_certain = |series: &&CombinedSeries| series.freshness > Freshness::Overdue;
+    let certain = series.iter().copied().filter(is_certain);
+    let value = |series| series_value(series, statistic, query);
+    let overdue = series.iter().copied().filter(|series| !is_certain(series)).filter_map(value);
+    let is_pooled = statistic == Statistic::Mean || statistic.quantile().is_some();
+    let join = match indicator.combine {
+        SeriesAggregation::Min => Quantity::min,
+        SeriesAggregation::Max => Quantity::max,
+        // The mean or quantile of a union lies between those of its parts.
+        SeriesAggregation::Sum if is_pooled => {
+            return pool(statistic, certain).into_iter().chain(overdue).reduce(hull);
+        }
+        SeriesAggregation::Sum => Quantity::plus,
+    };
+    let both = |one: Interval, other: Interval| Interval {
+        low: join(one.low, other.low),
+        median: join(one.median, other.median),
+        high: join(one.high, other.high),
+    };
+    let certain = certain.filter_map(value).reduce(both);
+    let has_certain = certain.is_some();
+    certain.into_iter().chain(overdue).reduce(|so_far, next| {
+        let with_or_without = hull(both(so_far, next), so_far);
+        if has_certain { with_or_without } else { hull(with_or_without, next) }
+    })
+}
+
+/// Widens `main` so that it contains `other`, and keeps its median.
+fn hull(main: Interval, other: Interval) -> Interval {
+    Interval { low: main.low.min(other.low), high: main.high.max(other.high), ..main }
+}
+
+fn growth_of(series: &CombinedSeries) -> Option<&CombinedGrowth> {
+    match &series.value {
+        CombinedValue::Growth(growth) => Some(growth),
+        CombinedValue::Level(_) | CombinedValue::Unchanged => None,
+    }
+}
+
+fn has_statistic(series: &CombinedSeries, statistic: Statistic) -> bool {
+    let is_level = matches!(series.value, CombinedValue::Level(_));
+    let has_values = growth_of(series).is_some_and(|growth| growth.values.is_some());
+    match statistic {
+        Statistic::Last | Statistic::Min | Statistic::Max => is_level,
+        Statistic::Mean => is_level || has_values,
+        Statistic::Increase => !is_level,
+        Statistic::P50 | Statistic::P90 | Statistic::P99 => has_values,
+    }
+}
+
+/// Returns a statistic of one series, or `None` if the series has no such statistic.
+pub(super) fn series_value(series: &CombinedSeries, statistic: Statistic, query: Query) -> Option<Interval> {
+    match (&series.value, statistic) {
+        (CombinedValue::Level(level), Statistic::Last) => Some(with_doubt(level.last, level, 1)),
+        (CombinedValue::Level(level), Statistic::Min) => Some(with_doubt(level.min, level, 1)),
+        (CombinedValue::Level(level), Statistic::Max) => Some(with_doubt(level.max, level, 1)),
+        (CombinedValue::Unchanged, Statistic::Increase) => Some(ZERO),
+        (CombinedValue::Growth(growth), Statistic::Increase) => Some(increase(growth, query)),
+        (_, Statistic::Mean | Statistic::P50 | Statistic::P90 | Statistic::P99) => {
+            pool(statistic, std::iter::once(series))
+        }
+        (CombinedValue::Level(_), Statistic::Increase)
+        | (
+            CombinedValue::Unchanged | CombinedValue::Growth(_),
+            Statistic::Last | Statistic::Min | Statistic::Max,
+        ) => None,
+    }
+}
+
+/// Widens `value`, which is the sum of `count` statistics of a level, by the senders that may have ended.
+fn with_doubt(value: Quantity, level: &CombinedLevel, count: u64) -> Interval {
+    let (fall, rise) = level.doubt.unwrap_or_default();
+    let scaled = |doubt: Quantity| doubt.max(Quantity::ZERO).times(i64::try_from(count).unwrap_or(i64::MAX));
+    Interval { low: value.minus(scaled(fall)), median: value, high: value.plus(scaled(rise)) }
+}
+
+fn increase(growth: &CombinedGrowth, query: Query) -> Interval {
+    let range = |certain: Quantity, possible: Quantity| Interval {
+        high: certain.plus(possible.max(Quantity::ZERO)),
+        ..Interval::point(certain)
+    };
+    match query.increases {
+        IncreaseMode::Newest => range(growth.newest, growth.doubtful),
+        IncreaseMode::InWindow => {
+            let part = |(age, increase): &(IncreaseAge, Quantity)| match age.windows() {
+                Some(_) => Interval::point(*increase),
+                None => range(Quantity::ZERO, *increase), // READ-3
+            };
+            growth.increases.iter().map(part).fold(ZERO, Interval::plus)
+        }
+        IncreaseMode::Rate => {
+            let value = Interval::point(growth.increase_at_rate(query.period)); // READ-4
+            // A counter's total would be a valid bound, but a model would learn from it for hours.
+            if growth.lacks_rates { value.without_upper_bound() } else { value }
+        }
+    }
+}
+
+/// Returns the mean or a quantile of the values of all these series together.
+fn pool<'a>(statistic: Statistic, series: impl Iterator<Item = &'a CombinedSeries>) -> Option<Interval> {
+    let to_count = |count: Quantity| count.to_i64().and_then(|count| u64::try_from(count).ok()).unwrap_or(0);
+    let is_mean = statistic == Statistic::Mean;
+    let mut sum = ZERO;
+    let mut count = 0_u64;
+    let mut doubtful = 0_u64;
+    let mut buckets = Buckets::default();
+    for series in series {
+        if is_mean && let CombinedValue::Level(level) = &series.value {
+            sum = sum.plus(with_doubt(level.sum, level, level.samples));
+            count = count.saturating_add(level.samples);
+        }
+        let Some(growth @ CombinedGrowth { values: Some(values), .. }) = growth_of(series) else { continue };
+        let high = values.sum.plus(values.doubtful_sum.max(Quantity::ZERO));
+        sum = sum.plus(Interval { high, ..Interval::point(values.sum) });
+        count = count.saturating_add(to_count(growth.newest));
+        doubtful = doubtful.saturating_add(to_count(growth.doubtful));
+        if !is_mean {
+            buckets = buckets.merge(&values.buckets);
+        }
+    }
+    if count == 0 {
+        return (doubtful > 0).then(|| ZERO.without_upper_bound());
+    }
+    let all = count.saturating_add(doubtful);
+    match statistic.quantile() {
+        Some(thousandths) => {
+            buckets.quantile_range(thousandths, all).map(|(low, high)| Interval::from_bounds(low, high))
+        }
+        // OTLP allows a sum only for values that are not negative, so doubtful values at most dilute the mean.
+        None => Some(Interval {
+            low: sum.low.divided_by(all)?.min(sum.low.divided_by(count)?),
+            median: sum.median.divided_by(count)?,
+            high: sum.high.divided_by(count)?,
+        }),
+    }
+}

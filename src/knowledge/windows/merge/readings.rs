@@ -1,0 +1,82 @@
+//! Merges what the reports of one window say about an indicator, under rules 4 (rules MERGE-18 to MERGE-20).
+
+use std::collections::BTreeSet;
+
+use super::{CountedReports, MergeOutcome, has_enough_reports};
+use crate::windows::{combined::ReportReading, query::Query};
+use quorate_documents::{
+    finding::Interval,
+    observation::combined::IncreaseAge,
+    policy::{Indicator, Statistic},
+};
+use quorate_types::{Millis, Quantity};
+
+/// An indicator's merged value, and what else the fold needs to turn it into a reading.
+#[derive(Clone, Debug)]
+pub(crate) struct MergedIndicator {
+    pub(crate) outcome: MergeOutcome,
+    /// Whether the value includes a sample from this window.
+    pub(crate) is_sampled: bool,
+    /// The longest export interval of the matching series, which is zero if it is unknown. `None` if there are no series.
+    pub(crate) interval: Option<Millis>,
+    /// How the lower end of the window's increase is divided by age, youngest first.
+    pub(crate) increases: Vec<(IncreaseAge, Quantity)>,
+}
+
+impl CountedReports<'_> {
+    pub(crate) fn merge_reading(&self, indicator: &Indicator, query: Query) -> MergedIndicator {
+        let selector = &indicator.selector;
+        let mut readings = Vec::with_capacity(self.counted);
+        let mut silent = 0;
+        for (group, indexed) in self.distinct.iter().zip(&self.indexed) {
+            if self.is_usable_for_selector(group, selector) {
+                let reading = indexed.read(indicator, query);
+                if reading.value.is_none() && indexed.proves_no_samples(selector) {
+                    silent += group.reports;
+                }
+                readings.push((reading, group.reports));
+            }
+        }
+        let each = || readings.iter().flat_map(|(reading, reports)| std::iter::repeat_n(reading, *reports));
+        let valued = || each().filter(|reading| reading.value.is_some());
+        // MERGE-19
+        let is_counted = indicator.statistic == Statistic::Increase
+            && !query.needs_sample
+            && valued().count() >= self.size.weak_quorum();
+        let zeros = if is_counted { std::mem::take(&mut silent) } else { 0 };
+        let merge = |value: &dyn Fn(&ReportReading) -> Option<Interval>| {
+            let zeros = std::iter::repeat_n(Interval::point(Quantity::ZERO), zeros);
+            self.merge(&mut valued().filter_map(value).chain(zeros).collect::<Vec<_>>(), silent)
+        };
+        // MERGE-20
+        let ages: BTreeSet<IncreaseAge> =
+            valued().flat_map(|reading| reading.increases.keys().copied()).collect();
+        let mut younger = Quantity::ZERO;
+        let mut increases = Vec::new();
+        for age in ages {
+            let up_to_age = |reading: &ReportReading| {
+                let parts = reading.increases.range(..=age).map(|(_, increase)| *increase);
+                Some(Interval::point(parts.fold(Quantity::ZERO, Quantity::plus)))
+            };
+            if let MergeOutcome::Value(Interval { low, .. }) = merge(&up_to_age)
+                && low > younger
+            {
+                increases.push((age, low.minus(younger)));
+                younger = low;
+            }
+        }
+        // MERGE-18
+        let intervals = each().filter_map(|reading| reading.interval);
+        let has_series = intervals.clone().count() >= self.size.weak_quorum();
+        let mut known: Vec<Millis> = intervals.filter(|interval| *interval > Millis::ZERO).collect();
+        known.sort_unstable_by(|one, other| other.cmp(one));
+        let interval =
+            known.get(self.size.max_faults()).filter(|_| has_enough_reports(self.size, known.len()));
+        MergedIndicator {
+            outcome: merge(&|reading| reading.value),
+            is_sampled: valued().filter(|reading| reading.is_sampled).count() >= self.size.weak_quorum(),
+            interval: has_series.then(|| interval.copied().unwrap_or(Millis::ZERO)),
+            increases,
+        }
+    }
+}

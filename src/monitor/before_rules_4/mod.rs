@@ -1,0 +1,126 @@
+//! Summarizes windows under rules 1 to 3, which discard the identity of senders. Rules 4 use `streams` instead.
+
+pub(crate) mod awaited;
+pub(crate) mod streams;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use self::streams::Streams;
+use crate::{
+    point::{Amount, MetricKind, UnixNanos},
+    samples::{MemoryWeight, SampleSet},
+    series::{SeriesId, SeriesIndex, SeriesTable},
+    windows::WindowSamples,
+};
+use quorate_documents::{
+    observation::{
+        SeriesSummary,
+        buckets::{Buckets, MAX_REPORTED_BUCKETS},
+        combined::CombinedLevel,
+    },
+    rules::Rules,
+};
+
+/// One partition's results for a closed window.
+#[derive(Clone, Debug)]
+pub(crate) struct PartitionSummary {
+    pub(crate) summaries: SeriesTable<SeriesSummary>,
+    /// The time of each series' newest sample. Empty before rules 3.
+    pub(crate) newest: Vec<(SeriesId, UnixNanos)>,
+    /// The series that had samples but have no summary, because their increase is unknown. Empty under
+    /// rules 3.
+    pub(crate) without_baseline: Vec<SeriesId>,
+}
+
+/// Summarizes a window, and advances the streams. Windows must be closed in order. A gauge
+/// that ended and did not resume is omitted, because it has no value at the end of the window.
+pub(crate) fn summarize(
+    window: &WindowSamples,
+    rules: Rules,
+    streams: &mut Streams,
+    index: &SeriesIndex,
+) -> PartitionSummary {
+    let mut summaries = SeriesTable::for_index(index);
+    for (key, samples) in &window.levels {
+        let last = samples.retained_samples().back().map(|(time, _)| *time);
+        if window.ended.get(key).is_none_or(|ended| Some(*ended) < last) {
+            *summaries.slot(key.series) = samples.statistics().map(summarize_gauge);
+        }
+    }
+    let mut growth: BTreeMap<SeriesId, (Amount, u64)> = BTreeMap::new();
+    let mut grow = |series: SeriesId, amount: Amount, samples: usize| {
+        let (total, count) = growth.entry(series).or_default();
+        *total = total.plus(&amount);
+        *count += samples as u64;
+    };
+    let (mut partial, mut without_baseline) = (BTreeSet::new(), Vec::new());
+    for (stream, reported) in &window.cumulative {
+        let (risen, is_whole) = streams.advance(*stream, reported, index);
+        if !is_whole && rules.partial_values_are_bounds() {
+            partial.insert(stream.series);
+            grow(stream.series, risen.unwrap_or_default(), 0);
+        } else if let Some(risen) = risen {
+            grow(stream.series, risen, reported.samples.values_by_time().count());
+        } else {
+            without_baseline.push(stream.series);
+        }
+    }
+    for (key, samples) in &window.deltas {
+        for (_, (_, amount)) in samples.retained_samples() {
+            grow(key.series, amount.clone(), 1);
+        }
+    }
+    without_baseline.retain(|series| !growth.contains_key(series));
+    for (series, (amount, samples)) in growth {
+        if let Some(entry) = index.entry(series) {
+            let samples = if partial.contains(&series) { 0 } else { samples };
+            *summaries.slot(series) = Some(summarize_increase(entry.kind, amount, samples));
+        }
+    }
+    let newest = if rules.reports_await_series() { newest_sample_times(window) } else { Vec::new() };
+    PartitionSummary { summaries, newest, without_baseline }
+}
+
+/// Returns the time of each series' newest sample.
+fn newest_sample_times(window: &WindowSamples) -> Vec<(SeriesId, UnixNanos)> {
+    fn newest_time_of<V: Clone + Ord + MemoryWeight>(
+        series: SeriesId,
+        samples: &SampleSet<V>,
+    ) -> Option<(SeriesId, UnixNanos)> {
+        Some((series, samples.retained_samples().back()?.0))
+    }
+    let levels = window.levels.iter().filter_map(|(key, samples)| newest_time_of(key.series, samples));
+    let cumulative =
+        window.cumulative.iter().filter_map(|(key, stream)| newest_time_of(key.series, &stream.samples));
+    let deltas = window.deltas.iter().filter_map(|(key, samples)| newest_time_of(key.series, samples));
+    let mut newest: Vec<_> = levels.chain(cumulative).chain(deltas).collect();
+    newest.sort_by(|one, other| other.cmp(one));
+    newest.dedup_by_key(|(series, _)| *series);
+    newest
+}
+
+const fn summarize_gauge(level: CombinedLevel) -> SeriesSummary {
+    let CombinedLevel { last, min, max, sum, samples, .. } = level;
+    SeriesSummary::Level { last, min, max, sum, samples }
+}
+
+fn summarize_increase(kind: MetricKind, amount: Amount, samples: u64) -> SeriesSummary {
+    match kind {
+        MetricKind::Gauge | MetricKind::Sum | MetricKind::RisingSum => {
+            SeriesSummary::Increase { increase: amount.value, samples }
+        }
+        MetricKind::Histogram | MetricKind::ExponentialHistogram | MetricKind::Summary => {
+            let count = amount.value.to_i64().and_then(|count| u64::try_from(count).ok());
+            let buckets = amount.buckets.map_or_else(Buckets::default, Arc::unwrap_or_clone);
+            SeriesSummary::Distribution {
+                count: count.unwrap_or(u64::MAX),
+                sum: amount.sum,
+                samples,
+                buckets: buckets.limit_buckets(MAX_REPORTED_BUCKETS),
+            }
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! Remembers for one lookback which series may have lost samples, under rules 4. Until then, a sender whose only recent
+//! export was lost is unknown to the replica.
+//!
+//! Invariant: when a limit is reached, a loss is widened and never dropped.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use crate::{coverage::LossScope, series::MAX_SOURCES};
+use quorate_documents::observation::{IncompleteSeries, SeriesKey};
+use quorate_knowledge::windows::selection::SeriesSelection;
+use quorate_types::{SourceId, UnixMillis};
+
+/// The number of series, and of metrics, of one source whose losses are tracked separately. It covers one late export
+/// of a typical process.
+const MAX_PARTS_PER_SOURCE: usize = 256;
+
+/// The size above which a report lists whole metrics instead of series and selectors: a twelfth of a report.
+const MAX_LIST_BYTES: usize = 256 * 1_024;
+
+/// The part of a source that a lost point could belong to.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum LostPart<'a> {
+    Series(&'a SeriesKey),
+    Metric(&'a str),
+    Source,
+}
+
+/// The end of the newest window with a loss, for each part of one source.
+#[derive(Clone, Debug, Default)]
+struct SourceLosses {
+    all: Option<UnixMillis>,
+    metrics: BTreeMap<String, UnixMillis>,
+    series: BTreeMap<SeriesKey, UnixMillis>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct RecentLosses {
+    all: Option<UnixMillis>,
+    /// The newest loss that may affect any source without a dedicated partition.
+    others: Option<UnixMillis>,
+    sources: BTreeMap<SourceId, SourceLosses>,
+    /// The selection of the newest closed window.
+    selection: Option<Arc<SeriesSelection>>,
+    /// The selectors that were added, each with the start of the first window that had them.
+    added: Vec<(UnixMillis, Arc<SeriesSelection>)>,
+}
+
+impl RecentLosses {
+    pub(crate) const fn new(started_at: UnixMillis) -> Self {
+        Self {
+            all: Some(started_at),
+            others: None,
+            sources: BTreeMap::new(),
+            selection: None,
+            added: Vec::new(),
+        }
+    }
+
+    /// Records that samples from before `until` may have been lost.
+    pub(crate) fn record_scope(
+        &mut self,
+        scope: &LossScope,
+        has_quota: impl Fn(&SourceId) -> bool,
+        until: UnixMillis,
+    ) {
+        match scope {
+            LossScope::All => self.all = self.all.max(Some(until)),
+            LossScope::Others => self.others = self.others.max(Some(until)),
+            LossScope::Source(source) => self.record(source, has_quota(source), LostPart::Source, until),
+            LossScope::PartOf(_) => {}
+        }
+    }
+
+    /// Records that a part of a source may have lost samples from before `until`.
+    pub(crate) fn record(
+        &mut self,
+        source: &SourceId,
+        has_quota: bool,
+        part: LostPart<'_>,
+        until: UnixMillis,
+    ) {
+        if !has_quota && self.sources.len() >= MAX_SOURCES && !self.sources.contains_key(source) {
+            self.others = self.others.max(Some(until));
+            return;
+        }
+        let losses = self.sources.entry(source.clone()).or_default();
+        let lost_at = match part {
+            LostPart::Series(key)
+                if losses.series.len() < MAX_PARTS_PER_SOURCE || losses.series.contains_key(key) =>
+            {
+                losses.series.entry(key.clone()).or_insert(until)
+            }
+            LostPart::Series(key) => {
+                return self.record(source, has_quota, LostPart::Metric(&key.name), until);
+            }
+            LostPart::Metric(name)
+                if losses.metrics.len() < MAX_PARTS_PER_SOURCE || losses.metrics.contains_key(name) =>
+            {
+                losses.metrics.entry(name.to_owned()).or_insert(until)
+            }
+            LostPart::Metric(_) | LostPart::Source => losses.all.get_or_insert(until),
+        };
+        *lost_at = until.max(*lost_at);
+    }
+
+    /// Gives a source that now gets a dedicated partition the losses of the shared one.
+    pub(crate) fn inherit_shared_losses(&mut self, source: &SourceId) {
+        if let Some(until) = self.others {
+            self.record(source, true, LostPart::Source, until);
+        }
+    }
+
+    /// Records the selection of the window that starts at `start` and is being closed.
+    pub(crate) fn record_selection(&mut self, selection: &Arc<SeriesSelection>, start: UnixMillis) {
+        let before = self.selection.replace(Arc::clone(selection));
+        if let Some(before) = before.filter(|before| before.digest() != selection.digest()) {
+            let added = selection
+                .selectors()
+                .iter()
+                .filter(|selector| before.selectors().binary_search(selector).is_err());
+            self.added.push((start, Arc::new(SeriesSelection::new(added))));
+        }
+    }
+
+    /// Forgets the losses that ended at or before `time`.
+    pub(crate) fn forget_until(&mut self, time: UnixMillis) {
+        let is_recent = |until: &UnixMillis| *until > time;
+        self.all = self.all.filter(is_recent);
+        self.others = self.others.filter(is_recent);
+        self.added.retain(|(since, _)| is_recent(since));
+        self.sources.retain(|_, losses| {
+            losses.all = losses.all.filter(is_recent);
+            losses.metrics.retain(|_, until| is_recent(until));
+            losses.series.retain(|_, until| is_recent(until));
+            losses.all.is_some() || !losses.metrics.is_empty() || !losses.series.is_empty()
+        });
+    }
+
+    /// Returns the time before which the series may have lost samples, if that is recent.
+    pub(crate) fn lost_until(&self, key: &SeriesKey, has_quota: bool) -> Option<UnixMillis> {
+        let own = self.sources.get(&key.source).and_then(|losses| {
+            losses.all.max(losses.metrics.get(&key.name).max(losses.series.get(key)).copied())
+        });
+        own.max(self.all).max(self.others.filter(|_| !has_quota))
+    }
+
+    /// Returns whether the replica has received every sample of the series for a whole lookback.
+    pub(crate) fn is_complete(&self, key: &SeriesKey, has_quota: bool) -> bool {
+        self.lost_until(key, has_quota).is_none()
+            && !self.added.iter().any(|(_, added)| added.is_read_by_selector(key))
+    }
+
+    /// Returns the list for a report, if it is not empty. `also` are further series whose values are lower bounds.
+    pub(crate) fn to_list(&self, also: Vec<SeriesKey>) -> Option<IncompleteSeries> {
+        let everything = IncompleteSeries { everything: true, ..IncompleteSeries::default() };
+        if self.all.is_some() {
+            return Some(everything);
+        }
+        let mut list =
+            IncompleteSeries { unnamed_sources: self.others.is_some(), ..IncompleteSeries::default() };
+        list.series.extend(also);
+        list.selectors.extend(
+            self.added.iter().flat_map(|(_, added)| added.selectors()).map(|selector| {
+                (selector.source.clone(), selector.name.clone(), selector.attributes.clone())
+            }),
+        );
+        for (source, losses) in &self.sources {
+            if losses.all.is_some() {
+                list.sources.insert(source.clone());
+                continue;
+            }
+            list.series.extend(losses.series.keys().cloned());
+            for metric in losses.metrics.keys() {
+                list.metrics.entry(metric.clone()).or_default().insert(Some(source.clone()));
+            }
+        }
+        let fits =
+            |list: &IncompleteSeries| borsh::object_length(list).is_ok_and(|bytes| bytes <= MAX_LIST_BYTES);
+        if !fits(&list) {
+            let series = std::mem::take(&mut list.series).into_iter().map(|key| (key.name, Some(key.source)));
+            let selectors =
+                std::mem::take(&mut list.selectors).into_iter().map(|(source, name, _)| (name, source));
+            for (metric, source) in series.chain(selectors) {
+                list.metrics.entry(metric).or_default().insert(source);
+            }
+        }
+        (list != IncompleteSeries::default()).then(|| if fits(&list) { list } else { everything })
+    }
+}

@@ -1,0 +1,229 @@
+//! Combines the streams of one series into its entry in a report, as the OpenTelemetry data model prescribes: the
+//! newest sample of a gauge wins, and sums add up.
+
+use std::sync::Arc;
+
+use super::{
+    Closing,
+    counter::IncreasesByAge,
+    stream::{Stream, StreamValue, StreamWindow, is_overdue},
+};
+use crate::{
+    point::{Amount, MetricKind},
+    samples::SampleSet,
+    windows::WindowSamples,
+};
+use quorate_documents::observation::{
+    buckets::{Buckets, MAX_REPORTED_BUCKETS},
+    combined::{CombinedGrowth, CombinedLevel, CombinedSeries, CombinedValue, Freshness, NewestValues},
+};
+use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
+
+/// A stream that has a value in the window.
+struct Part<'a> {
+    stream: &'a Stream,
+    freshness: Freshness,
+    /// The statistics of a level's samples in the window.
+    sampled: Option<CombinedLevel>,
+}
+
+/// Collects the streams of one series. It is reused for all series, to avoid allocations.
+#[derive(Default)]
+pub(super) struct SeriesCombiner<'a> {
+    parts: Vec<Part<'a>>,
+    increases: IncreasesByAge,
+}
+
+impl<'a> SeriesCombiner<'a> {
+    /// Applies a stream's samples in this window, and adds the stream if it has a value.
+    pub(super) fn add(
+        &mut self,
+        stream: &'a mut Stream,
+        samples: &mut WindowSamples,
+        window: &StreamWindow<'_>,
+    ) {
+        let sampled = samples.levels.remove(window.key).and_then(|levels| apply_levels(stream, &levels));
+        let is_counted = self.apply_counts(stream, samples, window);
+        let ended = samples.ended.get(&window.key.without_start());
+        stream.has_ended |= ended.is_some_and(|ended| ended.to_millis() >= stream.newest);
+        // A counter's last increase happened, even if the stream has ended since.
+        if is_counted || stream.is_live(window.closing) {
+            let freshness = if is_counted || sampled.is_some() {
+                Freshness::Sampled
+            } else if stream.is_on_time(window) {
+                Freshness::Carried
+            } else {
+                Freshness::Overdue
+            };
+            self.parts.push(Part { stream, freshness, sampled });
+        }
+    }
+
+    /// Applies what the window shows of a counter. Returns whether it shows anything.
+    fn apply_counts(
+        &mut self,
+        stream: &mut Stream,
+        samples: &mut WindowSamples,
+        window: &StreamWindow<'_>,
+    ) -> bool {
+        let StreamValue::Counter(counter) = &stream.value else { return false };
+        let totals = samples.cumulative.remove(window.key);
+        let deltas = samples.deltas.remove(window.key);
+        let is_left_out = totals.is_none() && deltas.is_none();
+        let export = counter.export_without_it(stream.newest, stream.gaps, window);
+        let export = export.filter(|_| is_left_out && !stream.has_ended);
+        if is_left_out && export.is_none() {
+            return false;
+        }
+        let previous = (stream.first > UnixMillis::ZERO).then_some(stream.newest);
+        let of_totals = totals.iter().flat_map(|totals| totals.samples.times());
+        let gap = stream.advance(of_totals.chain(deltas.iter().flat_map(SampleSet::times)).chain(export));
+        let StreamValue::Counter(counter) = &mut stream.value else { return false };
+        counter.begin_window(previous.map_or(Millis::ZERO, |previous| stream.newest.since(previous)));
+        if let Some(totals) = totals {
+            counter.add_totals(&totals, stream.gaps, window, &mut self.increases);
+            stream.gaps.push(gap);
+        } else if let Some(deltas) = deltas {
+            counter.add_deltas(&deltas, window.closing, &mut self.increases);
+            // Processes that share an identity fill each other's gaps, but each delta states its own period.
+            let own = Some(counter.period)
+                .filter(|period| gap > Millis::ZERO && *period <= window.closing.lookback);
+            stream.gaps.push(gap.max(own.unwrap_or(Millis::ZERO)));
+        } else {
+            counter.mark_left_out();
+            stream.gaps.push(if window.key.sender.is_one_process() { gap } else { Millis::ZERO });
+        }
+        true
+    }
+
+    /// Returns the entry of the series whose streams were added, or `None` if none of them has a value.
+    pub(super) fn finish(&self, closing: &Closing<'_>, kind: MetricKind) -> Option<CombinedSeries> {
+        let freshness = self.parts.iter().map(|part| part.freshness).max()?;
+        let interval = self.parts.iter().filter_map(|part| part.stream.established_interval(closing)).max();
+        let value = match kind {
+            MetricKind::Gauge => CombinedValue::Level(self.newest_level()?),
+            MetricKind::Sum => CombinedValue::Level(self.sum_of_levels(freshness)),
+            MetricKind::RisingSum => self.growth(closing, freshness, false),
+            MetricKind::Histogram | MetricKind::ExponentialHistogram | MetricKind::Summary => {
+                self.growth(closing, freshness, true)
+            }
+        };
+        Some(CombinedSeries { freshness, interval: interval.unwrap_or(Millis::ZERO), value })
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.parts.clear();
+        self.increases.clear();
+    }
+
+    fn newest_level(&self) -> Option<CombinedLevel> {
+        let newest = self.parts.iter().map(|part| (part.stream.newest, part.level().last)).max()?.1;
+        let sampled = self.parts.iter().filter_map(|part| part.sampled).reduce(|one, other| CombinedLevel {
+            min: one.min.min(other.min),
+            max: one.max.max(other.max),
+            sum: one.sum.plus(other.sum),
+            samples: one.samples + other.samples,
+            ..one
+        });
+        Some(CombinedLevel { last: newest, ..sampled.unwrap_or(constant(newest)) })
+    }
+
+    fn sum_of_levels(&self, freshness: Freshness) -> CombinedLevel {
+        // A stream that has been silent since another one appeared may belong to the same, restarted process.
+        let appeared = self.parts.iter().map(|part| part.stream.first).max();
+        let newest = self.parts.iter().map(|part| part.stream.newest).max();
+        let mut total = constant(Quantity::ZERO);
+        let mut fall = Quantity::ZERO;
+        let mut rise = Quantity::ZERO;
+        for part in &self.parts {
+            let level = part.level();
+            total.last = total.last.plus(level.last);
+            total.min = total.min.plus(level.min);
+            total.max = total.max.plus(level.max);
+            total.sum = total.sum.plus(level.sum.divided_by(level.samples).unwrap_or(level.last));
+            let is_certain = if freshness == Freshness::Overdue {
+                Some(part.stream.newest) == newest
+            } else {
+                part.freshness > Freshness::Overdue && Some(part.stream.newest) >= appeared
+            };
+            if !is_certain {
+                fall = fall.plus(level.max.max(Quantity::ZERO));
+                rise = rise.minus(level.min.min(Quantity::ZERO));
+            }
+        }
+        CombinedLevel { doubt: Some((fall, rise)), ..total }
+    }
+
+    fn growth(&self, closing: &Closing<'_>, freshness: Freshness, has_values: bool) -> CombinedValue {
+        let newest = self.parts.iter().map(|part| part.stream.newest).max().unwrap_or_default();
+        let newest_window = WindowIndex::from_time(newest, closing.length).start(closing.length);
+        let mut growth = CombinedGrowth::default();
+        let mut certain = Amount::default();
+        let mut doubtful = Amount::default();
+        for part in &self.parts {
+            let StreamValue::Counter(counter) = &part.stream.value else { continue };
+            let own = Amount::new(counter.newest.value, counter.newest.sum);
+            // Without a punctual sender, the series keeps the value of its newest window with samples.
+            let is_certain = part.freshness > Freshness::Overdue
+                || freshness == Freshness::Overdue && part.stream.newest >= newest_window;
+            // A task that has exported once looks like a new worker until its second export is overdue.
+            let may_continue = counter.is_undated
+                || part.stream.has_periodic_sender
+                || part.stream.gaps.interval(closing.lookback).is_some()
+                || !is_overdue(closing.end().since(part.stream.newest), counter.period);
+            if is_certain {
+                certain = certain.plus(&counter.newest);
+                doubtful = doubtful.plus(&counter.doubtful);
+            } else if may_continue {
+                doubtful = doubtful.plus(&own).plus(&counter.doubtful);
+            }
+            growth.lacks_rates |= counter.is_undated;
+            let (increase, elapsed) = counter.newest_pace();
+            let is_paced = elapsed > Millis::ZERO && (elapsed <= closing.lookback || counter.is_catching_up);
+            if is_paced && part.freshness > Freshness::Overdue {
+                let (increase, period) = counter.pace();
+                growth.add_rate(increase, period);
+            } else if part.freshness == Freshness::Sampled {
+                growth.unpaced = growth.unpaced.plus(increase);
+            }
+        }
+        growth.increases.extend(self.increases.iter().map(|(age, increase)| (*age, *increase)));
+        growth.newest = certain.value;
+        growth.doubtful = doubtful.value;
+        if growth == CombinedGrowth::default() {
+            return CombinedValue::Unchanged;
+        }
+        growth.values = has_values.then(|| NewestValues {
+            sum: certain.sum,
+            doubtful_sum: doubtful.sum,
+            buckets: certain
+                .buckets
+                .map_or_else(Buckets::default, Arc::unwrap_or_clone)
+                .limit_buckets(MAX_REPORTED_BUCKETS),
+        });
+        CombinedValue::Growth(Box::new(growth))
+    }
+}
+
+impl Part<'_> {
+    /// Returns the statistics of the window's samples, or else of the last value.
+    fn level(&self) -> CombinedLevel {
+        self.sampled.unwrap_or(match self.stream.value {
+            StreamValue::Level(last) => constant(last),
+            StreamValue::Counter(_) => constant(Quantity::ZERO),
+        })
+    }
+}
+
+const fn constant(value: Quantity) -> CombinedLevel {
+    CombinedLevel { last: value, min: value, max: value, sum: value, samples: 1, doubt: None }
+}
+
+/// Applies the samples of a gauge or an up-down counter, and returns their statistics.
+fn apply_levels(stream: &mut Stream, levels: &SampleSet<Quantity>) -> Option<CombinedLevel> {
+    let statistics = levels.statistics()?;
+    let gap = stream.advance(levels.times());
+    stream.gaps.push(gap);
+    stream.value = StreamValue::Level(statistics.last);
+    Some(statistics)
+}

@@ -1,0 +1,188 @@
+//! Computes the increases of one counter or histogram stream, each with the period that it covers.
+//!
+//! 1. A cumulative sample adds its difference from the previous one, in timestamp order. The first sample counts from
+//!    zero only if the counter is known to be new. Otherwise the increase is anything up to its value.
+//! 2. [`CounterDrop`] decides whether a decrease is a reset. If that is unclear, the increase is anything up to the
+//!    new value.
+//! 3. A delta covers the period that it states. An export without the delta shows that the counter did not rise.
+//! 4. An increase that covers an unusually long gap may belong to earlier exports, so it is doubtful as the newest one.
+
+use std::collections::BTreeMap;
+
+use super::{
+    Closing,
+    drops::CounterDrop,
+    stream::{Gaps, StreamWindow, is_overdue},
+};
+use crate::{
+    point::{Amount, UnixNanos},
+    samples::SampleSet,
+    senders::export_spread,
+    windows::CumulativeSamples,
+};
+use quorate_documents::{observation::combined::IncreaseAge, rules::Rules};
+use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
+
+/// The increases of a series in one window, by the age of their period's start.
+pub(super) type IncreasesByAge = BTreeMap<IncreaseAge, Quantity>;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Counter {
+    /// The running total of a cumulative stream, and its time.
+    total: Option<(Amount, UnixMillis)>,
+    /// The increase in the newest window with samples, and what may have to be added to it.
+    pub(super) newest: Amount,
+    pub(super) doubtful: Amount,
+    /// The longest period that one of those increases covers.
+    pub(super) period: Millis,
+    /// The known increase in each of the last two windows with samples, and the time since the window before it.
+    paces: [(Quantity, Millis); 2],
+    /// Whether the newest window's increase covers an outage.
+    pub(super) is_catching_up: bool,
+    /// Whether the newest window has an increase that is only known to be at most the running total.
+    pub(super) is_undated: bool,
+    /// Whether the newest export left the counter out.
+    is_left_out: bool,
+}
+
+impl Counter {
+    pub(super) fn new(zero_at: Option<UnixMillis>) -> Self {
+        Self { total: zero_at.map(|at| (Amount::default(), at)), ..Self::default() }
+    }
+
+    /// Starts a window with samples. `elapsed` is the time since the previous one's newest sample, or zero.
+    pub(super) fn begin_window(&mut self, elapsed: Millis) {
+        let paces = [(Quantity::ZERO, elapsed), self.paces[0]];
+        *self = Self { total: self.total.take(), paces, ..Self::default() };
+    }
+
+    /// Adds a window's running totals. `gaps` are those before the window.
+    pub(super) fn add_totals(
+        &mut self,
+        totals: &CumulativeSamples,
+        gaps: Gaps,
+        window: &StreamWindow<'_>,
+        increases: &mut IncreasesByAge,
+    ) {
+        let closing = window.closing;
+        let mut samples = totals.samples.values_by_time();
+        while let Some((time, total)) = samples.next() {
+            let time = time.to_millis();
+            let known = match &self.total {
+                None => None,
+                Some((last, since)) if totals.restarts && total.value < last.value => {
+                    let comes_back = || samples.clone().any(|(_, later)| later.value >= last.value);
+                    match CounterDrop::classify(Rules::Four, last.value, total.value, comes_back) {
+                        CounterDrop::Reset => Some((total.clone(), *since)),
+                        CounterDrop::OutOfOrder => continue,
+                        CounterDrop::Unclear => None,
+                    }
+                }
+                Some((last, since)) => Some((total.increase_since(last), *since)),
+            };
+            self.total = Some((total.clone(), time));
+            let Some((increase, since)) = known else {
+                self.add_doubtful(total);
+                self.is_undated |= total.value > Quantity::ZERO;
+                add_increase(increases, IncreaseAge::UNKNOWN, total.value);
+                continue;
+            };
+            let gap = time.since(since);
+            let is_unusual = match gaps.usual(closing.lookback) {
+                Some(usual) => is_overdue(gap, usual),
+                None => gap > closing.lookback || Some(since) < window.lost_until,
+            };
+            let covers_outage = is_unusual && since < closing.start() && gap.times(2) > closing.length;
+            self.add(&increase, (since, time), covers_outage, closing, increases);
+        }
+    }
+
+    pub(super) fn add_deltas(
+        &mut self,
+        deltas: &SampleSet<(UnixNanos, Amount)>,
+        closing: &Closing<'_>,
+        increases: &mut IncreasesByAge,
+    ) {
+        for (time, (start, increase)) in deltas.retained_samples() {
+            let since = if *start == UnixNanos::ZERO { time } else { start };
+            self.add(increase, (since.to_millis(), time.to_millis()), false, closing, increases);
+        }
+    }
+
+    fn add(
+        &mut self,
+        increase: &Amount,
+        (since, until): (UnixMillis, UnixMillis),
+        covers_outage: bool,
+        closing: &Closing<'_>,
+        increases: &mut IncreasesByAge,
+    ) {
+        if covers_outage {
+            self.add_doubtful(increase);
+        } else {
+            self.newest = self.newest.plus(increase);
+        }
+        self.is_catching_up |= covers_outage;
+        self.period = self.period.max(until.since(since));
+        self.paces[0].0 = self.paces[0].0.plus(increase.value);
+        let windows =
+            closing.window.index().saturating_sub(WindowIndex::from_time(since, closing.length).index());
+        add_increase(increases, IncreaseAge::from_windows(windows), increase.value);
+    }
+
+    fn add_doubtful(&mut self, amount: &Amount) {
+        self.doubtful = self.doubtful.plus(&Amount::new(amount.value, amount.sum));
+    }
+
+    /// Returns the time of an export in this window that shows that a delta counter did not rise since `newest`.
+    pub(super) fn export_without_it(
+        &self,
+        newest: UnixMillis,
+        gaps: Gaps,
+        window: &StreamWindow<'_>,
+    ) -> Option<UnixMillis> {
+        let closing = window.closing;
+        let export = window
+            .export
+            .filter(|export| !self.has_total() && *export > newest.plus(export_spread(closing.length)))?;
+        // If processes share an identity, the export may be another one's, so the counter must also be overdue.
+        let interval = gaps.interval(closing.lookback).unwrap_or(self.period);
+        let is_late = interval > Millis::ZERO && is_overdue(export.since(newest), interval);
+        (window.key.sender.is_one_process() || self.is_left_out || is_late).then_some(export)
+    }
+
+    pub(super) const fn mark_left_out(&mut self) {
+        self.is_left_out = true;
+    }
+
+    /// Returns the known increase in the newest window with samples, and the time since the one before.
+    pub(super) const fn newest_pace(&self) -> (Quantity, Millis) {
+        self.paces[0]
+    }
+
+    /// Returns an increase and its period, from which the stream's rate follows. A very short period, such as that of
+    /// a final export, is joined with the previous one.
+    pub(super) fn pace(&self) -> (Quantity, Millis) {
+        let [(increase, period), (earlier, earlier_period)] = self.paces;
+        if period.times(2) < earlier_period {
+            (increase.plus(earlier), period.plus(earlier_period))
+        } else {
+            (increase, period)
+        }
+    }
+
+    pub(super) const fn has_total(&self) -> bool {
+        self.total.is_some()
+    }
+
+    pub(super) fn bucket_count(&self) -> usize {
+        self.newest.bucket_count() + self.total.as_ref().map_or(0, |(total, _)| total.bucket_count())
+    }
+}
+
+fn add_increase(increases: &mut IncreasesByAge, age: IncreaseAge, increase: Quantity) {
+    if increase > Quantity::ZERO {
+        let sum = increases.entry(age).or_default();
+        *sum = sum.plus(increase);
+    }
+}

@@ -1,0 +1,231 @@
+//! Tracks the stream of each sender of a series, and combines the streams in every window (rules 4).
+//!
+//! `docs/readings.md` is the contract. `stream` has the timing of one stream, `counter` computes its increases, and
+//! `combine` turns the streams of a series into its entry in a report.
+//!
+//! Invariant: the result depends only on the set of each window's samples, and an evicted counter is never counted from
+//! zero again.
+
+mod combine;
+mod counter;
+pub(crate) mod drops;
+pub(crate) mod quota;
+mod stream;
+
+use std::collections::BTreeMap;
+
+use self::{
+    combine::SeriesCombiner,
+    stream::{Stream, StreamWindow},
+};
+use crate::{
+    point::{MetricKind, UnixNanos},
+    recent_losses::RecentLosses,
+    senders::{Export, Exports, SenderId, WindowExports},
+    series::{SERIES_IDLE_TIMEOUT, SeriesEntry, SeriesId, SeriesIndex, SeriesTable},
+    windows::{StreamKey, WindowSamples},
+};
+use quorate_documents::observation::SeriesSummary;
+use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
+
+/// The window that is being closed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Closing<'a> {
+    pub(crate) window: WindowIndex,
+    pub(crate) length: Millis,
+    /// How long a value lasts without a newer sample.
+    pub(crate) lookback: Millis,
+    pub(crate) losses: &'a RecentLosses,
+    /// Whether the partition belongs to one source.
+    pub(crate) has_quota: bool,
+}
+
+impl Closing<'_> {
+    const fn start(&self) -> UnixMillis {
+        self.window.start(self.length)
+    }
+
+    const fn end(&self) -> UnixMillis {
+        self.window.end_time(self.length)
+    }
+
+    /// Returns the time of the oldest sample whose value lasts until the window's end.
+    const fn oldest_live(&self) -> UnixMillis {
+        self.end().minus(self.lookback)
+    }
+}
+
+/// The streams of a partition, as of the newest closed window.
+#[derive(Clone, Debug)]
+pub(crate) struct SenderStreams {
+    streams: BTreeMap<StreamKey, Stream>,
+    pub(crate) exports: Exports,
+    limit: usize,
+    started_at: UnixNanos,
+}
+
+impl SenderStreams {
+    pub(crate) const fn new(limit: usize, started_at: UnixNanos) -> Self {
+        Self { streams: BTreeMap::new(), exports: Exports::new(limit), limit, started_at }
+    }
+
+    /// Moves the streams of the series in `moved` into a new collection, under their new IDs.
+    pub(crate) fn split(&mut self, moved: &BTreeMap<SeriesId, SeriesId>) -> Self {
+        let taken = self.streams.extract_if(.., |key, _| moved.contains_key(&key.series));
+        Self {
+            streams: taken
+                .map(|(key, stream)| (StreamKey { series: moved[&key.series], ..key }, stream))
+                .collect(),
+            exports: self.exports.clone(),
+            ..*self
+        }
+    }
+
+    /// Applies a window's samples, and returns the summary of each series that has a value.
+    pub(crate) fn close(
+        &mut self,
+        closing: &Closing<'_>,
+        samples: &mut WindowSamples,
+        index: &SeriesIndex,
+    ) -> SeriesTable<SeriesSummary> {
+        samples.join_classic_histograms();
+        let exports = self.exports.take(closing.window);
+        self.add_new_streams(closing, samples, &exports, index);
+        let mut summaries = SeriesTable::for_index(index);
+        let mut streams = self.streams.iter_mut().peekable();
+        let mut combiner = SeriesCombiner::default();
+        while let Some(series) = streams.peek().map(|(key, _)| key.series) {
+            let entry = index.entry(series);
+            let lost_until = entry.and_then(|entry| closing.losses.lost_until(&entry.key, closing.has_quota));
+            while let Some((key, stream)) = streams.next_if(|(key, _)| key.series == series) {
+                let window = StreamWindow {
+                    closing,
+                    lost_until,
+                    key,
+                    export: exports.get(&key.sender).map(|export| export.at),
+                };
+                combiner.add(stream, samples, &window);
+            }
+            let combined = entry.and_then(|entry| combiner.finish(closing, entry.kind));
+            *summaries.slot(series) = combined.map(SeriesSummary::Combined);
+            combiner.clear();
+        }
+        self.exports.finish(exports, closing.oldest_live());
+        summaries
+    }
+
+    fn add_new_streams(
+        &mut self,
+        closing: &Closing<'_>,
+        samples: &WindowSamples,
+        exports: &WindowExports,
+        index: &SeriesIndex,
+    ) {
+        let is_periodic =
+            |key: &StreamKey| key.sender.is_one_process() && self.exports.earlier(key.sender).is_some();
+        for key in samples.levels.keys() {
+            self.streams.entry(*key).or_insert_with(Stream::level);
+        }
+        for key in samples.deltas.keys() {
+            self.streams.entry(*key).or_insert_with(|| Stream::counter(None, is_periodic(key)));
+        }
+        for key in samples.cumulative.keys() {
+            if !self.streams.contains_key(key) {
+                let zero_at = index.entry(key.series).and_then(|entry| {
+                    self.time_of_zero(closing, key, exports.get(&key.sender), entry, index)
+                });
+                self.streams.insert(*key, Stream::counter(zero_at, is_periodic(key)));
+            }
+        }
+    }
+
+    /// Returns a time at which a new cumulative stream was still zero, if one is known.
+    fn time_of_zero(
+        &self,
+        closing: &Closing<'_>,
+        key: &StreamKey,
+        export: Option<&Export>,
+        entry: &SeriesEntry,
+        index: &SeriesIndex,
+    ) -> Option<UnixMillis> {
+        let is_complete = || closing.losses.is_complete(&entry.key, closing.has_quota);
+        let earlier = self.exports.earlier(key.sender).filter(|_| is_complete());
+        let own = earlier.filter(|_| key.sender.is_one_process());
+        if key.start >= self.started_at && key.start > index.latest_evicted_start(key.series) {
+            // Whichever process has the counter, it would have exported it within the last lookback.
+            let absent_at =
+                own.map(|own| own.export.at).or(earlier.map(|_| closing.start().minus(closing.lookback)));
+            return Some(key.start.to_millis()).max(absent_at);
+        }
+        // Prometheus sends a metric's type later than its samples, so a counter may have arrived as a gauge.
+        let may_be_old = entry.forgotten > UnixNanos::ZERO || index.has_kind(entry, MetricKind::Gauge);
+        // A name with a colon is that of a recording rule, which can start to copy an old total at any time.
+        let is_same_target = |earlier: Export| {
+            earlier.labels == Some(SenderId::UNKNOWN)
+                || earlier.labels.is_some()
+                    && export.is_some_and(|export| export.labels == earlier.labels)
+                    && !entry.key.name.contains(':')
+        };
+        own.filter(|own| !own.has_evicted_counter && !may_be_old && is_same_target(own.export))
+            .map(|own| own.export.at)
+    }
+
+    /// Removes the streams that are no longer needed, and then more until the quota is met. Returns the number of
+    /// streams per source that still had a value.
+    pub(crate) fn evict(
+        &mut self,
+        closing: &Closing<'_>,
+        index: &mut SeriesIndex,
+    ) -> BTreeMap<SourceId, u64> {
+        let idle_since = closing.start().minus(SERIES_IDLE_TIMEOUT);
+        let mut buckets = 0;
+        self.streams.retain(|key, stream| {
+            let is_needed = stream.is_live(closing) || stream.has_total() && stream.newest >= idle_since;
+            if is_needed {
+                buckets += stream.bucket_count();
+            } else if stream.has_total() {
+                index.forget_stream(key.series, key.start);
+                self.exports.record_evicted_counter(key.sender);
+            }
+            is_needed
+        });
+        let mut lost = BTreeMap::new();
+        if quota::fits(self.streams.len(), buckets, self.limit) {
+            return lost;
+        }
+        let usage = self
+            .streams
+            .iter()
+            .map(|(key, stream)| (*key, UnixNanos::from_millis(stream.newest), stream.bucket_count()));
+        for key in quota::surplus(usage.collect(), index, self.limit) {
+            let is_live = self.streams.remove(&key).is_some_and(|stream| stream.is_live(closing));
+            if let Some(entry) = index.entry(key.series).filter(|_| is_live) {
+                *lost.entry(entry.key.source.clone()).or_default() += 1;
+            }
+            if key.start != StreamKey::DELTA_START {
+                index.forget_stream(key.series, key.start);
+                self.exports.record_evicted_counter(key.sender);
+            }
+        }
+        lost
+    }
+
+    pub(crate) fn has_series(&self, series: SeriesId) -> bool {
+        self.streams.range(StreamKey::all_of(series)).next().is_some()
+    }
+
+    /// Removes all streams of a series. Returns the latest start time of a cumulative one, or zero if there is none.
+    pub(crate) fn drop_series(&mut self, series: SeriesId) -> UnixNanos {
+        let dropped = self.streams.extract_if(StreamKey::all_of(series), |_, _| true);
+        let totals: Vec<(SenderId, UnixNanos)> = dropped
+            .filter(|(_, stream)| stream.has_total())
+            .map(|(key, _)| (key.sender, key.start))
+            .collect();
+        totals.iter().for_each(|(sender, _)| self.exports.record_evicted_counter(*sender));
+        totals.iter().map(|(_, start)| *start).max().unwrap_or_default()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.streams.len()
+    }
+}

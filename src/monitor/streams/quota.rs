@@ -1,0 +1,52 @@
+//! Chooses the streams to evict when a partition has more than its quota.
+
+use crate::{point::UnixNanos, series::SeriesIndex, windows::StreamKey};
+
+/// The maximum number of streams per partition whose last value is stored. Above it, the streams
+/// that have been idle longest are evicted. Streams idle for [`crate::SERIES_IDLE_TIMEOUT`] are always
+/// evicted. With one process per task, 10 streams per process and 20 tasks per second, the limit is reached
+/// in 8 minutes.
+pub const MAX_STREAMS: usize = 100_000;
+
+/// The number of histogram buckets that may be stored for each stream in the stream quota, 32 MB in total.
+/// Above that total, the streams that have been idle longest are evicted.
+const BUCKETS_PER_STREAM: usize = 20;
+
+/// Returns whether this many streams and histogram buckets are within a quota of `limit` streams.
+pub(crate) const fn fits(streams: usize, buckets: usize, limit: usize) -> bool {
+    streams <= limit && buckets <= limit.saturating_mul(BUCKETS_PER_STREAM)
+}
+
+/// Returns the streams to evict, given the time of each one's newest sample and its number of buckets.
+///
+/// Within a source, the streams that have been idle longest go first. Sources are interleaved, so that each keeps a
+/// similar amount of memory.
+pub(crate) fn surplus(
+    mut streams: Vec<(StreamKey, UnixNanos, usize)>,
+    index: &SeriesIndex,
+    limit: usize,
+) -> Vec<StreamKey> {
+    // Compare series by key, because their IDs depend on arrival order.
+    let name = |key: &StreamKey| index.entry(key.series).map(|entry| (&*entry.key, entry.kind));
+    let source = |key: &StreamKey| index.entry(key.series).map(|entry| &entry.key.source);
+    streams.sort_unstable_by(|(key, time, _), (other, other_time, _)| {
+        let by_source = source(key).cmp(&source(other));
+        let by_time = (other_time, other.start).cmp(&(time, key.start));
+        by_source.then(by_time).then_with(|| (name(other), other.sender).cmp(&(name(key), key.sender)))
+    });
+    let mut line: Vec<(usize, StreamKey, usize)> = Vec::with_capacity(streams.len());
+    for of_source in streams.chunk_by(|one, next| source(&one.0) == source(&next.0)) {
+        let mut turn = 0;
+        for (key, _, buckets) in of_source {
+            turn += BUCKETS_PER_STREAM.max(*buckets);
+            line.push((turn, *key, *buckets));
+        }
+    }
+    line.sort_by_key(|(turn, ..)| *turn);
+    let mut buckets = 0;
+    let surplus = (1..).zip(line).filter(|(count, (_, _, held))| {
+        buckets += held;
+        !fits(*count, buckets, limit)
+    });
+    surplus.map(|(_, (_, key, _))| key).collect()
+}

@@ -1,0 +1,141 @@
+//! One sender's stream of one series: its last value, and when its next sample is due.
+
+use super::{Closing, counter::Counter};
+use crate::windows::StreamKey;
+use quorate_types::{Millis, Quantity, UnixMillis};
+
+/// The number of gaps between samples from which the export interval is taken. The two servers of a high-availability
+/// pair need two, and four let a faster interval take effect soon.
+const RECENT_GAPS: usize = 4;
+
+/// What is known about a stream in the window that is being closed, besides its samples.
+#[derive(Clone, Copy)]
+pub(super) struct StreamWindow<'a> {
+    pub(super) closing: &'a Closing<'a>,
+    pub(super) key: &'a StreamKey,
+    /// The time before which the series may have lost samples, if that is recent.
+    pub(super) lost_until: Option<UnixMillis>,
+    /// The time of the sender's newest export in the window.
+    pub(super) export: Option<UnixMillis>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Stream {
+    /// The times of the first and the newest sample, which are zero until there is one.
+    pub(super) first: UnixMillis,
+    pub(super) newest: UnixMillis,
+    pub(super) gaps: Gaps,
+    pub(super) has_ended: bool,
+    /// Whether the stream's process had exported before the stream began, unlike a task that exports once.
+    pub(super) has_periodic_sender: bool,
+    pub(super) value: StreamValue,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum StreamValue {
+    Level(Quantity),
+    Counter(Box<Counter>),
+}
+
+/// The longest gap before a sample in each of the last windows with samples, in milliseconds and newest first. Zero
+/// stands for no gap yet.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Gaps([u32; RECENT_GAPS]);
+
+impl Gaps {
+    pub(super) fn push(&mut self, gap: Millis) {
+        if gap > Millis::ZERO {
+            self.0.rotate_right(1);
+            self.0[0] = u32::try_from(gap.as_millis()).unwrap_or(u32::MAX);
+        }
+    }
+
+    fn iter(self) -> impl Iterator<Item = Millis> {
+        self.0.into_iter().filter(|gap| *gap > 0).map(|gap| Millis::new(gap.into()))
+    }
+
+    /// Returns the export interval. A gap longer than the lookback was an outage.
+    pub(super) fn interval(self, lookback: Millis) -> Option<Millis> {
+        self.iter().filter(|gap| *gap <= lookback).max()
+    }
+
+    /// Returns the gap that is normal for the stream. One long gap does not make the next one normal.
+    pub(super) fn usual(self, lookback: Millis) -> Option<Millis> {
+        let mut sorted = self.0;
+        sorted.sort_unstable();
+        let [_, third, second, _] = sorted.map(|gap| Millis::new(gap.into()));
+        if third > Millis::ZERO || second > lookback { Some(second) } else { self.interval(lookback) }
+    }
+}
+
+/// Returns whether a sample that is expected every `interval` is overdue after `gap`.
+pub(super) fn is_overdue(gap: Millis, interval: Millis) -> bool {
+    gap.times(2) > interval.times(3)
+}
+
+impl Stream {
+    pub(super) fn level() -> Self {
+        Self::new(StreamValue::Level(Quantity::ZERO))
+    }
+
+    /// Creates a counter. A cumulative one counts from zero if `zero_at` is given.
+    pub(super) fn counter(zero_at: Option<UnixMillis>, has_periodic_sender: bool) -> Self {
+        Self { has_periodic_sender, ..Self::new(StreamValue::Counter(Box::new(Counter::new(zero_at)))) }
+    }
+
+    fn new(value: StreamValue) -> Self {
+        Self {
+            first: UnixMillis::ZERO,
+            newest: UnixMillis::ZERO,
+            gaps: Gaps::default(),
+            has_ended: false,
+            has_periodic_sender: false,
+            value,
+        }
+    }
+
+    /// Records the times of a window's samples, oldest first. Returns the longest gap before one of them.
+    pub(super) fn advance(&mut self, times: impl Iterator<Item = UnixMillis>) -> Millis {
+        let mut longest = Millis::ZERO;
+        for time in times {
+            if self.first == UnixMillis::ZERO {
+                self.first = time;
+            } else {
+                longest = longest.max(time.since(self.newest));
+            }
+            self.newest = self.newest.max(time);
+            self.has_ended = false;
+        }
+        longest
+    }
+
+    /// Returns whether the stream has a value at the end of the window.
+    pub(super) fn is_live(&self, closing: &Closing<'_>) -> bool {
+        !self.has_ended && self.newest >= closing.oldest_live()
+    }
+
+    /// Returns whether the newest sample is known to be the sender's newest, and the next one is not overdue.
+    pub(super) fn is_on_time(&self, window: &StreamWindow<'_>) -> bool {
+        let age = window.closing.end().since(self.newest);
+        Some(self.newest) >= window.lost_until
+            && self.gaps.interval(window.closing.lookback).is_some_and(|interval| !is_overdue(age, interval))
+    }
+
+    /// Returns the export interval, once the stream has been watched for long enough to have shown its longest gap.
+    pub(super) fn established_interval(&self, closing: &Closing<'_>) -> Option<Millis> {
+        let is_established = self.gaps.iter().count() == RECENT_GAPS || self.first <= closing.oldest_live();
+        self.gaps.interval(closing.lookback).filter(|_| is_established)
+    }
+
+    /// Returns whether the stream is a running total, which the next increase is computed from.
+    pub(super) fn has_total(&self) -> bool {
+        matches!(&self.value, StreamValue::Counter(counter) if counter.has_total())
+    }
+
+    pub(super) fn bucket_count(&self) -> usize {
+        match &self.value {
+            StreamValue::Level(_) => 0,
+            StreamValue::Counter(counter) => counter.bucket_count(),
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! Tests how the monitor combines senders under rules 4. `tests/readings` checks the readings that follow.
+
+use crate::{
+    Amount, Batch, MetricKind, MetricSample, Monitor, MonitorParameters, PartitionLimits, PointContext,
+    PointRole, SampleValue, SenderId, Temporality, UnixNanos, WindowResult,
+};
+use quorate_documents::{
+    genesis::Parameters,
+    observation::{
+        Attributes, SeriesKey, SeriesSummary,
+        combined::{CombinedGrowth, CombinedValue},
+    },
+    rules::Rules,
+};
+use quorate_types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex};
+
+const WINDOW: Millis = Millis::from_secs(10);
+/// The first window after the monitor has run for a lookback.
+const FIRST: u64 = 100;
+
+fn key(name: &str) -> SeriesKey {
+    let source = SourceId::new("engine").expect("a valid name");
+    SeriesKey { source, name: name.to_owned(), attributes: Attributes::new(), resource: Attributes::new() }
+}
+
+fn time(seconds: u64) -> UnixMillis {
+    WindowIndex::new(FIRST).start(WINDOW).plus(Millis::from_secs(seconds))
+}
+
+fn monitor(streams: usize) -> Monitor {
+    let defaults = MonitorParameters::from_cluster_parameters(Rules::Four, &Parameters::for_window(WINDOW));
+    let share = PartitionLimits { streams, ..PartitionLimits::DEFAULT };
+    let mut monitor = Monitor::new(MonitorParameters { share, ..defaults }, time(0).minus(WINDOW.times(9)));
+    monitor.close(WindowIndex::new(FIRST - 1)).expect("the window is open");
+    monitor
+}
+
+/// Ingests one point whose period is given in seconds. A start of 0 is unknown.
+fn send(monitor: &mut Monitor, sender: SenderId, name: &str, (start, at): (u64, u64), measure: SampleValue) {
+    let kind =
+        if matches!(measure, SampleValue::Growth(..)) { MetricKind::RisingSum } else { MetricKind::Gauge };
+    let start = if start == 0 { UnixNanos::ZERO } else { UnixNanos::from_millis(time(start)) };
+    let mut batch = Batch::default();
+    batch.set_context(PointContext { sender, role: PointRole::Exported });
+    batch.push(&key(name), MetricSample { kind, start, time: UnixNanos::from_millis(time(at)), measure });
+    monitor.ingest(&batch, time(at));
+}
+
+fn count(temporality: Temporality, value: u64) -> SampleValue {
+    SampleValue::Growth(temporality, Amount::new(Quantity::from_u64(value), Quantity::ZERO))
+}
+
+fn close(monitor: &mut Monitor, window: u64) -> WindowResult {
+    monitor.close(WindowIndex::new(FIRST + window)).expect("the window is open")
+}
+
+fn growth(closed: &WindowResult) -> CombinedGrowth {
+    let Some(SeriesSummary::Combined(series)) = closed.summary.series.get(&key("done")) else {
+        panic!("the counter is not reported: {closed:?}");
+    };
+    if let CombinedValue::Growth(growth) = &series.value {
+        (**growth).clone()
+    } else {
+        CombinedGrowth::default()
+    }
+}
+
+#[test]
+fn the_rate_of_staggered_workers_is_the_same_in_every_window() {
+    let mut monitor = monitor(100);
+    for window in 0..30 {
+        if window % 6 < 2 {
+            let total = count(Temporality::Restarting, 60 * (window / 6));
+            send(&mut monitor, SenderId::new(window % 6, true), "done", (0, 10 * window + 5), total);
+        }
+        let rate = growth(&close(&mut monitor, window)).increase_at_rate(WINDOW);
+        assert!(window < 7 || rate == Quantity::from_u64(20), "window {window}: {rate}");
+    }
+}
+
+#[test]
+fn tasks_that_export_once_reach_no_quota_and_leave_the_rate_exact() {
+    let mut monitor = monitor(40);
+    for window in 0..100 {
+        for task in 0..3 {
+            let at = 10 * window + 2 + task;
+            send(
+                &mut monitor,
+                SenderId::new(at, true),
+                "done",
+                (at - 1, at),
+                count(Temporality::Cumulative, 1),
+            );
+        }
+        let closed = close(&mut monitor, window);
+        let growth = growth(&closed);
+        let three = Quantity::from_u64(3);
+        assert_eq!(
+            (growth.newest, growth.doubtful, growth.increase_at_rate(WINDOW)),
+            (three, Quantity::ZERO, three)
+        );
+        assert!(!growth.lacks_rates && closed.summary.incomplete_series().is_none(), "window {window}");
+    }
+    assert!(monitor.sources_over_quota().is_empty());
+}
+
+#[test]
+fn an_export_of_a_shared_identity_shows_a_stall_only_once_the_counter_is_overdue() {
+    for (is_one_process, first_zero) in [(true, 1), (false, 4)] {
+        let mut monitor = monitor(100);
+        let sender = SenderId::new("engine", is_one_process);
+        close(&mut monitor, 5);
+        send(&mut monitor, sender, "done", (45, 65), count(Temporality::Delta, 7));
+        let is_zero = |window: &u64| {
+            send(&mut monitor, sender, "up", (0, 65 + 10 * window), SampleValue::Level(Quantity::ONE));
+            growth(&close(&mut monitor, 6 + window)).newest == Quantity::ZERO
+        };
+        assert_eq!((0..20).find(is_zero), Some(first_zero));
+    }
+}
+
+#[test]
+fn a_new_counter_starts_from_zero_only_after_an_export_of_the_same_process() {
+    for (is_one_process, has_exported, certain) in [(true, true, 40), (true, false, 0), (false, true, 0)] {
+        let mut monitor = monitor(100);
+        let sender = SenderId::new("engine", is_one_process);
+        if has_exported {
+            send(&mut monitor, sender, "up", (0, 5), SampleValue::Level(Quantity::ONE));
+        }
+        close(&mut monitor, 0);
+        send(&mut monitor, sender, "done", (0, 15), count(Temporality::Restarting, 40));
+        let growth = growth(&close(&mut monitor, 1));
+        assert_eq!(
+            (growth.newest, growth.doubtful),
+            (Quantity::from_u64(certain), Quantity::from_u64(40 - certain))
+        );
+    }
+}
+
+#[test]
+fn a_target_whose_labels_changed_has_old_totals_in_new_series() {
+    for (labels, certain) in [("before", 40), ("after", 0)] {
+        let mut monitor = monitor(100);
+        let sender = SenderId::new("pod", true);
+        let scrape = |monitor: &mut Monitor, labels: &str, at| {
+            let mut batch = Batch::default();
+            batch
+                .set_context(PointContext { sender, role: PointRole::Scraped(SenderId::new(labels, false)) });
+            let up = MetricSample {
+                kind: MetricKind::Gauge,
+                start: UnixNanos::ZERO,
+                time: UnixNanos::from_millis(time(at)),
+                measure: SampleValue::Level(Quantity::ONE),
+            };
+            batch.push(&key("up"), up.clone());
+            if at > 10 {
+                batch.set_context(PointContext { sender, role: PointRole::Alone });
+                batch.push(
+                    &key("done"),
+                    MetricSample {
+                        kind: MetricKind::RisingSum,
+                        measure: count(Temporality::Restarting, 40),
+                        ..up
+                    },
+                );
+            }
+            monitor.ingest(&batch, time(at));
+        };
+        scrape(&mut monitor, "before", 5);
+        close(&mut monitor, 0);
+        scrape(&mut monitor, labels, 15);
+        assert_eq!(growth(&close(&mut monitor, 1)).newest, Quantity::from_u64(certain));
+    }
+}
+
+#[test]
+fn a_late_point_affects_only_its_series_for_one_lookback_and_a_late_end_marker_nothing() {
+    for (late, windows) in [(SampleValue::Level(Quantity::ONE), 8), (SampleValue::Ended, 0)] {
+        let mut monitor = monitor(100);
+        close(&mut monitor, 0);
+        send(&mut monitor, SenderId::new("pod", true), "depth", (0, 5), late);
+        let lists: Vec<_> = (1..20)
+            .map(|window| close(&mut monitor, window))
+            .inspect(|closed| assert!(closed.unseen.is_empty()))
+            .filter_map(|closed| closed.summary.incomplete_series().cloned())
+            .collect();
+        assert_eq!(lists.len(), windows);
+        assert!(lists.iter().all(|list| list.sources.is_empty() && list.series.iter().eq([&key("depth")])));
+    }
+}
