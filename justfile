@@ -48,6 +48,11 @@ commit-seeds first=`printf %d "0x$(git rev-parse --verify --short=12 HEAD 2>/dev
 whole-loop seeds="10000":
     cargo run --locked --profile sim --quiet -p quorate-sim -- whole-loop --seeds {{seeds}}
 
+# CI runs the first eight seeds.
+# Compare the readings of generated senders with a real Prometheus server (about a second per seed)
+readings seeds="5000":
+    QUORATE_SEEDS=0..{{seeds}} cargo test --locked --test readings -- --nocapture
+
 # The stress scenarios are large commands, overload, pauses, unfair leaders and adversarially timed restarts.
 # Simulate stress scenarios, then committee changes (takes minutes)
 stress seeds="900":
@@ -226,7 +231,7 @@ nightly:
     #!/usr/bin/env bash
     set -uo pipefail
     failed=()
-    for step in docs sim-hours whole-loop stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health soak threads fleet-life recovery-times bench-fleet bench-history postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
+    for step in docs sim-hours whole-loop readings stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health soak threads fleet-life recovery-times bench-fleet bench-history postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
         printf '\n=== %s\n' "$step"
         # Unquoted because a step is a recipe name followed by its arguments.
         {{just_executable()}} $step || failed+=("$step")

@@ -1,0 +1,134 @@
+//! Sends a job's requests through the decoders and monitors of four replicas, and folds their reports.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use crate::{
+    requests::Request,
+    senders::{DURATION, Random, Time, WINDOW},
+};
+use quorate_documents::{
+    genesis::Genesis,
+    observation::{
+        MissedSamples, MissedSources, ReportHeader, SeriesSummary, UnconfirmedSources, WindowSummary,
+        combined::{CombinedValue, Freshness, IncreaseAge},
+    },
+    reading::IndicatorReading,
+    root::Operators,
+};
+use quorate_knowledge::{
+    fold::ReplicatedState,
+    log::command::{ControlCommand, SharedBody},
+};
+use quorate_monitor::{Monitor, MonitorParameters};
+use quorate_types::{
+    Committee, Digest, Epoch, Millis, Quantity, ReplicaIndex, SecretKey, UnixMillis, WindowIndex,
+};
+
+/// What goes wrong at the replicas.
+#[derive(Debug)]
+pub(crate) struct Faults {
+    /// What the last replica adds to every value.
+    lie: i64,
+    /// The times at which the first replicas restart, one each.
+    pub(crate) restarts: Vec<Time>,
+}
+
+impl Faults {
+    pub(crate) fn draw(seed: u64) -> Self {
+        let mut random = Random::new(!seed);
+        let first = 20_000 + random.below(60_000);
+        let apart = 5_000 + random.below(60_000);
+        let restarts = (0..random.below(4)).map(|replica| first + replica * apart).collect();
+        Self { lie: [-1_000, 0, 7, 1_000][usize::try_from(random.below(4)).expect("it is small")], restarts }
+    }
+
+    fn falsify(&self, summary: &mut WindowSummary) {
+        let lie = Quantity::from_i64(self.lie);
+        for summary in summary.series.values_mut().filter(|_| self.lie != 0) {
+            let SeriesSummary::Combined(series) = summary else { continue };
+            series.freshness = Freshness::Sampled;
+            series.interval = Millis::new(1);
+            match &mut series.value {
+                CombinedValue::Level(level) => {
+                    for value in [&mut level.last, &mut level.min, &mut level.max, &mut level.sum] {
+                        *value = value.plus(lie);
+                    }
+                }
+                CombinedValue::Unchanged => {}
+                CombinedValue::Growth(growth) => {
+                    growth.newest = growth.newest.plus(lie);
+                    let total = growth.increases.iter().fold(lie, |sum, (_, increase)| sum.plus(*increase));
+                    growth.increases = vec![(IncreaseAge::from_windows(0), total)];
+                }
+            }
+        }
+    }
+}
+
+/// Returns the agreed readings of all policies, by the end of their window.
+pub(crate) fn run(
+    genesis: &Genesis,
+    requests: Vec<Request>,
+    faults: &Faults,
+    origin: i64,
+) -> BTreeMap<Time, Vec<IndicatorReading>> {
+    let unix = |time: Time| UnixMillis::new((origin + time).cast_unsigned());
+    let keys = [1, 2, 3, 4].map(|seed| SecretKey::from_seed(&[seed; 32]));
+    let public = keys.iter().map(SecretKey::public).collect();
+    let committee = Committee::new(Digest::of(b"cluster"), Epoch::new(1), public).expect("the keys differ");
+    let domain = committee.domain(0);
+    let mut state =
+        ReplicatedState::new(genesis.clone(), committee, Operators::default()).expect("the genesis is valid");
+    let selection = Arc::clone(state.selection());
+    let start = |time| {
+        let parameters = MonitorParameters::from_cluster_parameters(genesis.rules, &genesis.parameters);
+        let mut monitor = Monitor::new(parameters, unix(time));
+        monitor.set_named_sources(genesis.named_sources().into_iter().cloned().collect());
+        monitor.set_selection(Arc::clone(&selection));
+        monitor
+    };
+    let mut monitors = [0; 4].map(start);
+    let mut restarts: Vec<Option<Time>> = faults.restarts.iter().copied().map(Some).collect();
+    let mut requests = requests.into_iter().peekable();
+    let mut readings = BTreeMap::new();
+    for end in (1..=DURATION / WINDOW).map(|window| window * WINDOW) {
+        let now = end + genesis.parameters.grace.as_millis().cast_signed();
+        while let Some(request) = requests.next_if(|request| request.arrives < now) {
+            for (monitor, restart) in monitors.iter_mut().zip(&mut restarts) {
+                if let Some(time) = restart.take_if(|time| *time <= request.arrives) {
+                    *monitor = start(time);
+                }
+            }
+            let batch = request.format.decode_for(genesis, &request.body).expect("the request is valid");
+            assert!(batch.refusal_counts().is_empty(), "{:?}", batch.refusal_examples());
+            for monitor in &mut monitors {
+                monitor.ingest(&batch, unix(request.arrives));
+            }
+        }
+        let window = WindowIndex::from_time(unix(end - 1), genesis.parameters.window);
+        for ((index, monitor), key) in (0..).zip(&mut monitors).zip(&keys) {
+            // A replica that has just restarted does not know the window, and says so.
+            let closed = monitor.close(window).ok();
+            let is_whole = closed.as_ref().is_some_and(|closed| closed.unseen.is_empty());
+            let unheard = if is_whole { UnconfirmedSources::Nobody } else { UnconfirmedSources::Anybody };
+            let mut summary = closed.map(|closed| closed.summary).unwrap_or_default();
+            if index == 3 {
+                faults.falsify(&mut summary);
+            }
+            let header = ReportHeader {
+                replica: ReplicaIndex::new(index),
+                window,
+                selection: Some(selection.digest()),
+                missed: MissedSamples::from_sources(MissedSources { unheard, ..MissedSources::default() }),
+                signed_at: unix(now),
+                body: Digest::of_value(&summary),
+            };
+            let command =
+                ControlCommand::Report { report: header.sign(&domain, key), summary: summary.into() }
+                    .encode();
+            let applied = state.apply(&command.head, &SharedBody::new(&command.body));
+            readings.extend(applied.newest_closed_window().map(|closed| (end, closed.readings.clone())));
+        }
+    }
+    readings
+}

@@ -1,0 +1,282 @@
+//! Checks the readings of rules 4 against oracles that share no code with them: a real Prometheus server for gauges
+//! and histograms, and the generator's own events for counters. `docs/readings.md` is the contract.
+//!
+//! `QUORATE_SEEDS=100..200` runs other seeds than the first few.
+
+mod cluster;
+mod prometheus;
+mod requests;
+mod senders;
+
+use std::{collections::BTreeMap, ops::Range};
+
+use self::{
+    cluster::Faults,
+    prometheus::Prometheus,
+    requests::to_float,
+    senders::{Event, Job, LOOKBACK, Process, Time, Transport, WINDOW},
+};
+use quorate_documents::{
+    finding::Interval,
+    genesis::{Genesis, Parameters},
+    observation::Attributes,
+    policy::{Condition, Indicator, Policy, Selector, SeriesAggregation, Statistic, ThresholdSide},
+    reading::IndicatorReading,
+    rules::Rules,
+};
+use quorate_types::{Millis, Quantity, SourceId, UnixMillis};
+
+const QUICK_SEEDS: Range<u64> = 0..8;
+/// The number of seeds that share one Prometheus server, which keeps all their series in memory.
+const SEEDS_PER_SERVER: usize = 100;
+/// The Unix time at which every run starts. It is a multiple of the window.
+const ORIGIN: i64 = 1_700_000_000_000;
+const OVER: Time = 120_000;
+/// Covers the nine decimal places of a quantity, and the exclusive lower bound of a bucket.
+const TOLERANCE: f64 = 1e-6;
+
+fn genesis(job: &Job) -> Genesis {
+    use Statistic::{Increase, Last, Max, Mean, Min, P50, P90, P99};
+    let above = Condition::Threshold {
+        side: ThresholdSide::Above,
+        enter: Quantity::ONE,
+        leave: Quantity::ZERO,
+        hold: Millis::ZERO,
+    };
+    let policy = |name: &str, statistic: Statistic, combine| Policy {
+        name: format!("{name}-{}-{combine:?}", statistic.as_str()).to_lowercase(),
+        indicator: Indicator {
+            selector: Selector {
+                source: SourceId::new(&job.name).ok(),
+                name: name.to_owned(),
+                attributes: Attributes::new(),
+            },
+            statistic,
+            combine,
+        },
+        condition: above.clone(),
+        action: None,
+        for_each: None,
+        over: None,
+    };
+    let levels: &[Statistic] = &[Last, Min, Max, Mean];
+    let mut policies = Vec::new();
+    for (name, statistics) in
+        [("depth", levels), ("active", levels), ("done", &[Increase]), ("latency", &[Mean, P50, P90, P99])]
+    {
+        for combine in [SeriesAggregation::Sum, SeriesAggregation::Min, SeriesAggregation::Max] {
+            policies.extend(statistics.iter().map(|statistic| policy(name, *statistic, combine)));
+        }
+    }
+    let over = Some(Millis::new(OVER.cast_unsigned()));
+    policies.push(Policy {
+        name: "over".to_owned(),
+        over,
+        ..policy("done", Increase, SeriesAggregation::Sum)
+    });
+    let condition = Condition::Absence { after_milli_intervals: 1_500 };
+    policies.push(Policy {
+        name: "absent".to_owned(),
+        condition,
+        ..policy("depth", Last, SeriesAggregation::Sum)
+    });
+    let parameters = Parameters::defaults_for_rules(Rules::Four, Millis::new(WINDOW.cast_unsigned()));
+    Genesis::new(Rules::Four, parameters, Vec::new(), Vec::new())
+        .with_policies(&policies)
+        .expect("the policies are valid")
+}
+
+fn count(events: &[Event]) -> f64 {
+    to_float(i64::try_from(events.len()).expect("there are few"))
+}
+
+/// One seed's job and faults.
+struct Case {
+    job: Job,
+    faults: Faults,
+    grace: Time,
+}
+
+impl Case {
+    /// Returns whether no sender started or ended, and no replica started, in the `period` before `end`.
+    fn is_settled(&self, end: Time, period: Time) -> bool {
+        let restarts = self.faults.restarts.iter().map(|time| (*time, time + 2 * WINDOW));
+        restarts.chain(self.job.deploy).chain([(0, 0)]).all(|(from, to)| end <= from || end >= to + period)
+    }
+
+    /// Returns whether an export leaves out a delta so late in the window that it counts in the next one.
+    fn has_deferred_export(&self, end: Time) -> bool {
+        let is_deferred = |process: &Process| {
+            let newest = process.exports_before(end).last().filter(|newest| newest.at >= end - WINDOW / 20);
+            newest.is_some_and(|newest| process.events_in(newest.previous, newest.at).is_empty())
+        };
+        self.job.transport == Transport::OtlpDelta && self.job.processes.iter().any(is_deferred)
+    }
+
+    /// Returns the events in a process's newest window with samples, if the counter has a value at `end`.
+    fn newest_increase(&self, process: &Process, end: Time) -> Option<f64> {
+        let exports = process.exports_before(end);
+        let newest = exports.last().filter(|newest| newest.at >= end - LOOKBACK)?;
+        let has_ended = requests::ended_at(process, self.grace).is_some_and(|ended| ended < end);
+        let first = exports.iter().find(|export| export.at >= newest.at / WINDOW * WINDOW)?;
+        let is_live = !has_ended || newest.at >= end - WINDOW;
+        is_live.then(|| count(process.events_in(first.previous, newest.at)))
+    }
+
+    /// Returns the values that a counter's reading may have. A minimum depends on which series exist, which differs
+    /// between temporalities, so it may or may not include those that did not rise.
+    fn increases(&self, combine: SeriesAggregation, end: Time) -> Vec<f64> {
+        let mut series: BTreeMap<String, f64> = BTreeMap::new();
+        for process in &self.job.processes {
+            let key = if self.job.transport.is_scraped() {
+                process.id.to_string()
+            } else {
+                process.queue.to_owned()
+            };
+            if let Some(increase) = self.newest_increase(process, end) {
+                *series.entry(key).or_default() += increase;
+            }
+        }
+        let values = series.values().copied();
+        match combine {
+            SeriesAggregation::Sum => vec![values.sum()],
+            SeriesAggregation::Max => vec![values.fold(0.0, f64::max)],
+            SeriesAggregation::Min => {
+                let risen = values.clone().filter(|increase| *increase > 0.0).reduce(f64::min);
+                values.reduce(f64::min).into_iter().chain(risen).collect()
+            }
+        }
+    }
+
+    /// Returns the exported events of the period before `end`, and the sum of each sender's largest export in it.
+    fn events_over(&self, end: Time) -> (f64, f64) {
+        let mut inside = 0.0;
+        let mut one_export = 0.0;
+        for process in &self.job.processes {
+            let exports = process.exports_before(end);
+            inside += exports.last().map_or(0.0, |newest| count(process.events_in(end - OVER, newest.at)));
+            let recent = exports.iter().filter(|export| export.at > end - OVER);
+            one_export +=
+                recent.map(|export| count(process.events_in(export.previous, export.at))).fold(0.0, f64::max);
+        }
+        (inside, one_export)
+    }
+}
+
+#[derive(Debug, Default)]
+struct Score {
+    violations: Vec<String>,
+    checked: u32,
+    settled_levels: u32,
+    exact_levels: u32,
+}
+
+impl Score {
+    fn check_seed(&mut self, seed: u64, prometheus: &Prometheus) {
+        let job = Job::draw(seed);
+        let genesis = genesis(&job);
+        let case = Case {
+            job,
+            faults: Faults::draw(seed),
+            grace: genesis.parameters.grace.as_millis().cast_signed(),
+        };
+        prometheus.write(&requests::for_prometheus(&case.job, ORIGIN, case.grace));
+        let windows = cluster::run(&genesis, requests::for_replicas(&case.job, ORIGIN), &case.faults, ORIGIN);
+        assert!(windows.len() >= 45, "seed {seed}: only {} windows closed", windows.len());
+        for (index, policy) in genesis.policies.iter().enumerate() {
+            let is_counter = policy.indicator.statistic == Statistic::Increase;
+            let answers = (!is_counter)
+                .then(|| prometheus.query(&prometheus::promql(&case.job, &policy.indicator), ORIGIN));
+            let violation = windows.iter().find_map(|(end, readings)| {
+                let answer = answers.as_ref().and_then(|answers| answers.get(end).copied());
+                let what = self.check_reading(&case, policy, (*end, readings[index]), answer)?;
+                let Case { job, faults, .. } = &case;
+                let name = &policy.name;
+                Some(format!(
+                    "seed {seed} ({:?}, {faults:?}), {name} at {end}: {what}: {:?}",
+                    job.transport, readings[index]
+                ))
+            });
+            self.violations.extend(violation);
+        }
+    }
+
+    /// Returns what is wrong with a reading, if anything. `answer` is that of Prometheus.
+    fn check_reading(
+        &mut self,
+        case: &Case,
+        policy: &Policy,
+        (end, reading): (Time, IndicatorReading),
+        answer: Option<f64>,
+    ) -> Option<String> {
+        let contains = |range: Interval, truth: &f64| {
+            (range.low.to_f64() - TOLERANCE..=range.high.to_f64() + TOLERANCE).contains(truth)
+        };
+        if policy.name == "absent" {
+            let (since, _) =
+                reading.detect_absence(UnixMillis::new((ORIGIN + end).cast_unsigned()), 1_500)?;
+            let since = since.as_millis().cast_signed() - ORIGIN;
+            let is_late = |process: &Process| process.interval * 3 / 2 <= end - since;
+            let has_sample = |process: &Process| {
+                process.exports_before(end).last().is_some_and(|newest| newest.at > since)
+            };
+            let processes = &case.job.processes;
+            let is_false = case.is_settled(end, LOOKBACK)
+                || processes.iter().any(has_sample)
+                || !processes.iter().any(is_late);
+            return is_false.then(|| "the job is not silent".to_owned());
+        }
+        let is_level = ["depth", "active"].contains(&policy.indicator.selector.name.as_str());
+        let is_settled = case.is_settled(end, LOOKBACK);
+        if is_level && is_settled {
+            self.settled_levels += 1;
+            self.exact_levels += u32::from(reading.value().is_some_and(|range| range.low == range.high));
+        }
+        let (inside, one_export) = case.events_over(end);
+        let truths = if policy.over.is_some() {
+            vec![inside]
+        } else if !is_level && case.has_deferred_export(end) {
+            Vec::new()
+        } else if policy.indicator.statistic == Statistic::Increase {
+            case.increases(policy.indicator.combine, end)
+        } else {
+            Vec::from_iter(answer)
+        };
+        let Some(range) = reading.value() else {
+            let is_missing =
+                reading != IndicatorReading::Unknown && truths.iter().any(|truth| *truth > 0.0) && is_settled;
+            return (is_missing || is_settled && reading == IndicatorReading::Unknown)
+                .then(|| format!("{truths:?} is not read"));
+        };
+        self.checked += u32::from(!truths.is_empty());
+        if !truths.is_empty() && !truths.iter().any(|truth| contains(range, truth)) {
+            return Some(format!("{truths:?} is outside the range"));
+        }
+        let is_vague = policy.over.is_some()
+            && case.is_settled(end, LOOKBACK + OVER)
+            && range.high.minus(range.low).to_f64() > one_export;
+        is_vague.then(|| format!("at most {one_export} events may be uncertain"))
+    }
+}
+
+fn seeds() -> Range<u64> {
+    let Ok(text) = std::env::var("QUORATE_SEEDS") else { return QUICK_SEEDS };
+    let range = text.split_once("..").and_then(|(first, end)| Some(first.parse().ok()?..end.parse().ok()?));
+    range.expect("QUORATE_SEEDS must be a range, such as 100..200")
+}
+
+#[test]
+fn readings_contain_the_true_value_and_are_decisive() {
+    let mut score = Score::default();
+    for seeds in Vec::from_iter(seeds()).chunks(SEEDS_PER_SERVER) {
+        let prometheus = Prometheus::start();
+        seeds.iter().for_each(|seed| score.check_seed(*seed, &prometheus));
+    }
+    let Score { violations, checked, settled_levels, exact_levels } = score;
+    println!(
+        "{checked} readings were checked; {exact_levels} of {settled_levels} settled levels were a single value"
+    );
+    assert!(violations.is_empty(), "{} violations:\n{}", violations.len(), violations.join("\n"));
+    assert!(checked > 0);
+    assert!(u64::from(exact_levels) * 100 >= u64::from(settled_levels) * 99);
+}
