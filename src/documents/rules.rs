@@ -28,9 +28,10 @@ pub enum Rules {
     /// Rules version 2, which added support for many targets, limited reports to the series that policies
     /// use, and added conduct tracking.
     Two,
-    /// Rules version 3, which new clusters use.
+    /// Rules version 3, which added ranges, observed states, goals and proposals.
     Three,
-    /// Rules version 4, which tracks each sender of a series. It is not released, and may still change.
+    /// Rules version 4, which tracks each sender of a series, and which new clusters use. It is not
+    /// released, and may still change.
     Four,
 }
 
@@ -40,7 +41,7 @@ const RULES_NUMBER_PREFIX: [u8; 8] = [0; 8];
 
 impl Rules {
     /// The rules that new clusters are created with.
-    pub const NEWEST: Self = Self::Three;
+    pub const NEWEST: Self = Self::Four;
 
     /// The rules to assume when encoded data or an API response has no rules version number.
     pub const OLDEST: Self = Self::One;

@@ -163,7 +163,7 @@ fn in_the_next_root_members_keep_their_indexes_and_only_new_members_need_proofs(
     let text = draft.to_string();
     for (text, why) in [
         (text.replace(&hex(50).to_string(), &hex(51).to_string()), "has not signed this entry"),
-        (text.replace("rules = 2", "rules = 9"), "rules = 9: this version of quorate supports rules 1 to 3"),
+        (text.replace("rules = 2", "rules = 9"), "rules = 9: this version of quorate supports rules 1 to 4"),
         (format!("checkpoint_interval = 9\n{text}"), "checkpoint_interval is 9, and must be at least"),
     ] {
         let refused = read_draft_from_text(&text)

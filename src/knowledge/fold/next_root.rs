@@ -81,10 +81,8 @@ pub fn verify_next_root(
         .map_err(|error| RootRefusal::NotVerified(error.to_string()))?;
     check_succession(committee, next.committee(), next.root(), now)?;
     let (least, asked) = (genesis.rules, next.root().rules.unwrap_or_default());
-    // A cluster cannot return to earlier rules, so it must not move to rules that may still change.
-    let allowed = least..=least.max(Rules::NEWEST);
     let rules = Rules::from_number(asked)
-        .filter(|rules| allowed.contains(rules))
+        .filter(|rules| *rules >= least)
         .ok_or(RootRefusal::Rules { asked, least: least.number(), newest: Rules::NEWEST.number() })?;
     let in_force = |why: &dyn fmt::Display| RootRefusal::InForce(why.to_string());
     let begun = Genesis { rules, ..genesis.clone() }.with_epoch_parameters(next.root().parameters);

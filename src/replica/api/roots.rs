@@ -193,7 +193,7 @@ async fn post_root(
 /// (pre-signed next roots that switch the consensus protocol) need no check, because they cannot change the
 /// rules.
 fn check_agents_support_rules(api: &AgentApi, genesis: &Genesis, rules: Rules) -> Result<(), ApiError> {
-    if genesis.rules.requires_upgraded_agents() || !rules.requires_upgraded_agents() {
+    if rules == genesis.rules || !rules.requires_upgraded_agents() {
         return Ok(());
     }
     let (outdated, seconds) =

@@ -61,7 +61,7 @@ async fn fetch_current_epoch(
         rules = genesis.map(|genesis| genesis.rules.number());
     }
     let needs_upgrade = |number| Rules::from_number(number).is_some_and(Rules::requires_upgraded_agents);
-    let outdated = match wanted.filter(|wanted| needs_upgrade(*wanted) && !rules.is_some_and(needs_upgrade)) {
+    let outdated = match wanted.filter(|wanted| needs_upgrade(*wanted) && rules < Some(*wanted)) {
         Some(wanted) => Some(
             client.with_extended_deadline(RULES_FETCH_TIMEOUT).fetch_outdated_agents(&root, wanted).await,
         ),

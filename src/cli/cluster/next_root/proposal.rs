@@ -34,8 +34,7 @@ pub(super) fn check_rules(requested: u32, in_force: Option<u32>) -> anyhow::Resu
     let oldest = Rules::OLDEST.number();
     let newest = Rules::NEWEST.number();
     anyhow::ensure!(
-        Rules::from_number(requested)
-            .is_some_and(|rules| rules <= Rules::NEWEST || in_force == Some(requested)),
+        Rules::from_number(requested).is_some(),
         "rules version {requested} is unknown: this version of quorate supports rules {oldest} to \
              {newest}"
     );
