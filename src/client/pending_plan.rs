@@ -87,7 +87,7 @@ fn contexts_by_policy(bundle: &EvidenceBundle) -> ContextsByPolicy {
             policy: policy.name.clone(),
             indicator: describe_indicator(&policy.indicator),
             reading: describe_reading(snapshot.readings.get(index)?),
-            condition: escape_line(&describe_condition(&policy.condition)).into_owned(),
+            condition: escape_line(&describe_condition(policy)).into_owned(),
             finding: describe_symptom(policy, finding),
         };
         Some((Digest::of_value(policy), context))

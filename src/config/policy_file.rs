@@ -18,7 +18,7 @@ pub use self::proposal::{DiscoveredState, DiscoveryProposal, EngineListing, Metr
 use self::target::FileTarget;
 use self::text::{CycleText, ForEachText, PolicyFileText, PolicyText, SeriesText, WhenText};
 pub(crate) use self::{calendar::DAY_NAMES, each::ROW_KEYS};
-use crate::values::Decimal;
+use crate::values::{Decimal, SilenceLimit};
 use quorate_documents::{
     genesis::{
         Genesis, GenesisError, Parameters, check_capacity, check_detection, check_event_count_period,
@@ -392,7 +392,7 @@ impl PolicyText {
         check_policy_name(&self.name, source)?;
         let (name, then) = (self.name.clone(), self.then.take());
         let for_each = self.for_each.take().map(|text| check_for_each(text, source)).transpose()?;
-        let over = self.when.get_ref().over.map(|over| over.0);
+        let over = self.when.get_ref().period();
         if let Some(brake) = self.when.get_ref().goal.as_ref().and_then(|goal| goal.get_ref().brake.as_ref())
         {
             scaling::check_brake(brake, targets, source)?;
@@ -538,7 +538,12 @@ fn check_when_clause(when: Spanned<WhenText>, source: ConfigText<'_>) -> Result<
         }
         (None, None, Some(absent), None) => {
             check_no_timing_keys(key, text.until.as_ref(), text.hold.as_ref(), source)?;
-            let after_milli_intervals = check_interval_multiple(key, absent, source)?;
+            if text.over.is_some() {
+                let message =
+                    format!("`{key}` takes no `over`; for a fixed duration, write `{key} = \"5m\"`");
+                return Err(source.error(absent.span(), message));
+            }
+            let after_milli_intervals = check_silence_limit(key, absent, source)?;
             return Ok(match text.inactive {
                 Some(_) => Condition::Inactivity { after_milli_intervals },
                 None => Condition::Absence { after_milli_intervals },
@@ -594,18 +599,19 @@ fn check_no_timing_keys(
     Ok(())
 }
 
-/// Validates a multiple of a series' learned sample interval and returns it in thousandths.
-fn check_interval_multiple(
+/// Validates a limit on silence, and returns it in thousandths of an interval. A duration is one interval.
+fn check_silence_limit(
     key: &str,
-    intervals: &Spanned<Decimal>,
+    limit: &Spanned<SilenceLimit>,
     source: ConfigText<'_>,
 ) -> Result<u32, ConfigError> {
-    to_thousandths(intervals.get_ref()).filter(|milli| (1000..=1_000_000).contains(milli)).ok_or_else(|| {
+    let SilenceLimit::Intervals(intervals) = limit.get_ref() else { return Ok(1000) };
+    to_thousandths(intervals).filter(|milli| (1000..=1_000_000).contains(milli)).ok_or_else(|| {
         let message = format!(
             "`{key}` is a multiple of the series' usual sample interval and must be 1 to 1000, with at \
                  most three decimal places"
         );
-        source.error(intervals.span(), message)
+        source.error(limit.span(), message)
     })
 }
 

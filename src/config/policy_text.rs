@@ -327,17 +327,11 @@ fn write_condition(
                 "when = {{ {side} = \"{enter}\", until = \"{leave}\", for = \"{hold}\"{over} }}"
             ));
         }
-        Condition::Inactivity { after_milli_intervals } => {
-            lines.write_line(format_args!(
-                "when = {{ inactive = \"{}\" }}",
-                format_thousandths(*after_milli_intervals)
-            ));
-        }
-        Condition::Absence { after_milli_intervals } => {
-            lines.write_line(format_args!(
-                "when = {{ absent = \"{}\" }}",
-                format_thousandths(*after_milli_intervals)
-            ));
+        Condition::Absence { after_milli_intervals } | Condition::Inactivity { after_milli_intervals } => {
+            let key = if matches!(condition, Condition::Absence { .. }) { "absent" } else { "inactive" };
+            let limit =
+                over.map_or_else(|| format_thousandths(*after_milli_intervals).to_string(), format_duration);
+            lines.write_line(format_args!("when = {{ {key} = \"{limit}\" }}"));
         }
         Condition::Capacity(capacity) => write_capacity_model(lines, capacity),
         Condition::Goal(goal) => write_goal(lines, goal),

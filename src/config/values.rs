@@ -7,11 +7,18 @@ use serde::{
 use std::fmt;
 
 use quorate_documents::observation::AttributeValue;
-use quorate_types::Quantity;
+use quorate_types::{Millis, Quantity, parse_duration};
 
 /// A decimal number, written as a TOML number or, for exact precision, as a string.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Decimal(pub(crate) Quantity);
+
+/// How long a series may be silent: a multiple of its interval, or a duration.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum SilenceLimit {
+    Intervals(Decimal),
+    Duration(Millis),
+}
 
 /// An attribute value to match: a string, an integer or a boolean.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +46,18 @@ impl<'de> Deserialize<'de> for Decimal {
             }
         }
         deserializer.deserialize_any(DecimalVisitor)
+    }
+}
+
+impl<'de> Deserialize<'de> for SilenceLimit {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let value = toml::Value::deserialize(deserializer)?;
+        let duration = value.as_str().and_then(parse_duration).map(Self::Duration);
+        Decimal::deserialize(value).map(Self::Intervals).ok().or(duration).ok_or_else(|| {
+            Error::custom(
+                "expected a multiple of the series' interval, such as 1.5, or a duration, such as \"5m\"",
+            )
+        })
     }
 }
 

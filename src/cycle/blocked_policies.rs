@@ -106,8 +106,7 @@ pub fn policies_with_stopped_series(
     readings: &[IndicatorReading],
 ) -> impl Iterator<Item = BlockedPolicy> {
     genesis.declarations().filter_map(|(declared, indices)| {
-        let watches_silence =
-            matches!(declared.condition, Condition::Absence { .. } | Condition::Inactivity { .. });
+        let watches_silence = declared.condition.watches_silence();
         let reads_level =
             matches!(declared.indicator.statistic, Statistic::Last | Statistic::Min | Statistic::Max);
         let readings = readings.get(indices).filter(|_| reads_level && !watches_silence)?;

@@ -222,6 +222,12 @@ pub enum Condition {
 }
 
 impl Condition {
+    /// Returns whether the condition is `absent` or `inactive`.
+    #[must_use]
+    pub const fn watches_silence(&self) -> bool {
+        matches!(self, Self::Absence { .. } | Self::Inactivity { .. })
+    }
+
     /// Returns the metric queries that the condition reads in addition to the policy's main query.
     #[must_use]
     pub fn additional_indicators(&self) -> Vec<&Indicator> {
@@ -603,10 +609,25 @@ pub struct Policy {
     pub for_each: Option<Box<ForEach>>,
     /// The period over which the metric's increases are summed, or `None` for a single window (since rules
     /// version 2).
+    ///
+    /// With [`Condition::Absence`] or [`Condition::Inactivity`] of exactly one interval, it is the length of that
+    /// interval (since rules version 4).
     pub over: Option<Millis>,
 }
 
 impl Policy {
+    /// Returns the period across which the policy sums events, if it does.
+    #[must_use]
+    pub fn summed_period(&self) -> Option<Millis> {
+        self.over.filter(|_| !self.condition.watches_silence())
+    }
+
+    /// Returns the fixed duration of silence after which the policy fires, if it has one.
+    #[must_use]
+    pub fn silence_duration(&self) -> Option<Millis> {
+        self.over.filter(|_| self.condition.watches_silence())
+    }
+
     /// Returns the selectors of all series that the policy reads.
     #[must_use]
     pub fn selectors(&self) -> Vec<&Selector> {

@@ -23,7 +23,8 @@ pub enum IndicatorReading {
         /// The event time since which the series has had no samples, or `None` if it never had any. It is the
         /// end of the newest window in which samples arrived or may have been missed.
         since: Option<UnixMillis>,
-        /// The learned interval between samples, in milliseconds, or 0 if none has been learned yet.
+        /// The learned interval between samples, in milliseconds, or 0 if none has been learned yet. For an
+        /// `absent` or `inactive` policy with a duration, it is that duration.
         learned_interval_ms: u64,
     },
     /// There are too few usable reports to determine a value.

@@ -239,6 +239,8 @@ capabilities! {
     symptoms_follow_the_whole_interval since 3;
     /// Policies may use `inactive` (FOLD-R8).
     has_inactivity_condition since 3;
+    /// `absent` and `inactive` may be a duration instead of a multiple of the series' interval (FOLD-R10).
+    measures_silence_by_duration since 4;
     /// After a window in which samples may have been missed, a series must again have no samples for the full
     /// period before its absence is reported (ANA-A5).
     absence_is_proven_again since 3;

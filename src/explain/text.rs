@@ -191,10 +191,19 @@ pub fn describe_indicator(indicator: &Indicator) -> String {
     format!("{statistic} of {}, {combine}", describe_selector(&indicator.selector))
 }
 
-/// Describes when a condition holds, such as "at least 20 for 60 s, until it is down to 5".
+/// Describes when a policy's condition holds, such as "at least 20 for 60 s, until it is down to 5".
 #[must_use]
-pub fn describe_condition(condition: &Condition) -> String {
-    match condition {
+pub fn describe_condition(policy: &Policy) -> String {
+    if let Some(calendar) = policy.calendar_condition() {
+        return calendar.to_string();
+    }
+    let silence_limit = |milli_intervals: u32| {
+        let whole = milli_intervals / 1000;
+        let thousandths = milli_intervals % 1000;
+        let multiple = || format!("{whole}.{thousandths:03} times the series' usual interval");
+        policy.silence_duration().map_or_else(multiple, format_duration)
+    };
+    match &policy.condition {
         Condition::Threshold { side, enter, leave, hold } => {
             let (from, back) = match side {
                 ThresholdSide::Above => ("at least", "down to"),
@@ -208,12 +217,10 @@ pub fn describe_condition(condition: &Condition) -> String {
             format!("{from} {enter}{hold}, until it is {back} {leave}")
         }
         Condition::Inactivity { after_milli_intervals } => {
-            let (whole, thousandths) = (after_milli_intervals / 1000, after_milli_intervals % 1000);
-            format!("silent or not rising for {whole}.{thousandths:03} times the series' usual interval")
+            format!("silent or not rising for {}", silence_limit(*after_milli_intervals))
         }
         Condition::Absence { after_milli_intervals } => {
-            let (whole, thousandths) = (after_milli_intervals / 1000, after_milli_intervals % 1000);
-            format!("silent for {whole}.{thousandths:03} times the series' usual sample interval")
+            format!("silent for {}", silence_limit(*after_milli_intervals))
         }
         Condition::Conservation { outflow, stock, tolerance, over } => format!(
             "the inflow minus the outflow {} must match the change in the stock {}, within \
@@ -295,7 +302,7 @@ pub fn describe_reading(reading: &IndicatorReading) -> String {
         IndicatorReading::NoSamples { since: None, .. } => "no samples yet".to_owned(),
         IndicatorReading::NoSamples { since: Some(since), learned_interval_ms } => {
             let interval = format_duration(Millis::new(*learned_interval_ms));
-            format!("no samples since {}, the usual sample interval is {interval}", Utc(*since))
+            format!("no samples since {}, the expected interval is {interval}", Utc(*since))
         }
         IndicatorReading::Unknown => "too few valid reports from replicas".to_owned(),
     }

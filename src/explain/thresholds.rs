@@ -27,8 +27,10 @@ impl PolicyThresholds {
         } else {
             None
         };
-        let over = policy.over.map(|over| format!(", over the last {}", crate::text::format_duration(over)));
-        let condition = calendar.map_or_else(|| describe_condition(&policy.condition), |it| it.to_string());
+        let over = policy
+            .summed_period()
+            .map(|over| format!(", over the last {}", crate::text::format_duration(over)));
+        let condition = describe_condition(policy);
         Self {
             policy: policy.name.clone(),
             target: policy.action.as_ref().map(|action| action.target.clone()),

@@ -433,8 +433,7 @@ impl<'a> CyclePlanner<'a> {
         if let Condition::Expression { expression, .. } = &policy.condition {
             return self.expression_no_finding_reason(index, expression);
         }
-        let needs_interval =
-            matches!(policy.condition, Condition::Absence { .. } | Condition::Inactivity { .. });
+        let needs_interval = policy.condition.watches_silence();
         let read = self.snapshot.genesis.readings_for_policy(index, &self.snapshot.readings);
         if read.iter().any(|reading| matches!(reading, IndicatorReading::NoSamples { since: None, .. })) {
             return QuietReason::NeverSeen;

@@ -57,7 +57,7 @@ pub(super) fn check_then_clause(
     // it expires.
     let default_within = if cooldown == Millis::ZERO { expiry } else { cooldown };
     // A count over a period then needs that whole period to drop the events from before the plan.
-    let default_within = default_within.plus(policy.over.unwrap_or(Millis::ZERO));
+    let default_within = default_within.plus(policy.summed_period().unwrap_or(Millis::ZERO));
     let verify_within = then.verify_within.as_ref().map_or(default_within, |within| within.get_ref().0);
     if verify_within == Millis::ZERO {
         let error_span = then.verify_within.as_ref().map_or(error_span, Spanned::span);

@@ -2,7 +2,7 @@
 //! elsewhere. Invariant: unknown keys are rejected.
 
 use serde::Deserialize;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use toml::Spanned;
 
 use super::{
@@ -10,13 +10,13 @@ use super::{
     governance::{ProposalsText, ProposerText},
     limit::LimitText,
 };
-use crate::values::{AttributeLiteral, Decimal};
+use crate::values::{AttributeLiteral, Decimal, SilenceLimit};
 use quorate_documents::{
     plan::OnStale,
     policy::{DetectorSpec, IfWorse, PolicyMode, Risk, SeriesAggregation, Statistic, TargetLabels},
 };
 use quorate_runtime::config_file::DurationText;
-use quorate_types::{Digest, Sensitivity, ShortName, SourceId, TargetId};
+use quorate_types::{Digest, Millis, Sensitivity, ShortName, SourceId, TargetId};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -57,6 +57,7 @@ pub(super) struct CycleText {
     pub(super) series_limit: Option<u32>,
     pub(super) checkpoint_interval: Option<u64>,
     pub(super) changing_at_once: Option<Spanned<Decimal>>,
+    pub(super) ha_labels: Option<Spanned<BTreeSet<String>>>,
 }
 
 #[derive(Clone, Deserialize)]
@@ -223,8 +224,8 @@ pub(super) struct WhenText {
     #[serde(rename = "for")]
     pub(super) hold: Option<Spanned<DurationText>>,
     pub(super) over: Option<DurationText>,
-    pub(super) absent: Option<Spanned<Decimal>>,
-    pub(super) inactive: Option<Spanned<Decimal>>,
+    pub(super) absent: Option<Spanned<SilenceLimit>>,
+    pub(super) inactive: Option<Spanned<SilenceLimit>>,
     pub(super) capacity: Option<Spanned<CapacityText>>,
     pub(super) goal: Option<Spanned<GoalText>>,
     pub(super) unusual: Option<Spanned<DetectorSpec>>,
@@ -238,6 +239,16 @@ pub(super) struct WhenText {
 }
 
 impl WhenText {
+    /// Returns the period of the condition: `over`, or else the duration of `absent` or `inactive`.
+    pub(super) fn period(&self) -> Option<Millis> {
+        let silence = self.absent.as_ref().or(self.inactive.as_ref()).map(Spanned::get_ref);
+        match (self.over, silence) {
+            (Some(over), _) => Some(over.0),
+            (None, Some(SilenceLimit::Duration(duration))) => Some(*duration),
+            (None, Some(SilenceLimit::Intervals(_)) | None) => None,
+        }
+    }
+
     /// Returns whether the condition has a threshold, `absent`, `inactive`, a capacity model or a goal.
     pub(super) const fn has_non_detector_condition(&self) -> bool {
         let has_threshold = self.above.is_some() || self.below.is_some() || self.until.is_some();

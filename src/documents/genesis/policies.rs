@@ -120,6 +120,14 @@ pub fn check_event_count_period(policy: &Policy) -> Result<(), &'static str> {
         );
     }
     let Some(over) = policy.over else { return Ok(()) };
+    if let Condition::Absence { after_milli_intervals: 1000 }
+    | Condition::Inactivity { after_milli_intervals: 1000 } = policy.condition
+    {
+        let is_in_range = over > Millis::ZERO && over <= MAX_EVENT_COUNT_PERIOD;
+        return is_in_range
+            .then_some(())
+            .ok_or("the duration of `absent` or `inactive` must be more than 0 and at most 31 days");
+    }
     let is_sum = (policy.indicator.statistic, policy.indicator.combine)
         == (Statistic::Increase, SeriesAggregation::Sum);
     if !is_sum || !matches!(policy.condition, Condition::Threshold { .. }) {
@@ -415,6 +423,13 @@ fn check_rules(rules: Rules, policy: &Policy) -> Result<(), &'static str> {
     };
     if (policy.for_each.is_some() || policy.over.is_some()) && !rules.policies_have_for_each_and_over() {
         return Err("`for_each` and `over` need rules 2, but this cluster uses rules 1");
+    }
+    // Release 0.2.0 can decode such a policy, so it must be refused here and not as an unsupported setting.
+    if policy.silence_duration().is_some() && !rules.measures_silence_by_duration() {
+        return Err(
+            "a duration for `absent` or `inactive` needs rules 4: see docs/upgrade.md, or use a multiple of the \
+             series' interval",
+        );
     }
     if let Some(why) = policy.unsupported_setting(rules) {
         return Err(why);

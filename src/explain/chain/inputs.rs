@@ -141,7 +141,8 @@ impl ChainWalk<'_> {
         };
         let source = indicator.selector.source.as_ref().map_or("any source", |source| source.as_str());
         // A sum over a period has a value in every window, even without samples.
-        let what = if self.policy.over.is_some() { "events counted up to" } else { "last samples by" };
+        let what =
+            if self.policy.summed_period().is_some() { "events counted up to" } else { "last samples by" };
         self.pass(
             Link::Telemetry,
             format!("{source}, {what} {}, {} reported", format_time(sampled), self.reporters()),
@@ -153,7 +154,7 @@ impl ChainWalk<'_> {
         let detail = format!(
             "{} is not precise enough to decide: {}",
             describe_reading(&self.reading()),
-            describe_condition(&self.policy.condition)
+            describe_condition(self.policy)
         );
         Obstacle::new((Link::Reading, StepState::Blocked), "undecided", "its metric value is too imprecise", detail)
             .next("`quorate status --details` shows lost samples, replicas that disagree and wide histogram buckets")
@@ -203,7 +204,7 @@ impl ChainWalk<'_> {
             .until(Some(started.plus(hold)));
         }
         let detail =
-            format!("reads {}; fires when: {}", describe_reading(&reading), describe_condition(condition));
+            format!("reads {}; fires when: {}", describe_reading(&reading), describe_condition(self.policy));
         Obstacle::new((Link::Condition, StepState::Quiet), "no_symptom", "its condition is not met", detail)
     }
 }

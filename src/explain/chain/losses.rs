@@ -96,7 +96,7 @@ impl<'a> ChainWalk<'a> {
         let since = match reading {
             IndicatorReading::Fresh(_) | IndicatorReading::Held { .. } => {
                 // A sum over a period has a value even without samples.
-                if self.policy.over.is_some()
+                if self.policy.summed_period().is_some()
                     && let SourceState::SilentSince(since) = source()
                 {
                     return Some(Loss::SourceSilent(since));
@@ -166,7 +166,7 @@ impl<'a> ChainWalk<'a> {
     }
 
     pub(super) const fn watches_silence(&self) -> bool {
-        matches!(self.policy.condition, Condition::Absence { .. } | Condition::Inactivity { .. })
+        self.policy.condition.watches_silence()
     }
 
     const fn sizes_a_pool(&self) -> bool {

@@ -107,6 +107,9 @@
 //!   and FOLD-R3. A value without a new sample gives `Held`. For a policy that waits for silence, it does so only for
 //!   1.5 export intervals. The sum of FOLD-R6 is a range, whose lower end has only the increases that start inside
 //!   the period.
+//! - **FOLD-R10** Under rules 4, a reading without samples states the interval in which silence is measured: the
+//!   policy's own duration, or else the export interval. For `inactive`, the latter is raised to the median of the
+//!   last three gaps between increases, and is unknown until there is one.
 //!
 //! # Plans
 //!

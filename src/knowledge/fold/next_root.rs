@@ -81,9 +81,11 @@ pub fn verify_next_root(
         .map_err(|error| RootRefusal::NotVerified(error.to_string()))?;
     check_succession(committee, next.committee(), next.root(), now)?;
     let (least, asked) = (genesis.rules, next.root().rules.unwrap_or_default());
-    let rules = Rules::from_number(asked)
-        .filter(|rules| *rules >= least)
-        .ok_or(RootRefusal::Rules { asked, least: least.number(), newest: Rules::NEWEST.number() })?;
+    let rules = Rules::from_number(asked).filter(|rules| *rules >= least).ok_or(RootRefusal::Rules {
+        asked,
+        least: least.number(),
+        newest: Rules::NEWEST.number(),
+    })?;
     let in_force = |why: &dyn fmt::Display| RootRefusal::InForce(why.to_string());
     let begun = Genesis { rules, ..genesis.clone() }.with_epoch_parameters(next.root().parameters);
     if !genesis.rules.roots_change_parameters() && begun.parameters != genesis.parameters {

@@ -1,5 +1,5 @@
 //! Turns the merged value of each indicator into a reading, using the indicator's history from earlier
-//! windows (rules FOLD-R1 to FOLD-R9).
+//! windows (rules FOLD-R1 to FOLD-R10).
 
 mod before_rules_4;
 
@@ -46,6 +46,8 @@ pub(super) struct IndicatorUsage {
     pub(super) increases: IncreaseMode,
     /// The kind of silence that the policy waits for, if any.
     pub(super) silence: Option<Silence>,
+    /// The interval in which the policy expects a sample, if it states one (FOLD-R10).
+    stated_interval: Option<Millis>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,6 +71,7 @@ pub(super) fn indicator_usages(genesis: &Genesis) -> impl Iterator<Item = Indica
         } else {
             matches!(policy.condition, Condition::Inactivity { .. }).then_some(Silence::NoIncrease)
         },
+        stated_interval: policy.silence_duration(),
     })
 }
 
@@ -180,7 +183,11 @@ impl IndicatorHistory {
                 Some(IndicatorReading::Held { value, since })
             }
             MergeOutcome::NoSamples if usage.silence.is_some() => {
-                last_value.filter(|_| age.is_some_and(|age| age.times(2) <= self.learned_interval().times(3)))
+                let usual = self.usual_interval(usage, parameters.window);
+                let is_due = |age: Millis| {
+                    age.times(2) > usual.times(3) || usage.stated_interval.is_some_and(|stated| age >= stated)
+                };
+                last_value.filter(|_| age.is_some_and(|age| !is_due(age)))
             }
             // A histogram that is exported without new values has no mean or quantile.
             MergeOutcome::NoSamples => last_value.filter(|_| {
@@ -189,7 +196,11 @@ impl IndicatorHistory {
                     && age <= Some(parameters.longest_hold)
             }),
         };
-        let reading = reading.unwrap_or_else(|| self.silence(parameters));
+        let reading = reading.unwrap_or_else(|| {
+            let interval =
+                usage.stated_interval.unwrap_or_else(|| self.usual_interval(usage, parameters.window));
+            self.silence(interval, parameters)
+        });
         match reading {
             _ if finality == Finality::Unconfirmed => self.mark_uncertain(window), // FOLD-R4
             IndicatorReading::Unknown => self.mark_uncertain(window),              // FOLD-R4
@@ -208,14 +219,29 @@ impl IndicatorHistory {
         self.distances.push_back(interval.as_millis());
     }
 
-    /// Returns the reading of an indicator that has no value.
-    fn silence(&self, parameters: &Parameters) -> IndicatorReading {
+    /// Returns the interval in which silence is measured, or zero if it is not known yet (FOLD-R10).
+    fn usual_interval(&self, usage: IndicatorUsage, window: Millis) -> Millis {
+        let exports = self.learned_interval();
+        if usage.silence != Some(Silence::NoIncrease) || exports == Millis::ZERO {
+            return exports;
+        }
+        // A counter may rise less often than it is exported. The median ignores the gap of one incident.
+        let times = self.values.iter().map(|value| value.window.start(window));
+        let mut gaps: Vec<Millis> =
+            times.clone().zip(times.skip(1)).map(|(one, next)| next.since(one)).collect();
+        gaps.sort_unstable();
+        let middle = gaps.len().checked_sub(1).and_then(|last| gaps.get(last / 2));
+        middle.map_or(Millis::ZERO, |gap| exports.max(*gap))
+    }
+
+    /// Returns the reading of an indicator that has no value, and whose samples are expected every `interval`.
+    fn silence(&self, interval: Millis, parameters: &Parameters) -> IndicatorReading {
         // FOLD-R5: an uncertain window may contain a sample that was not observed.
         let newest =
             self.values.back().map(|last| self.last_uncertain.unwrap_or(last.window).max(last.window));
         IndicatorReading::NoSamples {
             since: newest.map(|window| window.end_time(parameters.window)),
-            learned_interval_ms: self.learned_interval().as_millis(),
+            learned_interval_ms: interval.as_millis(),
         }
     }
 

@@ -193,11 +193,9 @@ impl PolicyExplanation {
             policy: policy.name.clone(),
             reads: describe_inputs(policy, |_, indicator| describe_indicator(indicator))
                 + &policy
-                    .over
+                    .summed_period()
                     .map_or_else(String::new, |over| format!(", over the last {}", format_duration(over))),
-            condition: policy
-                .calendar_condition()
-                .map_or_else(|| describe_condition(&policy.condition), |condition| condition.to_string()),
+            condition: describe_condition(policy),
             saw: describe_inputs(policy, |input, _| {
                 readings.get(input).map_or_else(|| "nothing".to_owned(), describe_reading)
             }),

@@ -51,7 +51,7 @@ impl IndicatorHistory {
     fn reading_without_samples(&self, window: WindowIndex, genesis: &Genesis) -> IndicatorReading {
         let (learned, parameters) = (self.learned_interval(), &genesis.parameters);
         let Some(IndicatorObservation { window: last, value }) = self.values.back().copied() else {
-            return self.silence(parameters);
+            return self.silence(self.learned_interval(), parameters);
         };
         let since = last.end_time(parameters.window);
         let age = window.end_time(parameters.window).since(since);
@@ -65,7 +65,7 @@ impl IndicatorHistory {
         if age.times(2) <= recent.max().unwrap_or(learned).times(3) && age <= parameters.longest_hold {
             IndicatorReading::Held { value, since }
         } else {
-            self.silence(parameters)
+            self.silence(self.learned_interval(), parameters)
         }
     }
 
