@@ -60,6 +60,7 @@ fn render_with_targets(genesis: &Genesis, put_tables: impl Fn(&mut PolicyTextWri
     lines.write_key("series_limit", parameters.series_limit);
     lines.write_key("checkpoint_interval", parameters.checkpoint_interval);
     lines.write_key("changing_at_once", format_thousandths(parameters.changing_milli));
+    lines.write_key("ha_labels", Some(&genesis.governance.ha_labels).filter(|labels| !labels.is_empty()));
     put_tables(&mut lines);
     for BoundSource { id, owner } in &genesis.sources {
         lines.write_line("\n[[source]]");

@@ -1,9 +1,10 @@
 //! The settings that decide when targets may change and who may propose a change: calendars, proposers and the
-//! approvals of proposals (since rules version 3).
+//! approvals of proposals (since rules version 3). They also include the cluster's settings that later rules added.
 //!
 //! They are signed and changed together with the policies.
 
 mod calendar;
+mod encoding;
 mod proposer;
 
 use borsh::{BorshDeserialize, BorshSerialize};
@@ -24,6 +25,10 @@ use crate::{
 };
 use quorate_types::{Digest, Millis, Quantity, ShortName, TargetId};
 
+/// The labels with which the Prometheus operator, and Mimir and Cortex, tell the servers of a high-availability pair apart.
+pub const STANDARD_HA_LABELS: [&str; 2] = ["prometheus_replica", "__replica__"];
+/// The maximum number of further such labels. Every label of every remote-write series is compared with each.
+const MAX_HA_LABELS: usize = 8;
 /// The name of the series that stands for a calendar in a policy's condition.
 const CALENDAR_SERIES: &str = "quorate.calendar";
 /// The maximum encoded size of these settings, so that they fit into one request together with some policies.
@@ -36,7 +41,7 @@ const MAX_PROPOSERS: usize = 64;
 const MAX_DURATION: Millis = Millis::from_secs(31 * 86_400);
 
 /// The calendars, the proposers and the settings for proposals.
-#[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Governance {
     pub proposals: ProposalSettings,
     /// The scripts and AI agents that may propose changes, by name.
@@ -44,6 +49,9 @@ pub struct Governance {
     pub calendars: BTreeMap<String, Calendar>,
     /// The policies that may act only during or outside a calendar, by the policy's declared name.
     pub schedules: BTreeMap<String, Schedule>,
+    /// The labels that tell the Prometheus servers of a high-availability pair apart, besides [`STANDARD_HA_LABELS`]
+    /// (since rules version 4).
+    pub ha_labels: BTreeSet<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
@@ -178,6 +186,28 @@ impl Governance {
         owners
     }
 
+    /// Returns an error message if a setting needs newer rules than `rules`.
+    #[must_use]
+    pub fn unsupported_setting(&self, rules: Rules) -> Option<&'static str> {
+        (!self.ha_labels.is_empty() && !rules.has_ha_labels_setting())
+            .then_some("`ha_labels` needs rules 4: see docs/upgrade.md")
+    }
+
+    fn check_ha_labels(&self) -> Result<(), &'static str> {
+        let is_reserved = |label: &String| ["__name__", "job", "instance", "le"].contains(&label.as_str());
+        if self.ha_labels.len() > MAX_HA_LABELS
+            || self.ha_labels.iter().any(|label| check_name(label).is_err())
+        {
+            Err("`ha_labels` takes at most 8 label names of 1 to 64 characters")
+        } else if self.ha_labels.iter().any(is_reserved) {
+            Err(
+                "`ha_labels` cannot contain `__name__`, `job`, `instance` or `le`, because they identify a series",
+            )
+        } else {
+            Ok(())
+        }
+    }
+
     /// Validates the settings against the declared policies and the raw `keys` of the agents and relays.
     pub(crate) fn check(
         &self,
@@ -187,6 +217,9 @@ impl Governance {
     ) -> Result<(), GovernanceError> {
         let error = |table, name: &str, why: String| GovernanceError { table, name: name.to_owned(), why };
         let has_policy = |name: &str| policies.iter().any(|policy| policy.name == name);
+        if let Some(why) = self.unsupported_setting(rules).or(self.check_ha_labels().err()) {
+            return Err(error("cycle", "", why.to_owned()));
+        }
         if !rules.accepts_proposals() && !self.is_default() {
             return Err(error(
                 "calendars and proposals",

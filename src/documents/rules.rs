@@ -157,6 +157,8 @@ capabilities! {
     /// The Prometheus remote write receiver drops the labels that distinguish the two servers of a
     /// high-availability pair, so both feed the same series (REMOTE-6).
     drops_prometheus_replica_labels since 2;
+    /// The setting `ha_labels` names further such labels (REMOTE-6).
+    has_ha_labels_setting since 4;
     /// A small decrease of a counter is not treated as a counter reset. Under earlier rules, every decrease
     /// is.
     tolerates_small_counter_drops since 2;

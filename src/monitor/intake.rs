@@ -306,6 +306,12 @@ impl Monitor {
         self.lookback = lookback;
     }
 
+    /// Records that series may arrive under other names from `now` on. The values under their old names then become
+    /// doubtful, so that a sum does not count both.
+    pub fn record_renamed_series(&mut self, now: UnixMillis) {
+        self.recent_losses.record_scope(&LossScope::All, |_| true, now);
+    }
+
     /// Creates a dedicated partition (separate state and quotas) for a source. The source's name must come
     /// from trusted configuration, not from a client. Returns whether the partition is new.
     pub fn reserve_partition(&mut self, source: &SourceId) -> bool {

@@ -79,12 +79,15 @@ pub(super) fn check_governance(
         max_hold: text.max_hold.map_or(defaults.max_hold, |it| it.0),
         verify_within: text.verify_within.map_or(defaults.verify_within, |it| it.0),
     };
+    let ha_labels = file.cycle.as_ref().and_then(|cycle| cycle.get_ref().ha_labels.as_ref());
     let mut governance = Governance {
         proposals,
+        ha_labels: ha_labels.map(Spanned::get_ref).cloned().unwrap_or_default(),
         calendars: check_calendars(&file.calendar, &file.time_zone, source)?,
         ..Governance::default()
     };
     let mut names: Vec<_> = file.calendar.iter().map(|it| ("calendar", it.name.clone())).collect();
+    names.extend(ha_labels.map(|labels| ("cycle", Spanned::new(labels.span(), String::new()))));
     for text in &file.proposer {
         let proposer = Proposer {
             ed25519: text.key.0,

@@ -38,8 +38,10 @@ impl PolicyList {
         if self.governance().is_some() && !rules.accepts_proposals() {
             return Some("calendars and proposals need rules 3: see docs/upgrade.md");
         }
-        self.0.iter().find_map(|item| {
-            if let PolicyListEntry::New(policy) = item { policy.unsupported_setting(rules) } else { None }
+        self.0.iter().find_map(|item| match item {
+            PolicyListEntry::Kept(_) => None,
+            PolicyListEntry::New(policy) => policy.unsupported_setting(rules),
+            PolicyListEntry::Governance(governance) => governance.unsupported_setting(rules),
         })
     }
 

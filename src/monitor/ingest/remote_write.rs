@@ -17,8 +17,9 @@
 //! - **REMOTE-5** Metadata that declares a counter or a gauge overrides the name (rules version 2).
 //!   Prometheus sends metadata once a minute. Vector sends it in every body, after the samples that it
 //!   describes. Exemplars are skipped. Native histograms are not part of 1.0 and are rejected individually.
-//! - **REMOTE-6** The labels in [`labels::REPLICA_LABELS`] identify which server of a high-availability pair
-//!   did the scrape. They are dropped, so that both servers write to the same series (rules version 2).
+//! - **REMOTE-6** The labels in [`STANDARD_HA_LABELS`] (rules version 2) and in the setting `ha_labels` (rules version 4)
+//!   identify which server of a high-availability pair did the scrape. They are dropped, so that both servers write to
+//!   the same series.
 //! - **REMOTE-7** A series' type comes from the first of these that gives one: its `__type__` label,
 //!   metadata, the active policies, its name (rules version 3). A metric that policies and targets read only
 //!   as a level is a gauge, and one that they read only as an increase is a counter. If they read it both
@@ -48,7 +49,7 @@ use crate::body::{
     decompress_snappy,
     wire::{Field, FieldReader, ProtobufError},
 };
-use quorate_documents::rules::Rules;
+use quorate_documents::{governance::STANDARD_HA_LABELS, rules::Rules};
 use quorate_monitor::{Batch, MetricKind, PointContext, PointRole, RefusalReason, SenderId, Temporality};
 
 /// The metric name suffixes that indicate a counter.
@@ -95,8 +96,17 @@ pub(crate) struct DecodeContext {
     pub(crate) rules: Rules,
     /// The metric types that the client declared in earlier metadata.
     pub(crate) types: Arc<DeclaredTypes>,
-    /// The metric types that the active policies imply.
+    /// What the active policies and settings imply about series.
     pub(crate) hints: Arc<TypeHints>,
+}
+
+impl DecodeContext {
+    /// Returns whether a label only tells the servers of a pair apart (REMOTE-6).
+    #[inline]
+    fn is_ha_label(&self, name: &str) -> bool {
+        self.rules.drops_prometheus_replica_labels() && STANDARD_HA_LABELS.contains(&name)
+            || self.hints.ha_labels.iter().any(|label| label == name)
+    }
 }
 
 impl Default for DecodeContext {
@@ -242,7 +252,7 @@ impl<'a> WriteRequestReader<'_, 'a> {
 
     fn read_series(&mut self, message: PositionedMessage<'a>) -> Result<(), RemoteWriteError> {
         // Read the labels first, because they may appear after the samples.
-        let rest = self.labels.read(message, self.context.rules)?;
+        let rest = self.labels.read(message, self.context)?;
         let SeriesLabels { name, job, .. } = self.labels;
         let sender = self.begin_sender(job);
         let mut is_replaced = false;

@@ -211,6 +211,8 @@ pub struct MonitorHandle {
     named_sources: watch::Sender<BTreeSet<SourceId>>,
     selection: watch::Sender<Option<Arc<SeriesSelection>>>,
     lookback: watch::Sender<Millis>,
+    /// Signals that series are decoded under other names from now on.
+    renamed: watch::Sender<()>,
     clock: fn() -> UnixMillis,
 }
 
@@ -267,6 +269,7 @@ pub(crate) fn create_task(monitor: Monitor, clock: fn() -> UnixMillis) -> (Monit
         named_sources: watch::Sender::default(),
         selection: watch::Sender::default(),
         lookback: watch::Sender::default(),
+        renamed: watch::Sender::default(),
         clock,
     };
     let owner = MonitorTask {
@@ -280,6 +283,7 @@ pub(crate) fn create_task(monitor: Monitor, clock: fn() -> UnixMillis) -> (Monit
         named_sources: handle.named_sources.subscribe(),
         selection: handle.selection.subscribe(),
         lookback: handle.lookback.subscribe(),
+        renamed: handle.renamed.subscribe(),
         log_state: BTreeMap::new(),
     };
     (handle, owner)
@@ -300,6 +304,7 @@ pub(crate) struct MonitorTask {
     named_sources: watch::Receiver<BTreeSet<SourceId>>,
     selection: watch::Receiver<Option<Arc<SeriesSelection>>>,
     lookback: watch::Receiver<Millis>,
+    renamed: watch::Receiver<()>,
     /// The log rate limits for each source. The key `None` covers all sources that are not tracked
     /// individually because they have no series.
     log_state: BTreeMap<Option<SourceId>, SourceLogState>,
@@ -394,6 +399,10 @@ impl MonitorTask {
         }
         if self.lookback.has_changed().unwrap_or(false) {
             self.monitor.set_lookback(*self.lookback.borrow_and_update());
+        }
+        if self.renamed.has_changed().unwrap_or(false) {
+            self.renamed.mark_unchanged();
+            self.monitor.record_renamed_series((self.clock)());
         }
         if self.selection.has_changed().unwrap_or(false) {
             let selection = self.selection.borrow_and_update().clone();
@@ -560,7 +569,10 @@ impl MonitorHandle {
     /// reports. Also sets the metric types and the lookback. The change applies before any later request.
     pub fn set_sources_from_genesis(&self, genesis: &Genesis) {
         self.lookback.send_replace(genesis.parameters.longest_hold);
-        self.type_hints.send_replace(Arc::new(TypeHints::from_genesis(genesis)));
+        let before = self.type_hints.send_replace(Arc::new(TypeHints::from_genesis(genesis)));
+        if !before.ha_labels.iter().eq(&genesis.governance.ha_labels) {
+            self.renamed.send_replace(());
+        }
         self.set_named_sources(genesis.named_sources().into_iter().cloned().collect());
     }
 

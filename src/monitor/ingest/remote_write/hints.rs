@@ -20,6 +20,8 @@ pub struct TypeHints {
     /// For each name that a part of a classic histogram can have, the names under which policies read its quantiles,
     /// each with the sources that they name (REMOTE-8).
     histograms: BTreeMap<String, BTreeMap<String, BTreeSet<Option<SourceId>>>>,
+    /// The setting `ha_labels` (REMOTE-6).
+    pub(crate) ha_labels: Vec<String>,
 }
 
 /// Whether policies and targets use one metric as a counter or as a gauge. Selectors that name a source are
@@ -43,7 +45,8 @@ impl TypeHints {
     /// targets imply.
     #[must_use]
     pub fn from_genesis(genesis: &Genesis) -> Self {
-        let mut hints = Self::default();
+        let ha_labels = genesis.governance.ha_labels.iter().cloned().collect();
+        let mut hints = Self { ha_labels, ..Self::default() };
         for indicator in genesis.indicators() {
             match indicator.statistic {
                 Statistic::Last | Statistic::Min | Statistic::Max | Statistic::Mean => {

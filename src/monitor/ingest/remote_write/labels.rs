@@ -3,13 +3,8 @@
 //! Labels make up most of a body, so their usual encoding has a fast path. Invariant: the fast path gives the
 //! same result as the general path, and falls back to it for all other input, including errors.
 
-use super::{PositionedMessage, RemoteWriteError, error_at, for_each_message};
+use super::{DecodeContext, PositionedMessage, RemoteWriteError, error_at, for_each_message};
 use crate::body::{MAX_ATTRIBUTES, wire::ProtobufError};
-use quorate_documents::rules::Rules;
-
-/// The labels that distinguish the servers of a high-availability pair: one used by the Prometheus operator,
-/// and one by Mimir and Cortex.
-pub(super) const REPLICA_LABELS: [&str; 2] = ["prometheus_replica", "__replica__"];
 
 const NAME_LABEL: &str = "__name__";
 const JOB_LABEL: &str = "job";
@@ -39,7 +34,7 @@ impl<'a> SeriesLabels<'a> {
     pub(super) fn read(
         &mut self,
         series: PositionedMessage<'a>,
-        rules: Rules,
+        context: &DecodeContext,
     ) -> Result<PositionedMessage<'a>, RemoteWriteError> {
         self.attributes.clear();
         *self = Self { attributes: std::mem::take(&mut self.attributes), ..Self::default() };
@@ -47,12 +42,12 @@ impl<'a> SeriesLabels<'a> {
         rest.fields.0 = &series.fields.0[short.len()..];
         while let Some((name_end, end)) = parse_short_label(short.as_bytes()) {
             // Each slice boundary is next to a tag or length byte, which is ASCII, so no character is split.
-            self.add(&short[4..name_end], &short[name_end + 2..end], rules);
+            self.add(&short[4..name_end], &short[name_end + 2..end], context);
             short = &short[end..];
         }
         for_each_message(rest, 1, |label, byte| {
             match read_label(label, byte)? {
-                Some((name, value)) => self.add(name, value, rules),
+                Some((name, value)) => self.add(name, value, context),
                 None => self.has_invalid_label = true,
             }
             Ok(())
@@ -68,12 +63,12 @@ impl<'a> SeriesLabels<'a> {
     }
 
     #[inline]
-    fn add(&mut self, name: &'a str, value: &'a str, rules: Rules) {
+    fn add(&mut self, name: &'a str, value: &'a str, context: &DecodeContext) {
         match name {
             _ if value.is_empty() => return,
             NAME_LABEL => self.name = value,
             JOB_LABEL => self.job = Some(value),
-            _ if rules.drops_prometheus_replica_labels() && REPLICA_LABELS.contains(&name) => {} // REMOTE-6
+            _ if context.is_ha_label(name) => {} // REMOTE-6
             _ if self.attributes.len() > MAX_ATTRIBUTES => {}
             _ => self.attributes.push((name, value)),
         }

@@ -151,6 +151,7 @@ impl ProposalScenario {
         (policy.indicator, policy.condition) = schedule.to_condition();
         let freezes = FROZEN_TARGETS.map(str::to_owned).into();
         genesis.governance = Governance {
+            ha_labels: std::collections::BTreeSet::new(),
             proposals: ProposalSettings {
                 approvals: self.approvals,
                 approve_within: Millis::from_secs(9 * WINDOW),
