@@ -10,7 +10,7 @@ use quorate_documents::{
     policy::{Condition, Indicator, Policy, Statistic, ThresholdSide},
     rules::Rules,
 };
-use quorate_types::{Quantity, SourceId};
+use quorate_types::{Millis, Quantity, SourceId};
 
 /// The memory limit for one source's metrics, enough for about 3,000 metrics.
 const MAX_BYTES_PER_SOURCE: usize = 512 * 1_024;
@@ -44,6 +44,8 @@ struct CatalogSource {
     bytes: usize,
     /// Whether the source has a series that is exported even if nothing happens.
     is_periodic: bool,
+    /// The newest gap between two exports of one sender, rounded to whole windows (since rules 4).
+    export_interval: Millis,
 }
 
 /// The metrics that arrived since the replica started, by source and name.
@@ -99,6 +101,24 @@ impl Catalog {
         for is_periodic in of_metric.into_iter().chain([&mut source.is_periodic]) {
             self.version += u64::from(!std::mem::replace(is_periodic, true));
         }
+    }
+
+    pub(crate) fn record_export_gap(&mut self, source: &str, gap: Millis, window: Millis) {
+        let Some(source) = self.sources.get_mut(source) else { return };
+        let windows = (gap.as_millis() + window.as_millis() / 2) / window.as_millis();
+        let interval = window.times(windows.max(1));
+        self.version += u64::from(source.export_interval != interval);
+        source.export_interval = interval;
+    }
+
+    /// Returns how often a sender of the source exports, if that is known. Several senders fill each other's gaps, so
+    /// the samples of a series can be closer together.
+    #[must_use]
+    pub fn export_interval(&self, source: &SourceId) -> Option<Millis> {
+        self.sources
+            .get(source)
+            .map(|source| source.export_interval)
+            .filter(|interval| *interval > Millis::ZERO)
     }
 
     /// Returns whether the indicator's metric is exported even if nothing happens.

@@ -94,9 +94,14 @@ impl SourcePartition {
         Ok(())
     }
 
-    /// Records the export that a point at `time` shows, if any.
-    pub(crate) fn record_export(&mut self, context: PointContext, time: UnixNanos, window: Millis) {
-        self.senders.exports.record(context, time, window);
+    /// Records the export that a point at `time` shows, if any. May return the time since the sender's previous export.
+    pub(crate) fn record_export(
+        &mut self,
+        context: PointContext,
+        time: UnixNanos,
+        window: Millis,
+    ) -> Option<Millis> {
+        self.senders.exports.record(context, time, window)
     }
 
     /// Returns the ID of the point's series, adding the series if needed. Returns `None` if it is not

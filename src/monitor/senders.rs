@@ -102,13 +102,14 @@ impl Exports {
         }
     }
 
-    /// Records the export that a point shows, if any.
+    /// Records the export that a point shows, if any. For a sender's first export in a window, returns the time since
+    /// its previous one, if that is known.
     pub(crate) fn record(
         &mut self,
         PointContext { sender, role }: PointContext,
         time: UnixNanos,
         window: Millis,
-    ) {
+    ) -> Option<Millis> {
         let at = time.to_millis();
         let (counts_at, labels) = match role {
             // An export at the very end of a window may have more points in the next one, so it counts there.
@@ -116,15 +117,23 @@ impl Exports {
                 (at.plus(export_spread(window)), SenderId::UNKNOWN)
             }
             PointRole::Scraped(labels) => (at, labels),
-            PointRole::Exported | PointRole::Alone | PointRole::Bucket(_) | PointRole::BucketSum => return,
+            PointRole::Exported | PointRole::Alone | PointRole::Bucket(_) | PointRole::BucketSum => {
+                return None;
+            }
         };
         self.last = (sender, time);
-        let exports = self.open.entry(WindowIndex::from_time(counts_at, window)).or_default();
-        if exports.len() < self.limit || exports.contains_key(&sender) {
-            let newest = exports.entry(sender).or_insert(Export { at, labels: Some(labels) });
+        let index = WindowIndex::from_time(counts_at, window);
+        let exports = self.open.entry(index).or_default();
+        if let Some(newest) = exports.get_mut(&sender) {
             *newest =
                 Export { at: at.max(newest.at), labels: newest.labels.filter(|known| *known == labels) };
+            return None;
         }
+        if exports.len() < self.limit {
+            exports.insert(sender, Export { at, labels: Some(labels) });
+        }
+        let open = self.open.range(..index).rev().find_map(|(_, exports)| exports.get(&sender).copied());
+        open.or_else(|| Some(self.earlier(sender)?.export)).map(|previous| at.since(previous.at))
     }
 
     pub(crate) fn oldest_window(&self) -> Option<WindowIndex> {

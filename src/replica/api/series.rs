@@ -95,13 +95,14 @@ impl KnownSeries {
     }
 }
 
-fn served_series(key: &SeriesKey, known: &SeriesActivity, window: Millis) -> ServedSeries {
+fn served_series(key: &SeriesKey, known: &SeriesActivity, catalog: &Catalog, window: Millis) -> ServedSeries {
     // A series attribute overrides a resource attribute of the same name.
     let attributes = key.resource.iter().chain(&key.attributes);
     let attributes =
         attributes.filter_map(|(name, value)| Some((name.clone(), attribute_to_json(value)?))).collect();
     let statistics = known.statistics.iter().map(|statistic| statistic.as_str().to_owned()).collect();
     let apart = known.before.map(|before| known.last.end_time(window).since(before.end_time(window)));
+    let apart = apart.map(|apart| apart.max(catalog.export_interval(&key.source).unwrap_or(apart)));
     let (source, name) = (key.source.clone(), key.name.clone());
     ServedSeries { source, name, attributes, statistics, apart_ms: apart.map(Millis::as_millis) }
 }
@@ -155,11 +156,13 @@ impl SeriesListBody {
     fn serialize_chunk(&mut self, from: usize) -> serde_json::Result<Bytes> {
         let (KnownSeries { reported, unselected, catalog }, window) = (&*self.known, self.window);
         let end = unselected.len().min(from + SERIES_PER_CHUNK);
-        let first =
-            reported.iter().take_while(|_| from == 0).map(|(key, known)| served_series(key, known, window));
+        let first = reported
+            .iter()
+            .take_while(|_| from == 0)
+            .map(|(key, known)| served_series(key, known, catalog, window));
         let others = unselected[from..end].iter().filter_map(|series| {
             let key = Some(series.key()).filter(|key| !reported.contains_key(key))?;
-            Some(served_series(&key, &SeriesActivity::from_unselected(series, window), window))
+            Some(served_series(&key, &SeriesActivity::from_unselected(series, window), catalog, window))
         });
         let mut piece = Vec::new();
         if from == 0 {

@@ -313,7 +313,7 @@ fn missing_statistic_warnings(
     })
 }
 
-/// Returns a warning if the samples of a policy's series are further apart than its `for` duration, or so far
+/// Returns a warning if the samples of a policy's series are too far apart for one of its durations, or so far
 /// apart that its detector needs more than an hour to learn.
 fn sample_interval_warning(what: &str, policy: &Policy, known: &ReportedSeriesIndex<'_>) -> Option<String> {
     let selector = &policy.indicator.selector;
@@ -321,6 +321,18 @@ fn sample_interval_warning(what: &str, policy: &Policy, known: &ReportedSeriesIn
     let name = &selector.name;
     let seconds = apart.as_millis() / 1000;
     match &policy.condition {
+        Condition::Threshold { .. } if policy.over.is_some_and(|over| over < apart.times(2)) => {
+            Some(format!(
+                "{what} may miss events: samples of {name} arrive {seconds} s apart, and an increase is certain only if \
+             both of its samples lie within `over`; set `over` to at least {} s",
+                2 * seconds
+            ))
+        }
+        _ if policy.silence_duration().is_some_and(|silence| silence <= apart) => Some(format!(
+            "{what} can fire between two exports: samples of {name} arrive {seconds} s apart; allow a silence of at \
+             least {} s",
+            2 * seconds
+        )),
         Condition::Threshold { hold, .. } if (Millis::new(1)..apart).contains(hold) => Some(format!(
             "{what} acts after {seconds} s, regardless of `for`: the policy needs a second sample to \
                  confirm the condition, and samples of {name} arrive {seconds} s apart"
@@ -493,6 +505,31 @@ mod tests {
             let reported = sample_interval_warning("it", &policy, &known);
             assert_eq!(
                 reported.is_some_and(|reported| reported.starts_with("it acts after 60 s")),
+                is_reported,
+                "{seconds} s"
+            );
+        }
+    }
+
+    #[test]
+    fn a_period_that_is_too_short_for_the_export_interval_causes_a_warning() {
+        let series = [queue_series(&["increase"])];
+        let known = ReportedSeriesIndex::new(Rules::NEWEST, &series);
+        let above = Condition::Threshold {
+            side: ThresholdSide::Above,
+            enter: Quantity::ONE,
+            leave: Quantity::ZERO,
+            hold: Millis::ZERO,
+        };
+        let absent = Condition::Absence { after_milli_intervals: 1000 };
+        for (condition, seconds, is_reported) in
+            [(&above, 119, true), (&above, 120, false), (&absent, 60, true), (&absent, 90, false)]
+        {
+            let over = Some(Millis::from_secs(seconds));
+            let policy = Policy { condition: condition.clone(), over, ..policy_without_action("waiting") };
+            let reported = sample_interval_warning("it", &policy, &known);
+            assert_eq!(
+                reported.is_some_and(|text| text.ends_with("at least 120 s")),
                 is_reported,
                 "{seconds} s"
             );
