@@ -95,6 +95,13 @@ struct Matrix {
     result: Vec<RangeSeries>,
 }
 
+/// The results of one query for one page.
+#[derive(Default)]
+struct QueryResults {
+    samples: Vec<RangeSeries>,
+    ends: Vec<RangeSeries>,
+}
+
 impl PrometheusReader {
     /// Reads the files of CA certificates and of `Name: value` headers. Sends no request.
     pub fn new(url: &str, ca: Option<&Path>, headers: Option<&Path>) -> Result<Self, PrometheusError> {
@@ -128,11 +135,12 @@ impl PrometheusReader {
         let mut steps = FIRST_PAGE_STEPS;
         let mut most_steps = MAX_PAGE_STEPS;
         let mut skipped = 0;
+        let mut has_samples = false;
         while next < end {
             steps = steps.min(end - next);
             let from = WindowIndex::new(next).start(step);
             let to = WindowIndex::new(next + steps).start(step);
-            let results = match self.query_all(&queries, from, to, replays).await {
+            let results = match self.query_all(&queries, from..to, step, replays).await {
                 Err(PrometheusError::Request(RequestFailure::TooLarge, _)) if steps > 1 => {
                     steps /= 2;
                     most_steps = steps;
@@ -146,9 +154,11 @@ impl PrometheusReader {
             };
             let mut page =
                 SamplePage::new(&selection, from, step, usize::try_from(steps).unwrap_or(usize::MAX));
-            for (query, series) in queries.iter().zip(results) {
-                page.add(query, &series, &mut replays.coverage);
+            for (query, results) in queries.iter().zip(results) {
+                page.add(query, &results.samples, &mut replays.coverage);
+                page.add_ends(query, &results.ends, replays.file.parameters.grace);
             }
+            has_samples |= page.has_samples;
             next += steps;
             skipped += page.skipped;
             steps = match page.fetched {
@@ -170,7 +180,7 @@ impl PrometheusReader {
             ));
         }
         let suggestions = self.suggest_mappings(&queries, replays).await;
-        if replays.replayed.is_none() {
+        if !has_samples {
             let period = replays.requested.clone();
             return Err(PrometheusError::NoSamples { url: self.url, period, suggestions });
         }
@@ -178,34 +188,59 @@ impl PrometheusReader {
         Ok(self.url)
     }
 
-    /// Returns each query's samples from `from` to `to`, and possibly a few from just outside.
+    /// Returns each query's samples in `period`, and possibly some from outside.
     async fn query_all(
         &mut self,
         queries: &[MetricQuery],
-        from: UnixMillis,
-        to: UnixMillis,
+        period: Range<UnixMillis>,
+        step: Millis,
         replays: &mut Replays,
-    ) -> Result<Vec<Vec<RangeSeries>>, PrometheusError> {
+    ) -> Result<Vec<QueryResults>, PrometheusError> {
+        let lookback = replays.file.parameters.longest_hold;
+        let needs_ends = replays.geneses().iter().any(|genesis| genesis.rules.tracks_senders());
         // Whole seconds work with every server.
-        let time = to.as_millis().div_ceil(1000);
-        let range = time + 1 - from.as_millis() / 1000;
-        let mut results = Vec::new();
+        let time = period.end.as_millis().div_ceil(1000);
+        let seconds = |millis: u64| format!("{}.{:03}", millis / 1000, millis % 1000);
+        let steps = format!(
+            "start={}&end={}&step={}&lookback_delta={}",
+            seconds(period.start.as_millis()),
+            seconds(period.end.as_millis()),
+            seconds(step.as_millis()),
+            seconds(lookback.times(2).as_millis()),
+        );
+        let mut all = Vec::new();
         for query in queries {
-            let mut series = Vec::new();
+            let range = time + 1 - period.start.minus(query.lead(lookback)).as_millis() / 1000;
+            let mut results = QueryResults::default();
             for selector in &query.selectors {
                 let expression = format!("{selector}[{range}s]");
-                let parameters =
-                    format!("query={}&time={time}", utf8_percent_encode(&expression, NON_ALPHANUMERIC));
-                let response: Response<Matrix> = self.get("/api/v1/query", &parameters, replays).await?;
-                let partial = response.is_partial.then(|| "a response is partial".to_owned());
-                for warning in response.warnings.into_iter().chain(partial) {
-                    replays.warn(format!("samples may be missing; the server warns: {}", shorten(&warning)));
-                }
-                series.extend(response.data.result);
+                results
+                    .samples
+                    .extend(self.query("query", &expression, &format!("time={time}"), replays).await?);
             }
-            results.push(series);
+            if needs_ends {
+                results.ends =
+                    self.query("query_range", &query.ended_series(lookback), &steps, replays).await?;
+            }
+            all.push(results);
         }
-        Ok(results)
+        Ok(all)
+    }
+
+    async fn query(
+        &mut self,
+        route: &str,
+        expression: &str,
+        times: &str,
+        replays: &mut Replays,
+    ) -> Result<Vec<RangeSeries>, PrometheusError> {
+        let parameters = format!("query={}&{times}", utf8_percent_encode(expression, NON_ALPHANUMERIC));
+        let response: Response<Matrix> = self.get(&format!("/api/v1/{route}"), &parameters, replays).await?;
+        let partial = response.is_partial.then(|| "a response is partial".to_owned());
+        for warning in response.warnings.into_iter().chain(partial) {
+            replays.warn(format!("samples may be missing; the server warns: {}", shorten(&warning)));
+        }
+        Ok(response.data.result)
     }
 
     async fn get<T: DeserializeOwned>(

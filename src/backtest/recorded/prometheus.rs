@@ -2,11 +2,12 @@
 //! results stand for. It sends no requests.
 //!
 //! Series are read as remote write would deliver them: `job` is the source, and other labels are attributes.
+//! Under rules 4, that includes the scrapes of their targets and their end markers.
 
 mod mapping;
 
 use serde::Deserialize;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use self::mapping::MetricType;
 pub use self::mapping::{MappingError, MetricQuery, NameMapping, plan_queries, to_classic_name};
@@ -14,11 +15,12 @@ use super::{Coverage, RecordedStep};
 use quorate_documents::observation::SeriesKey;
 use quorate_knowledge::windows::selection::SeriesSelection;
 use quorate_monitor::{
-    Amount, Batch, HistogramScrape, MetricKind, MetricSample, SampleValue, Temporality, UnixNanos,
+    Amount, Batch, HistogramScrape, MetricKind, MetricSample, PointContext, PointRole, SampleValue, SenderId,
+    Temporality, UnixNanos,
 };
 use quorate_types::{Millis, Quantity, UnixMillis};
 
-/// One series in the response to a range selector.
+/// One series in the response to a range selector or a range query.
 #[derive(Debug, Deserialize)]
 pub struct RangeSeries {
     metric: BTreeMap<String, String>,
@@ -27,6 +29,21 @@ pub struct RangeSeries {
     /// The samples of a native histogram, which are not read.
     #[serde(default)]
     histograms: Vec<serde::de::IgnoredAny>,
+}
+
+/// One target as one server scrapes it: its `job`, its `instance` and the labels of that server.
+type ScrapeTarget = Vec<Option<String>>;
+
+impl RangeSeries {
+    fn sender(&self) -> SenderId {
+        let instance = self.metric.get("instance");
+        SenderId::new((self.metric.get("job"), instance), instance.is_some())
+    }
+
+    fn target(&self, query: &MetricQuery) -> ScrapeTarget {
+        let names = ["job", "instance"].into_iter().chain(query.ha_labels.iter().map(String::as_str));
+        names.map(|name| self.metric.get(name).cloned()).collect()
+    }
 }
 
 #[derive(Clone, Copy, Debug, Deserialize)]
@@ -56,6 +73,12 @@ pub struct SamplePage<'a> {
     from: UnixMillis,
     step: Millis,
     batches: Vec<Batch>,
+    /// The times of each target's scrapes, oldest first.
+    scrapes: BTreeMap<ScrapeTarget, Vec<UnixMillis>>,
+    /// The ends of the steps at which a target is gone, but its end markers would not have reached a replica yet.
+    markers_in_flight: BTreeSet<(ScrapeTarget, UnixMillis)>,
+    /// Whether the page has a sample of a series that a policy reads.
+    pub has_samples: bool,
     pub fetched: usize,
     /// The number of samples that were left out because they are not finite, or are native histograms.
     pub skipped: usize,
@@ -65,33 +88,45 @@ impl<'a> SamplePage<'a> {
     /// Creates an empty page of `steps` periods of length `step`, for the series in `selection`.
     #[must_use]
     pub fn new(selection: &'a SeriesSelection, from: UnixMillis, step: Millis, steps: usize) -> Self {
-        Self { selection, from, step, batches: vec![Batch::default(); steps], fetched: 0, skipped: 0 }
+        Self {
+            selection,
+            from,
+            step,
+            batches: vec![Batch::default(); steps],
+            scrapes: BTreeMap::new(),
+            markers_in_flight: BTreeSet::new(),
+            has_samples: false,
+            fetched: 0,
+            skipped: 0,
+        }
     }
 
     /// Adds the results of all range selectors of `query`.
     pub fn add(&mut self, query: &MetricQuery, results: &[RangeSeries], coverage: &mut Coverage) {
-        let mut histograms: BTreeMap<SeriesKey, BTreeMap<UnixMillis, HistogramScrape>> = BTreeMap::new();
+        let mut histograms: BTreeMap<(SeriesKey, SenderId), BTreeMap<UnixMillis, HistogramScrape>> =
+            BTreeMap::new();
         for series in results {
             self.fetched += series.values.len() + series.histograms.len();
-            let key = query.series_key(&series.metric).filter(|key| self.selection.is_read_by_selector(key));
-            let Some(key) = key else { continue };
+            let Some(key) = self.series_key(query, series) else { continue };
+            let stream = (key, series.sender());
             self.skipped += series.histograms.len();
             let level = |sample: &RawSample| Quantity::from_f64(sample.value).ok();
             let samples = series.values.iter();
             match query.metric_type {
+                MetricType::Scrape => self.add_scrapes(query, &stream.0, series),
                 MetricType::Gauge => {
-                    let samples = samples.map(|it| (it.at, level(it).map(SampleValue::Level)));
-                    self.add_series(&key, MetricKind::Gauge, samples, coverage);
+                    let samples = samples.map(|sample| (sample.at, level(sample).map(SampleValue::Level)));
+                    self.add_series(&stream, MetricKind::Gauge, samples, coverage);
                 }
                 MetricType::Counter => {
                     let total = |value| {
                         SampleValue::Growth(Temporality::Restarting, Amount::new(value, Quantity::ZERO))
                     };
-                    let samples = samples.map(|it| (it.at, level(it).map(total)));
-                    self.add_series(&key, MetricKind::RisingSum, samples, coverage);
+                    let samples = samples.map(|sample| (sample.at, level(sample).map(total)));
+                    self.add_series(&stream, MetricKind::RisingSum, samples, coverage);
                 }
                 MetricType::Histogram => {
-                    let scrapes = histograms.entry(key).or_default();
+                    let scrapes = histograms.entry(stream).or_default();
                     let bound = series.metric.get("le").map(|bound| bound.parse().unwrap_or(f64::NAN));
                     for sample in samples {
                         let scrape = scrapes.entry(sample.at).or_default();
@@ -102,37 +137,113 @@ impl<'a> SamplePage<'a> {
                 }
             }
         }
-        for (key, scrapes) in histograms {
+        for (stream, scrapes) in histograms {
             let samples = scrapes.into_iter().map(|(at, scrape)| {
                 (at, scrape.to_amount().map(|total| SampleValue::Growth(Temporality::Restarting, total)))
             });
-            self.add_series(&key, MetricKind::Histogram, samples, coverage);
+            self.add_series(&stream, MetricKind::Histogram, samples, coverage);
         }
+    }
+
+    /// Adds the results of [`MetricQuery::ended_series`] at the page's start and the end of each step. Add the queries in their order.
+    /// `grace` is how long a window stays open after its end.
+    pub fn add_ends(&mut self, query: &MetricQuery, results: &[RangeSeries], grace: Millis) {
+        for series in results {
+            let Some(key) = self.series_key(query, series) else { continue };
+            let context = PointContext { sender: series.sender(), role: PointRole::Alone };
+            let mut ended_at = None;
+            for RawSample { at: end, .. } in &series.values {
+                let target_at_end = (series.target(query), *end);
+                let kind = match query.metric_type {
+                    MetricType::Gauge => MetricKind::Gauge,
+                    MetricType::Counter => MetricKind::RisingSum,
+                    MetricType::Histogram => MetricKind::Histogram,
+                    MetricType::Scrape => {
+                        if self.marker_arrival(&target_at_end) >= Some(end.plus(grace)) {
+                            self.markers_in_flight.insert(target_at_end);
+                        }
+                        continue;
+                    }
+                };
+                // A repeated marker would end the samples of the other server of a pair.
+                if !self.markers_in_flight.contains(&target_at_end)
+                    && ended_at.replace(*end) != Some(end.minus(self.step))
+                {
+                    self.push(&key, context, kind, (end.minus(Millis::new(1)), SampleValue::Ended));
+                }
+            }
+        }
+    }
+
+    /// Returns when Prometheus wrote the end markers of a target that is gone at `end`. It waits for two more scrape
+    /// intervals and a tenth, in case the target returns.
+    fn marker_arrival(&self, (target, end): &(ScrapeTarget, UnixMillis)) -> Option<UnixMillis> {
+        let times = self.scrapes.get(target)?;
+        let [previous, last] = times[..times.partition_point(|time| time <= end)].last_chunk()?;
+        Some(last.plus(Millis::new(last.since(*previous).times(21).as_millis() / 10)))
+    }
+
+    fn series_key(&self, query: &MetricQuery, series: &RangeSeries) -> Option<SeriesKey> {
+        let is_scrape = query.metric_type == MetricType::Scrape;
+        query.series_key(&series.metric).filter(|key| is_scrape || self.selection.is_read_by_selector(key))
+    }
+
+    fn add_scrapes(&mut self, query: &MetricQuery, key: &SeriesKey, up: &RangeSeries) {
+        let role = PointRole::Scraped(SenderId::new(
+            Vec::from_iter(key.attributes.values().map(ToString::to_string)),
+            false,
+        ));
+        let context = PointContext { sender: up.sender(), role };
+        for sample in up.values.iter().filter(|sample| sample.value > 0.0) {
+            self.push(key, context, MetricKind::Gauge, (sample.at, SampleValue::Level(Quantity::ONE)));
+        }
+        self.scrapes.insert(up.target(query), up.values.iter().map(|sample| sample.at).collect());
     }
 
     fn add_series(
         &mut self,
-        key: &SeriesKey,
+        (key, sender): &(SeriesKey, SenderId),
         kind: MetricKind,
         samples: impl Iterator<Item = (UnixMillis, Option<SampleValue>)>,
         coverage: &mut Coverage,
     ) {
+        let context = PointContext { sender: *sender, role: PointRole::Alone };
         let mut periods = Vec::new();
-        // Servers differ in whether a range includes its start, so pages overlap and are trimmed here.
-        for (at, measure) in samples.filter(|(at, _)| *at >= self.from) {
-            let index = usize::try_from(at.since(self.from).as_millis() / self.step.as_millis());
-            let Some(batch) = index.ok().and_then(|index| self.batches.get_mut(index)) else { continue };
-            let Some(measure) = measure else {
-                self.skipped += 1;
-                continue;
-            };
-            batch.push(
-                key,
-                MetricSample { kind, start: UnixNanos::ZERO, time: UnixNanos::from_millis(at), measure },
-            );
-            periods.push((at, at));
+        for (at, measure) in samples {
+            match measure {
+                _ if self.batch_at(at).is_none() => {}
+                Some(measure) => {
+                    self.push(key, context, kind, (at, measure));
+                    periods.push((at, at));
+                }
+                None => self.skipped += 1,
+            }
         }
+        self.has_samples |= !periods.is_empty();
         coverage.record(key, &periods);
+    }
+
+    fn push(
+        &mut self,
+        key: &SeriesKey,
+        context: PointContext,
+        kind: MetricKind,
+        sample: (UnixMillis, SampleValue),
+    ) {
+        let (at, measure) = sample;
+        let Some(batch) = self.batch_at(at) else { return };
+        batch.set_context(context);
+        batch.push(
+            key,
+            MetricSample { kind, start: UnixNanos::ZERO, time: UnixNanos::from_millis(at), measure },
+        );
+    }
+
+    /// Returns the batch of the step that contains `at`. Servers differ in whether a range includes its start, so the
+    /// queries of pages overlap.
+    fn batch_at(&mut self, at: UnixMillis) -> Option<&mut Batch> {
+        let index = usize::try_from(at.since(self.from).as_millis() / self.step.as_millis()).ok()?;
+        self.batches.get_mut(index).filter(|_| at >= self.from)
     }
 
     pub fn into_steps(self) -> impl Iterator<Item = RecordedStep> {

@@ -59,6 +59,7 @@ fn check_prometheus_response(bytes: &[u8]) {
     let mut page = SamplePage::new(&selection, NOW, STEP, 2);
     for query in &queries {
         page.add(query, &results, &mut coverage);
+        page.add_ends(query, &results, STEP);
     }
     page.into_steps().for_each(|step| ingest_and_check(&step.batch));
 }

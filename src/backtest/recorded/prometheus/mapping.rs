@@ -6,13 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_documents::{
     genesis::Genesis,
+    governance::STANDARD_HA_LABELS,
     observation::{AttributeValue, Attributes, SeriesKey},
     policy::{Condition, Selector, Statistic},
 };
-use quorate_types::SourceId;
+use quorate_types::{Millis, SourceId};
 
-/// The labels that distinguish the servers of a high-availability pair. Remote write drops them too.
-const REPLICA_LABELS: [&str; 2] = ["prometheus_replica", "__replica__"];
+/// The name under which the series `up` is replayed. A policy may map the name `up` to other series.
+const SCRAPE_METRIC: &str = "quorate.backtest.up";
 
 /// The user's mapping from the names in policies to those in Prometheus.
 #[derive(Clone, Debug, Default)]
@@ -52,6 +53,8 @@ pub(super) enum MetricType {
     Gauge,
     Counter,
     Histogram,
+    /// The series `up`, which shows when each target was scraped.
+    Scrape,
 }
 
 /// The request for one metric that policies read.
@@ -67,6 +70,10 @@ pub struct MetricQuery {
     mapped_sources: Vec<SourceId>,
     /// The attribute names that policies use, by Prometheus label.
     attributes: BTreeMap<String, String>,
+    /// The selector of `up` for the targets that can have the metric.
+    scrapes: String,
+    /// The labels that tell the servers of a high-availability pair apart. Remote write drops them too.
+    pub(super) ha_labels: Vec<String>,
 }
 
 /// How the policies read one metric from one source.
@@ -79,7 +86,8 @@ struct MetricUsage<'a> {
 
 type SourcesOfMetric<'a> = BTreeMap<Option<&'a SourceId>, MetricUsage<'a>>;
 
-/// Returns the queries that fetch all series that the policies of `geneses` read.
+/// Returns the queries that fetch all series that the policies of `geneses` read. Under rules 4, they start with those
+/// for the scrapes of the series' targets. The first genesis decides which labels mark a high-availability pair.
 ///
 /// # Errors
 /// Returns [`MappingError`] if the mapping is invalid, or names something that no policy reads.
@@ -131,7 +139,17 @@ pub fn plan_queries(geneses: &[&Genesis], mapping: &NameMapping) -> Result<Vec<M
             });
         }
     }
-    Ok(queries)
+    let configured = geneses.iter().take(1).flat_map(|genesis| &genesis.governance.ha_labels).cloned();
+    let ha_labels: Vec<String> =
+        STANDARD_HA_LABELS.map(str::to_owned).into_iter().chain(configured).collect();
+    queries.iter_mut().for_each(|query| query.ha_labels.clone_from(&ha_labels));
+    let mut scrapes = BTreeMap::new();
+    if geneses.iter().any(|genesis| genesis.rules.tracks_senders()) {
+        scrapes.extend(
+            queries.iter().map(|query| ((query.source.clone(), query.scrapes.clone()), query.for_scrapes())),
+        );
+    }
+    Ok(scrapes.into_values().chain(queries).collect())
 }
 
 fn list_reads(genesis: &Genesis) -> impl Iterator<Item = (&Selector, Statistic)> {
@@ -197,13 +215,16 @@ impl MetricQuery {
         }
         let metric_type = usage.metric_type(name, &first.name)?;
         let names = match metric_type {
-            MetricType::Gauge | MetricType::Counter => vec![name.to_owned()],
+            MetricType::Gauge | MetricType::Counter | MetricType::Scrape => vec![name.to_owned()],
             MetricType::Histogram => {
                 let family = name.strip_suffix("_bucket").unwrap_or(name);
                 vec![format!("{family}_bucket"), format!("{family}_sum")]
             }
         };
         let matchers: String = matchers.iter().flat_map(|matcher| [",", matcher]).collect();
+        // The other labels may be those of the metric, which `up` lacks.
+        let is_job = |matcher: &&str| matcher.starts_with("job=") && matcher.matches('"').count() == 2;
+        let job = matchers.split(',').map(str::trim).find(is_job).unwrap_or_default();
         let selectors = names.iter().map(|name| format!("{{__name__={}{matchers}}}", quote(name))).collect();
         Ok(Self {
             metric: first.name.clone(),
@@ -212,7 +233,34 @@ impl MetricQuery {
             source: None,
             mapped_sources: Vec::new(),
             attributes,
+            scrapes: format!("up{{{job}}}"),
+            ha_labels: Vec::new(),
         })
+    }
+
+    fn for_scrapes(&self) -> Self {
+        Self {
+            metric: SCRAPE_METRIC.to_owned(),
+            selectors: vec![self.scrapes.clone()],
+            metric_type: MetricType::Scrape,
+            mapped_sources: Vec::new(),
+            attributes: BTreeMap::new(),
+            ..self.clone()
+        }
+    }
+
+    /// Returns how long before a page the query's samples must start. A target's last two scrapes can be a lookback
+    /// before its end marker takes effect.
+    #[must_use]
+    pub fn lead(&self, lookback: Millis) -> Millis {
+        if self.metric_type == MetricType::Scrape { lookback.times(2) } else { Millis::ZERO }
+    }
+
+    /// Returns an expression for the series that have ended within the last `lookback`. Raw samples omit end markers.
+    #[must_use]
+    pub fn ended_series(&self, lookback: Millis) -> String {
+        let selector = self.selectors.last().map_or("", String::as_str);
+        format!("last_over_time({selector}[{}ms]) unless {selector}", lookback.as_millis())
     }
 
     /// Returns the series that a result with these labels stands for.
@@ -224,7 +272,7 @@ impl MetricQuery {
             "__name__" => false,
             "job" => self.source.is_some(),
             "le" => self.metric_type != MetricType::Histogram,
-            _ => !REPLICA_LABELS.contains(&label),
+            _ => !self.ha_labels.iter().any(|name| name == label),
         };
         let attributes = labels.iter().filter(|(label, _)| is_attribute(label)).map(|(label, value)| {
             (self.attributes.get(label).unwrap_or(label).clone(), AttributeValue::Text(value.clone()))
