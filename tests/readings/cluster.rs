@@ -1,12 +1,19 @@
-//! Sends a job's requests through the decoders and monitors of four replicas, and folds their reports.
+//! Sends a job's requests through the decoders and monitors of four replicas, folds their reports, and
+//! analyzes the result.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    sync::Arc,
+};
 
 use crate::{
     requests::Request,
     senders::{DURATION, Random, Time, WINDOW},
 };
+use quorate_analyze::Analyzer;
 use quorate_documents::{
+    finding::Certainty,
     genesis::Genesis,
     observation::{
         MissedSamples, MissedSources, ReportHeader, SeriesSummary, UnconfirmedSources, WindowSummary,
@@ -17,9 +24,12 @@ use quorate_documents::{
 };
 use quorate_knowledge::{
     fold::ReplicatedState,
-    log::command::{ControlCommand, SharedBody},
+    log::{
+        change::MergedWindow,
+        command::{ControlCommand, SharedBody},
+    },
 };
-use quorate_monitor::{Monitor, MonitorParameters};
+use quorate_monitor::{LossCause, Monitor, MonitorParameters};
 use quorate_types::{
     Committee, Digest, Epoch, Millis, Quantity, ReplicaIndex, SecretKey, UnixMillis, WindowIndex,
 };
@@ -31,6 +41,10 @@ pub(crate) struct Faults {
     lie: i64,
     /// The times at which the first replicas restart, one each.
     pub(crate) restarts: Vec<Time>,
+    /// The period in which the relay holds all requests back.
+    pub(crate) outage: Option<Range<Time>>,
+    /// The time at which all replicas start.
+    started: Time,
 }
 
 impl Faults {
@@ -39,7 +53,22 @@ impl Faults {
         let first = 20_000 + random.below(60_000);
         let apart = 5_000 + random.below(60_000);
         let restarts = (0..random.below(4)).map(|replica| first + replica * apart).collect();
-        Self { lie: [-1_000, 0, 7, 1_000][usize::try_from(random.below(4)).expect("it is small")], restarts }
+        let lie = [-1_000, 0, 7, 1_000][usize::try_from(random.below(4)).expect("it is small")];
+        let from = 20_000 + random.below(40_000);
+        let outage = (random.below(3) == 0).then(|| from..from + 1_000 + random.below(240_000));
+        Self { lie, restarts, outage, started: 0 }
+    }
+
+    /// Returns the faults that a backtest from `started` on has in common with a cluster: none but the liar.
+    pub(crate) const fn without_losses(&self, started: Time) -> Self {
+        Self { lie: self.lie, restarts: Vec::new(), outage: None, started }
+    }
+
+    fn hold_back(&self, requests: &mut [Request]) {
+        let Some(outage) = &self.outage else { return };
+        for request in requests.iter_mut().filter(|request| outage.contains(&request.arrives)) {
+            request.arrives = outage.end;
+        }
     }
 
     fn falsify(&self, summary: &mut WindowSummary) {
@@ -65,13 +94,31 @@ impl Faults {
     }
 }
 
-/// Returns the agreed readings of all policies, by the end of their window.
-pub(crate) fn run(
-    genesis: &Genesis,
-    requests: Vec<Request>,
-    faults: &Faults,
-    origin: i64,
-) -> BTreeMap<Time, Vec<IndicatorReading>> {
+/// The policies that started to fire, each with the end of the window in which it did.
+pub(crate) type Firings = BTreeSet<(Time, String)>;
+
+#[derive(Default)]
+pub(crate) struct Outcome {
+    /// The agreed readings of all policies, by the end of their window.
+    pub(crate) readings: BTreeMap<Time, Vec<IndicatorReading>>,
+    pub(crate) firings: Firings,
+    firing: BTreeSet<String>,
+}
+
+impl Outcome {
+    fn record(&mut self, end: Time, closed: &MergedWindow, analyzer: &mut Analyzer) {
+        self.readings.insert(end, closed.readings.clone());
+        let findings = analyzer.advance(closed, closed.closed_at);
+        let proven = findings.into_iter().filter(|finding| finding.symptom.certainty() == Certainty::Proven);
+        let found = BTreeSet::from_iter(proven.filter_map(|finding| finding.policy));
+        self.firings.extend(found.difference(&self.firing).map(|policy| (end, policy.clone())));
+        self.firing.retain(|firing| analyzer.policies_with_symptom().any(|policy| policy == firing));
+        self.firing.extend(found);
+    }
+}
+
+pub(crate) fn run(genesis: &Genesis, mut requests: Vec<Request>, faults: &Faults, origin: i64) -> Outcome {
+    faults.hold_back(&mut requests);
     let unix = |time: Time| UnixMillis::new((origin + time).cast_unsigned());
     let keys = [1, 2, 3, 4].map(|seed| SecretKey::from_seed(&[seed; 32]));
     let public = keys.iter().map(SecretKey::public).collect();
@@ -87,11 +134,12 @@ pub(crate) fn run(
         monitor.set_selection(Arc::clone(&selection));
         monitor
     };
-    let mut monitors = [0; 4].map(start);
+    let mut monitors = [faults.started; 4].map(start);
     let mut restarts: Vec<Option<Time>> = faults.restarts.iter().copied().map(Some).collect();
     let mut requests = requests.into_iter().peekable();
-    let mut readings = BTreeMap::new();
-    for end in (1..=DURATION / WINDOW).map(|window| window * WINDOW) {
+    let mut analyzer = Analyzer::new(genesis);
+    let mut outcome = Outcome::default();
+    for end in (faults.started / WINDOW + 1..=DURATION / WINDOW).map(|window| window * WINDOW) {
         let now = end + genesis.parameters.grace.as_millis().cast_signed();
         while let Some(request) = requests.next_if(|request| request.arrives < now) {
             for (monitor, restart) in monitors.iter_mut().zip(&mut restarts) {
@@ -107,6 +155,16 @@ pub(crate) fn run(
         }
         let window = WindowIndex::from_time(unix(end - 1), genesis.parameters.window);
         for ((index, monitor), key) in (0..).zip(&mut monitors).zip(&keys) {
+            if faults.outage.as_ref().is_some_and(|outage| outage.start < now && outage.end >= now) {
+                for source in genesis.named_sources() {
+                    monitor.record_loss(
+                        source,
+                        LossCause::RelayUnconfirmed,
+                        unix(end - WINDOW),
+                        unix(end - WINDOW),
+                    );
+                }
+            }
             // A replica that has just restarted does not know the window, and says so.
             let closed = monitor.close(window).ok();
             let is_whole = closed.as_ref().is_some_and(|closed| closed.unseen.is_empty());
@@ -127,8 +185,8 @@ pub(crate) fn run(
                 ControlCommand::Report { report: header.sign(&domain, key), summary: summary.into() }
                     .encode();
             let applied = state.apply(&command.head, &SharedBody::new(&command.body));
-            readings.extend(applied.newest_closed_window().map(|closed| (end, closed.readings.clone())));
+            applied.closed_windows().for_each(|closed| outcome.record(end, closed, &mut analyzer));
         }
     }
-    readings
+    outcome
 }

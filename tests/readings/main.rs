@@ -4,6 +4,7 @@
 //! `QUORATE_SEEDS=100..200` runs other seeds than the first few.
 
 mod cluster;
+mod policies;
 mod prometheus;
 mod requests;
 mod senders;
@@ -11,80 +12,26 @@ mod senders;
 use std::{collections::BTreeMap, ops::Range};
 
 use self::{
-    cluster::Faults,
+    cluster::{Faults, Firings},
+    policies::{OVER, genesis},
     prometheus::Prometheus,
     requests::to_float,
-    senders::{Event, Job, LOOKBACK, Process, Time, Transport, WINDOW},
+    senders::{Event, HOLD, Job, LOOKBACK, Process, Time, Transport, WINDOW},
 };
 use quorate_documents::{
     finding::Interval,
-    genesis::{Genesis, Parameters},
-    observation::Attributes,
-    policy::{Condition, Indicator, Policy, Selector, SeriesAggregation, Statistic, ThresholdSide},
+    policy::{Policy, SeriesAggregation, Statistic},
     reading::IndicatorReading,
-    rules::Rules,
 };
-use quorate_types::{Millis, Quantity, SourceId, UnixMillis};
+use quorate_types::UnixMillis;
 
 const QUICK_SEEDS: Range<u64> = 0..8;
 /// The number of seeds that share one Prometheus server, which keeps all their series in memory.
 const SEEDS_PER_SERVER: usize = 100;
 /// The Unix time at which every run starts. It is a multiple of the window.
 const ORIGIN: i64 = 1_700_000_000_000;
-const OVER: Time = 120_000;
 /// Covers the nine decimal places of a quantity, and the exclusive lower bound of a bucket.
 const TOLERANCE: f64 = 1e-6;
-
-fn genesis(job: &Job) -> Genesis {
-    use Statistic::{Increase, Last, Max, Mean, Min, P50, P90, P99};
-    let above = Condition::Threshold {
-        side: ThresholdSide::Above,
-        enter: Quantity::ONE,
-        leave: Quantity::ZERO,
-        hold: Millis::ZERO,
-    };
-    let policy = |name: &str, statistic: Statistic, combine| Policy {
-        name: format!("{name}-{}-{combine:?}", statistic.as_str()).to_lowercase(),
-        indicator: Indicator {
-            selector: Selector {
-                source: SourceId::new(&job.name).ok(),
-                name: name.to_owned(),
-                attributes: Attributes::new(),
-            },
-            statistic,
-            combine,
-        },
-        condition: above.clone(),
-        action: None,
-        for_each: None,
-        over: None,
-    };
-    let levels: &[Statistic] = &[Last, Min, Max, Mean];
-    let mut policies = Vec::new();
-    for (name, statistics) in
-        [("depth", levels), ("active", levels), ("done", &[Increase]), ("latency", &[Mean, P50, P90, P99])]
-    {
-        for combine in [SeriesAggregation::Sum, SeriesAggregation::Min, SeriesAggregation::Max] {
-            policies.extend(statistics.iter().map(|statistic| policy(name, *statistic, combine)));
-        }
-    }
-    let over = Some(Millis::new(OVER.cast_unsigned()));
-    policies.push(Policy {
-        name: "over".to_owned(),
-        over,
-        ..policy("done", Increase, SeriesAggregation::Sum)
-    });
-    let condition = Condition::Absence { after_milli_intervals: 1_500 };
-    policies.push(Policy {
-        name: "absent".to_owned(),
-        condition,
-        ..policy("depth", Last, SeriesAggregation::Sum)
-    });
-    let parameters = Parameters::defaults_for_rules(Rules::Four, Millis::new(WINDOW.cast_unsigned()));
-    Genesis::new(Rules::Four, parameters, Vec::new(), Vec::new())
-        .with_policies(&policies)
-        .expect("the policies are valid")
-}
 
 fn count(events: &[Event]) -> f64 {
     to_float(i64::try_from(events.len()).expect("there are few"))
@@ -98,10 +45,15 @@ struct Case {
 }
 
 impl Case {
-    /// Returns whether no sender started or ended, and no replica started, in the `period` before `end`.
+    /// Returns whether no sender started or ended, no replica started and nothing was lost, in the `period` before `end`.
     fn is_settled(&self, end: Time, period: Time) -> bool {
         let restarts = self.faults.restarts.iter().map(|time| (*time, time + 2 * WINDOW));
-        restarts.chain(self.job.deploy).chain([(0, 0)]).all(|(from, to)| end <= from || end >= to + period)
+        let outage = self.faults.outage.iter().map(|outage| (outage.start - WINDOW, outage.end + 2 * WINDOW));
+        restarts
+            .chain(outage)
+            .chain(self.job.deploy)
+            .chain([(0, 0)])
+            .all(|(from, to)| end <= from || end >= to + period)
     }
 
     /// Returns whether an export leaves out a delta so late in the window that it counts in the next one.
@@ -111,6 +63,14 @@ impl Case {
             newest.is_some_and(|newest| process.events_in(newest.previous, newest.at).is_empty())
         };
         self.job.transport == Transport::OtlpDelta && self.job.processes.iter().any(is_deferred)
+    }
+
+    /// Returns whether an outage starts in the window, so that a sender's newest sample that arrived may not be its last.
+    fn is_cut_short(&self, end: Time) -> bool {
+        self.faults
+            .outage
+            .as_ref()
+            .is_some_and(|outage| (end - WINDOW..end + self.grace).contains(&outage.start))
     }
 
     /// Returns the events in a process's newest window with samples, if the counter has a value at `end`.
@@ -169,6 +129,8 @@ struct Score {
     checked: u32,
     settled_levels: u32,
     exact_levels: u32,
+    incidents: u32,
+    compared_firings: usize,
 }
 
 impl Score {
@@ -181,7 +143,8 @@ impl Score {
             grace: genesis.parameters.grace.as_millis().cast_signed(),
         };
         prometheus.write(&requests::for_prometheus(&case.job, ORIGIN, case.grace));
-        let windows = cluster::run(&genesis, requests::for_replicas(&case.job, ORIGIN), &case.faults, ORIGIN);
+        let outcome = cluster::run(&genesis, requests::for_replicas(&case.job, ORIGIN), &case.faults, ORIGIN);
+        let windows = outcome.readings;
         assert!(windows.len() >= 45, "seed {seed}: only {} windows closed", windows.len());
         for (index, policy) in genesis.policies.iter().enumerate() {
             let is_counter = policy.indicator.statistic == Statistic::Increase;
@@ -199,6 +162,44 @@ impl Score {
             });
             self.violations.extend(violation);
         }
+        let context = format!("seed {seed} ({:?}, {:?})", case.job.transport, case.faults);
+        let wrong = [self.check_incident(&case, &outcome.firings), self.check_backtest(case, prometheus)];
+        self.violations.extend(wrong.into_iter().flatten().map(|what| format!("{context}: {what}")));
+    }
+
+    /// Returns what is wrong with the firings of the policies that watch for the incident, if anything.
+    fn check_incident(&mut self, case: &Case, firings: &Firings) -> Option<String> {
+        let incident = &case.job.incident;
+        // A low sum needs every sender, so it is proven only after one lookback without a change.
+        let rows = [("backlog", true), ("idle", case.is_settled(incident.start, LOOKBACK))];
+        rows.into_iter().find_map(|(name, is_due)| {
+            let ends =
+                Vec::from_iter(firings.iter().filter(|(_, policy)| policy == name).map(|(end, _)| *end));
+            let is_right = match ends[..] {
+                [] => !is_due,
+                [end] => end >= incident.start + HOLD && (!is_due || end <= incident.end + WINDOW),
+                _ => false,
+            };
+            self.incidents += u32::from(is_due);
+            (!is_right).then(|| format!("{name} fired at {ends:?} for the incident in {incident:?}"))
+        })
+    }
+
+    /// Returns how a backtest of a scraped job differs from a cluster that lost nothing, if it does.
+    fn check_backtest(&mut self, case: Case, prometheus: &Prometheus) -> Option<String> {
+        let job = Some(Job { name: format!("stored-{}", case.job.name), ..case.job });
+        let job = job.filter(|job| job.transport.is_scraped())?;
+        let genesis = genesis(&job);
+        prometheus.write(&requests::for_backtest(&job, ORIGIN));
+        let replayed = prometheus.backtest(&genesis, ORIGIN);
+        let first = job.processes.iter().filter_map(|process| Some(process.exports.first()?.at)).min()?;
+        let faults = case.faults.without_losses(first / WINDOW * WINDOW);
+        let live = cluster::run(&genesis, requests::for_replicas(&job, ORIGIN), &faults, ORIGIN).firings;
+        self.compared_firings += live.len();
+        let only_live = live.difference(&replayed).next();
+        let only_replayed = replayed.difference(&live).next();
+        (live != replayed)
+            .then(|| format!("only the cluster has {only_live:?}, and only the backtest {only_replayed:?}"))
     }
 
     /// Returns what is wrong with a reading, if anything. `answer` is that of Prometheus.
@@ -235,7 +236,7 @@ impl Score {
         let (inside, one_export) = case.events_over(end);
         let truths = if policy.over.is_some() {
             vec![inside]
-        } else if !is_level && case.has_deferred_export(end) {
+        } else if !is_level && case.has_deferred_export(end) || is_level && case.is_cut_short(end) {
             Vec::new()
         } else if policy.indicator.statistic == Statistic::Increase {
             case.increases(policy.indicator.combine, end)
@@ -272,9 +273,12 @@ fn readings_contain_the_true_value_and_are_decisive() {
         let prometheus = Prometheus::start();
         seeds.iter().for_each(|seed| score.check_seed(*seed, &prometheus));
     }
-    let Score { violations, checked, settled_levels, exact_levels } = score;
+    let Score { violations, checked, settled_levels, exact_levels, incidents, compared_firings } = score;
     println!(
         "{checked} readings were checked; {exact_levels} of {settled_levels} settled levels were a single value"
+    );
+    println!(
+        "{incidents} incidents had to be found; {compared_firings} firings were compared with a backtest"
     );
     assert!(violations.is_empty(), "{} violations:\n{}", violations.len(), violations.join("\n"));
     assert!(checked > 0);

@@ -9,13 +9,19 @@ use std::{
     time::Duration,
 };
 
-use crate::senders::{DURATION, Job, LOOKBACK, Time};
-use quorate_documents::policy::{Indicator, SeriesAggregation, Statistic};
+use crate::{
+    cluster::Firings,
+    senders::{DURATION, Job, LOOKBACK, Time},
+};
+use quorate_documents::{
+    genesis::Genesis,
+    policy::{Indicator, SeriesAggregation, Statistic},
+};
 
 pub(crate) struct Prometheus {
     process: Child,
     address: SocketAddr,
-    _directory: tempfile::TempDir,
+    directory: tempfile::TempDir,
 }
 
 impl Prometheus {
@@ -34,8 +40,7 @@ impl Prometheus {
             .args([format!("--web.listen-address={address}"), format!("--query.lookback-delta={LOOKBACK}ms")])
             .stderr(Stdio::null())
             .spawn();
-        let server =
-            Self { process: process.expect("Prometheus is installed"), address, _directory: directory };
+        let server = Self { process: process.expect("Prometheus is installed"), address, directory };
         let is_ready = |_| {
             std::thread::sleep(Duration::from_millis(100));
             server.request("GET /-/ready", "text/plain", &[]).is_ok()
@@ -56,6 +61,26 @@ impl Prometheus {
         stream.read_to_string(&mut response)?;
         anyhow::ensure!(response.starts_with("HTTP/1.0 20"), "{response}");
         Ok(response.split_once("\r\n\r\n").unwrap_or_default().1.to_owned())
+    }
+
+    /// Runs `quorate backtest` on the samples of this server.
+    pub(crate) fn backtest(&self, genesis: &Genesis, origin: i64) -> Firings {
+        let policy = self.directory.path().join("policy.toml");
+        std::fs::write(&policy, quorate_config::policy_text(genesis)).expect("the directory is writable");
+        let date = |time| jiff::Timestamp::from_millisecond(origin + time).expect("a valid time").to_string();
+        let output = Command::new(env!("CARGO_BIN_EXE_quorate"))
+            .args(["backtest", "-o", "jsonl", "--prometheus", &format!("http://{}", self.address)])
+            .args(["--since", &date(0), "--until", &date(DURATION), "--policy"])
+            .arg(policy)
+            .output()
+            .expect("the program runs");
+        assert!(output.status.success(), "{output:?}");
+        let firing = |event: Value| {
+            let fired = Some(&event).filter(|event| event["kind"] == "fired")?;
+            Some((fired["at_ms"].as_i64()? - origin, fired["policy"].as_str()?.to_owned()))
+        };
+        let events = serde_json::Deserializer::from_slice(&output.stdout).into_iter();
+        events.filter_map(|event| firing(event.expect("a JSON line"))).collect()
     }
 
     pub(crate) fn write(&self, body: &[u8]) {

@@ -10,6 +10,9 @@ use quorate_ingest::{form::BodyFormat, otlp::OtlpFormat};
 /// The NaN with which Prometheus marks the end of a series.
 const STALE: f64 = f64::from_bits(0x7ff0_0000_0000_0002);
 
+/// The label that tells the servers of a pair apart. It has this meaning only through the setting `ha_labels`.
+pub(crate) const HA_LABEL: &str = "replica";
+
 /// How long a request takes to reach the replicas.
 const DELAY: Time = 300;
 
@@ -149,7 +152,7 @@ pub(crate) fn for_replicas(job: &Job, origin: i64) -> Vec<Request> {
         let mut write = |export: Export, arrives, stale_at: Option<Time>| {
             let mut shards = [Samples::default(), Samples::default()];
             for (position, (mut labels, value)) in scrape(job, process, export).into_iter().enumerate() {
-                labels.insert("prometheus_replica", export.server.to_string());
+                labels.insert(HA_LABEL, export.server.to_string());
                 shards[position % 2].add(
                     labels,
                     origin + stale_at.unwrap_or(export.at),
@@ -177,6 +180,25 @@ pub(crate) fn for_replicas(job: &Job, origin: i64) -> Vec<Request> {
     }
     requests.sort_by_key(|request| request.arrives);
     requests
+}
+
+/// Returns a remote write request with the samples of a scraped job, as its servers store them.
+pub(crate) fn for_backtest(job: &Job, origin: i64) -> Vec<u8> {
+    let mut samples = Samples::default();
+    for process in &job.processes {
+        let marker = process.exports.last().zip(process.marker).map(|(last, (at, _))| (last, Some(at)));
+        for (export, stale_at) in process.exports.iter().map(|export| (export, None)).chain(marker) {
+            for (mut labels, value) in scrape(job, process, *export) {
+                labels.insert(HA_LABEL, export.server.to_string());
+                samples.add(
+                    labels,
+                    origin + stale_at.unwrap_or(export.at),
+                    stale_at.map_or(value, |_| STALE),
+                );
+            }
+        }
+    }
+    samples.encode()
 }
 
 /// Returns the time from which a process's series have ended. A late marker cannot change a closed window.

@@ -1,11 +1,17 @@
 //! Generates the processes of one job from a seed, and what each of them exports. It uses no product code.
 
+use std::ops::Range;
+
 /// Times are in milliseconds since the start of the run. Earlier times are negative.
 pub(crate) type Time = i64;
 
 pub(crate) const WINDOW: Time = 10_000;
 pub(crate) const LOOKBACK: Time = 90_000;
 pub(crate) const DURATION: Time = 480_000;
+/// How long a condition must last in the policies that watch for the incident.
+pub(crate) const HOLD: Time = 30_000;
+/// The depth that only the incident reaches.
+pub(crate) const BACKLOG: i64 = 1_000;
 /// The upper bounds of the histogram's buckets, except for the last.
 pub(crate) const BOUNDS: [i64; 4] = [10, 50, 100, 500];
 
@@ -98,6 +104,8 @@ pub(crate) struct Job {
     pub(crate) processes: Vec<Process>,
     /// The period in which processes end and start, if any do.
     pub(crate) deploy: Option<(Time, Time)>,
+    /// The period in which every queue has a backlog and no job is active. It lasts for [`HOLD`] and two exports.
+    pub(crate) incident: Range<Time>,
 }
 
 impl Job {
@@ -114,7 +122,13 @@ impl Job {
         let count = 1 + random.below(most);
         let shared_interval = (random.below(2) == 0).then(|| 1_000 + random.ticks_below(59_250));
         let deploys = random.below(2) == 0;
-        let mut job = Self { name: format!("job-{seed}"), transport, processes: Vec::new(), deploy: None };
+        let mut job = Self {
+            name: format!("job-{seed}"),
+            transport,
+            processes: Vec::new(),
+            deploy: None,
+            incident: 0..0,
+        };
         for slot in 0..count {
             let interval = shared_interval.unwrap_or_else(|| 1_000 + random.ticks_below(59_250));
             let queue = if slot % 2 == 0 { "a" } else { "b" };
@@ -130,7 +144,20 @@ impl Job {
                     Some((first.min(started).min(ended - interval), last.max(ended).max(started + interval)));
             }
         }
+        job.add_incident(&mut random);
         job
+    }
+
+    fn add_incident(&mut self, random: &mut Random) {
+        // A policy sees at most one export in each window.
+        let interval = self.processes.iter().map(|process| process.interval + TICK).fold(WINDOW, Time::max);
+        let end = DURATION - 2 * WINDOW - random.ticks_below(WINDOW);
+        self.incident = end - HOLD - 2 * interval..end;
+        let exports = self.processes.iter_mut().flat_map(|process| &mut process.exports);
+        for export in exports.filter(|export| self.incident.contains(&export.at)) {
+            export.depth += BACKLOG;
+            export.active = 0;
+        }
     }
 
     fn add_process(
@@ -170,14 +197,15 @@ impl Job {
             previous: std::mem::replace(&mut previous, at),
             server,
             depth: random.below(100),
-            active: random.below(20),
+            active: 1 + random.below(20),
         });
         let exports: Vec<Export> = exports.filter(|export| export.at > 0).collect();
-        let last = exports
-            .last()
-            .map(|export| export.at)
-            .filter(|_| life.1.is_some() && self.transport.is_scraped());
-        let marker = last.map(|last| (last + interval, last + interval * 21 / 10));
+        let last = exports.last().filter(|_| life.1.is_some() && self.transport.is_scraped());
+        let marker = last.map(|last| {
+            let previous = exports.iter().rev().skip(1).find(|export| export.server == last.server);
+            let gap = previous.map_or(interval, |previous| last.at - previous.at);
+            (last.at + gap, last.at + gap * 21 / 10)
+        });
         self.processes.push(Process { id, queue, started, interval, events, exports, marker });
     }
 }
