@@ -193,9 +193,11 @@ impl Governance {
             .then_some("`ha_labels` needs rules 4: see docs/upgrade.md")
     }
 
-    fn check_ha_labels(&self) -> Result<(), &'static str> {
+    fn check_ha_labels(&self, rules: Rules) -> Result<(), &'static str> {
         let is_reserved = |label: &String| ["__name__", "job", "instance", "le"].contains(&label.as_str());
-        if self.ha_labels.len() > MAX_HA_LABELS
+        if let Some(why) = self.unsupported_setting(rules) {
+            Err(why)
+        } else if self.ha_labels.len() > MAX_HA_LABELS
             || self.ha_labels.iter().any(|label| check_name(label).is_err())
         {
             Err("`ha_labels` takes at most 8 label names of 1 to 64 characters")
@@ -217,15 +219,10 @@ impl Governance {
     ) -> Result<(), GovernanceError> {
         let error = |table, name: &str, why: String| GovernanceError { table, name: name.to_owned(), why };
         let has_policy = |name: &str| policies.iter().any(|policy| policy.name == name);
-        if let Some(why) = self.unsupported_setting(rules).or(self.check_ha_labels().err()) {
-            return Err(error("cycle", "", why.to_owned()));
-        }
+        self.check_ha_labels(rules).map_err(|why| error("cycle", "", why.to_owned()))?;
         if !rules.accepts_proposals() && !self.is_default() {
-            return Err(error(
-                "calendars and proposals",
-                "",
-                "they need rules 3: see docs/upgrade.md".to_owned(),
-            ));
+            let why = "they need rules 3: see docs/upgrade.md";
+            return Err(error("calendars and proposals", "", why.to_owned()));
         }
         let ProposalSettings { approve_within, max_hold, verify_within, .. } = self.proposals;
         if [approve_within, max_hold, verify_within].iter().any(|it| *it > MAX_DURATION)

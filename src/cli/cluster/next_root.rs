@@ -56,7 +56,7 @@ Examples:
       switch the consensus protocol in the next epoch
   quorate cluster propose next.toml --protocol pbft --standby
       switch the protocol only when the threat level recommends it
-  quorate cluster propose next.toml --rules 3
+  quorate cluster propose next.toml --rules 4
       move the cluster to newer rules; upgrade all replicas and agents first
   quorate root sign next.toml --after root.json --owner-key owner.key --root root-2.json --fingerprint ...
   quorate cluster submit root-2.json

@@ -5,6 +5,7 @@ mod conditions;
 mod fleets;
 mod goals;
 mod properties;
+mod readings;
 
 use proptest::prelude::*;
 use std::collections::BTreeMap;

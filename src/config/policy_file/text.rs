@@ -142,7 +142,7 @@ impl TryFrom<String> for KeyText {
 pub(super) struct RelayText {
     pub(super) name: Spanned<String>,
     pub(super) key: KeyText,
-    pub(super) sources: std::collections::BTreeSet<SourceId>,
+    pub(super) sources: BTreeSet<SourceId>,
 }
 
 #[derive(Deserialize)]

@@ -76,10 +76,9 @@ fn a_policy_over_two_series_acts_on_both_and_falls_back_when_one_is_gone() {
             cluster.cycles[3] = joined;
         }
     }
-    // Window 12 carries over the value of window 11. From window 13 there is no value, and a minute later the
-    // policy falls back.
+    // From window 12 the reports have no value, and a minute later the policy falls back.
     let expected =
-        [(1, 6, PlanReason::Expression, VerifyOp::Ended), (19, 8, PlanReason::Fallback, VerifyOp::Present)];
+        [(1, 6, PlanReason::Expression, VerifyOp::Ended), (18, 8, PlanReason::Fallback, VerifyOp::Present)];
     assert_eq!(tried, expected);
     let mut effects = Vec::new();
     let mut blind = 0;
@@ -92,5 +91,5 @@ fn a_policy_over_two_series_acts_on_both_and_falls_back_when_one_is_gone() {
         }
     }
     assert_eq!(effects, [PlanEffect::Better, PlanEffect::Inconclusive]);
-    assert_eq!(blind, 11, "the finding repeats in every window while the policy is blind");
+    assert_eq!(blind, 12, "the finding repeats in every window while the policy is blind");
 }

@@ -318,6 +318,49 @@ mod tests {
         assert!(staggered_export_readings(&[0, 1])[6..30].iter().all(|reading| reading.value().is_some()));
     }
 
+    /// Returns the windows in which a policy finds silence in a counter that is exported in every window, and that
+    /// rises in every sixth one until window 30.
+    fn inactive_windows(after_milli_intervals: u32, over: Option<Millis>) -> Vec<u64> {
+        let condition = Condition::Inactivity { after_milli_intervals };
+        let mut policy = Policy { condition, over, ..policy_without_action("jobs") };
+        policy.indicator.statistic = Statistic::Increase;
+        let genesis = Genesis { policies: vec![policy], ..genesis(Rules::Four) };
+        let usage = super::indicator_usages(&genesis).next().expect("the policy has an indicator");
+        let mut history = IndicatorHistory::default();
+        let is_inactive = |number: &u64| {
+            let has_risen = *number <= 30 && number.is_multiple_of(6);
+            let outcome = if has_risen {
+                MergeOutcome::Value(Interval::point(Quantity::ONE))
+            } else {
+                MergeOutcome::NoSamples
+            };
+            let merged = super::MergedIndicator {
+                outcome,
+                is_sampled: true,
+                interval: Some(WINDOW),
+                increases: Vec::new(),
+            };
+            let window = WindowIndex::new(*number);
+            let reading = history.read((window, Finality::Confirmed), &merged, usage, &genesis.parameters);
+            reading.detect_absence(window.end_time(WINDOW), after_milli_intervals).is_some()
+        };
+        (0..60).filter(is_inactive).collect()
+    }
+
+    /// Checks rule FOLD-R10.
+    #[test]
+    fn a_counter_that_rises_less_often_than_it_is_exported_is_not_inactive() {
+        assert_eq!(inactive_windows(2_000, None), Vec::from_iter(42..60));
+    }
+
+    /// Checks rule FOLD-R10.
+    #[test]
+    fn a_duration_of_silence_replaces_the_usual_interval() {
+        assert_eq!(inactive_windows(1_000, Some(Millis::from_secs(200))), Vec::from_iter(50..60));
+        let short = inactive_windows(1_000, Some(Millis::from_secs(50)));
+        assert_eq!(short, Vec::from_iter([5, 11, 17, 23, 29].into_iter().chain(35..60)));
+    }
+
     /// Checks rule FOLD-F1.
     #[test]
     fn policies_that_read_one_counter_differently_have_separate_histories() {

@@ -8,7 +8,7 @@ use quorate_documents::{
     genesis::Parameters,
     observation::{
         Attributes, SeriesKey, SeriesSummary,
-        combined::{CombinedGrowth, CombinedValue},
+        combined::{CombinedGrowth, CombinedValue, Freshness},
     },
     rules::Rules,
 };
@@ -187,4 +187,38 @@ fn a_late_point_affects_only_its_series_for_one_lookback_and_a_late_end_marker_n
         assert_eq!(lists.len(), windows);
         assert!(lists.iter().all(|list| list.sources.is_empty() && list.series.iter().eq([&key("depth")])));
     }
+}
+
+#[test]
+fn the_catalog_has_the_export_interval_of_one_sender_although_others_fill_its_gaps() {
+    let mut monitor = monitor(100);
+    for window in 0..13 {
+        let level = SampleValue::Level(Quantity::ONE);
+        send(&mut monitor, SenderId::new(window % 6, true), "depth", (0, 10 * window + 5), level);
+        close(&mut monitor, window);
+    }
+    assert_eq!(monitor.catalog().export_interval(&key("depth").source), Some(Millis::from_secs(60)));
+}
+
+#[test]
+fn a_value_under_its_old_name_is_doubtful_once_series_are_renamed() {
+    let mut monitor = monitor(100);
+    for window in 0..2 {
+        send(
+            &mut monitor,
+            SenderId::new(0, true),
+            "depth",
+            (0, 30 * window + 5),
+            SampleValue::Level(Quantity::ONE),
+        );
+        close(&mut monitor, 3 * window);
+    }
+    let freshness = |monitor: &mut Monitor| {
+        let summary = close(monitor, 4).summary;
+        let SeriesSummary::Combined(series) = &summary.series[&key("depth")] else { panic!("{summary:?}") };
+        series.freshness
+    };
+    assert_eq!(freshness(&mut monitor.clone()), Freshness::Carried);
+    monitor.record_renamed_series(time(41));
+    assert_eq!(freshness(&mut monitor), Freshness::Overdue);
 }

@@ -305,7 +305,7 @@ mod tests {
         let statistics = [Statistic::Mean, Statistic::Last].into();
         let known =
             SeriesActivity { last: WindowIndex::new(7), before: Some(WindowIndex::new(1)), statistics };
-        let served = served_series(&key("queue"), &known, Millis::from_secs(10));
+        let served = served_series(&key("queue"), &known, &super::Catalog::default(), Millis::from_secs(10));
         let text = serde_json::to_string(&served).expect("it has a JSON form");
         let expected = r#"{"source":"engine","name":"queue","attributes":{"pool":"a","shard":3},"statistics":["last","mean"],"apart_ms":60000}"#;
         assert_eq!(text, expected);

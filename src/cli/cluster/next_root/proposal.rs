@@ -359,7 +359,7 @@ mod tests {
         };
         let kept = text(Some(2), 2);
         let moved = text(Some(2), 3);
-        assert!(kept.contains("propose next.toml --rules 3") && !kept.contains("  rules: "), "{kept}");
+        assert!(kept.contains("propose next.toml --rules 4") && !kept.contains("  rules: "), "{kept}");
         assert!(moved.contains("  rules: 2 -> 3") && !moved.contains("--rules"), "{moved}");
         assert!(text(None, 2).contains("the rules in force are unknown"));
     }
