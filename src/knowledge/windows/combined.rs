@@ -94,8 +94,6 @@ pub(super) fn read(
             let sum: &mut Quantity = increases.entry(*age).or_default();
             *sum = sum.plus(*increase);
         }
-    } else if counts_once {
-        series.retain(|series| series.freshness > Freshness::Overdue);
     }
     let value = combine(indicator, query, &series);
     let value = if is_complete { value } else { value.and_then(|value| to_bound(value, indicator, &series)) };

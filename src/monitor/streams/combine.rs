@@ -32,6 +32,8 @@ struct Part<'a> {
 pub(super) struct SeriesCombiner<'a> {
     parts: Vec<Part<'a>>,
     increases: IncreasesByAge,
+    /// Whether one of the series' senders has exported regularly, even if it has ended since.
+    has_regular_sender: bool,
 }
 
 impl<'a> SeriesCombiner<'a> {
@@ -46,6 +48,7 @@ impl<'a> SeriesCombiner<'a> {
         let is_counted = self.apply_counts(stream, samples, window);
         let ended = samples.ended.get(&window.key.without_start());
         stream.has_ended |= ended.is_some_and(|ended| ended.to_millis() >= stream.newest);
+        self.has_regular_sender |= stream.gaps.interval(window.closing.lookback).is_some();
         // A counter's last increase happened, even if the stream has ended since.
         if is_counted || stream.is_live(window.closing) {
             let freshness = if is_counted || sampled.is_some() {
@@ -97,8 +100,15 @@ impl<'a> SeriesCombiner<'a> {
     }
 
     /// Returns the entry of the series whose streams were added, or `None` if none of them has a value.
-    pub(super) fn finish(&self, closing: &Closing<'_>, kind: MetricKind) -> Option<CombinedSeries> {
+    pub(super) fn finish(
+        &mut self,
+        closing: &Closing<'_>,
+        kind: MetricKind,
+        has_recent_loss: bool,
+    ) -> Option<CombinedSeries> {
         let freshness = self.parts.iter().map(|part| part.freshness).max()?;
+        // After a start or a loss, a regular sender may look new.
+        self.has_regular_sender |= has_recent_loss;
         let interval = self.parts.iter().filter_map(|part| part.stream.established_interval(closing)).max();
         let value = match kind {
             MetricKind::Gauge => CombinedValue::Level(self.newest_level()?),
@@ -114,6 +124,7 @@ impl<'a> SeriesCombiner<'a> {
     pub(super) fn clear(&mut self) {
         self.parts.clear();
         self.increases.clear();
+        self.has_regular_sender = false;
     }
 
     fn newest_level(&self) -> Option<CombinedLevel> {
@@ -180,7 +191,13 @@ impl<'a> SeriesCombiner<'a> {
             growth.lacks_rates |= counter.is_undated;
             let (increase, elapsed) = counter.newest_pace();
             let is_paced = elapsed > Millis::ZERO && (elapsed <= closing.lookback || counter.is_catching_up);
-            if is_paced && part.freshness > Freshness::Overdue {
+            // A worker's first increase covers its export interval, and would be a burst if it counted in one window.
+            let is_worker = self.has_regular_sender || part.stream.has_periodic_sender;
+            if !is_paced && is_worker && counter.period > closing.length {
+                if !is_overdue(closing.end().since(part.stream.newest), counter.period) {
+                    growth.add_rate(increase, counter.period);
+                }
+            } else if is_paced && part.freshness > Freshness::Overdue {
                 let (increase, period) = counter.pace();
                 growth.add_rate(increase, period);
             } else if part.freshness == Freshness::Sampled {

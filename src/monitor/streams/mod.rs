@@ -106,7 +106,7 @@ impl SenderStreams {
                 };
                 combiner.add(stream, samples, &window);
             }
-            let combined = entry.and_then(|entry| combiner.finish(closing, entry.kind));
+            let combined = entry.and_then(|entry| combiner.finish(closing, entry.kind, lost_until.is_some()));
             *summaries.slot(series) = combined.map(SeriesSummary::Combined);
             combiner.clear();
         }
@@ -180,7 +180,9 @@ impl SenderStreams {
         let idle_since = closing.start().minus(SERIES_IDLE_TIMEOUT);
         let mut buckets = 0;
         self.streams.retain(|key, stream| {
-            let is_needed = stream.is_live(closing) || stream.has_total() && stream.newest >= idle_since;
+            // A regular counter shows that its successor is a worker, and not a task that exports once.
+            let is_kept = stream.has_total() || stream.is_regular_counter(closing);
+            let is_needed = stream.is_live(closing) || is_kept && stream.newest >= idle_since;
             if is_needed {
                 buckets += stream.bucket_count();
             } else if stream.has_total() {

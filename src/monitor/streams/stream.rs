@@ -127,6 +127,10 @@ impl Stream {
         self.gaps.interval(closing.lookback).filter(|_| is_established)
     }
 
+    pub(super) fn is_regular_counter(&self, closing: &Closing<'_>) -> bool {
+        matches!(self.value, StreamValue::Counter(_)) && self.gaps.interval(closing.lookback).is_some()
+    }
+
     /// Returns whether the stream is a running total, which the next increase is computed from.
     pub(super) fn has_total(&self) -> bool {
         matches!(&self.value, StreamValue::Counter(counter) if counter.has_total())

@@ -79,6 +79,27 @@ fn the_rate_of_staggered_workers_is_the_same_in_every_window() {
 }
 
 #[test]
+fn the_first_increase_of_a_replaced_worker_is_a_rate_and_not_a_burst() {
+    let mut monitor = monitor(100);
+    for window in 0..29 {
+        let at = 10 * window + 5;
+        if let Some(pod) = [(7, "old"), (13, "old"), (24, "new")].iter().find(|(due, _)| *due == window) {
+            send(
+                &mut monitor,
+                SenderId::new(pod.1, true),
+                "done",
+                (at - 60, at),
+                count(Temporality::Delta, 60),
+            );
+        }
+        let closed = close(&mut monitor, window);
+        if window >= 24 {
+            assert_eq!(growth(&closed).increase_at_rate(WINDOW), Quantity::from_u64(10), "window {window}");
+        }
+    }
+}
+
+#[test]
 fn tasks_that_export_once_reach_no_quota_and_leave_the_rate_exact() {
     let mut monitor = monitor(40);
     for window in 0..100 {
