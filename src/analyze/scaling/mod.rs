@@ -310,6 +310,12 @@ impl Scaler {
             is_braked: *is_braked,
         };
         controller.observe(samples, setting);
+        // A lower bound gives no duration, but it shows that the running jobs are not the first ones (ANA-G2).
+        let have_jobs_finished =
+            completions.value().is_some_and(|count| count.is_unbounded() && count.low > Quantity::ZERO);
+        if moment.rules.tracks_senders() && have_jobs_finished && !controller.demand.has_duration() {
+            controller.demand.running = 0.0;
+        }
         let current = Interval::point(to_quantity(pool.size));
         if !matches!(backlog, IndicatorReading::Fresh(_)) {
             return newest.map(|it| if it.keeps_size { Recommendation { size: current, ..it } } else { it });

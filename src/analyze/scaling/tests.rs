@@ -103,6 +103,13 @@ fn an_idle_pool_goes_to_zero_and_a_waiting_job_gets_a_worker() {
 }
 
 #[test]
+fn jobs_that_finished_while_the_counts_were_lower_bounds_do_not_count_as_long_ones() {
+    let mut pool = Pool::new(1);
+    pool.run(9, 8, [at_least(400), at_least(40), at_least(400), at_least(5)]);
+    assert!(pool.run(3, 8, [exact(0); 4]).is_some_and(|size| size <= 8));
+}
+
+#[test]
 fn jobs_that_have_not_finished_yet_get_a_worker_each() {
     let size = Pool::new(1).run(120, 5, [exact(0), exact(0), exact(0), exact(8)]);
     assert!((Some(13)..=Some(14)).contains(&size), "{size:?}");
