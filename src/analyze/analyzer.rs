@@ -251,6 +251,12 @@ impl Analyzer {
         self.policies.get(index)?.detector.scaler()?.floor(now)
     }
 
+    /// Returns the size that the load of the policy's pool is known to need.
+    #[must_use]
+    pub fn required_size(&self, index: usize, now: UnixMillis) -> Option<u32> {
+        self.policies.get(index)?.detector.scaler()?.required_size(now)
+    }
+
     /// Returns the verdicts on added workers that the newest window produced (ANA-L3).
     pub fn gain_verdicts(&self) -> impl Iterator<Item = GainVerdict> {
         self.policies.iter().enumerate().filter_map(|(index, it)| it.detector.scaler()?.verdict(index))

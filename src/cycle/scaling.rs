@@ -22,7 +22,8 @@ impl Cycle {
     /// Returns the size that the load needs and the pool's `max`, if the policy at `index` may act and needs more.
     #[must_use]
     pub fn required_size_above_max(&self, index: usize) -> Option<(u32, u32)> {
-        let (genesis, need) = (self.state.genesis(), self.analyzer.capacity_floor(index, self.state.now()?)?);
+        let genesis = self.state.genesis();
+        let need = self.analyzer.required_size(index, self.state.now()?)?;
         let target = genesis.target(acting_target(genesis.policies.get(index)?, genesis)?)?;
         let TargetKind::Pool { max, .. } = target.kind else { return None };
         (need > max).then_some((need, max))

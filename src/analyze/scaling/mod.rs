@@ -209,6 +209,15 @@ impl Scaler {
         }
     }
 
+    /// Returns the size that the load is known to need. Unlike the floor, it ignores a missing upper bound.
+    pub(crate) fn required_size(&self, now: UnixMillis) -> Option<u32> {
+        let floor = self.floor(now)?;
+        if f64::from(floor) < MAX_WORKERS {
+            return Some(floor);
+        }
+        u32::try_from(self.state.newest?.size.low.to_i64()?).ok()
+    }
+
     /// Returns how the goal wants to change its brake, if it has not changed that way yet.
     pub(crate) fn brake_change(&self) -> Option<BrakeChange> {
         self.state.newest?.brake.filter(|it| it.engages != self.state.is_braked)
