@@ -22,8 +22,8 @@ pub struct ServedSeries {
     pub attributes: Map<String, Value>,
     /// The statistics available for the series, named as in policy files.
     pub statistics: Vec<String>,
-    /// The time between the last two windows that had samples. Under rules 4, it is at least the time between two
-    /// exports of one sender of the source. Absent until there are two such windows.
+    /// The time between the last two windows that had samples. Under rules 4, it is the time between two
+    /// exports of one sender, if that is known. Absent until there are two such windows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub apart_ms: Option<u64>,
 }

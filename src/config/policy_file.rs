@@ -167,11 +167,16 @@ impl PolicyFile {
         })
     }
 
-    /// Returns a warning for each policy that works against the policy that sizes the same pool.
+    /// Returns a warning for each policy that works against the policy that sizes the same pool, or against
+    /// the setting `ha_labels`.
     #[must_use]
     pub fn conflict_warnings(&self) -> Vec<String> {
         let declared = self.outline.declared_policies();
-        declared.iter().filter_map(|policy| advice::conflict_warning(policy, &declared)).collect()
+        let labels = &self.outline.governance.ha_labels;
+        let rivals = declared.iter().filter_map(|policy| advice::conflict_warning(policy, &declared));
+        rivals
+            .chain(declared.iter().filter_map(|policy| advice::dropped_label_warning(policy, labels)))
+            .collect()
     }
 
     /// Returns a warning for each policy whose source and whose witness's source pass through one relay.

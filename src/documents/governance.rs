@@ -25,7 +25,7 @@ use crate::{
 };
 use quorate_types::{Digest, Millis, Quantity, ShortName, TargetId};
 
-/// The labels with which the Prometheus operator, and Mimir and Cortex, tell the servers of a high-availability pair apart.
+/// The labels with which the Prometheus operator, and Mimir and Cortex, identify the server within a high-availability pair.
 pub const STANDARD_HA_LABELS: [&str; 2] = ["prometheus_replica", "__replica__"];
 /// The maximum number of further such labels. Every label of every remote-write series is compared with each.
 const MAX_HA_LABELS: usize = 8;
@@ -49,7 +49,7 @@ pub struct Governance {
     pub calendars: BTreeMap<String, Calendar>,
     /// The policies that may act only during or outside a calendar, by the policy's declared name.
     pub schedules: BTreeMap<String, Schedule>,
-    /// The labels that tell the Prometheus servers of a high-availability pair apart, besides [`STANDARD_HA_LABELS`]
+    /// The labels that identify the Prometheus server within a high-availability pair, besides [`STANDARD_HA_LABELS`]
     /// (since rules version 4).
     pub ha_labels: BTreeSet<String>,
 }

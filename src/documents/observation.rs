@@ -342,7 +342,8 @@ impl WindowSummary {
                 rules.quantiles_are_intervals() || !buckets.is_exact()
             }
             SeriesSummary::Awaited(_) => rules.reports_await_series(),
-            SeriesSummary::Combined(_) | SeriesSummary::Incomplete(_) => rules.tracks_senders(),
+            SeriesSummary::Combined(series) => rules.tracks_senders() && series.is_well_formed(),
+            SeriesSummary::Incomplete(_) => rules.tracks_senders(),
         })
     }
 }

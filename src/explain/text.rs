@@ -304,7 +304,7 @@ pub fn describe_reading(reading: &IndicatorReading) -> String {
             let interval = format_duration(Millis::new(*learned_interval_ms));
             format!("no samples since {}, the expected interval is {interval}", Utc(*since))
         }
-        IndicatorReading::Unknown => "too few valid reports from replicas".to_owned(),
+        IndicatorReading::Unknown => "too few valid and complete reports from replicas".to_owned(),
     }
 }
 

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::{point::MetricKind, reason::RefusalReason, series::MAX_SOURCES};
 use quorate_documents::{
+    observation::{SeriesKey, SeriesSummary},
     policy::{Condition, Indicator, Policy, Statistic, ThresholdSide},
     rules::Rules,
 };
@@ -36,6 +37,8 @@ struct CatalogMetric {
     is_read: bool,
     /// Whether the metric is exported even if nothing happens, as a running total is.
     is_periodic: bool,
+    /// The longest export interval of the metric's senders, in whole windows, or zero if it is unknown.
+    export_interval: Millis,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -44,8 +47,6 @@ struct CatalogSource {
     bytes: usize,
     /// Whether the source has a series that is exported even if nothing happens.
     is_periodic: bool,
-    /// The newest gap between two exports of one sender, rounded to whole windows (since rules 4).
-    export_interval: Millis,
 }
 
 /// The metrics that arrived since the replica started, by source and name.
@@ -103,22 +104,38 @@ impl Catalog {
         }
     }
 
-    pub(crate) fn record_export_gap(&mut self, source: &str, gap: Millis, window: Millis) {
-        let Some(source) = self.sources.get_mut(source) else { return };
-        let windows = (gap.as_millis() + window.as_millis() / 2) / window.as_millis();
-        let interval = window.times(windows.max(1));
-        self.version += u64::from(source.export_interval != interval);
-        source.export_interval = interval;
+    /// Records the export intervals that a window's summaries state, under rules 4.
+    pub(crate) fn record_export_intervals(
+        &mut self,
+        summaries: &[((SeriesKey, MetricKind), SeriesSummary)],
+        window: Millis,
+    ) {
+        let stated = |(_, summary): &(_, SeriesSummary)| {
+            let SeriesSummary::Combined(series) = summary else { return None };
+            Some(series.interval).filter(|interval| *interval > Millis::ZERO)
+        };
+        for series in summaries
+            .chunk_by(|((one, _), _), ((next, _), _)| one.name == next.name && one.source == next.source)
+        {
+            let Some(longest) = series.iter().filter_map(stated).max() else { continue };
+            let ((key, _), _) = &series[0];
+            let metric =
+                self.sources.get_mut(&key.source).and_then(|source| source.metrics.get_mut(&key.name));
+            let Some(metric) = metric else { continue };
+            // Without rounding, jitter would change the catalog in every window.
+            let windows = (longest.as_millis() + window.as_millis() / 2) / window.as_millis();
+            let interval = window.times(windows.max(1));
+            self.version += u64::from(metric.export_interval != interval);
+            metric.export_interval = interval;
+        }
     }
 
-    /// Returns how often a sender of the source exports, if that is known. Several senders fill each other's gaps, so
-    /// the samples of a series can be closer together.
+    /// Returns how often the slowest sender of a series' metric exports, if a policy reads it. Several senders fill
+    /// each other's gaps, so the series' samples can be closer together.
     #[must_use]
-    pub fn export_interval(&self, source: &SourceId) -> Option<Millis> {
-        self.sources
-            .get(source)
-            .map(|source| source.export_interval)
-            .filter(|interval| *interval > Millis::ZERO)
+    pub fn export_interval(&self, key: &SeriesKey) -> Option<Millis> {
+        let metric = self.sources.get(&key.source)?.metrics.get(&key.name)?;
+        Some(metric.export_interval).filter(|interval| *interval > Millis::ZERO)
     }
 
     /// Returns whether the indicator's metric is exported even if nothing happens.

@@ -497,11 +497,8 @@ impl Monitor {
         }
         let (has_quota, share) =
             self.dedicated.get_mut(source).map_or((false, &mut self.others), |own| (true, own));
-        if tracks_senders
-            && !is_end
-            && let Some(gap) = share.record_export(context, point.sample.time, self.parameters.window)
-        {
-            self.catalog.record_export_gap(source, gap, self.parameters.window);
+        if tracks_senders && !is_end {
+            share.record_export(context, point.sample.time, self.parameters.window);
         }
         let catalog = |key: &SeriesKey, is_read: bool| {
             self.catalog.add_series(&key.source, &key.name, point.sample.kind, is_read && has_quota);
@@ -633,6 +630,7 @@ impl Monitor {
         let mut incomplete = None;
         if self.parameters.rules.tracks_senders() {
             drop_replaced_series(&mut kinds);
+            self.catalog.record_export_intervals(&kinds, self.parameters.window);
             incomplete = self.recent_losses.to_list(lower_bounds);
         } else if let Some(selection) = &selection {
             awaited = self.awaited_series(window, selection, lower_bounds);

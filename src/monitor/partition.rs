@@ -12,7 +12,7 @@ use crate::{
     point::{BatchPoint, MetricKind, UnixNanos},
     reason::RefusalReason,
     selection_tracker::SelectionTracker,
-    senders::PointContext,
+    senders::{PointContext, SenderId},
     series::{SERIES_IDLE_TIMEOUT, SeriesEntry, SeriesId, SeriesIndex, SeriesTable},
     streams::{Closing, SenderStreams},
     unselected::{UnselectedList, UnselectedSeries},
@@ -87,33 +87,28 @@ impl SourcePartition {
         selecting: &mut SelectionTracker,
         on_new_series: impl FnOnce(&SeriesKey, bool),
     ) -> Result<(), RefusalReason> {
-        match self.resolve_series(point, source, selecting, on_new_series)? {
+        match self.resolve_series((point, context), source, selecting, on_new_series)? {
             Some(series) => self.windows.add(window, series, (point, context), source, per_stream)?,
             None => selecting.pin_window(window),
         }
         Ok(())
     }
 
-    /// Records the export that a point at `time` shows, if any. May return the time since the sender's previous export.
-    pub(crate) fn record_export(
-        &mut self,
-        context: PointContext,
-        time: UnixNanos,
-        window: Millis,
-    ) -> Option<Millis> {
-        self.senders.exports.record(context, time, window)
+    /// Records the export that a point at `time` shows, if any.
+    pub(crate) fn record_export(&mut self, context: PointContext, time: UnixNanos, window: Millis) {
+        self.senders.exports.record(context, time, window);
     }
 
     /// Returns the ID of the point's series, adding the series if needed. Returns `None` if it is not
     /// selected.
     fn resolve_series(
         &mut self,
-        point: &BatchPoint<'_>,
+        (point, context): (&BatchPoint<'_>, PointContext),
         source: &str,
         selecting: &SelectionTracker,
         on_new_series: impl FnOnce(&SeriesKey, bool),
     ) -> Result<Option<SeriesId>, RefusalReason> {
-        if self.unselected.try_skip(point, source) {
+        if self.unselected.try_skip(point, context.sender, source) {
             return Ok(None);
         }
         if let Some(series) = self.index.find(point) {
@@ -127,8 +122,12 @@ impl SourcePartition {
                 && !selecting.is_read_by_selector(&key)
         };
         if !is_wanted || is_surplus() {
-            let series =
-                UnselectedSeries::new(point.identity, point.sample.kind, point.sample.time.to_millis());
+            let series = UnselectedSeries::new(
+                point.identity,
+                point.sample.kind,
+                point.sample.time.to_millis(),
+                context.sender,
+            );
             self.unselected.add(key.source, point.fingerprint, series);
             return Ok(None);
         }
@@ -150,7 +149,7 @@ impl SourcePartition {
                 self.unselected.add(
                     key.source.clone(),
                     *fingerprint,
-                    UnselectedSeries::new(identity, *kind, *last_sample),
+                    UnselectedSeries::new(identity, *kind, *last_sample, SenderId::UNKNOWN),
                 );
             }
             self.streams.drop_series(series);

@@ -470,7 +470,8 @@ impl Batch {
     }
 
     /// Returns the points in request order, each with its sender and role.
-    pub(crate) fn points_in_context(&self) -> impl Iterator<Item = (BatchPoint<'_>, PointContext)> {
+    #[doc(hidden)]
+    pub fn points_in_context(&self) -> impl Iterator<Item = (BatchPoint<'_>, PointContext)> {
         let mut runs = self.contexts.iter().peekable();
         let mut current = PointContext::default();
         self.points().enumerate().map(move |(index, point)| {

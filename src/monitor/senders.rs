@@ -51,8 +51,9 @@ pub enum PointRole {
     Alone,
     /// The point is part of an export of its sender.
     Exported,
-    /// The point shows that Prometheus has scraped its sender, under the target labels with this hash.
-    Scraped(SenderId),
+    /// The point shows that Prometheus has scraped its sender. It has the hashes of the target's labels and of the
+    /// labels that identify the server within a high-availability pair.
+    Scraped { labels: SenderId, server: SenderId },
     /// The point's level is the number of a classic histogram's values up to this bound.
     Bucket(f64),
     /// The point's level is the sum of a classic histogram's values.
@@ -71,6 +72,8 @@ pub(crate) struct Export {
     /// The hash of the target labels of all its scrapes in the window, or `None` if they differ. New labels rename
     /// every series of a target.
     pub(crate) labels: Option<SenderId>,
+    /// The server that did all those scrapes, or `None` if there were several.
+    server: Option<SenderId>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -78,6 +81,8 @@ pub(crate) struct EarlierExport {
     pub(crate) export: Export,
     /// Whether one of the sender's counters was evicted, so that a counter that looks new may be old.
     pub(crate) has_evicted_counter: bool,
+    /// The newest time at which two servers took turns to scrape the sender, or zero.
+    pub(crate) paired_at: UnixMillis,
 }
 
 pub(crate) type WindowExports = BTreeMap<SenderId, Export>;
@@ -102,38 +107,31 @@ impl Exports {
         }
     }
 
-    /// Records the export that a point shows, if any. For a sender's first export in a window, returns the time since
-    /// its previous one, if that is known.
+    /// Records the export that a point shows, if any.
     pub(crate) fn record(
         &mut self,
         PointContext { sender, role }: PointContext,
         time: UnixNanos,
         window: Millis,
-    ) -> Option<Millis> {
+    ) {
         let at = time.to_millis();
-        let (counts_at, labels) = match role {
+        let (counts_at, labels, server) = match role {
             // An export at the very end of a window may have more points in the next one, so it counts there.
             PointRole::Exported if self.last != (sender, time) => {
-                (at.plus(export_spread(window)), SenderId::UNKNOWN)
+                (at.plus(export_spread(window)), SenderId::UNKNOWN, SenderId::UNKNOWN)
             }
-            PointRole::Scraped(labels) => (at, labels),
-            PointRole::Exported | PointRole::Alone | PointRole::Bucket(_) | PointRole::BucketSum => {
-                return None;
-            }
+            PointRole::Scraped { labels, server } => (at, labels, server),
+            PointRole::Exported | PointRole::Alone | PointRole::Bucket(_) | PointRole::BucketSum => return,
         };
         self.last = (sender, time);
-        let index = WindowIndex::from_time(counts_at, window);
-        let exports = self.open.entry(index).or_default();
-        if let Some(newest) = exports.get_mut(&sender) {
-            *newest =
-                Export { at: at.max(newest.at), labels: newest.labels.filter(|known| *known == labels) };
-            return None;
+        let exports = self.open.entry(WindowIndex::from_time(counts_at, window)).or_default();
+        if exports.len() < self.limit || exports.contains_key(&sender) {
+            let newest =
+                exports.entry(sender).or_insert(Export { at, labels: Some(labels), server: Some(server) });
+            newest.at = newest.at.max(at);
+            newest.labels = newest.labels.filter(|known| *known == labels);
+            newest.server = newest.server.filter(|known| *known == server);
         }
-        if exports.len() < self.limit {
-            exports.insert(sender, Export { at, labels: Some(labels) });
-        }
-        let open = self.open.range(..index).rev().find_map(|(_, exports)| exports.get(&sender).copied());
-        open.or_else(|| Some(self.earlier(sender)?.export)).map(|previous| at.since(previous.at))
     }
 
     pub(crate) fn oldest_window(&self) -> Option<WindowIndex> {
@@ -150,10 +148,12 @@ impl Exports {
         self.closed.retain(|sender, earlier| earlier.export.at >= since || exports.contains_key(sender));
         for (sender, export) in exports {
             if self.closed.len() < self.limit || self.closed.contains_key(&sender) {
-                self.closed
-                    .entry(sender)
-                    .or_insert(EarlierExport { export, has_evicted_counter: false })
-                    .export = export;
+                let first = EarlierExport { export, has_evicted_counter: false, paired_at: UnixMillis::ZERO };
+                let earlier = self.closed.entry(sender).or_insert(first);
+                if export.server.is_none() || export.server != earlier.export.server {
+                    earlier.paired_at = export.at;
+                }
+                earlier.export = export;
             }
         }
     }

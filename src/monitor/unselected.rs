@@ -10,6 +10,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
     point::{BatchPoint, MetricKind},
+    senders::SenderId,
     series::MAX_SOURCES,
 };
 use quorate_documents::observation::SeriesKey;
@@ -23,6 +24,10 @@ const MAX_LIST_BYTES: usize = 64 * 1024 * 1024;
 /// attributes.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 
+/// How long the sender whose interval is measured may be silent before another one is chosen. It covers two exports
+/// with the default of the OpenTelemetry SDKs.
+const SENDER_TIMEOUT: Millis = Millis::from_secs(130);
+
 /// A series that is received but not included in reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnselectedSeries {
@@ -30,16 +35,25 @@ pub struct UnselectedSeries {
     pub kind: MetricKind,
     /// The time of the series' newest sample.
     pub last: UnixMillis,
-    /// The interval between the two newest samples, or zero until there are two.
+    /// The interval between the two newest samples of one sender, or zero until there are two.
     pub apart: Millis,
+    /// That sender, and the time of its newest sample.
+    followed: (SenderId, UnixMillis),
     /// Whether the series has been checked against the current selection (the set of series that reports
     /// include).
     is_checked: bool,
 }
 
 impl UnselectedSeries {
-    pub(crate) fn new(identity: &[u8], kind: MetricKind, last: UnixMillis) -> Self {
-        Self { identity: identity.into(), kind, last, apart: Millis::ZERO, is_checked: true }
+    pub(crate) fn new(identity: &[u8], kind: MetricKind, last: UnixMillis, sender: SenderId) -> Self {
+        Self {
+            identity: identity.into(),
+            kind,
+            last,
+            apart: Millis::ZERO,
+            followed: (sender, last),
+            is_checked: true,
+        }
     }
 
     #[must_use]
@@ -51,10 +65,15 @@ impl UnselectedSeries {
         *self.identity == *identity && self.kind == kind
     }
 
-    fn record_sample(&mut self, time: UnixMillis) {
+    fn record_sample(&mut self, (sender, time): (SenderId, UnixMillis)) {
         self.is_checked = true;
-        if time > self.last {
-            (self.apart, self.last) = (time.since(self.last), time);
+        self.last = self.last.max(time);
+        let (followed, previous) = self.followed;
+        if sender == followed && time > previous {
+            self.apart = time.since(previous);
+            self.followed = (sender, time);
+        } else if time.since(previous) > SENDER_TIMEOUT {
+            self.followed = (sender, time);
         }
     }
 
@@ -98,14 +117,14 @@ impl UnselectedList {
 
     /// Returns whether the point's series is already known to be unselected, and if so records the point's
     /// time.
-    pub(crate) fn try_skip(&mut self, point: &BatchPoint<'_>, source: &str) -> bool {
+    pub(crate) fn try_skip(&mut self, point: &BatchPoint<'_>, sender: SenderId, source: &str) -> bool {
         let listed = self.listed.get_mut(source).and_then(|listed| listed.get_mut(&point.fingerprint));
         let Some(series) =
             listed.filter(|series| series.is_checked && series.matches(point.identity, point.sample.kind))
         else {
             return false;
         };
-        series.record_sample(point.sample.time.to_millis());
+        series.record_sample((sender, point.sample.time.to_millis()));
         true
     }
 
@@ -114,7 +133,9 @@ impl UnselectedList {
         let has_capacity = self.bytes + series.memory_bytes() <= MAX_LIST_BYTES
             && (self.listed.len() < MAX_SOURCES || self.listed.contains_key(&source));
         match self.listed.get_mut(&source).and_then(|listed| listed.get_mut(&fingerprint)) {
-            Some(known) if known.matches(&series.identity, series.kind) => known.record_sample(series.last),
+            Some(known) if known.matches(&series.identity, series.kind) => {
+                known.record_sample(series.followed)
+            }
             None if has_capacity => {
                 self.bytes += series.memory_bytes();
                 self.listed.entry(source).or_default().insert(fingerprint, series);

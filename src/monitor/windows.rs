@@ -240,7 +240,10 @@ impl WindowSamples {
                 self.add_to_scrape(key, time, Some(bound), *value)
             }
             (SampleValue::Level(value), PointRole::BucketSum) => self.add_to_scrape(key, time, None, *value),
-            (SampleValue::Level(value), PointRole::Alone | PointRole::Exported | PointRole::Scraped(_)) => {
+            (
+                SampleValue::Level(value),
+                PointRole::Alone | PointRole::Exported | PointRole::Scraped { .. },
+            ) => {
                 let levels = self.levels.entry(key).or_default();
                 first_sample_overhead(levels) + levels.add(time, *value, per_stream)
             }

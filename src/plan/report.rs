@@ -413,7 +413,9 @@ impl fmt::Display for HoldReason {
                 "the value is known only as a range, and only part of that range meets the policy's \
                  condition",
             ),
-            Self::Unconfirmed => f.write_str("too few replica reports confirm this window"),
+            Self::Unconfirmed => {
+                f.write_str("too few replica reports confirm this window, or they may lack samples")
+            }
             Self::Withheld => f.write_str("this kind of detector has reached its limit of findings per hour"),
             Self::Unwitnessed { by } => {
                 write!(

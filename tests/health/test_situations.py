@@ -156,7 +156,7 @@ def run_situations(title, policies, situations, size, base_port):
 
 
 def series_cluster(rules):
-    policies = read_policies("series.toml").replace("rules = 3", f"rules = {rules}")
+    policies = read_policies("series.toml").replace("rules = 4", f"rules = {rules}")
     if rules == 1:
         return "rules 1", policies.partition("# Rules 1 do not")[0], SERIES_SITUATIONS, 1
     return f"rules {rules}", policies, SERIES_SITUATIONS + SUM_SITUATIONS, 1
@@ -166,7 +166,7 @@ CLUSTERS = [
     ("one replica", read_policies("policies.toml"), SITUATIONS, 1),
     ("four replicas", read_policies("policies.toml"), SITUATIONS, 4),
     ("a fleet", read_policies("fleet.toml"), FLEET_SITUATIONS, 1),
-    *map(series_cluster, (1, 2, 3)),
+    *map(series_cluster, (1, 2, 3, 4)),
 ]
 
 

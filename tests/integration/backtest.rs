@@ -240,7 +240,7 @@ for number, line in enumerate(sys.stdin, 1):
     now_ms = json.loads(line)["now_ms"]
     names = ["tank.level"] + ["tank.rare"] * (number % 60 == 0)
     samples = [{"source": "tank", "name": name, "kind": "gauge", "value": 1, "attributes": {"tank": "north"}} for name in names]
-    print(json.dumps({"v": 1, "now_ms": now_ms, "samples": samples, "done": number == 80}), flush=True)
+    print(json.dumps({"v": 1, "now_ms": now_ms, "samples": samples, "done": number == 110}), flush=True)
 '"#;
     let output = backtest(path.to_str().expect("it is text"), plant, &[]);
     assert_eq!(output.status.code(), Some(0), "{}", stderr_text(&output));

@@ -206,7 +206,7 @@ fn policies_are_replayed_on_a_real_prometheus_within_its_limits() {
         "3620 both cleared failures",
         "4810 both fired slow",
         "5110 both cleared slow",
-        "6020 both fired silent",
+        "6040 both fired silent",
         "6310 both cleared silent",
     ];
     assert_eq!(Vec::from_iter(timeline.iter().map(line)), expected);

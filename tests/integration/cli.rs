@@ -60,8 +60,8 @@ fn version_lists_the_supported_rules_and_formats() {
     }
     let expected = serde_json::json!({
         "version": env!("CARGO_PKG_VERSION"),
-        "rules": [1, 2, 3],
-        "default_rules": 3,
+        "rules": [1, 2, 3, 4],
+        "default_rules": 4,
         "link_protocol": 2,
         "journal_format": 1,
         "relay_queue_format": 2,

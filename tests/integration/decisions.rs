@@ -141,17 +141,16 @@ impl DeliveryOrder {
         let Self::Shuffled(random) = self else {
             return batches.iter().copied().cloned().collect();
         };
-        let mut points: Vec<_> = batches
-            .iter()
-            .flat_map(|batch| batch.points().map(|point| (point.series_key(), point.sample.clone())))
-            .collect();
+        let mut points: Vec<_> = batches.iter().flat_map(|batch| batch.points_in_context()).collect();
         random.shuffle(&mut points);
         let mut cut = vec![Batch::default()];
-        for (series, sample) in points {
+        for (point, context) in points {
             if random.next_below(20) == 0 {
                 cut.push(Batch::default());
             }
-            cut.last_mut().expect("there is one").push(&series, sample);
+            let batch = cut.last_mut().expect("there is one");
+            batch.set_context(context);
+            batch.push(&point.series_key(), point.sample.clone());
         }
         cut
     }
@@ -194,7 +193,9 @@ impl InProcessCluster {
         let committee = Committee::new(Digest::of(b"cluster"), Epoch::new(1), members).expect("four keys");
         let committee = Arc::new(committee);
         let window = genesis.parameters.window;
-        let started_at = WindowIndex::from_time(first, window).start(window);
+        // The recordings are too short to wait for the first lookback.
+        let started_at =
+            WindowIndex::from_time(first, window).start(window).minus(genesis.parameters.longest_hold);
         let monitor = Monitor::new(
             MonitorParameters::from_cluster_parameters(genesis.rules, &genesis.parameters),
             started_at,

@@ -312,9 +312,9 @@ fn moving_to_rules_3_is_opt_in_and_needs_force_while_old_agents_poll() {
         run_with_replicas(&cluster.http, cluster.directory.path(), &[], &change.substitute_paths(command))
     };
     let kept = run("cluster propose next.toml");
-    assert!(kept.contains("with rules 2") && kept.contains("--rules 3"), "{kept}");
-    let moved = run("cluster propose next.toml --rules 3");
-    assert!(moved.contains("rules: 2 -> 3"), "{moved}");
+    assert!(kept.contains("with rules 2") && kept.contains("--rules 4"), "{kept}");
+    let moved = run("cluster propose next.toml --rules 4");
+    assert!(moved.contains("rules: 2 -> 4"), "{moved}");
 
     // An agent of the first release polls f + 1 replicas.
     for address in &cluster.http[..2] {
@@ -327,7 +327,7 @@ fn moving_to_rules_3_is_opt_in_and_needs_force_while_old_agents_poll() {
     run("cluster submit root-2.json --force");
     (0..REPLICAS).for_each(|index| wait_for_epoch(&cluster, index, 2));
     let series = http::get(cluster.http[0], "/v1/series").expect("the replica is running");
-    assert_eq!(serde_json::from_slice::<Value>(&series).expect("it is JSON")["rules"], 3);
+    assert_eq!(serde_json::from_slice::<Value>(&series).expect("it is JSON")["rules"], 4);
 }
 
 #[tokio::test(flavor = "multi_thread")]

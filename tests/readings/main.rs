@@ -56,13 +56,11 @@ impl Case {
             .all(|(from, to)| end <= from || end >= to + period)
     }
 
-    /// Returns whether an export leaves out a delta so late in the window that it counts in the next one.
-    fn has_deferred_export(&self, end: Time) -> bool {
-        let is_deferred = |process: &Process| {
-            let newest = process.exports_before(end).last().filter(|newest| newest.at >= end - WINDOW / 20);
-            newest.is_some_and(|newest| process.events_in(newest.previous, newest.at).is_empty())
-        };
-        self.job.transport == Transport::OtlpDelta && self.job.processes.iter().any(is_deferred)
+    /// Returns whether a process's newest export leaves out a delta so late in the window that it counts in the next one.
+    fn is_deferred(&self, process: &Process, end: Time) -> bool {
+        let newest = process.exports_before(end).last().filter(|newest| newest.at >= end - WINDOW / 20);
+        self.job.transport == Transport::OtlpDelta
+            && newest.is_some_and(|newest| process.events_in(newest.previous, newest.at).is_empty())
     }
 
     /// Returns whether an outage starts in the window, so that a sender's newest sample that arrived may not be its last.
@@ -75,7 +73,8 @@ impl Case {
 
     /// Returns the events in a process's newest window with samples, if the counter has a value at `end`.
     fn newest_increase(&self, process: &Process, end: Time) -> Option<f64> {
-        let exports = process.exports_before(end);
+        let exports =
+            process.exports_before(if self.is_deferred(process, end) { end - WINDOW / 20 } else { end });
         let newest = exports.last().filter(|newest| newest.at >= end - LOOKBACK)?;
         let has_ended = requests::ended_at(process, self.grace).is_some_and(|ended| ended < end);
         let first = exports.iter().find(|export| export.at >= newest.at / WINDOW * WINDOW)?;
@@ -129,6 +128,8 @@ struct Score {
     checked: u32,
     settled_levels: u32,
     exact_levels: u32,
+    settled_increases: u32,
+    exact_increases: u32,
     incidents: u32,
     compared_firings: usize,
 }
@@ -236,10 +237,14 @@ impl Score {
         let (inside, one_export) = case.events_over(end);
         let truths = if policy.over.is_some() {
             vec![inside]
-        } else if !is_level && case.has_deferred_export(end) || is_level && case.is_cut_short(end) {
-            Vec::new()
         } else if policy.indicator.statistic == Statistic::Increase {
             case.increases(policy.indicator.combine, end)
+        } else if is_level && case.is_cut_short(end)
+            || !is_level && case.job.processes.iter().any(|process| case.is_deferred(process, end))
+        {
+            Vec::new()
+        } else if is_level && answer.is_none() && reading.value().is_some() {
+            return Some("Prometheus has no value".to_owned());
         } else {
             Vec::from_iter(answer)
         };
@@ -252,6 +257,11 @@ impl Score {
         self.checked += u32::from(!truths.is_empty());
         if !truths.is_empty() && !truths.iter().any(|truth| contains(range, truth)) {
             return Some(format!("{truths:?} is outside the range"));
+        }
+        let is_sum = policy.over.is_none() && policy.indicator.statistic == Statistic::Increase;
+        if is_sum && is_settled {
+            self.settled_increases += 1;
+            self.exact_increases += u32::from(range.low == range.high);
         }
         let is_vague = policy.over.is_some()
             && case.is_settled(end, LOOKBACK + OVER)
@@ -273,14 +283,22 @@ fn readings_contain_the_true_value_and_are_decisive() {
         let prometheus = Prometheus::start();
         seeds.iter().for_each(|seed| score.check_seed(*seed, &prometheus));
     }
-    let Score { violations, checked, settled_levels, exact_levels, incidents, compared_firings } = score;
-    println!(
-        "{checked} readings were checked; {exact_levels} of {settled_levels} settled levels were a single value"
+    let Score { checked, settled_levels, exact_levels, settled_increases, exact_increases, .. } = score;
+    println!("{checked} readings were checked, and {} incidents had to be found", score.incidents);
+    println!("{exact_levels} of {settled_levels} settled levels were a single value");
+    println!("{exact_increases} of {settled_increases} settled increases were a single value");
+    println!("{} firings were compared with a backtest", score.compared_firings);
+    assert!(
+        score.violations.is_empty(),
+        "{} violations:
+{}",
+        score.violations.len(),
+        score.violations.join(
+            "
+"
+        )
     );
-    println!(
-        "{incidents} incidents had to be found; {compared_firings} firings were compared with a backtest"
-    );
-    assert!(violations.is_empty(), "{} violations:\n{}", violations.len(), violations.join("\n"));
     assert!(checked > 0);
     assert!(u64::from(exact_levels) * 100 >= u64::from(settled_levels) * 99);
+    assert!(u64::from(exact_increases) * 100 >= u64::from(settled_increases) * 90);
 }

@@ -52,6 +52,7 @@ pub(crate) fn genesis(job: &Job) -> Genesis {
     let over = Some(Millis::new(OVER.cast_unsigned()));
     policies.extend([
         Policy { over, ..policy("over", ("done", Increase, Sum), threshold(ThresholdSide::Above, 40, 0)) },
+        Policy { over, ..policy("too-few", ("done", Increase, Sum), threshold(ThresholdSide::Below, 40, 0)) },
         policy("absent", ("depth", Last, Sum), Condition::Absence { after_milli_intervals: 1_500 }),
         policy(
             "backlog",

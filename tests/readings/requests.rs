@@ -10,7 +10,7 @@ use quorate_ingest::{form::BodyFormat, otlp::OtlpFormat};
 /// The NaN with which Prometheus marks the end of a series.
 const STALE: f64 = f64::from_bits(0x7ff0_0000_0000_0002);
 
-/// The label that tells the servers of a pair apart. It has this meaning only through the setting `ha_labels`.
+/// The label that distinguishes the servers of a pair. It has this meaning only through the setting `ha_labels`.
 pub(crate) const HA_LABEL: &str = "replica";
 
 /// How long a request takes to reach the replicas.

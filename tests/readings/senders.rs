@@ -102,7 +102,7 @@ pub(crate) struct Job {
     pub(crate) name: String,
     pub(crate) transport: Transport,
     pub(crate) processes: Vec<Process>,
-    /// The period in which processes end and start, if any do.
+    /// The period in which processes or servers end and start, if any do.
     pub(crate) deploy: Option<(Time, Time)>,
     /// The period in which every queue has a backlog and no job is active. It lasts for [`HOLD`] and two exports.
     pub(crate) incident: Range<Time>,
@@ -145,7 +145,22 @@ impl Job {
             }
         }
         job.add_incident(&mut random);
+        if transport == Transport::RemoteWritePair && !deploys {
+            job.stop_one_server(130_000 + random.ticks_below(60_000));
+        }
         job
+    }
+
+    /// Removes the scrapes of the second server for a minute.
+    fn stop_one_server(&mut self, from: Time) {
+        let down = from..from + 60_000;
+        for process in &mut self.processes {
+            process.exports.retain(|export| export.server == 0 || !down.contains(&export.at));
+            for index in 1..process.exports.len() {
+                process.exports[index].previous = process.exports[index - 1].at;
+            }
+        }
+        self.deploy = Some((down.start, down.end));
     }
 
     fn add_incident(&mut self, random: &mut Random) {

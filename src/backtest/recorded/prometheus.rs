@@ -189,10 +189,11 @@ impl<'a> SamplePage<'a> {
     }
 
     fn add_scrapes(&mut self, query: &MetricQuery, key: &SeriesKey, up: &RangeSeries) {
-        let role = PointRole::Scraped(SenderId::new(
-            Vec::from_iter(key.attributes.values().map(ToString::to_string)),
-            false,
-        ));
+        let labels = Vec::from_iter(key.attributes.values().map(ToString::to_string));
+        let role = PointRole::Scraped {
+            labels: SenderId::new(labels, false),
+            server: SenderId::new(up.target(query), false),
+        };
         let context = PointContext { sender: up.sender(), role };
         for sample in up.values.iter().filter(|sample| sample.value > 0.0) {
             self.push(key, context, MetricKind::Gauge, (sample.at, SampleValue::Level(Quantity::ONE)));

@@ -3,6 +3,8 @@
 //!
 //! Invariant: this module never rejects a policy.
 
+use std::collections::BTreeSet;
+
 use quorate_documents::policy::{
     ActionKind, Condition, DirectionState, IfWorse, Indicator, Policy, PolicyAction, PolicyMode, Statistic,
     SuccessCriterion, ThresholdSide,
@@ -54,6 +56,18 @@ pub(super) fn conflict_warning(policy: &Policy, all: &[Policy]) -> Option<String
              needs, and under earlier rules the two undo each other; use one `goal` for the pool instead"
         )
     })
+}
+
+/// Warns about a policy that selects series by a label that remote write drops.
+pub(super) fn dropped_label_warning(policy: &Policy, ha_labels: &BTreeSet<String>) -> Option<String> {
+    let is_selected =
+        |label: &&String| policy.selectors().iter().any(|selector| selector.attributes.contains_key(*label));
+    let label = ha_labels.iter().find(is_selected)?;
+    Some(format!(
+        "policy {} selects series by `{label}`, but `ha_labels` drops that label from remote write, so no such series \
+         matches; remove it from the policy",
+        policy.name
+    ))
 }
 
 /// Returns whether two templates may cover the same target, judging by the text before their first `*`.

@@ -109,8 +109,8 @@ impl ActionKind {
     }
 }
 
-/// Validates a policy's `over` setting (the period across which it sums events), and the statistic that a
-/// policy with an `inactive` condition reads.
+/// Validates a policy's `over` setting (the period across which it sums events, or its duration of silence), and the
+/// statistic that a policy with an `inactive` condition reads.
 pub fn check_event_count_period(policy: &Policy) -> Result<(), &'static str> {
     if matches!(policy.condition, Condition::Inactivity { .. })
         && policy.indicator.statistic != Statistic::Increase

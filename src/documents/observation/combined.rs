@@ -83,7 +83,7 @@ pub struct NewestValues {
 }
 
 /// How many windows before the current one an increase's period starts. Ages above 16 are rounded up to a power of
-/// two, so a faulty replica cannot make the fold handle more than a few dozen.
+/// two, so a faulty replica cannot make the fold handle more than 256.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, BorshSerialize, BorshDeserialize)]
 pub struct IncreaseAge(u8);
 
@@ -140,7 +140,19 @@ impl CombinedGrowth {
     }
 }
 
+/// Returns the longest export interval whose samples become overdue within `lookback`: 60 s by default.
+#[must_use]
+pub const fn longest_export_interval(lookback: Millis) -> Millis {
+    Millis::new(lookback.as_millis() / 3 * 2)
+}
+
 impl CombinedSeries {
+    /// Returns whether the series has at most one increase of each age, youngest first.
+    pub(crate) fn is_well_formed(&self) -> bool {
+        let CombinedValue::Growth(growth) = &self.value else { return true };
+        growth.increases.is_sorted_by(|(younger, _), (older, _)| younger < older)
+    }
+
     /// Returns whether the window's samples alone determine the series' value.
     #[must_use]
     pub fn is_exact(&self) -> bool {

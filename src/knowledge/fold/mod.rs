@@ -109,7 +109,8 @@
 //!   the period.
 //! - **FOLD-R10** Under rules 4, a reading without samples states the interval in which silence is measured: the
 //!   policy's own duration, or else the export interval. For `inactive`, the latter is raised to the median of the
-//!   last three gaps between increases, and is unknown until there is one.
+//!   last three gaps between increases, and is unknown until there is one. Without an export interval, it is the
+//!   longest of the last three gaps between values, and at least two thirds of the lookback.
 //!
 //! # Plans
 //!
@@ -417,6 +418,8 @@
 //!   window length comes with the default timing parameters for that length. The first new window is the
 //!   first that starts after all closed windows. Data stored for an old window is assigned to the new window
 //!   in which the old one ended. Detectors are reset.
+//! - **FOLD-N10** A move to rules 4 changes what readings mean. So learned intervals are forgotten, no plan is evaluated
+//!   as worse than values from before the move, and counted events are dated at the start of their windows.
 //!
 //! # Approvals
 //!

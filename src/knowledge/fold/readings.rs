@@ -15,6 +15,7 @@ use crate::windows::{
 use quorate_documents::{
     finding::Interval,
     genesis::{Genesis, Parameters},
+    observation::combined::longest_export_interval,
     policy::{Condition, Policy, Statistic},
     reading::IndicatorReading,
     rules::Rules,
@@ -143,6 +144,11 @@ impl IndicatorHistory {
         self.last_uncertain = self.last_uncertain.map(resized);
     }
 
+    /// Forgets the interval that earlier rules learned from the merged samples of all senders (FOLD-N10).
+    pub(super) fn forget_interval(&mut self) {
+        self.distances.clear();
+    }
+
     /// Records that samples may have been missed in this window, and possibly in earlier ones (FOLD-R4).
     pub(super) const fn mark_uncertain(&mut self, window: WindowIndex) {
         self.last_uncertain = Some(window);
@@ -183,7 +189,7 @@ impl IndicatorHistory {
                 Some(IndicatorReading::Held { value, since })
             }
             MergeOutcome::NoSamples if usage.silence.is_some() => {
-                let usual = self.usual_interval(usage, parameters.window);
+                let usual = self.usual_interval(usage, parameters);
                 let is_due = |age: Millis| {
                     age.times(2) > usual.times(3) || usage.stated_interval.is_some_and(|stated| age >= stated)
                 };
@@ -197,8 +203,7 @@ impl IndicatorHistory {
             }),
         };
         let reading = reading.unwrap_or_else(|| {
-            let interval =
-                usage.stated_interval.unwrap_or_else(|| self.usual_interval(usage, parameters.window));
+            let interval = usage.stated_interval.unwrap_or_else(|| self.usual_interval(usage, parameters));
             self.silence(interval, parameters)
         });
         match reading {
@@ -220,18 +225,27 @@ impl IndicatorHistory {
     }
 
     /// Returns the interval in which silence is measured, or zero if it is not known yet (FOLD-R10).
-    fn usual_interval(&self, usage: IndicatorUsage, window: Millis) -> Millis {
+    fn usual_interval(&self, usage: IndicatorUsage, parameters: &Parameters) -> Millis {
         let exports = self.learned_interval();
-        if usage.silence != Some(Silence::NoIncrease) || exports == Millis::ZERO {
-            return exports;
-        }
-        // A counter may rise less often than it is exported. The median ignores the gap of one incident.
-        let times = self.values.iter().map(|value| value.window.start(window));
+        let times = self.values.iter().map(|value| value.window.start(parameters.window));
         let mut gaps: Vec<Millis> =
             times.clone().zip(times.skip(1)).map(|(one, next)| next.since(one)).collect();
         gaps.sort_unstable();
-        let middle = gaps.len().checked_sub(1).and_then(|last| gaps.get(last / 2));
-        middle.map_or(Millis::ZERO, |gap| exports.max(*gap))
+        match (usage.silence, &gaps[..]) {
+            (None, _) => exports,
+            // Tasks that export once have no interval. Neither have new workers, which may be slower than they look.
+            (Some(_), [_, _, longest]) if exports == Millis::ZERO => {
+                longest_export_interval(parameters.longest_hold).max(*longest)
+            }
+            // A counter may rise less often than it is exported. The median ignores the gap of one incident.
+            (Some(Silence::NoIncrease), [median] | [median, _] | [_, median, _])
+                if exports > Millis::ZERO =>
+            {
+                exports.max(*median)
+            }
+            (Some(Silence::NoIncrease), _) => Millis::ZERO,
+            (Some(Silence::NoSamples), _) => exports,
+        }
     }
 
     /// Returns the reading of an indicator that has no value, and whose samples are expected every `interval`.
@@ -318,9 +332,9 @@ mod tests {
         assert!(staggered_export_readings(&[0, 1])[6..30].iter().all(|reading| reading.value().is_some()));
     }
 
-    /// Returns the windows in which a policy finds silence in a counter that is exported in every window, and that
-    /// rises in every sixth one until window 30.
-    fn inactive_windows(after_milli_intervals: u32, over: Option<Millis>) -> Vec<u64> {
+    /// Returns the windows in which a policy finds silence in a counter with the export interval `exports`, which
+    /// rises in every sixth window until window 30.
+    fn inactive_windows(after_milli_intervals: u32, over: Option<Millis>, exports: Millis) -> Vec<u64> {
         let condition = Condition::Inactivity { after_milli_intervals };
         let mut policy = Policy { condition, over, ..policy_without_action("jobs") };
         policy.indicator.statistic = Statistic::Increase;
@@ -337,7 +351,7 @@ mod tests {
             let merged = super::MergedIndicator {
                 outcome,
                 is_sampled: true,
-                interval: Some(WINDOW),
+                interval: Some(exports),
                 increases: Vec::new(),
             };
             let window = WindowIndex::new(*number);
@@ -350,14 +364,20 @@ mod tests {
     /// Checks rule FOLD-R10.
     #[test]
     fn a_counter_that_rises_less_often_than_it_is_exported_is_not_inactive() {
-        assert_eq!(inactive_windows(2_000, None), Vec::from_iter(42..60));
+        assert_eq!(inactive_windows(2_000, None, WINDOW), Vec::from_iter(42..60));
+    }
+
+    /// Checks rule FOLD-R10.
+    #[test]
+    fn the_silence_of_tasks_that_export_once_is_measured_by_the_gaps_between_them() {
+        assert_eq!(inactive_windows(2_000, None, Millis::ZERO), Vec::from_iter(42..60));
     }
 
     /// Checks rule FOLD-R10.
     #[test]
     fn a_duration_of_silence_replaces_the_usual_interval() {
-        assert_eq!(inactive_windows(1_000, Some(Millis::from_secs(200))), Vec::from_iter(50..60));
-        let short = inactive_windows(1_000, Some(Millis::from_secs(50)));
+        assert_eq!(inactive_windows(1_000, Some(Millis::from_secs(200)), WINDOW), Vec::from_iter(50..60));
+        let short = inactive_windows(1_000, Some(Millis::from_secs(50)), WINDOW);
         assert_eq!(short, Vec::from_iter([5, 11, 17, 23, 29].into_iter().chain(35..60)));
     }
 

@@ -171,6 +171,14 @@ impl SlidingCounts {
         self.0 = moved.collect();
     }
 
+    /// Moves the start of each bucket from the end of its first window, where earlier rules put it, to that window's
+    /// start (FOLD-N10).
+    pub(super) fn date_at_window_starts(&mut self, window: Millis) {
+        for bucket in self.0.values_mut().flat_map(|count| &mut count.buckets) {
+            bucket.first = bucket.first.minus(window);
+        }
+    }
+
     /// Returns whether every count belongs to a policy with `over` and is within the bucket limit.
     pub(super) fn is_consistent_with(&self, genesis: &Genesis) -> bool {
         // Under rules 4, each end of the period cuts a step, and a bucket from before an upgrade can span two.
@@ -213,7 +221,7 @@ mod tests {
         let condition =
             Condition::Threshold { side, enter: Quantity::ONE, leave: Quantity::ONE, hold: Millis::ZERO };
         let genesis = Genesis {
-            rules: Rules::NEWEST,
+            rules: Rules::Three,
             parameters: Parameters::for_window(length),
             targets: Vec::new(),
             sources: Vec::new(),

@@ -232,6 +232,15 @@ impl TargetTable {
         }
     }
 
+    /// Forgets the values with which the effects of plans and of shadow plans would be compared (FOLD-N10).
+    pub(super) fn forget_baselines(&mut self) {
+        for record in &mut self.records {
+            record.pending.iter_mut().for_each(|pending| pending.baseline.clear());
+            let advice = record.state.advice.values_mut().filter_map(|advice| advice.standing.as_mut());
+            advice.for_each(|advice| advice.seen.clear());
+        }
+    }
+
     /// Updates the current time slot (a fixed-length period) after agreed time has advanced, and returns the
     /// shards that need a new head. Every shard needs one when a new slot starts (FOLD-H2).
     pub(super) fn advance_time_slot(&mut self, genesis: &Genesis, now: UnixMillis) -> Range<usize> {

@@ -94,9 +94,10 @@ impl Streams {
             let falls = reported.restarts && amount.value < position.last.value;
             let fall = falls.then(|| {
                 let is_back = |(_, later): (_, &Amount)| later.value >= position.last.value;
-                CounterDrop::classify(self.rules, position.last.value, amount.value, || {
-                    samples.clone().any(is_back)
-                })
+                if !self.rules.tolerates_small_counter_drops() {
+                    return CounterDrop::Reset;
+                }
+                CounterDrop::classify(position.last.value, amount.value, || samples.clone().any(is_back))
             });
             let rise = match fall {
                 None => Some(amount.increase_since(&position.last)),

@@ -101,7 +101,7 @@ pub(crate) struct DecodeContext {
 }
 
 impl DecodeContext {
-    /// Returns whether a label only tells the servers of a pair apart (REMOTE-6).
+    /// Returns whether a label only identifies the server within a pair (REMOTE-6).
     #[inline]
     fn is_ha_label(&self, name: &str) -> bool {
         self.rules.drops_prometheus_replica_labels() && STANDARD_HA_LABELS.contains(&name)
@@ -332,9 +332,11 @@ impl<'a> WriteRequestReader<'_, 'a> {
         for_each_message(samples, 2, |sample, byte| {
             let (head, value) = read_sample(sample, byte)?;
             if self.context.rules.tracks_senders() {
-                let labels = || SenderId::new(&self.labels.attributes, false);
-                let role =
-                    if name == "up" && value > 0.0 { PointRole::Scraped(labels()) } else { PointRole::Alone }; // REMOTE-9
+                let scraped = || PointRole::Scraped {
+                    labels: SenderId::new(&self.labels.attributes, false),
+                    server: SenderId::new(self.labels.server, false),
+                };
+                let role = if name == "up" && value > 0.0 { scraped() } else { PointRole::Alone }; // REMOTE-9
                 self.into.set_context(PointContext { sender, role });
             }
             self.into.add_number(shape, head, Some(PointValue::Double(value)));

@@ -23,6 +23,7 @@ use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
 struct Part<'a> {
     stream: &'a Stream,
     freshness: Freshness,
+    interval: Option<Millis>,
     /// The statistics of a level's samples in the window.
     sampled: Option<CombinedLevel>,
 }
@@ -58,7 +59,12 @@ impl<'a> SeriesCombiner<'a> {
             } else {
                 Freshness::Overdue
             };
-            self.parts.push(Part { stream, freshness, sampled });
+            self.parts.push(Part {
+                stream,
+                freshness,
+                interval: stream.established_interval(window),
+                sampled,
+            });
         }
     }
 
@@ -109,7 +115,7 @@ impl<'a> SeriesCombiner<'a> {
         let freshness = self.parts.iter().map(|part| part.freshness).max()?;
         // After a start or a loss, a regular sender may look new.
         self.has_regular_sender |= has_recent_loss;
-        let interval = self.parts.iter().filter_map(|part| part.stream.established_interval(closing)).max();
+        let interval = self.parts.iter().filter_map(|part| part.interval).max();
         let value = match kind {
             MetricKind::Gauge => CombinedValue::Level(self.newest_level()?),
             MetricKind::Sum => CombinedValue::Level(self.sum_of_levels(freshness)),
@@ -165,23 +171,34 @@ impl<'a> SeriesCombiner<'a> {
         CombinedLevel { doubt: Some((fall, rise)), ..total }
     }
 
+    /// Returns the longest gap between the newest samples of two senders. Tasks that export once each have no other pace.
+    fn longest_gap_between_senders(&self) -> Millis {
+        let mut times = Vec::from_iter(self.parts.iter().map(|part| part.stream.newest));
+        times.sort_unstable();
+        times.array_windows().map(|[one, next]| next.since(*one)).max().unwrap_or(Millis::ZERO)
+    }
+
     fn growth(&self, closing: &Closing<'_>, freshness: Freshness, has_values: bool) -> CombinedValue {
         let newest = self.parts.iter().map(|part| part.stream.newest).max().unwrap_or_default();
         let newest_window = WindowIndex::from_time(newest, closing.length).start(closing.length);
+        let expects_next_task = freshness == Freshness::Overdue
+            && !is_overdue(closing.end().since(newest), self.longest_gap_between_senders());
         let mut growth = CombinedGrowth::default();
         let mut certain = Amount::default();
         let mut doubtful = Amount::default();
         for part in &self.parts {
             let StreamValue::Counter(counter) = &part.stream.value else { continue };
             let own = Amount::new(counter.newest.value, counter.newest.sum);
-            // Without a punctual sender, the series keeps the value of its newest window with samples.
-            let is_certain = part.freshness > Freshness::Overdue
-                || freshness == Freshness::Overdue && part.stream.newest >= newest_window;
             // A task that has exported once looks like a new worker until its second export is overdue.
             let may_continue = counter.is_undated
                 || part.stream.has_periodic_sender
                 || part.stream.gaps.interval(closing.lookback).is_some()
                 || !is_overdue(closing.end().since(part.stream.newest), counter.period);
+            // Without a punctual sender, the series keeps the value of its newest window with samples.
+            let is_certain = part.freshness > Freshness::Overdue
+                || freshness == Freshness::Overdue
+                    && part.stream.newest >= newest_window
+                    && (may_continue || expects_next_task);
             if is_certain {
                 certain = certain.plus(&counter.newest);
                 doubtful = doubtful.plus(&counter.doubtful);

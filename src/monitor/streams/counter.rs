@@ -20,7 +20,7 @@ use crate::{
     senders::export_spread,
     windows::CumulativeSamples,
 };
-use quorate_documents::{observation::combined::IncreaseAge, rules::Rules};
+use quorate_documents::observation::combined::IncreaseAge;
 use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
 
 /// The increases of a series in one window, by the age of their period's start.
@@ -72,7 +72,7 @@ impl Counter {
                 None => None,
                 Some((last, since)) if totals.restarts && total.value < last.value => {
                     let comes_back = || samples.clone().any(|(_, later)| later.value >= last.value);
-                    match CounterDrop::classify(Rules::Four, last.value, total.value, comes_back) {
+                    match CounterDrop::classify(last.value, total.value, comes_back) {
                         CounterDrop::Reset => Some((total.clone(), *since)),
                         CounterDrop::OutOfOrder => continue,
                         CounterDrop::Unclear => None,

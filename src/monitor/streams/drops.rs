@@ -1,10 +1,9 @@
 //! Interprets a decrease of a counter that a single process reports.
 //!
-//! Under rules 1, every decrease is a reset. From rules 2 on, a decrease is a reset if the value falls to half or less
-//! and does not regain its previous level within the window. It is not a reset if at least 90% remains, because two
+//! From rules 2 on, a decrease is a reset if the value falls to half or less and
+//! does not regain its previous level within the window. It is not a reset if at least 90% remains, because two
 //! servers that scrape one target can report its values out of order. All other cases are unclear.
 
-use quorate_documents::rules::Rules;
 use quorate_types::Quantity;
 
 /// The interpretation of a decrease in a stream that a single process reports.
@@ -16,15 +15,8 @@ pub(crate) enum CounterDrop {
 }
 
 impl CounterDrop {
-    pub(crate) fn classify(
-        rules: Rules,
-        before: Quantity,
-        after: Quantity,
-        comes_back: impl FnOnce() -> bool,
-    ) -> Self {
-        if !rules.tolerates_small_counter_drops() {
-            Self::Reset
-        } else if after.times(10) >= before.times(9) {
+    pub(crate) fn classify(before: Quantity, after: Quantity, comes_back: impl FnOnce() -> bool) -> Self {
+        if after.times(10) >= before.times(9) {
             Self::OutOfOrder
         } else if after.times(2) <= before && !comes_back() {
             Self::Reset

@@ -103,6 +103,10 @@ impl SenderStreams {
                     lost_until,
                     key,
                     export: exports.get(&key.sender).map(|export| export.at),
+                    is_paired: self
+                        .exports
+                        .earlier(key.sender)
+                        .is_some_and(|earlier| earlier.paired_at > closing.oldest_live()),
                 };
                 combiner.add(stream, samples, &window);
             }

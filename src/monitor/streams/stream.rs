@@ -2,6 +2,7 @@
 
 use super::{Closing, counter::Counter};
 use crate::windows::StreamKey;
+use quorate_documents::observation::combined::longest_export_interval;
 use quorate_types::{Millis, Quantity, UnixMillis};
 
 /// The number of gaps between samples from which the export interval is taken. The two servers of a high-availability
@@ -17,6 +18,8 @@ pub(super) struct StreamWindow<'a> {
     pub(super) lost_until: Option<UnixMillis>,
     /// The time of the sender's newest export in the window.
     pub(super) export: Option<UnixMillis>,
+    /// Whether two servers have recently taken turns to scrape the sender.
+    pub(super) is_paired: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -122,9 +125,13 @@ impl Stream {
     }
 
     /// Returns the export interval, once the stream has been watched for long enough to have shown its longest gap.
-    pub(super) fn established_interval(&self, closing: &Closing<'_>) -> Option<Millis> {
+    pub(super) fn established_interval(&self, window: &StreamWindow<'_>) -> Option<Millis> {
+        let closing = window.closing;
         let is_established = self.gaps.iter().count() == RECENT_GAPS || self.first <= closing.oldest_live();
-        self.gaps.interval(closing.lookback).filter(|_| is_established)
+        let interval = self.gaps.interval(closing.lookback).filter(|_| is_established)?;
+        // If one server of a pair stops, the gaps may double. That must not look like silence.
+        let of_one_server = interval.times(2).min(longest_export_interval(closing.lookback));
+        Some(if window.is_paired { interval.max(of_one_server) } else { interval })
     }
 
     pub(super) fn is_regular_counter(&self, closing: &Closing<'_>) -> bool {

@@ -165,8 +165,10 @@ fn a_target_whose_labels_changed_has_old_totals_in_new_series() {
         let sender = SenderId::new("pod", true);
         let scrape = |monitor: &mut Monitor, labels: &str, at| {
             let mut batch = Batch::default();
-            batch
-                .set_context(PointContext { sender, role: PointRole::Scraped(SenderId::new(labels, false)) });
+            batch.set_context(PointContext {
+                sender,
+                role: PointRole::Scraped { labels: SenderId::new(labels, false), server: SenderId::UNKNOWN },
+            });
             let up = MetricSample {
                 kind: MetricKind::Gauge,
                 start: UnixNanos::ZERO,
@@ -218,7 +220,7 @@ fn the_catalog_has_the_export_interval_of_one_sender_although_others_fill_its_ga
         send(&mut monitor, SenderId::new(window % 6, true), "depth", (0, 10 * window + 5), level);
         close(&mut monitor, window);
     }
-    assert_eq!(monitor.catalog().export_interval(&key("depth").source), Some(Millis::from_secs(60)));
+    assert_eq!(monitor.catalog().export_interval(&key("depth")), Some(Millis::from_secs(60)));
 }
 
 #[test]
@@ -242,4 +244,22 @@ fn a_value_under_its_old_name_is_doubtful_once_series_are_renamed() {
     assert_eq!(freshness(&mut monitor.clone()), Freshness::Carried);
     monitor.record_renamed_series(time(41));
     assert_eq!(freshness(&mut monitor), Freshness::Overdue);
+}
+
+#[test]
+fn the_increase_of_a_task_lasts_only_while_the_next_task_is_due() {
+    for (exports, lasts) in [(&[45][..], false), (&[5, 45], true)] {
+        let mut monitor = monitor(100);
+        for at in exports {
+            send(
+                &mut monitor,
+                SenderId::new(at, true),
+                "done",
+                (at - 2, *at),
+                count(Temporality::Cumulative, 1),
+            );
+            close(&mut monitor, at / 10);
+        }
+        assert_eq!(growth(&close(&mut monitor, 8)).newest == Quantity::ONE, lasts, "{exports:?}");
+    }
 }

@@ -102,7 +102,7 @@ fn served_series(key: &SeriesKey, known: &SeriesActivity, catalog: &Catalog, win
         attributes.filter_map(|(name, value)| Some((name.clone(), attribute_to_json(value)?))).collect();
     let statistics = known.statistics.iter().map(|statistic| statistic.as_str().to_owned()).collect();
     let apart = known.before.map(|before| known.last.end_time(window).since(before.end_time(window)));
-    let apart = apart.map(|apart| apart.max(catalog.export_interval(&key.source).unwrap_or(apart)));
+    let apart = catalog.export_interval(key).or(apart);
     let (source, name) = (key.source.clone(), key.name.clone());
     ServedSeries { source, name, attributes, statistics, apart_ms: apart.map(Millis::as_millis) }
 }

@@ -72,7 +72,7 @@ pub struct MetricQuery {
     attributes: BTreeMap<String, String>,
     /// The selector of `up` for the targets that can have the metric.
     scrapes: String,
-    /// The labels that tell the servers of a high-availability pair apart. Remote write drops them too.
+    /// The labels that identify the server within a high-availability pair. Remote write drops them too.
     pub(super) ha_labels: Vec<String>,
 }
 

@@ -76,7 +76,7 @@ pub(super) async fn run(arguments: PolicyCheckArgs, output: CliOutput) -> Result
         // one.
         let rules = Rules::from_number(list.rules).unwrap_or(Rules::NEWEST);
         let posted: Vec<ReportedSeries> = list.series.into_iter().map(ReportedSeries::from).collect();
-        let known = ReportedSeriesIndex::new(rules, &posted);
+        let known = ReportedSeriesIndex::new(rules, genesis.parameters.longest_hold, &posted);
         warnings.extend(Genesis { rules, ..genesis.clone() }.check().err().map(|error| error.to_string()));
         for (policy, indices) in
             genesis.declarations().filter(|(policy, _)| policy.calendar_condition().is_none())
@@ -263,11 +263,14 @@ impl From<ServedSeries> for ReportedSeries {
 struct ReportedSeriesIndex<'a> {
     series: &'a [ReportedSeries],
     lookup: SeriesLookup<'a, ReportedSeries>,
+    /// How long a sender's value lasts, if the cluster's rules track senders.
+    lookback: Option<Millis>,
 }
 
 impl<'a> ReportedSeriesIndex<'a> {
-    fn new(rules: Rules, series: &'a [ReportedSeries]) -> Self {
-        Self { series, lookup: SeriesLookup::new(rules, series.iter().map(|posted| (&posted.key, posted))) }
+    fn new(rules: Rules, lookback: Millis, series: &'a [ReportedSeries]) -> Self {
+        let lookup = SeriesLookup::new(rules, series.iter().map(|posted| (&posted.key, posted)));
+        Self { series, lookup, lookback: rules.tracks_senders().then_some(lookback) }
     }
 
     fn matching_series(&self, selector: &Selector) -> impl Iterator<Item = &'a ReportedSeries> {
@@ -320,8 +323,12 @@ fn sample_interval_warning(what: &str, policy: &Policy, known: &ReportedSeriesIn
     let apart = known.matching_series(selector).filter_map(|posted| posted.apart).min()?;
     let name = &selector.name;
     let seconds = apart.as_millis() / 1000;
+    // Longer gaps lie between rare events, and not between exports.
+    let is_exported = known.lookback.is_some_and(|lookback| apart <= lookback);
     match &policy.condition {
-        Condition::Threshold { .. } if policy.over.is_some_and(|over| over < apart.times(2)) => {
+        Condition::Threshold { .. }
+            if is_exported && policy.over.is_some_and(|over| over < apart.times(2)) =>
+        {
             Some(format!(
                 "{what} may miss events: samples of {name} arrive {seconds} s apart, and an increase is certain only if \
              both of its samples lie within `over`; set `over` to at least {} s",
@@ -495,7 +502,7 @@ mod tests {
     #[test]
     fn a_hold_time_shorter_than_the_sample_interval_causes_a_warning() {
         let series = [queue_series(&["last"])];
-        let known = ReportedSeriesIndex::new(Rules::NEWEST, &series);
+        let known = ReportedSeriesIndex::new(Rules::NEWEST, Millis::from_secs(90), &series);
         for (seconds, is_reported) in [(0, false), (30, true), (60, false)] {
             let enter = Quantity::ONE;
             let leave = Quantity::ZERO;
@@ -514,7 +521,7 @@ mod tests {
     #[test]
     fn a_period_that_is_too_short_for_the_export_interval_causes_a_warning() {
         let series = [queue_series(&["increase"])];
-        let known = ReportedSeriesIndex::new(Rules::NEWEST, &series);
+        let known = ReportedSeriesIndex::new(Rules::NEWEST, Millis::from_secs(90), &series);
         let above = Condition::Threshold {
             side: ThresholdSide::Above,
             enter: Quantity::ONE,
@@ -554,7 +561,7 @@ mod tests {
         ];
         for (statistics, expected) in rows {
             let series = [queue_series(statistics)];
-            let known = ReportedSeriesIndex::new(Rules::NEWEST, &series);
+            let known = ReportedSeriesIndex::new(Rules::NEWEST, Millis::from_secs(90), &series);
             assert_eq!(missing_statistic_warnings("it", &policy, &known).collect::<Vec<_>>(), expected);
         }
     }

@@ -39,3 +39,11 @@ fn a_wrong_duration_or_label_is_refused_with_its_cause() {
         assert!(error.message().contains(words), "{words}: {error}");
     }
 }
+
+#[test]
+fn selecting_by_a_dropped_label_causes_a_warning() {
+    for (cycle, count) in [("ha_labels = ['replica']", 1), ("", 0)] {
+        let text = file(cycle, "absent = 2") + "series.attributes.replica = 'a'\n";
+        assert_eq!(PolicyFile::parse("p.toml", &text).expect("it is valid").conflict_warnings().len(), count);
+    }
+}

@@ -116,6 +116,6 @@ impl ReplicatedState {
 /// Returns the key that identifies each reading's history: the indicator, its `over` period, and how its
 /// counter is read.
 fn history_keys(genesis: &Genesis) -> impl Iterator<Item = (&Indicator, (Option<Millis>, CounterSemantics))> {
-    let spans = genesis.policies.iter().map(|policy| policy.over);
+    let spans = genesis.policies.iter().map(quorate_documents::policy::Policy::summed_period);
     genesis.indicators().zip(spans.chain(std::iter::repeat(None)).zip(counter_semantics(genesis)))
 }

@@ -97,9 +97,21 @@ impl ReplicatedState {
         let mut begun = ended
             .decode_state_reusing(bytes, verified)?
             .into_next_epoch(self.committee.clone(), self.operators.clone());
+        if self.genesis.rules.tracks_senders() && !begun.genesis.rules.tracks_senders() {
+            begun.start_tracking_senders();
+        }
         begun.genesis.rules = self.genesis.rules; // FOLD-N7
         begun.apply_epoch_parameters(EpochParameters::from_parameters(&self.genesis.parameters)); // FOLD-N9
         Ok(begun)
+    }
+
+    /// Converts what the fold remembers about readings to rules 4 (FOLD-N10).
+    fn start_tracking_senders(&mut self) {
+        for history in &mut self.histories {
+            history.forget_interval();
+        }
+        self.targets.forget_baselines();
+        self.sliding_counts.date_at_window_starts(self.genesis.parameters.window);
     }
 
     fn apply_epoch_parameters(&mut self, parameters: EpochParameters) {

@@ -243,6 +243,60 @@ fn a_root_that_conflicts_with_the_current_state_is_refused() {
     assert_eq!(replicas.end_epoch(&short(tomorrow), 4), None);
 }
 
+/// Encodes the final state of an epoch, and decodes it as a replica that runs `rules` does. Returns that replica's
+/// state before and after.
+fn restore_in_next_epoch(
+    replicas: &FoldHarness,
+    next: &Root,
+    rules: Rules,
+) -> (ReplicatedState, ReplicatedState) {
+    let ended = serialize_state(&replicas.state);
+    let root = replicas.state.next_root().expect("the root ended the epoch").clone();
+    let first = Root { genesis: next.genesis, ..self::root() };
+    let first = VerifiedRoot::verify_first(&signed_envelope(ROOT_TYPE, first.to_bytes(), &owner_keys()))
+        .expect("all have signed");
+    let newcomer = ReplicatedState::new(
+        Genesis { rules, ..genesis() },
+        root.committee().clone(),
+        root.operators().clone(),
+    );
+    let newcomer =
+        newcomer.expect("the genesis is checked").with_history(next.genesis, vec![first.committee().clone()]);
+    let begun = newcomer
+        .restore_from_previous_epoch(&first, &mut &ended[..])
+        .expect("the previous epoch's final state is valid");
+    (newcomer, begun)
+}
+
+/// Checks rule FOLD-N10.
+#[test]
+fn after_the_move_to_rules_4_a_plan_is_not_judged_by_earlier_readings() {
+    for (rules, expected, interval_ms) in
+        [(Rules::Three, PlanEffect::Worse, 10_000), (Rules::Four, PlanEffect::Inconclusive, 60_000)]
+    {
+        let (mut replicas, next) = cluster_and_next_root_with_rules(Rules::Three);
+        for window in 100..106 {
+            replicas
+                .close_window_with_all_reports(window, &window_summary(&[("queue", 200), ("heartbeat", 1)]));
+        }
+        let logged = plan(&replicas.state, 1, Digest::ZERO, 1062);
+        assert_eq!(plan_refusal(&replicas.log_plan(&logged)), None);
+        replicas.submit_receipt(&receipt(&logged, 1));
+        assert_eq!(replicas.end_epoch(&Root { rules: Some(rules.number()), ..next.clone() }, 4), None);
+        replicas.state = restore_in_next_epoch(&replicas, &next, rules).1;
+        let closed = (106..110)
+            .map(|window| replicas.close_window_with_all_reports(window, &window_summary(&[("queue", 800)])));
+        let silence = closed.collect::<Vec<_>>()[3].readings[1];
+        let mut record = TrackRecord::default();
+        record.record_effect(expected);
+        assert_eq!(replicas.state.target(1).map(|pool| pool.records["backlog"]), Some(record), "{rules}");
+        assert!(
+            matches!(silence, IndicatorReading::NoSamples { learned_interval_ms, .. } if learned_interval_ms == interval_ms),
+            "{silence:?}"
+        );
+    }
+}
+
 #[test]
 fn a_new_epoch_can_upgrade_the_rules_but_not_downgrade_them() {
     let (mut replicas, next) = cluster_and_next_root_with_rules(Rules::One);
@@ -250,8 +304,8 @@ fn a_new_epoch_can_upgrade_the_rules_but_not_downgrade_them() {
     let logged = plan(&replicas.state, 1, Digest::ZERO, 1012);
     assert_eq!(plan_refusal(&replicas.log_plan(&logged)), None);
     let with = |rules| Root { rules: Some(rules), ..next.clone() };
-    for asked in [0, 4] {
-        let refused = Some(RootRefusal::Rules { asked, least: 1, newest: 3 });
+    for asked in [0, 5] {
+        let refused = Some(RootRefusal::Rules { asked, least: 1, newest: 4 });
         assert_eq!(replicas.end_epoch(&with(asked), 4), refused);
     }
     let by_two = [&owner_keys()[..], &replica_keys()[..2]].concat();
@@ -263,21 +317,10 @@ fn a_new_epoch_can_upgrade_the_rules_but_not_downgrade_them() {
             "some replicas may not support these rules"
         );
     }
-    assert_eq!(replicas.end_epoch(&with(3), 4), None);
+    assert_eq!(replicas.end_epoch(&with(4), 4), None);
 
-    // The epoch's final state is encoded under the old rules and decoded by a replica that runs the new ones.
-    let ended = serialize_state(&replicas.state);
-    let root = replicas.state.next_root().expect("the root ended the epoch").clone();
-    let first = Root { genesis: next.genesis, ..self::root() };
-    let first = VerifiedRoot::verify_first(&signed_envelope(ROOT_TYPE, first.to_bytes(), &owner_keys()))
-        .expect("all have signed");
-    let newcomer = ReplicatedState::new(genesis(), root.committee().clone(), root.operators().clone());
-    let newcomer =
-        newcomer.expect("the genesis is checked").with_history(next.genesis, vec![first.committee().clone()]);
-    let begun = newcomer
-        .restore_from_previous_epoch(&first, &mut &ended[..])
-        .expect("the previous epoch's final state is valid");
-    assert_eq!((begun.genesis().rules, begun.now()), (Rules::Three, replicas.state.now()));
+    let (newcomer, begun) = restore_in_next_epoch(&replicas, &next, Rules::Four);
+    assert_eq!((begun.genesis().rules, begun.now()), (Rules::Four, replicas.state.now()));
     assert_eq!(begun.newest_plans().next().map(|plan| plan.digest()), Some(plan_digest(&logged)));
     let written = serialize_state(&begun);
     assert_eq!(
@@ -287,7 +330,7 @@ fn a_new_epoch_can_upgrade_the_rules_but_not_downgrade_them() {
 
     let (mut replicas, next) = cluster_and_next_root();
     let older = Root { rules: Some(2), ..next };
-    assert_eq!(replicas.end_epoch(&older, 4), Some(RootRefusal::Rules { asked: 2, least: 3, newest: 3 }));
+    assert_eq!(replicas.end_epoch(&older, 4), Some(RootRefusal::Rules { asked: 2, least: 4, newest: 4 }));
 }
 
 #[test]

@@ -170,7 +170,7 @@ fn all_test_indicators() -> impl Iterator<Item = Indicator> {
 fn count_reports<'a>(n: usize, reports: &'a [WindowSummary]) -> CountedReports<'a> {
     let size = CommitteeSize::new(n).expect("a possible size");
     CountedReports::new(
-        Rules::NEWEST,
+        Rules::Three,
         size,
         reports
             .iter()
@@ -390,7 +390,7 @@ proptest! {
         }
         let size = CommitteeSize::new(case.n).expect("a possible size");
         let (first, second, third) =
-            (count_reports(case.n, &reports), count_reports(case.n, &shuffled), CountedReports::new(Rules::NEWEST, size, grouped, BTreeSet::new()));
+            (count_reports(case.n, &reports), count_reports(case.n, &shuffled), CountedReports::new(Rules::Three, size, grouped, BTreeSet::new()));
         for indicator in all_test_indicators() {
             let expected = first.merge_in_window(&indicator);
             prop_assert_eq!(second.merge_in_window(&indicator), expected);

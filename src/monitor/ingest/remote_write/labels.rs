@@ -22,6 +22,8 @@ pub(super) struct SeriesLabels<'a> {
     /// The labels other than the metric name and `job`. At most one more than the maximum number of
     /// attributes is stored, which is enough to detect that the series must be rejected.
     pub(super) attributes: Vec<(&'a str, &'a str)>,
+    /// The value of the label that identifies the server within a high-availability pair, or empty.
+    pub(super) server: &'a str,
     /// Whether any label is invalid or duplicated (REMOTE-2).
     pub(super) has_invalid_label: bool,
     previous: &'a str,
@@ -68,7 +70,7 @@ impl<'a> SeriesLabels<'a> {
             _ if value.is_empty() => return,
             NAME_LABEL => self.name = value,
             JOB_LABEL => self.job = Some(value),
-            _ if context.is_ha_label(name) => {} // REMOTE-6
+            _ if context.is_ha_label(name) => self.server = value, // REMOTE-6
             _ if self.attributes.len() > MAX_ATTRIBUTES => {}
             _ => self.attributes.push((name, value)),
         }
