@@ -231,7 +231,7 @@ nightly:
     #!/usr/bin/env bash
     set -uo pipefail
     failed=()
-    for step in docs sim-hours whole-loop readings stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health soak threads fleet-life recovery-times bench-fleet bench-history postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
+    for step in docs sim-hours whole-loop readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health soak threads fleet-life recovery-times bench-fleet bench-history postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
         printf '\n=== %s\n' "$step"
         # Unquoted because a step is a recipe name followed by its arguments.
         {{just_executable()}} $step || failed+=("$step")
@@ -334,6 +334,17 @@ health:
     [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --locked --bin quorate
     QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/debug/quorate}" PYTHONPATH="{{rig_path}}" \
         python3 -B -m unittest discover --start-directory tests/health
+
+# Requires Prometheus and Postgres, which `scripts/setup test` installs. Set QUORATE_PROGRAM to test an existing
+# binary.
+# Check for false and missed findings with real SDK processes, a Prometheus pair and a rolling deploy
+senders minutes="20" *flags:
+    [ -n "${QUORATE_PROGRAM:-}" ] || cargo build --locked --bin quorate
+    python3 -m venv target/senders
+    target/senders/bin/pip install --quiet --disable-pip-version-check opentelemetry-sdk==1.46.2 \
+        opentelemetry-exporter-otlp-proto-grpc==1.46.2 prometheus-client==0.27.0
+    QUORATE_PROGRAM="${QUORATE_PROGRAM:-${CARGO_TARGET_DIR:-target}/debug/quorate}" PYTHONPATH="{{rig_path}}" \
+        exec target/senders/bin/python -B tests/senders/senders.py --minutes {{minutes}} {{flags}}
 
 # Regenerate the screenshots of the console in docs/images
 screenshots: (_console-python "debug" "tests/console/screenshots.py" "docs/images")
