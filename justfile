@@ -215,8 +215,7 @@ packages:
     packaging/build --older
     packaging/try target/package/quorate_*.deb
 
-# Upgrades one replica at a time under load, rolls back, and finally moves the cluster to rules 3.
-# Release 0.2.0 starts under rules 3, so its runs keep those rules through every new root.
+# Upgrades one replica at a time under load, rolls back, and finally moves the cluster to rules 4.
 # Test a rolling upgrade from each released version to this one
 upgrade:
     scripts/upgrade
