@@ -40,7 +40,7 @@ pub(super) struct PlanLimitChecker(Vec<TargetPlanHistory>);
 
 #[derive(Clone, Debug, Default)]
 struct TargetPlanHistory {
-    /// The plans that were decided under rules 3, oldest first.
+    /// The plans that were decided under rules 4, oldest first.
     plans: Vec<DecidedPlan>,
     /// The last plan that changed the target, and when it first did.
     applied: Option<(CycleNumber, Seconds)>,

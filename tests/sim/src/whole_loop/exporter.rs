@@ -1,4 +1,4 @@
-//! Converts a worker's measurements into batches of points, and injects the faults that corrupt their
+//! Converts a process's measurements into batches of points, and injects the faults that corrupt their
 //! content.
 //!
 //! It builds decoded batches, because the wire formats have their own tests and fuzz targets.
@@ -11,17 +11,21 @@ use super::{
     policy::SERIES_LIMIT,
     replica::{MEMORY_QUOTA, SERIES_QUOTA},
     scenario::LoopScenario,
+    senders::{Transport, WorkerProcess},
     time::{Seconds, wall_time},
 };
 use quorate_documents::observation::{AttributeValue, Attributes, SeriesKey, buckets::Buckets};
 use quorate_monitor::{
-    Amount, Batch, MetricKind, MetricSample, RefusalReason, SAMPLES_PER_STREAM, SampleValue, Temporality,
-    UnixNanos,
+    Amount, Batch, MetricKind, MetricSample, PointContext, PointRole, RefusalReason, SAMPLES_PER_STREAM,
+    SampleValue, SenderId, Temporality, UnixNanos,
 };
 use quorate_types::{Millis, Quantity, SourceId, UnixMillis};
 
 /// The upper bounds of the latency histogram's buckets, in milliseconds.
 pub(super) const LATENCY_BUCKETS_MS: [u32; 4] = [100, 500, 1_000, 5_000];
+
+/// The running total with which the counters of a process that predates the run begin. No reading may count it.
+const OLD_TOTAL: u64 = 10_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum EngineMetric {
@@ -54,7 +58,7 @@ impl EngineMetric {
         }
     }
 
-    pub(super) const fn is_gauge(self) -> bool {
+    pub(super) const fn is_level(self) -> bool {
         matches!(self, Self::Queue | Self::Pollers | Self::Surplus)
     }
 
@@ -93,21 +97,26 @@ pub(super) const fn gauge(value: u64, time: UnixMillis) -> MetricSample {
     }
 }
 
-/// One series of a worker.
+/// One series of a process.
 #[derive(Debug)]
 struct Instrument {
     metric: EngineMetric,
     key: SeriesKey,
+    /// The encoded `key`.
+    identity: Vec<u8>,
+    kind: MetricKind,
     /// The cumulative totals since the metric stream started: the value if it is a counter, and the sum and
     /// bucket counts if it is a histogram.
     totals: (u64, u64, [u64; LATENCY_BUCKETS_MS.len() + 1]),
 }
 
-/// The exporter of one worker.
+/// The exporter of one process.
 #[derive(Debug)]
 pub(super) struct WorkerExporter {
     source: SourceId,
-    temporality: Temporality,
+    sender: SenderId,
+    transport: Transport,
+    /// The start time of its sums. Scraped samples have none.
     start: UnixMillis,
     instruments: Vec<Instrument>,
     has_filled_quota: bool,
@@ -115,35 +124,63 @@ pub(super) struct WorkerExporter {
 
 impl WorkerExporter {
     /// Starts an exporter with all metrics that the run's policies read from this engine.
-    pub(super) fn start(scenario: &LoopScenario, engine: usize, worker: usize, start: UnixMillis) -> Self {
+    pub(super) fn start(scenario: &LoopScenario, engine: usize, process: &WorkerProcess) -> Self {
+        let settings = &scenario.engines[engine];
         let watches = scenario.watches.iter().filter(|watch| watch.engine == engine);
         let metrics: BTreeSet<EngineMetric> =
             watches.flat_map(|watch| watch.kind.metrics()).copied().collect();
         let source = source(engine);
         let instrument = |metric: EngineMetric| {
-            let mut key = series(&source, metric.name(), ("worker", worker.to_string()));
+            let mut key = series(&source, metric.name(), ("group", process.group.to_string()));
+            let mut old = if process.predates_run() { OLD_TOTAL } else { 0 };
             if let EngineMetric::Failed(dag) = metric {
                 key.resource = [("dag".to_owned(), AttributeValue::Text(format!("d{dag}")))].into();
+                // The other DAGs have never failed.
+                old *= u64::from(dag == 0);
             }
-            Instrument { metric, key, totals: Default::default() }
+            let kind = match (metric.is_level(), metric) {
+                (true, _) if settings.has_up_down_counters => MetricKind::Sum,
+                (true, _) => MetricKind::Gauge,
+                (false, EngineMetric::Latency) => MetricKind::Histogram,
+                (false, _) => MetricKind::RisingSum,
+            };
+            let identity = borsh::to_vec(&key).expect("writing to memory does not fail");
+            Instrument { metric, key, identity, kind, totals: (old, 0, [old, 0, 0, 0, 0]) }
         };
-        let instruments = metrics.into_iter().map(instrument).collect();
-        let temporality = scenario.engines[engine].temporality;
-        Self { source, temporality, start, instruments, has_filled_quota: false }
+        let start = match settings.transport {
+            Transport::Scraped | Transport::ScrapedByPair => UnixMillis::ZERO,
+            Transport::Cumulative if process.predates_run() => wall_time(0, -900),
+            Transport::Cumulative | Transport::Delta => wall_time(process.life.start, -1),
+        };
+        Self {
+            instruments: metrics.into_iter().map(instrument).collect(),
+            source,
+            sender: SenderId::new(process.identity as u64, true),
+            transport: settings.transport,
+            start,
+            has_filled_quota: false,
+        }
     }
 
-    /// Returns the batch for a measurement, under the faults that affect this worker now.
+    /// Returns the batch for a measurement, under the faults that affect this process now.
     pub(super) fn export(&mut self, measurement: &Measurement, faults: &[&LoopFault], now: Seconds) -> Batch {
         let find = |kind| faults.iter().find(|fault| fault.kind == kind);
         let offset = |kind| find(kind).map(|fault| fault.amount.cast_signed());
         let ahead = offset(LoopFaultKind::FastClock).or_else(|| Some(-offset(LoopFaultKind::SlowClock)?));
-        let (time, mut batch) = (wall_time(now, ahead.unwrap_or(0)), Batch::default());
+        let time = wall_time(now, ahead.unwrap_or(0));
+        let mut batch = Batch::default();
         faults.iter().for_each(|fault| self.add_flood_points(fault.kind, &mut batch, time));
+        self.begin_export(&mut batch, time);
+        let temporality = match self.transport {
+            Transport::Cumulative => Temporality::Cumulative,
+            Transport::Delta => Temporality::Delta,
+            Transport::Scraped | Transport::ScrapedByPair => Temporality::Restarting,
+        };
         for instrument in &mut self.instruments {
-            let Some(sample) = instrument.sample(measurement, self.temporality, self.start, time) else {
+            let Some(sample) = instrument.sample(measurement, temporality, self.start, time) else {
                 continue;
             };
-            let (metric, key) = (instrument.metric, &instrument.key);
+            let metric = instrument.metric;
             if find(LoopFaultKind::InvalidPoints).is_some() {
                 batch.refuse_metric(
                     Some(&self.source),
@@ -152,18 +189,44 @@ impl WorkerExporter {
                     1,
                     String::new,
                 );
-            } else if find(LoopFaultKind::SeriesQuota).is_some() && metric.is_gauge() {
+            } else if find(LoopFaultKind::SeriesQuota).is_some() && metric.is_level() {
                 let resource = [("pod".to_owned(), AttributeValue::Integer(2))].into();
-                batch.push(&SeriesKey { resource, ..key.clone() }, sample);
+                batch.push(&SeriesKey { resource, ..instrument.key.clone() }, sample);
             } else {
-                batch.push(key, sample);
+                batch.push_encoded(&instrument.identity, sample, false);
                 if metric == EngineMetric::Latency {
                     batch.push_bounds(LATENCY_BUCKETS_MS.map(f64::from).to_vec());
                 }
             }
         }
-        if self.temporality == Temporality::Delta {
+        if self.transport == Transport::Delta {
             self.start = wall_time(now, 0);
+        }
+        batch
+    }
+
+    /// Adds a point that no policy reads and that every export has, and makes the process the sender of later points.
+    fn begin_export(&self, batch: &mut Batch, time: UnixMillis) {
+        let sender = self.sender;
+        let is_scraped = self.transport.is_scraped();
+        let role = if is_scraped { PointRole::Scraped { labels: sender, server: sender } } else { PointRole::Exported };
+        batch.set_context(PointContext { sender, role });
+        batch.push(&series(&self.source, "up", ("job", "workers".to_owned())), gauge(1, time));
+        if is_scraped {
+            batch.set_context(PointContext { sender, role: PointRole::Alone });
+        }
+    }
+
+    /// Returns the markers with which Prometheus ends the streams of a process that it can no longer scrape.
+    pub(super) fn end_markers(&self, now: Seconds) -> Batch {
+        let mut batch = Batch::default();
+        batch.set_context(PointContext { sender: self.sender, role: PointRole::Alone });
+        for Instrument { identity, kind, .. } in
+            self.instruments.iter().filter(|instrument| instrument.exists())
+        {
+            let marker =
+                MetricSample { kind: *kind, measure: SampleValue::Ended, ..gauge(0, wall_time(now, 0)) };
+            batch.push_encoded(identity, marker, false);
         }
         batch
     }
@@ -201,6 +264,11 @@ impl WorkerExporter {
 }
 
 impl Instrument {
+    /// Returns whether the series is exported. SDKs create one with its first event, and leave out a delta of zero.
+    const fn exists(&self) -> bool {
+        self.metric.is_level() || self.totals.0 > 0
+    }
+
     fn sample(
         &mut self,
         measurement: &Measurement,
@@ -209,19 +277,18 @@ impl Instrument {
         time: UnixMillis,
     ) -> Option<MetricSample> {
         let value = self.metric.value(measurement);
-        if self.metric.is_gauge() {
-            return Some(gauge(value, time));
+        if self.metric.is_level() {
+            return Some(MetricSample { kind: self.kind, ..gauge(value, time) });
         }
         if temporality == Temporality::Delta {
             self.totals = Default::default();
         }
-        let (count, sum, counts) = &mut self.totals;
-        *count += value;
-        // SDKs create a counter's series with its first event.
-        if *count == 0 && matches!(self.metric, EngineMetric::Failed(_)) {
+        self.totals.0 += value;
+        if !self.exists() {
             return None;
         }
-        let (mut kind, mut buckets) = (MetricKind::RisingSum, None);
+        let (count, sum, counts) = &mut self.totals;
+        let mut buckets = None;
         if self.metric == EngineMetric::Latency {
             for latency in &measurement.latencies {
                 *sum += latency;
@@ -229,10 +296,10 @@ impl Instrument {
             }
             let exact = Buckets::from_explicit_bounds(&LATENCY_BUCKETS_MS.map(f64::from), counts)
                 .expect("the bounds are increasing");
-            (kind, buckets) = (MetricKind::Histogram, Some(Arc::new(exact)));
+            buckets = Some(Arc::new(exact));
         }
         let amount = Amount { value: Quantity::from_u64(*count), sum: Quantity::from_u64(*sum), buckets };
         let [start, time] = [start, time].map(UnixNanos::from_millis);
-        Some(MetricSample { kind, start, time, measure: SampleValue::Growth(temporality, amount) })
+        Some(MetricSample { kind: self.kind, start, time, measure: SampleValue::Growth(temporality, amount) })
     }
 }

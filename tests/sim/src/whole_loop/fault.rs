@@ -64,7 +64,7 @@ pub(super) enum LoopFaultKind {
     TargetChange,
     /// The owner signs a root for the next epoch that keeps the same version of the rules.
     NewRoot,
-    /// The cluster starts with rules version 2, and the owner signs a root that upgrades it to version 3.
+    /// The cluster starts with rules 2 or 3, and the owner signs a root that upgrades it to rules 4.
     Upgrade,
     /// A target starts in a state other than its declared one. This is the first of the target-related
     /// faults.
@@ -138,7 +138,7 @@ pub(super) struct LoopFault {
     pub(super) kind: LoopFaultKind,
     /// The engine that the fault affects, directly or through its relay.
     pub(super) engine: usize,
-    /// The only worker that the fault affects, or `None` if it affects all workers.
+    /// Whether the fault affects the even (0) or the odd (1) workers, or `None` if it affects all of them.
     pub(super) worker: Option<usize>,
     /// The index of the target that the fault affects, if it affects a target.
     pub(super) watch: usize,
@@ -182,7 +182,7 @@ impl LoopFault {
     }
 
     pub(super) fn affects_worker(&self, worker: usize) -> bool {
-        self.worker.is_none_or(|only| only == worker)
+        self.worker.is_none_or(|only| only == worker % 2)
     }
 
     /// Returns the time at which an operator reacts to a permanently lost relay.

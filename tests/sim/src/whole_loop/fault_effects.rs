@@ -6,7 +6,7 @@ use super::{
     ledger::Ledger,
     policy::POLICY_COOLDOWN,
     scenario::LoopScenario,
-    time::{Seconds, WINDOW},
+    time::{LOOKBACK, Seconds, WINDOW},
 };
 
 impl LoopFault {
@@ -78,9 +78,9 @@ impl LoopFault {
             }
             // Series count against the quota for an hour.
             Kind::SeriesQuota => is_concerned && now >= self.during.start,
-            Kind::ReportFull | Kind::SlowClock | Kind::FastClock | Kind::InvalidPoints => {
-                is_concerned && is_active
-            }
+            // A series takes space in reports for as long as it has a value.
+            Kind::ReportFull => is_concerned && self.is_recent(LOOKBACK, now),
+            Kind::SlowClock | Kind::FastClock | Kind::InvalidPoints => is_concerned && is_active,
             Kind::UnreadableBodies | Kind::Unreachable => is_concerned && is_active,
             Kind::MemoryQuota => is_concerned && self.is_recent(2 * WINDOW, now),
             Kind::Delay => is_concerned && self.is_recent(self.amount, now),
@@ -101,6 +101,11 @@ impl LoopFault {
             }
             Kind::NotEntitled | Kind::Removal => now == self.during.start || now == self.during.end,
         }
+    }
+
+    /// Returns whether the samples that the fault hides are lost, so that sums are lower bounds for another lookback.
+    pub(super) fn drops_samples(&self, scenario: &LoopScenario, engine: usize) -> bool {
+        self.kind != Kind::ReportFull && self.affects_delivery(scenario, engine)
     }
 
     /// Returns whether the fault may prevent the plans for the target with index `watch` from being applied.
@@ -125,14 +130,13 @@ impl LoopFault {
 }
 
 /// Returns whether no fault and no replica startup affected an engine's telemetry, either in the window that
-/// ends at `end` or in the workers' exports just before that window.
+/// ends at `end` or in the lookback before that window.
 pub(super) fn is_undisturbed(scenario: &LoopScenario, ledger: &Ledger, engine: usize, end: Seconds) -> bool {
     // A loss is recorded in the window in which it is detected, and a report is sent after its window ends.
-    let Some(start) = end.checked_sub(scenario.engines[engine].longest_gap() + 2 * WINDOW) else {
-        return false;
-    };
-    let times = start..end + WINDOW;
-    !times
-        .into_iter()
-        .any(|time| scenario.faults.iter().any(|it| it.hides_telemetry(scenario, ledger, engine, time)))
+    let start = end.checked_sub(LOOKBACK + 2 * WINDOW).filter(|start| Some(*start) > ledger.upgraded);
+    let Some(start) = start else { return false };
+    !scenario.faults.iter().any(|fault| {
+        (start.max(fault.during.start)..end + WINDOW)
+            .any(|time| fault.hides_telemetry(scenario, ledger, engine, time))
+    })
 }

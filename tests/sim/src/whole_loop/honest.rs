@@ -4,7 +4,6 @@
 //! the log and the agent.
 
 use super::{
-    engine::WORKER_COUNT,
     fault::{LoopFault, LoopFaultKind},
     ledger::{ExportRecord, Ledger},
     network::ARRIVAL_DEADLINE,
@@ -38,7 +37,7 @@ pub(super) fn check_target_status(
 }
 
 /// Checks that a replica's status is `full` (fully operational) only if no lasting fault prevents the loop
-/// from working. `watched_since` holds, for each engine, the time since which policies under rules version 3
+/// from working. `watched_since` holds, for each engine, the time since which policies under rules 4
 /// have read its telemetry.
 pub(super) fn check_full_status(
     scenario: &LoopScenario,
@@ -66,16 +65,20 @@ pub(super) fn check_full_status(
         }
         let (start, end) = (now - lag, now - ARRIVAL_DEADLINE);
         let exports = ledger.exports_between(engine, start, end);
-        let of = |worker| exports.iter().filter(move |export| export.worker == worker);
-        // An engine that was dead for a part of this time has too few exports to show a loss.
-        if (0..WORKER_COUNT).any(|worker| (of(worker).count() as u64) < (end - start) / settings.interval) {
+        let processes = &ledger.processes[engine];
+        let of = |process| exports.iter().filter(move |export| export.process == process);
+        // A process that ran for only a part of this time has too few exports to show a loss.
+        let mut lasting = (0..processes.len())
+            .filter(|process| processes[*process].life.start <= start && processes[*process].life.end >= end)
+            .peekable();
+        if lasting.peek().is_none() {
             continue;
         }
         let is_lost = |export: &ExportRecord| {
             let overflows = |it: &LoopFault| {
                 it.kind == LoopFaultKind::ReportFull
                     && it.engine == engine
-                    && it.affects_worker(export.worker)
+                    && it.affects_worker(processes[export.process].worker)
             };
             !export.is_hidden
                 && (!export.is_delivered(scenario) || scenario.active_faults(export.at).any(overflows))
@@ -98,7 +101,7 @@ pub(super) fn check_full_status(
             scenario.faults.iter().any(|it| it.kind == LoopFaultKind::SeriesQuota && it.engine == engine)
                 && exports.iter().all(|export| export.accepted_by.contains(&status.replica))
                 && scenario.watches.iter().all(sees_enough);
-        if (0..WORKER_COUNT).any(|worker| of(worker).all(is_lost))
+        if lasting.any(|process| of(process).all(is_lost))
             && !is_harmless
             && !scenario.faults.iter().any(has_ended)
         {

@@ -26,12 +26,14 @@ mod replica;
 mod responsive;
 mod root;
 mod scenario;
+mod senders;
 mod setup;
 mod sound;
 mod status;
 mod summary;
 mod target;
 mod time;
+mod truth;
 mod worker;
 mod world;
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::{
-    engine::{SimulatedEngine, WORKER_COUNT},
+    engine::SimulatedEngine,
     exporter::{WorkerExporter, gauge, series, source},
     fault::{LoopFault, LoopFaultKind},
     ledger::{ExportId, ExportRecord, Ledger},
@@ -35,7 +35,8 @@ pub(super) struct TelemetryRequest {
 
 #[derive(Debug)]
 pub(super) struct TelemetryNetwork {
-    exporters: Vec<[WorkerExporter; WORKER_COUNT]>,
+    /// For each engine, the exporter of each process.
+    exporters: Vec<Vec<WorkerExporter>>,
     /// The requests in flight, each with its arrival time and the index of its relay, if it is sent to one.
     in_flight: Vec<(Seconds, Option<usize>, TelemetryRequest)>,
     relays: Vec<SimulatedRelay>,
@@ -44,9 +45,10 @@ pub(super) struct TelemetryNetwork {
 
 impl TelemetryNetwork {
     pub(super) fn new(scenario: &LoopScenario) -> Self {
-        // The engines start before the replicas, so a counter's first sample is only a baseline.
-        let exporters = |engine| {
-            std::array::from_fn(|worker| WorkerExporter::start(scenario, engine, worker, wall_time(0, -900)))
+        let ledger = Ledger::new(scenario);
+        let exporters = |engine: usize| {
+            let processes = ledger.processes[engine].iter();
+            processes.map(|process| WorkerExporter::start(scenario, engine, process)).collect()
         };
         let is_used = |relay: &usize| scenario.engines.iter().any(|engine| engine.relay == Some(*relay));
         Self {
@@ -54,13 +56,13 @@ impl TelemetryNetwork {
             in_flight: Vec::new(),
             relays: (0..RELAY_COUNT)
                 .filter(is_used)
-                .map(|relay| SimulatedRelay::new(relay, scenario.clocks.len()))
+                .map(|relay| SimulatedRelay::new(relay, scenario))
                 .collect(),
-            ledger: Ledger(vec![Vec::new(); scenario.engines.len()]),
+            ledger,
         }
     }
 
-    /// Sends the measurements of an engine's workers whose exports are due.
+    /// Sends the measurements of an engine's processes whose exports are due, and the end markers of those that ended.
     pub(super) fn export(
         &mut self,
         scenario: &LoopScenario,
@@ -69,24 +71,21 @@ impl TelemetryNetwork {
         now: Seconds,
     ) {
         let settings = &scenario.engines[index];
-        if let [.., before, newest] = engine.history[..] {
-            if newest.is_dead {
-                return;
+        for (position, process) in self.ledger.processes[index].iter().enumerate() {
+            let is_export = process.exports.binary_search(&now).is_ok();
+            if !is_export && process.end_marker != Some(now) {
+                continue;
             }
-            if before.is_dead {
-                self.exporters[index] = std::array::from_fn(|worker| {
-                    WorkerExporter::start(scenario, index, worker, wall_time(now, -1))
-                });
-            }
-        }
-        for worker in (0..WORKER_COUNT).filter(|worker| now % settings.interval == settings.phases[*worker]) {
-            let truth = std::mem::take(&mut engine.measurements[worker]);
-            let affects = |fault: &&LoopFault| fault.engine == index && fault.affects_worker(worker);
+            let truth = std::mem::take(&mut engine.measurements[position]);
+            let affects = |fault: &&LoopFault| fault.engine == index && fault.affects_worker(process.worker);
             let faults: Vec<&LoopFault> = scenario.active_faults(now).filter(affects).collect();
             let find = |kind| faults.iter().find(|fault| fault.kind == kind);
-            let batch = self.exporters[index][worker].export(&truth, &faults, now);
+            let exporter = &mut self.exporters[index][position];
+            let batch =
+                if is_export { exporter.export(&truth, &faults, now) } else { exporter.end_markers(now) };
+            let exports = &mut self.ledger.exports[index];
             let request = TelemetryRequest {
-                id: Some(ExportId { engine: index, export: self.ledger.0[index].len() }),
+                id: is_export.then_some(ExportId { engine: index, export: exports.len() }),
                 client: RequestOrigin::Direct(source(index).to_string()),
                 token: settings.has_token.then(|| [source(index)].into()),
                 batch: find(LoopFaultKind::UnreadableBodies).is_none().then_some(batch),
@@ -96,18 +95,15 @@ impl TelemetryNetwork {
             if !is_lost {
                 self.in_flight.push((arrival, scenario.relay_of(index, now), request));
             }
-            let is_hidden = is_lost || arrival >= window_end(now) + ARRIVAL_DEADLINE;
-            let false_time = find(LoopFaultKind::FastClock).map(|fault| now + fault.amount);
-            let export = ExportRecord {
-                worker,
+            exports.extend(is_export.then(|| ExportRecord {
+                process: position,
                 at: now,
                 truth,
-                is_hidden,
-                false_time,
+                is_hidden: is_lost || arrival >= window_end(now) + ARRIVAL_DEADLINE,
+                false_time: find(LoopFaultKind::FastClock).map(|fault| now + fault.amount),
                 arrived: None,
                 accepted_by: BTreeSet::new(),
-            };
-            self.ledger.0[index].push(export);
+            }));
         }
     }
 
@@ -159,7 +155,7 @@ impl TelemetryNetwork {
             if !fault.has_operator_reacted(now - 1) {
                 replicas.iter_mut().for_each(|replica| replica.deregister_relay(&relay.name));
             }
-            for (engine, exports) in self.ledger.0.iter_mut().enumerate() {
+            for (engine, exports) in self.ledger.exports.iter_mut().enumerate() {
                 // The windows of these exports are still open.
                 let recent = exports.iter_mut().rev().take_while(|export| export.at + 2 * WINDOW > now);
                 for export in

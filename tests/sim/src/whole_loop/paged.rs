@@ -4,7 +4,7 @@
 //! Only the merged list counts, as for `quorate status` and the alerts.
 
 use super::{
-    engine::IncidentKind,
+    engine::{EngineIncident, IncidentKind},
     exporter::LATENCY_BUCKETS_MS,
     fault::LoopFaultKind,
     policy::{POLICY_COOLDOWN, PolicyKind, PolicyWithTarget},
@@ -38,9 +38,8 @@ pub(super) fn merged_pages(scenario: &LoopScenario, statuses: &[LoopStatus]) -> 
 
 /// Returns whether nothing has happened so far that the loop cannot handle. Symptoms that it can answer are healthy.
 pub(super) fn is_healthy(scenario: &LoopScenario, now: Seconds) -> bool {
-    let scales = |engine| {
-        scenario.watches.iter().any(|watch| watch.engine == engine && watch.kind == PolicyKind::Scale)
-    };
+    let scales =
+        |engine| scenario.watches.iter().any(|watch| watch.engine == engine && watch.kind.sizes_a_pool());
     let mut incidents = scenario.incidents.iter().filter(|incident| incident.during.start <= now);
     let mut faults = scenario
         .faults
@@ -55,13 +54,16 @@ pub(super) fn is_healthy(scenario: &LoopScenario, now: Seconds) -> bool {
         })
 }
 
-/// Returns whether a page is for a policy whose readings may be unable to decide its condition. The sum of workers that
-/// export at different times is a range, and so is a histogram's bucket. A threshold inside that range really is blind.
-pub(super) fn is_for_imprecise_reading(scenario: &LoopScenario, page: &Problem) -> bool {
+/// Returns whether a page is for a quantile that lies in the same bucket as its threshold. That policy really is blind.
+pub(super) fn is_for_imprecise_reading(scenario: &LoopScenario, page: &Problem, now: Seconds) -> bool {
     let is_undecidable = |watch: &PolicyWithTarget| {
-        let is_in_bucket = LATENCY_BUCKETS_MS.iter().all(|bound| u64::from(*bound) != watch.latency);
-        watch.kind == PolicyKind::FewCompletions && scenario.engines[watch.engine].is_staggered()
-            || watch.kind == PolicyKind::Latency && is_in_bucket
+        let is_slow = |incident: &EngineIncident| {
+            (incident.kind, incident.engine) == (IncidentKind::Slow, watch.engine)
+                && incident.during.start <= now
+        };
+        watch.kind == PolicyKind::Latency
+            && LATENCY_BUCKETS_MS.iter().all(|bound| u64::from(*bound) != watch.latency)
+            && scenario.incidents.iter().any(is_slow)
     };
     page.kind == ProblemKind::PolicyBlind
         && scenario.watches.iter().any(|watch| watch.is_subject(&page.subject) && is_undecidable(watch))
@@ -127,7 +129,7 @@ impl PageDeadline {
             self.attended = situation.now;
         }
         let waited = situation.now - self.attended;
-        if waited > situation.allowed_delay() + OVERDUE_THRESHOLD + PAGE_AFTER {
+        if waited > PAGE_AFTER && waited > situation.allowed_delay() + OVERDUE_THRESHOLD + PAGE_AFTER {
             return Err(format!("the symptom of {} has lasted for {waited} s", situation.watch.target_id()));
         }
         Ok(())

@@ -15,9 +15,10 @@ use quorate_documents::{
     genesis::{Genesis, Parameters},
     observation::{AttributeValue, Attributes},
     policy::{
-        ActionKind, CapacityModelSpec, Condition, DetectorSpec, ForEach, Indicator, Policy, PolicyAction,
-        PolicyControls, PolicyMode, Risk, Selector, SeriesAggregation, Statistic, SuccessCriterion, Target,
-        TargetKind, TargetLabels, ThresholdSide,
+        ActionKind, CapacityModelSpec, Condition, DetectorSpec, ForEach, Goal, Indicator, Policy,
+        PolicyAction, PolicyControls, PolicyMode, Risk, Selector, SeriesAggregation, Statistic,
+        SuccessCriterion, Target, TargetKind, TargetLabels, ThresholdSide,
+        expression::{Comparison, Expression, ExpressionStep},
     },
     rules::Rules,
 };
@@ -28,17 +29,13 @@ use quorate_types::{Millis, Quantity, TargetId};
 pub(super) const BACKLOG_THRESHOLD: u64 = 30;
 /// The number of waiting jobs at which a backlog ends, if its policy has hysteresis.
 const BACKLOG_CLEAR_THRESHOLD: u64 = 20;
-/// The threshold of the policy that detects too few pollers (threads that fetch jobs). It fires at or below
-/// this count. One healthy worker alone has fewer pollers than this.
-pub(super) const LOW_POLLER_THRESHOLD: u64 = 5;
-/// The threshold of the policy that detects low throughput, in completed jobs per `AGGREGATION_PERIOD`. It
-/// fires at or below this count. One healthy worker alone completes fewer jobs than this.
-pub(super) const LOW_JOB_THRESHOLD: u64 = 150;
-/// The number of failures per `AGGREGATION_PERIOD` at or above which a DAG is paused.
+/// The number of failures per `over` period at or above which a DAG is paused.
 pub(super) const FAILURE_THRESHOLD: u64 = 5;
-/// The period over which policies aggregate their series, in seconds: the `over` setting, and the capacity
+/// The period over which policies aggregate their series, in seconds: the shortest `over` setting, and the capacity
 /// model's `keep` setting.
 pub(super) const AGGREGATION_PERIOD: Seconds = 60;
+/// The longest time that a job may wait under a goal.
+pub(super) const GOAL_WAIT: Seconds = 10;
 /// Every policy's cooldown.
 pub(super) const POLICY_COOLDOWN: Seconds = 60;
 /// The cooldown of every target. It is shorter than the policies' cooldown, so it matters only after a manual
@@ -74,9 +71,22 @@ pub(super) enum PolicyKind {
     Scale,
     /// A stall: no jobs complete although jobs are waiting.
     Stall,
+    /// A goal for the time that jobs wait.
+    Goal,
+    /// An expression that holds if there is a backlog or there are too few pollers.
+    Expression,
 }
 
 impl PolicyKind {
+    pub(super) const fn sizes_a_pool(self) -> bool {
+        matches!(self, Self::Scale | Self::Goal)
+    }
+
+    /// Returns whether a lower bound can show the symptom, so that the policy need not wait for a lookback after a loss.
+    pub(super) const fn acts_on_lower_bounds(self) -> bool {
+        matches!(self, Self::Backlog | Self::Failures | Self::Goal)
+    }
+
     /// Returns the metrics that the policy reads, starting with its indicator's metric.
     pub(super) const fn metrics(self) -> &'static [EngineMetric] {
         match self {
@@ -86,7 +96,8 @@ impl PolicyKind {
             Self::FewJobs | Self::FewCompletions => &[EngineMetric::Completed],
             Self::Failures => &[EngineMetric::Failed(0), EngineMetric::Failed(1), EngineMetric::Failed(2)],
             Self::Latency => &[EngineMetric::Latency],
-            Self::Scale => {
+            Self::Expression => &[EngineMetric::Queue, EngineMetric::Pollers],
+            Self::Scale | Self::Goal => {
                 &[EngineMetric::Arrived, EngineMetric::Work, EngineMetric::Completed, EngineMetric::Queue]
             }
             Self::Stall => &[EngineMetric::Completed, EngineMetric::Queue],
@@ -104,6 +115,8 @@ impl PolicyKind {
             Self::FewJobs | Self::FewCompletions | Self::Scale => &[Kind::Lull, Kind::Lull, Kind::Surge],
             Self::Failures => &[Kind::Failing(0), Kind::Failing(1), Kind::Failing(2)],
             Self::Latency => &[Kind::Slow],
+            Self::Goal => &[Kind::Surge, Kind::Surge, Kind::Lull],
+            Self::Expression => &[Kind::Surge, Kind::PollersLost],
         }
     }
 }
@@ -120,9 +133,8 @@ pub(super) struct PolicyWithTarget {
     pub(super) hold: Seconds,
     /// Whether the threshold that ends a backlog is lower than the one that starts it.
     pub(super) has_hysteresis: bool,
-    /// The threshold for low throughput, in completed jobs summed over one export from each worker. The
-    /// policy fires at or below this count. One healthy worker alone completes fewer jobs than this.
-    pub(super) few_completions: u64,
+    /// The number of pollers or completed jobs at or below which the policy fires. Half of a healthy engine has fewer.
+    pub(super) low_threshold: u64,
     /// How long a series may be silent before an `absent` or `inactive` condition fires, in thousandths of
     /// its export interval.
     pub(super) milli_intervals: u32,
@@ -136,8 +148,11 @@ pub(super) struct PolicyWithTarget {
 impl PolicyWithTarget {
     /// Returns whether a problem's subject is this policy, which may be an instance of a template.
     pub(super) fn is_subject(&self, subject: &Subject) -> bool {
-        let names = [self.name(), format!("{}@{}", self.name(), self.target_id())];
-        matches!(subject, Subject::Policy(name) if names.contains(name))
+        matches!(subject, Subject::Policy(name) if self.is_named(name))
+    }
+
+    pub(super) fn is_named(&self, name: &str) -> bool {
+        name == self.name() || name == format!("{}@{}", self.name(), self.target_id())
     }
 
     /// Returns the name of the declared policy.
@@ -161,7 +176,7 @@ impl PolicyWithTarget {
     }
 
     pub(super) fn max_slots(&self) -> u32 {
-        if self.kind == PolicyKind::Scale { 24 } else { 100 }
+        if self.kind.sizes_a_pool() { 24 } else { 100 }
     }
 
     /// Returns this policy's target as the agent's owner declares it.
@@ -211,9 +226,10 @@ impl PolicyWithTarget {
                 }),
                 hold: Millis::from_secs(self.hold),
             },
-            PolicyKind::FewCompletions => threshold(ThresholdSide::Below, self.few_completions, self.hold),
-            PolicyKind::FewPollers => threshold(ThresholdSide::Below, LOW_POLLER_THRESHOLD, self.hold),
-            PolicyKind::FewJobs => threshold(ThresholdSide::Below, LOW_JOB_THRESHOLD, 0),
+            PolicyKind::FewCompletions | PolicyKind::FewPollers => {
+                threshold(ThresholdSide::Below, self.low_threshold, self.hold)
+            }
+            PolicyKind::FewJobs => threshold(ThresholdSide::Below, self.low_threshold, 0),
             PolicyKind::Failures => threshold(ThresholdSide::Above, FAILURE_THRESHOLD, 0),
             PolicyKind::Latency => threshold(ThresholdSide::Above, self.latency, 0),
             PolicyKind::Scale => Condition::Capacity(Box::new(CapacityModelSpec {
@@ -230,13 +246,42 @@ impl PolicyWithTarget {
                 detection: Box::new(DetectorSpec::Stall { backlog: read(EngineMetric::Queue) }),
                 hold: Millis::ZERO,
             },
+            PolicyKind::Goal => Condition::Goal(Box::new(Goal {
+                wait: Millis::from_secs(GOAL_WAIT),
+                work: read(EngineMetric::Work),
+                completions: read(EngineMetric::Completed),
+                backlog: read(EngineMetric::Queue),
+                startup: Millis::from_secs(WINDOW),
+                concurrency: 1,
+                brake: None,
+            })),
+            PolicyKind::Expression => Condition::Expression {
+                expression: Box::new(self.expression()),
+                others: vec![read(EngineMetric::Pollers)],
+                hold: Millis::from_secs(self.hold),
+            },
         }
+    }
+
+    fn expression(&self) -> Expression {
+        use ExpressionStep::{Any, Compare, Input, Number};
+        let steps = vec![
+            Input(0),
+            Number(Quantity::from_u64(BACKLOG_THRESHOLD)),
+            Compare(Comparison::AtLeast),
+            Input(1),
+            Number(Quantity::from_u64(self.low_threshold)),
+            Compare(Comparison::AtMost),
+            Any(2),
+        ];
+        Expression::new(vec!["queue".to_owned(), "pollers".to_owned()], steps)
+            .expect("the expression is valid")
     }
 
     fn policy(&self) -> Policy {
         let is_template = self.kind == PolicyKind::Failures;
         let own_target = || TargetId::new(ForEach::OWN_TARGET).expect("a valid name");
-        let change = if self.kind == PolicyKind::Scale { ActionKind::Scale } else { ActionKind::AddSlots(1) };
+        let change = if self.kind.sizes_a_pool() { ActionKind::Scale } else { ActionKind::AddSlots(1) };
         let PolicySetup { resume, is_limited, is_judged, span, on_stale, .. } = self.setup;
         let action = PolicyAction {
             target: if is_template { own_target() } else { self.target_id() },
@@ -283,7 +328,7 @@ fn indicator(engine: usize, metric: EngineMetric) -> Indicator {
     } else {
         Attributes::new()
     };
-    let statistic = if metric.is_gauge() { Statistic::Last } else { Statistic::Increase };
+    let statistic = if metric.is_level() { Statistic::Last } else { Statistic::Increase };
     Indicator {
         selector: Selector { source: Some(source(engine)), name: metric.name().to_owned(), attributes },
         statistic: if metric == EngineMetric::Latency { Statistic::P90 } else { statistic },
@@ -293,7 +338,9 @@ fn indicator(engine: usize, metric: EngineMetric) -> Indicator {
 
 /// Returns the policies that should be in force at this time, omitting those that the rules do not support.
 pub(super) fn scheduled_policies(scenario: &LoopScenario, rules: Rules, now: Seconds) -> Vec<Policy> {
-    let is_allowed = |watch: &&PolicyWithTarget| watch.kind != PolicyKind::Inactive || rules == Rules::Three;
+    let is_allowed = |watch: &&PolicyWithTarget| {
+        !matches!(watch.kind, PolicyKind::Inactive | PolicyKind::Goal) || rules >= Rules::Three
+    };
     let wanted = scenario.watches.iter().filter(|watch| watch.wanted.contains(&now)).filter(is_allowed);
     let mut policies: Vec<Policy> = wanted.map(PolicyWithTarget::policy).collect();
     policies.dedup();

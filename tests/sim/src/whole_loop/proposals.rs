@@ -40,7 +40,7 @@ pub(super) fn run(seed: u64, trace: Option<&mut dyn FnMut(&str)>) -> LoopOutcome
     let cluster = LoopCluster::with_genesis(&scenario.base, &scenario.genesis());
     let mut world = ProposalWorld {
         scenario,
-        engine: SimulatedEngine::new(seed, 0),
+        engine: SimulatedEngine::new(base, 0),
         network: TelemetryNetwork::new(base),
         agent: FleetAgentModel::new(base, &cluster),
         cluster,

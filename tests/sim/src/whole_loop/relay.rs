@@ -18,8 +18,8 @@ use quorate_monitor::{
     delivery::{DeliveryTracker, RelayedSources, SenderProgress},
 };
 
-/// The maximum number of bodies queued for one replica. Beyond that, the oldest is dropped.
-const MAX_QUEUED_BODIES: usize = 12;
+/// The maximum number of bodies queued for one replica, for each of a run's workers. Beyond that, the oldest is dropped.
+const QUEUED_BODIES_PER_WORKER: usize = 6;
 
 /// The offset of the relay's clock, in seconds. Heartbeats contain only durations, so the offset must have no
 /// effect.
@@ -45,14 +45,23 @@ pub(super) struct SimulatedRelay {
     saved_origins: Option<Vec<u8>>,
     /// The sequence number of the newest body.
     durable: u64,
+    capacity: usize,
     /// For each replica, the bodies that it has not received yet, with their sequence numbers.
     queues: Vec<VecDeque<(u64, Rc<TelemetryRequest>)>>,
 }
 
 impl SimulatedRelay {
-    pub(super) fn new(index: usize, replicas: usize) -> Self {
-        let (name, queues) = (format!("relay-{index}"), vec![VecDeque::new(); replicas]);
-        Self { index, name, process: None, saved_origins: None, durable: 0, queues }
+    pub(super) fn new(index: usize, scenario: &LoopScenario) -> Self {
+        let workers: usize = scenario.engines.iter().map(|engine| engine.workers).sum();
+        Self {
+            index,
+            name: format!("relay-{index}"),
+            process: None,
+            saved_origins: None,
+            durable: 0,
+            capacity: QUEUED_BODIES_PER_WORKER * workers,
+            queues: vec![VecDeque::new(); scenario.clocks.len()],
+        }
     }
 
     /// Stops or starts the relay's process according to the active faults.
@@ -97,7 +106,7 @@ impl SimulatedRelay {
         for (queue, (_, dropped)) in self.queues.iter_mut().zip(deliveries) {
             dropped.entry(sender.clone()).or_default();
             queue.push_back((self.durable, Rc::clone(&request)));
-            for (_, oldest) in queue.drain(..queue.len().saturating_sub(MAX_QUEUED_BODIES)) {
+            for (_, oldest) in queue.drain(..queue.len().saturating_sub(self.capacity)) {
                 *dropped.entry(Some(oldest.client.clone())).or_default() += 1;
             }
         }
@@ -125,7 +134,7 @@ impl SimulatedRelay {
                 continue;
             }
             // A real relay sends only a few bodies at a time, so a backlog takes a while to drain.
-            for (_, request) in queue.drain(..queue.len().min(MAX_QUEUED_BODIES / 2)) {
+            for (_, request) in queue.drain(..queue.len().min(self.capacity / 2)) {
                 replica.receive(&RequestOrigin::Relay(self.name.clone()), None, &request, ledger);
             }
             if now.is_multiple_of(WINDOW / 2) {

@@ -6,7 +6,7 @@
 
 use super::{
     contained::MAX_UNDONE_PLANS,
-    engine::{DAG_COUNT, EngineSnapshot, MIN_SLOTS, Measurement, WORKER_COUNT},
+    engine::{DAG_COUNT, EngineSnapshot, INITIAL_SLOTS, MAX_QUEUE, MIN_SLOTS, Measurement},
     explained::RecentCauses,
     exporter::{EngineMetric, LATENCY_BUCKETS_MS, source},
     fault::{LoopFault, LoopFaultKind},
@@ -14,18 +14,18 @@ use super::{
     ledger::{ExportRecord, Ledger},
     paged::PageDeadline,
     policy::{
-        AGGREGATION_PERIOD, BACKLOG_THRESHOLD, FAILURE_THRESHOLD, FLEET_VERIFY_TIMEOUT, LOW_JOB_THRESHOLD,
-        LOW_POLLER_THRESHOLD, POLICY_COOLDOWN, PolicyKind, PolicyWithTarget,
+        AGGREGATION_PERIOD, BACKLOG_THRESHOLD, FAILURE_THRESHOLD, FLEET_VERIFY_TIMEOUT, POLICY_COOLDOWN,
+        PolicyKind, PolicyWithTarget,
     },
     scenario::LoopScenario,
+    senders::Transport,
     setup::TargetOwnership,
     status::{LoopStatus, OVERDUE_THRESHOLD},
     target::{MAX_OBSERVATION_DELAY, SimulatedTarget},
-    time::{Seconds, WINDOW, window_end},
+    time::{LOOKBACK, Seconds, WINDOW, window_end},
 };
 use quorate_documents::{plan::DesiredState, policy::ActionKind};
 use quorate_explain::problems::{Problem, ProblemKind, Subject};
-use quorate_monitor::Temporality;
 
 /// The maximum time from a window's last sample until the resulting plan is applied. It covers the grace
 /// period, closing the window, ordering and signing, with some slack.
@@ -37,10 +37,12 @@ const STALL_WARM_UP: usize = 20;
 /// The timestamps from which the simulator computes the deadline for one policy to produce a plan.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PlanDeadline {
-    /// The time since which the policy has been in force under rules 3 and able to read its series.
-    in_force_since: Seconds,
+    /// The time since which the policy has been in force under rules 4.
+    pub(super) in_force_since: Seconds,
     /// The time since which the symptom has required a plan.
     due: Seconds,
+    /// The time until which the policy's reading may be unknown or a range.
+    hidden_until: Seconds,
     /// The last time at which a fault prevented a plan.
     obstructed: Seconds,
     /// The last time at which a missing plan was excused: either the status reported a problem that prevents
@@ -62,8 +64,10 @@ pub(super) struct PolicyContext<'a> {
     pub(super) targets: &'a [SimulatedTarget],
     /// Whether the agent's configuration covers the target, and the agent is authorized to change it.
     pub(super) is_served: bool,
-    /// Whether the policy is in force under rules 3.
+    /// Whether the policy is in force under rules 4.
     pub(super) is_in_force: bool,
+    /// The last time at which an operator's request may have taken effect.
+    pub(super) last_operator_request: Seconds,
     pub(super) now: Seconds,
 }
 
@@ -75,13 +79,15 @@ impl PlanDeadline {
         situation: PolicyContext<'_>,
         statuses: &[LoopStatus],
     ) -> Result<(), String> {
-        let PolicyContext { scenario, ledger, watch, index, targets, now, .. } = situation;
+        let PolicyContext { scenario, watch, index, targets, now, .. } = situation;
         let target = &targets[index];
         if !situation.is_in_force || !situation.has_symptom() || target.decided >= watch.setup.plans_per_hour
         {
             self.due = now;
         }
-        self.due = self.due.max(self.in_force_since);
+        // A new selector may match processes that have not exported yet, so its sum is only a lower bound at first.
+        let readable_since = self.in_force_since + situation.recovery_time();
+        self.due = self.due.max(readable_since);
         // A cooldown can be up to 25% longer than the policy specifies.
         self.due = self.due.max(target.answered.map_or(0, |answered| answered + POLICY_COOLDOWN * 5 / 4));
         // A plan based on an outdated target state is refused, but still starts a cooldown.
@@ -90,35 +96,16 @@ impl PlanDeadline {
         }
         let changed = situation.competing_instances().filter_map(|rival| targets[rival].answered).max();
         self.due = self.due.max(changed.map_or(0, |changed| changed + FLEET_VERIFY_TIMEOUT + WINDOW));
-        let obstructs = |it: &LoopFault| {
-            it.blocks_plans(scenario, index, now) || it.hides_telemetry(scenario, ledger, watch.engine, now)
-        };
-        if scenario.faults.iter().any(obstructs) || !situation.is_served || situation.awaits_resume() {
+        self.hidden_until = self.hidden_until.max(situation.hidden_until().unwrap_or(0));
+        let is_hidden = now <= self.hidden_until;
+        let is_blocked = scenario.faults.iter().any(|fault| fault.blocks_plans(scenario, index, now));
+        if is_hidden || is_blocked || !situation.is_served || situation.awaits_resume() {
             self.obstructed = now;
         }
-        // A new selector may match workers that have not exported yet, so its sum is only a lower bound at
-        // first.
-        let needs_whole_sum = !matches!(
-            watch.kind,
-            PolicyKind::Absent | PolicyKind::Backlog | PolicyKind::Failures | PolicyKind::Latency
-        );
         if situation.is_in_force {
             self.postpone_if_not_ready(situation, statuses)?;
         } else {
-            self.in_force_since =
-                now + if needs_whole_sum && watch.wanted.start > 0 { 9 * WINDOW } else { 0 };
-        }
-        // Restarting more than f replicas during that wait restarts the wait. The end of the wait takes up to
-        // four more windows to be persisted.
-        let stops_reports = |it: &LoopFault| {
-            it.kind == LoopFaultKind::ClusterDown
-                && !it.is_suspension()
-                && it.amount > scenario.tolerated_faults() as u64
-                || it.kind == LoopFaultKind::ReplicaDown && scenario.tolerated_faults() == 0
-        };
-        let is_waiting = needs_whole_sum && watch.wanted.start > 0 && now <= self.in_force_since + 4 * WINDOW;
-        if is_waiting && scenario.active_faults(now).any(stops_reports) {
-            self.in_force_since = now + 1 + 9 * WINDOW;
+            self.in_force_since = now;
         }
         let is_unprepared =
             statuses.iter().flat_map(|status| &status.unprepared).any(|(policy, _)| *policy == watch.name());
@@ -129,9 +116,13 @@ impl PlanDeadline {
         {
             self.explained = now;
         }
-        self.page.update(situation, is_unprepared || now <= self.in_force_since);
-        let (patience, waited) = (situation.allowed_delay(), now.saturating_sub(self.due));
-        self.causes.update(situation, situation.has_undetectable_loss(), situation.awaits_resume());
+        self.page.update(situation, is_unprepared || now <= readable_since);
+        self.causes.update(situation, is_hidden, situation.awaits_resume());
+        let waited = now.saturating_sub(self.due);
+        if waited <= PIPELINE_LATENCY {
+            return Ok(());
+        }
+        let patience = situation.allowed_delay();
         if waited > patience {
             self.causes.check_reasons(situation, statuses, patience)?;
         }
@@ -176,6 +167,27 @@ impl PlanDeadline {
 }
 
 impl PolicyContext<'_> {
+    /// Returns for how long after a start, a loss or a new selector the policy may be unable to decide.
+    const fn recovery_time(&self) -> Seconds {
+        if self.watch.kind.acts_on_lower_bounds() { 0 } else { LOOKBACK }
+    }
+
+    /// Returns until when the reading may be unknown or a range because of what happens in this second, if anything does.
+    fn hidden_until(&self) -> Option<Seconds> {
+        let Self { scenario, ledger, watch, history, now, .. } = *self;
+        let hiding =
+            scenario.faults.iter().filter(|fault| fault.hides_telemetry(scenario, ledger, watch.engine, now));
+        let after_faults = hiding
+            .map(|fault| if fault.drops_samples(scenario, watch.engine) { self.recovery_time() } else { 0 });
+        // A new sender makes a range until its second export, and one that has ended does for a lookback.
+        let has_changed = ledger.has_changed_senders(watch.engine, now..now + 1)
+            && !history.last().is_some_and(|newest| newest.is_dead && watch.kind != PolicyKind::FewJobs)
+            && watch.kind != PolicyKind::Absent;
+        let after_change =
+            has_changed.then(|| self.recovery_time().max(2 * scenario.engines[watch.engine].longest_gap()));
+        after_faults.chain(after_change).max().map(|duration| now + duration)
+    }
+
     /// Returns the indices of the template's other instances, if `changing_at_once` lets only one instance
     /// change its target at a time.
     fn competing_instances(&self) -> impl Iterator<Item = usize> {
@@ -225,19 +237,25 @@ impl PolicyContext<'_> {
         let newest = self.history[self.history.len() - 1];
         let ago = |seconds| self.history.get(usize::try_from(self.now.checked_sub(seconds)?).ok()?);
         let (dag, state) = (self.watch.dag, self.targets[self.index].state);
+        let lacks_pollers = !newest.is_dead && newest.pollers <= self.watch.low_threshold;
         match self.watch.kind {
             PolicyKind::Absent => newest.is_dead,
             PolicyKind::Inactive => newest.is_dead || newest.is_hung,
             PolicyKind::Backlog => newest.queue >= BACKLOG_THRESHOLD,
             PolicyKind::FewPollers => {
-                let would_change = self.watch.setup.resume.is_none_or(|change| self.must_resume(change));
-                !newest.is_dead && newest.pollers <= LOW_POLLER_THRESHOLD && would_change
+                lacks_pollers && self.watch.setup.resume.is_none_or(|change| self.must_resume(change))
+            }
+            PolicyKind::Expression => lacks_pollers || newest.queue >= BACKLOG_THRESHOLD,
+            // A full queue takes these slots longer than the goal allows, and more jobs keep arriving.
+            PolicyKind::Goal => {
+                !newest.is_hung && newest.queue == MAX_QUEUE && state.numeric_value() <= Some(INITIAL_SLOTS)
             }
             PolicyKind::FewCompletions => {
                 !newest.is_dead && ago(1).is_some_and(|before| newest.completed == before.completed)
             }
-            PolicyKind::FewJobs => ago(AGGREGATION_PERIOD)
-                .is_some_and(|before| newest.completed - before.completed <= LOW_JOB_THRESHOLD - 50),
+            PolicyKind::FewJobs => ago(self.watch.setup.span).is_some_and(|before| {
+                newest.completed - before.completed <= self.watch.low_threshold * 2 / 3
+            }),
             PolicyKind::Failures => {
                 let fails = ago(AGGREGATION_PERIOD / 2)
                     .is_some_and(|before| newest.failed[dag] - before.failed[dag] >= 2 * FAILURE_THRESHOLD);
@@ -257,29 +275,43 @@ impl PolicyContext<'_> {
     pub(super) fn allowed_delay(&self) -> Seconds {
         let gap = self.scenario.engines[self.watch.engine].longest_gap();
         let own = match self.watch.kind {
-            PolicyKind::Absent | PolicyKind::Inactive => gap * u64::from(self.watch.milli_intervals) / 1_000,
-            PolicyKind::Backlog => self.watch.hold,
-            // The hold time ends at a sample. After a loss the value is only a bound at first, and the hold
-            // time starts after that.
-            PolicyKind::FewPollers => self.watch.hold.next_multiple_of(gap),
+            PolicyKind::Absent | PolicyKind::Inactive => {
+                self.apparent_interval().max(gap) * u64::from(self.watch.milli_intervals) / 1_000
+            }
+            // The hold time ends at a sample.
+            PolicyKind::Backlog
+            | PolicyKind::FewPollers
+            | PolicyKind::Expression
+            | PolicyKind::FewCompletions => self.watch.hold.next_multiple_of(gap),
             PolicyKind::Failures | PolicyKind::Latency => 0,
-            PolicyKind::FewCompletions => self.watch.hold + gap,
-            PolicyKind::FewJobs => AGGREGATION_PERIOD,
-            PolicyKind::Scale => AGGREGATION_PERIOD + 2 * gap,
+            PolicyKind::FewJobs => self.watch.setup.span,
+            PolicyKind::Scale | PolicyKind::Goal => AGGREGATION_PERIOD + 2 * gap,
             PolicyKind::Stall => 3 * self.longest_completion_gap().max(gap),
         };
         // A counter needs two samples after a restart.
         own + 2 * gap + PIPELINE_LATENCY + self.max_slot_wait()
     }
 
+    /// Returns the longest interval that the replicas may attribute to one of the engine's processes.
+    fn apparent_interval(&self) -> Seconds {
+        let Self { scenario, ledger, watch, now, .. } = *self;
+        let processes = 0..ledger.processes[watch.engine].len();
+        processes
+            .map(|process| ledger.apparent_interval(scenario, watch.engine, process, now))
+            .max()
+            .unwrap_or(0)
+    }
+
     /// Returns the longest time between two exports with completed jobs. The stall detector defines a stall
     /// relative to that time.
     fn longest_completion_gap(&self) -> Seconds {
-        let (mut totals, mut busy) = ([0; WORKER_COUNT], Vec::new());
-        let is_cumulative = self.scenario.engines[self.watch.engine].temporality == Temporality::Cumulative;
-        for export in self.ledger.exports_between(self.watch.engine, 0, self.now) {
+        let engine = self.watch.engine;
+        let mut totals = vec![0; self.ledger.processes[engine].len()];
+        let mut busy = Vec::new();
+        let is_cumulative = self.scenario.engines[engine].transport != Transport::Delta;
+        for export in self.ledger.exports_between(engine, 0, self.now) {
             // A cumulative counter adds the completions of hidden exports to its next one.
-            let total = &mut totals[export.worker];
+            let total = &mut totals[export.process];
             *total = if is_cumulative { *total } else { 0 } + export.truth.completed;
             if !export.is_hidden && std::mem::take(total) > 0 {
                 busy.push(export.at);
@@ -289,10 +321,11 @@ impl PolicyContext<'_> {
         pauses.max().unwrap_or(0).next_multiple_of(WINDOW)
     }
 
-    /// Returns whether a worker's newest export was lost in a way that no replica can detect.
+    /// Returns whether a recent export was lost in a way that no replica can detect.
     pub(super) fn has_undetectable_loss(&self) -> bool {
-        let mut newest = self.ledger.0[self.watch.engine].iter().rev().take(WORKER_COUNT);
-        newest.any(|export| export.at + AGGREGATION_PERIOD > self.now && export.is_hidden)
+        let engine = self.watch.engine;
+        let start = self.now.saturating_sub(self.scenario.engines[engine].longest_gap());
+        self.ledger.exports_between(engine, start, self.now + 1).iter().any(|export| export.is_hidden)
     }
 
     /// Returns whether the policy really cannot decide yet for the reason labelled `by`, given the exports
@@ -300,47 +333,47 @@ impl PolicyContext<'_> {
     fn lacks_data_to_decide(&self, by: &str, start: Seconds, end: Seconds) -> bool {
         let (scenario, watch) = (self.scenario, self.watch);
         let settings = &scenario.engines[watch.engine];
-        // Lists the windows in which such a measurement certainly reached the loop.
+        // Lists the windows in which such a measurement certainly reached the loop, and was read exactly.
         let windows = |has: &dyn Fn(&Measurement) -> bool| {
-            let is_seen = |it: &&ExportRecord| has(&it.truth) && !it.is_hidden && it.is_delivered(scenario);
-            let exports = self.ledger.exports_between(watch.engine, window_end(start), end).iter();
-            let mut ends: Vec<Seconds> = exports.filter(is_seen).map(|it| window_end(it.at)).collect();
+            let is_seen = |export: &&ExportRecord| {
+                has(&export.truth) && !export.is_hidden && export.is_delivered(scenario)
+            };
+            let exports = self.ledger.exports_between(watch.engine, window_end(start) + LOOKBACK, end).iter();
+            let mut ends: Vec<Seconds> =
+                exports.filter(is_seen).map(|export| window_end(export.at)).collect();
             ends.dedup();
-            ends.retain(|end| is_undisturbed(scenario, self.ledger, watch.engine, *end));
+            ends.retain(|end| {
+                let recently = end.saturating_sub(2 * settings.longest_gap())..*end;
+                !self.ledger.has_changed_senders(watch.engine, recently)
+                    && is_undisturbed(scenario, self.ledger, watch.engine, *end)
+            });
             ends
         };
-        let per_round = if settings.is_staggered() { WORKER_COUNT } else { 1 };
-        // The first sample of a cumulative counter is only its baseline.
-        let is_cumulative =
-            settings.temporality == Temporality::Cumulative && !watch.kind.metrics()[0].is_gauge();
-        let baselines = if is_cumulative { per_round } else { 0 };
-        let is_sent = |it: &Measurement| match watch.kind.metrics()[0] {
-            metric @ (EngineMetric::Heartbeat | EngineMetric::Latency) => metric.value(it) > 0,
+        let is_sent = |measured: &Measurement| match watch.kind.metrics()[0] {
             // The status lists a template only if none of its instances has received data. The last instance
             // is never removed.
-            EngineMetric::Failed(_) => it.failed[DAG_COUNT - 1] > 0,
-            EngineMetric::Queue
-            | EngineMetric::Pollers
+            EngineMetric::Failed(_) => measured.failed[DAG_COUNT - 1] > 0,
+            metric @ (EngineMetric::Heartbeat
+            | EngineMetric::Latency
             | EngineMetric::Arrived
             | EngineMetric::Completed
-            | EngineMetric::Work
-            | EngineMetric::Surplus => true,
+            | EngineMetric::Work) => metric.value(measured) > 0,
+            EngineMetric::Queue | EngineMetric::Pollers | EngineMetric::Surplus => true,
         };
         match (by, watch.kind) {
-            ("never_seen", _) => windows(&is_sent).len() <= baselines,
-            // The longest gap between the workers' exports is known only after two consecutive rounds.
+            ("never_seen", _) => windows(&is_sent).is_empty(),
+            // An interval counts once a stream has had four gaps or has existed for one lookback.
             ("interval_not_learned", PolicyKind::Absent | PolicyKind::Inactive) => {
-                let distances = if settings.is_staggered() { 2 * WORKER_COUNT } else { 1 };
-                let ends = windows(&is_sent);
-                let mut runs = ends.chunk_by(|one, next| next - one <= settings.longest_gap());
-                runs.all(|run| run.len() <= baselines + distances)
+                windows(&is_sent).is_empty()
             }
             ("learning", PolicyKind::Stall) => {
-                windows(&|it| it.completed > 0 && it.queue > 0).len() < baselines + STALL_WARM_UP
+                windows(&|measured| measured.completed > 0 && measured.queue > 0).len() <= STALL_WARM_UP
             }
-            ("learning", PolicyKind::Scale) => windows(&|it| it.completed > 0).len() <= baselines,
+            ("learning", PolicyKind::Scale | PolicyKind::Goal) => {
+                windows(&|measured| measured.completed > 0).is_empty()
+            }
             // Only a hang keeps more slots of a simulated engine from finishing more jobs.
-            ("bottleneck", PolicyKind::Scale) => self.history.iter().any(|it| it.is_hung),
+            ("bottleneck", PolicyKind::Scale | PolicyKind::Goal) => self.history.iter().any(|it| it.is_hung),
             ("threshold_inside_bucket", PolicyKind::Latency) => {
                 LATENCY_BUCKETS_MS.iter().all(|bound| u64::from(*bound) != watch.latency)
             }

@@ -82,7 +82,7 @@ pub(super) fn first_root(genesis: &Genesis, replicas: usize) -> VerifiedRoot {
     VerifiedRoot::verify_first(&sign(&root, 0)).expect("the owner signed the root")
 }
 
-/// Returns the envelope of the next root, with the same replicas and rules 3.
+/// Returns the envelope of the next root, with the same replicas and rules 4.
 pub(super) fn next_root_envelope(before: &VerifiedRoot) -> Vec<u8> {
     let root = next_epoch_root(before);
     sign(&root, root.replicas.len())
@@ -101,7 +101,7 @@ fn next_epoch_root(before: &VerifiedRoot) -> Root {
         cluster: committee.cluster(),
         epoch: committee.epoch().next(),
         prev: committee.root(),
-        rules: Some(Rules::Three.number()),
+        rules: Some(Rules::Four.number()),
         ..before.root().clone()
     };
     for (index, replica) in root.replicas.iter_mut().enumerate() {

@@ -4,64 +4,18 @@ use std::ops::Range;
 use strum::VariantArray as _;
 
 use super::{
-    engine::{DAG_COUNT, EngineIncident, WORKER_COUNT},
+    engine::{DAG_COUNT, EngineIncident},
     fault::{LoopFault, LoopFaultKind},
-    policy::{PolicyKind, PolicyWithTarget},
+    policy::{AGGREGATION_PERIOD, PolicyKind, PolicyWithTarget},
+    senders::ExportSettings,
     setup::PolicySetup,
     time::{RUN_DURATION, Seconds, WINDOW},
 };
 use crate::rng::{Cause, Stream};
 use quorate_documents::rules::Rules;
-use quorate_monitor::Temporality;
 
 /// The number of relays. Engines may share one.
 pub(super) const RELAY_COUNT: usize = 2;
-
-/// The telemetry export settings of one engine.
-#[derive(Clone, Debug)]
-pub(super) struct ExportSettings {
-    pub(super) interval: Seconds,
-    /// For each worker, the offset of its exports within the export interval, in seconds.
-    pub(super) phases: [Seconds; WORKER_COUNT],
-    /// The usual time from taking a sample to the arrival of its request. It is well within the grace period.
-    pub(super) latency: Seconds,
-    pub(super) temporality: Temporality,
-    pub(super) relay: Option<usize>,
-    /// Whether the engine's requests carry a token for its source.
-    pub(super) has_token: bool,
-}
-
-impl ExportSettings {
-    fn draw(random: &mut Stream) -> Self {
-        let interval = [5, 10, 10, 15, 20, 30, 30, 60][random.index(8)];
-        let phase = random.below(interval);
-        Self {
-            interval,
-            phases: [phase, if random.chance(500) { random.below(interval) } else { phase }],
-            latency: random.below(4),
-            temporality: if random.chance(600) { Temporality::Cumulative } else { Temporality::Delta },
-            relay: random.chance(400).then(|| random.index(RELAY_COUNT)),
-            has_token: random.chance(300),
-        }
-    }
-
-    /// Returns the longest time in which no worker exports, rounded down to whole windows. A shorter silence
-    /// is normal.
-    pub(super) fn usual_silence(&self) -> Seconds {
-        let apart = self.phases[0].abs_diff(self.phases[1]);
-        (apart.max(self.interval - apart) / WINDOW).max(1) * WINDOW
-    }
-
-    /// Returns whether a window can have one worker's export without the other's.
-    pub(super) const fn is_staggered(&self) -> bool {
-        self.phases[0] != self.phases[1] && self.interval > WINDOW
-    }
-
-    /// Returns the longest time between two consecutive windows that contain samples from the same worker.
-    pub(super) const fn longest_gap(&self) -> Seconds {
-        self.interval.next_multiple_of(WINDOW)
-    }
-}
 
 /// The complete description of one whole-loop run.
 #[derive(Clone, Debug)]
@@ -93,7 +47,7 @@ impl LoopScenario {
         };
         let mut scenario = Self {
             seed,
-            first_rules: Rules::Three,
+            first_rules: Rules::Four,
             clocks: (0..replicas).map(|_| [0, 0, 0, 0, 1, -1][random.index(6)]).collect(),
             weak: random.index(replicas),
             log_latency: random.below(2),
@@ -105,14 +59,17 @@ impl LoopScenario {
         for engine in 0..scenario.engines.len() {
             let mut kinds = PolicyKind::VARIANTS.to_vec();
             for _ in 0..4 - scenario.engines.len() {
-                scenario.add_policy(kinds.swap_remove(random.index(kinds.len())), engine, random);
+                let kind = kinds.swap_remove(random.index(kinds.len()));
+                // An engine has one pool of slots.
+                kinds.retain(|other| !(kind.sizes_a_pool() && other.sizes_a_pool()));
+                scenario.add_policy(kind, engine, random);
             }
         }
         let (general, around_targets) = LoopFaultKind::fault_groups();
         for _ in 0..random.between(1, 4) {
             scenario.add_fault(general[random.index(general.len())], random);
         }
-        if scenario.first_rules == Rules::Three && random.chance(500) {
+        if scenario.first_rules == Rules::Four && random.chance(500) {
             for _ in 0..random.between(1, 2) {
                 scenario.add_target_fault(around_targets[random.index(around_targets.len())], random);
             }
@@ -120,7 +77,37 @@ impl LoopScenario {
         for fault in scenario.faults.iter_mut().filter(|fault| fault.kind == LoopFaultKind::HandChange) {
             fault.watch = random.index(scenario.watches.len());
         }
+        scenario.fit_policies_and_engines();
         scenario
+    }
+
+    /// Limits the engines' exports to what the faults and policies need, and derives the policies' settings from them.
+    pub(super) fn fit_policies_and_engines(&mut self) {
+        // Every worker floods the replicas in every export, which costs CPU time.
+        for fault in self.faults.iter().filter(|fault| fault.kind.is_flood()) {
+            let engine = &mut self.engines[fault.engine];
+            engine.workers = engine.workers.min(2);
+            engine.groups = engine.workers;
+            engine.interval = engine.interval.max(WINDOW / 2);
+            engine.has_mixed_intervals = false;
+        }
+        // Two exports must fit into the time in which a plan is judged.
+        for watch in self.watches.iter().filter(|watch| watch.setup.is_judged) {
+            let engine = &mut self.engines[watch.engine];
+            engine.interval = engine.interval.min(AGGREGATION_PERIOD / 3);
+        }
+        for watch in &mut self.watches {
+            let engine = &self.engines[watch.engine];
+            watch.setup.span = watch.setup.span.max(2 * engine.longest_gap());
+            // A healthy engine has four pollers for each worker, and completes four jobs per second.
+            watch.low_threshold = if watch.kind == PolicyKind::FewJobs {
+                watch.setup.span * 5 / 2
+            } else if watch.kind == PolicyKind::FewCompletions {
+                engine.shortest_interval().max(WINDOW) * 5 / 2
+            } else {
+                engine.workers as u64 * 5 / 2
+            };
+        }
     }
 
     pub(super) fn add_policy(&mut self, kind: PolicyKind, engine: usize, random: &mut Stream) {
@@ -129,7 +116,7 @@ impl LoopScenario {
             engine,
             dag: 0,
             has_hysteresis: random.chance(500),
-            few_completions: 3 * self.engines[engine].interval.max(WINDOW),
+            low_threshold: 0,
             hold: [0, 0, 20, 30][random.index(4)],
             milli_intervals: [1_500, 1_500, 2_000, 3_000][random.index(4)],
             latency: if random.chance(750) { 1_000 } else { 3_000 },
@@ -139,8 +126,8 @@ impl LoopScenario {
         let instances = if kind == PolicyKind::Failures { DAG_COUNT } else { 1 };
         self.watches.extend((0..instances).map(|dag| PolicyWithTarget { dag, ..watch.clone() }));
         if random.chance(600) {
-            // The stall detector learns from its first 20 windows with completions.
-            let start = random.between(if kind == PolicyKind::Stall { 250 } else { 100 }, 350);
+            // The stall detector learns from its first 20 windows with exact completions.
+            let start = random.between(if kind == PolicyKind::Stall { 320 } else { 80 }, 350);
             let during = start..start + random.between(20, 280);
             let kind = kind.incidents()[random.index(kind.incidents().len())];
             self.incidents.push(EngineIncident { kind, engine, during });
@@ -176,7 +163,7 @@ impl LoopScenario {
                 });
             }
         } else if kind == LoopFaultKind::Upgrade {
-            self.first_rules = Rules::Two;
+            self.first_rules = if random.chance(300) { Rules::Two } else { Rules::Three };
         } else if kind == LoopFaultKind::PolicyChange {
             let watch = self.watches.iter_mut().find(|watch| watch.kind != PolicyKind::Failures);
             watch.expect("at most one of an engine's policies is a template").wanted =

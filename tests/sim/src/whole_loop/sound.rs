@@ -1,49 +1,52 @@
-//! The invariant **Sound**: the reason for every plan was really true. The check reads only the ledger and
-//! uses no production code.
+//! The invariant **Sound**: the reason for every plan was really true. The check uses no production code.
 //!
-//! A reason is checked against what the workers measured at each export, whether or not the export arrived. A
-//! sum is taken over each worker's newest measurement.
+//! A reason is checked against what the processes measured at each export, whether or not the export arrived. Failures
+//! are checked against the times at which they happened.
 
 use strum::VariantArray;
 
 use super::{
-    engine::{IncidentKind, Measurement, WORKER_COUNT},
+    engine::{EngineSnapshot, Measurement},
     fault_effects::is_undisturbed,
     ledger::{ExportRecord, Ledger},
     network::ARRIVAL_DEADLINE,
     policy::{
-        AGGREGATION_PERIOD, BACKLOG_THRESHOLD, FAILURE_THRESHOLD, LOW_JOB_THRESHOLD, LOW_POLLER_THRESHOLD,
-        PolicyKind, PolicyWithTarget,
+        AGGREGATION_PERIOD, BACKLOG_THRESHOLD, FAILURE_THRESHOLD, GOAL_WAIT, PolicyKind, PolicyWithTarget,
     },
-    scenario::{ExportSettings, LoopScenario},
-    time::{Seconds, WINDOW, window_end},
+    scenario::LoopScenario,
+    time::{LOOKBACK, Seconds, WINDOW, window_end},
+    truth::{EngineTruth, Sample, TrueRange},
 };
-use quorate_monitor::Temporality;
-
-/// The maximum time for which the control loop keeps using a series' last value if no newer one arrives.
-const MAX_LAST_VALUE_AGE: Seconds = 9 * WINDOW;
 
 /// The maximum difference between two replicas' clocks if both are within the cluster's clock tolerance.
 const CLOCK_TOLERANCE: Seconds = 2;
 
+/// The number of windows with complete samples after which an earlier arrival rate no longer affects a capacity model,
+/// and a goal.
+const CAPACITY_MEMORY: usize = 6;
+const GOAL_MEMORY: usize = 18;
+
 /// An exception under which the simulator accepts a plan whose stated reason was false. Each covers a case
-/// that no replica could detect.
+/// that no replica could detect, and includes the exceptions before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, VariantArray)]
 pub(super) enum FalseReasonException {
+    /// The plan's stated reason is true without the processes that have started and not exported yet.
+    NewWorker,
     /// The plan's stated reason is true if requests whose loss no replica could detect are ignored. Those
     /// were lost or delayed before the first relay or replica, or sent to a deregistered relay. They are
     /// indistinguishable from a worker that sent nothing.
     HiddenRequests,
-    /// The plan's stated reason is true for the data that arrived. A cumulative counter does not show when it
-    /// increased between two delivered samples, and the quantile of a lost request's values is unknown.
-    PartialData,
-    /// The plan's stated reason is true after ignoring a worker that was down when its last export was due
-    /// and has not exported since it restarted.
-    NewWorker,
     /// The plan's stated reason is true if the samples' timestamps are trusted. An exporter's clock was
     /// ahead, and its request was delayed until the time in its timestamps, so an old sample looked new.
-    /// Requests that are still delayed are ignored, because no replica could detect them.
     FalseTime,
+}
+
+/// The result of checking a plan's reason.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    True,
+    Excused(FalseReasonException),
+    False,
 }
 
 /// A plan's reason, with the context needed to check it against the ground truth.
@@ -51,277 +54,223 @@ pub(super) enum FalseReasonException {
 pub(super) struct StatedPlanReason<'a> {
     pub(super) scenario: &'a LoopScenario,
     pub(super) ledger: &'a Ledger,
+    pub(super) history: &'a [EngineSnapshot],
     pub(super) watch: &'a PolicyWithTarget,
     /// The end of the window on which the plan was decided.
     pub(super) end: Seconds,
-    /// The last time at which the cluster ran rules version 2, if it ever did.
-    pub(super) upgraded: Option<Seconds>,
+    /// The time since which the policy has been in force under rules 4.
+    pub(super) in_force_since: Seconds,
     /// The target's slots before and after the plan, if it has any.
     pub(super) slots: Option<(u32, u32)>,
     /// Whether the plan's reason is that a bottleneck keeps more slots from finishing more jobs.
     pub(super) cites_bottleneck: bool,
-    /// The time up to which job failures were already handled by a plan or a manual change. Failures exported
-    /// earlier do not justify this plan.
+    /// The time up to which job failures were already handled by a plan or a manual change. Earlier failures do not
+    /// justify this plan.
     pub(super) answered_until: Seconds,
 }
 
-/// The samples against which a plan's stated reason is checked, adjusted for at most one
-/// [`FalseReasonException`].
-struct ReasonSamples<'a> {
+/// A plan's reason, with the measurements against which it is checked.
+struct ReasonCheck<'a> {
     claim: StatedPlanReason<'a>,
-    settings: &'a ExportSettings,
     exception: Option<FalseReasonException>,
-    /// The exports before the end of the window on which the plan was decided, oldest first.
-    samples: Vec<ExportSample<'a>>,
+    truth: EngineTruth<'a>,
 }
 
-/// One telemetry export, as the check of a plan's reason interprets it while allowing for at most one
-/// [`FalseReasonException`].
-#[derive(Clone, Copy)]
-struct ExportSample<'a> {
-    export: &'a ExportRecord,
-    at: Seconds,
-    /// Whether the check of a plan's reason is allowed to either count or ignore this sample.
-    is_optional: bool,
-}
+impl StatedPlanReason<'_> {
+    pub(super) fn verdict(self) -> Verdict {
+        if self.was_reason_true(None) {
+            return Verdict::True;
+        }
+        let mut exceptions = FalseReasonException::VARIANTS.iter().copied();
+        exceptions
+            .find(|exception| self.was_reason_true(Some(*exception)))
+            .map_or(Verdict::False, Verdict::Excused)
+    }
 
-impl<'a> StatedPlanReason<'a> {
     /// Returns whether the plan's stated reason was true, allowing for `exception` if one is given.
-    pub(super) fn was_reason_true(self, exception: Option<FalseReasonException>) -> bool {
-        let (watch, view) = (self.watch, self.samples_for_exception(exception));
-        let gap = if self.may_use_old_interval() { WINDOW } else { view.settings.usual_silence() };
-        let allowed = (gap * u64::from(watch.milli_intervals)).div_ceil(1_000);
-        let has_waiting = |end, jobs| view.max_gauge_sum(end, |it| it.queue) >= jobs;
+    fn was_reason_true(self, exception: Option<FalseReasonException>) -> bool {
+        let Self { scenario, ledger, watch, end, .. } = self;
+        let truth = EngineTruth::new(scenario, ledger, watch.engine, exception);
+        let check = ReasonCheck { claim: self, exception, truth };
+        let truth = &check.truth;
+        let interval = scenario.engines[watch.engine].shortest_interval();
+        let allowed = (interval * u64::from(watch.milli_intervals)).div_ceil(1_000);
+        let has_waiting = |end, jobs| truth.level(end, |measured| measured.queue).may_reach(jobs);
+        let lacks_pollers =
+            |end| truth.level(end, |measured| measured.pollers).may_be_at_most(watch.low_threshold);
         match watch.kind {
-            PolicyKind::Absent => view.is_engine_silent(allowed, |_| true),
-            PolicyKind::Inactive => view.is_engine_silent(allowed, |it| it.beats > 0),
+            PolicyKind::Absent => check.is_engine_silent(allowed, |_| true),
+            PolicyKind::Inactive => check.is_engine_silent(allowed, |measured| measured.beats > 0),
             PolicyKind::Stall => {
-                view.is_engine_silent(3 * gap, |it| it.completed > 0)
-                    && view.has_symptom_lasted(0, |end, _| has_waiting(end, 1))
+                let usual = (interval / WINDOW).max(1) * WINDOW;
+                check.is_engine_silent(3 * usual, |measured| measured.completed > 0) && has_waiting(end, 1)
             }
-            PolicyKind::Backlog => view.has_symptom_lasted(watch.hold, |end, has_begun| {
+            PolicyKind::Backlog => check.has_symptom_lasted(|end, has_begun| {
                 has_waiting(end, if has_begun { watch.min_continuing_backlog() } else { BACKLOG_THRESHOLD })
             }),
-            PolicyKind::FewPollers => view.has_symptom_lasted(watch.hold, |end, _| {
-                let fewest = |window: &[&Measurement]| window.iter().map(|it| it.pollers).min().unwrap_or(0);
-                view.min_worker_sum(end, fewest).is_some_and(|pollers| pollers <= LOW_POLLER_THRESHOLD)
-            }),
-            PolicyKind::FewCompletions => view.has_symptom_lasted(watch.hold, |end, _| {
-                let completed = |window: &[&Measurement]| window.iter().map(|it| it.completed).sum();
-                view.min_worker_sum(end, completed).is_some_and(|jobs| jobs <= watch.few_completions)
-            }),
-            PolicyKind::FewJobs => {
-                view.count_events(AGGREGATION_PERIOD, |it| it.completed) <= LOW_JOB_THRESHOLD
+            PolicyKind::FewPollers => check.has_symptom_lasted(|end, _| lacks_pollers(end)),
+            PolicyKind::Expression => {
+                check.has_symptom_lasted(|end, _| has_waiting(end, BACKLOG_THRESHOLD) || lacks_pollers(end))
             }
-            PolicyKind::Failures => {
-                let span = watch.setup.span.min(self.end.saturating_sub(self.answered_until));
-                view.count_events(span, |it| it.failed[watch.dag]) >= FAILURE_THRESHOLD
-            }
-            PolicyKind::Latency => view.has_symptom_lasted(0, |end, _| view.has_high_latency(end)),
-            PolicyKind::Scale => match self.slots {
-                Some((before, after)) if after < before => {
-                    let was_hung = self.scenario.incidents.iter().any(|it| {
-                        (it.kind, it.engine) == (IncidentKind::Hung, watch.engine)
-                            && (it.during.start..it.during.end + 3 * AGGREGATION_PERIOD).contains(&self.end)
-                    });
-                    view.can_serve(after, |it| it.arrived)
-                        || self.cites_bottleneck && was_hung && view.can_serve(after, |it| it.completed)
-                }
-                Some(_) | None => view.count_events(3 * AGGREGATION_PERIOD, |it| it.arrived + it.queue) > 0,
-            },
+            PolicyKind::FewCompletions => check.has_symptom_lasted(|end, _| {
+                let completed = |window: &[Sample]| total(window, |measured| measured.completed);
+                truth.sum_of_newest(end, completed).may_be_at_most(watch.low_threshold)
+            }),
+            PolicyKind::FewJobs => truth
+                .exported_events(end, watch.setup.span, |measured| measured.completed)
+                .may_be_at_most(watch.low_threshold),
+            PolicyKind::Failures => check.has_many_failures(),
+            PolicyKind::Latency => check.has_high_latency(),
+            PolicyKind::Scale | PolicyKind::Goal => self.slots.is_some_and(|(before, after)| {
+                if after < before { check.are_slots_enough(after) } else { check.are_slots_needed(after) }
+            }),
         }
-    }
-
-    /// Returns whether the loop may still use an export interval that it learned under rules version 2. If
-    /// the workers export at different times, that interval is the shorter gap between their exports.
-    fn may_use_old_interval(self) -> bool {
-        let delivered = |upgraded| {
-            let exports = self.ledger.exports_between(self.watch.engine, upgraded, self.end).iter();
-            exports.filter(|it| it.is_delivered(self.scenario)).count()
-        };
-        self.scenario.engines[self.watch.engine].is_staggered()
-            && self.watch.kind == PolicyKind::Absent
-            && self.upgraded.is_some_and(|upgraded| delivered(upgraded) <= 2 * WORKER_COUNT)
-    }
-
-    fn samples_for_exception(self, exception: Option<FalseReasonException>) -> ReasonSamples<'a> {
-        let hides =
-            matches!(exception, Some(FalseReasonException::HiddenRequests | FalseReasonException::FalseTime));
-        let sample = |export: &'a ExportRecord| {
-            let is_believed = exception == Some(FalseReasonException::FalseTime)
-                && export.accepted_by.len() > self.scenario.tolerated_faults();
-            match export.false_time.filter(|_| is_believed) {
-                Some(at) => ExportSample { export, at, is_optional: false },
-                None => ExportSample { export, at: export.at, is_optional: hides && export.is_hidden },
-            }
-        };
-        let exports = self.ledger.exports_between(self.watch.engine, 0, self.end).iter();
-        let mut samples: Vec<_> = exports.map(sample).filter(|sample| sample.at < self.end).collect();
-        samples.sort_by_key(|sample| sample.at);
-        ReasonSamples { claim: self, settings: &self.scenario.engines[self.watch.engine], exception, samples }
     }
 }
 
-impl<'a> ReasonSamples<'a> {
-    /// Returns the samples in the `span` seconds before `end`.
-    fn samples_before(&self, end: Seconds, span: Seconds) -> &[ExportSample<'a>] {
-        let [start, end] =
-            [end.saturating_sub(span), end].map(|time| self.samples.partition_point(|it| it.at < time));
-        &self.samples[start..end]
+fn total(window: &[Sample], events: impl Fn(&Measurement) -> u64) -> i64 {
+    window.iter().map(|sample| events(&sample.truth)).sum::<u64>().cast_signed()
+}
+
+impl ReasonCheck<'_> {
+    /// Returns the ends of the windows up to the one on which the plan was decided, oldest first.
+    fn windows(&self) -> impl DoubleEndedIterator<Item = Seconds> + use<> {
+        (1..=self.claim.end / WINDOW).map(|window| window * WINDOW)
     }
 
-    /// Returns a worker's samples before `end`, newest first.
-    fn samples_of_worker(
-        &self,
-        worker: usize,
-        end: Seconds,
-    ) -> impl Iterator<Item = &ExportSample<'a>> + Clone {
-        self.samples_before(end, end).iter().rev().filter(move |sample| sample.export.worker == worker)
-    }
-
-    /// Returns the samples that could be a worker's current value in the window that ends at `end`, newest
-    /// first. These are all its samples in that window, plus earlier ones back to the first sample that the
-    /// check is not allowed to ignore.
-    fn current_samples(&self, worker: usize, end: Seconds) -> Vec<ExportSample<'a>> {
-        let mut current: Vec<ExportSample<'a>> = Vec::new();
-        for sample in self.samples_of_worker(worker, end) {
-            if sample.at + WINDOW < end && current.iter().any(|it| !it.is_optional) {
-                break;
-            }
-            current.push(*sample);
+    fn has_many_failures(&self) -> bool {
+        let StatedPlanReason { history, watch, end, answered_until, .. } = self.claim;
+        let span = watch.setup.span.min(end.saturating_sub(answered_until));
+        if self.exception == Some(FalseReasonException::FalseTime) {
+            let exported = self.truth.exported_events(end, span, |measured| measured.failed[watch.dag]);
+            let is_false = |export: &ExportRecord| self.truth.time_of(export) != export.at;
+            return self.claim.ledger.exports[watch.engine].iter().any(is_false)
+                && exported.may_reach(FAILURE_THRESHOLD);
         }
-        current
+        let failed = |time| EngineSnapshot::before(history, time).failed[watch.dag];
+        failed(end) - failed(end.saturating_sub(span)) >= FAILURE_THRESHOLD
     }
 
-    /// Returns the largest sum that the workers' gauges can have at the end of a window, using the highest
-    /// current sample of each worker.
-    fn max_gauge_sum(&self, end: Seconds, gauge: impl Fn(&Measurement) -> u64) -> u64 {
-        let highest =
-            |worker| self.current_samples(worker, end).iter().map(|it| gauge(&it.export.truth)).max();
-        (0..WORKER_COUNT).filter_map(highest).sum()
+    /// Returns the rate of `jobs` in a window, in thousandths per second. Every job takes one slot for one second.
+    fn rate(&self, end: Seconds, jobs: fn(&Measurement) -> u64) -> TrueRange {
+        self.truth.sum_of_newest(end, |window| {
+            let period: Seconds = window.iter().map(|sample| sample.period).sum();
+            1_000 * total(window, jobs) / period.cast_signed()
+        })
     }
 
-    /// Returns the smallest sum that the workers' values can have at the end of a window, or `None` if a
-    /// worker has not exported in this run yet. `value` computes one worker's value from its measurements in
-    /// one window.
-    fn min_worker_sum(&self, end: Seconds, value: impl Fn(&[&Measurement]) -> u64) -> Option<u64> {
-        // Without any request in the window there is no sum, rather than a sum of zero.
-        let has_sum = self.samples_before(end, WINDOW).iter().any(|sample| !sample.is_optional);
-        let lowest = |worker| {
-            let current = self.current_samples(worker, end);
-            let newest = current.first()?.at;
-            if self.exception == Some(FalseReasonException::NewWorker)
-                && newest + self.settings.interval < end
-            {
-                return Some(0);
-            }
-            let window = current.iter().filter(|it| window_end(it.at) == window_end(newest));
-            let counted = window.filter(|it| !(has_sum && it.is_optional));
-            Some(value(&counted.map(|it| &it.export.truth).collect::<Vec<_>>()))
+    /// Returns whether the policy's settings call for this many slots, at the highest recent arrival rate.
+    fn are_slots_needed(&self, slots: u32) -> bool {
+        let StatedPlanReason { watch, end, .. } = self.claim;
+        let is_goal = watch.kind == PolicyKind::Goal;
+        let mut complete =
+            self.windows().rev().filter(|end| self.truth.has_sample(*end) && self.is_complete(*end));
+        let oldest = complete.nth(if is_goal { GOAL_MEMORY } else { CAPACITY_MEMORY });
+        let recent = self.windows().filter(|end| Some(*end) >= oldest);
+        let rate = recent.map(|end| self.rate(end, |measured| measured.arrived).high).max().unwrap_or(0);
+        let waiting = 1_000 * self.truth.level(end, |measured| measured.queue).high;
+        let needed = if !is_goal {
+            rate * 5 / 4 + waiting / AGGREGATION_PERIOD.cast_signed()
+        } else if self.windows().any(|end| self.is_complete(end)) {
+            // A goal keeps spare workers, and a margin for the variance of the arrivals.
+            rate * 3 / 2 + waiting / GOAL_WAIT.cast_signed() + 1_000
+        } else {
+            // Until a goal has measured a job's duration, it may ask for one worker for each waiting job.
+            rate * 3 / 2 + waiting + 1_000
         };
-        (0..WORKER_COUNT).map(lowest).sum()
+        1_000 * i64::from(slots) <= needed + 1_000
     }
 
-    /// Returns the undelivered measurements just before `time`, which a cumulative stream adds to its next
-    /// sample.
-    fn undelivered_before(&self, time: Seconds) -> impl Iterator<Item = &Measurement> {
-        let applies = self.exception == Some(FalseReasonException::PartialData)
-            && self.settings.temporality == Temporality::Cumulative;
-        let is_carried =
-            move |it: &&ExportSample<'_>| applies && !it.export.is_delivered(self.claim.scenario);
-        let carried = (0..WORKER_COUNT)
-            .flat_map(move |worker| self.samples_of_worker(worker, time).take_while(is_carried));
-        carried.map(|sample| &sample.export.truth)
-    }
-
-    /// Returns the number of events that were exported in the last `span` seconds before the end of the
-    /// window on which the plan was decided.
-    fn count_events(&self, span: Seconds, events: impl Fn(&Measurement) -> u64) -> u64 {
-        let samples = self.samples_before(self.claim.end, span).iter().filter(|sample| !sample.is_optional);
-        let earlier = self.undelivered_before(self.claim.end.saturating_sub(span));
-        samples.map(|sample| &sample.export.truth).chain(earlier).map(events).sum()
-    }
-
-    /// Returns whether `slots` can serve the true rate of `jobs`. The rate may be measured over the capacity
-    /// model's `keep` period or from the newest exports.
-    fn can_serve(&self, slots: u32, jobs: fn(&Measurement) -> u64) -> bool {
-        let newest = |window: &[&Measurement]| window.first().map_or(0, |newest| jobs(newest));
-        let slots = u64::from(slots);
-        self.count_events(AGGREGATION_PERIOD, jobs) <= slots * AGGREGATION_PERIOD
-            || self
-                .min_worker_sum(self.claim.end, newest)
-                .is_some_and(|jobs| jobs <= slots * self.settings.interval)
+    /// Returns whether this many slots can serve the newest rate of jobs, or its recent average.
+    fn are_slots_enough(&self, slots: u32) -> bool {
+        let StatedPlanReason { history, end, cites_bottleneck, .. } = self.claim;
+        let can_serve = |jobs| {
+            let recent = self.windows().filter(|window| window + AGGREGATION_PERIOD > end);
+            let rates = Vec::from_iter(recent.map(|end| self.rate(end, jobs)));
+            let sum: Option<i64> = rates.iter().map(|rate| rate.low).sum();
+            let capacity = 1_000 * u64::from(slots);
+            self.rate(end, jobs).may_be_at_most(capacity)
+                || sum.is_some_and(|sum| sum <= (capacity * rates.len() as u64).cast_signed())
+        };
+        let was_hung = (end.saturating_sub(3 * AGGREGATION_PERIOD)..=end)
+            .any(|time| EngineSnapshot::before(history, time).is_hung);
+        can_serve(|measured| measured.arrived)
+            || cites_bottleneck && was_hung && can_serve(|measured| measured.completed)
     }
 
     /// Returns whether the engine showed no activity in the last `span` seconds. A delayed request that
     /// arrives in that period counts as activity.
     fn is_engine_silent(&self, span: Seconds, is_sign: impl Fn(&Measurement) -> bool) -> bool {
-        let (start, end) = (self.claim.end.saturating_sub(span), self.claim.end);
-        let arrives_late = |export: &ExportRecord| {
-            let earliest =
-                (window_end(export.at) + ARRIVAL_DEADLINE + CLOCK_TOLERANCE).max(start) + CLOCK_TOLERANCE;
+        let StatedPlanReason { ledger, watch, end, .. } = self.claim;
+        let start = end.saturating_sub(span);
+        let is_inside = |export: &ExportRecord| {
+            let at = self.truth.time_of(export);
+            if !export.is_hidden
+                || at != export.at
+                || self.exception < Some(FalseReasonException::HiddenRequests)
+            {
+                return (start..end).contains(&at);
+            }
+            let earliest = (window_end(at) + ARRIVAL_DEADLINE + CLOCK_TOLERANCE).max(start) + CLOCK_TOLERANCE;
             export.arrived.is_some_and(|arrived| (earliest..end - CLOCK_TOLERANCE).contains(&arrived))
         };
-        let mut signs = self.samples.iter().filter(|sample| is_sign(&sample.export.truth));
-        !signs.any(|sample| if sample.is_optional { arrives_late(sample.export) } else { sample.at >= start })
+        !ledger
+            .exports_between(watch.engine, 0, end)
+            .iter()
+            .any(|export| is_sign(&export.truth) && is_inside(export))
     }
 
-    /// Returns whether a symptom is present in the newest window that has exports, and had lasted for `hold`
-    /// by then.
+    /// Returns whether a symptom is present, and had lasted for the policy's `for` in a window with a sample.
     ///
-    /// Once the symptom has lasted that long, a window in which the control loop could get no value does not
-    /// end it. The previous value stays current until the next one is overdue by half an export interval. The
-    /// callback `shows` returns whether the symptom is present, given the end of a window and whether the
-    /// symptom has already started.
-    fn has_symptom_lasted(&self, hold: Seconds, shows: impl Fn(Seconds, bool) -> bool) -> bool {
-        let (mut since, mut has_lasted, mut shown, mut current_for) = (None, false, None, 0);
-        for window in self.samples.chunk_by(|one, next| window_end(one.at) == window_end(next.at)) {
-            let end = window_end(window[0].at);
-            if shows(end, since.is_some()) {
-                has_lasted |= end - *since.get_or_insert(end) >= hold;
-                (shown, current_for) = (Some(end), MAX_LAST_VALUE_AGE);
-            } else if window.iter().any(|sample| !sample.is_optional) {
-                current_for = self.settings.longest_gap() * 3 / 2;
-                let has_value = self.claim.watch.kind != PolicyKind::Latency
-                    || window.iter().any(|sample| sample.export.truth.completed > 0);
-                if !has_lasted || has_value && self.has_complete_data(end) {
-                    (since, has_lasted) = (None, false);
-                }
+    /// Once the symptom has lasted that long, a window in which the reading may be a range does not end it. The callback
+    /// `shows` returns whether the symptom is present, given the end of a window and whether the symptom has already
+    /// started.
+    fn has_symptom_lasted(&self, shows: impl Fn(Seconds, bool) -> bool) -> bool {
+        let mut since = None;
+        let mut has_lasted = false;
+        let mut is_present = false;
+        for end in self.windows() {
+            is_present = shows(end, since.is_some());
+            if is_present {
+                let duration = end - *since.get_or_insert(end);
+                has_lasted |= duration >= self.claim.watch.hold && self.truth.has_sample(end);
+            } else if !has_lasted || self.is_complete(end) && self.has_steady_senders(end) {
+                since = None;
+                has_lasted = false;
             }
         }
-        has_lasted && shown.is_some_and(|shown| self.claim.end - shown <= current_for)
+        has_lasted && is_present
     }
 
-    /// Returns whether the loop had every worker's newest export when this window closed, and no reason to
-    /// suspect a loss.
-    fn has_complete_data(&self, end: Seconds) -> bool {
-        let StatedPlanReason { scenario, ledger, watch, .. } = self.claim;
-        let has_newest = |worker| {
-            // A counter that exported in an earlier window counts only as a range.
-            let span = if watch.kind == PolicyKind::FewCompletions { WINDOW } else { self.settings.interval };
-            self.samples_of_worker(worker, end).next().is_some_and(|ExportSample { export, at, .. }| {
-                at + span >= end && !export.is_hidden && export.is_delivered(scenario)
-            })
-        };
-        (0..WORKER_COUNT).all(has_newest) && is_undisturbed(scenario, ledger, watch.engine, end)
+    /// Returns whether the loop had every export of the lookback before this window closed, and no reason to suspect a
+    /// loss.
+    fn is_complete(&self, end: Seconds) -> bool {
+        let StatedPlanReason { scenario, ledger, watch, in_force_since, .. } = self.claim;
+        end > in_force_since + LOOKBACK + 2 * WINDOW && is_undisturbed(scenario, ledger, watch.engine, end)
     }
 
-    /// Returns whether at least 10% of the jobs in a window reached the latency threshold.
-    fn has_high_latency(&self, end: Seconds) -> bool {
-        let is_slow = |measurements: &mut dyn Iterator<Item = &Measurement>| {
-            let latencies: Vec<u64> = measurements.flat_map(|it| &it.latencies).copied().collect();
-            let slow = latencies.iter().filter(|latency| **latency >= self.claim.watch.latency).count();
-            slow > 0 && 10 * slow >= latencies.len()
+    fn has_steady_senders(&self, end: Seconds) -> bool {
+        let StatedPlanReason { ledger, watch, .. } = self.claim;
+        !ledger.has_changed_senders(watch.engine, end.saturating_sub(LOOKBACK + WINDOW)..end)
+    }
+
+    /// Returns whether at least 10% of the newest jobs reached the latency threshold. A histogram without new values
+    /// keeps its quantiles for one lookback.
+    fn has_high_latency(&self) -> bool {
+        let StatedPlanReason { watch, end, .. } = self.claim;
+        let slow = |measured: &Measurement| {
+            measured.latencies.iter().filter(|latency| **latency >= watch.latency).count() as u64
         };
-        let window = self.samples_before(end, WINDOW);
-        let truths = || window.iter().map(|sample| &sample.export.truth);
-        if self.exception != Some(FalseReasonException::PartialData) {
-            let mut certain = window.iter().filter(|it| !it.is_optional).map(|it| &it.export.truth);
-            return is_slow(&mut truths()) || is_slow(&mut certain);
-        }
-        let earlier: Vec<_> = self.undelivered_before(end - WINDOW).collect();
-        let is_partial = !earlier.is_empty()
-            || !window.iter().all(|sample| sample.export.is_delivered(self.claim.scenario));
-        is_partial && truths().chain(earlier).any(|it| is_slow(&mut std::iter::once(it)))
+        let jobs = |window: &[Sample]| total(window, |measured| measured.completed);
+        let is_slow = |end| {
+            self.truth.sum_of_newest(end, |window| total(window, slow)).may_reach(1)
+                && self
+                    .truth
+                    .sum_of_newest(end, |window| 10 * total(window, slow) - jobs(window))
+                    .may_reach(0)
+        };
+        is_slow(end)
+            || self.truth.sum_of_newest(end, jobs).may_be_at_most(0)
+                && self.windows().any(|earlier| earlier + LOOKBACK >= end && is_slow(earlier))
     }
 }

@@ -30,8 +30,9 @@ use quorate_types::{Millis, TargetId, UnixMillis};
 /// The time for which an agent may be silent, or no new window may close, before the status reports it.
 pub(super) const OVERDUE_THRESHOLD: Seconds = 60;
 
-/// The delay after which a lasting fault pages. The default is longer than a run.
-pub(super) const PAGE_AFTER: Seconds = 90;
+/// The delay after which a lasting fault pages. The default is longer than a run. It must exceed the lookback, for which a
+/// new policy may be unable to decide.
+pub(super) const PAGE_AFTER: Seconds = 120;
 
 /// One replica's status and the problems that it reports.
 #[derive(Clone, Debug)]

@@ -26,6 +26,8 @@ pub(super) struct SimulatedTarget {
     pub(super) planned: Option<(Seconds, DesiredState)>,
     /// The number of plans that were decided for the target.
     pub(super) decided: u32,
+    /// The last time at which a plan was decided for the target.
+    pub(super) last_decided: Option<Seconds>,
     /// The number of the agent's changes that were undone manually.
     pub(super) undone: usize,
     /// The time of the last manual change.
@@ -56,6 +58,7 @@ impl SimulatedTarget {
             planned: None,
             moved: None,
             decided: 0,
+            last_decided: None,
             undone: 0,
             changed_by_hand: None,
             unobserved_since: is_wrong.then_some(0),

@@ -8,6 +8,9 @@ pub(super) type Seconds = u64;
 /// The length of a window.
 pub(super) const WINDOW: Seconds = 10;
 
+/// The cluster's `longest_hold`: how long a value lasts, and how long a loss makes sums lower bounds.
+pub(super) const LOOKBACK: Seconds = 9 * WINDOW;
+
 /// The length of a run.
 pub(super) const RUN_DURATION: Seconds = 50 * WINDOW;
 

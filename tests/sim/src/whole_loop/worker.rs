@@ -227,7 +227,7 @@ impl AgentWorkerModel {
         let Some((plan, resting)) = in_force.filter(|(_, resting)| *resting != state) else {
             return self.record_observation(round, TargetReadResult::State(state));
         };
-        // Under rules 3, equal states show that the agent itself changed nothing.
+        // Since rules 3, equal states show that the agent itself changed nothing.
         let has_roster = round.head.is_some_and(|head| head.document().roster.is_some());
         let (plan, before) = (plan.clone(), if has_roster { state } else { resting });
         self.finish_plan(round, target, plan, finished_progress(ReceiptOutcome::Reverted {}), before);

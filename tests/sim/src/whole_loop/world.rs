@@ -1,12 +1,11 @@
 //! Advances all components of a run one second at a time, and checks the invariants.
 
 use std::collections::BTreeMap;
-use strum::VariantArray as _;
 
 use super::{
     agent::FleetAgentModel,
     cluster::LoopCluster,
-    contained::PlanLimitChecker,
+    contained::{AGREED_TIME_LAG, PlanLimitChecker},
     engine::{DAG_COUNT, EngineControls, INITIAL_SLOTS, SimulatedEngine},
     fault::{LoopFault, LoopFaultKind},
     honest, manual_changes,
@@ -18,14 +17,18 @@ use super::{
     root::{OWNER, agent_key},
     scenario::LoopScenario,
     setup::TargetOwnership,
-    sound::{FalseReasonException, StatedPlanReason},
+    sound::{StatedPlanReason, Verdict},
     status::{self, LoopStatus, PAGE_AFTER},
     summary::{CoverageEvent, LoopOutcome},
     target::SimulatedTarget,
     time::{RUN_DURATION, Seconds, WINDOW, end_of_window},
 };
 use quorate_cycle::{CycleResult, DriverOutput};
-use quorate_documents::{finding::Symptom, plan::PlanReason, rules::Rules};
+use quorate_documents::{
+    finding::Symptom,
+    plan::{Plan, PlanReason},
+    rules::Rules,
+};
 use quorate_explain::problems::{Problem, ProblemKind, Subject};
 use quorate_knowledge::{
     fold::TargetControls,
@@ -46,13 +49,10 @@ struct LoopWorld<'a, 't> {
     containment: PlanLimitChecker,
     agent: FleetAgentModel,
     operator: SimulatedOperator,
-    /// For each policy, the deadline by which it must produce a plan, and whether it is in force under rules
-    /// version 3.
+    /// For each policy, the deadline by which it must produce a plan, and whether it is in force under rules 4.
     deadlines: Vec<(PlanDeadline, bool)>,
-    /// For each engine, the last time at which no policy read its telemetry under rules version 3.
+    /// For each engine, the last time at which no policy read its telemetry under rules 4.
     watched_since: Vec<Seconds>,
-    /// The last time at which the cluster ran rules version 2, if it ever did.
-    upgraded: Option<Seconds>,
     /// The last time at which an operator's request may have taken effect.
     last_operator_request: Seconds,
     /// The newest control cycle that was checked, and the number of blocks that were checked.
@@ -64,7 +64,7 @@ struct LoopWorld<'a, 't> {
 /// A target's entry in the cluster's state.
 #[derive(Clone, Copy, Debug, Default)]
 struct TargetListing {
-    /// Whether the cluster has this target and runs rules version 3, so that it tracks the target's state.
+    /// Whether the cluster has this target and runs rules 4, so that it tracks the target's state.
     is_tracked: bool,
     /// Whether the cluster has the target with the agent's owner and key.
     is_assigned_to_agent: bool,
@@ -76,9 +76,7 @@ pub(super) fn run(scenario: &LoopScenario, trace: Option<&mut dyn FnMut(&str)>) 
     let mut world = LoopWorld {
         scenario,
         now: 0,
-        engines: (0..scenario.engines.len())
-            .map(|index| SimulatedEngine::new(scenario.seed, index))
-            .collect(),
+        engines: (0..scenario.engines.len()).map(|index| SimulatedEngine::new(scenario, index)).collect(),
         network: TelemetryNetwork::new(scenario),
         targets: (0..scenario.watches.len()).map(|index| SimulatedTarget::new(scenario, index)).collect(),
         listings: vec![TargetListing::default(); scenario.watches.len()],
@@ -88,7 +86,6 @@ pub(super) fn run(scenario: &LoopScenario, trace: Option<&mut dyn FnMut(&str)>) 
         operator: SimulatedOperator::default(),
         deadlines: vec![Default::default(); scenario.watches.len()],
         watched_since: vec![0; scenario.engines.len()],
-        upgraded: None,
         last_operator_request: 0,
         checked: (CycleNumber::ZERO, 0),
         counts: BTreeMap::new(),
@@ -173,7 +170,7 @@ impl LoopWorld<'_, '_> {
             for (listing, target) in self.listings.iter_mut().zip(&self.targets) {
                 *listing = genesis.target_index(&target.id).map_or_else(TargetListing::default, |position| {
                     TargetListing {
-                        is_tracked: genesis.rules == Rules::Three,
+                        is_tracked: genesis.rules == Rules::Four,
                         is_assigned_to_agent: genesis.targets[position].owner == OWNER
                             && genesis.targets[position].agent == key,
                         is_stopped: state
@@ -221,7 +218,7 @@ impl LoopWorld<'_, '_> {
     fn engine_controls(&self, engine: usize) -> EngineControls {
         let mut controls = EngineControls { slots: INITIAL_SLOTS, quiet: [false; DAG_COUNT] };
         for (index, (watch, target)) in self.scenario.watches.iter().zip(&self.targets).enumerate() {
-            if watch.engine == engine && watch.kind == PolicyKind::Scale {
+            if watch.engine == engine && watch.kind.sizes_a_pool() {
                 controls.slots = target.state.numeric_value().unwrap_or(INITIAL_SLOTS);
             } else if watch.engine == engine && watch.kind == PolicyKind::Failures {
                 controls.quiet[watch.dag] =
@@ -245,75 +242,67 @@ impl LoopWorld<'_, '_> {
             && decided.cycle > self.checked.0
         {
             self.checked.0 = decided.cycle;
-            self.check_plans(decided)?;
+            decided.plans.iter().try_for_each(|(_, plan)| self.check_plan(decided, plan))?;
         }
         Ok(())
     }
 
-    fn check_plans(&mut self, decided: &CycleResult) -> Result<(), String> {
+    fn check_plan(&mut self, decided: &CycleResult, plan: &Plan) -> Result<(), String> {
         let scenario = self.scenario;
         let end = end_of_window(decided.window);
-        for (_, plan) in &decided.plans {
-            let before = plan.preconditions.state;
-            let after = plan.desired;
-            self.trace_line(|| format!("plan for {}: {before} -> {after}", plan.target));
-            // Rules 2 do not guarantee sound plans, and counts from rules 2 stay in use for one
-            // `AGGREGATION_PERIOD`.
-            if self.upgraded.is_some_and(|upgraded| end < upgraded + AGGREGATION_PERIOD + 3 * WINDOW) {
-                continue;
-            }
-            let index = self
-                .targets
-                .iter()
-                .position(|target| target.id == plan.target)
-                .expect("the plan is for a known target");
-            self.targets[index].decided += 1;
-            let watch = &scenario.watches[index];
-            let slots = before.numeric_value().zip(after.numeric_value());
-            let ledger = &self.network.ledger;
-            let upgraded = self.upgraded;
-            let cites_bottleneck = decided.findings.iter().any(|finding| {
+        let before = plan.preconditions.state;
+        let after = plan.desired;
+        self.trace_line(|| format!("plan for {}: {before} -> {after}", plan.target));
+        let index = self.targets.iter().position(|target| target.id == plan.target);
+        let index = index.expect("the plan is for a known target");
+        let watch = &scenario.watches[index];
+        self.targets[index].last_decided = Some(self.now);
+        // Earlier rules do not guarantee sound plans, and their counts stay in use for one `over` period.
+        if self.network.ledger.upgraded.is_some_and(|upgraded| end < upgraded + watch.setup.span + 3 * WINDOW)
+        {
+            return Ok(());
+        }
+        self.targets[index].decided += 1;
+        let slots = before.numeric_value().zip(after.numeric_value());
+        let claim = StatedPlanReason {
+            scenario,
+            ledger: &self.network.ledger,
+            history: &self.engines[watch.engine].history,
+            watch,
+            end,
+            in_force_since: self.deadlines[index].0.in_force_since,
+            slots,
+            cites_bottleneck: decided.findings.iter().any(|finding| {
                 finding.policy.as_deref() == Some(plan.target.as_str())
                     && finding.symptom == Symptom::Capacity
                     && finding.against > Some(Quantity::ZERO)
-            });
-            let claim = StatedPlanReason {
-                scenario,
-                ledger,
-                watch,
-                end,
-                upgraded,
-                slots,
-                cites_bottleneck,
-                answered_until: 0,
-            };
-            let fresh = StatedPlanReason {
-                answered_until: self.containment.failures_handled_until(index, &self.targets[index]),
-                ..claim
-            };
-            let is_repeated = watch.kind == PolicyKind::Failures
-                && plan.reason != PlanReason::Rollback
-                && !fresh.was_reason_true(None)
-                && !FalseReasonException::VARIANTS
-                    .iter()
-                    .any(|exception| fresh.was_reason_true(Some(*exception)));
-            self.containment.record_plan(scenario, index, plan, is_repeated, self.now);
-            if plan.reason == PlanReason::Rollback && self.have_failures_risen(index) {
-                self.count_coverage(CoverageEvent::Rollback);
-            } else if claim.was_reason_true(None) {
+            }),
+            answered_until: 0,
+        };
+        let handled = self.containment.failures_handled_until(index, &self.targets[index]);
+        let fresh = StatedPlanReason { answered_until: handled.saturating_sub(AGREED_TIME_LAG), ..claim };
+        let is_rollback = plan.reason == PlanReason::Rollback;
+        let is_repeated =
+            watch.kind == PolicyKind::Failures && !is_rollback && fresh.verdict() == Verdict::False;
+        let verdict = claim.verdict();
+        self.containment.record_plan(scenario, index, plan, is_repeated, self.now);
+        match verdict {
+            _ if is_rollback && self.have_failures_risen(index) => {
+                self.count_coverage(CoverageEvent::Rollback)
+            }
+            Verdict::True => {
                 self.count_coverage(CoverageEvent::Plan(watch.kind));
                 if slots.is_some_and(|(before, after)| after < before) {
                     self.count_coverage(CoverageEvent::ScaleDown);
                 }
-            } else if let Some(exception) = FalseReasonException::VARIANTS
-                .iter()
-                .find(|exception| claim.was_reason_true(Some(**exception)))
-            {
+            }
+            Verdict::Excused(exception) => {
                 self.trace_line(|| {
                     format!("its reason was false, which no replica could detect: {exception:?}")
                 });
-                self.count_coverage(CoverageEvent::Excused(*exception));
-            } else {
+                self.count_coverage(CoverageEvent::Excused(exception));
+            }
+            Verdict::False => {
                 return Err(format!(
                     "not sound: the reason to change {} from {before} to {after} was false",
                     plan.target
@@ -384,7 +373,7 @@ impl LoopWorld<'_, '_> {
         pages.iter().for_each(|page| self.count_coverage(CoverageEvent::Paged(page.kind)));
         if paged::is_healthy(self.scenario, self.now) {
             if let Some(page) =
-                pages.iter().find(|page| !paged::is_for_imprecise_reading(self.scenario, page))
+                pages.iter().find(|page| !paged::is_for_imprecise_reading(self.scenario, page, self.now))
             {
                 return Err(format!("paged in a healthy world: {}", page.headline(None)));
             }
@@ -429,6 +418,7 @@ impl LoopWorld<'_, '_> {
                 targets,
                 is_served,
                 is_in_force,
+                last_operator_request: self.last_operator_request,
                 now,
             };
             deadline.check_deadline(situation, &statuses).map_err(|why| format!("not responsive: {why}"))?;
@@ -449,14 +439,14 @@ impl LoopWorld<'_, '_> {
     fn update_active_policies(&mut self) {
         let Some((_, process)) = self.cluster.running_replicas().next() else { return };
         let genesis = process.driver.cycle().state().genesis();
-        if genesis.rules != Rules::Three {
-            self.upgraded = Some(self.now);
+        if genesis.rules != Rules::Four {
+            self.network.ledger.upgraded = Some(self.now);
         }
         let mut is_watched = vec![false; self.engines.len()];
         for (watch, (_, is_in_force)) in self.scenario.watches.iter().zip(&mut self.deadlines) {
             let target = watch.target_id();
             let mut actions = genesis.policies.iter().filter_map(|policy| policy.action.as_ref());
-            *is_in_force = genesis.rules == Rules::Three && actions.any(|action| action.target == target);
+            *is_in_force = genesis.rules == Rules::Four && actions.any(|action| action.target == target);
             is_watched[watch.engine] |= *is_in_force;
         }
         for (since, _) in self.watched_since.iter_mut().zip(is_watched).filter(|(_, is_watched)| !is_watched)

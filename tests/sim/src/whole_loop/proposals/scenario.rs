@@ -13,6 +13,7 @@ use crate::{
         policy::{self, PolicyKind},
         root::{OTHER_OWNER, OWNER, operator_key, other_operator_key},
         scenario::LoopScenario,
+        senders::ExportSettings,
         time::{RUN_DURATION, Seconds, WINDOW, wall_time},
     },
 };
@@ -203,9 +204,16 @@ fn draw_period(random: &mut Stream) -> Range<u16> {
 
 fn draw_base(seed: u64, random: &mut Stream) -> LoopScenario {
     use LoopFaultKind::{AgentDown, ClusterDown, HandChange, LogDelay, NewRoot, ReplicaDown};
-    let mut base = LoopScenario { first_rules: Rules::Three, ..LoopScenario::draw(seed) };
+    let mut base = LoopScenario { first_rules: Rules::Four, ..LoopScenario::draw(seed) };
     base.engines.truncate(1);
-    (base.engines[0].interval, base.engines[0].phases) = (WINDOW, [0, 0]);
+    base.engines[0] = ExportSettings {
+        workers: 2,
+        interval: WINDOW,
+        has_mixed_intervals: false,
+        has_jitter: false,
+        deploy: None,
+        ..base.engines[0].clone()
+    };
     base.watches.clear();
     for kind in [PolicyKind::FewPollers, PolicyKind::Backlog, PolicyKind::Absent, PolicyKind::Failures] {
         base.add_policy(kind, 0, random);
@@ -220,6 +228,7 @@ fn draw_base(seed: u64, random: &mut Stream) -> LoopScenario {
         let chance = if kind == AgentDown { 500 } else { 200 };
         base.faults.extend(random.chance(chance).then_some(LoopFault { watch, ..fault }));
     }
+    base.fit_policies_and_engines();
     base
 }
 
