@@ -105,6 +105,8 @@ struct Instrument {
     /// The encoded `key`.
     identity: Vec<u8>,
     kind: MetricKind,
+    /// Whether the counter is exported without any event, because its process has initialised it with zero.
+    exports_zero: bool,
     /// The cumulative totals since the metric stream started: the value if it is a counter, and the sum and
     /// bucket counts if it is a histogram.
     totals: (u64, u64, [u64; LATENCY_BUCKETS_MS.len() + 1]),
@@ -145,7 +147,8 @@ impl WorkerExporter {
                 (false, _) => MetricKind::RisingSum,
             };
             let identity = borsh::to_vec(&key).expect("writing to memory does not fail");
-            Instrument { metric, key, identity, kind, totals: (old, 0, [old, 0, 0, 0, 0]) }
+            let exports_zero = !matches!(metric, EngineMetric::Failed(_) | EngineMetric::Latency);
+            Instrument { metric, key, identity, kind, exports_zero, totals: (old, 0, [old, 0, 0, 0, 0]) }
         };
         let start = match settings.transport {
             Transport::Scraped | Transport::ScrapedByPair => UnixMillis::ZERO,
@@ -266,7 +269,7 @@ impl WorkerExporter {
 impl Instrument {
     /// Returns whether the series is exported. SDKs create one with its first event, and leave out a delta of zero.
     const fn exists(&self) -> bool {
-        self.metric.is_level() || self.totals.0 > 0
+        self.metric.is_level() || self.totals.0 > 0 || self.exports_zero
     }
 
     fn sample(
@@ -287,6 +290,7 @@ impl Instrument {
         if !self.exists() {
             return None;
         }
+        self.exports_zero &= temporality != Temporality::Delta;
         let (count, sum, counts) = &mut self.totals;
         let mut buckets = None;
         if self.metric == EngineMetric::Latency {

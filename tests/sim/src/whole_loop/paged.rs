@@ -11,7 +11,7 @@ use super::{
     responsive::{PIPELINE_LATENCY, PolicyContext},
     scenario::LoopScenario,
     status::{LoopStatus, OVERDUE_THRESHOLD, PAGE_AFTER},
-    time::Seconds,
+    time::{LOOKBACK, Seconds},
 };
 use quorate_explain::problems::{Problem, ProblemKind, ServiceLevel, Severity, merge};
 
@@ -54,16 +54,19 @@ pub(super) fn is_healthy(scenario: &LoopScenario, now: Seconds) -> bool {
         })
 }
 
-/// Returns whether a page is for a quantile that lies in the same bucket as its threshold. That policy really is blind.
+/// Returns whether a page is for a policy that really is blind although nothing has failed.
 pub(super) fn is_for_imprecise_reading(scenario: &LoopScenario, page: &Problem, now: Seconds) -> bool {
     let is_undecidable = |watch: &PolicyWithTarget| {
         let is_slow = |incident: &EngineIncident| {
             (incident.kind, incident.engine) == (IncidentKind::Slow, watch.engine)
                 && incident.during.start <= now
         };
-        watch.kind == PolicyKind::Latency
-            && LATENCY_BUCKETS_MS.iter().all(|bound| u64::from(*bound) != watch.latency)
-            && scenario.incidents.iter().any(is_slow)
+        // A quantile is the range of its bucket.
+        let is_in_bucket = LATENCY_BUCKETS_MS.iter().all(|bound| u64::from(*bound) != watch.latency)
+            && scenario.incidents.iter().any(is_slow);
+        // A new sum has no upper bound until its first lookback has left `over`.
+        let is_new = now < watch.wanted.start + LOOKBACK + watch.setup.span + PIPELINE_LATENCY;
+        watch.kind == PolicyKind::Latency && is_in_bucket || watch.kind == PolicyKind::FewJobs && is_new
     };
     page.kind == ProblemKind::PolicyBlind
         && scenario.watches.iter().any(|watch| watch.is_subject(&page.subject) && is_undecidable(watch))

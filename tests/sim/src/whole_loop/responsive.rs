@@ -97,6 +97,10 @@ impl PlanDeadline {
         let changed = situation.competing_instances().filter_map(|rival| targets[rival].answered).max();
         self.due = self.due.max(changed.map_or(0, |changed| changed + FLEET_VERIFY_TIMEOUT + WINDOW));
         self.hidden_until = self.hidden_until.max(situation.hidden_until().unwrap_or(0));
+        // A replica that has lost a delta counter's stream cannot see that the counter is left out.
+        if now <= self.hidden_until.max(readable_since) && situation.is_counter_left_out() {
+            self.hidden_until = self.hidden_until.max(now + 1);
+        }
         let is_hidden = now <= self.hidden_until;
         let is_blocked = scenario.faults.iter().any(|fault| fault.blocks_plans(scenario, index, now));
         if is_hidden || is_blocked || !situation.is_served || situation.awaits_resume() {
@@ -170,6 +174,13 @@ impl PolicyContext<'_> {
     /// Returns for how long after a start, a loss or a new selector the policy may be unable to decide.
     const fn recovery_time(&self) -> Seconds {
         if self.watch.kind.acts_on_lower_bounds() { 0 } else { LOOKBACK }
+    }
+
+    /// Returns whether the policy needs the value of a delta counter that has not risen in this second.
+    fn is_counter_left_out(&self) -> bool {
+        matches!(self.watch.kind, PolicyKind::FewCompletions | PolicyKind::Scale | PolicyKind::Stall)
+            && self.scenario.engines[self.watch.engine].transport == Transport::Delta
+            && matches!(self.history, [.., before, newest] if newest.completed == before.completed)
     }
 
     /// Returns until when the reading may be unknown or a range because of what happens in this second, if anything does.
@@ -343,7 +354,7 @@ impl PolicyContext<'_> {
                 exports.filter(is_seen).map(|export| window_end(export.at)).collect();
             ends.dedup();
             ends.retain(|end| {
-                let recently = end.saturating_sub(2 * settings.longest_gap())..*end;
+                let recently = end.saturating_sub(LOOKBACK + settings.longest_gap())..*end;
                 !self.ledger.has_changed_senders(watch.engine, recently)
                     && is_undisturbed(scenario, self.ledger, watch.engine, *end)
             });
@@ -364,7 +375,8 @@ impl PolicyContext<'_> {
             ("never_seen", _) => windows(&is_sent).is_empty(),
             // An interval counts once a stream has had four gaps or has existed for one lookback.
             ("interval_not_learned", PolicyKind::Absent | PolicyKind::Inactive) => {
-                windows(&is_sent).is_empty()
+                let ends = windows(&is_sent);
+                ends.first().is_none_or(|first| ends.iter().all(|end| *end <= first + settings.longest_gap()))
             }
             ("learning", PolicyKind::Stall) => {
                 windows(&|measured| measured.completed > 0 && measured.queue > 0).len() <= STALL_WARM_UP

@@ -8,7 +8,7 @@ use super::{
     fault::{LoopFault, LoopFaultKind},
     policy::{AGGREGATION_PERIOD, PolicyKind},
     scenario::LoopScenario,
-    time::{RUN_DURATION, Seconds},
+    time::{LOOKBACK, RUN_DURATION, Seconds},
 };
 use crate::rng::Stream;
 use quorate_documents::{genesis::MAX_PLANS_PER_HOUR, plan::OnStale, policy::ActionKind};
@@ -174,7 +174,12 @@ impl LoopScenario {
     /// Makes one DAG or all DAGs fail, and returns the index of the template instance for a failing DAG. It
     /// never returns the last DAG's instance, because that target must never be removed.
     fn break_dags(&mut self, fault: &LoopFault, random: &mut Stream) -> usize {
-        let (engine, own, start) = (fault.engine, random.index(DAG_COUNT - 1), random.between(60, 150));
+        let engine = fault.engine;
+        let own = random.index(DAG_COUNT - 1);
+        // A plan is judged against an earlier count, which has no upper bound at first.
+        let is_judged =
+            matches!(fault.kind, LoopFaultKind::HarmfulTemplate | LoopFaultKind::RunningTasksFail);
+        let start = random.between(60, 150) + if is_judged { LOOKBACK } else { 0 };
         let are_all = matches!(
             fault.kind,
             LoopFaultKind::MassUndo | LoopFaultKind::LimitedOutage | LoopFaultKind::HarmfulTemplate

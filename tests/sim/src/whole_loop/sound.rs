@@ -183,12 +183,13 @@ impl ReasonCheck<'_> {
 
     /// Returns whether this many slots can serve the newest rate of jobs, or its recent average.
     fn are_slots_enough(&self, slots: u32) -> bool {
-        let StatedPlanReason { history, end, cites_bottleneck, .. } = self.claim;
+        let StatedPlanReason { history, watch, end, cites_bottleneck, .. } = self.claim;
         let can_serve = |jobs| {
             let recent = self.windows().filter(|window| window + AGGREGATION_PERIOD > end);
             let rates = Vec::from_iter(recent.map(|end| self.rate(end, jobs)));
             let sum: Option<i64> = rates.iter().map(|rate| rate.low).sum();
-            let capacity = 1_000 * u64::from(slots);
+            // A goal lets the queue absorb a rate that is slightly too high.
+            let capacity = 1_000 * (u64::from(slots) + u64::from(watch.kind == PolicyKind::Goal));
             self.rate(end, jobs).may_be_at_most(capacity)
                 || sum.is_some_and(|sum| sum <= (capacity * rates.len() as u64).cast_signed())
         };
