@@ -322,7 +322,14 @@ impl Scaler {
         // A lower bound gives no duration, but it shows that the running jobs are not the first ones (ANA-G2).
         let have_jobs_finished =
             completions.value().is_some_and(|count| count.is_unbounded() && count.low > Quantity::ZERO);
-        if moment.rules.tracks_senders() && have_jobs_finished && !controller.demand.has_duration() {
+        // A backlog outlasts its engine by a lookback, and then shows no running jobs.
+        let has_stopped = [arrivals, completions]
+            .iter()
+            .all(|reading| matches!(reading, IndicatorReading::NoSamples { since: Some(_), .. }));
+        if moment.rules.tracks_senders()
+            && (have_jobs_finished || has_stopped)
+            && !controller.demand.has_duration()
+        {
             controller.demand.running = 0.0;
         }
         let current = Interval::point(to_quantity(pool.size));

@@ -106,7 +106,18 @@ fn an_idle_pool_goes_to_zero_and_a_waiting_job_gets_a_worker() {
 fn jobs_that_finished_while_the_counts_were_lower_bounds_do_not_count_as_long_ones() {
     let mut pool = Pool::new(1);
     pool.run(9, 8, [at_least(400), at_least(40), at_least(400), at_least(5)]);
+    pool.run(2, 8, [SILENT, SILENT, SILENT, exact(5)]);
     assert!(pool.run(3, 8, [exact(0); 4]).is_some_and(|size| size <= 8));
+}
+
+#[test]
+fn a_missing_upper_bound_is_no_need() {
+    let mut pool = Pool::new(1);
+    let size = Interval::from_bounds(Quantity::from_i64(3), super::to_quantity(super::MAX_WORKERS));
+    let at = UnixMillis::ZERO;
+    pool.scaler.state.newest =
+        Some(super::Recommendation { at, size, unlimited: None, keeps_size: false, brake: None });
+    assert_eq!(pool.scaler.required_size(at), Some(3));
 }
 
 #[test]
