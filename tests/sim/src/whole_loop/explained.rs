@@ -99,6 +99,8 @@ impl RecentCauses {
             Link::Agent => {
                 unserved || is_in_flight || target.last_decided > target.answered && (stopped || stalled)
             }
+            // A model without an upper bound leaves its pool as it is.
+            Link::Change if situation.watch.kind.sizes_a_pool() && hidden => true,
             // A plan that no agent applied still uses the cooldown and counts as a change.
             Link::Cooldown | Link::Budget | Link::BlastRadius | Link::Effect | Link::Change => {
                 has_changed && (unserved || contested || stopped || hidden)

@@ -133,7 +133,9 @@ impl LoopFault {
 /// ends at `end` or in the lookback before that window.
 pub(super) fn is_undisturbed(scenario: &LoopScenario, ledger: &Ledger, engine: usize, end: Seconds) -> bool {
     // A loss is recorded in the window in which it is detected, and a report is sent after its window ends.
-    let start = end.checked_sub(LOOKBACK + 2 * WINDOW).filter(|start| Some(*start) > ledger.upgraded);
+    // A running total needs two samples.
+    let recovery = LOOKBACK.max(2 * scenario.engines[engine].longest_gap());
+    let start = end.checked_sub(recovery + 2 * WINDOW).filter(|start| Some(*start) > ledger.upgraded);
     let Some(start) = start else { return false };
     !scenario.faults.iter().any(|fault| {
         (start.max(fault.during.start)..end + WINDOW)

@@ -64,9 +64,16 @@ pub(super) fn is_for_imprecise_reading(scenario: &LoopScenario, page: &Problem, 
         // A quantile is the range of its bucket.
         let is_in_bucket = LATENCY_BUCKETS_MS.iter().all(|bound| u64::from(*bound) != watch.latency)
             && scenario.incidents.iter().any(is_slow);
-        // A new sum has no upper bound until its first lookback has left `over`.
-        let is_new = now < watch.wanted.start + LOOKBACK + watch.setup.span + PIPELINE_LATENCY;
-        watch.kind == PolicyKind::Latency && is_in_bucket || watch.kind == PolicyKind::FewJobs && is_new
+        // A new count has no upper bound until its first lookback has left `over`, or until its next sample.
+        let delay = if watch.kind == PolicyKind::FewJobs {
+            watch.setup.span
+        } else {
+            scenario.engines[watch.engine].longest_gap()
+        };
+        let is_new = now < watch.wanted.start + LOOKBACK + delay + PIPELINE_LATENCY;
+        let counts =
+            watch.kind.sizes_a_pool() || matches!(watch.kind, PolicyKind::FewJobs | PolicyKind::Stall);
+        watch.kind == PolicyKind::Latency && is_in_bucket || counts && is_new
     };
     page.kind == ProblemKind::PolicyBlind
         && scenario.watches.iter().any(|watch| watch.is_subject(&page.subject) && is_undecidable(watch))

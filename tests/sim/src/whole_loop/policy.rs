@@ -34,7 +34,7 @@ pub(super) const FAILURE_THRESHOLD: u64 = 5;
 /// The period over which policies aggregate their series, in seconds: the shortest `over` setting, and the capacity
 /// model's `keep` setting.
 pub(super) const AGGREGATION_PERIOD: Seconds = 60;
-/// The longest time that a job may wait under a goal.
+/// The longest time that a job may wait under a goal, and the time that its workers are assumed to take to start.
 pub(super) const GOAL_WAIT: Seconds = 10;
 /// Every policy's cooldown.
 pub(super) const POLICY_COOLDOWN: Seconds = 60;
@@ -73,7 +73,7 @@ pub(super) enum PolicyKind {
     Stall,
     /// A goal for the time that jobs wait.
     Goal,
-    /// An expression that holds if there is a backlog or there are too few pollers.
+    /// An expression that holds if there is a backlog or there are too few or too many pollers.
     Expression,
 }
 
@@ -165,6 +165,11 @@ impl PolicyWithTarget {
         if self.has_hysteresis { BACKLOG_CLEAR_THRESHOLD + 1 } else { BACKLOG_THRESHOLD }
     }
 
+    /// Returns the number of pollers that an engine reaches only while old and new processes run side by side.
+    pub(super) const fn high_threshold(&self) -> u64 {
+        2 * self.low_threshold + 1
+    }
+
     pub(super) fn target_id(&self) -> TargetId {
         let name = self.name();
         let id = if self.kind == PolicyKind::Failures { format!("{name}/dag/d{}", self.dag) } else { name };
@@ -251,7 +256,7 @@ impl PolicyWithTarget {
                 work: read(EngineMetric::Work),
                 completions: read(EngineMetric::Completed),
                 backlog: read(EngineMetric::Queue),
-                startup: Millis::from_secs(WINDOW),
+                startup: Millis::from_secs(GOAL_WAIT),
                 concurrency: 1,
                 brake: None,
             })),
@@ -272,7 +277,10 @@ impl PolicyWithTarget {
             Input(1),
             Number(Quantity::from_u64(self.low_threshold)),
             Compare(Comparison::AtMost),
-            Any(2),
+            Input(1),
+            Number(Quantity::from_u64(self.high_threshold())),
+            Compare(Comparison::AtLeast),
+            Any(3),
         ];
         Expression::new(vec!["queue".to_owned(), "pollers".to_owned()], steps)
             .expect("the expression is valid")

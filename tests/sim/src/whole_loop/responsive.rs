@@ -349,7 +349,14 @@ impl PolicyContext<'_> {
             let is_seen = |export: &&ExportRecord| {
                 has(&export.truth) && !export.is_hidden && export.is_delivered(scenario)
             };
-            let exports = self.ledger.exports_between(watch.engine, window_end(start) + LOOKBACK, end).iter();
+            let exports = self
+                .ledger
+                .exports_between(
+                    watch.engine,
+                    window_end(start) + LOOKBACK.max(2 * settings.longest_gap()),
+                    end,
+                )
+                .iter();
             let mut ends: Vec<Seconds> =
                 exports.filter(is_seen).map(|export| window_end(export.at)).collect();
             ends.dedup();

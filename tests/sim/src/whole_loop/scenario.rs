@@ -83,9 +83,14 @@ impl LoopScenario {
 
     /// Limits the engines' exports to what the faults and policies need, and derives the policies' settings from them.
     pub(super) fn fit_policies_and_engines(&mut self) {
-        // Every worker floods the replicas in every export, which costs CPU time.
-        for fault in self.faults.iter().filter(|fault| fault.kind.is_flood()) {
-            let engine = &mut self.engines[fault.engine];
+        // Every worker floods the replicas in every export, which costs CPU time. A small memory quota applies to all.
+        for (index, engine) in self.engines.iter_mut().enumerate() {
+            let limits = |fault: &LoopFault| {
+                fault.kind.is_flood() && fault.engine == index || fault.kind == LoopFaultKind::MemoryQuota
+            };
+            if !self.faults.iter().any(limits) {
+                continue;
+            }
             engine.workers = engine.workers.min(2);
             engine.groups = engine.workers;
             engine.interval = engine.interval.max(WINDOW / 2);

@@ -102,16 +102,21 @@ impl StatedPlanReason<'_> {
             PolicyKind::Absent => check.is_engine_silent(allowed, |_| true),
             PolicyKind::Inactive => check.is_engine_silent(allowed, |measured| measured.beats > 0),
             PolicyKind::Stall => {
-                let usual = (interval / WINDOW).max(1) * WINDOW;
+                // The workers' exports may be spread evenly over the interval.
+                let workers = scenario.engines[watch.engine].workers as u64;
+                let usual = (interval / workers / WINDOW).max(1) * WINDOW;
                 check.is_engine_silent(3 * usual, |measured| measured.completed > 0) && has_waiting(end, 1)
             }
             PolicyKind::Backlog => check.has_symptom_lasted(|end, has_begun| {
                 has_waiting(end, if has_begun { watch.min_continuing_backlog() } else { BACKLOG_THRESHOLD })
             }),
             PolicyKind::FewPollers => check.has_symptom_lasted(|end, _| lacks_pollers(end)),
-            PolicyKind::Expression => {
-                check.has_symptom_lasted(|end, _| has_waiting(end, BACKLOG_THRESHOLD) || lacks_pollers(end))
-            }
+            PolicyKind::Expression => check.has_symptom_lasted(|end, _| {
+                let pollers = truth.level(end, |measured| measured.pollers);
+                has_waiting(end, BACKLOG_THRESHOLD)
+                    || lacks_pollers(end)
+                    || pollers.may_reach(watch.high_threshold())
+            }),
             PolicyKind::FewCompletions => check.has_symptom_lasted(|end, _| {
                 let completed = |window: &[Sample]| total(window, |measured| measured.completed);
                 truth.sum_of_newest(end, completed).may_be_at_most(watch.low_threshold)
@@ -172,8 +177,9 @@ impl ReasonCheck<'_> {
         let needed = if !is_goal {
             rate * 5 / 4 + waiting / AGGREGATION_PERIOD.cast_signed()
         } else if self.windows().any(|end| self.is_complete(end)) {
-            // A goal keeps spare workers, and a margin for the variance of the arrivals.
-            rate * 3 / 2 + waiting / GOAL_WAIT.cast_signed() + 1_000
+            // A goal keeps spare workers, and a margin for the variance of the arrivals. New workers get half of their
+            // start-up time for the jobs that are late.
+            rate * 3 / 2 + 2 * waiting / GOAL_WAIT.cast_signed() + 1_000
         } else {
             // Until a goal has measured a job's duration, it may ask for one worker for each waiting job.
             rate * 3 / 2 + waiting + 1_000
@@ -184,14 +190,17 @@ impl ReasonCheck<'_> {
     /// Returns whether this many slots can serve the newest rate of jobs, or its recent average.
     fn are_slots_enough(&self, slots: u32) -> bool {
         let StatedPlanReason { history, watch, end, cites_bottleneck, .. } = self.claim;
+        let is_goal = watch.kind == PolicyKind::Goal;
+        // A goal follows a rise of the rate slowly.
+        let period = if is_goal { 2 * AGGREGATION_PERIOD } else { AGGREGATION_PERIOD };
         let can_serve = |jobs| {
-            let recent = self.windows().filter(|window| window + AGGREGATION_PERIOD > end);
-            let rates = Vec::from_iter(recent.map(|end| self.rate(end, jobs)));
-            let sum: Option<i64> = rates.iter().map(|rate| rate.low).sum();
+            let recent = self.windows().filter(|window| window + period > end);
+            let rates = Vec::from_iter(recent.filter_map(|end| self.rate(end, jobs).low));
             // A goal lets the queue absorb a rate that is slightly too high.
-            let capacity = 1_000 * (u64::from(slots) + u64::from(watch.kind == PolicyKind::Goal));
+            let capacity = 1_000 * (u64::from(slots) + u64::from(is_goal));
             self.rate(end, jobs).may_be_at_most(capacity)
-                || sum.is_some_and(|sum| sum <= (capacity * rates.len() as u64).cast_signed())
+                || !rates.is_empty()
+                    && rates.iter().sum::<i64>() <= (capacity * rates.len() as u64).cast_signed()
         };
         let was_hung = (end.saturating_sub(3 * AGGREGATION_PERIOD)..=end)
             .any(|time| EngineSnapshot::before(history, time).is_hung);

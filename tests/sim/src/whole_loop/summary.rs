@@ -14,6 +14,8 @@ pub(super) enum CoverageEvent {
     Plan(PolicyKind),
     /// A plan that removed slots, and whose stated reason matched the simulation's ground truth.
     ScaleDown,
+    /// A plan that removed slots because a bottleneck keeps them from finishing more jobs.
+    Bottleneck,
     /// A plan that rolls back an earlier plan whose effect was evaluated as harmful.
     Rollback,
     /// A plan that the agent applied or found already satisfied.

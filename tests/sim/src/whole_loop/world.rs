@@ -285,6 +285,7 @@ impl LoopWorld<'_, '_> {
         let is_repeated =
             watch.kind == PolicyKind::Failures && !is_rollback && fresh.verdict() == Verdict::False;
         let verdict = claim.verdict();
+        let cites_bottleneck = claim.cites_bottleneck;
         self.containment.record_plan(scenario, index, plan, is_repeated, self.now);
         match verdict {
             _ if is_rollback && self.have_failures_risen(index) => {
@@ -293,7 +294,11 @@ impl LoopWorld<'_, '_> {
             Verdict::True => {
                 self.count_coverage(CoverageEvent::Plan(watch.kind));
                 if slots.is_some_and(|(before, after)| after < before) {
-                    self.count_coverage(CoverageEvent::ScaleDown);
+                    self.count_coverage(if cites_bottleneck {
+                        CoverageEvent::Bottleneck
+                    } else {
+                        CoverageEvent::ScaleDown
+                    });
                 }
             }
             Verdict::Excused(exception) => {
