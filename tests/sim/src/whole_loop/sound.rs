@@ -215,6 +215,11 @@ impl ReasonCheck<'_> {
         let start = end.saturating_sub(span);
         let is_inside = |export: &ExportRecord| {
             let at = self.truth.time_of(export);
+            // A gauge that ends in the window of its last sample has no value there.
+            let marker = ledger.processes[watch.engine][export.process].end_marker;
+            if watch.kind == PolicyKind::Absent && marker.map(window_end) == Some(window_end(at)) {
+                return false;
+            }
             if !export.is_hidden
                 || at != export.at
                 || self.exception < Some(FalseReasonException::HiddenRequests)
