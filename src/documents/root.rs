@@ -175,7 +175,7 @@ impl Root {
         }))
     }
 
-    /// Returns the root's rules version, if it states one or its contents imply one.
+    /// Returns the root's rules version if it states one, or else the oldest one that its contents allow, if they imply one.
     #[must_use]
     pub fn known_rules(&self) -> Option<u32> {
         self.rules.or_else(|| self.needs_rules_3().then(|| crate::rules::Rules::Three.number()))

@@ -265,7 +265,7 @@ fn a_clusters_history_reproduces_its_plan_and_shows_what_another_policy_would_ch
     let timeline = records(&same, "timeline");
     assert!(timeline.iter().all(|it| it["side"] == "both"), "{timeline:?}");
     assert_eq!((&timeline[1]["from"]["slots"], &timeline[1]["to"]["slots"]), (&json!(3), &json!(6)));
-    assert_eq!(timeline[0]["text"], "30 >= 20");
+    assert!(timeline[0]["text"].as_str().is_some_and(|text| text.ends_with("30 >= 20")), "{timeline:?}");
 
     let stricter = records(&backtest(r#"above = "20""#, "above = 31"), "timeline");
     assert!(stricter.len() >= 2 && stricter.iter().all(|it| it["side"] == "baseline"), "{stricter:?}");

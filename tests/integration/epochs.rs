@@ -300,7 +300,7 @@ fn a_replica_serves_telemetry_and_heads_during_an_epoch_change() {
 }
 
 #[test]
-fn moving_to_rules_3_is_opt_in_and_needs_force_while_old_agents_poll() {
+fn moving_to_rules_4_is_opt_in_and_needs_force_while_old_agents_poll() {
     let mut cluster = ManualCluster::create_with_rules(Rules::Two, &[const { None }; REPLICAS]);
     fs::copy(cluster.layout.root_path(), cluster.directory.path().join("root.json"))
         .expect("the directory is writable");

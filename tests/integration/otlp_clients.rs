@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, net::SocketAddr, path::Path, time::Duration};
 use opentelemetry_proto::tonic::collector::metrics::v1::ExportMetricsServiceResponse;
 use prost::Message as _;
 use quorate_documents::{
-    observation::{AttributeValue, SeriesKey, SeriesSummary},
+    observation::{AttributeValue, SeriesKey, SeriesSummary, combined::CombinedValue},
     rules::Rules,
 };
 use quorate_ingest::{
@@ -240,21 +240,16 @@ impl ExpectedTotal {
             let expected: f64 = text.parse().expect("it is a number");
             (value.to_f64() - expected).abs() < 1e-6
         };
-        match (self, summary) {
-            (Self::Rise(rise), SeriesSummary::Increase { increase, .. }) => near(*increase, rise),
-            (Self::Values(values, all), SeriesSummary::Distribution { count, sum, .. }) => {
-                *count == values && near(*sum, all)
+        let SeriesSummary::Combined(series) = summary else { return false };
+        match (self, &series.value) {
+            (Self::Rise(rise), CombinedValue::Growth(growth)) => near(growth.newest, rise),
+            (Self::Values(count, sum), CombinedValue::Growth(growth)) => {
+                growth.newest == Quantity::from_u64(count)
+                    && growth.values.as_ref().is_some_and(|values| near(values.sum, sum))
             }
-            (Self::Last(value), SeriesSummary::Level { last, .. }) => near(*last, value),
-            (
-                Self::Rise(_) | Self::Values(..) | Self::Last(_),
-                SeriesSummary::Level { .. }
-                | SeriesSummary::Increase { .. }
-                | SeriesSummary::Distribution { .. }
-                | SeriesSummary::Awaited(_)
-                | SeriesSummary::Combined(_)
-                | SeriesSummary::Incomplete(_),
-            ) => false,
+            (Self::Last(value), CombinedValue::Level(level)) => near(level.last, value),
+            (Self::Rise(_) | Self::Values(..), CombinedValue::Level(_) | CombinedValue::Unchanged)
+            | (Self::Last(_), CombinedValue::Growth(_) | CombinedValue::Unchanged) => false,
         }
     }
 }

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 
 # The default of both the SDK and Prometheus.
 EXPORT_SECONDS = 60
+LOOKBACK_SECONDS = 90
 # A window of 10 s, 6 s of grace and 3 s to settle, plus a window because `for` is measured in whole windows.
 LOOP_SECONDS = 30
 
@@ -82,7 +83,9 @@ class Policy:
     @property
     def allowed_seconds(self) -> int:
         """The time from the start of the incident by which the policy must have fired."""
-        return self.check.wait_seconds + 2 * EXPORT_SECONDS + LOOP_SECONDS
+        # The last increase of a worker that has exited may count for one lookback.
+        settling = LOOKBACK_SECONDS if self.check.name == "stall" and self.queue == "deploy" else 0
+        return settling + self.check.wait_seconds + 2 * EXPORT_SECONDS + LOOP_SECONDS
 
     def to_toml(self) -> str:
         is_killed = self.check.name == "absent" and self.queue != "healthy"

@@ -137,7 +137,20 @@ fn combine(indicator: &Indicator, query: Query, series: &[&CombinedSeries]) -> O
         SeriesAggregation::Max => Quantity::max,
         // The mean or quantile of a union lies between those of its parts.
         SeriesAggregation::Sum if is_pooled => {
-            return pool(statistic, certain).into_iter().chain(overdue).reduce(hull);
+            let widest = pool(statistic, certain.clone(), 0).into_iter().chain(overdue).reduce(hull)?;
+            // However extreme the overdue values are, a few of them cannot move a quantile far.
+            let overdue =
+                series.iter().filter(|series| !is_certain(series)).filter_map(|series| growth_of(series));
+            let count = overdue
+                .map(|growth| to_count(growth.newest.plus(growth.doubtful)))
+                .fold(0, u64::saturating_add);
+            let limit = (statistic != Statistic::Mean && count > 0)
+                .then(|| pool(statistic, certain, count))
+                .flatten();
+            let limit = limit.unwrap_or(widest);
+            let low = widest.low.max(limit.low);
+            let high = widest.high.min(limit.high).max(low);
+            return Some(Interval { low, median: widest.median.clamp(low, high), high });
         }
         SeriesAggregation::Sum => Quantity::plus,
     };
@@ -186,7 +199,7 @@ pub(super) fn series_value(series: &CombinedSeries, statistic: Statistic, query:
         (CombinedValue::Unchanged, Statistic::Increase) => Some(ZERO),
         (CombinedValue::Growth(growth), Statistic::Increase) => Some(increase(growth, query)),
         (_, Statistic::Mean | Statistic::P50 | Statistic::P90 | Statistic::P99) => {
-            pool(statistic, std::iter::once(series))
+            pool(statistic, std::iter::once(series), 0)
         }
         (CombinedValue::Level(_), Statistic::Increase)
         | (
@@ -225,13 +238,19 @@ fn increase(growth: &CombinedGrowth, query: Query) -> Interval {
     }
 }
 
-/// Returns the mean or a quantile of the values of all these series together.
-fn pool<'a>(statistic: Statistic, series: impl Iterator<Item = &'a CombinedSeries>) -> Option<Interval> {
-    let to_count = |count: Quantity| count.to_i64().and_then(|count| u64::try_from(count).ok()).unwrap_or(0);
+fn to_count(count: Quantity) -> u64 {
+    count.to_i64().and_then(|count| u64::try_from(count).ok()).unwrap_or(0)
+}
+
+/// Returns the mean or a quantile of the values of all these series together. There may be `doubtful` further values.
+fn pool<'a>(
+    statistic: Statistic,
+    series: impl Iterator<Item = &'a CombinedSeries>,
+    mut doubtful: u64,
+) -> Option<Interval> {
     let is_mean = statistic == Statistic::Mean;
     let mut sum = ZERO;
     let mut count = 0_u64;
-    let mut doubtful = 0_u64;
     let mut buckets = Buckets::default();
     for series in series {
         if is_mean && let CombinedValue::Level(level) = &series.value {

@@ -146,29 +146,40 @@ impl<'a> SeriesCombiner<'a> {
     }
 
     fn sum_of_levels(&self, freshness: Freshness) -> CombinedLevel {
-        // A stream that has been silent since another one appeared may belong to the same, restarted process.
-        let appeared = self.parts.iter().map(|part| part.stream.first).max();
-        let newest = self.parts.iter().map(|part| part.stream.newest).max();
         let mut total = constant(Quantity::ZERO);
-        let mut fall = Quantity::ZERO;
-        let mut rise = Quantity::ZERO;
-        for part in &self.parts {
-            let level = part.level();
+        for level in self.parts.iter().map(Part::level) {
             total.last = total.last.plus(level.last);
             total.min = total.min.plus(level.min);
             total.max = total.max.plus(level.max);
             total.sum = total.sum.plus(level.sum.divided_by(level.samples).unwrap_or(level.last));
-            let is_certain = if freshness == Freshness::Overdue {
-                Some(part.stream.newest) == newest
-            } else {
-                part.freshness > Freshness::Overdue && Some(part.stream.newest) >= appeared
-            };
-            if !is_certain {
-                fall = fall.plus(level.max.max(Quantity::ZERO));
-                rise = rise.minus(level.min.min(Quantity::ZERO));
-            }
         }
+        let fall = self.doubtful_part(freshness, |level| level.max);
+        let rise = self.doubtful_part(freshness, |level| Quantity::ZERO.minus(level.min));
         CombinedLevel { doubt: Some((fall, rise)), ..total }
+    }
+
+    /// Returns the largest sum of `amount` over streams that may all have ended.
+    fn doubtful_part(&self, freshness: Freshness, amount: impl Fn(CombinedLevel) -> Quantity) -> Quantity {
+        let amount = |part: &Part<'_>| amount(part.level()).max(Quantity::ZERO);
+        let parts = self.parts.iter();
+        if freshness == Freshness::Overdue {
+            let newest = parts.clone().map(|part| part.stream.newest).max();
+            let older = parts.filter(|part| Some(part.stream.newest) != newest);
+            return older.map(amount).fold(Quantity::ZERO, Quantity::plus);
+        }
+        // A new stream either replaces one that has been silent since, as a restarted process does, or may itself be
+        // short-lived. So each new stream takes away one of these.
+        let is_on_time = |part: &Part<'_>| part.freshness > Freshness::Overdue;
+        let is_untried = |part: &Part<'_>| !is_on_time(part) && part.stream.first == part.stream.newest;
+        let appeared = parts.clone().map(|part| part.stream.first).max();
+        let oldest = parts.clone().filter(|part| is_on_time(part)).map(|part| part.stream.newest).min();
+        let new = parts.clone().filter(|part| is_untried(part) || Some(part.stream.first) > oldest).count();
+        let is_candidate =
+            |part: &&Part<'_>| is_untried(part) || is_on_time(part) && Some(part.stream.newest) < appeared;
+        let mut candidates = Vec::from_iter(parts.clone().filter(is_candidate).map(amount));
+        candidates.sort_unstable_by(|one, other| other.cmp(one));
+        let overdue = parts.filter(|part| !is_on_time(part) && !is_untried(part)).map(amount);
+        overdue.chain(candidates.into_iter().take(new)).fold(Quantity::ZERO, Quantity::plus)
     }
 
     /// Returns the longest gap between the newest samples of two senders. Tasks that export once each have no other pace.

@@ -263,3 +263,35 @@ fn the_increase_of_a_task_lasts_only_while_the_next_task_is_due() {
         assert_eq!(growth(&close(&mut monitor, 8)).newest == Quantity::ONE, lasts, "{exports:?}");
     }
 }
+
+#[test]
+fn a_new_sender_makes_only_one_part_of_a_sum_doubtful() {
+    let mut monitor = monitor(100);
+    let export = |monitor: &mut Monitor, sender: u64, at: u64| {
+        let mut batch = Batch::default();
+        batch.set_context(PointContext { sender: SenderId::new(sender, true), role: PointRole::Exported });
+        let measure = SampleValue::Level(Quantity::from_u64(30));
+        let sample = MetricSample {
+            kind: MetricKind::Sum,
+            start: UnixNanos::ZERO,
+            time: UnixNanos::from_millis(time(at)),
+            measure,
+        };
+        batch.push(&key("jobs"), sample);
+        monitor.ingest(&batch, time(at));
+        close(monitor, at / 10)
+    };
+    for (sender, at) in [(0, 5), (1, 15), (2, 25), (0, 65), (1, 75), (2, 85)] {
+        export(&mut monitor, sender, at);
+    }
+    for closed in [export(&mut monitor, 3, 95), close(&mut monitor, 10)] {
+        let SeriesSummary::Combined(series) = &closed.summary.series[&key("jobs")] else {
+            panic!("{closed:?}")
+        };
+        let CombinedValue::Level(level) = series.value else { panic!("{series:?}") };
+        assert_eq!(
+            (level.last, level.doubt),
+            (Quantity::from_u64(120), Some((Quantity::from_u64(30), Quantity::ZERO)))
+        );
+    }
+}

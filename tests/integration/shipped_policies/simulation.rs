@@ -96,7 +96,8 @@ impl ScenarioReplica {
         let cycle = Cycle::new(config).expect("the genesis is valid");
         let mut monitor = Monitor::new(
             MonitorParameters::from_cluster_parameters(genesis.rules, &genesis.parameters),
-            START_TIME,
+            // The scenarios show a replica that has run for more than a lookback.
+            START_TIME.minus(genesis.parameters.longest_hold),
         );
         monitor.set_named_sources(genesis.named_sources().into_iter().cloned().collect());
         monitor.set_selection(Arc::clone(cycle.state().selection()));

@@ -48,7 +48,7 @@ async fn fetch_current_epoch(
 ) -> Result<CurrentEpoch, Failure> {
     let ClusterConnection { client, root, .. } = arguments.connect(output).await?;
     let around = client.fetch_topology(&root, output.progress().of_responses()).await;
-    let mut rules = root.root().known_rules();
+    let mut rules = root.root().rules;
     if rules.is_none() {
         // Ignore errors: a cluster that has lost most of its replicas must still be able to get a new root.
         let served = client
@@ -58,7 +58,7 @@ async fn fetch_current_epoch(
             .ok();
         let file = served.and_then(|served| PolicyFile::parse("the policies in force", &served.text).ok());
         let genesis = file.and_then(|file| file.genesis(&GenesisDefaults::default()).ok());
-        rules = genesis.map(|genesis| genesis.rules.number());
+        rules = genesis.map(|genesis| genesis.rules.number()).or(root.root().known_rules());
     }
     let needs_upgrade = |number| Rules::from_number(number).is_some_and(Rules::requires_upgraded_agents);
     let outdated = match wanted.filter(|wanted| needs_upgrade(*wanted) && rules < Some(*wanted)) {
@@ -92,7 +92,7 @@ pub(super) fn load_current_epoch(
             .ok()?;
         (genesis.digest() == root.root().genesis).then(|| genesis.rules.number())
     };
-    let rules = root.root().known_rules().or_else(beside);
+    let rules = root.root().rules.or_else(beside).or(root.root().known_rules());
     Ok(CurrentEpoch {
         root,
         around: ClusterTopology { addresses, unheard: Vec::new() },

@@ -212,7 +212,11 @@ impl WorkerExporter {
     fn begin_export(&self, batch: &mut Batch, time: UnixMillis) {
         let sender = self.sender;
         let is_scraped = self.transport.is_scraped();
-        let role = if is_scraped { PointRole::Scraped { labels: sender, server: sender } } else { PointRole::Exported };
+        let role = if is_scraped {
+            PointRole::Scraped { labels: sender, server: sender }
+        } else {
+            PointRole::Exported
+        };
         batch.set_context(PointContext { sender, role });
         batch.push(&series(&self.source, "up", ("job", "workers".to_owned())), gauge(1, time));
         if is_scraped {
