@@ -134,7 +134,7 @@ impl UnselectedList {
             && (self.listed.len() < MAX_SOURCES || self.listed.contains_key(&source));
         match self.listed.get_mut(&source).and_then(|listed| listed.get_mut(&fingerprint)) {
             Some(known) if known.matches(&series.identity, series.kind) => {
-                known.record_sample(series.followed)
+                known.record_sample(series.followed);
             }
             None if has_capacity => {
                 self.bytes += series.memory_bytes();

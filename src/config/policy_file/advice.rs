@@ -61,7 +61,7 @@ pub(super) fn conflict_warning(policy: &Policy, all: &[Policy]) -> Option<String
 /// Warns about a policy that selects series by a label that remote write drops.
 pub(super) fn dropped_label_warning(policy: &Policy, ha_labels: &BTreeSet<String>) -> Option<String> {
     let is_selected =
-        |label: &&String| policy.selectors().iter().any(|selector| selector.attributes.contains_key(*label));
+        |label: &&String| policy.selectors().iter().any(|selector| selector.attributes.contains_key(label));
     let label = ha_labels.iter().find(is_selected)?;
     Some(format!(
         "policy {} selects series by `{label}`, but `ha_labels` drops that label from remote write, so no such series \

@@ -461,7 +461,7 @@ mod tests {
     #[test]
     fn an_unmatched_selector_warning_suggests_the_closest_series() {
         let series = [queue_series(&["last"])];
-        let known = ReportedSeriesIndex::new(Rules::One, &series);
+        let known = ReportedSeriesIndex::new(Rules::One, Millis::from_secs(90), &series);
         let policy = policy_without_action("waiting");
         let reported = |policy: &Policy| {
             unmatched_selector_warnings("it", policy.selectors(), &known).collect::<Vec<_>>()

@@ -9,8 +9,9 @@ use super::{
     *,
 };
 use crate::{
-    log::refusal::RootRefusal,
+    log::{change::PlanEffect, refusal::RootRefusal},
     operator_request::{OperatorAction, TargetSelection},
+    windows::snapshot::TrackRecord,
 };
 use quorate_documents::{
     fixtures::{next_root, operator_keys, owner_keys, replica_keys, root, signed_envelope},

@@ -1,0 +1,91 @@
+//! Lists the series that are active but did not export in a window, as reports do under rules 3.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use super::Monitor;
+use crate::{
+    before_rules_4::awaited::{condense_by_metric, lower_bound_entry},
+    capacity::ReportCapacity,
+    loss::LossCause,
+    partition::{SortedSummaries, SourcePartition, SummariesByKind},
+};
+use quorate_documents::observation::{PendingSeries, SeriesKey, SeriesSummary, WindowSummary};
+use quorate_knowledge::windows::selection::SeriesSelection;
+use quorate_types::{SourceId, UnixMillis, WindowIndex};
+
+impl Monitor {
+    /// Returns the series that are active but did not export in this window, under rules 3.
+    pub(super) fn awaited_series(
+        &mut self,
+        window: WindowIndex,
+        selection: &Arc<SeriesSelection>,
+        lower_bounds: Vec<SeriesKey>,
+    ) -> SummariesByKind {
+        self.rounds.record_series_selection(selection, window, self.parameters.window);
+        let entries = self.dedicated.values().chain([&self.others]).flat_map(SourcePartition::entries);
+        let mut awaited = self.rounds.awaited_series(
+            entries,
+            |source| self.dedicated.contains_key(source),
+            |name| selection.selects_metric_from_any_source(name),
+            window,
+            self.parameters.window,
+        );
+        awaited.retain(|(key, _), summary| {
+            let is_metric = *summary == SeriesSummary::Awaited(PendingSeries::Unseen);
+            if is_metric {
+                selection.selects_metric(&key.source, &key.name)
+            } else {
+                selection.is_read_by_selector(key)
+            }
+        });
+        awaited.extend(
+            lower_bounds.into_iter().filter(|key| selection.is_read_by_selector(key)).map(lower_bound_entry),
+        );
+        awaited
+    }
+
+    /// Adds the series that have samples to a report. If one source has more series than fit, it cannot use
+    /// the capacity that other sources need to list their active series that did not export in this window.
+    pub(super) fn fill_report(
+        &self,
+        named: SortedSummaries,
+        awaited: &SummariesByKind,
+        capacity: ReportCapacity,
+    ) -> (WindowSummary, BTreeMap<SourceId, usize>) {
+        let share = |kinds| capacity.allocate(kinds, &self.priority_sources, self.parameters.rules);
+        let copy = (!awaited.is_empty()).then(|| named.clone());
+        let (summary, left_out) = share(named);
+        let Some(copy) = copy.filter(|_| !left_out.is_empty()) else { return (summary, left_out) };
+        let mut all = SummariesByKind::from_iter(copy);
+        let fitting = awaited
+            .iter()
+            .filter(|((key, _), _)| !left_out.contains_key(&key.source) && !summary.series.contains_key(key));
+        all.extend(fitting.map(|(key, series)| (key.clone(), series.clone())));
+        let shared = share(all.into_iter().collect());
+        if shared.1.keys().eq(left_out.keys()) { shared } else { (summary, left_out) }
+    }
+
+    /// Adds the series that are active but did not export in this window, using the report's remaining
+    /// capacity. A source whose series do not fit gets one entry per metric instead.
+    pub(super) fn add_series_awaiting_export(
+        &mut self,
+        summary: &mut WindowSummary,
+        mut awaited: SummariesByKind,
+        capacity: ReportCapacity,
+        start: UnixMillis,
+    ) {
+        awaited.retain(|(key, _), _| !summary.series.contains_key(key));
+        let fit = |awaited: SummariesByKind| {
+            let awaited = awaited.into_iter().collect();
+            capacity.remaining_after(summary).allocate(awaited, &self.priority_sources, self.parameters.rules)
+        };
+        let (mut fitting, mut left_out) = fit(awaited.clone());
+        if !left_out.is_empty() {
+            let surplus = awaited.extract_if(.., |(key, _), _| left_out.contains_key(&key.source)).collect();
+            awaited.append(&mut condense_by_metric(&surplus));
+            (fitting, left_out) = fit(awaited);
+        }
+        summary.series.append(&mut fitting.series);
+        left_out.keys().for_each(|source| self.record_loss(source, LossCause::ReportFull, start, start));
+    }
+}

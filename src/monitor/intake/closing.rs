@@ -1,0 +1,209 @@
+//! Closes a window, and builds the summary for its report.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{AlreadyClosed, MAX_SUMMARY_BYTES, Monitor, UnseenSources, WindowResult};
+use crate::{
+    capacity::ReportCapacity,
+    loss::LossCause,
+    partition::{SortedSummaries, SummariesByKind},
+    point::LINEAGE_SOURCE,
+    recent_losses::LostPart,
+    streams::Closing,
+};
+use quorate_documents::observation::{IncompleteSeries, SeriesKey, SeriesSummary, WindowSummary};
+use quorate_knowledge::windows::selection::is_heartbeat;
+use quorate_types::{SourceId, WindowIndex};
+
+impl Monitor {
+    /// Closes a window and any earlier open windows, and returns the window's summary.
+    ///
+    /// # Errors
+    /// Returns [`AlreadyClosed`] if the window is already closed or ended before the monitor started.
+    pub fn close(&mut self, window: WindowIndex) -> Result<WindowResult, AlreadyClosed> {
+        let mut kinds = self.close_partitions(window)?;
+        let selection = self.selecting.close(window);
+        let mut heartbeats = SortedSummaries::new();
+        let mut awaited = SummariesByKind::new();
+        let lower_bounds = std::mem::take(&mut self.lower_bounds);
+        if let Some(selection) = &selection {
+            // A series that only another window selects has incomplete samples here, and they differ between
+            // replicas.
+            kinds.retain(|((key, _), _)| selection.includes_series(key));
+            let is_unread = |key: &SeriesKey| is_heartbeat(key) && !selection.is_read_by_selector(key);
+            let unread = kinds.extract_if(.., |((key, _), _)| is_unread(key));
+            heartbeats.extend(unread.filter(|(_, summary)| !summary.is_awaiting_sample()));
+        }
+        let mut incomplete = None;
+        if self.parameters.rules.tracks_senders() {
+            drop_replaced_series(&mut kinds);
+            self.catalog.record_export_intervals(&kinds, self.parameters.window);
+            incomplete = self.recent_losses.to_list(lower_bounds);
+        } else if let Some(selection) = &selection {
+            awaited = self.awaited_series(window, selection, lower_bounds);
+        }
+        if self.selecting.take_cleanup_flag() {
+            for share in self.dedicated.values_mut().chain([&mut self.others]) {
+                share.drop_unselected_series(&mut self.selecting);
+            }
+        }
+        let (summary, left_out) = self.summarize(window, kinds, awaited, heartbeats, incomplete);
+        let unseen = self.coverage.close(window, |source| self.dedicated.contains_key(source));
+        self.rounds.record_data_losses(&unseen, window, self.parameters.window);
+        self.update_source_statistics(window, &unseen);
+        let selection = selection.map(|selection| selection.digest());
+        Ok(WindowResult { window, summary, unseen: UnseenSources { selection, ..unseen }, left_out })
+    }
+
+    /// Builds a report's body. Returns it with the number of series that were left out.
+    fn summarize(
+        &mut self,
+        window: WindowIndex,
+        named: SortedSummaries,
+        awaited: SummariesByKind,
+        heartbeats: SortedSummaries,
+        incomplete: Option<IncompleteSeries>,
+    ) -> (WindowSummary, usize) {
+        let rules = self.parameters.rules;
+        let start = window.start(self.parameters.window);
+        let second_kinds = count_kind_conflicts(&named);
+        let capacity = ReportCapacity { series: self.parameters.series_limit, bytes: MAX_SUMMARY_BYTES };
+        let list =
+            incomplete.map(|list| (IncompleteSeries::key(), SeriesSummary::Incomplete(Box::new(list))));
+        let mut reserved = WindowSummary { series: list.into_iter().collect() };
+        let for_series =
+            if reserved.series.is_empty() { capacity } else { capacity.remaining_after(&reserved) };
+        let (mut summary, left_out) = self.fill_report(named, &awaited, for_series);
+        summary.series.extend(reserved.series.pop_first());
+        if !awaited.is_empty() {
+            self.add_series_awaiting_export(&mut summary, awaited, capacity, start);
+        }
+        // Heartbeats that no policy reads use only the remaining capacity. Omitting them is not a loss.
+        if !heartbeats.is_empty() {
+            let (mut heartbeats, _) =
+                capacity.remaining_after(&summary).allocate(heartbeats, &self.priority_sources, rules);
+            summary.series.append(&mut heartbeats.series);
+        }
+        self.alive.close(window, &mut summary, capacity);
+        self.tally.record_omitted(&left_out);
+        for (source, series) in &left_out {
+            let without_space = series - second_kinds.get(source).unwrap_or(&0);
+            self.quotas.losses_mut(source).left_out = without_space as u64;
+            let loss = if without_space > 0 { LossCause::ReportFull } else { LossCause::TwoTypes };
+            self.record_loss(source, loss, start, start);
+        }
+        (summary, left_out.values().sum())
+    }
+
+    fn update_source_statistics(&mut self, window: WindowIndex, unseen: &UnseenSources) {
+        self.quotas.close(window.end_time(self.parameters.window));
+        let is_read =
+            |source: &&SourceId| self.dedicated.contains_key(*source) || self.selecting.reads_any_source();
+        for source in unseen.unheard.union(&unseen.sources).filter(is_read) {
+            self.tally.track_source(source);
+        }
+        let reached = self.quotas.sources_over_quota();
+        for (source, counts) in &mut self.tally.by_source {
+            counts.unselected = self
+                .dedicated
+                .get(source)
+                .unwrap_or(&self.others)
+                .unselected
+                .source_series_count(source.as_str());
+            counts.over_quota = reached.get(source).copied();
+            counts.incomplete = self.coverage.recent_data_loss(source, window);
+            counts.unheard = self.coverage.lacks_relay_confirmation(source, window);
+        }
+    }
+
+    /// Like [`Self::close`], but returns each series with its metric kind, for inspecting a recording.
+    ///
+    /// # Errors
+    /// Returns [`AlreadyClosed`] if the window is already closed or ended before the monitor started.
+    pub fn close_by_kind(&mut self, window: WindowIndex) -> Result<SummariesByKind, AlreadyClosed> {
+        let kinds = self.close_partitions(window)?;
+        self.coverage.drop_losses_before(window.end_time(self.parameters.window));
+        Ok(kinds.into_iter().collect())
+    }
+
+    fn close_partitions(&mut self, window: WindowIndex) -> Result<SortedSummaries, AlreadyClosed> {
+        if window < self.oldest_open {
+            return Err(AlreadyClosed { window, oldest_open: self.oldest_open });
+        }
+        let length = self.parameters.window;
+        let mut kinds = Vec::new();
+        let mut forgotten = BTreeMap::new();
+        let mut without_baseline = BTreeSet::new();
+        self.update_recent_losses(window);
+        let dedicated = self.dedicated.values_mut().map(|share| (share, true));
+        for (share, has_quota) in dedicated.chain([(&mut self.others, false)]) {
+            let closing =
+                Closing { window, length, lookback: self.lookback, losses: &self.recent_losses, has_quota };
+            forgotten.extend(share.close(&closing, &mut kinds, &mut without_baseline));
+        }
+        for source in forgotten.keys().filter(|_| self.parameters.rules.tracks_senders()) {
+            self.recent_losses.record(
+                source,
+                self.dedicated.contains_key(source),
+                LostPart::Source,
+                window.end_time(length),
+            );
+        }
+        for source in &without_baseline {
+            self.record_loss(source, LossCause::NoBaseline, window.start(length), window.start(length));
+        }
+        self.tally.record_evicted(&forgotten);
+        forgotten.iter().for_each(|(source, streams)| self.quotas.losses_mut(source).forgotten = *streams);
+        self.oldest_open = window.next();
+        let own = &self.dedicated;
+        let others = &self.others;
+        self.tally.update_series_counts(
+            |source| own.get(source).unwrap_or(others).source_series_count(source.as_str()),
+            |source| own.contains_key(source),
+        );
+        // Each source is in one partition, which has sorted its series.
+        kinds.sort_by(|((one, _), _), ((other, _), _)| one.source.cmp(&other.source));
+        Ok(kinds)
+    }
+
+    /// Brings the losses of the last lookback up to the end of the window that is being closed.
+    fn update_recent_losses(&mut self, window: WindowIndex) {
+        let end = window.end_time(self.parameters.window);
+        if self.parameters.rules.tracks_senders() {
+            for scope in self.coverage.scopes_without_samples(end) {
+                self.recent_losses.record_scope(scope, |source| self.dedicated.contains_key(source), end);
+            }
+            if let Some(selection) = self.selecting.selection_for_window(window) {
+                self.recent_losses.record_selection(selection, window.start(self.parameters.window));
+            }
+        }
+        self.recent_losses.forget_until(end.minus(self.lookback));
+    }
+}
+
+/// Drops the carried values that must not be reported: those of a series that now arrives with another kind, and those
+/// of lineage, which is derived again in every window.
+fn drop_replaced_series(kinds: &mut SortedSummaries) {
+    kinds
+        .retain(|((key, _), summary)| !summary.is_awaiting_sample() || key.source.as_str() != LINEAGE_SOURCE);
+    kinds.dedup_by(|next, kept| {
+        let is_same = next.0.1 != kept.0.1 && next.0.0 == kept.0.0;
+        if is_same && kept.1.is_awaiting_sample() {
+            std::mem::swap(next, kept);
+        }
+        is_same && next.1.is_awaiting_sample()
+    });
+}
+
+/// Counts, per source, the series that a report omits because the same identity also has another metric kind.
+/// These are not omitted for lack of capacity.
+fn count_kind_conflicts(kinds: &SortedSummaries) -> BTreeMap<SourceId, usize> {
+    let mut counts = BTreeMap::new();
+    let keys = kinds.iter().map(|(key, _)| key);
+    let pairs = keys.clone().zip(keys.skip(1));
+    // The kinds are compared first, because that is much cheaper than comparing keys.
+    for ((key, _), _) in pairs.filter(|((key, kind), (next, next_kind))| kind != next_kind && key == next) {
+        *counts.entry(key.source.clone()).or_default() += 1;
+    }
+    counts
+}

@@ -1,0 +1,227 @@
+//! Adds the points of a batch to their windows, and records those that are refused.
+
+use super::{IngestOutcome, Monitor, MonitorParameters};
+use crate::{
+    loss::LossCause,
+    point::{ANY_METRIC, Batch, BatchPoint, RefusalExample, SampleValue, Temporality},
+    reason::RefusalReason,
+    recent_losses::LostPart,
+    senders::PointContext,
+    windows::MAX_OPEN_WINDOWS,
+};
+use quorate_documents::observation::SeriesKey;
+use quorate_knowledge::windows::selection::is_heartbeat;
+use quorate_types::{Millis, SourceId, UnixMillis, WindowIndex};
+
+impl Monitor {
+    /// Adds the points of a batch to their windows. A refused point does not affect the others. A data point
+    /// with several parts, such as a summary with its quantiles, is counted as accepted only if all of its
+    /// parts are.
+    pub fn ingest(&mut self, batch: &Batch, now: UnixMillis) -> IngestOutcome {
+        let mut ingested = IngestOutcome { accepted: 0, ..IngestOutcome::from_decoded_batch(batch) };
+        for (source, refused) in batch.refused_by_source() {
+            for (reason, points) in refused {
+                self.count_refused(source.as_ref(), *reason, *points);
+            }
+        }
+        self.record_refused_metrics(batch, now);
+        let mut points = batch.points_in_context().peekable();
+        // Most requests contain a single source, so look it up only once.
+        let mut source = "";
+        let mut accepted = 0;
+        while let Some((point, context)) = points.next() {
+            if !point.has_source(source) {
+                self.count_accepted(source, std::mem::take(&mut accepted));
+                source = point.source();
+            }
+            let mut taken = self.ingest_point((&point, context), source, now);
+            while let Some((part, context)) = points.next_if(|(next, _)| next.continues) {
+                taken = taken.and(self.ingest_point((&part, context), source, now));
+            }
+            match taken {
+                Ok(()) => {
+                    ingested.accepted += 1;
+                    accepted += 1;
+                }
+                Err(reason) => {
+                    // Flush the count first, because a source gets its own counters only once one of its
+                    // points is accepted.
+                    self.count_accepted(source, std::mem::take(&mut accepted));
+                    *ingested.rejected.entry(reason).or_default() += 1;
+                    let key = point.series_key();
+                    self.record_refused_point(&key, point.sample.time.to_millis(), reason, now);
+                    let SeriesKey { source, name, .. } = key;
+                    self.count_refused(Some(&source), reason, 1);
+                    ingested.examples.entry(reason).or_insert_with(|| {
+                        let off = describe_clock_offset(point.sample.time.to_millis(), reason, now);
+                        let text = reason.format_example(&name, source.as_str()) + &off;
+                        RefusalExample { source: Some(source), text }
+                    });
+                }
+            }
+        }
+        self.count_accepted(source, accepted);
+        for (point, bounds) in batch.bounds() {
+            self.catalog.set_bounds(point.source(), point.name(), bounds);
+        }
+        for (reason, RefusalExample { source, text }) in &ingested.examples {
+            self.tally.record_example(source.as_ref(), *reason, text);
+        }
+        ingested
+    }
+
+    /// Records the points that the decoder refused. Their timestamps are unknown, so the loss is recorded in
+    /// the window in which they arrived.
+    fn record_refused_metrics(&mut self, batch: &Batch, now: UnixMillis) {
+        for (source, metrics) in &batch.lost {
+            for (name, reason) in metrics {
+                let is_read = name == ANY_METRIC || self.selecting.is_metric_selected(source, name);
+                if name != ANY_METRIC {
+                    self.catalog.add_refusal(
+                        source,
+                        name,
+                        *reason,
+                        is_read && self.dedicated.contains_key(source),
+                    );
+                }
+                if let Some(loss) = LossCause::from_refusal(*reason).filter(|_| is_read) {
+                    let part = if name == ANY_METRIC { LostPart::Source } else { LostPart::Metric(name) };
+                    self.record_lost_point(source, part, loss, (now.minus(self.parameters.window), now));
+                }
+            }
+        }
+    }
+
+    /// Records a point that the monitor refused. If the point's window is not open, the loss is recorded in
+    /// the window in which it arrived.
+    fn record_refused_point(
+        &mut self,
+        key: &SeriesKey,
+        time: UnixMillis,
+        reason: RefusalReason,
+        now: UnixMillis,
+    ) {
+        let is_read = self.selecting.is_read_by_selector(key);
+        self.catalog.add_refusal(
+            &key.source,
+            &key.name,
+            reason,
+            is_read && self.dedicated.contains_key(&key.source),
+        );
+
+        if let Some(loss) = LossCause::from_refusal(reason).filter(|_| is_read) {
+            let is_open = !matches!(loss, LossCause::Late | LossCause::Future);
+            let period = if is_open { (time, time) } else { (now.minus(self.parameters.window), now) };
+            self.record_lost_point(&key.source, LostPart::Series(key), loss, period);
+        }
+    }
+
+    /// Records that a point was lost within `period`. Before rules 4, that affects its whole source.
+    fn record_lost_point(
+        &mut self,
+        source: &SourceId,
+        part: LostPart<'_>,
+        loss: LossCause,
+        period: (UnixMillis, UnixMillis),
+    ) {
+        let MonitorParameters { rules, window, .. } = self.parameters;
+        let (from, to) = period;
+        if !rules.tracks_senders() || matches!(part, LostPart::Source) {
+            return self.record_loss(source, loss, from, to);
+        }
+        let has_quota = self.dedicated.contains_key(source);
+        self.recent_losses.record(
+            source,
+            has_quota,
+            part,
+            WindowIndex::from_time(to, window).end_time(window),
+        );
+        self.coverage.record_part(source, has_quota, loss, period);
+    }
+
+    fn count_accepted(&mut self, source: &str, points: u64) {
+        if points > 0 {
+            let has_series =
+                self.dedicated.get(source).unwrap_or(&self.others).source_series_count(source) > 0;
+            self.tally.count_accepted(source, has_series, points);
+        }
+    }
+
+    fn count_refused(&mut self, source: Option<&SourceId>, reason: RefusalReason, points: u64) {
+        // A source that a policy or token names gets its own counters even if none of its points is accepted.
+        if let Some(named) = source.filter(|source| self.dedicated.contains_key(*source)) {
+            self.tally.track_source(named);
+        }
+        self.tally.count_refused(source, reason, points);
+        let is_reported = |source: &&SourceId| {
+            self.tally.by_source.contains_key(*source) || self.quotas.has_capacity_for(source)
+        };
+        let Some(source) = source.filter(is_reported) else { return };
+        if reason == RefusalReason::TooManySeries {
+            self.quotas.losses_mut(source).too_many_series += points;
+        } else if matches!(reason, RefusalReason::TooManySamples | RefusalReason::TooManySources) {
+            self.quotas.losses_mut(source).without_room += points;
+        }
+    }
+
+    fn ingest_point(
+        &mut self,
+        (point, context): (&BatchPoint<'_>, PointContext),
+        source: &str,
+        now: UnixMillis,
+    ) -> Result<(), RefusalReason> {
+        let time = point.sample.time.to_millis();
+        let tracks_senders = self.parameters.rules.tracks_senders();
+        let is_end = point.sample.measure == SampleValue::Ended;
+        let window = WindowIndex::from_time(time, self.parameters.window);
+        // Prometheus dates an end marker back to the scrape that did not happen.
+        if window < self.oldest_open && !(is_end && tracks_senders) {
+            return Err(RefusalReason::Late);
+        }
+        let window = window.max(self.oldest_open);
+        if time > self.latest_accepted_timestamp(now) {
+            return Err(RefusalReason::Future);
+        }
+        if window.index() - self.oldest_open.index() >= MAX_OPEN_WINDOWS {
+            return Err(RefusalReason::NotOpenYet);
+        }
+        let (has_quota, share) =
+            self.dedicated.get_mut(source).map_or((false, &mut self.others), |own| (true, own));
+        if tracks_senders && !is_end {
+            share.record_export(context, point.sample.time, self.parameters.window);
+        }
+        let catalog = |key: &SeriesKey, is_read: bool| {
+            self.catalog.add_series(&key.source, &key.name, point.sample.kind, is_read && has_quota);
+            if is_heartbeat(key)
+                || !matches!(point.sample.measure, SampleValue::Growth(Temporality::Delta, _))
+            {
+                self.catalog.mark_periodic(&key.source, &key.name);
+            }
+        };
+        let taken = share.add_point(
+            (point, context),
+            source,
+            window,
+            self.parameters.samples_per_stream,
+            &mut self.selecting,
+            catalog,
+        );
+        if taken.is_ok() && self.selecting.has_selection() {
+            self.alive.record(window, source, || has_quota);
+        }
+        taken
+    }
+}
+
+/// Describes how far a late or future timestamp is from the replica's clock. Returns an empty string for
+/// other reasons.
+fn describe_clock_offset(time: UnixMillis, reason: RefusalReason, now: UnixMillis) -> String {
+    let seconds = |span: Millis| span.as_millis().div_ceil(1_000);
+    if reason == RefusalReason::Late {
+        format!("; by this replica's clock it is {} s old", seconds(now.since(time)))
+    } else if reason == RefusalReason::Future {
+        format!("; by this replica's clock it is {} s in the future", seconds(time.since(now)))
+    } else {
+        String::new()
+    }
+}
