@@ -331,6 +331,7 @@ impl Scaler {
             && !controller.demand.has_duration()
         {
             controller.demand.running = 0.0;
+            controller.demand.backlog = 0.0;
         }
         let current = Interval::point(to_quantity(pool.size));
         if !matches!(backlog, IndicatorReading::Fresh(_)) {
