@@ -147,6 +147,10 @@ impl Demand {
         self.sampled_at = None;
     }
 
+    pub(super) const fn is_interrupted(&self) -> bool {
+        self.sampled_at.is_none()
+    }
+
     /// Learns from a window. `ready` is the number of jobs that the ready workers can run at once.
     pub(super) fn observe(&mut self, samples: Samples, wait: f64, ready: f64) {
         let Samples { now, arrivals, is_partial, finished, backlog } = samples;

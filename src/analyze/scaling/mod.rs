@@ -318,6 +318,8 @@ impl Scaler {
             pool,
             is_braked: *is_braked,
         };
+        // The first samples after a gap measure no rate, so the rates are still those from before the gap.
+        let has_old_rates = moment.rules.tracks_senders() && controller.demand.is_interrupted();
         controller.observe(samples, setting);
         // A lower bound gives no duration, but it shows that the running jobs are not the first ones (ANA-G2).
         let have_jobs_finished =
@@ -337,7 +339,8 @@ impl Scaler {
         if !matches!(backlog, IndicatorReading::Fresh(_)) {
             return newest.map(|it| if it.keeps_size { Recommendation { size: current, ..it } } else { it });
         }
-        let is_complete = !samples.is_partial && !waiting.is_unbounded() && !is_never_seen(arrivals);
+        let is_complete =
+            !samples.is_partial && !waiting.is_unbounded() && !is_never_seen(arrivals) && !has_old_rates;
         let decision =
             controller.decide(setting, to_float(waiting.low), is_complete.then(|| to_float(waiting.high)));
         let seconds = |it: f64| to_quantity((it / time.speed() * 10.0).round() / 10.0);
