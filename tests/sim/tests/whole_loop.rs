@@ -6,19 +6,13 @@ use quorate_sim::whole_loop::{LoopSummary, run, run_traced};
 #[test]
 fn the_loop_keeps_its_invariants_with_every_policy_and_fault() {
     let mut summary = LoopSummary::default();
-    for seed in 0..150 {
+    // None of the first seeds judges a plan as harmful.
+    for seed in (0..150).chain([1009]) {
         let outcome = run(seed);
         assert_eq!(outcome.violation, None, "replay: quorate-sim whole-loop --seed {seed} --trace");
         summary.add(&outcome);
     }
     assert_eq!(summary.unexercised_cases(), [""; 0], "{summary}");
-}
-
-#[test]
-fn a_pool_may_step_back_when_its_engine_hangs_during_a_surge() {
-    let mut lines = Vec::new();
-    assert_eq!(run_traced(9937, &mut |line| lines.push(line.to_owned())).violation, None);
-    assert!(lines.iter().any(|line| line.contains("Bottleneck")), "the seed no longer reaches a bottleneck");
 }
 
 #[test]

@@ -7,6 +7,7 @@ use super::{
     engine::{EngineIncident, IncidentKind},
     exporter::LATENCY_BUCKETS_MS,
     fault::LoopFaultKind,
+    ledger::Ledger,
     policy::{POLICY_COOLDOWN, PolicyKind, PolicyWithTarget},
     responsive::{PIPELINE_LATENCY, PolicyContext},
     scenario::LoopScenario,
@@ -55,7 +56,12 @@ pub(super) fn is_healthy(scenario: &LoopScenario, now: Seconds) -> bool {
 }
 
 /// Returns whether a page is for a policy that really is blind although nothing has failed.
-pub(super) fn is_for_imprecise_reading(scenario: &LoopScenario, page: &Problem, now: Seconds) -> bool {
+pub(super) fn is_for_imprecise_reading(
+    scenario: &LoopScenario,
+    ledger: &Ledger,
+    page: &Problem,
+    now: Seconds,
+) -> bool {
     let is_undecidable = |watch: &PolicyWithTarget| {
         let is_slow = |incident: &EngineIncident| {
             (incident.kind, incident.engine) == (IncidentKind::Slow, watch.engine)
@@ -73,7 +79,11 @@ pub(super) fn is_for_imprecise_reading(scenario: &LoopScenario, page: &Problem, 
         let is_new = now < watch.wanted.start + LOOKBACK + delay + PIPELINE_LATENCY;
         let counts =
             watch.kind.sizes_a_pool() || matches!(watch.kind, PolicyKind::FewJobs | PolicyKind::Stall);
-        watch.kind == PolicyKind::Latency && is_in_bucket || counts && is_new
+        // Each new sender makes a sum of up-down counters a range, so a long deploy does so throughout.
+        let is_deploying = scenario.engines[watch.engine].has_up_down_counters
+            && watch.kind.metrics()[0].is_level()
+            && ledger.has_changed_senders(watch.engine, now.saturating_sub(LOOKBACK + PIPELINE_LATENCY)..now);
+        watch.kind == PolicyKind::Latency && is_in_bucket || counts && is_new || is_deploying
     };
     page.kind == ProblemKind::PolicyBlind
         && scenario.watches.iter().any(|watch| watch.is_subject(&page.subject) && is_undecidable(watch))

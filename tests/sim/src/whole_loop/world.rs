@@ -377,9 +377,9 @@ impl LoopWorld<'_, '_> {
         let pages = paged::merged_pages(self.scenario, statuses);
         pages.iter().for_each(|page| self.count_coverage(CoverageEvent::Paged(page.kind)));
         if paged::is_healthy(self.scenario, self.now) {
-            if let Some(page) =
-                pages.iter().find(|page| !paged::is_for_imprecise_reading(self.scenario, page, self.now))
-            {
+            if let Some(page) = pages.iter().find(|page| {
+                !paged::is_for_imprecise_reading(self.scenario, &self.network.ledger, page, self.now)
+            }) {
                 return Err(format!("paged in a healthy world: {}", page.headline(None)));
             }
             if self.now > 2 * PAGE_AFTER {
