@@ -93,14 +93,10 @@ pub(super) fn check_full_status(
         };
         // A restart resets one replica's quota, so only its peers refuse the gauges. That hides no symptom
         // from these policies, because a backlog is either above its threshold anyway or undecided.
-        let sees_enough = |watch: &PolicyWithTarget| {
-            use PolicyKind::{Absent, Backlog, Failures, Inactive, Latency};
-            watch.engine != engine || matches!(watch.kind, Absent | Backlog | Failures | Inactive | Latency)
-        };
         let is_harmless =
             scenario.faults.iter().any(|it| it.kind == LoopFaultKind::SeriesQuota && it.engine == engine)
                 && exports.iter().all(|export| export.accepted_by.contains(&status.replica))
-                && scenario.watches.iter().all(sees_enough);
+                && scenario.watches.iter().all(|watch| watch.engine != engine || sees_enough(watch));
         if lasting.any(|process| of(process).all(is_lost))
             && !is_harmless
             && !scenario.faults.iter().any(has_ended)
@@ -125,4 +121,10 @@ pub(super) fn check_full_status(
         }
     }
     Ok(())
+}
+
+/// Returns whether a policy can detect its symptom although some replicas refuse its engine's levels.
+const fn sees_enough(watch: &PolicyWithTarget) -> bool {
+    use PolicyKind::{Absent, Backlog, Failures, Inactive, Latency};
+    matches!(watch.kind, Absent | Backlog | Failures | Inactive | Latency)
 }

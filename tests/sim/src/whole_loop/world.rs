@@ -289,7 +289,7 @@ impl LoopWorld<'_, '_> {
         self.containment.record_plan(scenario, index, plan, is_repeated, self.now);
         match verdict {
             _ if is_rollback && self.have_failures_risen(index) => {
-                self.count_coverage(CoverageEvent::Rollback)
+                self.count_coverage(CoverageEvent::Rollback);
             }
             Verdict::True => {
                 self.count_coverage(CoverageEvent::Plan(watch.kind));
