@@ -23,9 +23,10 @@ use quorate_types::{Millis, Quantity, SourceId, UnixMillis, WindowIndex};
 const WINDOW: Millis = Millis::from_secs(10);
 const STARTED_AT: UnixMillis = UnixMillis::new(1_000_000_000);
 
+/// Returns parameters under rules 3, whose summaries these tests describe. `senders` tests those of rules 4.
 fn parameters() -> MonitorParameters {
     MonitorParameters {
-        rules: Rules::NEWEST,
+        rules: Rules::Three,
         window: WINDOW,
         ahead: WINDOW.times(2),
         series_limit: 10_000,

@@ -89,6 +89,13 @@ impl FoldHarness {
         replicas
     }
 
+    /// Like [`Self::with_agreed_time`], under the last rules in which the fold carries values forward.
+    fn under_rules_3(n: u8) -> Self {
+        let mut replicas = Self::with_genesis(n, Genesis { rules: Rules::Three, ..genesis() });
+        replicas.submit_all_clocks(START_SECS);
+        replicas
+    }
+
     fn submit_all_clocks(&mut self, seconds: u64) -> Vec<AppliedChanges> {
         (0..self.keys.len()).map(|replica| self.submit_clock(replica, seconds)).collect()
     }

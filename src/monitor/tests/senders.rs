@@ -130,7 +130,8 @@ fn an_export_of_a_shared_identity_shows_a_stall_only_once_the_counter_is_overdue
     for (is_one_process, first_zero) in [(true, 1), (false, 4)] {
         let mut monitor = monitor(100);
         let sender = SenderId::new("engine", is_one_process);
-        close(&mut monitor, 5);
+        send(&mut monitor, sender, "done", (25, 45), count(Temporality::Delta, 7));
+        close(&mut monitor, 4);
         send(&mut monitor, sender, "done", (45, 65), count(Temporality::Delta, 7));
         let is_zero = |window: &u64| {
             send(&mut monitor, sender, "up", (0, 65 + 10 * window), SampleValue::Level(Quantity::ONE));

@@ -358,9 +358,9 @@ mod tests {
             RootProposal::new(Path::new("next.toml"), &root(), &[], in_force, &next).to_string()
         };
         let kept = text(Some(2), 2);
-        let moved = text(Some(2), 3);
+        let moved = text(Some(2), 4);
         assert!(kept.contains("propose next.toml --rules 4") && !kept.contains("  rules: "), "{kept}");
-        assert!(moved.contains("  rules: 2 -> 3") && !moved.contains("--rules"), "{moved}");
+        assert!(moved.contains("  rules: 2 -> 4") && !moved.contains("--rules"), "{moved}");
         assert!(text(None, 2).contains("the rules in force are unknown"));
     }
 

@@ -244,7 +244,7 @@ fn a_newer_plan_leaves_the_older_ones_effect_inconclusive() {
 #[test]
 fn a_plans_effect_is_inconclusive_if_no_sample_arrived_after_it() {
     for (came_since, expected) in [(false, PlanEffect::Inconclusive), (true, PlanEffect::Worse)] {
-        let mut replicas = FoldHarness::with_agreed_time(4);
+        let mut replicas = FoldHarness::under_rules_3(4);
         for window in 100..105 {
             replicas.close_window_with_all_reports(
                 window,

@@ -285,9 +285,9 @@ fn after_the_move_to_rules_4_a_plan_is_not_judged_by_earlier_readings() {
         replicas.submit_receipt(&receipt(&logged, 1));
         assert_eq!(replicas.end_epoch(&Root { rules: Some(rules.number()), ..next.clone() }, 4), None);
         replicas.state = restore_in_next_epoch(&replicas, &next, rules).1;
-        let closed = (106..110)
+        let closed = (106..118)
             .map(|window| replicas.close_window_with_all_reports(window, &window_summary(&[("queue", 800)])));
-        let silence = closed.collect::<Vec<_>>()[3].readings[1];
+        let silence = closed.collect::<Vec<_>>()[11].readings[1];
         let mut record = TrackRecord::default();
         record.record_effect(expected);
         assert_eq!(replicas.state.target(1).map(|pool| pool.records["backlog"]), Some(record), "{rules}");

@@ -284,7 +284,7 @@ fn a_pending_signature_is_dropped_when_the_policies_change() {
 /// Checks rule FOLD-F1.
 #[test]
 fn readings_are_preserved_for_an_unchanged_indicator_and_start_empty_for_a_new_one() {
-    let mut replicas = FoldHarness::with_agreed_time(4);
+    let mut replicas = FoldHarness::under_rules_3(4);
     let seen = window_summary(&[("queue", 60), ("heartbeat", 1), ("idle", 5)]);
     let nothing = window_summary(&[]);
     replicas.close_window_with_all_reports(100, &seen);

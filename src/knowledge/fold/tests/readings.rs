@@ -1,4 +1,4 @@
-//! Tests for the reading of an indicator in each window (rules FOLD-R1 to FOLD-R5).
+//! Tests for the reading of an indicator in each window under rules 3 (rules FOLD-R1 to FOLD-R5).
 
 use super::*;
 
@@ -7,7 +7,7 @@ use super::*;
 /// Feeds one entry of `samples` into each window, starting at window 100, and returns the heartbeat metric's
 /// reading in each window. A `None` entry is a window without samples.
 fn heartbeat_readings(samples: &[Option<i64>]) -> Vec<IndicatorReading> {
-    let mut replicas = FoldHarness::with_agreed_time(1);
+    let mut replicas = FoldHarness::under_rules_3(1);
     let windows = samples.iter().enumerate().map(|(offset, sample)| {
         let seen =
             sample.map_or_else(WindowSummary::default, |value| window_summary(&[("heartbeat", value)]));
@@ -93,7 +93,7 @@ fn the_export_interval_is_learned_from_only_the_newest_eight_sample_gaps() {
 fn windows_without_a_quorum_of_reports_do_not_affect_the_learned_export_interval() {
     let beat = window_summary(&[("heartbeat", 1)]);
     // n = 5, so the quorum is 4. Three reports are enough for a value, although the window is unconfirmed.
-    let mut replicas = FoldHarness::with_agreed_time(5);
+    let mut replicas = FoldHarness::under_rules_3(5);
     replicas.close_window_with_all_reports(100, &beat);
     for replica in 0..3 {
         replicas.submit_report(replica, 101, 1022, &beat);
@@ -111,7 +111,7 @@ fn windows_without_a_quorum_of_reports_do_not_affect_the_learned_export_interval
     let since = Some(unix_secs(1060));
     assert_eq!(after.readings[1], IndicatorReading::NoSamples { since, learned_interval_ms: 0 });
 
-    let mut replicas = FoldHarness::with_agreed_time(1);
+    let mut replicas = FoldHarness::under_rules_3(1);
     replicas.close_window_with_all_reports(100, &beat);
     replicas.close_window_with_all_reports(104, &beat);
     let after = replicas.close_window_with_all_reports(105, &window_summary(&[]));
@@ -136,7 +136,7 @@ fn windows_without_reports_do_not_count_as_time_without_samples() {
         since
     };
     let begun = || {
-        let mut replicas = FoldHarness::with_agreed_time(4);
+        let mut replicas = FoldHarness::under_rules_3(4);
         for window in 100..113 {
             replicas.close_window_with_all_reports(window, if window % 6 == 4 { &beat } else { &none });
         }
@@ -155,7 +155,7 @@ fn windows_without_reports_do_not_count_as_time_without_samples() {
 /// Checks rule FOLD-R1.
 #[test]
 fn too_few_reports_give_unknown_readings() {
-    let mut replicas = FoldHarness::with_agreed_time(4);
+    let mut replicas = FoldHarness::under_rules_3(4);
     replicas.submit_report(0, 100, 1012, &window_summary(&[("queue", 1)]));
     replicas.submit_report(1, 100, 1012, &window_summary(&[("queue", 1)]));
     let applied = replicas.submit_all_clocks(1050);

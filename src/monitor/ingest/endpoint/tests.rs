@@ -44,7 +44,7 @@ const WINDOW: Millis = Millis::from_secs(10);
 const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
 const PARAMETERS: MonitorParameters = MonitorParameters {
-    rules: Rules::NEWEST,
+    rules: Rules::Three,
     window: WINDOW,
     ahead: WINDOW,
     series_limit: 10,

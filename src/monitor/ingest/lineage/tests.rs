@@ -18,7 +18,7 @@ use crate::{
 };
 use quorate_documents::{
     genesis::Parameters,
-    observation::{AttributeValue, Attributes, SeriesSummary},
+    observation::{AttributeValue, Attributes, SeriesSummary, combined::CombinedValue},
     policy::Selector,
     rules::Rules,
 };
@@ -33,10 +33,13 @@ use quorate_types::{Millis, WindowIndex};
 const WINDOW: Millis = Millis::from_secs(10);
 
 fn new_monitor(rules: Rules) -> Monitor {
-    Monitor::new(
+    let mut monitor = Monitor::new(
         MonitorParameters::from_cluster_parameters(rules, &Parameters::for_window(WINDOW)),
         time_at_second(0),
-    )
+    );
+    // Otherwise every series would be a lower bound, because the monitor has just started.
+    monitor.set_lookback(WINDOW);
+    monitor
 }
 
 /// Starts a monitor whose clock is fixed at 15 s.
@@ -64,7 +67,8 @@ const fn window_ending_at(second: u64) -> WindowIndex {
 
 fn concurrent_writers_gauge(closed: &WindowResult) -> Option<i64> {
     let (_, summary) = closed.summary.series.iter().find(|(key, _)| key.name == "lineage.writers_at_once")?;
-    if let SeriesSummary::Level { last, .. } = summary { last.to_i64() } else { None }
+    let SeriesSummary::Combined(series) = summary else { return None };
+    if let CombinedValue::Level(level) = series.value { level.last.to_i64() } else { None }
 }
 
 #[tokio::test]
@@ -239,10 +243,12 @@ async fn a_lost_event_makes_the_series_of_its_data_sets_lower_bounds() {
         assert!(answered == status && response.to_string().contains(text), "{answered} {response}");
         monitor.close(window_ending_at(20)).await.expect("it is open");
         let closed = monitor.close(window_ending_at(30)).await.expect("it is open");
-        let bounds = closed.summary.series.iter().filter(|(_, summary)| summary.is_awaiting_sample());
-        let bounds = Vec::from_iter(bounds.filter_map(|(key, _)| match key.attributes.get("dataset") {
-            Some(AttributeValue::Text(name)) => Some(name.as_str()),
-            _ => None,
+        let bounds = closed.summary.incomplete_series().into_iter().flat_map(|incomplete| &incomplete.series);
+        let bounds = Vec::from_iter(bounds.filter(|key| key.name == selector.name).filter_map(|key| {
+            match key.attributes.get("dataset") {
+                Some(AttributeValue::Text(name)) => Some(name.as_str()),
+                _ => None,
+            }
         }));
         assert_eq!(closed.unseen.unheard.is_empty().then_some(bounds), expected, "{response}");
     }

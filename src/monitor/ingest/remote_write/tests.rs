@@ -563,7 +563,7 @@ fn only_remote_write_version_1_is_accepted() {
 /// Creates a monitor with a single window that covers all time.
 fn monitor_started_at(first: UnixMillis) -> Monitor {
     let parameters = MonitorParameters {
-        rules: Rules::NEWEST,
+        rules: Rules::Three,
         window: Millis::new(u64::MAX),
         ahead: Millis::from_secs(60),
         series_limit: 1_000,
