@@ -193,13 +193,13 @@ impl InProcessCluster {
         let committee = Committee::new(Digest::of(b"cluster"), Epoch::new(1), members).expect("four keys");
         let committee = Arc::new(committee);
         let window = genesis.parameters.window;
+        let start = WindowIndex::from_time(first, window).start(window);
         // The recordings are too short to wait for the first lookback.
-        let started_at =
-            WindowIndex::from_time(first, window).start(window).minus(genesis.parameters.longest_hold);
-        let monitor = Monitor::new(
+        let mut monitor = Monitor::new(
             MonitorParameters::from_cluster_parameters(genesis.rules, &genesis.parameters),
-            started_at,
+            start.minus(genesis.parameters.longest_hold),
         );
+        monitor.close(WindowIndex::from_time(start.minus(window), window)).expect("the window is open");
         let cycle = |index: u16, key: &SecretKey| {
             let config = CycleConfig {
                 former: Vec::new(),

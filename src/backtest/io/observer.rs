@@ -14,7 +14,7 @@ use quorate_documents::{
     policy::{ActionKind, Policy, Statistic},
 };
 use quorate_explain::text::describe_symptom;
-use quorate_plan::{PolicyDecision, PolicyReport};
+use quorate_plan::{HoldReason, PolicyDecision, PolicyReport};
 use quorate_runtime::config_file::suggestion_suffix;
 use quorate_types::{Millis, Quantity, UnixMillis, format_duration};
 
@@ -66,7 +66,13 @@ pub struct RunObserver {
 
 impl RunObserver {
     pub fn record_decisions(&mut self, reports: &[PolicyReport]) {
-        let is_quiet = |decision: &PolicyDecision| matches!(decision, PolicyDecision::Quiet { .. });
+        // A window without a usable reading is no attempt. Every run starts with some.
+        let is_quiet = |decision: &PolicyDecision| {
+            matches!(
+                decision,
+                PolicyDecision::Quiet { .. } | PolicyDecision::Held { why: HoldReason::Unconfirmed }
+            )
+        };
         for PolicyReport { policy, decision } in reports {
             if matches!(decision, PolicyDecision::Fired { .. } | PolicyDecision::TookBack { .. }) {
                 self.planned.insert(policy.clone());

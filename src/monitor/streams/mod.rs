@@ -235,3 +235,14 @@ impl SenderStreams {
         self.streams.len()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{Stream, StreamKey, counter::Counter};
+
+    #[test]
+    fn a_stream_is_no_larger_than_the_docs_state() {
+        let sizes = [size_of::<StreamKey>() + size_of::<Stream>(), size_of::<Counter>()];
+        assert!(sizes[0] <= 104 && sizes[1] <= 256, "{sizes:?}");
+    }
+}

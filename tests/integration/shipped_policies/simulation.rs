@@ -101,6 +101,8 @@ impl ScenarioReplica {
         );
         monitor.set_named_sources(genesis.named_sources().into_iter().cloned().collect());
         monitor.set_selection(Arc::clone(cycle.state().selection()));
+        let window = genesis.parameters.window;
+        monitor.close(WindowIndex::from_time(START_TIME.minus(window), window)).expect("the window is open");
         let mut driver = CycleDriver::new(cycle, DriverStart::default(), START_TIME);
         driver.finish_replay(START_TIME);
         Self {
