@@ -157,7 +157,10 @@ impl ChainWalk<'_> {
             describe_condition(self.policy)
         );
         Obstacle::new((Link::Reading, StepState::Blocked), "undecided", "its metric value is too imprecise", detail)
-            .next("`quorate status --details` shows lost samples, replicas that disagree and wide histogram buckets")
+            .next(
+                "`quorate status --details` shows lost samples, replicas that disagree and wide histogram buckets; after a \
+                 start or a loss, wait for `longest_hold` plus the policy's `over`",
+            )
     }
 
     fn explain_no_finding(&self) -> Box<Obstacle> {

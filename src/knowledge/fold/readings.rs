@@ -144,7 +144,6 @@ impl IndicatorHistory {
         self.last_uncertain = self.last_uncertain.map(resized);
     }
 
-    /// Forgets the interval that earlier rules learned from the merged samples of all senders (FOLD-N10).
     pub(super) fn forget_interval(&mut self) {
         self.distances.clear();
     }
@@ -218,6 +217,11 @@ impl IndicatorHistory {
     /// Stores the export interval that the reports state. It does not shrink during a silence, in which the
     /// slowest sender expires first.
     fn record_interval(&mut self, merged: &MergedIndicator) {
+        // Complete reports show that the current senders have no interval, although an earlier one had.
+        let is_complete = matches!(merged.outcome, MergeOutcome::Value(value) if !value.is_unbounded());
+        if is_complete && merged.is_sampled && merged.interval == Some(Millis::ZERO) {
+            self.forget_interval();
+        }
         let Some(interval) = merged.interval.filter(|interval| *interval > Millis::ZERO) else { return };
         let interval = if merged.is_sampled { interval } else { interval.max(self.learned_interval()) };
         self.distances.clear();

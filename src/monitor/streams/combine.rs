@@ -35,6 +35,8 @@ pub(super) struct SeriesCombiner<'a> {
     increases: IncreasesByAge,
     /// Whether one of the series' senders has exported regularly, even if it has ended since.
     has_regular_sender: bool,
+    /// The time of the newest sample of each recent counter, including those that no longer have a value.
+    recent_times: Vec<UnixMillis>,
 }
 
 impl<'a> SeriesCombiner<'a> {
@@ -50,6 +52,7 @@ impl<'a> SeriesCombiner<'a> {
         let ended = samples.ended.get(&window.key.without_start());
         stream.has_ended |= ended.is_some_and(|ended| ended.to_millis() >= stream.newest);
         self.has_regular_sender |= stream.gaps.interval(window.closing.lookback).is_some();
+        self.recent_times.extend(stream.is_recent_counter(window.closing).then_some(stream.newest));
         // A counter's last increase happened, even if the stream has ended since.
         if is_counted || stream.is_live(window.closing) {
             let freshness = if is_counted || sampled.is_some() {
@@ -131,6 +134,7 @@ impl<'a> SeriesCombiner<'a> {
         self.parts.clear();
         self.increases.clear();
         self.has_regular_sender = false;
+        self.recent_times.clear();
     }
 
     fn newest_level(&self) -> Option<CombinedLevel> {
@@ -171,9 +175,13 @@ impl<'a> SeriesCombiner<'a> {
         // short-lived. So each new stream takes away one of these.
         let is_on_time = |part: &Part<'_>| part.freshness > Freshness::Overdue;
         let is_untried = |part: &Part<'_>| !is_on_time(part) && part.stream.first == part.stream.newest;
-        let appeared = parts.clone().map(|part| part.stream.first).max();
+        // A task that has finished exports a zero, and replaces nothing.
+        let others = parts
+            .clone()
+            .filter(|part| part.stream.first < part.stream.newest || part.level().last != Quantity::ZERO);
+        let appeared = others.clone().map(|part| part.stream.first).max();
         let oldest = parts.clone().filter(|part| is_on_time(part)).map(|part| part.stream.newest).min();
-        let new = parts.clone().filter(|part| is_untried(part) || Some(part.stream.first) > oldest).count();
+        let new = others.filter(|part| is_untried(part) || Some(part.stream.first) > oldest).count();
         let is_candidate =
             |part: &&Part<'_>| is_untried(part) || is_on_time(part) && Some(part.stream.newest) < appeared;
         let mut candidates = Vec::from_iter(parts.clone().filter(is_candidate).map(amount));
@@ -183,17 +191,18 @@ impl<'a> SeriesCombiner<'a> {
     }
 
     /// Returns the longest gap between the newest samples of two senders. Tasks that export once each have no other pace.
-    fn longest_gap_between_senders(&self) -> Millis {
-        let mut times = Vec::from_iter(self.parts.iter().map(|part| part.stream.newest));
+    fn longest_gap_between_senders(&self, lookback: Millis) -> Millis {
+        let mut times = self.recent_times.clone();
         times.sort_unstable();
-        times.array_windows().map(|[one, next]| next.since(*one)).max().unwrap_or(Millis::ZERO)
+        let gaps = times.array_windows().map(|[one, next]| next.since(*one));
+        gaps.filter(|gap| *gap <= lookback).max().unwrap_or(Millis::ZERO)
     }
 
     fn growth(&self, closing: &Closing<'_>, freshness: Freshness, has_values: bool) -> CombinedValue {
         let newest = self.parts.iter().map(|part| part.stream.newest).max().unwrap_or_default();
         let newest_window = WindowIndex::from_time(newest, closing.length).start(closing.length);
         let expects_next_task = freshness == Freshness::Overdue
-            && !is_overdue(closing.end().since(newest), self.longest_gap_between_senders());
+            && !is_overdue(closing.end().since(newest), self.longest_gap_between_senders(closing.lookback));
         let mut growth = CombinedGrowth::default();
         let mut certain = Amount::default();
         let mut doubtful = Amount::default();

@@ -89,7 +89,7 @@ impl Counter {
             };
             let gap = time.since(since);
             let is_unusual = match gaps.usual(closing.lookback) {
-                Some(usual) => is_overdue(gap, usual),
+                Some(usual) => is_overdue(gap, window.allow_for_pair(usual)),
                 None => gap > closing.lookback || Some(since) < window.lost_until,
             };
             let covers_outage = is_unusual && since < closing.start() && gap.times(2) > closing.length;

@@ -186,7 +186,9 @@ impl SenderStreams {
         self.streams.retain(|key, stream| {
             // A regular counter shows that its successor is a worker, and not a task that exports once.
             let is_kept = stream.has_total() || stream.is_regular_counter(closing);
-            let is_needed = stream.is_live(closing) || is_kept && stream.newest >= idle_since;
+            let is_needed = stream.is_live(closing)
+                || stream.is_recent_counter(closing)
+                || is_kept && stream.newest >= idle_since;
             if is_needed {
                 buckets += stream.bucket_count();
             } else if stream.has_total() {

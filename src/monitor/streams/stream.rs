@@ -22,6 +22,14 @@ pub(super) struct StreamWindow<'a> {
     pub(super) is_paired: bool,
 }
 
+impl StreamWindow<'_> {
+    /// Returns the gap that a stream with this interval may have after one server of a pair has stopped.
+    pub(super) fn allow_for_pair(&self, interval: Millis) -> Millis {
+        let of_one_server = interval.times(2).min(longest_export_interval(self.closing.lookback));
+        if self.is_paired { interval.max(of_one_server) } else { interval }
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct Stream {
     /// The times of the first and the newest sample, which are zero until there is one.
@@ -127,11 +135,20 @@ impl Stream {
     /// Returns the export interval, once the stream has been watched for long enough to have shown its longest gap.
     pub(super) fn established_interval(&self, window: &StreamWindow<'_>) -> Option<Millis> {
         let closing = window.closing;
-        let is_established = self.gaps.iter().count() == RECENT_GAPS || self.first <= closing.oldest_live();
-        let interval = self.gaps.interval(closing.lookback).filter(|_| is_established)?;
-        // If one server of a pair stops, the gaps may double. That must not look like silence.
-        let of_one_server = interval.times(2).min(longest_export_interval(closing.lookback));
-        Some(if window.is_paired { interval.max(of_one_server) } else { interval })
+        // A task that exports once more as it exits has one short gap, which is no interval.
+        let has_lasted =
+            self.first <= closing.oldest_live() && self.newest.since(self.first).times(2) >= closing.lookback;
+        let is_established = self.gaps.iter().count() == RECENT_GAPS || has_lasted;
+        self.gaps
+            .interval(closing.lookback)
+            .filter(|_| is_established)
+            .map(|interval| window.allow_for_pair(interval))
+    }
+
+    /// Returns whether the stream is a counter whose newest sample may directly precede one that still has a value.
+    pub(super) fn is_recent_counter(&self, closing: &Closing<'_>) -> bool {
+        matches!(self.value, StreamValue::Counter(_))
+            && self.newest >= closing.oldest_live().minus(closing.lookback)
     }
 
     pub(super) fn is_regular_counter(&self, closing: &Closing<'_>) -> bool {

@@ -249,7 +249,7 @@ fn a_value_under_its_old_name_is_doubtful_once_series_are_renamed() {
 
 #[test]
 fn the_increase_of_a_task_lasts_only_while_the_next_task_is_due() {
-    for (exports, lasts) in [(&[45][..], false), (&[5, 45], true)] {
+    for (exports, lasts) in [(&[65][..], false), (&[5, 65], true)] {
         let mut monitor = monitor(100);
         for at in exports {
             send(
@@ -261,7 +261,8 @@ fn the_increase_of_a_task_lasts_only_while_the_next_task_is_due() {
             );
             close(&mut monitor, at / 10);
         }
-        assert_eq!(growth(&close(&mut monitor, 8)).newest == Quantity::ONE, lasts, "{exports:?}");
+        close(&mut monitor, 10);
+        assert_eq!(growth(&close(&mut monitor, 11)).newest == Quantity::ONE, lasts, "{exports:?}");
     }
 }
 
@@ -269,9 +270,11 @@ fn the_increase_of_a_task_lasts_only_while_the_next_task_is_due() {
 fn a_new_sender_makes_only_one_part_of_a_sum_doubtful() {
     let mut monitor = monitor(100);
     let export = |monitor: &mut Monitor, sender: u64, at: u64| {
+        // The senders from 10 on are tasks that have finished.
+        let jobs = if sender < 10 { 30 } else { 0 };
         let mut batch = Batch::default();
         batch.set_context(PointContext { sender: SenderId::new(sender, true), role: PointRole::Exported });
-        let measure = SampleValue::Level(Quantity::from_u64(30));
+        let measure = SampleValue::Level(Quantity::from_u64(jobs));
         let sample = MetricSample {
             kind: MetricKind::Sum,
             start: UnixNanos::ZERO,
@@ -285,7 +288,7 @@ fn a_new_sender_makes_only_one_part_of_a_sum_doubtful() {
     for (sender, at) in [(0, 5), (1, 15), (2, 25), (0, 65), (1, 75), (2, 85)] {
         export(&mut monitor, sender, at);
     }
-    for closed in [export(&mut monitor, 3, 95), close(&mut monitor, 10)] {
+    for closed in [export(&mut monitor, 3, 95), export(&mut monitor, 10, 105), close(&mut monitor, 11)] {
         let SeriesSummary::Combined(series) = &closed.summary.series[&key("jobs")] else {
             panic!("{closed:?}")
         };
@@ -295,4 +298,15 @@ fn a_new_sender_makes_only_one_part_of_a_sum_doubtful() {
             (Quantity::from_u64(120), Some((Quantity::from_u64(30), Quantity::ZERO)))
         );
     }
+}
+
+#[test]
+fn the_gap_before_the_final_export_of_a_task_is_no_interval() {
+    let mut monitor = monitor(100);
+    for at in [5, 25] {
+        send(&mut monitor, SenderId::new(0, true), "depth", (0, at), SampleValue::Level(Quantity::ONE));
+        close(&mut monitor, at / 10);
+    }
+    assert!(close(&mut monitor, 10).summary.series.contains_key(&key("depth")));
+    assert_eq!(monitor.catalog().export_interval(&key("depth")), None);
 }

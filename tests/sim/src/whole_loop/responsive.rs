@@ -265,7 +265,7 @@ impl PolicyContext<'_> {
                 !newest.is_dead && ago(1).is_some_and(|before| newest.completed == before.completed)
             }
             PolicyKind::FewJobs => ago(self.watch.setup.span).is_some_and(|before| {
-                newest.completed - before.completed <= self.watch.low_threshold * 2 / 3
+                (newest.completed - before.completed) * 3 <= self.watch.low_threshold * 2
             }),
             PolicyKind::Failures => {
                 let fails = ago(AGGREGATION_PERIOD / 2)
