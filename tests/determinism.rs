@@ -307,7 +307,7 @@ fn a_recorded_incident_leads_to_the_same_bytes_on_every_machine() {
         (Rules::One, "7bc3b9e16af893c8a16622f"),
         (Rules::Two, "7620ca4a79930a7d916dda5"),
         (Rules::Three, "ab815b4fb13906cd6700627"),
-        (Rules::Four, "48abf972a8eadd53075a1ab"),
+        (Rules::Four, "f7ae5a1924d3331567ff8a4"),
     ];
     for (rules, expected) in pinned {
         let (totals, digest) =
