@@ -153,7 +153,8 @@ pub fn owner_name(number: usize) -> String {
 #[must_use]
 pub fn genesis(window: Millis) -> Genesis {
     Genesis {
-        rules: Rules::NEWEST,
+        // The synthetic reports have the form of these rules. The whole-loop simulation runs rules 4.
+        rules: Rules::Three,
         parameters: Parameters::for_window(window),
         sources: Vec::new(),
         targets: (0..TARGET_NAMES.len()).map(|index| pool_target(index, window)).collect(),
