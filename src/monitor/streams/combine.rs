@@ -175,13 +175,9 @@ impl<'a> SeriesCombiner<'a> {
         // short-lived. So each new stream takes away one of these.
         let is_on_time = |part: &Part<'_>| part.freshness > Freshness::Overdue;
         let is_untried = |part: &Part<'_>| !is_on_time(part) && part.stream.first == part.stream.newest;
-        // A task that has finished exports a zero, and replaces nothing.
-        let others = parts
-            .clone()
-            .filter(|part| part.stream.first < part.stream.newest || part.level().last != Quantity::ZERO);
-        let appeared = others.clone().map(|part| part.stream.first).max();
+        let appeared = parts.clone().map(|part| part.stream.first).max();
         let oldest = parts.clone().filter(|part| is_on_time(part)).map(|part| part.stream.newest).min();
-        let new = others.filter(|part| is_untried(part) || Some(part.stream.first) > oldest).count();
+        let new = parts.clone().filter(|part| is_untried(part) || Some(part.stream.first) > oldest).count();
         let is_candidate =
             |part: &&Part<'_>| is_untried(part) || is_on_time(part) && Some(part.stream.newest) < appeared;
         let mut candidates = Vec::from_iter(parts.clone().filter(is_candidate).map(amount));

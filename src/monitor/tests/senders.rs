@@ -268,10 +268,7 @@ fn the_increase_of_a_task_lasts_only_while_the_next_task_is_due() {
 
 #[test]
 fn a_new_sender_makes_only_one_part_of_a_sum_doubtful() {
-    let mut monitor = monitor(100);
-    let export = |monitor: &mut Monitor, sender: u64, at: u64| {
-        // The senders from 10 on are tasks that have finished.
-        let jobs = if sender < 10 { 30 } else { 0 };
+    let export = |monitor: &mut Monitor, sender: u64, at: u64, jobs: u64| {
         let mut batch = Batch::default();
         batch.set_context(PointContext { sender: SenderId::new(sender, true), role: PointRole::Exported });
         let measure = SampleValue::Level(Quantity::from_u64(jobs));
@@ -285,18 +282,20 @@ fn a_new_sender_makes_only_one_part_of_a_sum_doubtful() {
         monitor.ingest(&batch, time(at));
         close(monitor, at / 10)
     };
-    for (sender, at) in [(0, 5), (1, 15), (2, 25), (0, 65), (1, 75), (2, 85)] {
-        export(&mut monitor, sender, at);
-    }
-    for closed in [export(&mut monitor, 3, 95), export(&mut monitor, 10, 105), close(&mut monitor, 11)] {
-        let SeriesSummary::Combined(series) = &closed.summary.series[&key("jobs")] else {
-            panic!("{closed:?}")
-        };
-        let CombinedValue::Level(level) = series.value else { panic!("{series:?}") };
-        assert_eq!(
-            (level.last, level.doubt),
-            (Quantity::from_u64(120), Some((Quantity::from_u64(30), Quantity::ZERO)))
-        );
+    // A process that has just restarted often has no jobs yet.
+    for first_value in [30, 0] {
+        let mut monitor = monitor(100);
+        for (sender, at) in [(0, 5), (1, 15), (2, 25), (0, 65), (1, 75), (2, 85)] {
+            export(&mut monitor, sender, at, 30);
+        }
+        for closed in [export(&mut monitor, 3, 95, first_value), close(&mut monitor, 10)] {
+            let SeriesSummary::Combined(series) = &closed.summary.series[&key("jobs")] else {
+                panic!("{closed:?}")
+            };
+            let CombinedValue::Level(level) = series.value else { panic!("{series:?}") };
+            assert_eq!(level.last, Quantity::from_u64(90 + first_value));
+            assert_eq!(level.doubt, Some((Quantity::from_u64(30), Quantity::ZERO)));
+        }
     }
 }
 
