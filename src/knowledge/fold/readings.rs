@@ -173,7 +173,7 @@ impl IndicatorHistory {
         parameters: &Parameters,
     ) -> IndicatorReading {
         if finality == Finality::Confirmed {
-            self.record_interval(merged);
+            self.record_interval(merged, parameters);
         }
         let last = self.values.back().map(|last| (last.value, last.window.end_time(parameters.window)));
         let age = last.map(|(_, since)| window.end_time(parameters.window).since(since));
@@ -216,14 +216,18 @@ impl IndicatorHistory {
 
     /// Stores the export interval that the reports state. It does not shrink during a silence, in which the
     /// slowest sender expires first.
-    fn record_interval(&mut self, merged: &MergedIndicator) {
-        // Complete reports show that the current senders have no interval, although an earlier one had.
+    fn record_interval(&mut self, merged: &MergedIndicator, parameters: &Parameters) {
+        let Some(stated) = merged.interval else { return };
+        let known = self.learned_interval();
         let is_complete = matches!(merged.outcome, MergeOutcome::Value(value) if !value.is_unbounded());
-        if is_complete && merged.is_sampled && merged.interval == Some(Millis::ZERO) {
-            self.forget_interval();
-        }
-        let Some(interval) = merged.interval.filter(|interval| *interval > Millis::ZERO) else { return };
-        let interval = if merged.is_sampled { interval } else { interval.max(self.learned_interval()) };
+        let interval = if stated > Millis::ZERO {
+            if merged.is_sampled { stated } else { stated.max(known) }
+        } else if is_complete && merged.is_sampled && known > Millis::ZERO {
+            // The regular senders have ended, and their successors may be slower.
+            known.max(longest_export_interval(parameters.longest_hold))
+        } else {
+            return;
+        };
         self.distances.clear();
         self.distances.push_back(interval.as_millis());
     }
@@ -241,6 +245,8 @@ impl IndicatorHistory {
             (Some(_), [_, _, longest]) if exports == Millis::ZERO => {
                 longest_export_interval(parameters.longest_hold).max(*longest)
             }
+            // One long gap after regular exports was an outage. Two show that only tasks are left.
+            (Some(Silence::NoSamples), [_, median, longest]) if *median > parameters.longest_hold => *longest,
             // A counter may rise less often than it is exported. The median ignores the gap of one incident.
             (Some(Silence::NoIncrease), [median] | [median, _] | [_, median, _])
                 if exports > Millis::ZERO =>
@@ -383,6 +389,43 @@ mod tests {
         assert_eq!(inactive_windows(1_000, Some(Millis::from_secs(200)), WINDOW), Vec::from_iter(50..60));
         let short = inactive_windows(1_000, Some(Millis::from_secs(50)), WINDOW);
         assert_eq!(short, Vec::from_iter([5, 11, 17, 23, 29].into_iter().chain(35..60)));
+    }
+
+    /// Returns the interval of the silence that follows samples in these windows, each with the interval that its
+    /// reports state, in seconds.
+    fn interval_of_silence_after(samples: &[(u64, u64)]) -> u64 {
+        let condition = Condition::Absence { after_milli_intervals: 2_000 };
+        let policy = Policy { condition, ..policy_without_action("jobs") };
+        let genesis = Genesis { policies: vec![policy], ..genesis(Rules::Four) };
+        let usage = super::indicator_usages(&genesis).next().expect("the policy has an indicator");
+        let mut history = IndicatorHistory::default();
+        for (window, interval) in samples {
+            let merged = super::MergedIndicator {
+                outcome: MergeOutcome::Value(Interval::point(Quantity::ONE)),
+                is_sampled: true,
+                interval: Some(Millis::from_secs(*interval)),
+                increases: Vec::new(),
+            };
+            history.read(
+                (WindowIndex::new(*window), Finality::Confirmed),
+                &merged,
+                usage,
+                &genesis.parameters,
+            );
+        }
+        history.usual_interval(usage, &genesis.parameters).as_millis() / 1_000
+    }
+
+    /// Checks rule FOLD-R10.
+    #[test]
+    fn an_outage_before_a_new_sender_is_not_the_usual_interval() {
+        assert_eq!(interval_of_silence_after(&[(1, 10), (2, 10), (3, 10), (363, 0)]), 60);
+    }
+
+    /// Checks rule FOLD-R10.
+    #[test]
+    fn tasks_that_follow_a_regular_sender_set_their_own_interval() {
+        assert_eq!(interval_of_silence_after(&[(1, 10), (2, 10), (32, 0), (72, 0)]), 400);
     }
 
     /// Checks rule FOLD-F1.
