@@ -40,6 +40,11 @@ impl ChainWalk<'_> {
             }
             Loss::NeverRead | Loss::Unusable | Loss::Unknown { .. } => is_quiet || is_unconfirmed,
             Loss::Imprecise => is_quiet,
+            // Between the first two samples, a missing interval is normal.
+            Loss::StoppedWithoutInterval(since) => {
+                is_quiet
+                    && self.window_end().since(since) > self.cycle.state().genesis().parameters.longest_hold
+            }
         };
         if let Some(lost) = self.lost_input().filter(is_first_obstacle) {
             if lost.loss == Loss::Imprecise {

@@ -31,6 +31,8 @@ pub(super) enum Loss {
     SourceSilent(UnixMillis),
     /// The series has had no samples since this time, and this process has not seen whether it should have any.
     StoppedBeforeStart(UnixMillis),
+    /// The series has had no samples since this time, and had too few to show how long its gaps usually are.
+    StoppedWithoutInterval(UnixMillis),
     /// Samples may have been lost on their way.
     Unknown {
         has_had_data: bool,
@@ -110,6 +112,11 @@ impl<'a> ChainWalk<'a> {
                 let has_had_data = self.cycle.state().has_had_value(index) || has_source();
                 return Some(Loss::Unknown { has_had_data });
             }
+            IndicatorReading::NoSamples { since: Some(since), learned_interval_ms: 0 }
+                if matches!(self.policy.condition, Condition::Absence { .. }) && self.tracks_senders() =>
+            {
+                return Some(Loss::StoppedWithoutInterval(since));
+            }
             IndicatorReading::NoSamples { since: Some(_), .. } if watches_silence => return None,
             // Replicas derive these series only for the data sets that have recent events.
             IndicatorReading::NoSamples { .. } if indicator.selector.name.starts_with("lineage.") => {
@@ -167,6 +174,10 @@ impl<'a> ChainWalk<'a> {
 
     pub(super) const fn watches_silence(&self) -> bool {
         self.policy.condition.watches_silence()
+    }
+
+    pub(super) fn tracks_senders(&self) -> bool {
+        self.cycle.state().genesis().rules.tracks_senders()
     }
 
     const fn sizes_a_pool(&self) -> bool {
@@ -249,6 +260,12 @@ impl<'a> ChainWalk<'a> {
                 let detail = format!("no samples of {series} since {}", format_date(since));
                 blocked("no_samples", "its metric has not arrived since the replica started", detail)
                     .next("unless the metric only reports events, check the engine's exporter and the relay")
+            }
+            Loss::StoppedWithoutInterval(since) => {
+                let detail = format!("no samples of {series} since {}", format_date(since));
+                blocked("learning", "its series stopped before its interval was known", detail).next(
+                    "check the engine's exporter; if such gaps are usual, give a duration, as in `absent = \"2h\"`",
+                )
             }
             Loss::Unknown { .. } => blocked(
                 "unknown",

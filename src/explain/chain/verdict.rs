@@ -198,9 +198,13 @@ impl ChainWalk<'_> {
             Loss::SourceSilent(since) if self.acts_on_silence_since(since) => {
                 Verdict::Blind { would_act: true }
             }
-            Loss::Stopped(_) | Loss::SourceSilent(_) if !would_act() => Verdict::NoData,
+            Loss::Stopped(_) | Loss::SourceSilent(_) | Loss::StoppedWithoutInterval(_) if !would_act() => {
+                Verdict::NoData
+            }
             Loss::Unusable | Loss::Unknown { has_had_data: false } => Verdict::Blind { would_act: false },
-            Loss::Stopped(_) | Loss::SourceSilent(_) => Verdict::Blind { would_act: true },
+            Loss::Stopped(_) | Loss::SourceSilent(_) | Loss::StoppedWithoutInterval(_) => {
+                Verdict::Blind { would_act: true }
+            }
             Loss::Unknown { .. } | Loss::Imprecise => Verdict::Blind { would_act: would_act() },
         };
         let mut obstacle = walk.loss_obstacle(&lost);
@@ -208,7 +212,10 @@ impl ChainWalk<'_> {
             obstacle.summary = format!("it depends on {}, and {}", walk.policy.name, obstacle.summary);
         }
         let mut judgement = Judgement::new(verdict, Some(obstacle));
-        if let Loss::Stopped(since) | Loss::SourceSilent(since) | Loss::StoppedBeforeStart(since) = lost.loss
+        if let Loss::Stopped(since)
+        | Loss::SourceSilent(since)
+        | Loss::StoppedBeforeStart(since)
+        | Loss::StoppedWithoutInterval(since) = lost.loss
         {
             judgement.since = Some(since);
         }
