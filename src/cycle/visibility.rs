@@ -119,6 +119,12 @@ pub fn undecided_reason(policy: &Policy, reading: IndicatorReading) -> Option<Un
         return (reading == IndicatorReading::Unknown).then_some(UndecidedReason::Unknown);
     };
     let is_too_wide = match &policy.condition {
+        // A sum stays a lower bound for its whole period, and is conclusive while that bound is high enough.
+        Condition::Threshold { side: ThresholdSide::Below, enter, .. }
+            if policy.over.is_some() && value.low > *enter =>
+        {
+            false
+        }
         // A lower bound can never prove that the value is below a threshold.
         Condition::Threshold { side: ThresholdSide::Below, .. }
             if value.is_unbounded()
@@ -158,6 +164,27 @@ mod tests {
             let condition = Condition::Threshold { side, enter, leave, hold: Millis::ZERO };
             let policy = Policy { condition, ..policy_without_action("pollers") };
             assert_eq!(undecided_reason(&policy, reading).is_some(), is_blind, "{side:?}");
+        }
+    }
+
+    #[test]
+    fn a_sum_with_enough_events_is_conclusive_although_it_is_a_lower_bound() {
+        let bound = Quantity::from_i64(5);
+        let condition = Condition::Threshold {
+            side: ThresholdSide::Below,
+            enter: bound,
+            leave: bound,
+            hold: Millis::ZERO,
+        };
+        let policy =
+            Policy { condition, over: Some(Millis::from_secs(3_600)), ..policy_without_action("jobs") };
+        for (events, is_blind) in [(5, true), (6, false)] {
+            let sum = Interval::point(Quantity::from_i64(events)).without_upper_bound();
+            assert_eq!(
+                undecided_reason(&policy, IndicatorReading::Fresh(sum)).is_some(),
+                is_blind,
+                "{events}"
+            );
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::{
     text::describe_symptom,
 };
 use quorate_documents::{
-    finding::{Certainty, Finding, Symptom},
+    finding::{Certainty, Finding, Interval, Symptom},
     plan::DesiredState,
     policy::{
         ActionKind, Condition, PolicyAction, SuccessCriterion, TargetKind, ThresholdSide, split_instance_name,
@@ -63,6 +63,8 @@ pub(crate) struct Judgement {
     pub(crate) since: Option<UnixMillis>,
     /// Whether the missing series is sampled less often than values are held, so that long gaps are usual.
     pub(crate) has_rare_samples: bool,
+    /// Whether the reading is only a bound, as it is for one lookback after every start.
+    pub(crate) has_only_a_bound: bool,
     pub(crate) obstacle: Option<Box<Obstacle>>,
     /// The problems that cause this state if they exist.
     pub(crate) causes: Vec<ProblemKey>,
@@ -76,6 +78,7 @@ impl Judgement {
             verdict,
             since: None,
             has_rare_samples: false,
+            has_only_a_bound: false,
             obstacle,
             causes: Vec::new(),
             consequences: Vec::new(),
@@ -221,6 +224,9 @@ impl ChainWalk<'_> {
         }
         judgement.has_rare_samples =
             matches!(lost.reading, IndicatorReading::NoSamples { since: Some(_), learned_interval_ms: 0 });
+        judgement.has_only_a_bound = lost.loss == Loss::Imprecise
+            && self.tracks_senders()
+            && lost.reading.value().is_some_and(Interval::is_unbounded);
         if let Some(source) = &lost.indicator.selector.source {
             let kinds = [ProblemKind::SourceUnreadable, ProblemKind::SourceSilent, ProblemKind::SourceLoss];
             judgement.causes.extend(kinds.map(|kind| kind.about(Subject::Source(source.to_string()))));

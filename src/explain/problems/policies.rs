@@ -101,6 +101,8 @@ impl PolicyState {
         let uncertified = track(&mut self.uncertified_since, verdict == Verdict::Uncertified, now);
         let usual_gap = if judgement.has_rare_samples {
             page_after
+        } else if judgement.has_only_a_bound {
+            parameters.longest_hold.plus(parameters.window.times(MIN_WINDOWS_WITHOUT_DATA))
         } else {
             parameters.window.times(MIN_WINDOWS_WITHOUT_DATA)
         };
