@@ -377,3 +377,13 @@ FLEET_SITUATIONS = [
         arrange=lambda world: world.stop("agent"),
     ),
 ]
+
+
+def send_one_sample(world):
+    world.post("jobs", [{"name": "brief", "at_ms": int(time.time() * 1000), "value": 1, "kind": "gauge"}])
+
+
+ABSENCE_SITUATIONS = [
+    Situation("a series has never been sent", ["warning no_data brief"]),
+    blind("brief", "brief", "a series stops before its interval is known", arrange=send_one_sample),
+]

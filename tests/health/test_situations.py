@@ -14,6 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from rig import RigError, eventually, fetch
 from situations import (
+    ABSENCE_SITUATIONS,
     FLEET_SITUATIONS,
     SERIES_SITUATIONS,
     SITUATIONS,
@@ -167,6 +168,7 @@ CLUSTERS = [
     ("four replicas", read_policies("policies.toml"), SITUATIONS, 4),
     ("a fleet", read_policies("fleet.toml"), FLEET_SITUATIONS, 1),
     *map(series_cluster, (1, 2, 3, 4)),
+    ("an absence", read_policies("absence.toml"), ABSENCE_SITUATIONS, 1),
 ]
 
 
