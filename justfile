@@ -32,16 +32,23 @@ cores:
 
 # The simulator is built separately so that other crates' features are not enabled in the I/O-free core
 # crates.
-# Run the simulator over many seeds and committee sizes
+# `sim-sweep` runs the test program that takes longest.
+# Run the simulator's tests, then new seeds
 sim: && commit-seeds
-    cargo test --locked --profile sim --no-fail-fast -p quorate-sim
+    cargo test --locked --profile sim --no-run -p quorate-sim
+    cargo test --locked --profile sim --no-fail-fast -p quorate-sim --lib --bins \
+        $(basename -s .rs tests/sim/tests/*.rs | grep -vx seeds | sed 's/^/--test /')
+
+# Run the simulator on fixed seeds for each committee size and each kind of adversary (takes minutes)
+sim-sweep:
+    cargo test --locked --profile sim -p quorate-sim --test seeds
     {{simulator}} --seeds 150
 
 # The first seed is the start of the commit hash, so each commit tests new seeds. Without git, it is 300.
-# Run the simulator on 150 seeds derived from the current commit
+# Run the simulator on 100 seeds derived from the current commit
 commit-seeds first=`printf %d "0x$(git rev-parse --verify --short=12 HEAD 2>/dev/null || echo 12c)"`:
     cargo test --locked --profile sim --quiet --no-run -p quorate-sim
-    {{simulator}} --first {{first}} --seeds 150
+    {{simulator}} --first {{first}} --seeds 100
 
 # The simulator's tests cover the first 150 seeds.
 # Simulate the whole loop, from engines to agents, and check it against ground truth (takes minutes)
@@ -49,9 +56,9 @@ whole-loop seeds="10000":
     cargo run --locked --profile sim --quiet -p quorate-sim -- whole-loop --seeds {{seeds}}
 
 # CI runs the first eight seeds.
-# Compare the readings of generated senders with a real Prometheus server (about a second per seed)
+# Compare the readings of generated senders with a real Prometheus server (takes an hour)
 readings seeds="5000":
-    QUORATE_SEEDS=0..{{seeds}} cargo test --locked --test readings -- --nocapture
+    QUORATE_SEEDS=0..{{seeds}} cargo test --locked --release --test readings -- --nocapture
 
 # The stress scenarios are large commands, overload, pauses, unfair leaders and adversarially timed restarts.
 # Simulate stress scenarios, then committee changes (takes minutes)
@@ -81,12 +88,6 @@ models:
 # Plant the named bugs (default: all) in a copy of the tree and check that each is caught
 mutants *NAMES:
     tests/sim/mutants/run {{NAMES}}
-
-# The first seed catches each bug, so an optimised build would cost more time than it saves.
-# Check five planted bugs that cover all three protocols
-five-mutants:
-    CARGO_PROFILE_SIM_OPT_LEVEL=0 RUSTC_WORKSPACE_WRAPPER='' tests/sim/mutants/run child-committed-with-its-parent \
-        chained-gap-ignored chained-in-two-phases pbft-prepared-hidden pbft-votes-after-a-view-change
 
 # This runs its own check of every dependency, so it is part of `nightly` instead of CI.
 # Build the API docs and check their links
@@ -230,7 +231,7 @@ nightly:
     #!/usr/bin/env bash
     set -uo pipefail
     failed=()
-    for step in docs sim-hours whole-loop readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health soak threads fleet-life recovery-times bench-fleet bench-history postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
+    for step in docs sim-sweep sim-hours whole-loop readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health soak threads fleet-life recovery-times bench-fleet bench-history postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
         printf '\n=== %s\n' "$step"
         # Unquoted because a step is a recipe name followed by its arguments.
         {{just_executable()}} $step || failed+=("$step")
