@@ -303,13 +303,9 @@ fn readings_contain_the_true_value_and_are_decisive() {
     println!("{} firings were compared with a backtest", score.compared_firings);
     assert!(
         score.violations.is_empty(),
-        "{} violations:
-{}",
+        "{} violations:\n{}",
         score.violations.len(),
-        score.violations.join(
-            "
-"
-        )
+        score.violations.join("\n")
     );
     assert!(checked > 0);
     assert!(u64::from(exact_levels) * 100 >= u64::from(settled_levels) * 99);

@@ -66,6 +66,18 @@ fn track(since: &mut Option<Millis>, applies: bool, now: Millis) -> Millis {
     time_between(since.unwrap_or(now), now)
 }
 
+/// Returns for how long a healthy policy may lack data in the way that `judgement` describes.
+const fn usual_gap(judgement: &Judgement, review: Review<'_>) -> Millis {
+    let restart = review.parameters.window.times(MIN_WINDOWS_WITHOUT_DATA);
+    if judgement.has_rare_samples {
+        review.page_after
+    } else if judgement.has_only_a_bound {
+        review.parameters.longest_hold.plus(restart)
+    } else {
+        restart
+    }
+}
+
 impl PolicyState {
     pub(super) const fn has_incident(&self) -> bool {
         self.incident.is_some()
@@ -99,13 +111,7 @@ impl PolicyState {
         }
         let (without_data, blind) = self.track_missing_data(&judgement, review);
         let uncertified = track(&mut self.uncertified_since, verdict == Verdict::Uncertified, now);
-        let usual_gap = if judgement.has_rare_samples {
-            page_after
-        } else if judgement.has_only_a_bound {
-            parameters.longest_hold.plus(parameters.window.times(MIN_WINDOWS_WITHOUT_DATA))
-        } else {
-            parameters.window.times(MIN_WINDOWS_WITHOUT_DATA)
-        };
+        let usual_gap = usual_gap(&judgement, review);
         let kind = match verdict {
             // Lost data is no recovery, so the symptom stays listed until the loss itself pages.
             Verdict::Blind { would_act: true } if was_unanswered && blind < page_after => return,
