@@ -84,7 +84,7 @@ use reports::DoubleReportDetector;
 pub use signing_records::SigningRecord;
 use signing_records::{SigningRecords, SigningStatus};
 use submissions::PlanSubmission;
-pub use visibility::{TelemetryProblemTracker, UndecidedReason, undecided_reason};
+pub use visibility::{TelemetryProblemTracker, UndecidedReason, straddles_threshold, undecided_reason};
 
 /// The configuration that a replica needs to run the control cycle.
 #[derive(Clone, Debug)]

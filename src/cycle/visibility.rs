@@ -135,8 +135,8 @@ pub fn undecided_reason(policy: &Policy, reading: IndicatorReading) -> Option<Un
         }
         // After one loss, a count over a period is only a lower bound for that whole period, but it still
         // includes all new events.
-        Condition::Threshold { enter, .. } => {
-            policy.over.is_none() && value.low < *enter && *enter < value.high
+        Condition::Threshold { .. } => {
+            (policy.over.is_none() || !value.is_unbounded()) && straddles_threshold(policy, value)
         }
         Condition::Capacity(_)
         | Condition::Goal(_)
@@ -148,6 +148,18 @@ pub fn undecided_reason(policy: &Policy, reading: IndicatorReading) -> Option<Un
         Condition::Absence { .. } | Condition::Inactivity { .. } | Condition::Conservation { .. } => false,
     };
     is_too_wide.then_some(UndecidedReason::Range(value))
+}
+
+/// Returns whether some values in the range meet the policy's threshold and others do not.
+#[must_use]
+pub fn straddles_threshold(policy: &Policy, value: Interval) -> bool {
+    let Condition::Threshold { side, enter, .. } = policy.condition else { return false };
+    match side {
+        // A histogram bucket that ends at the threshold lies on one side of it.
+        _ if policy.indicator.statistic.quantile().is_some() => value.low < enter && enter < value.high,
+        ThresholdSide::Above => value.low < enter && enter <= value.high,
+        ThresholdSide::Below => value.low <= enter && enter < value.high,
+    }
 }
 
 #[cfg(test)]
@@ -185,6 +197,27 @@ mod tests {
                 is_blind,
                 "{events}"
             );
+        }
+    }
+
+    #[test]
+    fn a_range_that_reaches_the_threshold_is_undecided_with_or_without_a_period() {
+        let range = Interval { low: Quantity::ZERO, median: Quantity::ZERO, high: Quantity::from_i64(5) };
+        for (side, bound, is_blind) in [
+            (ThresholdSide::Above, 0, false),
+            (ThresholdSide::Above, 3, true),
+            (ThresholdSide::Above, 5, true),
+            (ThresholdSide::Above, 6, false),
+            (ThresholdSide::Below, 0, true),
+            (ThresholdSide::Below, 5, false),
+        ] {
+            for over in [None, Some(Millis::from_secs(60))] {
+                let enter = Quantity::from_i64(bound);
+                let condition = Condition::Threshold { side, enter, leave: enter, hold: Millis::ZERO };
+                let policy = Policy { condition, over, ..policy_without_action("jobs") };
+                let reason = undecided_reason(&policy, IndicatorReading::Fresh(range));
+                assert_eq!(reason.is_some(), is_blind, "{side:?} {bound} over {over:?}");
+            }
         }
     }
 }

@@ -11,6 +11,7 @@ use crate::{
         format_time,
     },
 };
+use quorate_cycle::straddles_threshold;
 use quorate_documents::{
     finding::Symptom,
     governance::Schedule,
@@ -183,11 +184,7 @@ impl ChainWalk<'_> {
             );
         }
         let comparison = match (condition, reading.value()) {
-            (Condition::Threshold { enter, .. }, Some(value))
-                if value.low < *enter && *enter < value.high =>
-            {
-                return self.undecided();
-            }
+            (_, Some(value)) if straddles_threshold(self.policy, value) => return self.undecided(),
             (Condition::Threshold { side: ThresholdSide::Above, enter, .. }, Some(value))
                 if value.low >= *enter =>
             {
