@@ -383,7 +383,22 @@ def send_one_sample(world):
     world.post("jobs", [{"name": "brief", "at_ms": int(time.time() * 1000), "value": 1, "kind": "gauge"}])
 
 
+def raise_total_once(world):
+    world.total += 1
+
+
 ABSENCE_SITUATIONS = [
-    Situation("a series has never been sent", ["warning no_data brief"]),
-    blind("brief", "brief", "a series stops before its interval is known", arrange=send_one_sample),
+    Situation("no series has been sent or has risen", ["warning no_data brief", "warning no_data hung"]),
+    Situation(
+        "a series stops before its interval is known",
+        ["page policy_blind brief", "warning no_data hung"],
+        {"QuoratePolicyBlind"},
+        arrange=send_one_sample,
+    ),
+    Situation(
+        "a counter rises only once",
+        ["page policy_blind hung", "page policy_blind brief"],
+        {"QuoratePolicyBlind"},
+        arrange=raise_total_once,
+    ),
 ]

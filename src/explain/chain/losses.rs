@@ -113,7 +113,7 @@ impl<'a> ChainWalk<'a> {
                 return Some(Loss::Unknown { has_had_data });
             }
             IndicatorReading::NoSamples { since: Some(since), learned_interval_ms: 0 }
-                if matches!(self.policy.condition, Condition::Absence { .. }) && self.tracks_senders() =>
+                if watches_silence && self.tracks_senders() =>
             {
                 return Some(Loss::StoppedWithoutInterval(since));
             }
@@ -262,10 +262,15 @@ impl<'a> ChainWalk<'a> {
                     .next("unless the metric only reports events, check the engine's exporter and the relay")
             }
             Loss::StoppedWithoutInterval(since) => {
-                let detail = format!("no samples of {series} since {}", format_date(since));
-                blocked("learning", "its series stopped before its interval was known", detail).next(
-                    "check the engine's exporter; if such gaps are usual, give a duration, as in `absent = \"2h\"`",
-                )
+                let (missing, key) = if matches!(self.policy.condition, Condition::Absence { .. }) {
+                    ("samples", "absent")
+                } else {
+                    ("increase", "inactive")
+                };
+                let detail = format!("no {missing} of {series} since {}", format_date(since));
+                blocked("learning", "its series stopped before its interval was known", detail).next(format!(
+                    "check the engine; if such gaps are usual, give a duration, as in `{key} = \"2h\"`"
+                ))
             }
             Loss::Unknown { .. } => blocked(
                 "unknown",
