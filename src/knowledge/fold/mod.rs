@@ -111,7 +111,8 @@
 //!   policy's own duration, or else the export interval. For `inactive`, the latter is raised to the median of the
 //!   last three gaps between increases, and is unknown until there is one. Without an export interval, it is the
 //!   longest of the last three gaps between values, and at least two thirds of the lookback. The same holds for
-//!   `absent` if two of these gaps exceed the lookback. When only senders without an interval are left, the last
+//!   `absent` if two of these gaps exceed the lookback, up to three times their median.
+//!   When only senders without an interval are left, the last
 //!   export interval is raised to two thirds of the lookback.
 //!
 //! # Plans

@@ -31,6 +31,9 @@ const MAX_STORED_INTERVALS: usize = 8;
 /// successive changes, which is enough to distinguish a trend from noise (FOLD-E3).
 pub(super) const MAX_RECENT_VALUES: usize = 4;
 
+/// The largest ratio of a usual gap between tasks to the median one. A longer gap was an outage.
+const MAX_GAP_RATIO: u64 = 3;
+
 /// Treats a counter that did not increase as having no samples (FOLD-R8).
 pub(super) fn treat_zero_increase_as_no_samples(increase: MergeOutcome) -> MergeOutcome {
     match increase {
@@ -245,8 +248,10 @@ impl IndicatorHistory {
             (Some(_), [_, _, longest]) if exports == Millis::ZERO => {
                 longest_export_interval(parameters.longest_hold).max(*longest)
             }
-            // One long gap after regular exports was an outage. Two show that only tasks are left.
-            (Some(Silence::NoSamples), [_, median, longest]) if *median > parameters.longest_hold => *longest,
+            // One long gap after regular exports was an outage. Two show that only tasks are left, or a crash loop.
+            (Some(Silence::NoSamples), [_, median, longest]) if *median > parameters.longest_hold => {
+                (*longest).min(median.times(MAX_GAP_RATIO))
+            }
             // A counter may rise less often than it is exported. The median ignores the gap of one incident.
             (Some(Silence::NoIncrease), [median] | [median, _] | [_, median, _])
                 if exports > Millis::ZERO =>
@@ -420,6 +425,7 @@ mod tests {
     #[test]
     fn an_outage_before_a_new_sender_is_not_the_usual_interval() {
         assert_eq!(interval_of_silence_after(&[(1, 10), (2, 10), (3, 10), (363, 0)]), 60);
+        assert_eq!(interval_of_silence_after(&[(2, 10), (3, 10), (363, 0), (373, 0)]), 300);
     }
 
     /// Checks rule FOLD-R10.
