@@ -32,12 +32,11 @@ cores:
 
 # The simulator is built separately so that other crates' features are not enabled in the I/O-free core
 # crates.
-# `sim-sweep` runs the test program that takes longest.
+# `sim-sweep` runs the three tests that take longest.
 # Run the simulator's tests, then new seeds
 sim: && commit-seeds
-    cargo test --locked --profile sim --no-run -p quorate-sim
-    cargo test --locked --profile sim --no-fail-fast -p quorate-sim --lib --bins \
-        $(basename -s .rs tests/sim/tests/*.rs | grep -vx seeds | sed 's/^/--test /')
+    cargo test --locked --profile sim --no-fail-fast -p quorate-sim -- \
+        --skip f_adversaries_of_any_one_kind --skip large_committees --skip in_pbft_no_new_view
 
 # Run the simulator on fixed seeds for each committee size and each kind of adversary (takes minutes)
 sim-sweep:
