@@ -12,7 +12,8 @@ use super::{
     responsive::{PIPELINE_LATENCY, PolicyContext},
     scenario::LoopScenario,
     status::{LoopStatus, OVERDUE_THRESHOLD, PAGE_AFTER},
-    time::{LOOKBACK, Seconds},
+    time::{LOOKBACK, Seconds, WINDOW},
+    truth::EngineTruth,
 };
 use quorate_explain::problems::{Problem, ProblemKind, ServiceLevel, Severity, merge};
 
@@ -77,8 +78,17 @@ pub(super) fn is_for_imprecise_reading(
             scenario.engines[watch.engine].longest_gap()
         };
         let is_new = now < watch.wanted.start + LOOKBACK + delay + PIPELINE_LATENCY;
-        let counts =
-            watch.kind.sizes_a_pool() || matches!(watch.kind, PolicyKind::FewJobs | PolicyKind::Stall);
+        let may_have_few_jobs = || {
+            let end = now.saturating_sub(PIPELINE_LATENCY) / WINDOW * WINDOW;
+            let counted = end.saturating_sub(watch.wanted.start + LOOKBACK).min(watch.setup.span);
+            let truth = EngineTruth::new(scenario, ledger, watch.engine, None);
+            truth
+                .exported_events(end, counted, |measured| measured.completed)
+                .may_be_at_most(watch.low_threshold)
+        };
+        let counts = watch.kind.sizes_a_pool()
+            || watch.kind == PolicyKind::Stall
+            || watch.kind == PolicyKind::FewJobs && may_have_few_jobs();
         // Each new sender makes a sum of up-down counters a range, so a long deploy does so throughout.
         let is_deploying = scenario.engines[watch.engine].has_up_down_counters
             && watch.kind.metrics()[0].is_level()

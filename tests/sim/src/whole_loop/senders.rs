@@ -111,6 +111,12 @@ impl ExportSettings {
         (interval / servers).saturating_sub(self.jitter(interval)).max(1)
     }
 
+    /// Returns a lower bound on the interval in which silence is measured. For a pair, it is that of one server.
+    pub(super) fn silence_interval(&self) -> Seconds {
+        let interval = self.interval_of(self.workers.min(2) - 1);
+        interval.saturating_sub(2 * self.jitter(interval)).max(self.shortest_interval())
+    }
+
     /// Returns the longest time between two consecutive exports of a process.
     pub(super) fn longest_interval(&self) -> Seconds {
         self.interval + self.jitter(self.interval)

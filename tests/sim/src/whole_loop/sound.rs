@@ -94,7 +94,8 @@ impl StatedPlanReason<'_> {
         let check = ReasonCheck { claim: self, exception, truth };
         let truth = &check.truth;
         let interval = scenario.engines[watch.engine].shortest_interval();
-        let allowed = (interval * u64::from(watch.milli_intervals)).div_ceil(1_000);
+        let usual = scenario.engines[watch.engine].silence_interval();
+        let allowed = (usual * u64::from(watch.milli_intervals)).div_ceil(1_000);
         let has_waiting = |end, jobs| truth.level(end, |measured| measured.queue).may_reach(jobs);
         let lacks_pollers =
             |end| truth.level(end, |measured| measured.pollers).may_be_at_most(watch.low_threshold);
