@@ -48,6 +48,7 @@ routes! {
     PROPOSALS = "/v1/proposals", READER_SCOPES;
     PROPOSAL_CHECK = "/v1/proposals/check", READER_SCOPES;
     REMOVED_TARGETS = "/v1/removed-targets", READER_SCOPES;
+    REMOVED_STOPS = "/v1/removed-targets/stops", READER_SCOPES;
     REPLICAS = "/v1/replicas", READER_SCOPES;
     REPLICA_CASE = "/v1/replicas/{replica}/case", READER_SCOPES;
     SERIES = "/v1/series", READER_SCOPES;

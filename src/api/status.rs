@@ -24,7 +24,8 @@ pub use policies::{BlockedPolicyStatus, PoliciesStatus, PolicySignatureStatus, R
 pub use quorate_explain::problems::ServiceLevel;
 pub use sources::{DataGapStatus, QuotaLoss, SourceStatus};
 pub use targets::{
-    AdviceStatus, ApprovalStatus, AwaitedApprovals, PendingAdviceStatus, StopStatus, TargetStatus,
+    AdviceStatus, ApprovalStatus, AwaitedApprovals, PendingAdviceStatus, RemovedStops, StopStatus,
+    TargetStatus,
 };
 pub use vitals::{Vital, VitalKind};
 

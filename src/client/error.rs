@@ -103,16 +103,26 @@ pub enum ClientError {
     ConductNotTracked,
     #[error("new evidence against {0} has cancelled the operators' vote to lift its quarantine")]
     LiftCancelled(ReplicaIndex),
-    /// A stop has failed, or has not taken effect in time. The text names its targets.
+    /// A stop has failed. The text names its targets.
     #[error("NOT stopped: {0}")]
     NotStopped(String, #[source] Box<Self>),
+    /// Replicas have accepted a stop, but no certified head has shown it in time. The text names its targets.
+    #[error("NOT known to be stopped: {0}")]
+    StopUnconfirmed(String, #[source] Box<Self>),
 }
 
 impl ClientError {
-    /// Makes the error state first that these targets are not stopped.
+    /// Makes the error state first that these targets are not stopped, or may not be.
     #[must_use]
     pub fn of_stop(self, targets: &TargetSelection) -> Self {
-        Self::NotStopped(describe_targets(targets), Box::new(self))
+        if matches!(
+            self,
+            Self::Cluster(OperatorClientError::NotCommitted { .. } | OperatorClientError::NoHead)
+        ) {
+            Self::StopUnconfirmed(describe_targets(targets), Box::new(self))
+        } else {
+            Self::NotStopped(describe_targets(targets), Box::new(self))
+        }
     }
 }
 
@@ -129,7 +139,7 @@ impl Diagnosis for ClientError {
     fn kind(&self) -> ErrorKind {
         match self {
             Self::Cluster(error) => error.kind(),
-            Self::NotStopped(_, error) => error.kind(),
+            Self::NotStopped(_, error) | Self::StopUnconfirmed(_, error) => error.kind(),
             Self::Unreadable(..)
             | Self::SessionKey(_)
             | Self::Replica(_)
@@ -161,7 +171,7 @@ impl Diagnosis for ClientError {
         let step = match self {
             Self::Cluster(error) => return error.next_step(),
             Self::NotStopped(_, error) if error.kind() != ErrorKind::Failed => return error.next_step(),
-            Self::NotStopped(..) => STOP_THE_AGENTS,
+            Self::NotStopped(..) | Self::StopUnconfirmed(..) => STOP_THE_AGENTS,
             Self::UnreadableProfile(..) => "see `quorate profile list`",
             Self::KeyRequired => "pass --operator-key, or see `quorate profile --help`",
             Self::NoSigningKey => "pass the flag, or save the key with `quorate profile new`",

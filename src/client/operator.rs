@@ -17,9 +17,9 @@ use crate::{
     AwaitingPlan, ClientError, ClusterAccess, ClusterConnection, Progress, ProgressLevel,
     error::is_unknown_request,
 };
-use quorate_api::RequestEffect;
+use quorate_api::{HeadMark, RequestEffect};
 use quorate_config::signer::Signer;
-use quorate_documents::root::Operator;
+use quorate_documents::{certified::Certified, head::Head, root::Operator};
 use quorate_knowledge::{
     conduct::{Motion, OpenMotion},
     operator_request::{OperatorAction, TargetSelection},
@@ -123,6 +123,18 @@ impl OperatorSession {
         }
     }
 
+    /// Waits for the heads that show a request's effect. They may come from a later epoch than the request.
+    async fn await_heads(&self, marks: &[HeadMark]) -> Result<Vec<Certified<Head>>, ClientError> {
+        let client = &self.replicas.client;
+        let mut root = self.replicas.root.clone();
+        loop {
+            match client.within_epoch(&root, client.await_heads(marks, &root)).await {
+                Ok(heads) => return Ok(heads?),
+                Err(next) => root = *next,
+            }
+        }
+    }
+
     async fn submit_once(&self, request: OperatorAction) -> Result<RequestCommittedEvent, ClientError> {
         let (signed, committed) = self.commit(request).await?;
         let ClusterConnection { client, root, served_by, progress, .. } = &self.replicas;
@@ -132,11 +144,11 @@ impl OperatorSession {
             OperatorAction::Stop { targets, .. }
             | OperatorAction::StopWithDetails { targets, .. }
             | OperatorAction::Resume { targets, .. } => {
-                let heads = client.await_heads(&committed.marks, root).await?;
+                let heads = self.await_heads(&committed.marks).await?;
                 target_mode_lines(&heads, targets)
             }
             OperatorAction::Approve { target, .. } | OperatorAction::Reject { target, .. } => {
-                let heads = client.await_heads(&committed.marks, root).await?;
+                let heads = self.await_heads(&committed.marks).await?;
                 target_mode_lines(&heads, &TargetSelection::These([target.clone()].into()))
             }
             OperatorAction::BindAgent { .. }

@@ -14,6 +14,7 @@
 mod aliases;
 pub mod blocked_policies;
 mod conduct;
+mod confirmations;
 mod driver;
 mod ending;
 mod epoch_chain;
@@ -228,6 +229,8 @@ pub struct Cycle {
     clock: UnixMillis,
     /// The latest timestamp that this replica has signed and submitted since it started.
     last_signed_time: UnixMillis,
+    /// The number of the newest waiting request that this replica has confirmed, and the time at which it did.
+    last_confirmation: (u64, UnixMillis),
     /// The kinds of document that this replica computes but currently does not sign.
     withheld: WithheldEndorsements,
     outputs: VecDeque<CycleOutput>,
@@ -257,6 +260,7 @@ impl Cycle {
             last_certified: (CycleNumber::ZERO, UnixMillis::ZERO),
             clock: UnixMillis::ZERO,
             last_signed_time: UnixMillis::ZERO,
+            last_confirmation: (0, UnixMillis::ZERO),
             withheld: WithheldEndorsements::Nothing,
             outputs: VecDeque::new(),
             committee,
@@ -404,7 +408,7 @@ impl Cycle {
     }
 
     /// Runs the periodic work that is due at local time `now`. It submits this replica's signed clock reading
-    /// if the cluster's agreed time cannot advance without one. It also submits certified plans to consensus;
+    /// if the cluster's agreed time cannot advance without one, and confirms waiting requests. It also submits certified plans to consensus;
     /// replicas take turns at this, to avoid duplicates.
     pub fn run_periodic_work(&mut self, now: UnixMillis) {
         if self.state.should_submit_clock_reading(self.me, self.last_signed_time, now) {
@@ -413,6 +417,7 @@ impl Cycle {
             let signed = tick.sign(&self.committee.domain(0), &self.key);
             self.outputs.push_back(CycleOutput::Submit(ControlCommand::Tick(signed).encode()));
         }
+        self.confirm_waiting_requests(now);
         self.run_periodic_work_without_signing(now);
     }
 

@@ -204,8 +204,21 @@ impl CycleTestCluster {
         self.commit_submitted_commands();
     }
 
-    /// Commits all submitted commands in one block, without duplicates.
+    /// Commits all submitted commands, and then the confirmations of the requests among them.
     fn commit_submitted_commands(&mut self) {
+        self.commit_block();
+        let now = self.cycles[0].state().now().unwrap_or_default();
+        if self.cycles[0].state().due_confirmation(ReplicaIndex::new(0), now).is_some() {
+            for index in 0..4 {
+                self.cycles[index].confirm_waiting_requests(now);
+                self.collect_outputs(index);
+            }
+            self.commit_block();
+        }
+    }
+
+    /// Commits all submitted commands in one block, without duplicates.
+    fn commit_block(&mut self) {
         let mut commands: Vec<EncodedCommand> = Vec::new();
         for output in &mut self.outputs {
             for command in output.submitted.drain(..) {

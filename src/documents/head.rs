@@ -31,7 +31,8 @@ pub const SHARD_TARGETS: usize = 256;
 pub enum Mode {
     /// Apply the plan.
     Act,
-    /// Apply the plan once operators have approved it. Until then, an earlier applied plan stays in effect.
+    /// Do not apply the plan: it lacks approvals or, under rules 4, is no longer valid. An applied plan stays in
+    /// effect, and may be undone.
     Waiting,
     /// Apply no new plan, and keep the current state.
     Hold,

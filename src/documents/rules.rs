@@ -84,7 +84,7 @@ impl Rules {
             Self::One => 10,
             Self::Two => 17,
             Self::Three => 21,
-            Self::Four => 22,
+            Self::Four => 23,
         }
     }
 
@@ -268,6 +268,23 @@ capabilities! {
     /// Heads carry the `stale_after` setting, and the digest of the list of owners, agent keys and labels of
     /// their shard's targets (FOLD-H4).
     heads_carry_rosters since 3;
+
+    // Authority
+
+    /// One function of the state decides whether a plan may be applied or undone, and the fold records who paused
+    /// a target (FOLD-U1 to FOLD-U5).
+    derives_modes since 4;
+    /// A plan that is still valid is not issued again, and one that changed nothing uses no budget (PLAN-42, PLAN-43).
+    budgets_count_changes since 4;
+    /// A policy's `changing_at_once` also limits other plans for its targets (PLAN-44).
+    limits_belong_to_targets since 4;
+    /// The stops of a removed target are kept under its name (FOLD-O29).
+    keeps_stops_by_name since 4;
+    /// A request that grants something waits until replicas confirm that it was committed in time (FOLD-O30).
+    confirms_grants since 4;
+    /// A request about a proposer obeys its operator's scope, and a proposal cannot replace an identical one
+    /// (FOLD-Q11).
+    guards_proposal_requests since 4;
 
     // The fold
 

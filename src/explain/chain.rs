@@ -92,7 +92,8 @@ pub(crate) fn explain(
         ),
         (None, Some(evaluation)) => {
             let mut walk = ChainWalk { cycle, evaluation, local, index, policy, steps: Vec::new() };
-            let obstacle = walk.first_obstacle();
+            let mut obstacle = walk.first_obstacle();
+            obstacle.step.detail.extend(walk.undo_note());
             (walk.steps, obstacle)
         }
     };
@@ -303,6 +304,11 @@ impl ChainWalk<'_> {
             return limit;
         }
         let mut obstacle = holds::obstacle(why, self.policy, action);
+        let state = self.cycle.state();
+        let paused_by = state.genesis().target_index(&action.target).and_then(|index| state.paused_by(index));
+        if let Some(proposal) = paused_by.filter(|_| *why == HoldReason::PausedByHand) {
+            obstacle.step.detail += &format!("; {proposal} paused it");
+        }
         // The planner checks its limits first, but their end leads to no plan if nothing is left to do.
         let is_limit = holds::LIMIT_CHECKS.iter().any(|(link, _)| *link == obstacle.step.link);
         if is_limit && self.symptom().is_some_and(|finding| self.demand(action, finding) == Demand::Met) {

@@ -51,6 +51,9 @@ pub const MAX_TARGET_CHANGE_BYTES: usize = 2_900_000;
 /// enough that an attacker gains nothing by delaying the request. The end of a stop depends on it (FOLD-O26).
 pub const REQUEST_LIFETIME: Millis = Millis::from_secs(300);
 
+/// The refusal of a request whose body another key has already signed. Clients recognize it, and sign again.
+pub const IDENTICAL_REQUEST: &str = "another key has signed an identical request; sign it again";
+
 /// The longest duration of a stop that has an end.
 pub const MAX_STOP_DURATION: Millis = Millis::from_secs(366 * 86_400);
 
@@ -222,6 +225,28 @@ impl OperatorAction {
             Some(&change.reason)
         } else {
             None
+        }
+    }
+
+    /// Returns whether the request allows a change, and expires within minutes (FOLD-O30). The signatures on policy
+    /// changes and motions are valid for a day.
+    pub(crate) const fn is_grant(&self) -> bool {
+        match self {
+            Self::Resume { .. } | Self::Approve { .. } | Self::BindAgent { .. } | Self::Relearn { .. } => {
+                true
+            }
+            Self::ChangeAgents { bind, .. } => bind.is_some(),
+            Self::Proposal { action } => {
+                !matches!(action, ProposalAction::Reject { .. } | ProposalAction::Disable { .. })
+            }
+            Self::Stop { .. }
+            | Self::StopWithDetails { .. }
+            | Self::Suspend { .. }
+            | Self::Reject { .. }
+            | Self::UnbindAgent { .. }
+            | Self::ChangePolicies { .. }
+            | Self::WithdrawPolicies {}
+            | Self::Conduct { .. } => false,
         }
     }
 

@@ -9,12 +9,14 @@
 //!
 //! - **I1** The plan has version 1, and its cluster, epoch, cycle and agreed time match the snapshot.
 //! - **I2** The plan's target exists in both the genesis and the snapshot.
-//! - **I3** The plan follows the target's newest logged plan and has a higher sequence number.
+//! - **I3** The plan follows the target's newest logged plan and has a higher sequence number. Under rules 4, a
+//!   policy's plan does not repeat that plan while it is valid, unless that one needs approval.
 //! - **I4** The snapshot's window is confirmed.
 //! - **I5** The desired state, the precondition and the rollback state all match the target's kind.
 //! - **I6** The precondition is the target's current state, and the plan changes that state.
 //! - **I7** The desired and rollback states are within the target's bounds: its range of slots or numbers, or
-//!   its list of choices. A retry period ends now, and starts no earlier than the target allows.
+//!   its list of choices. A retry period ends now, and starts no earlier than the target allows. Under rules 4, a
+//!   rollback may start outside the bounds.
 //! - **I8** Slots and numbers change by at most the target's maximum step. A retry does not overlap the
 //!   previous retry. From I19 on, every invariant about slots also applies to numbers.
 //! - **I9** The rollback state equals the precondition, so a rollback undoes exactly what the plan changes.
@@ -23,7 +25,8 @@
 //!   windows, and capped at one hour. `b` is the first byte of the SHA-256 of the target's name and the
 //!   sequence number and digest of its newest plan.
 //! - **I11** Including this plan, the target gets at most its configured number of plans per 60 minutes of
-//!   agreed time, unless this plan rolls back the last one.
+//!   agreed time, unless this plan rolls back the last one. Under rules 4, this and every other budget leaves out
+//!   the plans that changed nothing.
 //! - **I12** The plan is valid from now, and expires after now but within one day.
 //! - **I13** The plan's evaluation time is after now.
 //! - **I14** The plan carries the same limits as its target.
@@ -48,7 +51,8 @@
 //!   policy's reversal delay.
 //! - **I25** Except for a rollback, the fraction of targets that are changing, including the plan's own,
 //!   stays within both the policy's and the cluster's limit. A plan whose target is the only one changing is
-//!   always allowed.
+//!   always allowed. Under rules 4, the limits of the target's other acting policies apply too, and for a proposal
+//!   also those in shadow mode.
 //! - **I26** A plan that is marked as a fallback comes from a policy with a fallback, and moves the target to
 //!   or towards the fallback state. No fallback plan of that policy has reached that state in the last 60
 //!   minutes.
@@ -97,7 +101,7 @@ use quorate_documents::{
 };
 use quorate_knowledge::windows::{
     restraints::PlanningBlockers,
-    snapshot::{Finality, Snapshot, TargetState},
+    snapshot::{Finality, RecentPlan, Snapshot, TargetState},
 };
 use quorate_types::{Digest, MAX_DOCUMENT_BYTES, Millis, TargetId};
 
@@ -242,6 +246,8 @@ pub struct CheckContext<'a> {
     /// The counts for each policy that a template created for one specific target: how many of the template's
     /// targets have a change in progress, and how many targets the template has in total.
     template_counts: BTreeMap<&'a str, (u64, u64)>,
+    /// The policies with a `changing_at_once`, by target. It is empty before rules 4.
+    limiting: BTreeMap<&'a TargetId, Vec<&'a Policy>>,
 }
 
 impl<'a> CheckContext<'a> {
@@ -254,8 +260,17 @@ impl<'a> CheckContext<'a> {
                 findings.entry(policy).or_default().push(finding);
             }
         }
+        let mut limiting: BTreeMap<&TargetId, Vec<&Policy>> = BTreeMap::new();
+        for policy in policies().filter(|_| snapshot.genesis.rules.limits_belong_to_targets()) {
+            if let Some(action) =
+                policy.action.as_ref().filter(|action| action.controls.changing_milli.is_some())
+            {
+                limiting.entry(&action.target).or_default().push(policy);
+            }
+        }
         Self {
             snapshot,
+            limiting,
             by_digest: policies().map(|policy| (Digest::of_value(policy), policy)).collect(),
             by_name: policies().map(|policy| (policy.name.as_str(), policy)).collect(),
             findings,
@@ -291,7 +306,12 @@ pub fn check_with_context(plan: &Plan, facts: &CheckContext<'_>) -> Result<(), V
     let from_proposer = proposal.filter(|proposal| proposal.is_from_proposer);
     let rows = [
         (PlanViolation::Identity, identity_matches_snapshot(plan, snapshot)),
-        (PlanViolation::Order, plan.prev == state.newest_plan && plan.seq > state.newest_seq),
+        (
+            PlanViolation::Order,
+            plan.prev == state.newest_plan
+                && plan.seq > state.newest_seq
+                && (takes_back || proposal.is_some() || !repeats_valid_plan(plan, state, facts)),
+        ),
         (PlanViolation::Unconfirmed, snapshot.finality == Finality::Confirmed),
         (
             PlanViolation::Kind,
@@ -304,7 +324,8 @@ pub fn check_with_context(plan: &Plan, facts: &CheckContext<'_>) -> Result<(), V
         (
             PlanViolation::Bounds,
             is_within_bounds(plan.desired, &target.kind)
-                && is_within_bounds(plan.rollback, &target.kind)
+                && (is_within_bounds(plan.rollback, &target.kind)
+                    || takes_back && snapshot.genesis.rules.derives_modes())
                 && retry_period_is_allowed(plan, target),
         ),
         (PlanViolation::Step, step_is_allowed(plan, target)),
@@ -506,10 +527,34 @@ fn cooldown_has_passed(
     true
 }
 
+fn repeats_valid_plan(plan: &Plan, state: &TargetState, facts: &CheckContext<'_>) -> bool {
+    let Some(last) = state.recent_plans.last() else { return false };
+    let action = facts.by_name.get(last.policy.as_str()).and_then(|policy| policy.action.as_ref());
+    facts.snapshot.genesis.rules.budgets_count_changes()
+        && facts.snapshot.awaiting.contains_key(&plan.target)
+        && action.is_none_or(|action| action.controls.approvals.needed == 0)
+        && (last.from, last.to) == (plan.preconditions.state, plan.desired)
+}
+
+/// Returns the target's recent plans that use a budget.
+fn plans_that_count<'a>(state: &'a TargetState, snapshot: &Snapshot<'_>) -> Vec<&'a RecentPlan> {
+    let mut counted = Vec::new();
+    let mut afterwards = state.state;
+    for logged in state.recent_plans.iter().rev() {
+        let is_retry = matches!(logged.to, DesiredState::Retried { .. });
+        let changed_nothing = !logged.applied && !is_retry && logged.from == afterwards;
+        if !(changed_nothing && snapshot.genesis.rules.budgets_count_changes()) {
+            counted.push(logged);
+        }
+        afterwards = logged.from;
+    }
+    counted
+}
+
 /// Counts the plans logged for the target in the last 60 minutes. If `policy` is given, only its plans count.
 fn count_plans_in_last_hour(state: &TargetState, policy: Option<&str>, snapshot: &Snapshot<'_>) -> u64 {
     let mut counted = 0;
-    for logged in &state.recent_plans {
+    for logged in plans_that_count(state, snapshot) {
         let is_counted = policy.is_none_or(|name| name == logged.policy);
         if is_counted && snapshot.now.since(logged.at) < Millis::from_secs(3600) {
             counted += 1;
@@ -749,7 +794,7 @@ fn is_within_slot_limits(plan: &Plan, policy: &Policy, state: &TargetState, snap
     if band(added, &controls.up) || band(taken, &controls.down) {
         return false;
     }
-    for logged in &state.recent_plans {
+    for logged in plans_that_count(state, snapshot) {
         let counts = logged.policy == policy.name && snapshot.now.since(logged.at) < Millis::from_secs(3600);
         let (more, fewer) = if counts { amounts_added_and_removed(logged.from, logged.to) } else { (0, 0) };
         // The budget used in the opposite direction does not affect this plan.
@@ -802,15 +847,26 @@ fn is_within_blast_radius(
         return true;
     }
     let snapshot = facts.snapshot;
-    let own_share = policy.and_then(|policy| policy.action.as_ref()?.controls.changing_milli);
     let all = (facts.changing, snapshot.targets.len() as u64);
-    let own =
-        policy.and_then(|policy| facts.template_counts.get(policy.name.as_str())).copied().unwrap_or(all);
     let fits = |(changing, targets): (u64, u64), share: u32| {
         let changing = changing + u64::from(state.changing_until.is_none());
         changing == 1 || changing * 1000 <= u64::from(share) * targets
     };
-    fits(all, snapshot.genesis.parameters.changing_milli) && own_share.is_none_or(|share| fits(own, share))
+    let mut others = facts.limiting.get(&plan.target).into_iter().flatten().copied().filter(|other| {
+        policy.is_none()
+            || other.action.as_ref().is_some_and(|action| action.controls.mode == PolicyMode::Act)
+    });
+    let is_within_limit_of = |policy: &Policy| {
+        let counts = facts.template_counts.get(policy.name.as_str()).copied().unwrap_or(all);
+        policy
+            .action
+            .as_ref()
+            .and_then(|action| action.controls.changing_milli)
+            .is_none_or(|share| fits(counts, share))
+    };
+    fits(all, snapshot.genesis.parameters.changing_milli)
+        && policy.is_none_or(is_within_limit_of)
+        && others.all(is_within_limit_of)
 }
 
 fn may_fall_back(plan: &Plan, policy: &Policy, state: &TargetState, snapshot: &Snapshot<'_>) -> bool {

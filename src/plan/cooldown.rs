@@ -47,11 +47,13 @@ pub(crate) fn check_cooldowns(
     if let Some(until) = of_any().max().map(|at| at.plus(cooldown)).filter(|until| now < *until) {
         return Err(HoldReason::TargetCooldown { until });
     }
-    check_hourly_limit(now, of_any(), target.plans_per_hour)
+    let charged = || state.charged_plans(snapshot.genesis.rules);
+    check_hourly_limit(now, charged().map(|plan| plan.at), target.plans_per_hour)
         .map_err(|until| HoldReason::PlansPerHour { until })?;
     // PLAN-18: apply the policy's own hourly limit.
     let most = action.controls.plans_per_hour.unwrap_or(u32::MAX);
-    check_hourly_limit(now, of_policy(), most).map_err(|until| HoldReason::PolicyPlansPerHour { until })
+    let own = charged().filter(|plan| plan.policy == policy.name).map(|plan| plan.at);
+    check_hourly_limit(now, own, most).map_err(|until| HoldReason::PolicyPlansPerHour { until })
 }
 
 /// Checks that one more plan fits within the hourly limit. The error holds the time at which it will fit, or

@@ -12,6 +12,7 @@ use quorate_documents::{
     finding::{Finding, Interval},
     plan::{DesiredState, PlanReason},
     policy::{ActionKind, DirectionLimits, DirectionState, PolicyAction, TargetKind, notification_name},
+    rules::Rules,
 };
 use quorate_knowledge::windows::{
     restraints::CapacityFloor,
@@ -23,6 +24,7 @@ use quorate_types::{Quantity, UnixMillis};
 #[derive(Clone, Copy)]
 pub(crate) struct ChangeContext<'a> {
     pub(crate) now: UnixMillis,
+    pub(crate) rules: Rules,
     pub(crate) policy: &'a str,
     pub(crate) target: &'a TargetState,
     /// The finding that the policy acts on.
@@ -265,7 +267,7 @@ fn remaining_hourly_slots(
 ) -> Result<u32, HoldReason> {
     let Some(most) = direction.slots_per_hour else { return Ok(u32::MAX) };
     let this_hour = || {
-        let plans = start.target.recent_plans.iter();
+        let plans = start.target.charged_plans(start.rules);
         plans.filter(|plan| plan.policy == start.policy && start.now < plan.at.plus(HOUR))
     };
     let moved = this_hour().fold(0, |moved: u32, plan| moved.saturating_add(course.distance_moved(plan)));

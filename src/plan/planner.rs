@@ -1,4 +1,4 @@
-//! The planner, which turns findings into plans (rules PLAN-1 to PLAN-41).
+//! The planner, which turns findings into plans (rules PLAN-1 to PLAN-44).
 //!
 //! It does not make the final decision on whether a plan is allowed: the checker verifies every limit again
 //! from the plan's own fields. Invariant: there is at most one plan per target.
@@ -37,9 +37,7 @@ use quorate_documents::{
     reading::IndicatorReading,
 };
 use quorate_knowledge::proposal::Proposal;
-use quorate_knowledge::windows::snapshot::{
-    Contradiction, FailedPlan, Finality, PendingAdvice, Snapshot, TargetState,
-};
+use quorate_knowledge::windows::snapshot::{Contradiction, FailedPlan, Finality, Snapshot, TargetState};
 use quorate_types::{Digest, Millis, Quantity, TargetId, UnixMillis};
 
 /// The result of planning: the plans to sign, and a human-readable report.
@@ -298,7 +296,8 @@ impl<'a> CyclePlanner<'a> {
         self.check_blast_radius(policy, action)?;
         let is_exempt = action.change == ActionKind::Scale || reason == PlanReason::Fallback;
         let floor = self.snapshot.restraints.floors.get(&target.id).filter(|_| !is_exempt);
-        let start = ChangeContext { now, policy: &policy.name, target: state, finding, floor };
+        let rules = self.snapshot.genesis.rules;
+        let start = ChangeContext { now, rules, policy: &policy.name, target: state, finding, floor };
         let (desired, limited_by) = match reason {
             PlanReason::Fallback => fallback_state(action, &target.kind, start)?,
             PlanReason::Threshold
@@ -310,6 +309,7 @@ impl<'a> CyclePlanner<'a> {
             | PlanReason::Rollback => desired_state(action, &target.kind, start)?,
         };
         restraint::check_restraints(self.snapshot, (policy, action), target, (desired, reason))?;
+        self.check_is_no_repeat(target, state, desired)?;
         let mut plan = self.build_plan(policy, action, target, state, desired, reason)?;
         self.calendars.restrict(&mut plan, self.snapshot.genesis.governance.schedule_for(&policy.name))?;
         // PLAN-8: the checker must accept the plan.
@@ -330,13 +330,32 @@ impl<'a> CyclePlanner<'a> {
             Some(why) => {
                 let decision = PolicyDecision::Advised { target, from, to, limited_by, why };
                 let standing = state.advice.get(&policy.name).and_then(|record| record.standing.as_ref());
-                if standing.is_some_and(|standing| matches_pending_shadow_plan(standing, from, to)) {
+                if standing.is_some_and(|standing| standing.from == from && is_same_change(standing.to, to)) {
                     Err(decision.into())
                 } else {
                     Ok((PolicyOutput::Advice(Advice::new(plan)), decision))
                 }
             }
         }
+    }
+
+    /// Checks that the target has no valid plan for the same change (PLAN-42).
+    fn check_is_no_repeat(
+        &self,
+        target: &Target,
+        state: &TargetState,
+        desired: DesiredState,
+    ) -> Result<(), HoldReason> {
+        let genesis = self.snapshot.genesis;
+        let until = self.snapshot.awaiting.get(&target.id).filter(|_| genesis.rules.budgets_count_changes());
+        let Some((until, newest)) = until.zip(state.recent_plans.last()) else { return Ok(()) };
+        // PLAN-29: a plan that needs no approval does not wait for one that does.
+        let action = genesis.policy(&newest.policy).and_then(|policy| policy.action.as_ref());
+        let needs_approval = action.is_some_and(|action| action.controls.approvals.needed > 0);
+        if !needs_approval && newest.from == state.state && is_same_change(newest.to, desired) {
+            return Err(HoldReason::Awaiting { until: *until });
+        }
+        Ok(())
     }
 
     /// Returns the reason why the policy is in shadow mode, or `None` if it may act (PLAN-12 and PLAN-28).
@@ -568,20 +587,10 @@ const fn is_notification_target(state: &TargetState) -> bool {
     matches!(state.state, DesiredState::Untold {} | DesiredState::Told { .. })
 }
 
-/// Returns whether the shadow-mode plan that awaits evaluation proposes the same state change (PLAN-12). Any
-/// two retries count as the same, because each retry period ends at its own issue time.
-fn matches_pending_shadow_plan(standing: &PendingAdvice, from: DesiredState, to: DesiredState) -> bool {
-    let is_retry = |state| match state {
-        DesiredState::Retried { .. } => true,
-        DesiredState::Slots { .. }
-        | DesiredState::Number { .. }
-        | DesiredState::Chosen { .. }
-        | DesiredState::Paused {}
-        | DesiredState::Running {}
-        | DesiredState::Untold {}
-        | DesiredState::Told { .. } => false,
-    };
-    standing.from == from && (standing.to == to || (is_retry(standing.to) && is_retry(to)))
+/// Returns whether two plans from the same state ask for the same change. Any two retries do, because each retry
+/// period ends at its own issue time.
+fn is_same_change(one: DesiredState, other: DesiredState) -> bool {
+    one == other || matches!((one, other), (DesiredState::Retried { .. }, DesiredState::Retried { .. }))
 }
 
 /// Returns whether a policy is allowed to act on this symptom (PLAN-2). That is the case if the symptom holds

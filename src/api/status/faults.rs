@@ -5,7 +5,10 @@
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-use super::{NotReadyReason, PeerStatus, ServiceLevel, SourceStatus, StatusSnapshot, TargetStatus};
+use super::{
+    NotReadyReason, PeerStatus, RemovedStops, ServiceLevel, SourceStatus, StatusSnapshot, StopStatus,
+    TargetStatus,
+};
 use crate::on_call::{ReviewItem, review_items};
 use quorate_cycle::blocked_policies::{REASON_AT_MAXIMUM, REASON_METRIC_NEVER_SEEN, REASON_TEMPLATE_HALTED};
 use quorate_documents::{engine_errors::EngineError, genesis::Parameters, root::Operators};
@@ -51,6 +54,7 @@ pub struct FaultContext<'a> {
     pub operators: Option<&'a Operators>,
     /// The newest error of each target's engine.
     pub engine_errors: BTreeMap<TargetId, EngineError>,
+    pub removed: RemovedStops,
 }
 
 impl StatusSnapshot {
@@ -131,6 +135,13 @@ fn component_faults(status: &StatusSnapshot, context: &FaultContext<'_>) -> Vec<
     faults.extend(telemetry_faults(status, context));
     for row in &status.targets {
         add_target_faults(row, context, &mut faults);
+    }
+    for (target, stops) in &context.removed.stops {
+        faults.extend(
+            stops
+                .iter()
+                .map(|stop| stop_fault(target, stop, "; the stop is kept while the target is removed")),
+        );
     }
     faults.extend(status.hindered.iter().filter(|blocked| blocked.by == "keeps_failing").map(|blocked| {
         let subject = Subject::Policy(blocked.policy.clone());
@@ -321,11 +332,13 @@ fn add_target_faults(row: &TargetStatus, context: &FaultContext<'_>, faults: &mu
         engine_error: context.engine_errors.get(&row.target).map(|error| error.text.as_str()),
     };
     facts.add_faults(faults);
-    faults.extend(row.stopped_by.iter().map(|stop| {
-        let cause =
-            format!("by {}{}", stop.operator, describe_stop_details(stop.until_ms, stop.reason.as_deref()));
-        Fault::new(ProblemKind::Stopped, Subject::Target(row.target.to_string()), cause).since(stop.since_ms)
-    }));
+    faults.extend(row.stopped_by.iter().map(|stop| stop_fault(&row.target, stop, "")));
+}
+
+fn stop_fault(target: &TargetId, stop: &StopStatus, note: &str) -> Fault {
+    let details = describe_stop_details(stop.until_ms, stop.reason.as_deref());
+    let cause = format!("by {}{details}{note}", stop.operator);
+    Fault::new(ProblemKind::Stopped, Subject::Target(target.to_string()), cause).since(stop.since_ms)
 }
 
 fn review_fault(status: &StatusSnapshot) -> Option<Fault> {

@@ -3,9 +3,14 @@
 
 use serde::{Deserialize, Serialize};
 
+use std::collections::BTreeMap;
+
 use super::RecordStatus;
-use quorate_documents::{head::Mode, plan::DesiredState, policy::Target};
-use quorate_knowledge::windows::snapshot::AdviceRecord;
+use quorate_documents::{head::Mode, plan::DesiredState, policy::Target, root::Operators};
+use quorate_knowledge::{
+    fold::{OperatorState, OperatorStop, StopDetails},
+    windows::snapshot::AdviceRecord,
+};
 use quorate_types::{CycleNumber, Digest, KeyId, TargetId, UnixMillis};
 
 /// The status of a target and its newest logged plan.
@@ -207,4 +212,46 @@ pub struct StopStatus {
     /// The operator's reason, which is untrusted text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+}
+
+impl StopStatus {
+    /// Describes the stop by the operator with the key `by`.
+    #[must_use]
+    pub fn new(by: KeyId, stop: OperatorStop, details: StopDetails, operators: &Operators) -> Self {
+        let operator = match operators.find_by_key(by) {
+            Some(operator) => operator.name.clone(),
+            None if by == KeyId::ZERO => "a lost quorum".to_owned(), // FOLD-N8
+            None => by.to_string(),
+        };
+        Self {
+            operator,
+            mode: stop.mode,
+            keyid: by,
+            counter: stop.counter,
+            since_ms: stop.since,
+            until_ms: details.until,
+            reason: details.reason,
+        }
+    }
+}
+
+/// The stops of the targets that were removed while they were stopped.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct RemovedStops {
+    /// The stops of at most 1,024 targets.
+    pub stops: BTreeMap<TargetId, Vec<StopStatus>>,
+}
+
+impl RemovedStops {
+    #[must_use]
+    pub fn new(state: &OperatorState, operators: &Operators) -> Self {
+        let targets = state.removed_stopped_targets().iter().map(|(target, removed)| {
+            let stops =
+                removed.stops().map(|(by, stop, details)| StopStatus::new(by, stop, details, operators));
+            (target.clone(), stops.collect())
+        });
+        Self { stops: targets.collect() }
+    }
 }

@@ -155,8 +155,9 @@ impl fmt::Display for VerifiedPlanReport {
         write!(f, "  digest     {}", self.plan)?;
         if let Some(HeadReport { number, time, mode }) = &self.head {
             let mode = match mode {
+                Mode::Act if *time > self.expires_at => "has expired",
                 Mode::Act => "may be applied",
-                Mode::Waiting => "is not approved",
+                Mode::Waiting => "is not approved, or no longer valid",
                 Mode::Hold => "is on hold",
                 Mode::Revoked => "is withdrawn",
             };

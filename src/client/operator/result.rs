@@ -44,7 +44,7 @@ pub(super) struct TargetModeLine {
 impl RequestCommittedEvent {
     /// Returns whether the request is a stop, and one of its targets was resumed before the next head.
     pub fn is_undone_stop(&self) -> bool {
-        self.request.stopped_targets().is_some() && self.targets.iter().any(|line| line.mode == Mode::Act)
+        self.request.stopped_targets().is_some() && self.targets.iter().any(|line| line.mode < Mode::Hold)
     }
 }
 
@@ -62,6 +62,7 @@ impl fmt::Display for RequestCommittedEvent {
                 (Mode::Act, _) => mode_name(*mode),
                 (Mode::Waiting, OperatorAction::Approve { .. }) => "waiting for the remaining approvals",
                 (Mode::Waiting, OperatorAction::Reject { .. }) => "waiting for its next plan",
+                (Mode::Waiting, OperatorAction::Resume { .. }) => "resumed; the next plan applies",
                 (Mode::Hold, OperatorAction::Resume { .. }) => {
                     "on hold until the next plan, or longer if it has a stop that you may not lift"
                 }

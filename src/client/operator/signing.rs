@@ -5,16 +5,18 @@
 //! disable a proposer is signed again with a higher counter. Other requests are not retried, because the
 //! concurrent request that was committed first may have been meant to cancel them. A counter given with
 //! `--counter` is never replaced.
+//!
+//! A request is valid in one epoch only. If that epoch ends without it, it is signed again for the next one.
 
 use std::time::Duration;
 
 use super::OperatorSession;
 use crate::{
-    ClientError, ClusterConnection, CommittedRequest, Progress, ProgressLevel, SubmitResponse,
-    error::is_unknown_request,
+    ClientError, ClusterConnection, CommittedRequest, OperatorClientError, Progress, ProgressLevel,
+    SubmitResponse, error::is_unknown_request,
 };
 use quorate_config::{PolicyFile, signer::PORTABLE_MESSAGE_BYTES};
-use quorate_documents::rules::Rules;
+use quorate_documents::{root::VerifiedRoot, rules::Rules};
 use quorate_knowledge::{
     conduct::Motion,
     operator_request::{
@@ -43,8 +45,52 @@ impl OperatorSession {
         &self,
         request: OperatorAction,
     ) -> Result<(OperatorRequest, CommittedRequest), ClientError> {
-        let ClusterConnection { client, root, progress, .. } = &self.replicas;
-        let may_retry = self.counter.is_none()
+        let ClusterConnection { client, progress, .. } = &self.replicas;
+        let mut root = self.replicas.root.clone();
+        let mut backoff = FIRST_BACKOFF;
+        let mut refused_counter = 0;
+        loop {
+            let (signed, envelope) = self.sign(request.clone(), refused_counter, &root).await?;
+            let digest = Digest::of(&signed.to_bytes());
+            let delivered = match client.within_epoch(&root, self.deliver(&signed, &envelope, &root)).await {
+                Ok(delivered) => delivered,
+                Err(next) => {
+                    root = *next;
+                    // A second copy of a stop does no harm, and a stop must not wait.
+                    let is_repeatable = self.counter.is_none() && request.stopped_targets().is_some();
+                    if is_repeatable || !client.has_used_counter(self.key_id(), signed.counter, &root).await?
+                    {
+                        progress.report(
+                            ProgressLevel::Step,
+                            "a new epoch has started; signing the request again",
+                        );
+                        continue;
+                    }
+                    client.await_outcome(&envelope, digest, &root).await
+                }
+            };
+            let is_retried = |error: &OperatorClientError| {
+                self.retries_stale_counter(&request) && error.is_stale_counter_error()
+                    || self.counter.is_none() && error.is_identical_request()
+            };
+            match delivered {
+                Err(error) if is_retried(&error) && client.time_left() > backoff => {}
+                delivered => return Ok((signed, delivered?)),
+            }
+            progress.report(
+                ProgressLevel::Step,
+                "another request was committed first; retrying with a higher counter (the key's request sequence \
+                 number)",
+            );
+            // Concurrent requests have different digests, which provides the jitter.
+            tokio::time::sleep(backoff * u32::from(digest.as_bytes()[0]) / 256).await;
+            backoff = MAX_BACKOFF.min(backoff * 2);
+            refused_counter = signed.counter;
+        }
+    }
+
+    const fn retries_stale_counter(&self, request: &OperatorAction) -> bool {
+        self.counter.is_none()
             && matches!(
                 request,
                 OperatorAction::Stop { .. }
@@ -53,34 +99,37 @@ impl OperatorSession {
                     | OperatorAction::Proposal {
                         action: ProposalAction::Submit(_) | ProposalAction::Disable { .. }
                     }
-            );
-        let has_fallback = matches!(request, OperatorAction::StopWithDetails { .. });
-        let mut backoff = FIRST_BACKOFF;
-        let mut refused_counter = 0;
-        loop {
-            let (signed, envelope) = self.sign(request.clone(), refused_counter).await?;
-            let digest = Digest::of(&signed.to_bytes());
-            let mut print = progress.of_responses();
-            let print_unless_retried = |replica: &str, response: &SubmitResponse| {
-                let is_expected = has_fallback
-                    && matches!(response, SubmitResponse::Refused(why) if is_unknown_request(why));
-                if !(is_expected || may_retry && response.is_stale_counter_error()) {
-                    print(replica, response);
-                }
-            };
-            match client.deliver_request(&envelope, digest, root, print_unless_retried).await {
-                Err(error) if may_retry && error.is_stale_counter_error() && client.time_left() > backoff => {
-                }
-                delivered => return Ok((signed, delivered?)),
+            )
+    }
+
+    /// Sends the request and waits for its outcome. It is sent again while the replicas are in another epoch: they
+    /// are either about to start the request's epoch, or the caller is about to find theirs.
+    async fn deliver(
+        &self,
+        signed: &OperatorRequest,
+        envelope: &Envelope,
+        root: &VerifiedRoot,
+    ) -> Result<CommittedRequest, OperatorClientError> {
+        let ClusterConnection { client, progress, .. } = &self.replicas;
+        let has_fallback = matches!(signed.request, OperatorAction::StopWithDetails { .. });
+        let digest = Digest::of(&signed.to_bytes());
+        let mut print = progress.of_responses();
+        let mut print_unless_retried = |replica: &str, response: &SubmitResponse| {
+            let is_retried = has_fallback
+                && matches!(response, SubmitResponse::Refused(why) if is_unknown_request(why))
+                || self.retries_stale_counter(&signed.request) && response.is_stale_counter_error()
+                || response.is_other_epoch();
+            if !is_retried {
+                print(replica, response);
             }
-            progress.report(
-                ProgressLevel::Step,
-                "another request signed with this key was committed first; retrying with a higher \
-                     counter (the key's request sequence number)",
-            );
-            // Concurrent requests have different digests, which provides the jitter.
-            tokio::time::sleep(backoff * u32::from(digest.as_bytes()[0]) / 256).await;
-            (backoff, refused_counter) = (MAX_BACKOFF.min(backoff * 2), signed.counter);
+        };
+        loop {
+            match client.deliver_request(envelope, digest, root, &mut print_unless_retried).await {
+                Err(error) if error.is_other_epoch() && client.time_left() > MAX_BACKOFF => {
+                    tokio::time::sleep(MAX_BACKOFF / 4).await;
+                }
+                delivered => return delivered,
+            }
         }
     }
 
@@ -90,8 +139,9 @@ impl OperatorSession {
         &self,
         request: OperatorAction,
         refused_counter: u64,
+        root: &VerifiedRoot,
     ) -> Result<(OperatorRequest, Envelope), ClientError> {
-        let ClusterConnection { client, root, progress, .. } = &self.replicas;
+        let ClusterConnection { client, progress, .. } = &self.replicas;
         let committee = root.committee();
         let (newest, agreed) =
             client.fetch_counter_and_time(self.key.public().id(), root, progress.of_responses()).await?;

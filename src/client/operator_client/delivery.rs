@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use axum::http::StatusCode;
+
 use super::{
     OperatorClient, OperatorClientError, SubmitResponse,
     endpoint::{Endpoint, RESPONSE_LIMITS},
@@ -10,8 +12,9 @@ use super::{
 use crate::round::{Agreement, Reply, ReplySender, Round, Tally};
 use quorate_api::{HeadMark, RequestEffect, RequestOutcome, routes};
 use quorate_documents::root::VerifiedRoot;
+use quorate_knowledge::operator_request::IDENTICAL_REQUEST;
 use quorate_runtime::http::client::ResponseLimits;
-use quorate_types::{Digest, Envelope};
+use quorate_types::{Digest, Envelope, KeyId};
 
 /// How long a replica holds a request for an outcome before it responds without one.
 const LONG_POLL: Duration = Duration::from_secs(2);
@@ -39,12 +42,36 @@ impl OperatorClient {
         envelope: &Envelope,
         digest: Digest,
         root: &VerifiedRoot,
+        progress: impl FnMut(&str, &SubmitResponse),
+    ) -> Result<CommittedRequest, OperatorClientError> {
+        let identity = RequestIdentity::new(envelope, digest, root);
+        let round = Round::start(self.replicas.iter().cloned(), |replica, replies| {
+            deliver_to(replica, Some(envelope.to_json()), identity.clone(), replies)
+        });
+        self.agree_on_outcome(round, root, progress).await
+    }
+
+    /// Waits for the outcome of a request that the replicas have accepted earlier.
+    pub(crate) async fn await_outcome(
+        &self,
+        envelope: &Envelope,
+        digest: Digest,
+        root: &VerifiedRoot,
+    ) -> Result<CommittedRequest, OperatorClientError> {
+        let identity = RequestIdentity::new(envelope, digest, root);
+        let round = Round::start(self.replicas.iter().cloned(), |replica, replies| {
+            deliver_to(replica, None, identity.clone(), replies)
+        });
+        self.agree_on_outcome(round, root, |_, _| {}).await
+    }
+
+    async fn agree_on_outcome(
+        &self,
+        mut round: Round<Delivery>,
+        root: &VerifiedRoot,
         mut progress: impl FnMut(&str, &SubmitResponse),
     ) -> Result<CommittedRequest, OperatorClientError> {
         let agreement = Agreement::one_honest(root);
-        let mut round = Round::start(self.replicas.iter().cloned(), |replica, replies| {
-            deliver_to(replica, envelope.to_json(), digest, replies)
-        });
         round.end_by(self.deadline);
         let mut responses: BTreeMap<usize, SubmitResponse> = BTreeMap::new();
         while let Some((index, delivery)) = round.next().await {
@@ -92,14 +119,36 @@ impl Delivery {
     }
 }
 
-/// Submits the request until the replica accepts or rejects it, then polls for its outcome.
-async fn deliver_to(replica: Endpoint, body: Vec<u8>, digest: Digest, replies: ReplySender<Delivery>) {
+/// A request's digest and signer. Two keys can sign the same body.
+#[derive(Clone)]
+struct RequestIdentity {
+    digest: Digest,
+    signer: KeyId,
+    /// The signer's name, if it is an operator.
+    operator: Option<String>,
+}
+
+impl RequestIdentity {
+    fn new(envelope: &Envelope, digest: Digest, root: &VerifiedRoot) -> Self {
+        let signer = envelope.signatures().first().map_or(KeyId::ZERO, |(key, _)| *key);
+        let operator = root.operators().find_by_key(signer).map(|operator| operator.name.clone());
+        Self { digest, signer, operator }
+    }
+}
+
+/// Submits the request in `body` until the replica accepts or rejects it, then polls for its outcome.
+async fn deliver_to(
+    replica: Endpoint,
+    body: Option<Vec<u8>>,
+    identity: RequestIdentity,
+    replies: ReplySender<Delivery>,
+) {
     loop {
-        let response = replica
-            .post(routes::OPERATOR_REQUESTS, body.clone())
-            .await
-            .err()
-            .unwrap_or(SubmitResponse::Taken);
+        let failure = match &body {
+            Some(body) => replica.post(routes::OPERATOR_REQUESTS, body.clone()).await.err(),
+            None => None,
+        };
+        let response = failure.unwrap_or(SubmitResponse::Taken);
         let is_retried = response.is_retried();
         replies.send(Reply { answer: Some(Delivery::Submitted(response)), is_final: false }).await;
         if !is_retried {
@@ -107,13 +156,33 @@ async fn deliver_to(replica: Endpoint, body: Vec<u8>, digest: Digest, replies: R
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+    let answer = Some(poll_outcome(&replica, &identity).await);
+    replies.send(Reply { answer, is_final: true }).await;
+}
+
+async fn poll_outcome(replica: &Endpoint, identity: &RequestIdentity) -> Delivery {
+    let RequestIdentity { digest, signer, operator } = identity;
     let limits = ResponseLimits { timeout: RESPONSE_LIMITS.timeout + LONG_POLL, ..RESPONSE_LIMITS };
-    let path = format!("{}/{digest}?wait={}", routes::OPERATOR_REQUESTS, LONG_POLL.as_secs());
+    let by_digest = format!("{}/{digest}?wait={}", routes::OPERATOR_REQUESTS, LONG_POLL.as_secs());
+    let by_signer = format!("{by_digest}&signer={signer}");
+    let mut knows_signers = true;
     loop {
-        let response = replica.get(&path, limits).await;
-        let outcome = response.ok().and_then(|response| serde_json::from_slice(&response.body).ok());
-        if let Some(outcome) = outcome.filter(|outcome: &RequestOutcome| outcome.digest == digest) {
-            return replies.send(Reply { answer: Some(Delivery::Decided(outcome)), is_final: true }).await;
+        let response =
+            replica.get_any_status(if knows_signers { &by_signer } else { &by_digest }, limits).await.ok();
+        // Release 0.2.0 refuses the parameter, and keeps only the first outcome for a digest.
+        if knows_signers
+            && response.as_ref().is_some_and(|response| response.status == StatusCode::BAD_REQUEST)
+        {
+            knows_signers = false;
+            continue;
+        }
+        let outcome = response.and_then(|response| serde_json::from_slice(&response.body).ok());
+        if let Some(outcome) = outcome.filter(|outcome: &RequestOutcome| outcome.digest == *digest) {
+            return if knows_signers || operator.as_ref().is_none_or(|name| *name == outcome.operator) {
+                Delivery::Decided(outcome)
+            } else {
+                Delivery::Submitted(SubmitResponse::Refused(IDENTICAL_REQUEST.to_owned()))
+            };
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -3,7 +3,10 @@
 //! Invariant: each root is verified against its predecessor.
 
 use serde::Deserialize;
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use super::{
     OperatorClient, OperatorClientError, SubmitResponse,
@@ -13,13 +16,16 @@ use super::{
 };
 use crate::{
     Agreement, most_frequent,
-    roots::{append_successors, root_path, successor_path},
+    roots::{agree_on_successor, append_successors, root_path, successor_path},
 };
 use quorate_api::OutdatedAgents;
 use quorate_documents::root::{Roots, VerifiedRoot};
 use quorate_knowledge::log::refusal::RootRefusal;
 use quorate_runtime::http::client::HttpResponse;
 use quorate_types::{Digest, Envelope, TargetId};
+
+/// The time after which a waiting command looks for a new epoch. Most requests are committed sooner.
+const EPOCH_CHECK_DELAY: Duration = Duration::from_millis(300);
 
 /// The replicas' peer addresses and the targets without a known agent, as the replicas report them.
 #[derive(Clone, Debug, Default)]
@@ -40,6 +46,29 @@ impl OperatorClient {
         };
         append_successors(&mut roots, |_| Agreement::Majority, ask).await;
         roots
+    }
+
+    /// Runs `work`, unless a majority of the replicas serve the successor of `root` first. The error is that root.
+    pub(crate) async fn within_epoch<T>(
+        &self,
+        root: &VerifiedRoot,
+        work: impl Future<Output = T>,
+    ) -> Result<T, Box<VerifiedRoot>> {
+        let successor = async {
+            tokio::time::sleep(EPOCH_CHECK_DELAY).await;
+            let path = successor_path(root);
+            // A missing root is not a final answer.
+            let mut poll = self.poll(move |replica| {
+                let path = path.clone();
+                async move { replica.get_any_status(&path, RESPONSE_LIMITS).await }
+            });
+            agree_on_successor(&mut poll.round, root, Agreement::Majority).await
+        };
+        tokio::select! {
+            biased;
+            result = work => Ok(result),
+            Some(next) = successor => Err(Box::new(next)),
+        }
     }
 
     /// Submits the next root to all replicas and waits until its epoch has started. Returns the number of

@@ -10,8 +10,8 @@ use super::{
 };
 use crate::{Agreement, roots::root_path};
 use quorate_api::{
-    HeadMark, Heads, Plans, ServedPolicies,
-    status::{AwaitedApprovals, StatusSnapshot, StopStatus, TargetStatus},
+    HeadMark, Heads, Plans, ServedPolicies, routes,
+    status::{AwaitedApprovals, RemovedStops, StatusSnapshot, StopStatus, TargetStatus},
 };
 use quorate_documents::{
     certified::Certified,
@@ -79,7 +79,7 @@ impl OperatorClient {
         Err(OperatorClientError::Root(if failures.is_empty() { why } else { format!("{why} ({failures})") }))
     }
 
-    /// Fetches the active stops of these targets. Calls `progress` for replicas that fail to respond.
+    /// Fetches the active stops of these targets, including removed ones. Calls `progress` for replicas that fail to respond.
     ///
     /// # Errors
     /// Returns [`OperatorClientError::NoAgreement`] or [`OperatorClientError::UnknownTarget`].
@@ -94,8 +94,17 @@ impl OperatorClient {
             TargetSelection::These(names) => StatusPart::Named(Arc::new(names.clone())),
         };
         let stops = |status: &StatusSnapshot| Some(collect_active_stops(status, targets));
-        let (stops, confirmed_by) =
+        let (mut stops, confirmed_by) =
             self.poll_status(part).agree(Agreement::one_honest(root), progress, stops).await?;
+        let may_be_removed = match targets {
+            TargetSelection::All(_) => true,
+            TargetSelection::These(names) => names.len() > stops.len(),
+        };
+        if may_be_removed {
+            let or_none = |removed: Option<RemovedStops>| Some(removed.unwrap_or_default());
+            let removed = self.fetch_agreed(routes::REMOVED_STOPS.to_owned(), root, or_none).await?;
+            stops.extend(removed.stops.into_iter().filter(|(target, _)| is_selected(targets, target)));
+        }
         if let TargetSelection::These(names) = targets
             && let Some(unknown) = names.iter().find(|name| !stops.contains_key(*name))
         {
@@ -199,6 +208,22 @@ impl OperatorClient {
         Err(poll.no_agreement(enough))
     }
 
+    /// Returns whether a key had reached this counter when the epoch of `root` started, or has since.
+    pub(crate) async fn has_used_counter(
+        &self,
+        key: KeyId,
+        counter: u64,
+        root: &VerifiedRoot,
+    ) -> Result<bool, OperatorClientError> {
+        let has_used = |status: &StatusSnapshot| {
+            let has_state =
+                status.epoch >= root.committee().epoch() && status.agreed_time_ms > UnixMillis::ZERO;
+            has_state.then(|| status.counters.get(&key).is_some_and(|newest| *newest >= counter))
+        };
+        let mut poll = self.poll_status(StatusPart::Summary);
+        Ok(poll.agree(Agreement::one_honest(root), |_, _| {}, has_used).await?.0)
+    }
+
     /// Waits until enough replicas return the same policies and pending signatures, and `is_awaited` accepts
     /// them. Calls `progress` for replicas that fail to respond.
     ///
@@ -266,12 +291,15 @@ fn collect_active_stops(
     status: &StatusSnapshot,
     targets: &TargetSelection,
 ) -> BTreeMap<TargetId, Vec<StopStatus>> {
-    let wanted = |target: &TargetId| match targets {
+    let lines = status.targets.iter().filter(|line| is_selected(targets, &line.target));
+    lines.map(|line| (line.target.clone(), line.stopped_by.clone())).collect()
+}
+
+fn is_selected(targets: &TargetSelection, target: &TargetId) -> bool {
+    match targets {
         TargetSelection::All(_) => true,
         TargetSelection::These(names) => names.contains(target),
-    };
-    let lines = status.targets.iter().filter(|line| wanted(&line.target));
-    lines.map(|line| (line.target.clone(), line.stopped_by.clone())).collect()
+    }
 }
 
 fn parse_certified_heads(answer: &HttpResponse, root: &VerifiedRoot) -> Vec<Certified<Head>> {

@@ -1,5 +1,6 @@
 //! A replica's response to a request, and the errors of the operator's client.
 
+use quorate_knowledge::operator_request::IDENTICAL_REQUEST;
 use quorate_types::{Digest, TargetId};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,6 +58,16 @@ impl OperatorClientError {
     pub fn is_stale_counter_error(&self) -> bool {
         matches!(self, Self::Refused(reasons) if reasons.iter().any(|reason| is_stale_counter_error(reason)))
     }
+
+    /// Returns whether the request was refused only because another key had signed the same body.
+    pub(crate) fn is_identical_request(&self) -> bool {
+        matches!(self, Self::Refused(reasons) if reasons.iter().any(|reason| reason == IDENTICAL_REQUEST))
+    }
+
+    /// Returns whether a replica refused the request because that replica is in another epoch.
+    pub(crate) fn is_other_epoch(&self) -> bool {
+        matches!(self, Self::Refused(reasons) if reasons.iter().any(|reason| is_other_epoch(reason)))
+    }
 }
 
 impl SubmitResponse {
@@ -66,6 +77,10 @@ impl SubmitResponse {
 
     pub(super) const fn is_refusal(&self) -> bool {
         matches!(self, Self::Refused(_))
+    }
+
+    pub(crate) fn is_other_epoch(&self) -> bool {
+        matches!(self, Self::Refused(reason) if is_other_epoch(reason))
     }
 
     pub(super) fn error(&self) -> Option<&str> {
@@ -88,6 +103,11 @@ impl SubmitResponse {
 /// code, so this matches the start of the message, which is the same in every release.
 fn is_stale_counter_error(reason: &str) -> bool {
     reason.starts_with("its counter ") && reason.contains(" is not above ")
+}
+
+/// Returns whether `reason` is the refusal of a request for its epoch. It starts the same in every release.
+fn is_other_epoch(reason: &str) -> bool {
+    reason.starts_with("the request belongs to epoch ")
 }
 
 fn format_other_errors(response: &[String]) -> String {

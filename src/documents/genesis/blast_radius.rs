@@ -3,10 +3,10 @@
 //!
 //! The caller decides what counts as changing. Invariant: no query scans all targets.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Genesis;
-use crate::policy::Policy;
+use crate::policy::{Policy, PolicyMode};
 
 /// The set of targets that have a change in flight, for one genesis.
 #[derive(Clone, Debug)]
@@ -16,14 +16,45 @@ pub struct ChangingTargets {
     by_template: Vec<usize>,
     /// The total number of targets, excluding removed ones.
     target_count: usize,
+    /// For each target, the limits of the policies that name it (PLAN-44).
+    named_limits: BTreeMap<usize, Vec<PolicyLimit>>,
+}
+
+/// A policy's `changing_at_once`.
+#[derive(Clone, Copy, Debug)]
+struct PolicyLimit {
+    milli: u32,
+    is_shadow: bool,
+}
+
+/// The numbers of changing targets and of all targets in a set, and the share in thousandths that may change.
+type Share = ((usize, usize), Option<u32>);
+
+impl PolicyLimit {
+    fn of(policy: &Policy, genesis: &Genesis) -> Option<Self> {
+        let controls = &policy.action.as_ref().filter(|_| genesis.rules.limits_belong_to_targets())?.controls;
+        Some(Self { milli: controls.changing_milli?, is_shadow: controls.mode == PolicyMode::Shadow })
+    }
 }
 
 impl ChangingTargets {
     /// Creates the set from the indices of the changing targets.
     pub fn new(genesis: &Genesis, indices: impl IntoIterator<Item = usize>) -> Self {
-        let (by_template, target_count) =
-            (vec![0; genesis.templates().len()], genesis.present_targets().count());
-        let mut changing = Self { target_indices: BTreeSet::new(), by_template, target_count };
+        let mut named_limits: BTreeMap<usize, Vec<PolicyLimit>> = BTreeMap::new();
+        for (policy, _) in genesis.declarations().filter(|(policy, _)| !policy.acts_on_each_target()) {
+            if let Some(limit) = PolicyLimit::of(policy, genesis)
+                && let Some(index) =
+                    policy.action.as_ref().and_then(|action| genesis.target_index(&action.target))
+            {
+                named_limits.entry(index).or_default().push(limit);
+            }
+        }
+        let mut changing = Self {
+            target_indices: BTreeSet::new(),
+            by_template: vec![0; genesis.templates().len()],
+            target_count: genesis.present_targets().count(),
+            named_limits,
+        };
         indices.into_iter().for_each(|index| changing.set_changing(genesis, index, true));
         changing
     }
@@ -58,21 +89,47 @@ impl ChangingTargets {
             });
         let own = policy.action.as_ref().and_then(|action| action.controls.changing_milli);
         let shares = [(all, Some(genesis.parameters.changing_milli)), (set.unwrap_or(all), own)];
-        self.exceeded_share(shares, position)
+        self.exceeded_share(shares.into_iter().chain(self.target_shares(genesis, position, false)), position)
     }
 
     /// Like [`Self::exceeded_concurrency_limit`], for a plan that has no policy.
     #[must_use]
     pub fn exceeded_cluster_limit(&self, genesis: &Genesis, position: usize) -> Option<(usize, usize)> {
-        self.exceeded_share(
-            [((self.target_indices.len(), self.target_count), Some(genesis.parameters.changing_milli))],
-            position,
-        )
+        let cluster =
+            ((self.target_indices.len(), self.target_count), Some(genesis.parameters.changing_milli));
+        self.exceeded_share(self.target_shares(genesis, position, true).chain([cluster]), position)
+    }
+
+    /// Returns whether some policy limits how many targets may change together with this one (PLAN-44).
+    #[must_use]
+    pub fn has_target_limit(&self, genesis: &Genesis, position: usize, is_proposal: bool) -> bool {
+        self.target_shares(genesis, position, is_proposal).any(|(_, milli)| milli < Some(1_000))
+    }
+
+    /// Returns the limits of all policies that act on the target. One in shadow mode limits only proposals.
+    fn target_shares(
+        &self,
+        genesis: &Genesis,
+        position: usize,
+        is_proposal: bool,
+    ) -> impl Iterator<Item = Share> {
+        let name = |index: &usize| &genesis.targets[*index].id;
+        let of_templates =
+            genesis.templates().iter().zip(&self.by_template).filter_map(move |(template, changing)| {
+                let limit = PolicyLimit::of(&template.policy, genesis)
+                    .filter(|_| template.policy.acts_on_each_target())?;
+                template.targets.binary_search_by_key(&name(&position), name).ok()?;
+                Some(((*changing, template.targets.len()), limit))
+            });
+        let all = (self.target_indices.len(), self.target_count);
+        let named = self.named_limits.get(&position).into_iter().flatten().map(move |limit| (all, *limit));
+        let binding = of_templates.chain(named).filter(move |(_, limit)| is_proposal || !limit.is_shadow);
+        binding.map(|(counts, limit)| (counts, Some(limit.milli)))
     }
 
     fn exceeded_share(
         &self,
-        shares: impl IntoIterator<Item = ((usize, usize), Option<u32>)>,
+        shares: impl IntoIterator<Item = Share>,
         position: usize,
     ) -> Option<(usize, usize)> {
         let limits = shares.into_iter().filter_map(|((changing, targets), milli)| {

@@ -274,7 +274,7 @@ pub enum IdleReason {
     Removed,
     /// The agent has already handled the plan that the newest head names.
     UpToDate,
-    /// The plan is waiting for operator approvals, or did not get them.
+    /// The plan is waiting for operator approvals, did not get them, or is no longer valid.
     Unapproved,
     /// The quorum has put the target on hold.
     Hold,
@@ -347,7 +347,7 @@ impl fmt::Display for IdleReason {
             Self::NoPlan => "the target has no plan",
             Self::Removed => "the target was removed from the cluster: leaving it unchanged",
             Self::UpToDate => "up to date",
-            Self::Unapproved => "the plan is not approved: applying nothing new",
+            Self::Unapproved => "the plan is not approved, or no longer valid: applying nothing new",
             Self::Hold => "on hold: applying nothing new",
             Self::Revoked => "the plan is revoked: applying nothing",
             Self::PlanLost => {

@@ -75,7 +75,11 @@ impl ChainWalk<'_> {
                 blocked("unapplied", "its plans are not applied".to_owned(), detail)
                     .next(format!("`quorate history --target {target}` shows what the agent reported"))
             }
-            Some(_) | None => return None,
+            Some(_) | None => {
+                let plan = self.overdue_plan().filter(|_| action.controls.approvals.needed == 0)?;
+                blocked("unapplied", "its plans are not applied".to_owned(), plan.describe())
+                    .next("read the log of the target's agent")
+            }
         };
         Some(obstacle.until(view.restraints.backoff_until.filter(|until| Some(*until) > state.now())))
     }

@@ -7,10 +7,13 @@ use crate::{
 };
 use quorate_documents::{
     head::Mode,
-    plan::{DesiredState, Plan},
-    policy::OwnersApproval,
+    plan::{DesiredState, OnStale, Plan},
+    policy::{IfWorse, OwnersApproval},
 };
-use quorate_knowledge::{fold::PlanApprovals, windows::snapshot::RecentPlan};
+use quorate_knowledge::{
+    fold::{ApplyObstacle, PlanApprovals, Withdrawal},
+    windows::snapshot::RecentPlan,
+};
 use quorate_types::{CycleNumber, Digest, UnixMillis};
 
 /// The newest logged plan of a policy's target. Any of the target's policies may have made it.
@@ -20,6 +23,8 @@ pub(super) struct NewestPlan<'a> {
     signers: usize,
     pub(super) record: &'a RecentPlan,
     mode: Mode,
+    /// Why agents may not apply the plan, under rules 4.
+    obstacle: Option<ApplyObstacle>,
     /// The approvals so far and their deadline, while the plan waits for them.
     awaited: Option<(&'a PlanApprovals, UnixMillis)>,
     has_receipt: bool,
@@ -27,12 +32,15 @@ pub(super) struct NewestPlan<'a> {
 
 impl NewestPlan<'_> {
     pub(super) fn describe(&self) -> String {
-        let progress = match (self.record.applied, self.awaited, self.mode, self.has_receipt) {
-            (true, ..) => "applied",
-            (false, Some(_), ..) => "waiting for approval",
-            (false, None, Mode::Waiting, _) => "not approved",
-            (false, None, Mode::Act, false) => "no receipt",
-            (false, None, Mode::Act | Mode::Hold | Mode::Revoked, _) => "not applied",
+        let progress = match (self.record.applied, self.awaited, self.mode, &self.obstacle) {
+            (true, ..) => "applied".to_owned(),
+            (false, Some(_), ..) => "waiting for approval".to_owned(),
+            (false, None, _, Some(obstacle)) if !self.has_receipt => {
+                format!("not applied, because {obstacle}")
+            }
+            (false, None, Mode::Waiting, None) => "not approved".to_owned(),
+            (false, None, Mode::Act, None) if !self.has_receipt => "no receipt".to_owned(),
+            (false, None, ..) => "not applied".to_owned(),
         };
         let (seq, RecentPlan { at, policy, .. }) = (self.document.seq, self.record);
         format!("plan {seq} of {policy} ({}, logged at {}, {progress})", self.change(), format_time(*at))
@@ -71,6 +79,7 @@ impl<'a> ChainWalk<'a> {
             signers: plan.signers().len(),
             record: state.target(index)?.recent_plans.last()?,
             mode: controls.mode(),
+            obstacle: state.apply_obstacle(index),
             awaited,
             has_receipt: state.plan_without_receipt(index).is_none(),
         })
@@ -89,6 +98,25 @@ impl<'a> ChainWalk<'a> {
             state.genesis().target_index(&newest.document.target).and_then(|index| state.target(index));
         let plans = target.into_iter().flat_map(|target| target.recent_plans.iter().rev());
         plans.skip(usize::from(newest.is_in_flight())).take_while(|plan| !plan.applied).count()
+    }
+
+    /// Returns the target's newest plan, if it is valid and an agent should have answered it long ago. Under earlier
+    /// rules, such a plan is issued again.
+    pub(super) fn overdue_plan(&self) -> Option<NewestPlan<'a>> {
+        let state = self.cycle.state();
+        let genesis = state.genesis();
+        let plan = self.newest_plan().filter(|plan| plan.mode == Mode::Act && !plan.has_receipt)?;
+        let is_overdue = state.now()?.since(plan.record.at) > genesis.parameters.stale_after.times(4);
+        (is_overdue && genesis.rules.budgets_count_changes()).then_some(plan)
+    }
+
+    /// Describes what keeps the plan that is in force from being undone, if this policy would ever undo it.
+    pub(super) fn undo_note(&self) -> Option<String> {
+        let action = self.policy.action.as_ref()?;
+        let state = self.cycle.state();
+        let (seq, obstacle) = state.undo_obstacle(state.genesis().target_index(&action.target)?)?;
+        let may_undo = action.on_stale == OnStale::Rollback || action.controls.if_worse != IfWorse::Keep;
+        may_undo.then(|| format!("; plan {seq} cannot be undone, because {obstacle}"))
     }
 
     /// Checks whether this policy's newest plan waits for operators or for an agent.
@@ -154,7 +182,12 @@ impl<'a> ChainWalk<'a> {
                 detail,
             )
         } else {
-            let link = if plan.mode == Mode::Waiting { Link::Approval } else { Link::Agent };
+            let is_unapproved = plan.mode == Mode::Waiting
+                && matches!(
+                    plan.obstacle,
+                    None | Some(ApplyObstacle::Unapproved | ApplyObstacle::Withdrawn(Withdrawal::Rejected))
+                );
+            let link = if is_unapproved { Link::Approval } else { Link::Agent };
             Obstacle::new(
                 (link, StepState::Blocked),
                 "not_applied",

@@ -16,7 +16,7 @@ use quorate_documents::{
     receipt::{Receipt, ReceiptOutcome, Refusal},
 };
 use quorate_knowledge::{
-    fold::{ReplicatedState, requested_change_digest},
+    fold::{ReplicatedState, Withdrawal, requested_change_digest},
     log::change::{FoldChange, PlanEffect, PolicyChange, TargetUpdate},
     operator_request::{OperatorAction, TargetSelection, VerifiedOperatorRequest},
     proposal::Proposal,
@@ -69,6 +69,16 @@ impl HistoryBuilder<'_> {
         let age = [newest.digest(), newest.document().prev].iter().position(|it| *it == digest)?;
         let plans = &self.state.target(self.state.genesis().target_index(target)?)?.recent_plans;
         Some(plans.iter().rev().nth(age)?.policy.clone())
+    }
+
+    /// Returns why a plan was withdrawn, unless a later plan in the same block has replaced it.
+    fn withdrawal_reason(&self, target: &TargetId, seq: CycleNumber) -> Option<String> {
+        let genesis = self.state.genesis();
+        if !genesis.rules.derives_modes() {
+            return Some(Withdrawal::Unanswered.to_string());
+        }
+        let controls = self.state.operator_state().target(genesis.target_index(target)?)?;
+        controls.withdrawal().filter(|_| self.state.newest_seq(target) == Some(seq)).map(ToString::to_string)
     }
 
     fn describe_change(&self, target: &TargetId, from: DesiredState, to: DesiredState) -> String {
@@ -309,13 +319,14 @@ impl HistoryBuilder<'_> {
                 self.add(HistoryKind::Target, "the agent", &format!("can read {target} again"))
             }
             TargetUpdate::PlanWithdrawn(seq) => {
+                let why = self.withdrawal_reason(target, *seq);
                 let entry = self.add(
                     HistoryKind::Target,
                     "the replicas",
                     &format!("put plan {seq} for {target} on hold"),
                 );
                 (entry.plan, entry.outcome) = (Some(*seq), Some("withdrawn".to_owned()));
-                entry.why = Some("no agent sent a receipt".to_owned());
+                entry.why = why;
                 entry
             }
             TargetUpdate::StopEnded(operator) => {

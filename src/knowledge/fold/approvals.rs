@@ -157,6 +157,10 @@ impl PlanApprovals {
         }
     }
 
+    pub(super) fn is_given(&self) -> bool {
+        self.state == ApprovalState::Given
+    }
+
     /// Returns whether the plan can no longer be applied, because an operator rejected it, its target was
     /// stopped, or its policy is no longer in effect.
     pub(super) const fn is_denied(&self) -> bool {

@@ -10,7 +10,6 @@ use crate::{
 };
 use quorate_documents::{
     genesis::Genesis,
-    head::Mode,
     plan::{DesiredState, Plan, PlanReason},
     policy::{
         ActionKind, Condition, Policy, Statistic, ThresholdSide,
@@ -56,9 +55,9 @@ impl PlanAwaitingEvaluation {
     }
 
     /// Returns whether an agent may still apply this plan, however late. That is the case if no receipt
-    /// reports its outcome yet, and the target's mode is `Act`, which permits agents to apply plans.
+    /// reports its outcome yet, and the plan is released to agents.
     pub(super) fn may_be_applied(&self, permit: Option<&TargetControls>) -> bool {
-        !self.answered && permit.is_some_and(|permit| permit.mode() == Mode::Act)
+        !self.answered && permit.is_some_and(TargetControls::is_plan_released)
     }
 
     /// Evaluates the plan's effect after a window that ends at or after the deadline [`Self::by`] (FOLD-E2,

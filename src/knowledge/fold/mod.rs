@@ -313,6 +313,32 @@
 //!   Unlike a resume, this clears no failures.
 //! - **FOLD-O28** A request to relearn needs the right to resume its targets, and a policy must scale each of them.
 //!   Analysis applies it (ANA-L6).
+//! - **FOLD-O29** Under rules 4, a removed target's stops are kept under its name. They can be lifted, end in time,
+//!   and return with the target. A change is refused if more than 1,024 removed targets would be stopped.
+//! - **FOLD-O30** Under rules 4, a resume, an approval, a proposal, and a request to end a hold, enable a proposer,
+//!   relearn or bind a key wait until f + 1 replicas have signed a time at which the request was in the log and had not
+//!   expired. It is then checked and applied. Such a time may exceed the expiry by a window and its grace, as agreed
+//!   time lags by that much. Waiting requests are dropped at the end of their epoch.
+//!
+//! # Authority (rules 4)
+//!
+//! These rules replace the changes of the mode in FOLD-O4, FOLD-O6, FOLD-S7, FOLD-F3, FOLD-F6, FOLD-K2, FOLD-Q6 and
+//! FOLD-G1 to FOLD-G7, and the inference in FOLD-S4.
+//!
+//! - **FOLD-U1** The newest plan may be applied if it has its approvals, has not expired and was never withdrawn. It is
+//!   withdrawn when its target is stopped or in shadow mode, the change or its way back is outside the target's limits,
+//!   its policy is no longer in effect, it is rejected or stays unanswered (FOLD-S7), a calendar forbids it, an
+//!   approver may no longer approve it, or its proposal's author may no longer propose it. A rollback needs no way
+//!   back, calendar, approver or author.
+//! - **FOLD-U2** A change may be undone unless its target is stopped, the target or the policy is in shadow mode, or
+//!   the way back is outside the target's limits. A stop delays a rollback, and the other two cancel it.
+//! - **FOLD-U3** The mode of a stopped target is that of its strongest stop. Otherwise it is act if the newest plan may
+//!   be applied. If not, it is hold if a plan with `on_stale = "rollback"` may be in force and may not be undone, act
+//!   if the newest plan has a receipt and has expired, and else waiting.
+//! - **FOLD-U4** These answers are derived again after every command that can change them. A changed mode starts a
+//!   head. A withdrawal lasts until the next plan.
+//! - **FOLD-U5** A pause belongs to the author of a plan whose receipt shows that the agent paused the target. Every
+//!   other pause, and one that an operator proposed, is a manual pause.
 //!
 //! # Proposals (rules 3)
 //!
@@ -338,6 +364,9 @@
 //! - **FOLD-Q9** Any operator who may stop targets can disable a proposer. Only that operator can enable it again,
 //!   or any other once that operator's key is suspended, has left the root or may not resume targets.
 //! - **FOLD-Q10** Each author has at most 64 unfinished proposals, and its newest 16 finished ones are kept.
+//! - **FOLD-Q11** Under rules 4, an operator can disable or enable a proposer only if their scope includes one of its
+//!   targets. To undo another operator's request, the scope must include all of them, and the operator must act for
+//!   the owner of one. A proposal is refused if another with the same digest is kept.
 //!
 //! # Calendars (rules 3)
 //!
@@ -423,6 +452,8 @@
 //!   in which the old one ended. Detectors are reset.
 //! - **FOLD-N10** A move to rules 4 changes what readings mean. So learned intervals are forgotten, no plan is evaluated
 //!   as worse than values from before the move, and counted events are dated at the start of their windows.
+//! - **FOLD-N11** At a move to rules 4, a plan that is on hold stays withdrawn. A pause that is not manual is
+//!   attributed to the author of the newest plan.
 //!
 //! # Approvals
 //!
@@ -471,7 +502,7 @@
 //!   reported like any other plan, but is not counted in a track record, because the policy did not choose
 //!   it. If no agent applied a rollback and the target is unchanged, the plan that it was to revert becomes
 //!   the target's failed plan again. This allows up to three consecutive rollbacks, and does not happen if an
-//!   operator has resumed the target since.
+//!   operator has resumed the target since. Under rules 4, only rollbacks that an agent has refused count.
 //! - **FOLD-E5** A plan that was evaluated as worse is its target's failed plan until another plan is logged.
 //! - **FOLD-E6** Resuming a target clears its failed plan, the consecutive-failure counts of its policies,
 //!   and any dispute of its claim, because an operator has reviewed the target.
@@ -528,6 +559,7 @@
 
 mod agreed_time;
 mod approvals;
+mod authority;
 mod claim;
 pub mod conduct;
 mod effect;
@@ -538,8 +570,10 @@ mod offences;
 mod operations;
 mod policies;
 mod proposal_book;
+mod provenance;
 mod readings;
 mod record;
+mod removed_stops;
 mod restore_error;
 mod rights;
 mod roster;
@@ -556,6 +590,7 @@ mod windows;
 mod tests;
 
 pub use approvals::PlanApprovals;
+pub use authority::{ApplyObstacle, UndoObstacle, Withdrawal};
 pub use conduct::{ConductState, contains_standby_root};
 pub use epoch_context::EpochContext;
 pub use next_root::{check_root_may_be_ordered, check_succession, verify_next_root};
@@ -565,6 +600,7 @@ pub use policies::{
     PolicyAdoption, PolicySignature, PolicySignatures, requested_change_digest, required_owner_count,
 };
 pub use proposal_book::{ProposalBook, ProposerRecord};
+pub use removed_stops::RemovedTarget;
 pub use restore_error::RestoreError;
 pub use roster::build_roster;
 pub use state::{AppliedChanges, MAX_REPORT_BODY_BYTES, ReplicatedState};

@@ -4,6 +4,8 @@
 //!
 //! Invariant: a refused request changes nothing except its key's counter.
 
+mod resumes;
+
 use borsh::{BorshDeserialize, BorshSerialize, io};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,6 +16,7 @@ use super::{
     approvals::PlanApprovals,
     epoch_context::EpochContext,
     policies::{PolicySignature, PolicySignatures, RequestedChange, ValidatedChange, validate_change},
+    removed_stops::{MAX_REMOVED_STOPPED_TARGETS, RemovedStops, RemovedTarget},
     rights::check_rights,
     target_controls::{StopDetails, TargetControls},
 };
@@ -57,6 +60,9 @@ pub struct OperatorState {
     /// The keys that were ever suspended (FOLD-O23). They are encoded separately, and only under rules 3.
     #[borsh(skip)]
     pub(super) suspended: BTreeSet<KeyId>,
+    /// It is encoded separately, and only under rules 4.
+    #[borsh(skip)]
+    pub(super) removed: RemovedStops,
 }
 
 /// The follow-up work that the caller must do after an operator's request is accepted.
@@ -126,10 +132,11 @@ impl OperatorState {
     pub(super) fn new(genesis: &Genesis) -> Self {
         Self {
             newest: BTreeMap::new(),
-            targets: initial_target_controls(genesis.targets.iter()).collect(),
+            targets: initial_target_controls(genesis.targets.iter(), genesis.rules).collect(),
             policies: PolicySignatures::default(),
             resumable: BTreeSet::new(),
             suspended: BTreeSet::new(),
+            removed: RemovedStops::default(),
         }
     }
 
@@ -138,7 +145,8 @@ impl OperatorState {
     /// of `operators`.
     pub(super) fn is_consistent_with(&self, genesis: &Genesis, operators: &Operators) -> bool {
         self.targets.len() == genesis.targets.len()
-            && self.targets.iter().all(|permit| permit.is_valid())
+            && self.targets.iter().all(|permit| permit.is_valid(genesis.rules))
+            && self.removed.is_consistent_with(genesis)
             && self.policies.is_consistent_with(operators)
     }
 
@@ -176,7 +184,13 @@ impl OperatorState {
         self.targets.get(index).map(Arc::as_ref)
     }
 
-    fn target_mut(&mut self, index: usize) -> Option<&mut TargetControls> {
+    /// Returns the targets that were removed while they were stopped, and are still stopped (FOLD-O29).
+    #[must_use]
+    pub const fn removed_stopped_targets(&self) -> &BTreeMap<TargetId, RemovedTarget> {
+        &self.removed.0
+    }
+
+    pub(super) fn target_mut(&mut self, index: usize) -> Option<&mut TargetControls> {
         self.targets.get_mut(index).map(Arc::make_mut)
     }
 
@@ -223,12 +237,8 @@ impl OperatorState {
             }
             OperatorAction::ChangePolicies { in_force, policies, targets, sources, times } => {
                 let (targets, sources, times) = (targets.as_ref(), sources.as_deref(), times.as_deref());
-                validate_change(
-                    &RequestedChange { in_force: *in_force, policies, targets, sources, times },
-                    parties,
-                    &self.suspended,
-                )
-                .map(drop)
+                let asked = RequestedChange { in_force: *in_force, policies, targets, sources, times };
+                self.validate_change(&asked, parties).map(drop)
             }
             OperatorAction::Conduct { .. }
             | OperatorAction::Suspend { .. }
@@ -301,12 +311,7 @@ impl OperatorState {
             }
             OperatorAction::Resume { targets, seen } => {
                 let lifted = self.stops_removed_by_resume(targets, seen, operator, parties)?;
-                for (index, stops) in &lifted {
-                    if let Some(permit) = self.target_mut(*index) {
-                        permit.remove_stops(stops, cycle, has_plan(*index));
-                    }
-                }
-                Ok(RequestEffects::for_targets(lifted.into_keys().collect()))
+                Ok(RequestEffects::for_targets(self.lift_stops(&lifted, parties.genesis, cycle, has_plan)))
             }
             OperatorAction::BindAgent { target, ed25519, replaces } => {
                 let (index, key) =
@@ -336,7 +341,7 @@ impl OperatorState {
             OperatorAction::ChangePolicies { in_force, policies, targets, sources, times } => {
                 let (targets, sources, times) = (targets.as_ref(), sources.as_deref(), times.as_deref());
                 let asked = RequestedChange { in_force: *in_force, policies, targets, sources, times };
-                let wanted = validate_change(&asked, parties, &self.suspended)?; // FOLD-O13, FOLD-O17
+                let wanted = self.validate_change(&asked, parties)?; // FOLD-O13, FOLD-O17
                 let (request, until) = (request.digest(), signed.expires_at);
                 let signature = PolicySignature { policies: wanted.digest, request, until };
                 let requests =
@@ -373,6 +378,34 @@ impl OperatorState {
                 }
                 Ok(RequestEffects::for_targets(BTreeSet::from([index])))
             }
+        }
+    }
+
+    /// Validates a change of the configuration, and checks that the stops of its removed targets can be kept.
+    fn validate_change(
+        &self,
+        asked: &RequestedChange<'_>,
+        parties: EpochContext<'_>,
+    ) -> Result<ValidatedChange, OperatorRefusal> {
+        let wanted = validate_change(asked, parties, &self.suspended)?;
+        let present = parties.genesis.present_targets();
+        let stopped =
+            present.filter(|(index, _)| self.targets[*index].is_stopped()).map(|(_, target)| &target.id);
+        let kept =
+            stopped.chain(self.removed.0.keys()).filter(|id| wanted.genesis.target_index(id).is_none());
+        if parties.genesis.rules.keeps_stops_by_name() && kept.count() > MAX_REMOVED_STOPPED_TARGETS {
+            return Err(OperatorRefusal::BadTargets(format!(
+                "a removed target keeps its stops, and at most {MAX_REMOVED_STOPPED_TARGETS} can; resume some of the \
+                 stopped targets first, including removed ones"
+            )));
+        }
+        Ok(wanted)
+    }
+
+    /// Consumes the counter of a request that is dropped, so that it can never take effect.
+    pub(super) fn discard_request(&mut self, key: KeyId, counter: u64, digest: Digest) {
+        if counter > self.request_counter(key) {
+            self.newest.insert(key, NewestOperatorRequest { counter, digest, took_effect: false });
         }
     }
 
@@ -433,21 +466,17 @@ impl OperatorState {
 
     /// Adds entries for the targets that were appended to the genesis (FOLD-F5).
     pub(super) fn add_targets(&mut self, genesis: &Genesis) {
-        self.targets.extend(initial_target_controls(genesis.targets.iter().skip(self.targets.len())));
+        self.targets
+            .extend(initial_target_controls(genesis.targets.iter().skip(self.targets.len()), genesis.rules));
     }
 
     /// Marks the target at this index as removed in control cycle `cycle` (FOLD-F7).
-    pub(super) fn remove_target(&mut self, index: usize, cycle: CycleNumber) {
+    pub(super) fn remove_target(&mut self, index: usize, target: &Target, rules: Rules, cycle: CycleNumber) {
+        if let Some(controls) = self.targets.get(index).filter(|_| rules.keeps_stops_by_name()) {
+            self.removed.keep(target, controls); // FOLD-O29
+        }
         if let Some(permit) = self.target_mut(index) {
             permit.remove(cycle);
-        }
-    }
-
-    /// Resets the entry of a removed target that was added again under rules 2 (FOLD-F7). `has_plan` is true
-    /// if the target had plans before.
-    pub(super) fn readd_target(&mut self, index: usize, target: &Target, has_plan: bool) {
-        if let Some(permit) = self.target_mut(index) {
-            permit.reset_for_readded_target(target, has_plan);
         }
     }
 
@@ -457,27 +486,13 @@ impl OperatorState {
         &mut self,
         index: usize,
         target: &Target,
+        rules: Rules,
         cycle: CycleNumber,
         is_returning: bool,
     ) {
-        if let Some(permit) = self.target_mut(index) {
-            permit.reset_for_added_target(target, cycle, is_returning);
-        }
-    }
-
-    /// Sets the target's mode for a newly logged plan, which may be applied or must wait for approvals
-    /// (FOLD-O6, FOLD-G1).
-    pub(super) fn set_mode_for_new_plan(&mut self, index: usize, consent: Option<PlanApprovals>) {
-        if let Some(permit) = self.target_mut(index) {
-            permit.set_mode_for_new_plan(consent);
-        }
-    }
-
-    /// Cancels the wait for approvals because the policy of the target's newest plan is no longer in effect
-    /// (FOLD-G7).
-    pub(super) fn mark_plan_outdated(&mut self, index: usize) {
-        if let Some(permit) = self.target_mut(index) {
-            permit.mark_plan_outdated();
+        if let Some(permit) = self.targets.get_mut(index).map(Arc::make_mut) {
+            permit.reset_for_added_target(target, rules, cycle, is_returning);
+            self.removed.restore(&target.id, permit); // FOLD-O29
         }
     }
 
@@ -511,57 +526,6 @@ impl OperatorState {
         } else {
             Ok(())
         }
-    }
-
-    /// Withdraws the target's newest plan, so that agents no longer apply it (FOLD-S7).
-    pub(super) fn withdraw_plan(&mut self, index: usize) {
-        if let Some(permit) = self.target_mut(index) {
-            permit.withdraw_plan();
-        }
-    }
-
-    /// Makes a withdrawn plan valid again, unless the target was stopped since. Returns whether the plan is
-    /// valid (FOLD-S7).
-    pub(super) fn reinstate_plan(&mut self, index: usize, seq: CycleNumber) -> bool {
-        self.target_mut(index).is_some_and(|permit| permit.reinstate_plan(seq))
-    }
-
-    /// Returns the operator stops that a resume request would remove, by target index (FOLD-O3, FOLD-O5).
-    fn stops_removed_by_resume(
-        &self,
-        targets: &TargetSelection,
-        seen: &BTreeMap<KeyId, u64>,
-        operator: &Operator,
-        parties: EpochContext<'_>,
-    ) -> Result<BTreeMap<usize, BTreeSet<KeyId>>, OperatorRefusal> {
-        let genesis = parties.genesis;
-        let (mut lifted, mut later) = (BTreeMap::new(), None);
-        for index in target_indexes(targets, operator, parties)? {
-            let Some((target, permit)) = genesis.targets.get(index).zip(self.targets.get(index)) else {
-                continue;
-            };
-            let mut stops = BTreeSet::new();
-            let mut unseen = None;
-            for (by, stop) in permit.removable_stops(operator, &target.owner) {
-                if seen.get(&by).is_some_and(|seen| *seen >= stop.counter) {
-                    stops.insert(by);
-                } else {
-                    unseen = Some(stopped_later_refusal(target, by, parties.operators));
-                }
-            }
-            let is_waiting = self.resumable.contains(&index) && operator.owner == target.owner; // FOLD-S10
-            if !stops.is_empty() || is_waiting && !permit.is_stopped() {
-                lifted.insert(index, stops);
-            } else if matches!(targets, TargetSelection::These(_)) {
-                return Err(unseen.unwrap_or_else(|| nothing_to_resume_refusal(permit, operator, target)));
-            }
-            later = later.or(unseen);
-        }
-        if lifted.is_empty() {
-            let nothing = || OperatorRefusal::NothingToResume(operator.name.clone());
-            return Err(later.unwrap_or_else(nothing));
-        }
-        Ok(lifted)
     }
 
     /// Checks that the operator may bind this key to the target, and returns the target's index and the key
@@ -661,7 +625,7 @@ impl OperatorState {
         if target.owner == operator.owner {
             Ok((index, permit))
         } else {
-            Err(not_permitted_refusal(operator, target, ""))
+            Err(not_permitted_refusal(operator, &target.id, &target.owner, ""))
         }
     }
 }
@@ -713,30 +677,17 @@ fn check_pools_are_scaled(targets: &BTreeSet<TargetId>, genesis: &Genesis) -> Re
     }
 }
 
-fn stopped_later_refusal(target: &Target, by: KeyId, operators: &Operators) -> OperatorRefusal {
-    let name = operators.find_by_key(by).map_or_else(|| by.to_string(), |operator| operator.name.clone());
-    OperatorRefusal::StoppedLater { target: target.id.clone(), operator: name }
-}
-
-fn nothing_to_resume_refusal(
-    permit: &TargetControls,
+fn not_permitted_refusal(
     operator: &Operator,
-    target: &Target,
+    target: &TargetId,
+    owner: &str,
+    also: &'static str,
 ) -> OperatorRefusal {
-    if permit.is_stopped() {
-        let also = "; only an operator of that owner, or the operator who stopped it, may resume it";
-        not_permitted_refusal(operator, target, also)
-    } else {
-        OperatorRefusal::NotStopped(target.id.clone())
-    }
-}
-
-fn not_permitted_refusal(operator: &Operator, target: &Target, also: &'static str) -> OperatorRefusal {
     OperatorRefusal::NotPermitted {
         operator: operator.name.clone(),
         acts_for: operator.owner.clone(),
-        target: target.id.clone(),
-        owner: target.owner.clone(),
+        target: target.clone(),
+        owner: owner.to_owned(),
         also,
     }
 }
@@ -745,9 +696,10 @@ fn not_permitted_refusal(operator: &Operator, target: &Target, also: &'static st
 /// until they are modified.
 fn initial_target_controls<'a>(
     targets: impl Iterator<Item = &'a Target>,
+    rules: Rules,
 ) -> impl Iterator<Item = Arc<TargetControls>> {
     let mut last: Option<Arc<TargetControls>> = None;
-    targets.map(TargetControls::for_new_target).map(move |permit| {
+    targets.map(move |target| TargetControls::for_new_target(target, rules)).map(move |permit| {
         let shared = last.take().filter(|last| **last == permit).unwrap_or_else(|| Arc::new(permit));
         Arc::clone(last.insert(shared))
     })

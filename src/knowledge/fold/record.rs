@@ -10,8 +10,8 @@ use std::{
 };
 
 use super::{
-    claim::AgentReportedState, effect::PlanAwaitingEvaluation, readings::MAX_RECENT_VALUES,
-    target_controls::TargetControls, tracking::TargetTrackingState,
+    claim::AgentReportedState, effect::PlanAwaitingEvaluation, provenance::Provenance,
+    readings::MAX_RECENT_VALUES, target_controls::TargetControls, tracking::TargetTrackingState,
 };
 use crate::{
     log::change::PlanEffect,
@@ -20,9 +20,9 @@ use crate::{
 use quorate_documents::{
     certified::Certified,
     genesis::{Genesis, MAX_PLANS_PER_HOUR},
-    head::Mode,
     plan::{Plan, PlanReason},
     policy::{Target, TargetKind},
+    rules::Rules,
 };
 use quorate_types::{CycleNumber, Digest, Millis, UnixMillis};
 
@@ -62,11 +62,14 @@ pub(super) struct TargetRecord {
     /// the records of all targets, and only under rules 3.
     #[borsh(skip)]
     pub(super) tracking: TargetTrackingState,
+    /// It exists only under rules 4, and is encoded separately.
+    #[borsh(skip)]
+    pub(super) provenance: Option<Provenance>,
 }
 
 impl TargetRecord {
     /// Returns the record of a target that has no plan yet.
-    pub(super) fn for_new_target(target: &Target) -> Self {
+    pub(super) fn for_new_target(target: &Target, rules: Rules) -> Self {
         let state = TargetState {
             state: target.kind.initial_state(),
             newest_plan: Digest::ZERO,
@@ -89,13 +92,14 @@ impl TargetRecord {
             receipt_digests: VecDeque::new(),
             claim: None,
             tracking: TargetTrackingState::default(),
+            provenance: rules.derives_modes().then(Provenance::default),
         }
     }
 
     /// Resets the record of a target that was added again (FOLD-F7). The newest plan is kept, because the
     /// next plan must have a higher sequence number.
-    pub(super) fn reset_for_readded_target(&mut self, target: &Target) {
-        let Self { state, newest, .. } = std::mem::replace(self, Self::for_new_target(target));
+    pub(super) fn reset_for_readded_target(&mut self, target: &Target, rules: Rules) {
+        let Self { state, newest, .. } = std::mem::replace(self, Self::for_new_target(target, rules));
         self.newest = newest;
         (self.state.newest_plan, self.state.newest_seq) = (state.newest_plan, state.newest_seq);
     }
@@ -166,7 +170,7 @@ impl TargetRecord {
         permit: Option<&TargetControls>,
         now: UnixMillis,
     ) -> Option<UnixMillis> {
-        let is_acting = permit.is_some_and(|permit| permit.mode() == Mode::Act);
+        let is_acting = permit.is_some_and(TargetControls::is_plan_released);
         let withdrawn = self.tracking.withdrawal_deadline().filter(|until| now < *until);
         let withdrawn = withdrawn.filter(|_| target.kind != TargetKind::Removed);
         if let Some(until) = self.tracking.withdraw_at.filter(|_| is_acting).or(withdrawn) {
@@ -179,19 +183,36 @@ impl TargetRecord {
     }
 
     /// Schedules another rollback if the newest plan is a rollback that no agent applied and the target is
-    /// unchanged (FOLD-E4). Retries end at the attempt limit, or when an operator resumes the target.
-    pub(super) fn retry_rollback(&mut self, permit: Option<&TargetControls>) {
+    /// unchanged (FOLD-E4). Retries end at the attempt limit, or when an operator resumes the target. Under rules 4,
+    /// only the attempts that an agent has answered count.
+    pub(super) fn retry_rollback(&mut self, permit: Option<&TargetControls>, rules: Rules) {
         let Some(plan) = self.newest.as_ref().map(|newest| newest.document()) else { return };
         let was_applied = self.state.recent_plans.last().is_some_and(|plan| plan.applied);
+        let (may_retry, is_attempt) = if rules.derives_modes() {
+            (self.unapplied_rollbacks < MAX_ROLLBACK_ATTEMPTS, self.reported >= plan.seq)
+        } else {
+            (permit.is_some_and(|permit| permit.resumed_in_cycle() < plan.seq), true)
+        };
         if plan.reason == PlanReason::Rollback
             && !was_applied
             && plan.preconditions.state == self.state.state
-            && permit.is_some_and(|permit| permit.resumed_in_cycle() < plan.seq)
+            && may_retry
         {
-            self.unapplied_rollbacks += 1;
+            self.unapplied_rollbacks += u32::from(is_attempt);
             self.state.failed =
                 (self.unapplied_rollbacks < MAX_ROLLBACK_ATTEMPTS).then(|| to_failed_plan(plan));
         }
+    }
+
+    /// Gives up the newest plan if it is a rollback, so that it is not tried again (FOLD-E6).
+    pub(super) fn give_up_rollback(&mut self) {
+        if self.newest_plan_has_reason(PlanReason::Rollback) {
+            self.unapplied_rollbacks = MAX_ROLLBACK_ATTEMPTS;
+        }
+    }
+
+    pub(super) fn newest_plan_has_reason(&self, reason: PlanReason) -> bool {
+        self.newest.as_ref().is_some_and(|newest| newest.document().reason == reason)
     }
 
     /// Returns the time that the newest plan has to show an effect, and its own limit on the share of changing
@@ -208,7 +229,7 @@ impl TargetRecord {
     /// Returns whether the newest plan applies a policy's fallback state, which is used when the policy has
     /// no reliable input (FOLD-E9).
     pub(super) fn newest_plan_is_fallback(&self) -> bool {
-        self.newest.as_ref().is_some_and(|newest| newest.document().reason == PlanReason::Fallback)
+        self.newest_plan_has_reason(PlanReason::Fallback)
     }
 
     /// Records the evaluated effect of the newest plan in its policy's results, and marks the plan as failed

@@ -4,6 +4,8 @@
 //! It dispatches each command to the component that implements its rules, and collects the resulting changes
 //! in order. Invariant: a refused command changes only what the rules specify, and no input causes a panic.
 
+mod authority;
+mod before_rules_4;
 mod changes;
 mod conduct;
 mod encoding;
@@ -12,16 +14,19 @@ mod heads;
 mod plans;
 mod proposal_progress;
 mod proposal_requests;
+mod proposers;
 mod reports;
 mod state_reports;
 mod succession;
 mod timers;
+mod waiting_requests;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
+use self::waiting_requests::WaitingRequests;
 use super::{
     agreed_time::AgreedTime,
     conduct::ConductState,
@@ -55,7 +60,7 @@ use quorate_documents::{
     advice::Advice,
     certified::Certified,
     genesis::{Genesis, GenesisError},
-    head::{Mode, SHARD_TARGETS},
+    head::SHARD_TARGETS,
     plan::Plan,
     policy::{Policy, TargetKind},
     root::{Operators, VerifiedRoot},
@@ -92,6 +97,7 @@ pub struct ReplicatedState {
     cycle: CycleNumber,
     targets: TargetTable,
     operations: OperatorState,
+    waiting: WaitingRequests,
     proposals: ProposalBook,
     evidence: EvidenceLog,
 
@@ -168,6 +174,7 @@ impl ReplicatedState {
             cycle: CycleNumber::ZERO,
             targets: TargetTable::new(&genesis),
             operations: OperatorState::new(&genesis),
+            waiting: WaitingRequests::default(),
             proposals: ProposalBook::default(),
             evidence: EvidenceLog::default(),
             conduct: ConductState::new(committee.size()),
@@ -191,6 +198,7 @@ impl ReplicatedState {
     /// Applies one command of a block. Call [`Self::end_block`] after the block's last command.
     pub fn apply_in_block(&mut self, head: &[u8], body: &SharedBody<'_>) -> AppliedChanges {
         let mut changes = Vec::new();
+        let earlier = self.agreed.now();
         // Reuse the decoded summary of an identical report. Such reports are large and arrive in consecutive
         // blocks.
         if body.size_bytes() > 0
@@ -242,9 +250,15 @@ impl ReplicatedState {
                 self.apply_evidence(evidence, index, &mut changes);
             }
             Ok(ControlCommand::Conduct(statement)) => self.apply_conduct_statement(&statement, &mut changes),
+            Ok(ControlCommand::Confirmation(_)) if !self.genesis.rules.confirms_grants() => {
+                changes.push(FoldChange::Malformed); // FOLD-C1
+            }
+            Ok(ControlCommand::Confirmation(signed)) => self.apply_confirmation(&signed, &mut changes),
             Ok(ControlCommand::Root { envelope }) => changes.push(self.apply_root(&envelope)),
             Err(_) => changes.push(FoldChange::Malformed), // FOLD-C1
         }
+        self.settle_waiting_requests(&mut changes);
+        self.update_authority(earlier, &mut changes);
         self.update_proposals(&mut changes);
         AppliedChanges { changes }
     }
@@ -323,17 +337,22 @@ impl ReplicatedState {
     }
 
     /// Returns the targets whose newest plan is waiting for approvals at agreed time `now`, each with its
-    /// deadline. Under rules 3, an approved plan also waits for its receipt, until it expires (PLAN-29).
+    /// deadline. Under rules 3, an approved plan also waits for its receipt, until it expires (PLAN-29). Under
+    /// rules 4, every valid plan does (PLAN-42).
     fn targets_awaiting_approval(&self, now: UnixMillis) -> BTreeMap<TargetId, UnixMillis> {
         let permits = self.genesis.targets.iter().zip(0..);
         let awaiting = permits.filter_map(|(target, index)| {
             let controls = self.operations.target(index)?;
-            let approved = || {
+            let approvals = controls.plan_approvals();
+            let unanswered = || {
                 let expires = self.targets.plan_without_receipt(index)?.document().expires_at;
-                let is_kept = self.genesis.rules.keeps_approved_plans() && controls.mode() == Mode::Act;
-                (is_kept && now < expires).then_some(expires)
+                let rules = self.genesis.rules;
+                let is_kept =
+                    rules.budgets_count_changes() || rules.keeps_approved_plans() && approvals.is_some();
+                (is_kept && controls.is_plan_released() && now < expires).then_some(expires)
             };
-            let until = controls.plan_approvals()?.pending_deadline(now).or_else(approved)?;
+            let until =
+                approvals.and_then(|approvals| approvals.pending_deadline(now)).or_else(unanswered)?;
             Some((target.id.clone(), until))
         });
         awaiting.collect()
@@ -476,10 +495,14 @@ impl ReplicatedState {
     }
 
     fn apply_operator_request(&mut self, envelope: &[u8], changes: &mut Vec<FoldChange>) {
-        let request = match self.verify_request(envelope) {
-            Ok(request) => request,
-            Err(why) => return changes.push(FoldChange::OperatorRequestRefused { request: None, why }),
-        };
+        match self.verify_request(envelope) {
+            Ok(request) if self.must_wait(&request) => self.add_waiting_request(&request, changes),
+            Ok(request) => self.execute_request(request, changes),
+            Err(why) => changes.push(FoldChange::OperatorRequestRefused { request: None, why }),
+        }
+    }
+
+    fn execute_request(&mut self, request: VerifiedOperatorRequest, changes: &mut Vec<FoldChange>) {
         let parties =
             EpochContext { genesis: &self.genesis, operators: &self.operators, committee: &self.committee };
         let has_plan = |index| self.targets.newest_seq(index).is_some_and(|seq| seq > CycleNumber::ZERO);
@@ -554,7 +577,7 @@ impl ReplicatedState {
     /// Starts the period after which the effect of the target's newest plan is evaluated, if the plan now has
     /// all its approvals (FOLD-G6).
     fn start_plan_evaluation(&mut self, index: usize) {
-        let may_act = self.operations.target(index).is_some_and(|permit| permit.mode() == Mode::Act);
+        let may_act = self.operations.target(index).is_some_and(TargetControls::is_plan_released);
         if let Some(now) = self.agreed.now().filter(|_| may_act) {
             self.targets.start_evaluation(index, now, &self.genesis, recent_values_lookup(&self.histories));
         }

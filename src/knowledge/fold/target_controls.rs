@@ -1,9 +1,13 @@
 //! [`TargetControls`]: the mode, stops, approvals and bound agent keys of one target.
 
+mod before_rules_4;
+mod mode;
+
 use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::approvals::PlanApprovals;
+use self::mode::TargetMode;
+use super::{approvals::PlanApprovals, authority::Withdrawal};
 use crate::{
     log::{change::ReceiptOrder, refusal::OperatorRefusal},
     operator_request::StopMode,
@@ -12,6 +16,7 @@ use quorate_documents::{
     head::Mode,
     policy::Target,
     root::{Operator, Operators},
+    rules::Rules,
 };
 use quorate_types::{CycleNumber, KeyId, PublicKey, UnixMillis};
 
@@ -27,8 +32,8 @@ pub const MAX_KEYS_EVER_BOUND: usize = 256;
 /// The state that operators control for one target: its mode, stops, plan approvals and bound agent keys.
 #[derive(Clone, Debug, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct TargetControls {
-    mode: Mode,
-    stops: BTreeMap<KeyId, OperatorStop>,
+    mode: TargetMode,
+    pub(super) stops: BTreeMap<KeyId, OperatorStop>,
     /// The control cycle in which the last stop was lifted, or zero if no stop was ever lifted.
     resumed_in_cycle: CycleNumber,
     /// The approvals of the newest plan, if it needs any.
@@ -71,9 +76,10 @@ struct AgentKey {
 }
 
 impl TargetControls {
-    pub(super) fn for_new_target(target: &Target) -> Self {
+    pub(super) fn for_new_target(target: &Target, rules: Rules) -> Self {
+        let derived = TargetMode::Derived { published: Mode::Act, withdrawal: None };
         Self {
-            mode: Mode::Act,
+            mode: if rules.derives_modes() { derived } else { TargetMode::Stored(Mode::Act) },
             stops: BTreeMap::new(),
             resumed_in_cycle: CycleNumber::ZERO,
             approvals: None,
@@ -89,21 +95,20 @@ impl TargetControls {
         self.stops.clear();
         self.stop_details.clear();
         self.resumed_in_cycle = cycle;
-        self.mode = self.mode.max(Mode::Hold);
-    }
-
-    /// Resets the state of a removed target that was added again. If the target had a plan, that plan stays
-    /// on hold (FOLD-F7).
-    pub(super) fn reset_for_readded_target(&mut self, target: &Target, has_plan: bool) {
-        let mode = if has_plan { self.mode } else { Mode::Act };
-        *self = Self { mode, resumed_in_cycle: self.resumed_in_cycle, ..Self::for_new_target(target) };
+        self.mode.raise_stored(Mode::Hold);
     }
 
     /// Resets the state for a target that was added in this cycle (FOLD-F9). A returning target keeps the
     /// receipt counters of its keys.
-    pub(super) fn reset_for_added_target(&mut self, target: &Target, cycle: CycleNumber, is_returning: bool) {
+    pub(super) fn reset_for_added_target(
+        &mut self,
+        target: &Target,
+        rules: Rules,
+        cycle: CycleNumber,
+        is_returning: bool,
+    ) {
         let former =
-            std::mem::replace(self, Self { resumed_in_cycle: cycle, ..Self::for_new_target(target) });
+            std::mem::replace(self, Self { resumed_in_cycle: cycle, ..Self::for_new_target(target, rules) });
         if is_returning {
             let first = target.agent.id();
             let (own, others): (Vec<_>, Vec<_>) = former.agents.into_iter().partition(|(id, _)| *id == first);
@@ -116,7 +121,40 @@ impl TargetControls {
     /// Returns the target's mode, which determines whether agents may apply its newest plan.
     #[must_use]
     pub const fn mode(&self) -> Mode {
-        self.mode
+        match &self.mode {
+            TargetMode::Stored(mode) | TargetMode::Derived { published: mode, .. } => *mode,
+        }
+    }
+
+    /// Returns why the newest plan was withdrawn, if it was. Rules 1 to 3 keep no reason.
+    #[must_use]
+    pub const fn withdrawal(&self) -> Option<&Withdrawal> {
+        match &self.mode {
+            TargetMode::Stored(_) => None,
+            TargetMode::Derived { withdrawal, .. } => withdrawal.as_ref(),
+        }
+    }
+
+    /// Returns whether the newest plan has its approvals and is not withdrawn. It may have expired.
+    #[must_use]
+    pub fn is_plan_released(&self) -> bool {
+        match &self.mode {
+            TargetMode::Stored(mode) => *mode == Mode::Act,
+            TargetMode::Derived { withdrawal, .. } => withdrawal.is_none() && !self.lacks_approvals(),
+        }
+    }
+
+    /// Returns whether the newest plan needs approvals that it does not have.
+    pub(super) fn lacks_approvals(&self) -> bool {
+        self.approvals.as_ref().is_some_and(|approvals| !approvals.is_given())
+    }
+
+    /// Stores the mode for the next head, and a new withdrawal of the newest plan (FOLD-U4).
+    pub(super) fn record_authority(&mut self, published: Mode, new: Option<Withdrawal>) {
+        if new.is_some() {
+            self.mark_plan_outdated();
+        }
+        self.mode = TargetMode::Derived { published, withdrawal: new.or_else(|| self.withdrawal().cloned()) };
     }
 
     /// Returns the active stops, each with its operator's key. There are none if the target is not stopped.
@@ -167,18 +205,21 @@ impl TargetControls {
     }
 
     /// Returns whether the agent keys and the approvals are well-formed and within their limits.
-    pub(super) fn is_valid(&self) -> bool {
-        self.agents.iter().all(|(id, agent)| *id == agent.key.id())
+    pub(super) fn is_valid(&self, rules: Rules) -> bool {
+        matches!(self.mode, TargetMode::Derived { .. }) == rules.derives_modes()
+            && self.agents.iter().all(|(id, agent)| *id == agent.key.id())
             && (1..=MAX_BOUND_KEYS).contains(&self.bound_agent_keys().count())
             && self.agents.len() <= MAX_KEYS_EVER_BOUND
             && self.stop_details.keys().all(|by| self.stops.contains_key(by))
             && self.approvals.as_ref().is_none_or(PlanApprovals::is_valid)
     }
 
-    /// Sets the target's mode for a newly logged plan: `Waiting` if the plan needs approvals, and otherwise
-    /// `Act`, which lets agents apply it (FOLD-O6, FOLD-G1).
-    pub(super) fn set_mode_for_new_plan(&mut self, consent: Option<PlanApprovals>) {
-        self.mode = if consent.is_some() { Mode::Waiting } else { Mode::Act };
+    /// Records a newly logged plan, with the approvals that it needs (FOLD-O6, FOLD-G1).
+    pub(super) fn record_new_plan(&mut self, consent: Option<PlanApprovals>) {
+        if let TargetMode::Derived { withdrawal, .. } = &mut self.mode {
+            *withdrawal = None;
+        }
+        self.mode.set_stored(if consent.is_some() { Mode::Waiting } else { Mode::Act });
         self.approvals = consent;
     }
 
@@ -188,23 +229,8 @@ impl TargetControls {
         if let Some(consent) = &mut self.approvals
             && consent.approve(operator, owner, operators)
         {
-            self.mode = Mode::Act;
+            self.mode.set_stored(Mode::Act);
         }
-    }
-
-    /// Puts the newest plan on hold, so that agents no longer apply it (FOLD-S7).
-    pub(super) fn withdraw_plan(&mut self) {
-        self.mode = self.mode.max(Mode::Hold);
-    }
-
-    /// Makes the withdrawn plan `seq` valid again after it was reported as applied, unless the target was
-    /// stopped since. Returns whether the plan is valid (FOLD-S7).
-    pub(super) fn reinstate_plan(&mut self, seq: CycleNumber) -> bool {
-        let is_valid = !self.is_stopped() && self.resumed_in_cycle < seq;
-        if is_valid {
-            self.mode = Mode::Act;
-        }
-        is_valid
     }
 
     /// Rejects the plan that is waiting for approvals (FOLD-G4).
@@ -214,7 +240,7 @@ impl TargetControls {
         }
     }
 
-    /// Cancels the wait for approvals because the plan's policy is no longer in effect (FOLD-G7).
+    /// Cancels the wait for approvals because the plan can no longer be applied (FOLD-G7).
     pub(super) fn mark_plan_outdated(&mut self) {
         if let Some(consent) = &mut self.approvals {
             consent.mark_outdated();
@@ -256,7 +282,7 @@ impl TargetControls {
             consent.stop();
         }
         let mode = mode.mode();
-        self.mode = self.mode.max(mode);
+        self.mode.raise_stored(mode);
         let stop = self.stops.entry(by).or_insert(OperatorStop { mode, since: now, counter });
         stop.mode = stop.mode.max(mode);
         stop.counter = counter;
@@ -278,7 +304,7 @@ impl TargetControls {
         }
         self.resumed_in_cycle = cycle;
         if !has_plan {
-            self.mode = Mode::Act;
+            self.mode.set_stored(Mode::Act);
         }
     }
 
@@ -360,16 +386,6 @@ impl TargetControls {
     #[must_use]
     pub fn is_bound(&self, key: KeyId) -> bool {
         self.agents.get(&key).is_some_and(|agent| agent.bound)
-    }
-
-    /// Returns the stops of this target that the operator is allowed to remove (FOLD-O5).
-    pub(super) fn removable_stops(
-        &self,
-        operator: &Operator,
-        owner: &str,
-    ) -> impl Iterator<Item = (KeyId, OperatorStop)> {
-        let (own, may_all) = (operator.key.id(), operator.owner == owner);
-        self.stops().filter(move |(by, _)| may_all || *by == own)
     }
 }
 

@@ -42,6 +42,7 @@ use quorate_documents::{
     plan::{DesiredState, Plan, PlanReason},
     policy::{Policy, Selector, Target, TargetKind, notification_name},
     receipt::{Receipt, ReceiptOutcome},
+    rules::Rules,
 };
 use quorate_types::{
     Committee, CommitteeSize, CycleNumber, Digest, HeadNumber, MerkleTree, Millis, Shard, TargetId,
@@ -99,7 +100,11 @@ impl BorshSerialize for TargetTable {
 
 impl TargetTable {
     pub(super) fn new(genesis: &Genesis) -> Self {
-        let records: Vec<TargetRecord> = genesis.targets.iter().map(TargetRecord::for_new_target).collect();
+        let records: Vec<TargetRecord> = genesis
+            .targets
+            .iter()
+            .map(|target| TargetRecord::for_new_target(target, genesis.rules))
+            .collect();
         let shards = records.len().div_ceil(SHARD_TARGETS);
         Self {
             records,
@@ -114,23 +119,28 @@ impl TargetTable {
 
     /// Adds records for the targets that were appended to the genesis (FOLD-F5).
     pub(super) fn add_targets(&mut self, genesis: &Genesis) {
-        self.records
-            .extend(genesis.targets.iter().skip(self.records.len()).map(TargetRecord::for_new_target));
+        self.records.extend(
+            genesis
+                .targets
+                .iter()
+                .skip(self.records.len())
+                .map(|target| TargetRecord::for_new_target(target, genesis.rules)),
+        );
         self.numbers.resize(self.records.len().div_ceil(SHARD_TARGETS), HeadNumber::ZERO);
     }
 
     /// Reinitializes the record at index `index` for a removed target that was added again (FOLD-F7). Returns
     /// whether the target had plans before.
-    pub(super) fn reset_readded_target(&mut self, index: usize, target: &Target) -> bool {
+    pub(super) fn reset_readded_target(&mut self, index: usize, target: &Target, rules: Rules) -> bool {
         let Some(record) = self.records.get_mut(index) else { return false };
-        record.reset_for_readded_target(target);
+        record.reset_for_readded_target(target, rules);
         record.newest.is_some()
     }
 
     /// Clears all state of the target that previously had this index (FOLD-F9).
-    pub(super) fn reset(&mut self, index: usize, target: &Target) {
+    pub(super) fn reset(&mut self, index: usize, target: &Target, rules: Rules) {
         if let Some(record) = self.records.get_mut(index) {
-            *record = TargetRecord::for_new_target(target);
+            *record = TargetRecord::for_new_target(target, rules);
         }
     }
 
@@ -197,6 +207,13 @@ impl TargetTable {
         self.records.iter().zip(&genesis.targets).enumerate().map(move |(index, (record, target))| {
             let mut state = record.state.clone();
             drop_old_plans(&mut state.recent_plans, now);
+            // PLAN-42: a plan can stay valid for more than an hour.
+            if genesis.rules.budgets_count_changes()
+                && state.recent_plans.is_empty()
+                && self.plan_without_receipt(index).is_some_and(|plan| now < plan.document().expires_at)
+            {
+                state.recent_plans.extend(record.state.recent_plans.last().cloned());
+            }
             state.judging = record.pending_evaluation(genesis);
             state.changing_until = record.change_in_progress_until(target, operations.target(index), now);
             state
@@ -587,7 +604,7 @@ impl TargetTable {
             }
             record.record_effect(&pending, effect, genesis);
             if pending.policy.is_some() {
-                record.retry_rollback(permit); // FOLD-E4
+                record.retry_rollback(permit, genesis.rules); // FOLD-E4
             }
             changes.push(build_plan_effect_change(&target.id, &pending, effect));
         }
@@ -771,9 +788,12 @@ impl TargetTable {
 
     /// Clears the target's failed plans, and any disagreement between its reported state and its metrics,
     /// after an operator resumes it (FOLD-E6).
-    pub(super) fn clear_failures_on_resume(&mut self, index: usize) {
+    pub(super) fn clear_failures_on_resume(&mut self, index: usize, rules: Rules) {
         let Some(record) = self.records.get_mut(index) else { return };
         record.state.failed = None;
+        if rules.derives_modes() {
+            record.give_up_rollback();
+        }
         record.tracking.resume(); // FOLD-S10
         record.state.contradiction = None;
         record.claim.iter_mut().for_each(AgentReportedState::clear_mismatch);

@@ -8,6 +8,7 @@ use crate::{
     log::{
         change::{FoldChange, MergedWindow, ReceiptOrder},
         command::{ControlCommand, SharedBody},
+        confirmation::Confirmation,
         refusal::{PlanRefusal, ReceiptRefusal, ReportRefusal},
     },
     windows::{
@@ -100,7 +101,27 @@ impl FoldHarness {
         (0..self.keys.len()).map(|replica| self.submit_clock(replica, seconds)).collect()
     }
 
+    /// Applies a command. If it is a request that must wait, the replicas confirm it at once.
     fn apply(&mut self, command: ControlCommand) -> AppliedChanges {
+        let mut applied = self.apply_unconfirmed(command);
+        let now = self.state.now().unwrap_or_default();
+        for replica in 0..self.keys.len() {
+            applied.changes.extend(self.confirm(replica, now).changes);
+        }
+        applied
+    }
+
+    /// Applies the confirmation that a replica would sign at this time, if any.
+    fn confirm(&mut self, replica: usize, clock: UnixMillis) -> AppliedChanges {
+        let index = replica_index(replica);
+        let Some(through) = self.state.due_confirmation(index, clock) else {
+            return AppliedChanges::default();
+        };
+        let signed = Confirmation::sign(index, clock, through, self.state.committee(), &self.keys[replica]);
+        self.apply_unconfirmed(ControlCommand::Confirmation(signed))
+    }
+
+    fn apply_unconfirmed(&mut self, command: ControlCommand) -> AppliedChanges {
         let encoded = command.encode();
         self.state.apply(&encoded.head, &SharedBody::new(&encoded.body))
     }

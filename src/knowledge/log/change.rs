@@ -180,7 +180,7 @@ pub enum TargetUpdate {
     Unreadable,
     /// The agent can read the target's state again.
     Readable,
-    /// No agent responded to the plan with this sequence number, so the plan is on hold.
+    /// The plan with this sequence number was withdrawn. Before rules 4, the reason is that no agent responded.
     PlanWithdrawn(CycleNumber),
     /// A plan failed or was undone on this target, which contributed to halting the named policy template.
     HaltedTemplate(String),

@@ -4,6 +4,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 
 use std::{cell::OnceCell, sync::Arc};
 
+use super::confirmation::Confirmation;
 use crate::conduct::ConductStatement;
 use quorate_documents::observation::{SignedClockReading, SignedReport, WindowSummary};
 use quorate_types::{Digest, Evidence};
@@ -58,6 +59,8 @@ pub enum ControlCommand {
         /// The signed envelope as JSON.
         envelope: Vec<u8>,
     },
+    /// A replica's confirmation that waiting requests were committed in time (since rules version 4).
+    Confirmation(Confirmation),
 }
 
 /// A command as consensus carries it, in two parts. The `head` is specific to the command. The `body` is
@@ -133,6 +136,7 @@ enum CommandHead {
     Root(Vec<u8>),
     Conduct(ConductStatement),
     StateReport(Vec<u8>),
+    Confirmation(Confirmation),
 }
 
 impl ControlCommand {
@@ -153,6 +157,7 @@ impl ControlCommand {
             }
             Self::Root { envelope } => (CommandHead::Root(envelope), Vec::new()),
             Self::StateReport { envelope } => (CommandHead::StateReport(envelope), Vec::new()),
+            Self::Confirmation(signed) => (CommandHead::Confirmation(signed), Vec::new()),
             Self::Conduct(statement) => (CommandHead::Conduct(statement), Vec::new()),
         };
         EncodedCommand { head: borsh::to_vec(&head).expect("writing to memory does not fail"), body }
@@ -173,6 +178,7 @@ impl ControlCommand {
                 | CommandHead::EvidenceAt(..)
                 | CommandHead::Root(_)
                 | CommandHead::StateReport(_)
+                | CommandHead::Confirmation(_)
                 | CommandHead::Conduct(_),
             )
             | Err(_) => None,
@@ -199,6 +205,7 @@ impl ControlCommand {
             CommandHead::EvidenceAt(evidence, index) => Self::EvidenceAt { evidence, place: index },
             CommandHead::Root(envelope) => Self::Root { envelope },
             CommandHead::StateReport(envelope) => Self::StateReport { envelope },
+            CommandHead::Confirmation(signed) => Self::Confirmation(signed),
             CommandHead::Conduct(statement) => Self::Conduct(statement),
         };
         if body.size_bytes() == 0 { Ok(command) } else { Err(malformed("body")) }

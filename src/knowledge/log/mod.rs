@@ -3,4 +3,5 @@
 
 pub mod change;
 pub mod command;
+pub mod confirmation;
 pub mod refusal;

@@ -243,7 +243,7 @@ pub enum ApprovalRefusal {
          later plan may be applied"
     )]
     Stopped,
-    #[error("the plan's policy or its target's limits have changed since the plan was made")]
+    #[error("the plan was withdrawn after a change to its policy, its target or a calendar")]
     Outdated,
     #[error("the approval deadline passed at {}", Utc(*.0))]
     TooLate(UnixMillis),

@@ -136,9 +136,15 @@ impl TargetFacts<'_> {
             return refuse("stopped", "an operator has stopped the target");
         }
         if grant.is_some() && self.blockers.is_paused_by_hand {
+            // This text is stored in the replicated state, so earlier rules keep theirs.
+            let by = if self.genesis.rules.derives_modes() {
+                "by an operator or outside quorate"
+            } else {
+                "outside quorate"
+            };
             return refuse(
                 "paused_by_hand",
-                "the target was paused outside quorate, so only an operator can propose to resume it",
+                format!("the target was paused {by}, so only an operator can propose to resume it"),
             );
         }
         Ok(())
@@ -239,7 +245,7 @@ impl TargetFacts<'_> {
         wait(
             "budget",
             "the target has used up its `plans_per_hour`",
-            state.hourly_limit_end(target.plans_per_hour),
+            state.hourly_limit_end(target.plans_per_hour, genesis.rules),
         )?;
         let after_manual_change = blockers.changed_by_hand.map(|at| at.plus(target.cooldown));
         let after_plan = state.recent_plans.iter().map(|plan| plan.at).max();

@@ -49,7 +49,7 @@ pub struct ProposalInputs {
 pub struct TargetBlockers {
     /// The time at which something other than a plan last changed the target (FOLD-S3).
     pub changed_by_hand: Option<UnixMillis>,
-    /// Whether the target was paused by something other than a plan (FOLD-S4).
+    /// Whether the target was paused by something other than a plan (FOLD-S4), or by an operator's proposal (FOLD-U5).
     pub is_paused_by_hand: bool,
     /// The number of recent plans that outside changes have undone (FOLD-S5).
     pub resets: u32,

@@ -13,6 +13,7 @@ use quorate_documents::{
     observation::MissedSamples,
     plan::{DesiredState, PlanReason},
     reading::IndicatorReading,
+    rules::Rules,
 };
 use quorate_types::{CycleNumber, Digest, Epoch, Millis, ReplicaIndex, TargetId, UnixMillis, WindowIndex};
 
@@ -171,9 +172,20 @@ impl TargetState {
         cooldown.plus(window.times(windows)).min(PLAN_HISTORY_RETENTION)
     }
 
+    /// Returns the recent plans that count towards hourly budgets (PLAN-43).
+    pub fn charged_plans(&self, rules: Rules) -> impl Iterator<Item = &RecentPlan> {
+        let later_states = self.recent_plans.iter().skip(1).map(|plan| plan.from).chain([self.state]);
+        self.recent_plans.iter().zip(later_states).filter_map(move |(plan, later)| {
+            // A retry that is done in part leaves the state as it was.
+            let may_have_changed =
+                plan.applied || later != plan.from || matches!(plan.to, DesiredState::Retried { .. });
+            (may_have_changed || !rules.budgets_count_changes()).then_some(plan)
+        })
+    }
+
     /// Returns the time from which another plan fits within a limit of `most` per hour, if that many are logged.
-    pub(crate) fn hourly_limit_end(&self, most: u32) -> Option<UnixMillis> {
-        let mut times: Vec<UnixMillis> = self.recent_plans.iter().map(|plan| plan.at).collect();
+    pub(crate) fn hourly_limit_end(&self, most: u32, rules: Rules) -> Option<UnixMillis> {
+        let mut times: Vec<UnixMillis> = self.charged_plans(rules).map(|plan| plan.at).collect();
         times.sort_unstable();
         Some(times.get(times.len().checked_sub(most as usize)?)?.plus(PLAN_HISTORY_RETENTION))
     }
@@ -200,7 +212,7 @@ pub struct Snapshot<'a> {
     pub targets: BTreeMap<TargetId, TargetState>,
     /// The stopped targets, with the operators who stopped them. No plans are made for these targets.
     pub stopped: BTreeMap<TargetId, Vec<String>>,
-    /// The targets whose newest plan is awaiting approval, with the approval deadline.
+    /// The targets whose newest plan awaits approval, or is valid and awaits its agent, with the end of that wait.
     pub awaiting: BTreeMap<TargetId, UnixMillis>,
     /// The current parameters, target limits and policies.
     pub genesis: &'a Genesis,

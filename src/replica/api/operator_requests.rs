@@ -21,14 +21,16 @@ use std::{sync::Arc, time::Duration};
 
 use super::{
     AgentApi, ApiError, LONGEST_WAIT_SECONDS, RejectionStage, SubmissionKind,
-    request_log::MAX_RETAINED_OUTCOMES,
+    request_log::{MAX_RETAINED_OUTCOMES, RequestLog},
 };
 use quorate_api::{RequestOutcome, routes};
 use quorate_knowledge::{
     log::{command::ControlCommand, refusal::OperatorRefusal},
     operator_request::{
-        MAX_TARGET_CHANGE_BYTES, OperatorAction, OperatorRequestError, VerifiedOperatorRequest,
+        IDENTICAL_REQUEST, MAX_TARGET_CHANGE_BYTES, OperatorAction, OperatorRequestError,
+        VerifiedOperatorRequest,
     },
+    proposal::ProposalAction,
 };
 use quorate_types::{Digest, EnvelopeError, KeyId};
 
@@ -118,8 +120,15 @@ async fn post_operator_request(
     }
 
     // The request was already ordered, through another replica or an earlier submission.
-    if let Some(known) = api.requests.borrow().outcome(digest) {
+    let requests = Arc::clone(&api.requests.borrow());
+    if let Some(known) = requests.outcome_for_signer(digest, &request.operator().name) {
         return Ok(Json(known.clone()).into_response());
+    }
+    // A proposal is named by its digest alone, so under rules 3 a second one would replace the first.
+    if requests.outcome(digest).is_some()
+        && matches!(request.request().request, OperatorAction::Proposal { action: ProposalAction::Submit(_) })
+    {
+        return Err(ApiError::Conflict(IDENTICAL_REQUEST.to_owned()));
     }
 
     let judged = api.operations.borrow().check_request(&request, api.members.epoch_context(&in_force));
@@ -178,6 +187,8 @@ async fn submit_suspension(
 struct RequestOutcomeQuery {
     /// How many seconds to wait for the request to be ordered, at most 30.
     wait: Option<u64>,
+    /// The ID of the key that signed the request. Without it, the outcome is that of the first key that signed this body.
+    signer: Option<KeyId>,
 }
 
 async fn get_request_outcome(
@@ -185,11 +196,17 @@ async fn get_request_outcome(
     path: Result<Path<Digest>, PathRejection>,
     query: Result<Query<RequestOutcomeQuery>, QueryRejection>,
 ) -> Result<Json<RequestOutcome>, ApiError> {
-    let (Path(digest), Query(RequestOutcomeQuery { wait })) = (path?, query?);
+    let Path(digest) = path?;
+    let Query(RequestOutcomeQuery { wait, signer }) = query?;
+    let signer = signer.map(|key| signer_name(&api, key));
+    let find = |log: &RequestLog| match &signer {
+        Some(name) => log.outcome_for_signer(digest, name).cloned(),
+        None => log.outcome(digest).cloned(),
+    };
     let mut requests = api.requests.clone();
     let wait = Duration::from_secs(wait.unwrap_or(0).min(LONGEST_WAIT_SECONDS));
-    let found = tokio::time::timeout(wait, requests.wait_for(|log| log.outcome(digest).is_some())).await;
-    let found = found.ok().and_then(Result::ok).and_then(|log| log.outcome(digest).cloned());
+    let found = tokio::time::timeout(wait, requests.wait_for(|log| find(log).is_some())).await;
+    let found = found.ok().and_then(Result::ok).and_then(|log| find(&log));
     found.map(Json).ok_or_else(|| {
         ApiError::NotFound(format!(
             "this replica has no outcome for request {digest}: it is still pending, was never \
@@ -197,6 +214,19 @@ async fn get_request_outcome(
                  replica started"
         ))
     })
+}
+
+/// Returns the name under which the outcomes of a key's requests are recorded.
+fn signer_name(api: &AgentApi, key: KeyId) -> String {
+    if let Some(operator) = api.members.operators.find_by_key(key) {
+        return operator.name.clone();
+    }
+    let in_force = api.in_force.borrow();
+    in_force
+        .genesis
+        .governance
+        .proposer_by_key(key)
+        .map_or_else(String::new, |(name, _)| format!("proposer {name}"))
 }
 
 const fn rejection_label(error: &OperatorRequestError) -> &'static str {

@@ -1,6 +1,7 @@
 //! `GET /v1/removed-targets`: the tombstone entries of removed targets in the genesis.
+//! `GET /v1/removed-targets/stops`: the stops that are kept for removed targets.
 //!
-//! The policy text omits them, but a request that adds such a target again must name the entry that it
+//! The policy text omits the entries, but a request that adds such a target again must name the entry that it
 //! replaces (FOLD-O17).
 
 use std::sync::Arc;
@@ -16,12 +17,15 @@ use super::{AgentApi, ApiError};
 use quorate_api::{
     pages::{RemovedPage, page_after_cursor},
     routes,
+    status::RemovedStops,
 };
 use quorate_documents::policy::TargetKind;
 use quorate_types::TargetId;
 
 pub(super) fn router() -> Router<AgentApi> {
-    Router::new().route(routes::REMOVED_TARGETS, get(get_removed_targets))
+    Router::new()
+        .route(routes::REMOVED_TARGETS, get(get_removed_targets))
+        .route(routes::REMOVED_STOPS, get(get_stops))
 }
 
 #[cfg(test)]
@@ -31,6 +35,13 @@ pub(super) fn describe(document: &mut super::OpenApiBuilder) {
         .query_parameters::<RemovedTargetsQuery>()
         .json_response::<RemovedPage>(200, "One page of removed targets")
         .error_responses(&[(400, "A parameter is unknown or malformed")]);
+    document
+        .get("/v1/removed-targets/stops", "The stops of targets that were removed while they were stopped")
+        .json_response::<RemovedStops>(200, "The stops of each such target");
+}
+
+async fn get_stops(State(api): State<AgentApi>) -> Json<RemovedStops> {
+    Json(RemovedStops::new(&api.operations.borrow(), &api.members.operators))
 }
 
 #[derive(Deserialize)]

@@ -3,7 +3,7 @@
 //! The log is kept in memory. At startup it is rebuilt from the journal: from the checkpoint record, which
 //! contains each operator's newest request, and from the blocks after it.
 //!
-//! Invariant: a request keeps its first outcome. Duplicates do not change it.
+//! Invariant: a request, which is a digest and a signer, keeps its first outcome. Duplicates do not change it.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -22,15 +22,22 @@ pub(super) const MAX_RETAINED_OUTCOMES: usize = 1_024;
 /// The most recent outcomes of operator requests, by request digest.
 #[derive(Clone, Debug, Default)]
 pub struct RequestLog {
-    outcomes: BTreeMap<Digest, RequestOutcome>,
-    /// The digests in `outcomes`, oldest first.
+    /// The outcome for each key that has signed the same body, oldest first.
+    outcomes: BTreeMap<Digest, Vec<RequestOutcome>>,
+    /// The digest of each outcome, oldest first.
     order: VecDeque<Digest>,
 }
 
 impl RequestLog {
+    /// Returns the first outcome of a request with this digest, whoever signed it.
     #[must_use]
     pub fn outcome(&self, digest: Digest) -> Option<&RequestOutcome> {
-        self.outcomes.get(&digest)
+        self.outcomes.get(&digest)?.first()
+    }
+
+    /// Returns the outcome of the request that the operator or proposer with this name has signed.
+    pub(super) fn outcome_for_signer(&self, digest: Digest, signer: &str) -> Option<&RequestOutcome> {
+        self.outcomes.get(&digest)?.iter().find(|outcome| outcome.operator == signer)
     }
 
     /// Records the outcome of an operator request, if `change` contains one. Returns whether the outcome was
@@ -54,16 +61,20 @@ impl RequestLog {
     }
 
     fn insert(&mut self, outcome: RequestOutcome) -> bool {
-        if self.outcomes.contains_key(&outcome.digest) {
+        if self.outcome_for_signer(outcome.digest, &outcome.operator).is_some() {
             return false;
         }
         if self.order.len() == MAX_RETAINED_OUTCOMES
             && let Some(oldest) = self.order.pop_front()
+            && let Some(alike) = self.outcomes.get_mut(&oldest)
         {
-            self.outcomes.remove(&oldest);
+            alike.remove(0);
+            if alike.is_empty() {
+                self.outcomes.remove(&oldest);
+            }
         }
         self.order.push_back(outcome.digest);
-        self.outcomes.insert(outcome.digest, outcome);
+        self.outcomes.entry(outcome.digest).or_default().push(outcome);
         true
     }
 }

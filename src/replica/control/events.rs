@@ -296,7 +296,7 @@ fn log_target_change(target: &quorate_types::TargetId, fact: &TargetUpdate) {
             tracing::debug!(target: LOG_TARGET, %target, ?fact, "an agent lost or regained the ability to read a target");
         }
         TargetUpdate::PlanWithdrawn(seq) => {
-            tracing::warn!(target: LOG_TARGET, %target, %seq, "no agent has sent a receipt for a plan, so the plan is on hold");
+            tracing::warn!(target: LOG_TARGET, %target, %seq, "a plan was withdrawn before it had a receipt; `quorate history` shows why");
         }
         TargetUpdate::StopEnded(operator) => {
             tracing::info!(target: LOG_TARGET, %target, operator, "a stop has reached its end");

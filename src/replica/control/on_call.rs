@@ -15,7 +15,7 @@ use crate::{
 };
 use quorate_api::{
     on_call::MAX_ITEMS_PER_PAGE,
-    status::{FaultContext, ServiceLevel, list_faults},
+    status::{FaultContext, RemovedStops, ServiceLevel, list_faults},
 };
 use quorate_cycle::{Cycle, CycleResult, FoldedBlock};
 use quorate_explain::{BlockRecord, DecisionRecorder, LocalFacts};
@@ -111,6 +111,7 @@ impl OnCallRecorder {
             is_warming_up: status.is_warming_up(),
             operators: Some(state.operators()),
             engine_errors: self.agents.engine_errors(now.wall),
+            removed: RemovedStops::new(state.operator_state(), state.operators()),
         };
         let faults = list_faults(status.snapshot(), &state.genesis().parameters, &context);
         let list = problems.watch.assess(faults, state, now);

@@ -11,7 +11,6 @@ use crate::{
 };
 use quorate_documents::{
     genesis::{Genesis, PLAN_HISTORY_RETENTION},
-    head::Mode,
     plan::{DesiredState, Plan, PlanReason},
     receipt::{Receipt, ReceiptOutcome, Refusal},
     state_report::{TargetObservation, TargetReadResult},
@@ -43,9 +42,15 @@ impl TargetRecord {
     /// Returns the conditions that restrict planning for the target. A pause that no plan caused counts as
     /// manual, even before an agent has confirmed it (FOLD-S4).
     pub(in crate::fold) fn restraints(&self) -> TargetBlockers {
-        let (mut restraints, paused) = (self.tracking.restraints, DesiredState::Paused {});
-        restraints.is_paused_by_hand |=
-            !self.tracking.is_observed && self.state.state == paused && !self.newest_plan_requests(paused);
+        let mut restraints = self.tracking.restraints;
+        let paused = DesiredState::Paused {};
+        let is_paused = self.state.state == paused;
+        if let Some(provenance) = &self.provenance {
+            restraints.is_paused_by_hand = is_paused && provenance.is_pause_by_person(); // FOLD-U5
+        } else {
+            restraints.is_paused_by_hand |=
+                is_paused && !self.tracking.is_observed && !self.newest_plan_requests(paused);
+        }
         restraints
     }
 
@@ -53,7 +58,7 @@ impl TargetRecord {
         self.newest.as_ref().is_some_and(|plan| plan.document().desired == state)
     }
 
-    fn newest_plan_lacks_receipt(&self) -> bool {
+    pub(in crate::fold) fn newest_plan_lacks_receipt(&self) -> bool {
         self.reported < self.state.newest_seq
     }
 
@@ -113,6 +118,9 @@ impl TargetRecord {
         let is_found = !is_in_force && receipt.before == receipt.after && receipt.after.is_persistent();
         let manual = is_found.then(|| self.record_observed_state(receipt.after, when, genesis)).flatten();
         self.set_state(receipt.after, when);
+        if let Some(provenance) = &mut self.provenance {
+            provenance.record_receipt(receipt);
+        }
         let tracking = &mut self.tracking;
         (tracking.as_of, tracking.unreadable_since) = (tracking.as_of.max(when.stated), None);
         if receipt.plan != self.state.newest_plan {
@@ -158,6 +166,9 @@ impl TargetRecord {
         }
         (self.state.contradiction, self.claim) = (None, None); // FOLD-D2
         self.tracking.restraints.is_paused_by_hand = false;
+        if let Some(provenance) = &mut self.provenance {
+            provenance.paused_by = None;
+        }
         if matches!(state, DesiredState::Paused {} | DesiredState::Running {}) {
             self.tracking
                 .answered
@@ -213,15 +224,17 @@ impl TargetRecord {
     }
 
     /// Updates the deadline for withdrawing a plan that has no receipt, when a window closes (FOLD-S7).
-    /// Returns whether the plan is withdrawn now.
+    /// Returns whether the plan is withdrawn now. `is_limited` states whether another policy's `changing_at_once`
+    /// applies to the plan.
     pub(in crate::fold) fn track_unanswered(
         &mut self,
         permit: Option<&TargetControls>,
+        is_limited: bool,
         now: UnixMillis,
         genesis: &Genesis,
     ) -> bool {
         let is_valid =
-            self.newest_plan_lacks_receipt() && permit.is_some_and(|permit| permit.mode() == Mode::Act);
+            self.newest_plan_lacks_receipt() && permit.is_some_and(TargetControls::is_plan_released);
         let plan = self.newest.as_ref().map(|newest| newest.document());
         let is_exempt = |plan: &&Plan| {
             plan.reason == PlanReason::Rollback || matches!(plan.desired, DesiredState::Told { .. })
@@ -233,7 +246,7 @@ impl TargetRecord {
         let (parameters, was_unreadable) = (&genesis.parameters, self.tracking.unreadable_since.is_some());
         if let Some((verify_within, share)) = self.newest_plan_limits(genesis) {
             let share = share.unwrap_or(1_000).min(parameters.changing_milli);
-            if share < 1_000 || was_unreadable {
+            if share < 1_000 || is_limited || was_unreadable {
                 let patience = verify_within.min(parameters.stale_after.times(4));
                 self.tracking.withdraw_at.get_or_insert(now.plus(patience));
             }

@@ -8,7 +8,6 @@ use crate::{
     fold::{
         policies::ValidatedChange,
         readings::{CounterSemantics, counter_semantics},
-        target_controls::TargetControls,
     },
     log::change::{FoldChange, PolicyChange},
 };
@@ -33,17 +32,18 @@ impl ReplicatedState {
         };
         let limited: Vec<usize> = differing.iter().filter(is_limited).map(|(index, _)| *index).collect();
         let names = differing.into_iter().map(|(_, target)| target.id.clone()).collect();
-        limited.iter().for_each(|index| self.targets.clear_failed_plan(*index)); // FOLD-F6
         for (index, (before, target)) in before.iter().zip(&self.genesis.targets).enumerate() {
             let is_gone = target.kind == TargetKind::Removed;
             if is_gone && before.kind != TargetKind::Removed {
-                self.operations.remove_target(index, self.cycle); // FOLD-F7
+                self.operations.remove_target(index, before, self.genesis.rules, self.cycle); // FOLD-F7
             } else if before.kind == TargetKind::Removed
                 && !is_gone
                 && !self.genesis.rules.reuses_target_slots()
             {
-                let has_plan = self.targets.reset_readded_target(index, target);
-                self.operations.readd_target(index, target, has_plan); // FOLD-F7
+                let has_plan = self.targets.reset_readded_target(index, target, self.genesis.rules);
+                if let Some(controls) = self.operations.target_mut(index) {
+                    controls.reset_for_readded_target(target, self.genesis.rules, has_plan); // FOLD-F7
+                }
             }
         }
         if self.genesis.rules.reuses_target_slots() {
@@ -58,8 +58,14 @@ impl ReplicatedState {
             let former = before.get(index);
             if former.is_none_or(|former| former.kind == TargetKind::Removed) {
                 let is_returning = former.is_some_and(|former| former.id == target.id);
-                self.targets.reset(index, target);
-                self.operations.init_added_target(index, target, self.cycle, is_returning);
+                self.targets.reset(index, target, self.genesis.rules);
+                self.operations.init_added_target(
+                    index,
+                    target,
+                    self.genesis.rules,
+                    self.cycle,
+                    is_returning,
+                );
             }
         }
     }
@@ -84,13 +90,7 @@ impl ReplicatedState {
         self.policies = indexes_by_digest(&self.genesis.policies);
         self.selections.update(&self.genesis); // MERGE-12
         let settled = self.targets.change_policies(&ran, &self.genesis); // FOLD-F3, FOLD-F4
-        for change in &settled {
-            if let FoldChange::EffectSettled { target, .. } = change
-                && let Some(index) = self.genesis.target_index(target)
-            {
-                self.operations.mark_plan_outdated(index); // FOLD-G7
-            }
-        }
+        self.outdate_plans_of_changed_policies(&settled);
         let signer = |(key, request): (&KeyId, &Digest)| {
             Some((self.operators.find_by_key(*key)?.name.clone(), *request))
         };
@@ -105,10 +105,7 @@ impl ReplicatedState {
         })));
         changes.extend(settled);
         for index in limited {
-            self.operations.mark_plan_outdated(index); // FOLD-F6
-            if self.operations.target(index).is_some_and(TargetControls::is_approval_denied) {
-                changes.extend(self.targets.abandon_plan(index, self.agreed.now(), &self.genesis)); // FOLD-F6
-            }
+            changes.extend(self.outdate_plan_of_changed_target(index));
         }
     }
 }

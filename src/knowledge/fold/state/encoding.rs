@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use super::{
     AgreedTime, ConductState, EvidenceLog, IndicatorHistory, OpenWindows, OperatorState, ProposalBook,
-    ReplicatedState, SeriesSelectionHistory, SlidingCounts, TargetTable, indexes_by_digest,
+    ReplicatedState, SeriesSelectionHistory, SlidingCounts, TargetTable, WaitingRequests, indexes_by_digest,
 };
 use crate::fold::{restore_error::RestoreError, targets::VerifiedPlans};
 use quorate_documents::{genesis::Genesis, rules::Rules};
@@ -70,6 +70,10 @@ impl BorshSerialize for ReplicatedState {
             self.operations.write_stop_details(writer)?;
             self.proposals.serialize(writer)?;
         }
+        if self.genesis.rules.derives_modes() {
+            self.targets.write_provenance(writer)?;
+            (&self.operations.removed, &self.waiting).serialize(writer)?;
+        }
         self.conduct().map_or(Ok(()), |conduct| conduct.serialize(writer))
     }
 }
@@ -112,6 +116,7 @@ impl ReplicatedState {
             operations.resumable = targets.resumable(&genesis);
         }
         let proposals = decode_proposals(&genesis, &mut operations, bytes)?;
+        let waiting = decode_authority(&genesis, &mut targets, &mut operations, bytes)?;
         let size = committee.size();
 
         let conduct =
@@ -146,6 +151,7 @@ impl ReplicatedState {
             cycle,
             targets,
             operations,
+            waiting,
             evidence,
             proposals,
             conduct,
@@ -189,6 +195,22 @@ fn decode_proposals(
         return Ok(ProposalBook::default());
     }
     operations.read_stop_details(bytes).map_err(|error| RestoreError::Malformed(error.to_string()))?;
+    decode_value(bytes)
+}
+
+/// Decodes the origins of the targets' states, the stops of removed targets and the waiting requests, which exist
+/// since rules 4.
+fn decode_authority(
+    genesis: &Genesis,
+    targets: &mut TargetTable,
+    operations: &mut OperatorState,
+    bytes: &mut &[u8],
+) -> Result<WaitingRequests, RestoreError> {
+    if !genesis.rules.derives_modes() {
+        return Ok(WaitingRequests::default());
+    }
+    targets.read_provenance(bytes).map_err(|error| RestoreError::Malformed(error.to_string()))?;
+    operations.removed = decode_value(bytes)?;
     decode_value(bytes)
 }
 

@@ -85,11 +85,16 @@ impl ReplicatedState {
         let (genesis, operations) = (&self.genesis, &self.operations);
         let superseded = self.targets.log_plan(index, origin, certified, genesis, operations, now)?;
 
-        // FOLD-O6, FOLD-G1
-        self.operations.set_mode_for_new_plan(
-            index,
-            policy.and_then(|policy| PlanApprovals::for_plan(plan, certified.digest(), policy)),
-        );
+        let approvals = policy.and_then(|policy| PlanApprovals::for_plan(plan, certified.digest(), policy));
+        let author = self.author_of(plan);
+        let controls = self.operations.target_mut(index).ok_or(PlanRefusal::UnknownTarget)?;
+        if let Some(provenance) = self.targets.provenance_mut(index) {
+            if controls.lacks_approvals() {
+                provenance.forget_newest_plan();
+            }
+            provenance.record_plan(plan, author, false);
+        }
+        controls.record_new_plan(approvals); // FOLD-O6, FOLD-G1
         self.record_proposal_plan(certified);
         self.update_resumable_flag(index);
         Ok((index, now, superseded))

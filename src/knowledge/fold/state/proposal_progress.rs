@@ -5,7 +5,7 @@
 
 use super::{ReplicatedState, proposal_requests::proposal_change};
 use crate::{
-    fold::effect::compare_symptom,
+    fold::{authority::UndoObstacle, effect::compare_symptom, target_controls::TargetControls},
     log::change::{AdviceOutcome, FoldChange, MergedWindow, PlanEffect},
     proposal::{Proposal, ProposalRefusal, ProposalState, TargetFacts},
     windows::{restraints::ProposalInputs, snapshot::TargetState},
@@ -13,7 +13,7 @@ use crate::{
 use quorate_documents::{
     certified::Certified,
     governance::Proposer,
-    head::{Mode, SHARD_TARGETS},
+    head::SHARD_TARGETS,
     plan::{DesiredState, Plan, PlanReason},
     policy::PolicyMode,
     receipt::{Receipt, ReceiptOutcome},
@@ -132,7 +132,7 @@ impl ReplicatedState {
             if let Some(index) =
                 self.genesis.target_index(target).filter(|_| is_cancelled && self.plan_lacks_receipt(&after))
             {
-                self.operations.withdraw_plan(index);
+                self.hold_plan(index);
                 self.targets.invalidate_changing_targets();
                 self.renew_head(index / SHARD_TARGETS, changes);
             }
@@ -253,15 +253,46 @@ impl ReplicatedState {
             format!("the agent could not apply its plan; see `quorate history --target {target}`")
         } else if facts.is_stopped {
             "an operator stopped the target".to_owned()
+        } else if let Some(withdrawal) =
+            self.operations.target(self.genesis.target_index(target)?)?.withdrawal()
+        {
+            withdrawal.to_string()
         } else if !self.may_agent_apply(facts) {
             let freeze = ProposalRefusal::for_freeze(&self.genesis.governance, target, facts.now);
-            freeze.map_or_else(|| "no agent applied its plan in time".to_owned(), |it| it.why)
+            freeze.map_or_else(|| "no agent applied its plan in time".to_owned(), |refusal| refusal.why)
         } else {
-            // The agent may be applying the plan right now, so the target's state is no reason to withdraw it.
-            let state = TargetState { state: proposal.change.from, ..facts.state.clone() };
-            self.recheck_rights(proposal, &TargetFacts { state: &state, ..*facts }).err()?.why
+            self.lost_right(proposal)?
         };
         Some(ProposalState::Refused { why })
+    }
+
+    /// Returns why the author of a proposal with a plan may no longer make its change, if that is so.
+    pub(super) fn lost_right(&self, proposal: &Proposal) -> Option<String> {
+        let facts = self.target_facts(&proposal.change.target).ok()?;
+        // The agent may be applying the plan right now, so the target's state is no reason to withdraw it.
+        let state = TargetState { state: proposal.change.from, ..facts.state.clone() };
+        let mut blockers = facts.blockers;
+        blockers.is_paused_by_hand &=
+            !self.genesis.rules.derives_modes() || proposal.change.to != DesiredState::Paused {};
+        Some(self.recheck_rights(proposal, &TargetFacts { state: &state, blockers, ..facts }).err()?.why)
+    }
+
+    /// Returns why the state from before a proposal can never be restored, if that is so (FOLD-U2).
+    fn reason_not_to_restore(&self, proposal: &Proposal, facts: &TargetFacts<'_>) -> Option<String> {
+        let change = &proposal.change;
+        if self.genesis.rules.derives_modes() {
+            let obstacle = self.way_back_obstacle(
+                self.genesis.target_index(&change.target)?,
+                None,
+                change.to,
+                change.from,
+            )?;
+            return (obstacle != UndoObstacle::Stopped).then(|| obstacle.to_string());
+        }
+        let outside = facts.check_bounds((change.to, change.from), None).err().map(|refusal| refusal.why);
+        outside.or_else(|| {
+            (facts.target.mode == PolicyMode::Shadow).then(|| "the target is in shadow mode".to_owned())
+        })
     }
 
     /// Returns whether an agent may still apply the target's newest plan, or be about to report that it did.
@@ -269,7 +300,7 @@ impl ReplicatedState {
         let controls =
             self.genesis.target_index(&facts.target.id).and_then(|index| self.operations.target(index));
         let expiry = self.newest_plan(&facts.target.id).map(|plan| plan.document().expires_at);
-        controls.is_some_and(|controls| controls.mode() == Mode::Act)
+        controls.is_some_and(TargetControls::is_plan_released)
             && expiry.is_some_and(|expiry| facts.now <= expiry.plus(self.genesis.parameters.stale_after))
     }
 
@@ -288,10 +319,8 @@ impl ReplicatedState {
             return (now >= until_ms).then_some(ProposalState::Restoring { due_ms: Some(now), failures: 0 });
         }
         let ProposalState::Restoring { due_ms, failures } = proposal.state else { return None };
-        if let Err(refusal) = facts.check_bounds((change.to, change.from), None) {
-            ended(refusal.why)
-        } else if facts.target.mode == PolicyMode::Shadow {
-            ended("the target is in shadow mode".to_owned())
+        if let Some(why) = self.reason_not_to_restore(proposal, facts) {
+            ended(why)
         } else if due_ms.is_some() {
             None
         } else if self.plan_lacks_receipt(proposal) {

@@ -4,7 +4,7 @@ use super::{ReplicatedState, recent_values_lookup};
 use crate::{
     fold::proposal_book::{MAX_UNFINISHED_PER_AUTHOR, ProposalBook},
     log::change::{FoldChange, TargetUpdate},
-    operator_request::VerifiedOperatorRequest,
+    operator_request::{IDENTICAL_REQUEST, VerifiedOperatorRequest},
     proposal::{
         Party, Proposal, ProposalAction, ProposalRefusal, ProposalState, ProposedChange, TargetFacts,
     },
@@ -18,9 +18,9 @@ use quorate_documents::{
 };
 use quorate_types::{Digest, KeyId, TargetId, UnixMillis};
 
-type Verdict<T = ()> = Result<T, ProposalRefusal>;
+pub(super) type Verdict<T = ()> = Result<T, ProposalRefusal>;
 
-fn refuse<T>(limit: &str, why: impl Into<String>) -> Verdict<T> {
+pub(super) fn refuse<T>(limit: &str, why: impl Into<String>) -> Verdict<T> {
     Err(ProposalRefusal::new(limit, why))
 }
 
@@ -256,20 +256,18 @@ impl ReplicatedState {
         let signer = Party::from(request.operator());
         let (target, id) = match action {
             ProposalAction::Submit(change) => {
+                if self.genesis.rules.guards_proposal_requests()
+                    && self.proposals.find(&change.target, request.digest()).is_some()
+                {
+                    return refuse("identical", IDENTICAL_REQUEST); // FOLD-Q11
+                }
                 return self.try_proposal(request.digest(), signer.keyid, change).map(Some);
             }
-            ProposalAction::Disable { proposer } => return self.proposer_key(proposer).map(|_| None),
+            ProposalAction::Disable { proposer } => {
+                return self.check_may_control(signer.keyid, proposer).map(|()| None);
+            }
             ProposalAction::Enable { proposer } => {
-                let record = self.proposals.proposer(self.proposer_key(proposer)?);
-                let mut disablers = record.into_iter().flat_map(|record| record.disabled_by.keys());
-                return if disablers.any(|key| self.may_enable(signer.keyid, *key)) {
-                    Ok(None)
-                } else {
-                    refuse(
-                        "not_disabled",
-                        "you have not disabled this proposer; `quorate proposer list` shows who has, if anyone",
-                    )
-                };
+                return self.check_may_enable(signer.keyid, proposer).map(|()| None);
             }
             ProposalAction::Approve { target, proposal }
             | ProposalAction::Reject { target, proposal }
@@ -301,19 +299,6 @@ impl ReplicatedState {
         Ok(Some(proposal))
     }
 
-    fn proposer_key(&self, name: &str) -> Verdict<KeyId> {
-        let proposer = self.genesis.governance.proposers.get(name).map(Proposer::key_id);
-        proposer.ok_or_else(|| ProposalRefusal::new("unknown", format!("there is no proposer {name:?}")))
-    }
-
-    /// Returns whether an operator may undo the request with which the key `by` disabled a proposer (FOLD-Q9).
-    fn may_enable(&self, operator: KeyId, by: KeyId) -> bool {
-        operator == by
-            || self.operators.find_by_key(by).is_none()
-            || self.operations.suspended.contains(&by)
-            || !self.operators.scope_of(by).allows(RequestKind::Resume)
-    }
-
     /// Applies a request that [`Self::decide_proposal_request`] has accepted with the result `decided`.
     pub(super) fn apply_proposal_request(
         &mut self,
@@ -321,16 +306,10 @@ impl ReplicatedState {
         decided: Option<Proposal>,
         changes: &mut Vec<FoldChange>,
     ) {
-        if let ProposalAction::Disable { proposer } | ProposalAction::Enable { proposer } = action
-            && let Ok(key) = self.proposer_key(proposer)
-        {
-            let mut record = self.proposals.proposers.remove(&key).unwrap_or_default();
-            if matches!(action, ProposalAction::Disable { .. }) {
-                record.disabled_by.insert(signer.keyid, signer.name);
-            } else {
-                record.disabled_by.retain(|by, _| !self.may_enable(signer.keyid, *by));
-            }
-            self.proposals.proposers.insert(key, record);
+        if let ProposalAction::Disable { proposer } = action {
+            self.disable_proposer(signer, proposer);
+        } else if let ProposalAction::Enable { proposer } = action {
+            self.enable_proposer(signer.keyid, proposer);
         }
         let Some(mut proposal) = decided else { return };
         proposal.updated_ms = self.now().unwrap_or_default();

@@ -11,7 +11,7 @@ use crate::{
 };
 use quorate_documents::{
     head::SHARD_TARGETS,
-    receipt::{Receipt, ReceiptOutcome},
+    receipt::Receipt,
     state_report::{STATE_REPORT_LIFETIME, VerifiedStateReport},
 };
 use quorate_types::{Digest, TargetId, UnixMillis};
@@ -63,20 +63,6 @@ impl ReplicatedState {
         fact
     }
 
-    /// Handles a receipt for a target whose newest plan was withdrawn. If the plan was applied, makes it
-    /// valid again and starts a new head (FOLD-S7).
-    pub(super) fn reinstate_withdrawn_plan(
-        &mut self,
-        index: usize,
-        receipt: &Receipt,
-        changes: &mut Vec<FoldChange>,
-    ) {
-        let is_applied = !self.targets.is_withdrawn(index) && receipt.outcome == (ReceiptOutcome::Applied {});
-        if is_applied && self.operations.reinstate_plan(index, receipt.seq) {
-            self.renew_head(index / SHARD_TARGETS, changes);
-        }
-    }
-
     /// Withdraws plans that have had no receipt for too long, and halts failing policy templates, after a
     /// window has closed (FOLD-S7, FOLD-S9).
     pub(super) fn withdraw_plans_and_halt_templates(
@@ -87,7 +73,10 @@ impl ReplicatedState {
         if !self.genesis.rules.withdraws_unanswered_plans() {
             return;
         }
-        let withdrawn = self.targets.withdraw_unanswered(&self.genesis, &mut self.operations, now);
+        let withdrawn = self.targets.withdraw_unanswered(&self.genesis, &self.operations, now);
+        for (index, _) in &withdrawn {
+            self.hold_plan(*index);
+        }
         let shards: BTreeSet<usize> = withdrawn.iter().map(|(index, _)| index / SHARD_TARGETS).collect();
         changes.extend(withdrawn.into_iter().map(|(_, change)| change));
         for shard in shards {
@@ -101,7 +90,7 @@ impl ReplicatedState {
     /// those failures halted, after an operator has resumed the targets (FOLD-E6, FOLD-S10).
     pub(super) fn resume_targets(&mut self, indices: &BTreeSet<usize>) {
         for index in indices {
-            self.targets.clear_failures_on_resume(*index);
+            self.targets.clear_failures_on_resume(*index, self.genesis.rules);
             self.targets.clear_halts(&self.genesis.targets[*index].id);
         }
         self.operations.resumable = self.targets.resumable(&self.genesis);

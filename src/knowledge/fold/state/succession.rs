@@ -100,7 +100,11 @@ impl ReplicatedState {
         if self.genesis.rules.tracks_senders() && !begun.genesis.rules.tracks_senders() {
             begun.start_tracking_senders();
         }
+        if self.genesis.rules.derives_modes() && !begun.genesis.rules.derives_modes() {
+            begun.start_deriving_modes();
+        }
         begun.genesis.rules = self.genesis.rules; // FOLD-N7
+        begun.update_authority_for_new_epoch();
         begun.apply_epoch_parameters(EpochParameters::from_parameters(&self.genesis.parameters)); // FOLD-N9
         Ok(begun)
     }
@@ -156,12 +160,14 @@ impl ReplicatedState {
         self.operations.retain_pending_signatures(stays); // FOLD-N5
         self.former_committees.push(std::mem::replace(&mut self.committee, committee)); // FOLD-N3
         self.next_root = None;
+        self.waiting.clear();
         self.targets.invalidate_changing_targets();
         let leap = self.committee.origin().map_or(0, |origin| origin.leap);
         if leap > 0 {
             self.cycle = CycleNumber::new(self.cycle.number().saturating_add(leap)); // FOLD-N8
             self.operations.hold_after_quorum_loss(&self.genesis, self.agreed.now()); // FOLD-N8
         }
+        self.update_authority_for_new_epoch();
         self
     }
 }

@@ -8,14 +8,8 @@ use crate::{
     log::change::{FoldChange, MergedWindow, TargetUpdate},
     windows::snapshot::Finality,
 };
-use quorate_documents::{
-    certified::Certified,
-    finding::Interval,
-    head::{Mode, SHARD_TARGETS},
-    plan::{Limits, Plan, PlanReason},
-    reading::IndicatorReading,
-};
-use quorate_types::{CycleNumber, Quantity, UnixMillis};
+use quorate_documents::{finding::Interval, head::SHARD_TARGETS, reading::IndicatorReading};
+use quorate_types::{CycleNumber, KeyId, Quantity, UnixMillis};
 
 impl ReplicatedState {
     /// Gives each policy whose condition is a calendar the reading 1 during the calendar and 0 outside it (FOLD-K1).
@@ -32,50 +26,34 @@ impl ReplicatedState {
         }
     }
 
-    /// Lifts the stops that have ended, and withdraws the plans that a new freeze or schedule forbids.
+    /// Lifts the stops that have ended. Under rules 3, also withdraws the plans that a new calendar forbids.
     pub(super) fn end_stops_and_enforce_freezes(&mut self, now: UnixMillis, changes: &mut Vec<FoldChange>) {
         if !self.genesis.rules.accepts_proposals() {
             return;
         }
         let mut shards = BTreeSet::new();
-        for (index, target) in self.genesis.present_targets() {
-            let mut report = |fact| {
-                changes.push(FoldChange::Target { target: target.id.clone(), fact: Box::new(fact) });
-                shards.insert(index / SHARD_TARGETS);
-            };
+        // This window's own cycle has not planned yet, so its plans come after the stop.
+        let last_stopped_cycle = CycleNumber::new(self.cycle.number().saturating_sub(1));
+        for index in 0..self.genesis.targets.len() {
             let has_plan = self.targets.newest_seq(index).is_some_and(|seq| seq > CycleNumber::ZERO);
-            // This window's own cycle has not planned yet, so its plans come after the stop.
-            let last_stopped_cycle = CycleNumber::new(self.cycle.number().saturating_sub(1));
-            for key in self.operations.remove_ended_stops(index, now, last_stopped_cycle, has_plan) {
-                let name = self.operators.find_by_key(key).map_or("a former operator", |it| &it.name);
-                report(TargetUpdate::StopEnded(name.to_owned())); // FOLD-O27
+            let ended = self.operations.remove_ended_stops(index, now, last_stopped_cycle, has_plan);
+            let frozen = self.hold_frozen_plan(index, now);
+            for update in ended.into_iter().map(|key| self.stop_ended(key)).chain(frozen) {
+                let target = self.genesis.targets[index].id.clone();
+                changes.push(FoldChange::Target { target, fact: Box::new(update) });
+                shards.insert(index / SHARD_TARGETS);
             }
-            let Some(plan) = self.targets.plan_without_receipt(index).map(Certified::document) else {
-                continue;
-            };
-            let is_valid = self.operations.target(index).is_some_and(|it| it.mode() < Mode::Hold)
-                && now < plan.expires_at;
-            if is_valid && let Some(name) = self.forbidding_calendar(plan, now) {
-                report(TargetUpdate::PlanFrozen(plan.seq, name)); // FOLD-K2
-                self.operations.mark_plan_outdated(index);
-                self.operations.withdraw_plan(index);
-            }
+        }
+        for (target, key) in self.operations.removed.lift_ended(now) {
+            changes.push(FoldChange::Target { target, fact: Box::new(self.stop_ended(key)) });
         }
         for shard in shards {
             self.renew_head(shard, changes);
         }
     }
 
-    /// Returns the name of a calendar that freezes the plan's target, or that its policy is scheduled around.
-    fn forbidding_calendar(&self, plan: &Plan, now: UnixMillis) -> Option<String> {
-        let governance = Some(&self.genesis.governance).filter(|_| plan.reason != PlanReason::Rollback)?;
-        let mut freezes = governance.freezes_for(&plan.target).filter(|_| plan.limits != (Limits::Notice {}));
-        if let Some((name, _)) = freezes.find(|(_, it)| it.contains(now) != Some(false)) {
-            return Some(name.clone());
-        }
-        let schedule =
-            governance.schedule_for(&self.genesis.policies.get(*self.policies.get(&plan.policy)?)?.name)?;
-        let is_in = governance.calendars.get(&schedule.calendar)?.contains(now);
-        (is_in != Some(schedule.is_during)).then(|| schedule.calendar.clone())
+    fn stop_ended(&self, by: KeyId) -> TargetUpdate {
+        let name = self.operators.find_by_key(by).map_or("a former operator", |operator| &operator.name);
+        TargetUpdate::StopEnded(name.to_owned()) // FOLD-O27
     }
 }

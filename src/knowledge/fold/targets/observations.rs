@@ -1,13 +1,17 @@
 //! Applies the rules on observed states (FOLD-S2 to FOLD-S10) to all targets.
 
 use borsh::{BorshDeserialize, BorshSerialize, io};
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cell::LazyCell,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use super::TargetTable;
 use crate::{
     fold::{
         claim::AgentReportedState,
         operations::OperatorState,
+        provenance::Provenance,
         record::observations::ManualChange,
         sliding_counts::SlidingCounts,
         tracking::{ObservationTime, TargetTrackingState, TargetView},
@@ -16,7 +20,8 @@ use crate::{
     windows::restraints::{PlanningBlockers, ProposalInputs, TargetBlockers, TemplateHalt},
 };
 use quorate_documents::{
-    genesis::{Genesis, PLAN_HISTORY_RETENTION, Template},
+    genesis::{ChangingTargets, Genesis, PLAN_HISTORY_RETENTION, Template},
+    plan::PlanReason,
     policy::Policy,
     receipt::Receipt,
     state_report::TargetObservation,
@@ -43,6 +48,34 @@ impl TargetTable {
         }
         self.setbacks = BorshDeserialize::deserialize_reader(reader)?;
         Ok(())
+    }
+
+    pub(in crate::fold) fn write_provenance<W: io::Write>(&self, writer: &mut W) -> io::Result<()> {
+        self.records
+            .iter()
+            .flat_map(|record| &record.provenance)
+            .try_for_each(|known| known.serialize(writer))
+    }
+
+    pub(in crate::fold) fn read_provenance<R: io::Read>(&mut self, reader: &mut R) -> io::Result<()> {
+        for record in &mut self.records {
+            let provenance =
+                Some(Provenance::deserialize_reader(reader)?).filter(Provenance::is_within_limits);
+            record.provenance = Some(provenance.ok_or(io::ErrorKind::InvalidData)?);
+        }
+        Ok(())
+    }
+
+    pub(in crate::fold) fn provenance(&self, index: usize) -> Option<&Provenance> {
+        self.records.get(index)?.provenance.as_ref()
+    }
+
+    pub(in crate::fold) fn set_provenance(&mut self, index: usize, provenance: Provenance) {
+        self.records[index].provenance = Some(provenance);
+    }
+
+    pub(in crate::fold) fn provenance_mut(&mut self, index: usize) -> Option<&mut Provenance> {
+        self.records.get_mut(index)?.provenance.as_mut()
     }
 
     pub(in crate::fold) fn belief(&self, index: usize) -> Option<TargetView> {
@@ -108,14 +141,20 @@ impl TargetTable {
     pub(in crate::fold) fn withdraw_unanswered(
         &mut self,
         genesis: &Genesis,
-        operations: &mut OperatorState,
+        operations: &OperatorState,
         now: UnixMillis,
     ) -> Vec<(usize, FoldChange)> {
+        let limits = LazyCell::new(|| ChangingTargets::new(genesis, []));
         let mut withdrawn = Vec::new();
         for (index, target) in genesis.present_targets() {
             let Some(record) = self.records.get_mut(index) else { continue };
-            if record.track_unanswered(operations.target(index), now, genesis) {
-                operations.withdraw_plan(index);
+            let is_limited = record.newest_plan_lacks_receipt()
+                && limits.has_target_limit(
+                    genesis,
+                    index,
+                    record.newest_plan_has_reason(PlanReason::Proposal),
+                );
+            if record.track_unanswered(operations.target(index), is_limited, now, genesis) {
                 withdrawn.push((
                     index,
                     build_target_update(&target.id, TargetUpdate::PlanWithdrawn(record.state.newest_seq)),

@@ -11,16 +11,13 @@ use quorate_api::status::{
     AdviceStatus, ApprovalStatus, AwaitedApprovals, RecordStatus, StopStatus, TargetStatus,
 };
 use quorate_cycle::health;
-use quorate_documents::{
-    head::Mode,
-    policy::{ActionKind, Approvals, OwnersApproval, Policy},
-};
+use quorate_documents::policy::{ActionKind, Approvals, OwnersApproval, Policy};
 use quorate_knowledge::{
     fold::{PlanApprovals, ReplicatedState, TargetControls},
     log::change::FoldChange,
     windows::snapshot::TrackRecord,
 };
-use quorate_types::{KeyId, Millis, PublicKey, TargetId, UnixMillis};
+use quorate_types::{Millis, PublicKey, TargetId, UnixMillis};
 
 /// The time after a plan is issued within which an agent must send a receipt. It is long enough for an agent
 /// to wait for an engine that is slow to show a change.
@@ -175,30 +172,13 @@ impl TargetRowTracker {
 
 fn fill_row(line: &mut TargetStatus, index: usize, state: &ReplicatedState) {
     let Some(permit) = state.operator_state().target(index) else { return };
-    let name = |key| {
-        if key == KeyId::ZERO {
-            return "a lost quorum".to_owned(); // FOLD-N8
-        }
-        let operator = state.operators().find_by_key(key);
-        operator.map_or_else(|| format!("{key}"), |operator| operator.name.clone())
-    };
     line.mode = permit.mode();
-    line.stopped_by = permit
-        .stops()
-        .map(|(key, stop)| StopStatus {
-            operator: name(key),
-            mode: stop.mode,
-            keyid: key,
-            counter: stop.counter,
-            since_ms: stop.since,
-            until_ms: permit.stop_details(key).until,
-            reason: permit.stop_details(key).reason,
-        })
-        .collect();
+    let describe = |(key, stop)| StopStatus::new(key, stop, permit.stop_details(key), state.operators());
+    line.stopped_by = permit.stops().map(describe).collect();
     line.awaits = permit.plan_approvals().and_then(|consent| awaited_approvals(consent, state));
     line.agents = permit.bound_agent_keys().map(PublicKey::id).collect();
     let unreported =
-        state.plan_without_receipt(index).filter(|_| line.mode == Mode::Act && line.awaits.is_none());
+        state.plan_without_receipt(index).filter(|_| permit.is_plan_released() && line.awaits.is_none());
     let issued = unreported.map(|plan| plan.document().issued_at);
     let now = state.now().unwrap_or_default();
     line.unapplied_since_ms = issued.filter(|issued| now.since(*issued) > RECEIPT_TIMEOUT);

@@ -1,0 +1,130 @@
+//! Decides which stops a resume lifts (rules FOLD-O3, FOLD-O5, FOLD-O29).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{OperatorState, not_permitted_refusal, target_indexes};
+use crate::{
+    fold::{epoch_context::EpochContext, target_controls::OperatorStop},
+    log::refusal::OperatorRefusal,
+    operator_request::TargetSelection,
+};
+use quorate_documents::{
+    genesis::Genesis,
+    root::{Operator, Operators},
+};
+use quorate_types::{CycleNumber, KeyId, TargetId};
+
+/// For each target, the keys of the operators whose stops are lifted.
+type LiftedStops = BTreeMap<TargetId, BTreeSet<KeyId>>;
+
+/// A present or removed target that a resume selects.
+struct Selected<'a> {
+    id: &'a TargetId,
+    owner: &'a str,
+    stops: &'a BTreeMap<KeyId, OperatorStop>,
+    /// Whether a resume has an effect even without a stop (FOLD-S10).
+    is_resumable: bool,
+}
+
+impl OperatorState {
+    pub(super) fn stops_removed_by_resume(
+        &self,
+        targets: &TargetSelection,
+        seen: &BTreeMap<KeyId, u64>,
+        operator: &Operator,
+        parties: EpochContext<'_>,
+    ) -> Result<LiftedStops, OperatorRefusal> {
+        let mut lifted = LiftedStops::new();
+        let mut later = None;
+        for target in self.select_for_resume(targets, operator, parties)? {
+            let is_owner = operator.owner == target.owner;
+            let mut stops = BTreeSet::new();
+            let mut unseen = None;
+            for (by, stop) in target.stops.iter().filter(|(by, _)| is_owner || **by == operator.key.id()) {
+                if seen.get(by).is_some_and(|seen| *seen >= stop.counter) {
+                    stops.insert(*by);
+                } else {
+                    unseen = Some(stopped_later_refusal(target.id, *by, parties.operators));
+                }
+            }
+            if !stops.is_empty() || target.is_resumable && is_owner && target.stops.is_empty() {
+                lifted.insert(target.id.clone(), stops);
+            } else if matches!(targets, TargetSelection::These(_)) {
+                return Err(unseen.unwrap_or_else(|| nothing_to_resume_refusal(&target, operator)));
+            }
+            later = later.or(unseen);
+        }
+        if lifted.is_empty() {
+            return Err(later.unwrap_or_else(|| OperatorRefusal::NothingToResume(operator.name.clone())));
+        }
+        Ok(lifted)
+    }
+
+    fn select_for_resume<'a>(
+        &'a self,
+        targets: &TargetSelection,
+        operator: &Operator,
+        parties: EpochContext<'a>,
+    ) -> Result<Vec<Selected<'a>>, OperatorRefusal> {
+        let scope = parties.operators.scope_of(operator.key.id());
+        let is_selected = |id: &TargetId| match targets {
+            TargetSelection::All(_) => scope.covers(id),
+            TargetSelection::These(names) => names.contains(id),
+        };
+        let mut others = targets.clone();
+        if let TargetSelection::These(names) = &mut others {
+            names.retain(|name| !self.removed.0.contains_key(name));
+        }
+        let present = target_indexes(&others, operator, parties)?.into_iter().filter_map(|index| {
+            let target = parties.genesis.targets.get(index)?;
+            let stops = &self.targets.get(index)?.stops;
+            Some(Selected {
+                id: &target.id,
+                owner: &target.owner,
+                stops,
+                is_resumable: self.resumable.contains(&index),
+            })
+        });
+        let removed = self.removed.0.iter().filter(|(id, _)| is_selected(id)).map(|(id, removed)| Selected {
+            id,
+            owner: &removed.owner,
+            stops: &removed.stops,
+            is_resumable: false,
+        });
+        Ok(present.chain(removed).collect())
+    }
+
+    /// Lifts these stops, and returns the indexes of their targets that are present.
+    pub(super) fn lift_stops(
+        &mut self,
+        lifted: &LiftedStops,
+        genesis: &Genesis,
+        cycle: CycleNumber,
+        has_plan: impl Fn(usize) -> bool,
+    ) -> BTreeSet<usize> {
+        let mut indexes = BTreeSet::new();
+        for (target, stops) in lifted {
+            self.removed.lift(target, stops);
+            if let Some(index) = genesis.target_index(target)
+                && let Some(controls) = self.target_mut(index)
+            {
+                controls.remove_stops(stops, cycle, has_plan(index));
+                indexes.insert(index);
+            }
+        }
+        indexes
+    }
+}
+
+fn stopped_later_refusal(target: &TargetId, by: KeyId, operators: &Operators) -> OperatorRefusal {
+    let name = operators.find_by_key(by).map_or_else(|| by.to_string(), |operator| operator.name.clone());
+    OperatorRefusal::StoppedLater { target: target.clone(), operator: name }
+}
+
+fn nothing_to_resume_refusal(target: &Selected<'_>, operator: &Operator) -> OperatorRefusal {
+    if target.stops.is_empty() {
+        return OperatorRefusal::NotStopped(target.id.clone());
+    }
+    let also = "; only an operator of that owner, or the operator who stopped it, may resume it";
+    not_permitted_refusal(operator, target.id, target.owner, also)
+}

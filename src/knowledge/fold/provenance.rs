@@ -1,0 +1,91 @@
+//! Records which plans may be in force on a target, and who paused it (rules FOLD-U2 and FOLD-U5).
+
+use borsh::{BorshDeserialize, BorshSerialize};
+
+use super::record::MAX_PLANS_ACCEPTING_RECEIPTS;
+use quorate_documents::{
+    plan::{DesiredState, OnStale, Plan},
+    receipt::{Receipt, ReceiptOutcome},
+};
+use quorate_types::CycleNumber;
+
+/// The policy or the proposal that a plan came from.
+#[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
+pub(super) struct PlanAuthor {
+    /// The policy's name, or the proposal's label.
+    pub(super) name: String,
+    /// Whether an operator proposed the plan.
+    pub(super) is_operator: bool,
+}
+
+/// The change that a logged plan asks for.
+#[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
+pub(super) struct LoggedChange {
+    pub(super) seq: CycleNumber,
+    pub(super) author: PlanAuthor,
+    pub(super) made: DesiredState,
+    pub(super) back: DesiredState,
+    pub(super) rolls_back_when_stale: bool,
+    pub(super) is_applied: bool,
+}
+
+/// The origin of a target's state.
+#[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
+pub(super) struct Provenance {
+    /// The newest plan with a receipt, and the later plans. An agent may have applied any of them last.
+    changes: Vec<LoggedChange>,
+    /// The author of the plan that paused the target. It is `None` if the target runs, or if no plan paused it.
+    pub(super) paused_by: Option<PlanAuthor>,
+}
+
+impl Provenance {
+    pub(super) fn changes(&self) -> &[LoggedChange] {
+        &self.changes
+    }
+
+    pub(super) fn is_within_limits(&self) -> bool {
+        self.changes.len() <= MAX_PLANS_ACCEPTING_RECEIPTS
+    }
+
+    /// Forgets the newest plan, because no agent was ever allowed to apply it.
+    pub(super) fn forget_newest_plan(&mut self) {
+        self.changes.pop();
+    }
+
+    pub(super) fn record_plan(&mut self, plan: &Plan, author: PlanAuthor, is_applied: bool) {
+        if self.changes.len() == MAX_PLANS_ACCEPTING_RECEIPTS {
+            // The oldest is the only one that may have a receipt.
+            self.changes.remove(1);
+        }
+        self.changes.reserve_exact(1);
+        self.changes.push(LoggedChange {
+            seq: plan.seq,
+            author,
+            made: plan.desired,
+            back: plan.rollback,
+            rolls_back_when_stale: plan.on_stale == OnStale::Rollback,
+            is_applied,
+        });
+    }
+
+    /// Records a receipt whose state has become the target's state.
+    pub(super) fn record_receipt(&mut self, receipt: &Receipt) {
+        self.changes.retain(|change| change.seq >= receipt.seq);
+        let Some(change) = self.changes.first_mut().filter(|change| change.seq == receipt.seq) else {
+            return;
+        };
+        match receipt.outcome {
+            ReceiptOutcome::Applied {} | ReceiptOutcome::Noop {} => change.is_applied = true,
+            ReceiptOutcome::Reverted {} => change.is_applied = false,
+            ReceiptOutcome::Refused { .. } | ReceiptOutcome::Partial {} => return,
+        }
+        if receipt.after == (DesiredState::Paused {}) && receipt.before != receipt.after {
+            self.paused_by = Some(change.author.clone());
+        }
+    }
+
+    /// Returns whether a pause of the target must count as a person's.
+    pub(super) fn is_pause_by_person(&self) -> bool {
+        self.paused_by.as_ref().is_none_or(|author| author.is_operator)
+    }
+}

@@ -1,0 +1,284 @@
+//! Decides whether a target's newest plan may be applied, and whether an applied plan may be undone (rules FOLD-U1
+//! to FOLD-U4). Heads, proposals and `why` all use these answers.
+//!
+//! Invariant: each answer is a function of the current state. Only a withdrawal is remembered.
+
+use std::collections::BTreeSet;
+
+use super::ReplicatedState;
+use crate::{
+    fold::{
+        authority::{ApplyObstacle, UndoObstacle, Withdrawal, allows_step},
+        provenance::PlanAuthor,
+        target_controls::TargetControls,
+    },
+    log::change::{FoldChange, TargetUpdate},
+    proposal::Proposal,
+};
+use quorate_documents::{
+    head::{Mode, SHARD_TARGETS},
+    plan::{DesiredState, Limits, Plan, PlanReason},
+    policy::{PolicyMode, Target, TargetKind},
+    root::RequestKind,
+};
+use quorate_types::{CycleNumber, KeyId, TargetId, UnixMillis};
+
+impl ReplicatedState {
+    /// Returns why agents may not apply the newest plan of the target at this index (FOLD-U1). Returns `None` if they
+    /// may, if there is no plan, or under rules 1 to 3.
+    #[must_use]
+    pub fn apply_obstacle(&self, index: usize) -> Option<ApplyObstacle> {
+        let controls = self.operations.target(index).filter(|_| self.genesis.rules.derives_modes())?;
+        let plan = self.targets.newest_plan(index)?.document();
+        let now = self.now()?;
+        if let Some(withdrawal) = controls.withdrawal() {
+            Some(ApplyObstacle::Withdrawn(withdrawal.clone()))
+        } else if controls.is_stopped() {
+            Some(ApplyObstacle::Withdrawn(Withdrawal::Stopped))
+        } else if now > plan.expires_at {
+            Some(ApplyObstacle::Expired)
+        } else if let Some(withdrawal) = self.reason_to_withdraw(index, controls, plan, now) {
+            Some(ApplyObstacle::Withdrawn(withdrawal))
+        } else {
+            controls.lacks_approvals().then_some(ApplyObstacle::Unapproved)
+        }
+    }
+
+    fn reason_to_withdraw(
+        &self,
+        index: usize,
+        controls: &TargetControls,
+        plan: &Plan,
+        now: UnixMillis,
+    ) -> Option<Withdrawal> {
+        let target = self.genesis.targets.get(index)?;
+        let proposal = self.proposals.find(&target.id, plan.policy);
+        // A proposal's rollback depends neither on its author nor on its approvers.
+        let proposed = proposal.filter(|_| plan.reason == PlanReason::Proposal);
+        let of_plan = controls.plan_approvals().into_iter().flat_map(|approvals| approvals.approver_keys());
+        let of_proposal = proposed.into_iter().flat_map(|proposal| &proposal.approved_by);
+        let mut approvers = of_plan.chain(of_proposal.map(|party| party.keyid));
+        if target.mode == PolicyMode::Shadow {
+            Some(Withdrawal::Shadow)
+        } else if !is_within_limits(plan, &target.kind) {
+            Some(Withdrawal::Limits)
+        } else if proposal.is_none() && !self.policies.contains_key(&plan.policy) {
+            Some(Withdrawal::PolicyChanged)
+        } else if controls.is_approval_denied() {
+            Some(Withdrawal::Rejected)
+        } else if self.targets.is_withdrawn(index) {
+            Some(Withdrawal::Unanswered)
+        } else if let Some(calendar) = self.forbidding_calendar(plan, now) {
+            Some(Withdrawal::Calendar(calendar))
+        } else if !controls.lacks_approvals() && approvers.any(|key| !self.may_approve(key, &target.id)) {
+            Some(Withdrawal::Approver)
+        } else {
+            self.lost_right(proposed?).map(Withdrawal::Author)
+        }
+    }
+
+    fn may_approve(&self, key: KeyId, target: &TargetId) -> bool {
+        let scope = self.operators.scope_of(key);
+        self.operators.find_by_key(key).is_some()
+            && !self.operations.suspended.contains(&key)
+            && scope.allows(RequestKind::Approve)
+            && scope.covers(target)
+    }
+
+    /// Returns the name of a calendar that freezes the plan's target, or that its policy is scheduled around.
+    pub(super) fn forbidding_calendar(&self, plan: &Plan, now: UnixMillis) -> Option<String> {
+        let governance = Some(&self.genesis.governance).filter(|_| plan.reason != PlanReason::Rollback)?;
+        let mut freezes = governance.freezes_for(&plan.target).filter(|_| plan.limits != (Limits::Notice {}));
+        if let Some((name, _)) = freezes.find(|(_, calendar)| calendar.contains(now) != Some(false)) {
+            return Some(name.clone());
+        }
+        let schedule =
+            governance.schedule_for(&self.genesis.policies.get(*self.policies.get(&plan.policy)?)?.name)?;
+        let is_in = governance.calendars.get(&schedule.calendar)?.contains(now);
+        (is_in != Some(schedule.is_during)).then(|| schedule.calendar.clone())
+    }
+
+    /// Returns the plan that is in force on the target at this index, and why it may not be undone (FOLD-U2). Returns
+    /// `None` if it may, if no plan is in force, or under rules 1 to 3.
+    #[must_use]
+    pub fn undo_obstacle(&self, index: usize) -> Option<(CycleNumber, UndoObstacle)> {
+        let state = self.targets.state(index)?.state;
+        let changes = self.targets.provenance(index)?.changes();
+        let applied = changes.iter().rfind(|change| change.is_applied && change.made == state)?;
+        let obstacle = self.way_back_obstacle(index, Some(&applied.author.name), applied.made, applied.back);
+        Some((applied.seq, obstacle.filter(|_| state.is_persistent())?))
+    }
+
+    /// Returns why the target may not go from the state `made` back to `back`. `policy` made the change.
+    pub(super) fn way_back_obstacle(
+        &self,
+        index: usize,
+        policy: Option<&str>,
+        made: DesiredState,
+        back: DesiredState,
+    ) -> Option<UndoObstacle> {
+        let Target { kind, mode, .. } = self.genesis.targets.get(index)?;
+        let action = policy.and_then(|name| self.genesis.policy(name)?.action.as_ref());
+        if *mode == PolicyMode::Shadow
+            || action.is_some_and(|action| action.controls.mode == PolicyMode::Shadow)
+        {
+            Some(UndoObstacle::Shadow)
+        } else if !allows_step(kind, made, back) {
+            Some(UndoObstacle::Limits(back))
+        } else {
+            self.operations.target(index)?.is_stopped().then_some(UndoObstacle::Stopped)
+        }
+    }
+
+    /// Returns the mode that gives agents both answers (FOLD-U3).
+    fn derive_mode(&self, index: usize, controls: &TargetControls, obstacle: Option<&ApplyObstacle>) -> Mode {
+        if let Some(mode) = controls.stops().map(|(_, stop)| stop.mode).max() {
+            return mode;
+        }
+        let (Some(_), Some(plan)) = (obstacle, self.targets.newest_plan(index)) else { return Mode::Act };
+        // An agent cannot have applied a plan that never had its approvals.
+        let unapproved = controls.lacks_approvals().then_some(plan.document().seq);
+        let changes = self.targets.provenance(index).into_iter().flat_map(|provenance| provenance.changes());
+        let forbids_rollback = changes
+            .filter(|change| change.rolls_back_when_stale && Some(change.seq) != unapproved)
+            .any(|change| {
+                self.way_back_obstacle(index, Some(&change.author.name), change.made, change.back).is_some()
+            });
+        // Agents check the expiry themselves, so nothing is left to withhold.
+        let is_over = self.targets.plan_without_receipt(index).is_none()
+            && self.now() > Some(plan.document().expires_at);
+        if forbids_rollback {
+            Mode::Hold
+        } else if is_over {
+            Mode::Act
+        } else {
+            Mode::Waiting
+        }
+    }
+
+    /// Decides again for the targets that the changes of one command affect, and starts new heads (FOLD-U4).
+    /// `earlier` is the agreed time before the command.
+    pub(super) fn update_authority(&mut self, earlier: Option<UnixMillis>, changes: &mut Vec<FoldChange>) {
+        if !self.genesis.rules.derives_modes() {
+            return;
+        }
+        for index in self.affected_targets(earlier, changes) {
+            let before = self.operations.target(index).map(TargetControls::mode);
+            let was_unapproved = self.operations.target(index).is_some_and(TargetControls::lacks_approvals);
+            if let Some(withdrawal) = self.store_authority(index) {
+                changes.extend(self.report_withdrawal(index, withdrawal));
+                if was_unapproved {
+                    changes.extend(self.targets.abandon_plan(index, self.agreed.now(), &self.genesis));
+                }
+                self.targets.invalidate_changing_targets();
+            }
+            let shard = index / SHARD_TARGETS;
+            if self.operations.target(index).map(TargetControls::mode) != before
+                && !self.pending_heads.contains(&shard)
+            {
+                self.renew_head(shard, changes);
+            }
+        }
+    }
+
+    /// Decides again for all targets, at the start of an epoch. Its first heads show the results.
+    pub(super) fn update_authority_for_new_epoch(&mut self) {
+        if self.genesis.rules.derives_modes() {
+            for index in Vec::from_iter(self.genesis.present_targets().map(|(index, _)| index)) {
+                self.store_authority(index);
+            }
+        }
+    }
+
+    fn affected_targets(&self, earlier: Option<UnixMillis>, changes: &[FoldChange]) -> BTreeSet<usize> {
+        let present = || self.genesis.present_targets().map(|(index, _)| index);
+        let mut affected = BTreeSet::new();
+        for change in changes {
+            if let FoldChange::OperatorRequestLogged { request, .. } = change
+                && !request.is_from_proposer()
+            {
+                return present().collect();
+            } else if let FoldChange::TimeMoved(_) = change {
+                let expiry = |index| Some(self.targets.newest_plan(index)?.document().expires_at);
+                affected.extend(present().filter(|index| expiry(*index) >= earlier));
+            } else if let FoldChange::PlanLogged(plan) = change {
+                affected.extend(self.genesis.target_index(&plan.document().target));
+            } else if let FoldChange::ReceiptLogged { receipt, .. } = change {
+                affected.extend(self.genesis.target_index(&receipt.target));
+            } else if let FoldChange::Target { target, .. } | FoldChange::EffectSettled { target, .. } =
+                change
+            {
+                affected.extend(self.genesis.target_index(target));
+            }
+        }
+        affected
+    }
+
+    /// Stores the target's mode, and drops a rollback that is no longer allowed. Returns a new withdrawal.
+    fn store_authority(&mut self, index: usize) -> Option<Withdrawal> {
+        let failed = self.targets.state(index)?.failed.as_ref();
+        let forbidden =
+            failed.and_then(|failed| self.way_back_obstacle(index, None, failed.made, failed.back));
+        if forbidden.is_some_and(|obstacle| obstacle != UndoObstacle::Stopped) {
+            self.targets.clear_failed_plan(index);
+        }
+        let controls = self.operations.target(index)?;
+        let obstacle = self.apply_obstacle(index);
+        let mode = self.derive_mode(index, controls, obstacle.as_ref());
+        let withdrawal = match obstacle {
+            Some(ApplyObstacle::Withdrawn(withdrawal)) if controls.withdrawal().is_none() => Some(withdrawal),
+            Some(_) | None => None,
+        };
+        // The controls are shared with the API, so writing to them copies them.
+        if mode != controls.mode() || withdrawal.is_some() {
+            self.operations.target_mut(index)?.record_authority(mode, withdrawal.clone());
+        }
+        withdrawal
+    }
+
+    /// Returns the update about a withdrawal, unless the plan has a receipt or another change reports the cause.
+    fn report_withdrawal(&self, index: usize, withdrawal: Withdrawal) -> Option<FoldChange> {
+        let plan = self.targets.plan_without_receipt(index)?.document();
+        let update = match withdrawal {
+            Withdrawal::Stopped
+            | Withdrawal::Rejected
+            | Withdrawal::Unanswered
+            | Withdrawal::EarlierRules => {
+                return None;
+            }
+            Withdrawal::Calendar(name) => TargetUpdate::PlanFrozen(plan.seq, name),
+            Withdrawal::Shadow
+            | Withdrawal::Limits
+            | Withdrawal::PolicyChanged
+            | Withdrawal::Author(_)
+            | Withdrawal::Approver => TargetUpdate::PlanWithdrawn(plan.seq),
+        };
+        Some(FoldChange::Target { target: plan.target.clone(), fact: Box::new(update) })
+    }
+
+    /// Returns the policy or the proposal that paused the target at this index, if one did (FOLD-U5).
+    #[must_use]
+    pub fn paused_by(&self, index: usize) -> Option<&str> {
+        Some(&self.targets.provenance(index)?.paused_by.as_ref()?.name)
+    }
+
+    /// Returns the author of a plan that is being logged, or that is a target's newest.
+    pub(super) fn author_of(&self, plan: &Plan) -> PlanAuthor {
+        let proposal = self.proposals.find(&plan.target, plan.policy);
+        let policy = self.policies.get(&plan.policy).map(|index| self.genesis.policies[*index].name.clone());
+        PlanAuthor {
+            name: policy.or(proposal.map(Proposal::label)).unwrap_or_else(|| "an earlier plan".to_owned()),
+            is_operator: proposal.is_some_and(|proposal| !proposal.is_from_proposer),
+        }
+    }
+}
+
+fn is_within_limits(plan: &Plan, kind: &TargetKind) -> bool {
+    if let (Limits::Tasks { most, within }, TargetKind::Tasks { most: allowed, within: horizon }) =
+        (&plan.limits, kind)
+    {
+        return most <= allowed && within <= horizon;
+    }
+    let has_way_back = plan.reason == PlanReason::Rollback || allows_step(kind, plan.desired, plan.rollback);
+    allows_step(kind, plan.preconditions.state, plan.desired) && has_way_back
+}

@@ -1,0 +1,104 @@
+//! Withdraws and reinstates plans under rules 1 to 3, in which each feature changes the stored mode itself. Also
+//! converts that state to rules 4.
+
+use super::ReplicatedState;
+use crate::{
+    fold::{provenance::Provenance, target_controls::TargetControls},
+    log::change::{FoldChange, TargetUpdate},
+};
+use quorate_documents::{
+    head::{Mode, SHARD_TARGETS},
+    plan::DesiredState,
+    receipt::{Receipt, ReceiptOutcome},
+};
+use quorate_types::UnixMillis;
+
+impl ReplicatedState {
+    /// Returns the target's controls, unless its mode is derived.
+    fn controls_with_stored_mode(&mut self, index: usize) -> Option<&mut TargetControls> {
+        if self.genesis.rules.derives_modes() { None } else { self.operations.target_mut(index) }
+    }
+
+    /// Puts the target's newest plan on hold (FOLD-S7, FOLD-Q6).
+    pub(super) fn hold_plan(&mut self, index: usize) {
+        if let Some(controls) = self.controls_with_stored_mode(index) {
+            controls.hold_plan();
+        }
+    }
+
+    /// Puts the target's newest plan on hold if a calendar forbids it, and returns the update about that (FOLD-K2).
+    pub(super) fn hold_frozen_plan(&mut self, index: usize, now: UnixMillis) -> Option<TargetUpdate> {
+        let plan = self.targets.plan_without_receipt(index)?.document();
+        let is_valid = self.operations.target(index)?.mode() < Mode::Hold && now < plan.expires_at;
+        if !is_valid || self.genesis.rules.derives_modes() {
+            return None;
+        }
+        let update = TargetUpdate::PlanFrozen(plan.seq, self.forbidding_calendar(plan, now)?);
+        let controls = self.operations.target_mut(index)?;
+        controls.mark_plan_outdated();
+        controls.hold_plan();
+        Some(update)
+    }
+
+    /// Handles a receipt for a target whose newest plan was withdrawn. If the plan was applied, makes it
+    /// valid again and starts a new head (FOLD-S7).
+    pub(super) fn reinstate_withdrawn_plan(
+        &mut self,
+        index: usize,
+        receipt: &Receipt,
+        changes: &mut Vec<FoldChange>,
+    ) {
+        let is_applied = !self.targets.is_withdrawn(index) && receipt.outcome == (ReceiptOutcome::Applied {});
+        if is_applied
+            && self
+                .controls_with_stored_mode(index)
+                .is_some_and(|controls| controls.reinstate_plan(receipt.seq))
+        {
+            self.renew_head(index / SHARD_TARGETS, changes);
+        }
+    }
+
+    /// Ends the wait for approvals of the plans whose policy has changed, as `settled` shows (FOLD-G7).
+    pub(super) fn outdate_plans_of_changed_policies(&mut self, settled: &[FoldChange]) {
+        for change in settled {
+            if let FoldChange::EffectSettled { target, .. } = change
+                && let Some(index) = self.genesis.target_index(target)
+                && let Some(controls) = self.controls_with_stored_mode(index)
+            {
+                controls.mark_plan_outdated();
+            }
+        }
+    }
+
+    /// Ends the wait for approvals and drops a due rollback, after the target's limits or mode have changed (FOLD-F6).
+    pub(super) fn outdate_plan_of_changed_target(&mut self, index: usize) -> Option<FoldChange> {
+        let controls = self.controls_with_stored_mode(index)?;
+        controls.mark_plan_outdated();
+        let is_denied = controls.is_approval_denied();
+        self.targets.clear_failed_plan(index);
+        is_denied.then(|| self.targets.abandon_plan(index, self.agreed.now(), &self.genesis))?
+    }
+
+    /// Converts each target's stored mode, and records what is known about the origin of its state (FOLD-N11).
+    pub(super) fn start_deriving_modes(&mut self) {
+        for index in 0..self.genesis.targets.len() {
+            self.targets.set_provenance(index, self.infer_provenance(index).unwrap_or_default());
+            let has_plan = self.targets.newest_plan(index).is_some();
+            if let Some(controls) = self.operations.target_mut(index) {
+                controls.start_deriving_mode(has_plan);
+            }
+        }
+    }
+
+    fn infer_provenance(&self, index: usize) -> Option<Provenance> {
+        let plan = self.targets.newest_plan(index)?.document();
+        let state = self.targets.state(index)?;
+        let is_paused_by_plan = state.state == (DesiredState::Paused {})
+            && !self.targets.belief(index)?.restraints.is_paused_by_hand;
+        let mut provenance = Provenance::default();
+        provenance.paused_by = is_paused_by_plan.then(|| self.author_of(plan));
+        let is_applied = state.recent_plans.last().is_some_and(|logged| logged.applied);
+        provenance.record_plan(plan, self.author_of(plan), is_applied);
+        Some(provenance)
+    }
+}

@@ -1,0 +1,144 @@
+//! Holds a request that grants something until f + 1 replicas confirm that it was committed in time (rule FOLD-O30).
+//!
+//! The agreed time cannot show that. It stands still during an outage, and the times that replicas queued during the
+//! outage are as old as the request. Invariant: a waiting request has changed nothing, not even its key's counter.
+
+use borsh::{BorshDeserialize, BorshSerialize};
+use std::collections::BTreeSet;
+
+use super::ReplicatedState;
+use crate::{
+    fold::epoch_context::EpochContext,
+    log::{
+        change::FoldChange,
+        confirmation::Confirmation,
+        refusal::{OperatorRefusal, ReportRefusal},
+    },
+    operator_request::VerifiedOperatorRequest,
+};
+use quorate_types::{Digest, KeyId, ReplicaIndex, UnixMillis};
+
+/// The maximum number of one key's requests that wait. A request waits for one round of consensus, and the API
+/// accepts this many at once.
+const MAX_WAITING_PER_KEY: usize = 16;
+
+/// The requests that wait for confirmations, in the order of the log.
+#[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
+pub(super) struct WaitingRequests {
+    requests: Vec<WaitingRequest>,
+    /// The number of requests that have ever waited.
+    total: u64,
+}
+
+#[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
+struct WaitingRequest {
+    number: u64,
+    signer: KeyId,
+    signer_name: String,
+    digest: Digest,
+    counter: u64,
+    expires_at: UnixMillis,
+    envelope: Vec<u8>,
+    confirmed_by: BTreeSet<ReplicaIndex>,
+}
+
+impl WaitingRequests {
+    /// Drops all requests, because their signatures are valid only in the epoch that has ended.
+    pub(super) fn clear(&mut self) {
+        self.requests.clear();
+    }
+}
+
+impl WaitingRequest {
+    fn refuse(self, why: OperatorRefusal) -> FoldChange {
+        FoldChange::OperatorRequestRefused { request: Some((self.digest, self.signer_name)), why }
+    }
+}
+
+impl ReplicatedState {
+    /// Returns the number up to which this replica should confirm the waiting requests, if its `clock` shows that one
+    /// of them was committed in time and its confirmation is not logged yet.
+    #[must_use]
+    pub fn due_confirmation(&self, replica: ReplicaIndex, clock: UnixMillis) -> Option<u64> {
+        let seen_at = self.lagging_time(clock);
+        let is_due = |request: &WaitingRequest| {
+            seen_at <= request.expires_at && !request.confirmed_by.contains(&replica)
+        };
+        self.waiting.requests.iter().any(is_due).then_some(self.waiting.total)
+    }
+
+    /// Returns the agreed time that a working cluster has reached at `clock`. An expiry refers to agreed time.
+    const fn lagging_time(&self, clock: UnixMillis) -> UnixMillis {
+        clock.minus(self.genesis.parameters.window).minus(self.genesis.parameters.grace)
+    }
+
+    /// Returns whether the request must wait. One that would be refused anyway does not.
+    pub(super) fn must_wait(&self, request: &VerifiedOperatorRequest) -> bool {
+        let parties =
+            EpochContext { genesis: &self.genesis, operators: &self.operators, committee: &self.committee };
+        self.genesis.rules.confirms_grants()
+            && request.request().request.is_grant()
+            && self.operations.check_request(request, parties).is_ok()
+    }
+
+    pub(super) fn add_waiting_request(
+        &mut self,
+        request: &VerifiedOperatorRequest,
+        changes: &mut Vec<FoldChange>,
+    ) {
+        let new = WaitingRequest {
+            number: self.waiting.total + 1,
+            signer: request.operator().key.id(),
+            signer_name: request.operator().name.clone(),
+            digest: request.digest(),
+            counter: request.request().counter,
+            expires_at: request.request().expires_at,
+            envelope: request.envelope().to_json(),
+            confirmed_by: BTreeSet::new(),
+        };
+        let requests = &mut self.waiting.requests;
+        let own = requests.iter().enumerate().filter(|(_, waiting)| waiting.signer == new.signer);
+        if own.clone().any(|(_, waiting)| waiting.digest == new.digest) {
+            return changes.push(new.refuse(OperatorRefusal::Duplicate { took_effect: false }));
+        }
+        let is_full = own.clone().count() >= MAX_WAITING_PER_KEY;
+        let highest = own.clone().map(|(_, waiting)| waiting.counter).fold(new.counter, u64::max);
+        // The result is the same as if a later request of this key had been committed first.
+        if let Some((position, _)) = own.min_by_key(|(_, waiting)| waiting.counter).filter(|_| is_full) {
+            let dropped = requests.remove(position);
+            self.operations.discard_request(dropped.signer, dropped.counter, dropped.digest);
+            let why = OperatorRefusal::OldCounter { got: dropped.counter, last: highest };
+            changes.push(dropped.refuse(why));
+        }
+        self.waiting.total = new.number;
+        requests.push(new);
+    }
+
+    pub(super) fn apply_confirmation(&mut self, confirmation: &Confirmation, changes: &mut Vec<FoldChange>) {
+        let replica = confirmation.replica;
+        if !confirmation.is_authentic(&self.committee) {
+            return changes.push(FoldChange::ReportRefused { replica, why: ReportRefusal::BadSignature });
+        }
+        let seen_at = self.lagging_time(confirmation.signed_at);
+        for request in &mut self.waiting.requests {
+            if request.number <= confirmation.through && seen_at <= request.expires_at {
+                request.confirmed_by.insert(replica);
+            }
+        }
+    }
+
+    /// Applies the requests that have their confirmations, and refuses those that have expired.
+    pub(super) fn settle_waiting_requests(&mut self, changes: &mut Vec<FoldChange>) {
+        let needed = self.committee.size().weak_quorum();
+        let now = self.agreed.now();
+        let is_settled = |request: &mut WaitingRequest| {
+            request.confirmed_by.len() >= needed || now > Some(request.expires_at)
+        };
+        for waiting in Vec::from_iter(self.waiting.requests.extract_if(.., is_settled)) {
+            match self.verify_request(&waiting.envelope) {
+                Ok(request) => self.execute_request(request, changes),
+                Err(why) => changes.push(waiting.refuse(why)),
+            }
+        }
+    }
+}
