@@ -54,6 +54,11 @@ commit-seeds first=`printf %d "0x$(git rev-parse --verify --short=12 HEAD 2>/dev
 whole-loop seeds="10000":
     cargo run --locked --profile sim --quiet -p quorate-sim -- whole-loop --seeds {{seeds}}
 
+# The simulator's tests cover the first 1,000 sequences.
+# Compare what agents may apply and undo with a reference model, over seeded sequences of requests (takes minutes)
+authority sequences="100000":
+    cargo run --locked --profile sim --quiet -p quorate-sim -- authority --seeds {{sequences}}
+
 # CI runs the first eight seeds.
 # Compare the readings of generated senders with a real Prometheus server (takes an hour)
 readings seeds="5000":
@@ -230,7 +235,7 @@ nightly:
     #!/usr/bin/env bash
     set -uo pipefail
     failed=()
-    for step in docs sim-sweep sim-hours whole-loop readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health soak threads fleet-life recovery-times bench-fleet bench-history postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
+    for step in docs sim-sweep sim-hours whole-loop authority readings senders stress models determinism mutants sturdy "fuzz 300" "kill-loop 1000" health soak threads fleet-life recovery-times bench-fleet bench-history postgres-versions kafka vault kubernetes helm temporal grpc-exporters dbt packages upgrade peers; do
         printf '\n=== %s\n' "$step"
         # Unquoted because a step is a recipe name followed by its arguments.
         {{just_executable()}} $step || failed+=("$step")

@@ -779,6 +779,16 @@ impl TargetTable {
         Some(build_plan_effect_change(&target.id, &pending, PlanEffect::Inconclusive))
     }
 
+    /// Makes a policy's rollback due again after it was withdrawn, before another plan can take its place (FOLD-U2).
+    pub(super) fn retry_withdrawn_rollback(&mut self, index: usize, genesis: &Genesis) {
+        if let Some(record) = self.records.get_mut(index)
+            && record.newest_plan_lacks_receipt()
+            && record.pending.as_ref().is_some_and(|pending| pending.policy.is_some())
+        {
+            record.retry_rollback(None, genesis.rules);
+        }
+    }
+
     /// Clears the target's failed plan, because its rollback may violate the target's new limits (FOLD-F6).
     pub(super) fn clear_failed_plan(&mut self, index: usize) {
         if let Some(record) = self.records.get_mut(index) {

@@ -7,6 +7,7 @@
 
 pub mod adversary;
 pub mod application;
+pub mod authority;
 mod ballots;
 pub mod conduct;
 pub mod conduct_history;

@@ -9,7 +9,7 @@ use clap::{
     builder::{PossibleValuesParser, TypedValueParser},
 };
 use quorate_sim::{
-    Scenario, SeedOutcome, SimulationReport, adversary::AdversaryKind, conduct, epochs, liveness,
+    Scenario, SeedOutcome, SimulationReport, adversary::AdversaryKind, authority, conduct, epochs, liveness,
     report::BUSY_COMMITS_PER_HOUR, run, run_traced, stress, whole_loop,
 };
 use quorate_types::Protocol;
@@ -82,6 +82,8 @@ enum SimCommand {
     /// Simulate the whole control loop, from engines to agents, and check its plans and status against the
     /// ground truth
     WholeLoop(SeedArgs),
+    /// Compare what agents may apply and undo with a reference model, over sequences of requests and faults
+    Authority(SeedArgs),
     /// Run stress scenarios: large commands, overload, short pauses, unfair leaders and restarts at critical
     /// moments
     Stress {
@@ -104,6 +106,7 @@ fn main() -> ExitCode {
         Some(SimCommand::Liveness) => run_liveness_cases(),
         Some(SimCommand::Conduct) => run_conduct_table(),
         Some(SimCommand::WholeLoop(seeds)) => simulate_whole_loop(seeds),
+        Some(SimCommand::Authority(seeds)) => check_authority(seeds),
         Some(SimCommand::Stress { seeds, protocol }) => simulate_stress(seeds, protocol),
         Some(SimCommand::Epochs(seeds)) => simulate_epochs(seeds),
         None => simulate(&arguments),
@@ -113,6 +116,27 @@ fn main() -> ExitCode {
         // An I/O error means that the output is closed, so it cannot be reported.
         Ok(false) | Err(_) => ExitCode::FAILURE,
     }
+}
+
+/// The number of sequences from which every ordered pair of operations must occur.
+const SEQUENCES_FOR_ALL_PAIRS: u64 = 100_000;
+
+/// Runs the selected sequences. Returns whether all agree with the model, and enough pairs of operations occurred.
+fn check_authority(seeds: SeedArgs) -> io::Result<bool> {
+    let mut summary = authority::SequenceSummary::default();
+    let mut collect = |outcome: authority::SequenceOutcome| {
+        summary.add(&outcome);
+        outcome.violation.map_or(Ok(()), |why| writeln!(io::stdout(), "seed {}: {why}", outcome.seed))
+    };
+    let untraced = |seed| authority::run(seed, &mut |_| {});
+    match seeds.seed {
+        Some(seed) if seeds.trace => collect(print_trace(|trace| authority::run(seed, trace))?)?,
+        Some(seed) => collect(untraced(seed))?,
+        None => run_in_parallel(seeds, untraced, |outcome| outcome.violation.is_some(), collect)?,
+    }
+    writeln!(io::stdout(), "{summary}")?;
+    Ok(summary.violations == 0
+        && (summary.sequences < SEQUENCES_FOR_ALL_PAIRS || summary.missing_pairs().is_empty()))
 }
 
 /// Runs and prints the liveness cases. Returns whether all stayed within their limits.

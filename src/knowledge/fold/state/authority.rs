@@ -8,8 +8,9 @@ use std::collections::BTreeSet;
 use super::ReplicatedState;
 use crate::{
     fold::{
+        approvals::PlanApprovals,
         authority::{ApplyObstacle, UndoObstacle, Withdrawal, allows_step},
-        provenance::PlanAuthor,
+        provenance::{PlanAuthor, Provenance},
         target_controls::TargetControls,
     },
     log::change::{FoldChange, TargetUpdate},
@@ -55,7 +56,7 @@ impl ReplicatedState {
         let proposal = self.proposals.find(&target.id, plan.policy);
         // A proposal's rollback depends neither on its author nor on its approvers.
         let proposed = proposal.filter(|_| plan.reason == PlanReason::Proposal);
-        let of_plan = controls.plan_approvals().into_iter().flat_map(|approvals| approvals.approver_keys());
+        let of_plan = controls.plan_approvals().into_iter().flat_map(PlanApprovals::approver_keys);
         let of_proposal = proposed.into_iter().flat_map(|proposal| &proposal.approved_by);
         let mut approvers = of_plan.chain(of_proposal.map(|party| party.keyid));
         if target.mode == PolicyMode::Shadow {
@@ -138,7 +139,7 @@ impl ReplicatedState {
         let (Some(_), Some(plan)) = (obstacle, self.targets.newest_plan(index)) else { return Mode::Act };
         // An agent cannot have applied a plan that never had its approvals.
         let unapproved = controls.lacks_approvals().then_some(plan.document().seq);
-        let changes = self.targets.provenance(index).into_iter().flat_map(|provenance| provenance.changes());
+        let changes = self.targets.provenance(index).into_iter().flat_map(Provenance::changes);
         let forbids_rollback = changes
             .filter(|change| change.rolls_back_when_stale && Some(change.seq) != unapproved)
             .any(|change| {
@@ -214,14 +215,8 @@ impl ReplicatedState {
         affected
     }
 
-    /// Stores the target's mode, and drops a rollback that is no longer allowed. Returns a new withdrawal.
+    /// Stores the target's mode, and keeps a policy's rollback due only while it is allowed. Returns a new withdrawal.
     fn store_authority(&mut self, index: usize) -> Option<Withdrawal> {
-        let failed = self.targets.state(index)?.failed.as_ref();
-        let forbidden =
-            failed.and_then(|failed| self.way_back_obstacle(index, None, failed.made, failed.back));
-        if forbidden.is_some_and(|obstacle| obstacle != UndoObstacle::Stopped) {
-            self.targets.clear_failed_plan(index);
-        }
         let controls = self.operations.target(index)?;
         let obstacle = self.apply_obstacle(index);
         let mode = self.derive_mode(index, controls, obstacle.as_ref());
@@ -232,6 +227,15 @@ impl ReplicatedState {
         // The controls are shared with the API, so writing to them copies them.
         if mode != controls.mode() || withdrawal.is_some() {
             self.operations.target_mut(index)?.record_authority(mode, withdrawal.clone());
+        }
+        if withdrawal.is_some() {
+            self.targets.retry_withdrawn_rollback(index, &self.genesis);
+        }
+        let failed = self.targets.state(index)?.failed.as_ref();
+        let forbidden =
+            failed.and_then(|failed| self.way_back_obstacle(index, None, failed.made, failed.back));
+        if forbidden.is_some_and(|obstacle| obstacle != UndoObstacle::Stopped) {
+            self.targets.clear_failed_plan(index);
         }
         withdrawal
     }
