@@ -95,6 +95,7 @@ impl SampleSet<Quantity> {
             sum: values().fold(Quantity::ZERO, Quantity::plus),
             samples: self.newest.len() as u64,
             doubt: None,
+            is_partial: false,
         })
     }
 }

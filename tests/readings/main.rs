@@ -65,10 +65,11 @@ impl Case {
 
     /// Returns whether the counter has been exported, with nothing lost, for all of `over` before `end`.
     fn has_whole_period(&self, end: Time) -> bool {
+        let received_from = self.faults.outage.as_ref().map_or(0, |outage| outage.end).max(LOOKBACK);
         let has_counter = |process: &Process| {
             let exports = process.exports_before(end - OVER - WINDOW);
             exports.iter().any(|export| {
-                export.at > LOOKBACK && !process.events_in(export.previous, export.at).is_empty()
+                export.at > received_from && !process.events_in(export.previous, export.at).is_empty()
             })
         };
         self.is_settled(end, LOOKBACK + OVER + WINDOW) && self.job.processes.iter().any(has_counter)
@@ -93,11 +94,24 @@ impl Case {
         is_live.then(|| count(process.events_in(first.previous, newest.at)))
     }
 
+    /// Returns whether some replica has received only one export of the process, and the next one is overdue. It then
+    /// looks like a task, whose increase does not last for a whole lookback.
+    fn looks_like_task(&self, process: &Process, end: Time) -> bool {
+        let losses =
+            self.faults.restarts.iter().copied().chain(self.faults.outage.as_ref().map(|outage| outage.end));
+        let received_from = losses.filter(|time| *time < end).max().unwrap_or(0);
+        let mut received = process.exports_before(end).iter().filter(|export| export.at > received_from);
+        let only = received.next().filter(|_| received.next().is_none() && !self.job.transport.is_scraped());
+        only.is_some_and(|only| (end - only.at) * 2 > (only.at - only.previous) * 3)
+    }
+
     /// Returns the values that a counter's reading may have. A minimum depends on which series exist, which differs
     /// between temporalities, so it may or may not include those that did not rise.
-    fn increases(&self, combine: SeriesAggregation, end: Time) -> Vec<f64> {
+    fn increases(&self, combine: SeriesAggregation, end: Time, has_tasks: bool) -> Vec<f64> {
         let mut series: BTreeMap<String, f64> = BTreeMap::new();
-        for process in &self.job.processes {
+        for process in
+            self.job.processes.iter().filter(|process| has_tasks || !self.looks_like_task(process, end))
+        {
             let key = if self.job.transport.is_scraped() {
                 process.id.to_string()
             } else {
@@ -249,7 +263,7 @@ impl Score {
         let truths = if policy.over.is_some() {
             vec![inside]
         } else if policy.indicator.statistic == Statistic::Increase {
-            case.increases(policy.indicator.combine, end)
+            [true, false].map(|has_tasks| case.increases(policy.indicator.combine, end, has_tasks)).concat()
         } else if is_level && case.is_cut_short(end)
             || !is_level && case.job.processes.iter().any(|process| case.is_deferred(process, end))
         {
@@ -262,8 +276,10 @@ impl Score {
         // Too few events are proven only by a whole period in which the counter existed and nothing was lost.
         let is_settled = is_settled && (policy.name != "too-few" || case.has_whole_period(end));
         let Some(range) = reading.value() else {
+            // Until `over` has passed, all of its events may have been exported before the replicas started.
+            let is_due = is_settled && (policy.over.is_none() || end >= OVER);
             let is_missing =
-                reading != IndicatorReading::Unknown && truths.iter().any(|truth| *truth > 0.0) && is_settled;
+                reading != IndicatorReading::Unknown && truths.iter().any(|truth| *truth > 0.0) && is_due;
             return (is_missing || is_settled && reading == IndicatorReading::Unknown)
                 .then(|| format!("{truths:?} is not read"));
         };

@@ -127,7 +127,8 @@ pub(crate) fn promql(job: &Job, indicator: &Indicator) -> String {
         // Each sender's increase in its newest window with samples.
         let newest = |selector: &str| {
             let all = format!("{selector},job=\"{}\"}}", job.name);
-            let in_window = format!("(last_over_time({all}[10s]) - {all} offset 10s)");
+            let before = format!("({all} offset 10s or min_over_time({all}[10s]))");
+            let in_window = format!("(last_over_time({all}[10s]) - {before})");
             format!("({in_window} or (last_over_time({in_window}[90s:10s]) and {all}))")
         };
         let by = if is_pooled { "job" } else { series };

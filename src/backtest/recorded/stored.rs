@@ -86,8 +86,15 @@ impl StoredSummary {
             match (&mut *own, stored) {
                 (SeriesSummary::Combined(_), SeriesSummary::Increase { .. }) => {}
                 (SeriesSummary::Combined(series), SeriesSummary::Level { last, min, max, sum, samples }) => {
-                    series.value =
-                        CombinedValue::Level(CombinedLevel { last, min, max, sum, samples, doubt: None });
+                    series.value = CombinedValue::Level(CombinedLevel {
+                        last,
+                        min,
+                        max,
+                        sum,
+                        samples,
+                        doubt: None,
+                        is_partial: false,
+                    });
                 }
                 (_, stored) => *own = stored,
             }

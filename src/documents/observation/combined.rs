@@ -52,6 +52,8 @@ pub struct CombinedLevel {
     /// How far each statistic would fall and rise without the senders that may have ended. `None` for a gauge,
     /// whose senders are not added up.
     pub doubt: Option<(Quantity, Quantity)>,
+    /// Whether some of the window's samples may have been lost.
+    pub is_partial: bool,
 }
 
 /// The increases of a counter, or the new values of a histogram.

@@ -3,7 +3,8 @@
 //! - **READ-1** An overdue series may or may not still exist. The value is a range that covers both cases. If all
 //!   series are overdue, at least one is assumed to exist.
 //! - **READ-2** If the replica may lack samples, a sum or maximum is a lower bound, and a minimum of gauges is an upper
-//!   bound. A pooled mean or a quantile has no value, and neither has a selector whose series are all overdue.
+//!   bound. A pooled mean or a quantile has no value, and neither has a selector whose series are all overdue. If
+//!   samples of the window itself may be lost, a series' minimum may be lower, its maximum higher, and its mean either.
 //! - **READ-3** An increase whose start is unknown counts only towards the upper end of a range.
 //! - **READ-4** A rate is the sum of each sender's increase divided by the period that it covers.
 
@@ -51,9 +52,15 @@ pub(super) fn to_combined(summary: &SeriesSummary) -> Option<Cow<'_, CombinedSer
     let value = match *summary {
         SeriesSummary::Combined(ref series) => return Some(Cow::Borrowed(series)),
         SeriesSummary::Awaited(_) | SeriesSummary::Incomplete(_) => return None,
-        SeriesSummary::Level { last, min, max, sum, samples } => {
-            CombinedValue::Level(CombinedLevel { last, min, max, sum, samples, doubt: None })
-        }
+        SeriesSummary::Level { last, min, max, sum, samples } => CombinedValue::Level(CombinedLevel {
+            last,
+            min,
+            max,
+            sum,
+            samples,
+            doubt: None,
+            is_partial: false,
+        }),
         SeriesSummary::Increase { increase, .. } => growth(increase, None),
         SeriesSummary::Distribution { count, sum, ref buckets, .. } => {
             let values = NewestValues { sum, doubtful_sum: Quantity::ZERO, buckets: buckets.clone() };
@@ -105,8 +112,18 @@ fn to_bound(value: Interval, indicator: &Indicator, series: &[&CombinedSeries]) 
     let is_gauge = |series: &&CombinedSeries| {
         matches!(series.value, CombinedValue::Level(CombinedLevel { doubt: None, .. }))
     };
+    let is_partial =
+        series.iter().any(|series| matches!(series.value, CombinedValue::Level(level) if level.is_partial));
     let has_bound = match (indicator.statistic, indicator.combine) {
         (Statistic::Increase, _) => true,
+        // A lost sample would move the value in one direction, and a lost series in the other.
+        (Statistic::Min, SeriesAggregation::Sum | SeriesAggregation::Max)
+        | (Statistic::Max, SeriesAggregation::Min)
+        | (Statistic::Mean, _)
+            if is_partial =>
+        {
+            false
+        }
         (Statistic::P50 | Statistic::P90 | Statistic::P99, _) | (Statistic::Mean, SeriesAggregation::Sum) => {
             false
         }

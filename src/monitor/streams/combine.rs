@@ -113,15 +113,18 @@ impl<'a> SeriesCombiner<'a> {
         &mut self,
         closing: &Closing<'_>,
         kind: MetricKind,
-        has_recent_loss: bool,
+        lost_until: Option<UnixMillis>,
     ) -> Option<CombinedSeries> {
         let freshness = self.parts.iter().map(|part| part.freshness).max()?;
         // After a start or a loss, a regular sender may look new.
-        self.has_regular_sender |= has_recent_loss;
+        self.has_regular_sender |= lost_until.is_some();
+        let is_partial = lost_until > Some(closing.start());
         let interval = self.parts.iter().filter_map(|part| part.interval).max();
         let value = match kind {
-            MetricKind::Gauge => CombinedValue::Level(self.newest_level()?),
-            MetricKind::Sum => CombinedValue::Level(self.sum_of_levels(freshness)),
+            MetricKind::Gauge => CombinedValue::Level(CombinedLevel { is_partial, ..self.newest_level()? }),
+            MetricKind::Sum => {
+                CombinedValue::Level(CombinedLevel { is_partial, ..self.sum_of_levels(freshness) })
+            }
             MetricKind::RisingSum => self.growth(closing, freshness, false),
             MetricKind::Histogram | MetricKind::ExponentialHistogram | MetricKind::Summary => {
                 self.growth(closing, freshness, true)
@@ -266,7 +269,15 @@ impl Part<'_> {
 }
 
 const fn constant(value: Quantity) -> CombinedLevel {
-    CombinedLevel { last: value, min: value, max: value, sum: value, samples: 1, doubt: None }
+    CombinedLevel {
+        last: value,
+        min: value,
+        max: value,
+        sum: value,
+        samples: 1,
+        doubt: None,
+        is_partial: false,
+    }
 }
 
 /// Applies the samples of a gauge or an up-down counter, and returns their statistics.

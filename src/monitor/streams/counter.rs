@@ -88,9 +88,12 @@ impl Counter {
                 continue;
             };
             let gap = time.since(since);
+            let follows_loss = Some(since) < window.lost_until;
             let is_unusual = match gaps.usual(closing.lookback) {
+                // A pair's gaps are uneven, so one with a lost sample can look normal.
+                Some(_) if follows_loss && window.is_paired => true,
                 Some(usual) => is_overdue(gap, window.allow_for_pair(usual)),
-                None => gap > closing.lookback || Some(since) < window.lost_until,
+                None => gap > closing.lookback || follows_loss,
             };
             let covers_outage = is_unusual && since < closing.start() && gap.times(2) > closing.length;
             self.add(&increase, (since, time), covers_outage, closing, increases);
