@@ -54,10 +54,11 @@ commit-seeds first=`printf %d "0x$(git rev-parse --verify --short=12 HEAD 2>/dev
 whole-loop seeds="10000":
     cargo run --locked --profile sim --quiet -p quorate-sim -- whole-loop --seeds {{seeds}}
 
-# The simulator's tests cover the first 1,000 sequences.
-# Compare what agents may apply and undo with a reference model, over seeded sequences of requests (takes minutes)
+# CI runs 1,000 sequences and 12 stops.
+# Compare what agents may apply and undo with a reference model, then send 200 stops during real epoch changes
 authority sequences="100000":
     cargo run --locked --profile sim --quiet -p quorate-sim -- authority --seeds {{sequences}}
+    QUORATE_STOPS=200 cargo test --locked --test integration -- --nocapture epochs::stops
 
 # CI runs the first eight seeds.
 # Compare the readings of generated senders with a real Prometheus server (takes an hour)

@@ -6,6 +6,7 @@
 mod drafts;
 mod failures;
 mod readers;
+mod stops;
 
 use std::{
     env, fs,

@@ -55,6 +55,7 @@ mod rights;
 mod selections;
 mod slots;
 mod targets;
+mod waiting_requests;
 mod windows;
 
 const WINDOW: Millis = Millis::from_secs(10);

@@ -298,6 +298,25 @@ fn after_the_move_to_rules_4_a_plan_is_not_judged_by_earlier_readings() {
     }
 }
 
+/// Checks rule FOLD-N11.
+#[test]
+fn a_move_to_rules_4_keeps_a_valid_plan_and_does_not_revive_a_stopped_one() {
+    for (was_stopped, expected) in [(false, Mode::Act), (true, Mode::Waiting)] {
+        let (mut replicas, next) = cluster_and_next_root_with_rules(Rules::Three);
+        replicas.close_window_with_all_reports(100, &window_summary(&[("queue", 200)]));
+        let logged = plan(&replicas.state, 1, Digest::ZERO, 1012);
+        assert_eq!(plan_refusal(&replicas.log_plan(&logged)), None);
+        if was_stopped {
+            replicas.submit_and_expect_ok(OPERATOR_ANA, 1, stop(&["pool"]));
+            replicas.submit_and_expect_ok(OPERATOR_ANA, 2, resume(&["pool"]));
+        }
+        assert_eq!(replicas.end_epoch(&Root { rules: Some(4), ..next.clone() }, 4), None);
+        replicas.state = restore_in_next_epoch(&replicas, &next, Rules::Four).1;
+        assert_eq!(replicas.target_modes()[1], expected);
+        assert_eq!(replicas.state.apply_obstacle(1).is_some(), was_stopped);
+    }
+}
+
 #[test]
 fn a_new_epoch_can_upgrade_the_rules_but_not_downgrade_them() {
     let (mut replicas, next) = cluster_and_next_root_with_rules(Rules::One);
