@@ -245,7 +245,9 @@ impl ExpectedTotal {
             (Self::Rise(rise), CombinedValue::Growth(growth)) => near(growth.newest, rise),
             (Self::Values(count, sum), CombinedValue::Growth(growth)) => {
                 growth.newest == Quantity::from_u64(count)
-                    && growth.values.as_ref().is_some_and(|values| near(values.sum, sum))
+                    && growth.values.as_ref().is_some_and(|values| {
+                        near(values.sum.divided_by(values.count / count).expect("there are values"), sum)
+                    })
             }
             (Self::Last(value), CombinedValue::Level(level)) => near(level.last, value),
             (Self::Rise(_) | Self::Values(..), CombinedValue::Level(_) | CombinedValue::Unchanged)

@@ -16,7 +16,7 @@ use self::{
     policies::{OVER, genesis},
     prometheus::Prometheus,
     requests::to_float,
-    senders::{Event, HOLD, Job, LOOKBACK, Process, Time, Transport, WINDOW},
+    senders::{Event, Export, HOLD, Job, LOOKBACK, Process, Time, Transport, WINDOW},
 };
 use quorate_documents::{
     finding::Interval,
@@ -61,6 +61,16 @@ impl Case {
         let newest = process.exports_before(end).last().filter(|newest| newest.at >= end - WINDOW / 20);
         self.job.transport == Transport::OtlpDelta
             && newest.is_some_and(|newest| process.events_in(newest.previous, newest.at).is_empty())
+    }
+
+    /// Returns whether the newest export of an OTLP histogram is its first, whose weight is an estimate.
+    fn has_first_values(&self, process: &Process, end: Time) -> bool {
+        let exports = process.exports_before(end);
+        let first = exports.iter().find(|export| !process.events_in(export.previous, export.at).is_empty());
+        let is_newest = |first: &Export| {
+            exports.last().is_some_and(|newest| newest.at == first.at && newest.at >= end - LOOKBACK)
+        };
+        !self.job.transport.is_scraped() && first.is_some_and(is_newest)
     }
 
     /// Returns whether the counter has been exported, with nothing lost, for all of `over` before `end`.
@@ -265,7 +275,12 @@ impl Score {
         } else if policy.indicator.statistic == Statistic::Increase {
             [true, false].map(|has_tasks| case.increases(policy.indicator.combine, end, has_tasks)).concat()
         } else if is_level && case.is_cut_short(end)
-            || !is_level && case.job.processes.iter().any(|process| case.is_deferred(process, end))
+            || !is_level
+                && case
+                    .job
+                    .processes
+                    .iter()
+                    .any(|process| case.is_deferred(process, end) || case.has_first_values(process, end))
         {
             Vec::new()
         } else if is_level && answer.is_none() && reading.value().is_some() {

@@ -11,7 +11,7 @@ use std::{
 
 use crate::{
     cluster::Firings,
-    senders::{DURATION, Job, LOOKBACK, Time},
+    senders::{DURATION, Job, LOOKBACK, Time, WINDOW},
 };
 use quorate_documents::{
     genesis::Genesis,
@@ -131,6 +131,10 @@ pub(crate) fn promql(job: &Job, indicator: &Indicator) -> String {
             let in_window = format!("(last_over_time({all}[10s]) - {before})");
             format!("({in_window} or (last_over_time({in_window}[90s:10s]) and {all}))")
         };
+        // `rate` would extrapolate. Whole-numbered weights keep the sums exact.
+        let weight =
+            format!("floor(86400000 / clamp_min({}, {WINDOW}))", newest("latency_covered{queue!=\"\""));
+        let newest = |selector: &str| format!("({} * on (instance) group_left {weight})", newest(selector));
         let by = if is_pooled { "job" } else { series };
         let Some(thousandths) = indicator.statistic.quantile() else {
             let count = newest("latency_bucket{le=\"+Inf\"");

@@ -206,12 +206,26 @@ pub(crate) fn ended_at(process: &Process, grace: Time) -> Option<Time> {
     process.marker.map(|(at, arrives)| at.max((arrives - grace).div_euclid(WINDOW) * WINDOW + 1))
 }
 
+/// Returns a running total of the time that a process's samples of its histogram cover. An empty delta is not sent.
+fn covered_time(job: &Job, process: &Process, newest: Export) -> Time {
+    if job.transport != Transport::OtlpDelta {
+        return newest.at;
+    }
+    let sent = process.exports_before(newest.at + 1).iter();
+    let sent = sent.filter(|export| !process.events_in(export.previous, export.at).is_empty());
+    sent.map(|export| export.at - export.previous).sum()
+}
+
 /// Returns a remote write request with the job's samples as Prometheus would store them.
 pub(crate) fn for_prometheus(job: &Job, origin: i64, grace: Time) -> Vec<u8> {
     let mut samples = Samples::default();
     for process in &job.processes {
         let mut add = |export: Export, stale_at: Option<Time>, prefix: &str| {
-            for (mut labels, value) in scrape(job, process, export) {
+            let mut series = scrape(job, process, export);
+            let mut labels = series[0].0.clone();
+            labels.insert("__name__", "latency_covered".to_owned());
+            series.push((labels, to_float(covered_time(job, process, export))));
+            for (mut labels, value) in series {
                 // The processes that send a gauge over OTLP all measure the same thing.
                 if labels["__name__"] == "depth" && !job.transport.is_scraped() {
                     labels.remove("instance");

@@ -222,6 +222,18 @@ impl Buckets {
         Self { ranges, extremes, ..self.combine(other, u64::saturating_add) }.limit_buckets(MAX_BUCKETS)
     }
 
+    /// Returns the histogram in which each value occurs `factor` times.
+    #[must_use]
+    pub fn times(&self, factor: u64) -> Self {
+        let mut scaled = self.clone();
+        let exponential = scaled.negative.iter_mut().chain(&mut scaled.positive).map(|(_, count)| count);
+        let explicit = scaled.ranges.0.iter_mut().map(|(_, count)| count);
+        for count in exponential.chain(explicit).chain([&mut scaled.zero]) {
+            *count = count.saturating_mul(factor);
+        }
+        scaled
+    }
+
     /// Subtracts `earlier` from this cumulative histogram, and returns a histogram of the values added since.
     /// An exponential bucket whose count decreased counts as empty. The result is empty if the explicit
     /// bounds changed.

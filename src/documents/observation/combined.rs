@@ -76,11 +76,15 @@ pub struct CombinedGrowth {
     pub values: Option<NewestValues>,
 }
 
+/// The newest values of a histogram. Each sender's are multiplied by the number of its export periods in a day, so that
+/// the share of a sender does not depend on how often it exports.
 #[derive(Clone, Debug, Default, PartialEq, Eq, BorshSerialize, BorshDeserialize)]
 pub struct NewestValues {
+    pub count: u64,
     pub sum: Quantity,
+    pub doubtful_count: u64,
     pub doubtful_sum: Quantity,
-    /// The distribution of the values that [`CombinedGrowth::newest`] counts, or empty if it is unknown.
+    /// The distribution of the values in `count`, or empty if it is unknown.
     pub buckets: Buckets,
 }
 

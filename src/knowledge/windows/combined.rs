@@ -63,7 +63,7 @@ pub(super) fn to_combined(summary: &SeriesSummary) -> Option<Cow<'_, CombinedSer
         }),
         SeriesSummary::Increase { increase, .. } => growth(increase, None),
         SeriesSummary::Distribution { count, sum, ref buckets, .. } => {
-            let values = NewestValues { sum, doubtful_sum: Quantity::ZERO, buckets: buckets.clone() };
+            let values = NewestValues { count, sum, buckets: buckets.clone(), ..NewestValues::default() };
             growth(Quantity::from_u64(count), Some(values))
         }
     };
@@ -159,7 +159,8 @@ fn combine(indicator: &Indicator, query: Query, series: &[&CombinedSeries]) -> O
             let overdue =
                 series.iter().filter(|series| !is_certain(series)).filter_map(|series| growth_of(series));
             let count = overdue
-                .map(|growth| to_count(growth.newest.plus(growth.doubtful)))
+                .filter_map(|growth| growth.values.as_ref())
+                .map(|values| values.count.saturating_add(values.doubtful_count))
                 .fold(0, u64::saturating_add);
             let limit = (statistic != Statistic::Mean && count > 0)
                 .then(|| pool(statistic, certain, count))
@@ -255,10 +256,6 @@ fn increase(growth: &CombinedGrowth, query: Query) -> Interval {
     }
 }
 
-fn to_count(count: Quantity) -> u64 {
-    count.to_i64().and_then(|count| u64::try_from(count).ok()).unwrap_or(0)
-}
-
 /// Returns the mean or a quantile of the values of all these series together. There may be `doubtful` further values.
 fn pool<'a>(
     statistic: Statistic,
@@ -274,11 +271,11 @@ fn pool<'a>(
             sum = sum.plus(with_doubt(level.sum, level, level.samples));
             count = count.saturating_add(level.samples);
         }
-        let Some(growth @ CombinedGrowth { values: Some(values), .. }) = growth_of(series) else { continue };
+        let Some(CombinedGrowth { values: Some(values), .. }) = growth_of(series) else { continue };
         let high = values.sum.plus(values.doubtful_sum.max(Quantity::ZERO));
         sum = sum.plus(Interval { high, ..Interval::point(values.sum) });
-        count = count.saturating_add(to_count(growth.newest));
-        doubtful = doubtful.saturating_add(to_count(growth.doubtful));
+        count = count.saturating_add(values.count);
+        doubtful = doubtful.saturating_add(values.doubtful_count);
         if !is_mean {
             buckets = buckets.merge(&values.buckets);
         }

@@ -1,21 +1,15 @@
 //! Combines the streams of one series into its entry in a report, as the OpenTelemetry data model prescribes: the
 //! newest sample of a gauge wins, and sums add up.
 
-use std::sync::Arc;
-
 use super::{
     Closing,
-    counter::IncreasesByAge,
+    counter::{Counter, IncreasesByAge},
+    histogram::PooledValues,
     stream::{Stream, StreamValue, StreamWindow, is_overdue},
 };
-use crate::{
-    point::{Amount, MetricKind},
-    samples::SampleSet,
-    windows::WindowSamples,
-};
-use quorate_documents::observation::{
-    buckets::{Buckets, MAX_REPORTED_BUCKETS},
-    combined::{CombinedGrowth, CombinedLevel, CombinedSeries, CombinedValue, Freshness, NewestValues},
+use crate::{point::MetricKind, samples::SampleSet, windows::WindowSamples};
+use quorate_documents::observation::combined::{
+    CombinedGrowth, CombinedLevel, CombinedSeries, CombinedValue, Freshness,
 };
 use quorate_types::{Millis, Quantity, UnixMillis, WindowIndex};
 
@@ -24,6 +18,7 @@ struct Part<'a> {
     stream: &'a Stream,
     freshness: Freshness,
     interval: Option<Millis>,
+    is_one_process: bool,
     /// The statistics of a level's samples in the window.
     sampled: Option<CombinedLevel>,
 }
@@ -66,6 +61,7 @@ impl<'a> SeriesCombiner<'a> {
                 stream,
                 freshness,
                 interval: stream.established_interval(window),
+                is_one_process: window.key.sender.is_one_process(),
                 sampled,
             });
         }
@@ -203,11 +199,10 @@ impl<'a> SeriesCombiner<'a> {
         let expects_next_task = freshness == Freshness::Overdue
             && !is_overdue(closing.end().since(newest), self.longest_gap_between_senders(closing.lookback));
         let mut growth = CombinedGrowth::default();
-        let mut certain = Amount::default();
-        let mut doubtful = Amount::default();
+        let mut values = has_values.then(PooledValues::default);
+        let slowest = self.parts.iter().filter_map(|part| part.stream.gaps.interval(closing.lookback)).max();
         for part in &self.parts {
             let StreamValue::Counter(counter) = &part.stream.value else { continue };
-            let own = Amount::new(counter.newest.value, counter.newest.sum);
             // A task that has exported once looks like a new worker until its second export is overdue.
             let may_continue = counter.is_undated
                 || part.stream.has_periodic_sender
@@ -219,10 +214,13 @@ impl<'a> SeriesCombiner<'a> {
                     && part.stream.newest >= newest_window
                     && (may_continue || expects_next_task);
             if is_certain {
-                certain = certain.plus(&counter.newest);
-                doubtful = doubtful.plus(&counter.doubtful);
+                growth.newest = growth.newest.plus(counter.newest.value);
+                growth.doubtful = growth.doubtful.plus(counter.doubtful.value);
             } else if may_continue {
-                doubtful = doubtful.plus(&own).plus(&counter.doubtful);
+                growth.doubtful = growth.doubtful.plus(counter.newest.value).plus(counter.doubtful.value);
+            }
+            if let Some(values) = values.as_mut().filter(|_| is_certain || may_continue) {
+                values.add(counter, is_certain, part.period_of_values(counter, slowest).max(closing.length));
             }
             growth.lacks_rates |= counter.is_undated;
             let (increase, elapsed) = counter.newest_pace();
@@ -241,24 +239,29 @@ impl<'a> SeriesCombiner<'a> {
             }
         }
         growth.increases.extend(self.increases.iter().map(|(age, increase)| (*age, *increase)));
-        growth.newest = certain.value;
-        growth.doubtful = doubtful.value;
         if growth == CombinedGrowth::default() {
             return CombinedValue::Unchanged;
         }
-        growth.values = has_values.then(|| NewestValues {
-            sum: certain.sum,
-            doubtful_sum: doubtful.sum,
-            buckets: certain
-                .buckets
-                .map_or_else(Buckets::default, Arc::unwrap_or_clone)
-                .limit_buckets(MAX_REPORTED_BUCKETS),
-        });
+        growth.values = values.map(PooledValues::finish);
         CombinedValue::Growth(Box::new(growth))
     }
 }
 
 impl Part<'_> {
+    /// Returns the period that a histogram's newest values stand for. `slowest` is the longest interval in its series.
+    fn period_of_values(&self, counter: &Counter, slowest: Option<Millis>) -> Millis {
+        let (_, elapsed) = counter.newest_pace();
+        if self.stream.first == self.stream.newest {
+            // The period of a task's only export is its lifetime, which must not lower the share of long tasks.
+            slowest.unwrap_or(Millis::ZERO)
+        } else if self.is_one_process || elapsed == Millis::ZERO {
+            counter.covered()
+        } else {
+            // Processes that share an identity take turns, so one export stands for all of them.
+            elapsed
+        }
+    }
+
     /// Returns the statistics of the window's samples, or else of the last value.
     fn level(&self) -> CombinedLevel {
         self.sampled.unwrap_or(match self.stream.value {

@@ -35,6 +35,8 @@ pub(super) struct Counter {
     pub(super) doubtful: Amount,
     /// The longest period that one of those increases covers.
     pub(super) period: Millis,
+    /// The time that all of those increases cover, in milliseconds.
+    covered: u32,
     /// The known increase in each of the last two windows with samples, and the time since the window before it.
     paces: [(Quantity, Millis); 2],
     /// Whether the newest window's increase covers an outage.
@@ -127,6 +129,8 @@ impl Counter {
         }
         self.is_catching_up |= covers_outage;
         self.period = self.period.max(until.since(since));
+        self.covered =
+            self.covered.saturating_add(u32::try_from(until.since(since).as_millis()).unwrap_or(u32::MAX));
         self.paces[0].0 = self.paces[0].0.plus(increase.value);
         let windows =
             closing.window.index().saturating_sub(WindowIndex::from_time(since, closing.length).index());
@@ -156,6 +160,11 @@ impl Counter {
 
     pub(super) const fn mark_left_out(&mut self) {
         self.is_left_out = true;
+    }
+
+    /// Returns the time that the increases in the newest window with samples cover.
+    pub(super) fn covered(&self) -> Millis {
+        Millis::new(self.covered.into())
     }
 
     /// Returns the known increase in the newest window with samples, and the time since the one before.

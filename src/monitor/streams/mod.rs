@@ -9,6 +9,7 @@
 mod combine;
 mod counter;
 pub(crate) mod drops;
+mod histogram;
 pub(crate) mod quota;
 mod stream;
 

@@ -1,0 +1,43 @@
+//! Pools the newest values of a histogram's senders, in proportion to their rates.
+
+use super::counter::Counter;
+use crate::point::Amount;
+use quorate_documents::observation::{buckets::MAX_REPORTED_BUCKETS, combined::NewestValues};
+use quorate_types::Millis;
+
+/// The period to which all values are scaled. It is long, so that a whole-numbered weight is precise.
+const COMMON_PERIOD: Millis = Millis::from_secs(86_400);
+
+#[derive(Default)]
+pub(super) struct PooledValues(NewestValues);
+
+impl PooledValues {
+    /// Adds the newest values of a stream, which stand for `period`.
+    pub(super) fn add(&mut self, counter: &Counter, is_certain: bool, period: Millis) {
+        let weight = COMMON_PERIOD.as_millis().checked_div(period.as_millis()).unwrap_or(1).max(1);
+        let scaled = |amount: &Amount| {
+            let count = amount.value.to_i64().and_then(|count| u64::try_from(count).ok()).unwrap_or(0);
+            (count.saturating_mul(weight), amount.sum.times(weight.cast_signed()))
+        };
+        let values = &mut self.0;
+        if is_certain {
+            let (count, sum) = scaled(&counter.newest);
+            values.count = values.count.saturating_add(count);
+            values.sum = values.sum.plus(sum);
+            if let Some(buckets) = counter.newest.buckets.as_ref().map(|buckets| buckets.times(weight)) {
+                values.buckets =
+                    if values.buckets.is_empty() { buckets } else { values.buckets.merge(&buckets) };
+            }
+        }
+        for (count, sum) in
+            (!is_certain).then_some(&counter.newest).into_iter().chain([&counter.doubtful]).map(scaled)
+        {
+            values.doubtful_count = values.doubtful_count.saturating_add(count);
+            values.doubtful_sum = values.doubtful_sum.plus(sum);
+        }
+    }
+
+    pub(super) fn finish(self) -> NewestValues {
+        NewestValues { buckets: self.0.buckets.limit_buckets(MAX_REPORTED_BUCKETS), ..self.0 }
+    }
+}
