@@ -3,7 +3,7 @@
 
 use borsh::{BorshDeserialize, BorshSerialize, io};
 
-use super::target_controls::TargetControls;
+use super::{readings::IndicatorHistory, target_controls::TargetControls};
 use crate::{
     log::change::{AdviceOutcome, MergedWindow, PlanEffect},
     windows::snapshot::{AdviceRecord, Finality, IndicatorObservation, TrackRecord},
@@ -58,6 +58,26 @@ impl PlanAwaitingEvaluation {
     /// reports its outcome yet, and the plan is released to agents.
     pub(super) fn may_be_applied(&self, permit: Option<&TargetControls>) -> bool {
         !self.answered && permit.is_some_and(TargetControls::is_plan_released)
+    }
+
+    /// Lets the baseline follow a worsening value until every sender has exported since the plan, because those exports
+    /// describe the time before it (FOLD-E13). Returns whether that is still so in the window that ends at `end`.
+    pub(super) fn catch_up_baseline(
+        &mut self,
+        plan: &Plan,
+        end: UnixMillis,
+        histories: &[IndicatorHistory],
+        genesis: &Genesis,
+    ) -> bool {
+        let history =
+            self.policy.and_then(|index| histories.get(index)).filter(|_| genesis.rules.tracks_senders());
+        let Some((policy, history)) = self.policy(genesis).zip(history) else { return false };
+        let is_catching_up = matches!(policy.condition, Condition::Threshold { .. })
+            && end.plus(genesis.parameters.window) < plan.issued_at.plus(history.learned_interval());
+        if is_catching_up && has_worsened(&policy.condition, &self.baseline, &history.recent_values()) {
+            self.baseline = history.recent_values();
+        }
+        is_catching_up
     }
 
     /// Evaluates the plan's effect after a window that ends at or after the deadline [`Self::by`] (FOLD-E2,

@@ -527,6 +527,8 @@
 //! - **FOLD-E12** Under rules 3, an applied plan of a capacity model or a goal that added workers gets the verdict
 //!   of analysis (ANA-L3) as its effect. It is inconclusive if another plan follows first, or after 30 minutes. It
 //!   is never rolled back, and causes no backoff.
+//! - **FOLD-E13** Under rules 4, a threshold's baseline follows a worsening value for one export interval after the
+//!   plan, less one window, and the plan is not evaluated as worse in that time.
 //!
 //! # Evidence
 //!

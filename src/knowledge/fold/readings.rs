@@ -284,7 +284,7 @@ impl IndicatorHistory {
 
     /// Returns the learned export interval: the lower median of the stored intervals between samples
     /// (FOLD-R3).
-    fn learned_interval(&self) -> Millis {
+    pub(super) fn learned_interval(&self) -> Millis {
         let mut sorted: Vec<u64> = self.distances.iter().copied().collect();
         sorted.sort_unstable();
         let middle = sorted.len().checked_sub(1).and_then(|last| sorted.get(last / 2));

@@ -18,6 +18,7 @@ use super::{
     claim::{self, AgentReportedState},
     effect::{PlanAwaitingEvaluation, evaluate_symptom, has_worsened},
     operations::OperatorState,
+    readings::IndicatorHistory,
     record::{MAX_PLANS_ACCEPTING_RECEIPTS, MAX_RECEIPT_DIGESTS, TargetRecord},
     restore_error::RestoreError,
     roster::build_roster,
@@ -574,11 +575,18 @@ impl TargetTable {
         closed: &MergedWindow,
         genesis: &Genesis,
         operations: &OperatorState,
+        histories: &[IndicatorHistory],
     ) -> Vec<FoldChange> {
         let end = closed.window.end_time(genesis.parameters.window);
         let mut changes = Vec::new();
         for (index, (record, target)) in self.records.iter_mut().zip(&genesis.targets).enumerate() {
             let permit = operations.target(index);
+            let is_catching_up = match (&mut record.pending, &record.newest) {
+                (Some(pending), Some(plan)) => {
+                    pending.catch_up_baseline(plan.document(), end, histories, genesis)
+                }
+                (None, _) | (_, None) => false,
+            };
             let is_due = record.evaluation_due_at(permit).is_some_and(|due| end >= due);
             if is_due {
                 record.await_gain(end, genesis);
@@ -591,8 +599,10 @@ impl TargetTable {
                 .as_ref()
                 .map(|plan| plan.document())
                 .filter(|_| !record.newest_plan_is_fallback());
-            let effect =
-                plan.map_or(PlanEffect::Inconclusive, |plan| pending.evaluate_effect(plan, closed, genesis));
+            let effect = plan.map(|plan| pending.evaluate_effect(plan, closed, genesis));
+            let effect = effect
+                .filter(|effect| !(is_catching_up && *effect == PlanEffect::Worse))
+                .unwrap_or(PlanEffect::Inconclusive);
             let is_own =
                 plan.is_some_and(|plan| !matches!(plan.reason, PlanReason::Rollback | PlanReason::Proposal));
             if effect == PlanEffect::Worse

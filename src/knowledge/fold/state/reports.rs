@@ -121,7 +121,8 @@ impl ReplicatedState {
                 }
             }
             // FOLD-E1
-            let effects = self.targets.evaluate_due_plans(&closed, &self.genesis, &self.operations);
+            let effects =
+                self.targets.evaluate_due_plans(&closed, &self.genesis, &self.operations, &self.histories);
             // FOLD-D1
             let contradicted = self.targets.check_reported_states(&closed, &self.genesis, size, is_partial);
             let scored = self.targets.evaluate_shadow_plans(&closed, &self.genesis); // FOLD-E8

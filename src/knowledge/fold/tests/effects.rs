@@ -12,6 +12,7 @@ use crate::{
 };
 use quorate_documents::{
     advice::Advice,
+    observation::combined::{CombinedLevel, CombinedSeries, CombinedValue, Freshness},
     policy::{Approvals, OwnersApproval},
 };
 
@@ -497,4 +498,49 @@ fn harness_with_two_plans(genesis: Genesis) -> (FoldHarness, Plan, Plan) {
         ..pool.clone()
     };
     (replicas, pool, dag)
+}
+
+/// Checks rule FOLD-E13.
+#[test]
+fn exports_from_before_a_plan_do_not_make_it_worse() {
+    let staggered = |value| {
+        let mut summary = queue_summary(value);
+        let last = Quantity::from_i64(value);
+        let level = CombinedLevel {
+            last,
+            min: last,
+            max: last,
+            sum: last,
+            samples: 1,
+            doubt: None,
+            is_partial: false,
+        };
+        let series = CombinedSeries {
+            freshness: Freshness::Sampled,
+            interval: Millis::from_secs(60),
+            value: CombinedValue::Level(level),
+        };
+        summary.series.values_mut().for_each(|entry| *entry = SeriesSummary::Combined(series.clone()));
+        summary
+    };
+    for (by, last, expected) in [
+        (1_102, 400, PlanEffect::Inconclusive),
+        (1_102, 1_700, PlanEffect::Worse),
+        (1_032, 700, PlanEffect::Inconclusive),
+    ] {
+        let mut replicas = FoldHarness::with_agreed_time(4);
+        replicas.close_window_with_all_reports(100, &staggered(100));
+        let mut plan = plan(&replicas.state, 1, Digest::ZERO, 1_012);
+        plan.verify.by = unix_secs(by);
+        replicas.log_plan(&plan);
+        replicas.submit_receipt(&receipt(&plan, 1));
+        // The other five workers export their share of a backlog that was there all along.
+        let values = [200, 300, 400, 500, 600].into_iter().chain([last; 6]);
+        for (window, value) in (101..).zip(values) {
+            replicas.close_window_with_all_reports(window, &staggered(value));
+        }
+        let mut record = TrackRecord::default();
+        record.record_effect(expected);
+        assert_eq!(replicas.state.target(1).map(|pool| pool.records["backlog"]), Some(record), "{by} {last}");
+    }
 }
