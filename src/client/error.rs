@@ -109,6 +109,10 @@ pub enum ClientError {
     /// Replicas have accepted a stop, but no certified head has shown it in time. The text names its targets.
     #[error("NOT known to be stopped: {0}")]
     StopUnconfirmed(String, #[source] Box<Self>),
+    #[error(
+        "the epoch changed after the request was sent, so it may have taken effect; see `quorate history`"
+    )]
+    OutcomeUnknown(#[source] Box<Self>),
 }
 
 impl ClientError {
@@ -118,6 +122,7 @@ impl ClientError {
         if matches!(
             self,
             Self::Cluster(OperatorClientError::NotCommitted { .. } | OperatorClientError::NoHead)
+                | Self::OutcomeUnknown(_)
         ) {
             Self::StopUnconfirmed(describe_targets(targets), Box::new(self))
         } else {
@@ -140,7 +145,8 @@ impl Diagnosis for ClientError {
         match self {
             Self::Cluster(error) => error.kind(),
             Self::NotStopped(_, error) | Self::StopUnconfirmed(_, error) => error.kind(),
-            Self::Unreadable(..)
+            Self::OutcomeUnknown(_)
+            | Self::Unreadable(..)
             | Self::SessionKey(_)
             | Self::Replica(_)
             | Self::RootChain(RootChainError::Request(_))

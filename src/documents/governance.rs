@@ -154,6 +154,12 @@ impl Governance {
         self.proposers.iter().find(|(_, proposer)| proposer.key_id() == key)
     }
 
+    /// Returns the name under which the requests of the proposer with this key are logged.
+    #[must_use]
+    pub fn proposer_label(&self, key: Digest) -> Option<String> {
+        self.proposer_by_key(key).map(|(name, _)| format!("proposer {name}"))
+    }
+
     /// Returns the schedule of a policy, or of the template that it is an instance of.
     #[must_use]
     pub fn schedule_for(&self, policy: &str) -> Option<&Schedule> {

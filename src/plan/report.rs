@@ -544,7 +544,7 @@ impl fmt::Display for HoldReason {
                      gets no plans until you run `quorate resume`"
             ),
             Self::PausedByHand => f.write_str(
-                "the target was paused by an operator or outside quorate, and the policy may not resume it because it \
+                "the target was paused manually, and the policy may not resume it because it \
                      does not set `undo_manual_pause = true`",
             ),
             Self::ChangedByHand { until } => {

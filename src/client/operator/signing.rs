@@ -45,6 +45,19 @@ impl OperatorSession {
         &self,
         request: OperatorAction,
     ) -> Result<(OperatorRequest, CommittedRequest), ClientError> {
+        let mut may_be_committed = false;
+        let result = self.commit_across_epochs(request, &mut may_be_committed).await;
+        result.map_err(
+            |error| if may_be_committed { ClientError::OutcomeUnknown(Box::new(error)) } else { error },
+        )
+    }
+
+    /// Sets `may_be_committed` while the outcome of a copy from an earlier epoch is unknown.
+    async fn commit_across_epochs(
+        &self,
+        request: OperatorAction,
+        may_be_committed: &mut bool,
+    ) -> Result<(OperatorRequest, CommittedRequest), ClientError> {
         let ClusterConnection { client, progress, .. } = &self.replicas;
         let mut root = self.replicas.root.clone();
         let mut backoff = FIRST_BACKOFF;
@@ -56,17 +69,21 @@ impl OperatorSession {
                 Ok(delivered) => delivered,
                 Err(next) => {
                     root = *next;
+                    *may_be_committed = true;
                     // A second copy of a stop does no harm, and a stop must not wait.
                     let is_repeatable = self.counter.is_none() && request.stopped_targets().is_some();
                     if is_repeatable || !client.has_used_counter(self.key_id(), signed.counter, &root).await?
                     {
+                        *may_be_committed = is_repeatable;
                         progress.report(
                             ProgressLevel::Step,
                             "a new epoch has started; signing the request again",
                         );
                         continue;
                     }
-                    client.await_outcome(&envelope, digest, &root).await
+                    let outcome = client.await_outcome(&envelope, digest, &root).await;
+                    *may_be_committed = !matches!(outcome, Err(OperatorClientError::Refused(_)));
+                    outcome
                 }
             };
             let is_retried = |error: &OperatorClientError| {
@@ -114,22 +131,30 @@ impl OperatorSession {
         let has_fallback = matches!(signed.request, OperatorAction::StopWithDetails { .. });
         let digest = Digest::of(&signed.to_bytes());
         let mut print = progress.of_responses();
-        let mut print_unless_retried = |replica: &str, response: &SubmitResponse| {
-            let is_retried = has_fallback
-                && matches!(response, SubmitResponse::Refused(why) if is_unknown_request(why))
-                || self.retries_stale_counter(&signed.request) && response.is_stale_counter_error()
-                || response.is_other_epoch();
-            if !is_retried {
-                print(replica, response);
-            }
-        };
         loop {
-            match client.deliver_request(envelope, digest, root, &mut print_unless_retried).await {
-                Err(error) if error.is_other_epoch() && client.time_left() > MAX_BACKOFF => {
-                    tokio::time::sleep(MAX_BACKOFF / 4).await;
+            let (mut in_other_epoch, mut other_refusals) = (0, 0);
+            let print_unless_retried = |replica: &str, response: &SubmitResponse| {
+                if response.is_other_epoch() {
+                    in_other_epoch += 1;
+                    return;
                 }
-                delivered => return delivered,
+                other_refusals += usize::from(matches!(response, SubmitResponse::Refused(_)));
+                let is_retried = has_fallback
+                    && matches!(response, SubmitResponse::Refused(why) if is_unknown_request(why))
+                    || self.retries_stale_counter(&signed.request) && response.is_stale_counter_error();
+                if !is_retried {
+                    print(replica, response);
+                }
+            };
+            let delivered = client.deliver_request(envelope, digest, root, print_unless_retried).await;
+            // One faulty replica must not hide the others' reason, nor end the wait with a reason of its own.
+            let is_between_epochs = matches!(delivered, Err(OperatorClientError::Refused(_)))
+                && in_other_epoch > 0
+                && (other_refusals == 0 || in_other_epoch >= root.committee().size().weak_quorum());
+            if !is_between_epochs || client.time_left() <= MAX_BACKOFF {
+                return delivered;
             }
+            tokio::time::sleep(MAX_BACKOFF / 4).await;
         }
     }
 

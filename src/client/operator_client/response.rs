@@ -63,11 +63,6 @@ impl OperatorClientError {
     pub(crate) fn is_identical_request(&self) -> bool {
         matches!(self, Self::Refused(reasons) if reasons.iter().any(|reason| reason == IDENTICAL_REQUEST))
     }
-
-    /// Returns whether a replica refused the request because that replica is in another epoch.
-    pub(crate) fn is_other_epoch(&self) -> bool {
-        matches!(self, Self::Refused(reasons) if reasons.iter().any(|reason| is_other_epoch(reason)))
-    }
 }
 
 impl SubmitResponse {
@@ -79,8 +74,9 @@ impl SubmitResponse {
         matches!(self, Self::Refused(_))
     }
 
+    /// Returns whether the request was refused for its epoch. That message starts the same in every release.
     pub(crate) fn is_other_epoch(&self) -> bool {
-        matches!(self, Self::Refused(reason) if is_other_epoch(reason))
+        matches!(self, Self::Refused(reason) if reason.starts_with("the request belongs to epoch "))
     }
 
     pub(super) fn error(&self) -> Option<&str> {
@@ -103,11 +99,6 @@ impl SubmitResponse {
 /// code, so this matches the start of the message, which is the same in every release.
 fn is_stale_counter_error(reason: &str) -> bool {
     reason.starts_with("its counter ") && reason.contains(" is not above ")
-}
-
-/// Returns whether `reason` is the refusal of a request for its epoch. It starts the same in every release.
-fn is_other_epoch(reason: &str) -> bool {
-    reason.starts_with("the request belongs to epoch ")
 }
 
 fn format_other_errors(response: &[String]) -> String {

@@ -25,7 +25,7 @@ pub enum Withdrawal {
     /// The author of its proposal may no longer make this change, for the given reason.
     #[error("{0}")]
     Author(String),
-    #[error("an operator who approved it is suspended, or may no longer approve it")]
+    #[error("an operator who approved it may no longer do so, or it needs more approvals")]
     Approver,
     #[error("it was on hold when the cluster moved to these rules")]
     EarlierRules,

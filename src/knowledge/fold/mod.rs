@@ -328,8 +328,8 @@
 //! - **FOLD-U1** The newest plan may be applied if it has its approvals, has not expired and was never withdrawn. It is
 //!   withdrawn when its target is stopped or in shadow mode, the change or its way back is outside the target's limits,
 //!   its policy is no longer in effect, it is rejected or stays unanswered (FOLD-S7), a calendar forbids it, an
-//!   approver may no longer approve it, or its proposal's author may no longer propose it. A rollback needs no way
-//!   back, calendar, approver or author.
+//!   approver may no longer approve it, or its proposal needs more approvals or may no longer be proposed. A rollback
+//!   needs no way back, calendar, approver or author.
 //! - **FOLD-U2** A change may be undone unless its target is stopped, the target or the policy is in shadow mode, or
 //!   the way back is outside the target's limits. A stop delays a rollback, and the other two cancel it.
 //! - **FOLD-U3** The mode of a stopped target is that of its strongest stop. Otherwise it is act if the newest plan may
@@ -453,7 +453,7 @@
 //! - **FOLD-N10** A move to rules 4 changes what readings mean. So learned intervals are forgotten, no plan is evaluated
 //!   as worse than values from before the move, and counted events are dated at the start of their windows.
 //! - **FOLD-N11** At a move to rules 4, a plan that is on hold stays withdrawn. A pause that is not manual is
-//!   attributed to the author of the newest plan.
+//!   attributed to the newest plan if that is a pause, and else to the last applied one.
 //!
 //! # Approvals
 //!

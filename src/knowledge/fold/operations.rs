@@ -389,8 +389,9 @@ impl OperatorState {
     ) -> Result<ValidatedChange, OperatorRefusal> {
         let wanted = validate_change(asked, parties, &self.suspended)?;
         let present = parties.genesis.present_targets();
-        let stopped =
-            present.filter(|(index, _)| self.targets[*index].is_stopped()).map(|(_, target)| &target.id);
+        let stopped = present
+            .filter(|(index, _)| self.target(*index).is_some_and(TargetControls::is_stopped))
+            .map(|(_, target)| &target.id);
         let kept =
             stopped.chain(self.removed.0.keys()).filter(|id| wanted.genesis.target_index(id).is_none());
         if parties.genesis.rules.keeps_stops_by_name() && kept.count() > MAX_REMOVED_STOPPED_TARGETS {

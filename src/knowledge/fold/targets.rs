@@ -799,6 +799,12 @@ impl TargetTable {
         }
     }
 
+    /// Cancels a policy's rollback for good (FOLD-U2).
+    pub(super) fn cancel_rollback(&mut self, index: usize) {
+        self.clear_failed_plan(index);
+        self.records.get_mut(index).into_iter().for_each(TargetRecord::give_up_rollback);
+    }
+
     /// Clears the target's failed plan, because its rollback may violate the target's new limits (FOLD-F6).
     pub(super) fn clear_failed_plan(&mut self, index: usize) {
         if let Some(record) = self.records.get_mut(index) {

@@ -221,12 +221,7 @@ fn signer_name(api: &AgentApi, key: KeyId) -> String {
     if let Some(operator) = api.members.operators.find_by_key(key) {
         return operator.name.clone();
     }
-    let in_force = api.in_force.borrow();
-    in_force
-        .genesis
-        .governance
-        .proposer_by_key(key)
-        .map_or_else(String::new, |(name, _)| format!("proposer {name}"))
+    api.in_force.borrow().genesis.governance.proposer_label(key).unwrap_or_default()
 }
 
 const fn rejection_label(error: &OperatorRequestError) -> &'static str {

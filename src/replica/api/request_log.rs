@@ -13,7 +13,7 @@ use quorate_knowledge::{
     fold::{NewestOperatorRequest, OperatorState},
     log::{change::FoldChange, refusal::OperatorRefusal},
 };
-use quorate_types::{Digest, Height};
+use quorate_types::{Digest, Height, KeyId};
 
 /// The number of most recent outcomes to keep. Operators query an outcome within minutes, and together they
 /// send far fewer requests than this per hour.
@@ -49,9 +49,20 @@ impl RequestLog {
     /// Records the outcome of each operator's newest request from a restored state, because this replica may
     /// have skipped the blocks with those requests. Returns whether any outcome was new.
     pub fn restore(&mut self, operations: &OperatorState, operators: &Operators) -> bool {
+        self.restore_signers(operations, |key| {
+            operators.find_by_key(key).map(|operator| operator.name.clone())
+        })
+    }
+
+    /// Like [`Self::restore`], for every key that `name_of` knows.
+    pub(crate) fn restore_signers(
+        &mut self,
+        operations: &OperatorState,
+        name_of: impl Fn(KeyId) -> Option<String>,
+    ) -> bool {
         let mut is_news = false;
         for (key, NewestOperatorRequest { digest, took_effect, .. }) in operations.newest_requests() {
-            let Some(operator) = operators.find_by_key(key).map(|operator| operator.name.clone()) else {
+            let Some(operator) = name_of(key) else {
                 continue;
             };
             let outcome = RequestEffect::OrderedBefore { took_effect };
@@ -108,6 +119,20 @@ mod tests {
     fn refusal_change(number: usize, why: OperatorRefusal) -> FoldChange {
         let digest = Digest::of(&number.to_le_bytes());
         FoldChange::OperatorRequestRefused { request: Some((digest, "ana".to_owned())), why }
+    }
+
+    #[test]
+    fn two_signers_of_the_same_bytes_have_separate_outcomes() {
+        let mut log = RequestLog::default();
+        for (height, signer) in [(1, "ana"), (2, "bea")] {
+            let request = Some((Digest::ZERO, signer.to_owned()));
+            let change = FoldChange::OperatorRequestRefused { request, why: OperatorRefusal::LastKey };
+            assert!(log.outcome_for_signer(Digest::ZERO, signer).is_none());
+            assert!(log.record_outcome(&change, Height::new(height)));
+            let outcome = log.outcome_for_signer(Digest::ZERO, signer);
+            assert_eq!(outcome.and_then(|outcome| outcome.height), Some(Height::new(height)));
+        }
+        assert_eq!(log.outcome(Digest::ZERO).map(|outcome| outcome.operator.as_str()), Some("ana"));
     }
 
     #[test]

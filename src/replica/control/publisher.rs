@@ -194,8 +194,12 @@ impl StatePublisher {
     /// Publishes the outcomes of operator requests in blocks that this replica skipped when it installed
     /// `state`.
     pub(crate) fn publish_skipped_outcomes(&self, state: &ReplicatedState) {
-        self.requests
-            .send_if_modified(|log| Arc::make_mut(log).restore(state.operator_state(), state.operators()));
+        self.requests.send_if_modified(|log| {
+            let log = Arc::make_mut(log);
+            let proposer = |key| state.genesis().governance.proposer_label(key);
+            let has_new_proposal = log.restore_signers(state.operator_state(), proposer);
+            log.restore(state.operator_state(), state.operators()) || has_new_proposal
+        });
         self.waiting.clear();
     }
 

@@ -142,7 +142,8 @@ mod tests {
         status.counters.insert(Digest::ZERO, 7);
         let limit = serde_json::to_vec(&status.targets).expect("it is JSON").len() / 3;
         let refuse_large = from_fn(move |request: Request<Body>, next: Next| async move {
-            let body = to_bytes(next.run(request).await.into_body(), limit).await;
+            let (parts, body) = next.run(request).await.into_parts();
+            let body = to_bytes(body, limit).await.map(|body| (parts.status, body));
             body.map_err(|_| StatusCode::FORBIDDEN).into_response()
         });
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");

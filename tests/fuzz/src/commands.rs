@@ -40,6 +40,7 @@ use quorate_knowledge::{
     log::{
         change::FoldChange,
         command::{ControlCommand, EncodedCommand, SharedBody},
+        confirmation::Confirmation,
     },
     operator_request::{
         AllTargets, OperatorAction, OperatorRequest, StopMode, TargetSelection, policy_list::PolicyList,
@@ -364,7 +365,19 @@ impl LogGenerator {
             19 => vec![governance::generate_next_root(script)],
             _ => vec![ControlCommand::Evidence(double_vote(script.pick(REPLICA_COUNT), script.read_u64()))],
         };
-        let encoded: Vec<EncodedCommand> = commands.into_iter().map(ControlCommand::encode).collect();
+        let has_request =
+            commands.iter().any(|command| matches!(command, ControlCommand::OperatorRequest { .. }));
+        let confirmations = (0..2).filter(|_| has_request).map(|replica| {
+            let (now, key) = (UnixMillis::new(self.now), &CLUSTER.replicas[replica]);
+            ControlCommand::Confirmation(Confirmation::sign(
+                replica_index(replica),
+                now,
+                u64::MAX,
+                CLUSTER.committee(),
+                key,
+            ))
+        });
+        let encoded = Vec::from_iter(commands.into_iter().chain(confirmations).map(ControlCommand::encode));
         self.earlier_commands.extend(encoded.iter().cloned());
         encoded
     }

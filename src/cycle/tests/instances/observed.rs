@@ -277,26 +277,28 @@ fn a_withdrawn_plan_is_reissued_as_soon_as_its_agent_is_back() {
     fleet.is_agent_down = true;
     assert_eq!(fleet.run_window_with_failures(&[("a", 3)]), expected_pause_plan("a"));
     fleet.run_idle_windows(15);
-    assert_eq!(fleet.state().operator_state().target(0).map(TargetControls::mode), Some(Mode::Hold));
+    assert_eq!(fleet.state().operator_state().target(0).map(TargetControls::mode), Some(Mode::Waiting));
     fleet.report_dag_state("a", RUNNING);
     assert_eq!(fleet.run_window_with_failures(&[]), expected_pause_plan("a"));
 }
 
 #[test]
-fn a_withdrawn_plan_that_was_applied_counts_as_in_flight_and_its_receipt_reinstates_it() {
-    let mut fleet =
-        DagFleetFixture::from_genesis(&genesis(&(EXAMPLE.to_owned() + "changing_at_once = 0.1"), "a b"));
-    fleet.is_agent_down = true;
-    assert_eq!(fleet.run_window_with_failures(&[("a", 3)]), expected_pause_plan("a"));
-    fleet.run_idle_windows(15);
-    let logged = fleet.newest_plan("a").issued_at;
-    assert_eq!(fleet.report_dag_state("a", PAUSED), ["observed"]);
-    let counts_from = fleet.state().target(0).map(|target| target.recent_plans[0].at);
-    assert!(counts_from >= Some(logged.plus(Millis::from_secs(150))));
-    assert!(fleet.report_dag_state("a", PAUSED).is_empty());
-    assert_eq!(fleet.run_window_with_failures(&[("b", 3)]), NO_PLANS);
-    fleet.commit_receipt(&fleet.newest_plan("a"), ReceiptOutcome::Applied {});
-    assert_eq!(fleet.state().operator_state().target(0).map(TargetControls::mode), Some(Mode::Act));
+fn a_withdrawn_plan_that_was_applied_counts_as_in_flight_and_its_receipt_reinstates_it_only_under_rules_3() {
+    for (rules, mode) in [(Rules::Three, Mode::Act), (Rules::Four, Mode::Waiting)] {
+        let genesis = Genesis { rules, ..genesis(&(EXAMPLE.to_owned() + "changing_at_once = 0.1"), "a b") };
+        let mut fleet = DagFleetFixture::from_genesis(&genesis);
+        fleet.is_agent_down = true;
+        assert_eq!(fleet.run_window_with_failures(&[("a", 3)]), expected_pause_plan("a"));
+        fleet.run_idle_windows(15);
+        let logged = fleet.newest_plan("a").issued_at;
+        assert_eq!(fleet.report_dag_state("a", PAUSED), ["observed"]);
+        let counts_from = fleet.state().target(0).map(|target| target.recent_plans[0].at);
+        assert!(counts_from >= Some(logged.plus(Millis::from_secs(150))));
+        assert!(fleet.report_dag_state("a", PAUSED).is_empty());
+        assert_eq!(fleet.run_window_with_failures(&[("b", 3)]), NO_PLANS);
+        fleet.commit_receipt(&fleet.newest_plan("a"), ReceiptOutcome::Applied {});
+        assert_eq!(fleet.state().operator_state().target(0).map(TargetControls::mode), Some(mode));
+    }
 }
 
 #[test]

@@ -71,11 +71,23 @@ impl ReplicatedState {
             Some(Withdrawal::Unanswered)
         } else if let Some(calendar) = self.forbidding_calendar(plan, now) {
             Some(Withdrawal::Calendar(calendar))
-        } else if !controls.lacks_approvals() && approvers.any(|key| !self.may_approve(key, &target.id)) {
+        } else if approvers.any(|key| !self.may_approve(key, &target.id))
+            || proposed.is_some_and(|proposal| self.needs_other_approvals(proposal))
+        {
             Some(Withdrawal::Approver)
         } else {
             self.lost_right(proposed?).map(Withdrawal::Author)
         }
+    }
+
+    /// Returns whether a proposal now needs more approvals than it did, or an approver acts for another owner.
+    fn needs_other_approvals(&self, proposal: &Proposal) -> bool {
+        let governance = &self.genesis.governance;
+        let grant = governance.proposer_by_key(proposal.author.keyid);
+        let needed = grant.map_or(governance.proposals.approvals, |(_, grant)| grant.approvals);
+        let owner_of = |key| self.operators.find_by_key(key).map(|operator| &operator.owner);
+        needed > proposal.approvals_needed
+            || proposal.approved_by.iter().any(|party| owner_of(party.keyid) != party.owner.as_ref())
     }
 
     fn may_approve(&self, key: KeyId, target: &TargetId) -> bool {
@@ -235,7 +247,7 @@ impl ReplicatedState {
         let forbidden =
             failed.and_then(|failed| self.way_back_obstacle(index, None, failed.made, failed.back));
         if forbidden.is_some_and(|obstacle| obstacle != UndoObstacle::Stopped) {
-            self.targets.clear_failed_plan(index);
+            self.targets.cancel_rollback(index);
         }
         withdrawal
     }

@@ -3,7 +3,10 @@
 
 use super::ReplicatedState;
 use crate::{
-    fold::{provenance::Provenance, target_controls::TargetControls},
+    fold::{
+        provenance::{PlanAuthor, Provenance},
+        target_controls::TargetControls,
+    },
     log::change::{FoldChange, TargetUpdate},
 };
 use quorate_documents::{
@@ -96,8 +99,13 @@ impl ReplicatedState {
         let is_paused_by_plan = state.state == (DesiredState::Paused {})
             && !self.targets.belief(index)?.restraints.is_paused_by_hand;
         let mut provenance = Provenance::default();
-        provenance.paused_by = is_paused_by_plan.then(|| self.author_of(plan));
         let is_applied = state.recent_plans.last().is_some_and(|logged| logged.applied);
+        let earlier = state.recent_plans.iter().rfind(|logged| logged.applied).map(|logged| PlanAuthor {
+            name: logged.policy.clone(),
+            is_operator: self.genesis.policy(&logged.policy).is_none(),
+        });
+        let author = if plan.desired == state.state { Some(self.author_of(plan)) } else { earlier };
+        provenance.paused_by = author.filter(|_| is_paused_by_plan);
         provenance.record_plan(plan, self.author_of(plan), is_applied);
         Some(provenance)
     }

@@ -221,7 +221,7 @@ fn a_plan_cannot_be_approved_after_a_stop() {
         approval_refusal_reason(operator_refusal(&replicas.submit_request(OPERATOR_BEA, 2, approve(&plan)))),
         Some(ApprovalRefusal::Stopped)
     );
-    assert_eq!(replicas.target_modes()[1], Mode::Hold);
+    assert_eq!(replicas.target_modes()[1], Mode::Waiting);
     // A stop after the approval puts the plan on hold, like any other plan.
     let (mut replicas, plan) = plan_needing_approvals(1, OwnersApproval::Optional);
     replicas.submit_and_expect_ok(OPERATOR_BEA, 1, approve(&plan));

@@ -401,13 +401,17 @@ fn stopping_a_target_again_never_makes_its_mode_less_restrictive() {
 /// Checks rule FOLD-O6.
 #[test]
 fn after_a_resume_the_earlier_plan_stays_on_hold_and_the_next_plan_may_be_applied() {
-    for (request, kept) in [(stop(&["pool"]), Mode::Hold), (stop_and_revoke_plan(&["pool"]), Mode::Revoked)] {
-        let mut replicas = FoldHarness::with_agreed_time(4);
+    for (mut replicas, request, stopped, kept) in [
+        (FoldHarness::under_rules_3(4), stop(&["pool"]), Mode::Hold, Mode::Hold),
+        (FoldHarness::under_rules_3(4), stop_and_revoke_plan(&["pool"]), Mode::Revoked, Mode::Revoked),
+        (FoldHarness::with_agreed_time(4), stop(&["pool"]), Mode::Hold, Mode::Waiting),
+        (FoldHarness::with_agreed_time(4), stop_and_revoke_plan(&["pool"]), Mode::Revoked, Mode::Waiting),
+    ] {
         replicas.run_until_cycle(2);
         let first = plan(&replicas.state, 2, Digest::ZERO, 1020);
         assert_eq!(plan_refusal(&replicas.log_plan(&first)), None);
         replicas.submit_and_expect_ok(OPERATOR_BEA, 1, request);
-        assert_eq!(replicas.target_modes()[1], kept);
+        assert_eq!(replicas.target_modes()[1], stopped);
         let applied = replicas.submit_and_expect_ok(OPERATOR_ANA, 1, resume(&["pool"]));
         assert_eq!(replicas.target_modes()[1], kept, "the plan was logged before the stop");
         assert_eq!(derived_heads(&applied)[0].targets[1].mode, kept);

@@ -1,7 +1,7 @@
 //! Tests for removing and adding targets (rules FOLD-F8 and FOLD-F9).
 
 use super::{
-    operators::{OPERATOR_ANA, OPERATOR_BEA, stop},
+    operators::{OPERATOR_ANA, OPERATOR_BEA, resume, stop},
     policies::policy_change_request,
     targets::change_targets,
     *,
@@ -51,6 +51,8 @@ fn repeatedly_replacing_targets_neither_grows_the_state_nor_restarts_head_number
         {
             assert!(numbers.insert(head.shard, head.number) < Some(head.number));
         }
+        // A removed target would keep its stop.
+        replicas.submit_with_next_counter(OPERATOR_ANA, resume(&[&names[count - 1]]));
         sizes.push(borsh::object_length(&replicas.state).expect("in memory"));
     }
     assert_eq!((replicas.state.genesis().targets.len(), numbers.len()), (1 + 2 * count, 2));

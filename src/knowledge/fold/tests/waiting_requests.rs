@@ -20,6 +20,12 @@ impl FoldHarness {
         self.apply_unconfirmed(ControlCommand::OperatorRequest { envelope })
     }
 
+    fn submit_clocks_alone(&mut self, seconds: u64) -> Vec<AppliedChanges> {
+        (0..4)
+            .map(|replica| self.apply_unconfirmed(self.clock_command(replica, unix_secs(seconds))))
+            .collect()
+    }
+
     fn is_pool_stopped(&self) -> bool {
         self.state.operator_state().target(1).is_some_and(crate::fold::TargetControls::is_stopped)
     }
@@ -56,11 +62,11 @@ fn a_resume_that_is_committed_after_its_expiry_is_refused_although_one_replica_c
     let mut replicas = with_waiting_resume();
     replicas.confirm(0, unix_secs(START_SECS));
     // These times were queued during the outage.
-    replicas.submit_all_clocks(START_SECS + 10);
+    replicas.submit_clocks_alone(START_SECS + 10);
     for replica in 1..4 {
         assert_eq!(replicas.confirm(replica, unix_secs(EXPIRY_SECS + 60)).changes, []);
     }
-    let refusal = replicas.submit_all_clocks(EXPIRY_SECS + 60).iter().find_map(operator_refusal);
+    let refusal = replicas.submit_clocks_alone(EXPIRY_SECS + 60).iter().find_map(operator_refusal);
     assert!(matches!(refusal, Some(OperatorRefusal::Expired { .. })), "{refusal:?}");
     assert!(replicas.is_pool_stopped());
 }

@@ -177,8 +177,9 @@ fn fill_row(line: &mut TargetStatus, index: usize, state: &ReplicatedState) {
     line.stopped_by = permit.stops().map(describe).collect();
     line.awaits = permit.plan_approvals().and_then(|consent| awaited_approvals(consent, state));
     line.agents = permit.bound_agent_keys().map(PublicKey::id).collect();
-    let unreported =
-        state.plan_without_receipt(index).filter(|_| permit.is_plan_released() && line.awaits.is_none());
+    let is_awaited =
+        permit.is_plan_released() && line.awaits.is_none() && state.apply_obstacle(index).is_none();
+    let unreported = state.plan_without_receipt(index).filter(|_| is_awaited);
     let issued = unreported.map(|plan| plan.document().issued_at);
     let now = state.now().unwrap_or_default();
     line.unapplied_since_ms = issued.filter(|issued| now.since(*issued) > RECEIPT_TIMEOUT);

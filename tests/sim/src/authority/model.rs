@@ -46,8 +46,8 @@ pub(super) struct Plan {
 pub(super) enum Request {
     Stop { target: Target, until: Option<u64> },
     Resume(Target),
-    ApprovePlan(Target),
-    RejectPlan(Target),
+    ApprovePlan(Target, u64),
+    RejectPlan(Target, u64),
     Propose { target: Target, id: ProposalId, from: State, to: State, holds: bool },
     ApproveProposal(Target, ProposalId),
     RejectProposal(Target),
@@ -348,9 +348,10 @@ impl Model {
             Request::Resume(target) => {
                 Some(self.may_decide(by, *target) && !self.liftable_stops(by, *target).is_empty())
             }
-            Request::ApprovePlan(target) | Request::RejectPlan(target) => {
+            Request::ApprovePlan(target, seq) | Request::RejectPlan(target, seq) => {
                 let waits = self.newest(*target).is_some_and(|newest| {
-                    self.is_valid(newest)
+                    newest.plan.seq == *seq
+                        && self.is_valid(newest)
                         && !newest.is_approved()
                         && self.now <= newest.plan.issued_at + APPROVE_WITHIN
                 });
@@ -387,14 +388,14 @@ impl Model {
                 }
                 self.target(*target).undo.take_if(|undo| undo.plan.author == Author::Grow);
             }
-            Request::ApprovePlan(target) => {
+            Request::ApprovePlan(target, _) => {
                 self.target(*target)
                     .plans
                     .last_mut()
                     .into_iter()
                     .for_each(|newest| newest.approver = Some(by));
             }
-            Request::RejectPlan(target) => {
+            Request::RejectPlan(target, _) => {
                 self.target(*target)
                     .plans
                     .last_mut()
@@ -462,10 +463,16 @@ impl Model {
                 "the limits of its way back",
             ),
             (!plan.is_rollback && self.is_frozen(), "a freeze"),
+            (proposal.is_some_and(|proposal| self.lacks_approval(proposal)), "a missing approval"),
             (has_lost_right, "its author's rights"),
             (approvers.any(|approver| !self.may_decide(*approver, target)), "its approver's rights"),
         ];
         objections.into_iter().find_map(|(applies, why)| applies.then_some(why))
+    }
+
+    fn lacks_approval(&self, proposal: &Proposal) -> bool {
+        proposal.approvers.is_empty()
+            && (proposal.author != Person::Bot || self.configuration.has(Setting::BotNeedsApproval))
     }
 
     fn withdraw_forbidden_plans(&mut self) {
@@ -486,10 +493,6 @@ impl Model {
         {
             let mut proposal = self.proposals.remove(&id).ok_or("the plan has no proposal")?;
             proposal.approvers.retain(|approver| self.may_decide(*approver, target));
-            require(
-                proposal.author == Person::Bot || !proposal.approvers.is_empty(),
-                "the proposal has no approval",
-            )?;
             self.proposals.insert(id, proposal);
         }
         let needs_approval = plan.author == Author::Grow

@@ -27,7 +27,7 @@ pub(super) fn for_action(
         .clone()
         .find(|proposal| proposal.state == ProposalState::Waiting)
         .map(|proposal| proposal.id);
-    let plan = state.newest_plan(&id).map(|plan| plan.digest());
+    let plan = state.newest_plan(&id).map(|plan| (plan.digest(), plan.document().seq.number()));
     let about_proposal = |action| OperatorAction::Proposal { action };
     Some(match (action, waiting) {
         (Action::Stop { seconds, revokes }, _) => {
@@ -50,13 +50,13 @@ pub(super) fn for_action(
             Request::ApproveProposal(target, *proposal.as_bytes()),
         ),
         (Action::Approve, None) => {
-            (OperatorAction::Approve { target: id, plan: plan? }, Request::ApprovePlan(target))
+            (OperatorAction::Approve { target: id, plan: plan?.0 }, Request::ApprovePlan(target, plan?.1))
         }
         (Action::Reject, Some(proposal)) => {
             (about_proposal(ProposalAction::Reject { target: id, proposal }), Request::RejectProposal(target))
         }
         (Action::Reject, None) => {
-            (OperatorAction::Reject { target: id, plan: plan? }, Request::RejectPlan(target))
+            (OperatorAction::Reject { target: id, plan: plan?.0 }, Request::RejectPlan(target, plan?.1))
         }
         (Action::Propose { holds }, _) => {
             let from = to_state(state.target(state.genesis().target_index(&id)?)?.state);

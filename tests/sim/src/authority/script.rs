@@ -21,7 +21,7 @@ pub(super) enum Person {
     Abe,
     Bea,
     Pager,
-    /// The proposer, which needs no approvals.
+    /// The proposer.
     Bot,
 }
 
@@ -44,6 +44,7 @@ pub(super) enum Setting {
     PauseInShadow,
     BotInShadow,
     BotOnlyForDags,
+    BotNeedsApproval,
     GrowNeedsApproval,
     GrowRollsBackIfWorse,
 }

@@ -194,7 +194,7 @@ pub(super) fn governance(configuration: &Configuration) -> Governance {
         .into(),
         max_step: None,
         per_hour: 100,
-        approvals: 0,
+        approvals: configuration.has(Setting::BotNeedsApproval).into(),
         mode: mode(configuration, Setting::BotInShadow),
         only_when: None,
     };
