@@ -691,7 +691,7 @@ fn replica_memory_does_not_grow_with_the_number_of_windows() {
     // No agent answers, so the next plan needs the previous one to expire.
     let mut genesis = genesis();
     for action in genesis.policies.iter_mut().filter_map(|policy| policy.action.as_mut()) {
-        action.expiry = Millis::from_secs(60);
+        action.expiry = Millis::from_secs(400);
     }
     let mut cluster = CycleTestCluster::from_genesis(&genesis);
     // The last replica acts like the store's follower: it derives everything and endorses nothing.

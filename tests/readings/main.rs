@@ -63,12 +63,14 @@ impl Case {
             && newest.is_some_and(|newest| process.events_in(newest.previous, newest.at).is_empty())
     }
 
-    /// Returns whether the newest export of an OTLP histogram is its first, whose weight is an estimate.
+    /// Returns whether the newest window with an OTLP histogram is its first, whose weight is an estimate.
     fn has_first_values(&self, process: &Process, end: Time) -> bool {
         let exports = process.exports_before(end);
         let first = exports.iter().find(|export| !process.events_in(export.previous, export.at).is_empty());
         let is_newest = |first: &Export| {
-            exports.last().is_some_and(|newest| newest.at == first.at && newest.at >= end - LOOKBACK)
+            exports
+                .last()
+                .is_some_and(|newest| newest.at / WINDOW == first.at / WINDOW && newest.at >= end - LOOKBACK)
         };
         !self.job.transport.is_scraped() && first.is_some_and(is_newest)
     }

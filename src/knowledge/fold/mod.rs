@@ -586,6 +586,7 @@ mod state;
 mod target_controls;
 mod targets;
 mod tracking;
+mod waiting;
 mod windows;
 
 #[cfg(test)]

@@ -2,12 +2,15 @@
 
 use borsh::{BorshDeserialize, BorshSerialize};
 
-use super::record::MAX_PLANS_ACCEPTING_RECEIPTS;
 use quorate_documents::{
     plan::{DesiredState, OnStale, Plan},
     receipt::{Receipt, ReceiptOutcome},
 };
 use quorate_types::CycleNumber;
+
+/// The number of a target's newest plans for which receipts are accepted (FOLD-A2). An agent that was down
+/// sends receipts for its last few plans. Receipts for older plans no longer reflect the target's state.
+pub(super) const MAX_PLANS_ACCEPTING_RECEIPTS: usize = 16;
 
 /// The policy or the proposal that a plan came from.
 #[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]

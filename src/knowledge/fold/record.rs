@@ -10,8 +10,12 @@ use std::{
 };
 
 use super::{
-    claim::AgentReportedState, effect::PlanAwaitingEvaluation, provenance::Provenance,
-    readings::MAX_RECENT_VALUES, target_controls::TargetControls, tracking::TargetTrackingState,
+    claim::AgentReportedState,
+    effect::PlanAwaitingEvaluation,
+    provenance::{MAX_PLANS_ACCEPTING_RECEIPTS, Provenance},
+    readings::MAX_RECENT_VALUES,
+    target_controls::TargetControls,
+    tracking::TargetTrackingState,
 };
 use crate::{
     log::change::PlanEffect,
@@ -25,10 +29,6 @@ use quorate_documents::{
     rules::Rules,
 };
 use quorate_types::{CycleNumber, Digest, Millis, UnixMillis};
-
-/// The number of a target's newest plans for which receipts are accepted (FOLD-A2). An agent that was down
-/// sends receipts for its last few plans. Receipts for older plans no longer reflect the target's state.
-pub(super) const MAX_PLANS_ACCEPTING_RECEIPTS: usize = 16;
 
 /// The number of receipt digests stored per target to detect duplicates (FOLD-A3). It equals the capacity of
 /// an agent's outbox, whose receipts the agent may sign again with a new key.

@@ -26,7 +26,6 @@ use std::{
     sync::Arc,
 };
 
-use self::waiting_requests::WaitingRequests;
 use super::{
     agreed_time::AgreedTime,
     conduct::ConductState,
@@ -39,6 +38,7 @@ use super::{
     sliding_counts::SlidingCounts,
     target_controls::TargetControls,
     targets::TargetTable,
+    waiting::WaitingRequests,
     windows::OpenWindows,
 };
 use crate::{

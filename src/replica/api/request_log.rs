@@ -29,7 +29,7 @@ pub struct RequestLog {
 }
 
 impl RequestLog {
-    /// Returns the first outcome of a request with this digest, whoever signed it.
+    /// Returns the first outcome of a request with this digest, from any signer.
     #[must_use]
     pub fn outcome(&self, digest: Digest) -> Option<&RequestOutcome> {
         self.outcomes.get(&digest)?.first()

@@ -3,12 +3,11 @@
 //! The agreed time cannot show that. It stands still during an outage, and the times that replicas queued during the
 //! outage are as old as the request. Invariant: a waiting request has changed nothing, not even its key's counter.
 
-use borsh::{BorshDeserialize, BorshSerialize};
 use std::collections::BTreeSet;
 
 use super::ReplicatedState;
 use crate::{
-    fold::epoch_context::EpochContext,
+    fold::{epoch_context::EpochContext, waiting::WaitingRequest},
     log::{
         change::FoldChange,
         confirmation::Confirmation,
@@ -16,44 +15,11 @@ use crate::{
     },
     operator_request::VerifiedOperatorRequest,
 };
-use quorate_types::{Digest, KeyId, ReplicaIndex, UnixMillis};
+use quorate_types::{ReplicaIndex, UnixMillis};
 
 /// The maximum number of one key's requests that wait. A request waits for one round of consensus, and the API
 /// accepts this many at once.
 const MAX_WAITING_PER_KEY: usize = 16;
-
-/// The requests that wait for confirmations, in the order of the log.
-#[derive(Clone, Debug, Default, BorshSerialize, BorshDeserialize)]
-pub(super) struct WaitingRequests {
-    requests: Vec<WaitingRequest>,
-    /// The number of requests that have ever waited.
-    total: u64,
-}
-
-#[derive(Clone, Debug, BorshSerialize, BorshDeserialize)]
-struct WaitingRequest {
-    number: u64,
-    signer: KeyId,
-    signer_name: String,
-    digest: Digest,
-    counter: u64,
-    expires_at: UnixMillis,
-    envelope: Vec<u8>,
-    confirmed_by: BTreeSet<ReplicaIndex>,
-}
-
-impl WaitingRequests {
-    /// Drops all requests, because their signatures are valid only in the epoch that has ended.
-    pub(super) fn clear(&mut self) {
-        self.requests.clear();
-    }
-}
-
-impl WaitingRequest {
-    fn refuse(self, why: OperatorRefusal) -> FoldChange {
-        FoldChange::OperatorRequestRefused { request: Some((self.digest, self.signer_name)), why }
-    }
-}
 
 impl ReplicatedState {
     /// Returns the number up to which this replica should confirm the waiting requests, if its `clock` shows that one

@@ -10,7 +10,7 @@ use super::script::{Configuration, Person, Scope, Setting, Target};
 pub(super) const PLANS_PER_HOUR: u32 = 4;
 pub(super) const APPROVE_WITHIN: u64 = 60;
 pub(super) const VERIFY_WITHIN: u64 = 30;
-pub(super) const HOLD: u64 = 60;
+pub(super) const HOLD: u64 = 120;
 pub(super) const REQUEST_LIFETIME: u64 = 300;
 /// The number of windows in which a due rollback must be logged. An expired one is repeated after three.
 const WINDOWS_TO_UNDO: u32 = 6;

@@ -4,8 +4,8 @@ use strum::{EnumIter, VariantArray};
 
 use crate::rng::{Cause, Stream};
 
-/// The number of steps in a generated sequence.
-const STEPS: usize = 40;
+/// The number of steps in a generated sequence, after its opening.
+const STEPS: usize = 30;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, VariantArray)]
 pub(super) enum Target {
@@ -183,13 +183,20 @@ fn pick<T: Copy>(rng: &mut Stream, among: &[T]) -> T {
 /// Generates a sequence. Each one favours a few kinds of step, so that their rare combinations occur.
 pub(super) fn generate(seed: u64) -> Vec<Step> {
     let mut rng = Stream::new(seed, Cause::Scenario, 0);
-    let favourites = Vec::from_iter((0..6).map(|_| rng.below(KINDS)));
-    let mut steps = vec![symptoms(&mut rng)];
-    steps.extend(Target::VARIANTS.iter().filter(|_| rng.chance(300)).copied().map(Step::ToggleAgent));
+    let mut favourites = Vec::from_iter((0..6).map(|_| rng.below(KINDS)));
+    let mut steps = Vec::new();
     for setting in [Setting::GrowNeedsApproval, Setting::GrowRollsBackIfWorse] {
         steps.extend(rng.chance(300).then_some(Step::Toggle(setting)));
     }
-    while steps.len() < STEPS {
+    if rng.chance(200) {
+        steps.extend(opening_with_holds(&mut rng));
+        favourites.extend([RELEASE; 2]);
+    } else {
+        steps.push(symptoms(&mut rng));
+        steps.extend(Target::VARIANTS.iter().filter(|_| rng.chance(300)).copied().map(Step::ToggleAgent));
+    }
+    let end = steps.len() + STEPS;
+    while steps.len() < end {
         let kind = if rng.chance(600) { pick(&mut rng, &favourites) } else { rng.below(KINDS) };
         steps.push(step_of_kind(kind, &mut rng));
         if rng.chance(450) {
@@ -199,11 +206,24 @@ pub(super) fn generate(seed: u64) -> Vec<Step> {
     steps
 }
 
+/// Returns steps after which there is something to release, add or enable while the pool's plan is outstanding.
+fn opening_with_holds(rng: &mut Stream) -> Vec<Step> {
+    let hold = |target| Step::Sign(Person::Bot, Action::Propose { holds: true }, target);
+    let mut steps = vec![hold(Target::DagA), Step::Wait { windows: 5 }];
+    steps.push(if rng.chance(700) { hold(Target::DagB) } else { Step::Remove(Target::DagB) });
+    steps.push(Step::ToggleAgent(Target::Pool));
+    steps.push(Step::SetSymptoms { has_backlog: true, is_failing: false });
+    steps.push(Step::Wait { windows: 1 });
+    steps.extend(rng.chance(400).then_some(Step::Sign(Person::Ana, Action::Disable, Target::Pool)));
+    steps
+}
+
 fn symptoms(rng: &mut Stream) -> Step {
     Step::SetSymptoms { has_backlog: rng.chance(650), is_failing: rng.chance(500) }
 }
 
 const KINDS: u64 = 25;
+const RELEASE: u64 = 9;
 
 fn step_of_kind(kind: u64, rng: &mut Stream) -> Step {
     let target = pick(rng, Target::VARIANTS);
@@ -218,7 +238,7 @@ fn step_of_kind(kind: u64, rng: &mut Stream) -> Step {
         5 => sign(Action::Reject),
         6 => sign(Action::Propose { holds: rng.chance(500) }),
         7 | 8 => Step::Sign(Person::Bot, Action::Propose { holds: rng.chance(700) }, target),
-        9 => sign(Action::Release),
+        RELEASE => sign(Action::Release),
         10 => Step::Sign(other, Action::Suspend, target),
         11 => sign(Action::Disable),
         12 => sign(Action::Enable),
