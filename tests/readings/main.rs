@@ -310,6 +310,7 @@ impl Score {
             self.exact_increases += u32::from(range.low == range.high);
         }
         let is_vague = policy.over.is_some()
+            && is_settled
             && case.is_settled(end, LOOKBACK + OVER)
             && range.high.minus(range.low).to_f64() > one_export;
         is_vague.then(|| format!("at most {one_export} events may be uncertain"))

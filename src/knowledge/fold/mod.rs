@@ -100,7 +100,7 @@
 //! - **FOLD-R7** In an uncertain window, that sum is `Unknown`. If the symptom is too few events, the sum
 //!   stays `Unknown` until a whole period has passed without an uncertain window, because the missing events
 //!   may have occurred in it. If the symptom is too many events, the sum is a lower bound for the same time
-//!   (rules 3).
+//!   (rules 3). So is a sum that already shows enough events (rules 4).
 //! - **FOLD-R8** For a policy with `inactive`, an increase of zero counts as "no samples", and an increase
 //!   that may be zero is `Unknown`.
 //! - **FOLD-R9** Under rules 4, the reports carry values forward and state the export interval, which replaces FOLD-R2

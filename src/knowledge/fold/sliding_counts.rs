@@ -121,9 +121,11 @@ impl SlidingCounts {
         count.add(end, Interval { high: events.high, ..NO_EVENTS }, over);
         let sum = count.sum_since(period_start);
         let has_gap = end.since(count.covered.0) < over && count.covered.0 > UnixMillis::ZERO;
+        let has_enough = matches!(genesis.policies[index].condition, Condition::Threshold { leave, .. } if sum.low >= leave);
         merged.is_sampled = true;
         // The median is the end that is further from the symptom, so that a range alone disputes nothing.
         merged.outcome = match side {
+            ThresholdSide::Below if has_gap && has_enough => MergeOutcome::Value(sum.without_upper_bound()),
             ThresholdSide::Below if has_gap => MergeOutcome::Unknown, // FOLD-R7
             ThresholdSide::Below if !sum.is_unbounded() => {
                 MergeOutcome::Value(Interval { median: sum.high, ..sum })

@@ -93,7 +93,10 @@ pub(super) fn is_for_imprecise_reading(
         let is_deploying = scenario.engines[watch.engine].has_up_down_counters
             && watch.kind.metrics()[0].is_level()
             && ledger.has_changed_senders(watch.engine, now.saturating_sub(LOOKBACK + PIPELINE_LATENCY)..now);
-        watch.kind == PolicyKind::Latency && is_in_bucket || counts && is_new || is_deploying
+        // `policy check` warns about this.
+        let is_too_short = watch.kind == PolicyKind::FewJobs
+            && watch.setup.span < 2 * scenario.engines[watch.engine].longest_gap();
+        watch.kind == PolicyKind::Latency && is_in_bucket || is_too_short || counts && is_new || is_deploying
     };
     page.kind == ProblemKind::PolicyBlind
         && scenario.watches.iter().any(|watch| watch.is_subject(&page.subject) && is_undecidable(watch))
