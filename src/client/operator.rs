@@ -19,7 +19,11 @@ use crate::{
 };
 use quorate_api::{HeadMark, RequestEffect};
 use quorate_config::signer::Signer;
-use quorate_documents::{certified::Certified, head::Head, root::Operator};
+use quorate_documents::{
+    certified::Certified,
+    head::Head,
+    root::{Operator, VerifiedRoot},
+};
 use quorate_knowledge::{
     conduct::{Motion, OpenMotion},
     operator_request::{OperatorAction, TargetSelection},
@@ -124,9 +128,12 @@ impl OperatorSession {
     }
 
     /// Waits for the heads that show a request's effect. They may come from a later epoch than the request.
-    async fn await_heads(&self, marks: &[HeadMark]) -> Result<Vec<Certified<Head>>, ClientError> {
+    async fn await_heads(
+        &self,
+        marks: &[HeadMark],
+        mut root: VerifiedRoot,
+    ) -> Result<Vec<Certified<Head>>, ClientError> {
         let client = &self.replicas.client;
-        let mut root = self.replicas.root.clone();
         loop {
             match client.within_epoch(&root, client.await_heads(marks, &root)).await {
                 Ok(heads) => return Ok(heads?),
@@ -136,7 +143,8 @@ impl OperatorSession {
     }
 
     async fn submit_once(&self, request: OperatorAction) -> Result<RequestCommittedEvent, ClientError> {
-        let (signed, committed) = self.commit(request).await?;
+        let mut newest = self.replicas.root.clone();
+        let (signed, committed) = self.commit_from(&mut newest, request).await?;
         let ClusterConnection { client, root, served_by, progress, .. } = &self.replicas;
         let targets = match &signed.request {
             // The request was committed earlier, and the head that followed it is unknown, so show no head.
@@ -144,11 +152,11 @@ impl OperatorSession {
             OperatorAction::Stop { targets, .. }
             | OperatorAction::StopWithDetails { targets, .. }
             | OperatorAction::Resume { targets, .. } => {
-                let heads = self.await_heads(&committed.marks).await?;
+                let heads = self.await_heads(&committed.marks, newest).await?;
                 target_mode_lines(&heads, targets)
             }
             OperatorAction::Approve { target, .. } | OperatorAction::Reject { target, .. } => {
-                let heads = self.await_heads(&committed.marks).await?;
+                let heads = self.await_heads(&committed.marks, newest).await?;
                 target_mode_lines(&heads, &TargetSelection::These([target.clone()].into()))
             }
             OperatorAction::BindAgent { .. }

@@ -10,7 +10,8 @@
 //! - **I1** The plan has version 1, and its cluster, epoch, cycle and agreed time match the snapshot.
 //! - **I2** The plan's target exists in both the genesis and the snapshot.
 //! - **I3** The plan follows the target's newest logged plan and has a higher sequence number. Under rules 4, a
-//!   policy's plan does not repeat that plan while it is valid, unless that one needs approval.
+//!   policy's plan does not repeat that plan while it is valid, unless that one needs approval, and does not
+//!   replace a valid rollback.
 //! - **I4** The snapshot's window is confirmed.
 //! - **I5** The desired state, the precondition and the rollback state all match the target's kind.
 //! - **I6** The precondition is the target's current state, and the plan changes that state.
@@ -310,7 +311,7 @@ pub fn check_with_context(plan: &Plan, facts: &CheckContext<'_>) -> Result<(), V
             PlanViolation::Order,
             plan.prev == state.newest_plan
                 && plan.seq > state.newest_seq
-                && (takes_back || proposal.is_some() || !repeats_valid_plan(plan, state, facts)),
+                && (takes_back || proposal.is_some() || !displaces_valid_plan(plan, state, facts)),
         ),
         (PlanViolation::Unconfirmed, snapshot.finality == Finality::Confirmed),
         (
@@ -527,13 +528,14 @@ fn cooldown_has_passed(
     true
 }
 
-fn repeats_valid_plan(plan: &Plan, state: &TargetState, facts: &CheckContext<'_>) -> bool {
+fn displaces_valid_plan(plan: &Plan, state: &TargetState, facts: &CheckContext<'_>) -> bool {
     let Some(last) = state.recent_plans.last() else { return false };
     let action = facts.by_name.get(last.policy.as_str()).and_then(|policy| policy.action.as_ref());
     facts.snapshot.genesis.rules.budgets_count_changes()
         && facts.snapshot.awaiting.contains_key(&plan.target)
-        && action.is_none_or(|action| action.controls.approvals.needed == 0)
-        && (last.from, last.to) == (plan.preconditions.state, plan.desired)
+        && (last.reason == PlanReason::Rollback
+            || action.is_none_or(|action| action.controls.approvals.needed == 0)
+                && (last.from, last.to) == (plan.preconditions.state, plan.desired))
 }
 
 /// Returns the target's recent plans that use a budget.

@@ -115,8 +115,8 @@
 //!   that contradict the target's state.
 //! - **PLAN-41** Under rules 3, a policy that does not scale a pool takes it no lower than the size that the pool's
 //!   capacity model or goal recommends, if that one may act. Rollbacks, fallbacks and proposals are exempt.
-//! - **PLAN-42** Under rules 4, a policy does not repeat the change of a plan that is valid and has no receipt. A policy
-//!   that requires approval makes no plan at all during that time.
+//! - **PLAN-42** Under rules 4, a policy does not repeat the change of a plan that is valid and has no receipt, and
+//!   does not replace such a rollback. A policy that requires approval makes no plan at all during that time.
 //! - **PLAN-43** Under rules 4, a plan uses no hourly budget if it was not applied and the target's state has not changed
 //!   since, or had not when the next plan was made. That plan takes over its charge, because at most one of the two
 //!   can meet its precondition. Retries always count.

@@ -339,7 +339,7 @@ impl<'a> CyclePlanner<'a> {
         }
     }
 
-    /// Checks that the target has no valid plan for the same change (PLAN-42).
+    /// Checks that the target has no valid rollback, and no valid plan for the same change (PLAN-42).
     fn check_is_no_repeat(
         &self,
         target: &Target,
@@ -352,7 +352,8 @@ impl<'a> CyclePlanner<'a> {
         // PLAN-29: a plan that needs no approval does not wait for one that does.
         let action = genesis.policy(&newest.policy).and_then(|policy| policy.action.as_ref());
         let needs_approval = action.is_some_and(|action| action.controls.approvals.needed > 0);
-        if !needs_approval && newest.from == state.state && is_same_change(newest.to, desired) {
+        let is_repeat = !needs_approval && newest.from == state.state && is_same_change(newest.to, desired);
+        if is_repeat || newest.reason == PlanReason::Rollback {
             return Err(HoldReason::Awaiting { until: *until });
         }
         Ok(())

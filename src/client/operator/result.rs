@@ -62,7 +62,7 @@ impl fmt::Display for RequestCommittedEvent {
                 (Mode::Act, _) => mode_name(*mode),
                 (Mode::Waiting, OperatorAction::Approve { .. }) => "waiting for the remaining approvals",
                 (Mode::Waiting, OperatorAction::Reject { .. }) => "waiting for its next plan",
-                (Mode::Waiting, OperatorAction::Resume { .. }) => "resumed; the next plan applies",
+                (Mode::Waiting, OperatorAction::Resume { .. }) => "active; its next plan applies",
                 (Mode::Hold, OperatorAction::Resume { .. }) => {
                     "on hold until the next plan, or longer if it has a stop that you may not lift"
                 }

@@ -45,8 +45,17 @@ impl OperatorSession {
         &self,
         request: OperatorAction,
     ) -> Result<(OperatorRequest, CommittedRequest), ClientError> {
+        self.commit_from(&mut self.replicas.root.clone(), request).await
+    }
+
+    /// Like [`Self::commit`], and moves `root` on to the newest epoch that it finds.
+    pub(super) async fn commit_from(
+        &self,
+        root: &mut VerifiedRoot,
+        request: OperatorAction,
+    ) -> Result<(OperatorRequest, CommittedRequest), ClientError> {
         let mut may_be_committed = false;
-        let result = self.commit_across_epochs(request, &mut may_be_committed).await;
+        let result = self.commit_across_epochs(root, request, &mut may_be_committed).await;
         result.map_err(
             |error| if may_be_committed { ClientError::OutcomeUnknown(Box::new(error)) } else { error },
         )
@@ -55,25 +64,24 @@ impl OperatorSession {
     /// Sets `may_be_committed` while the outcome of a copy from an earlier epoch is unknown.
     async fn commit_across_epochs(
         &self,
+        root: &mut VerifiedRoot,
         request: OperatorAction,
         may_be_committed: &mut bool,
     ) -> Result<(OperatorRequest, CommittedRequest), ClientError> {
         let ClusterConnection { client, progress, .. } = &self.replicas;
-        let mut root = self.replicas.root.clone();
         let mut backoff = FIRST_BACKOFF;
         let mut refused_counter = 0;
         loop {
-            let (signed, envelope) = self.sign(request.clone(), refused_counter, &root).await?;
+            let (signed, envelope) = self.sign(request.clone(), refused_counter, root).await?;
             let digest = Digest::of(&signed.to_bytes());
-            let delivered = match client.within_epoch(&root, self.deliver(&signed, &envelope, &root)).await {
+            let delivered = match client.within_epoch(root, self.deliver(&signed, &envelope, root)).await {
                 Ok(delivered) => delivered,
                 Err(next) => {
-                    root = *next;
+                    *root = *next;
                     *may_be_committed = true;
                     // A second copy of a stop does no harm, and a stop must not wait.
                     let is_repeatable = self.counter.is_none() && request.stopped_targets().is_some();
-                    if is_repeatable || !client.has_used_counter(self.key_id(), signed.counter, &root).await?
-                    {
+                    if is_repeatable || !client.has_used_counter(self.key_id(), signed.counter, root).await? {
                         *may_be_committed = is_repeatable;
                         progress.report(
                             ProgressLevel::Step,
@@ -81,7 +89,7 @@ impl OperatorSession {
                         );
                         continue;
                     }
-                    let outcome = client.await_outcome(&envelope, digest, &root).await;
+                    let outcome = client.await_outcome(&envelope, digest, root).await;
                     *may_be_committed = !matches!(outcome, Err(OperatorClientError::Refused(_)));
                     outcome
                 }
@@ -90,15 +98,18 @@ impl OperatorSession {
                 self.retries_stale_counter(&request) && error.is_stale_counter_error()
                     || self.counter.is_none() && error.is_identical_request()
             };
-            match delivered {
-                Err(error) if is_retried(&error) && client.time_left() > backoff => {}
+            let why = match delivered {
+                Err(error) if is_retried(&error) && client.time_left() > backoff => {
+                    "another request was committed first; retrying with a higher counter (the key's request sequence number)"
+                }
+                Err(error)
+                    if error.is_expired() && self.counter.is_none() && client.time_left() > backoff =>
+                {
+                    "the agreed time has caught up after an outage; signing the request again"
+                }
                 delivered => return Ok((signed, delivered?)),
-            }
-            progress.report(
-                ProgressLevel::Step,
-                "another request was committed first; retrying with a higher counter (the key's request sequence \
-                 number)",
-            );
+            };
+            progress.report(ProgressLevel::Step, why);
             // Concurrent requests have different digests, which provides the jitter.
             tokio::time::sleep(backoff * u32::from(digest.as_bytes()[0]) / 256).await;
             backoff = MAX_BACKOFF.min(backoff * 2);
@@ -191,9 +202,9 @@ impl OperatorSession {
             | OperatorAction::Proposal { .. }
             | OperatorAction::WithdrawPolicies {} => REQUEST_LIFETIME,
         };
-        // After an outage the agreed time is behind, and a stop that counted from it would end too early.
-        let is_timed = matches!(request, OperatorAction::StopWithDetails { lasts: Some(_), .. });
-        let expires_at = if is_timed { now.max(wall_clock()) } else { now }.plus(lifetime);
+        // After an outage the agreed time is behind, and a stop that counted from it would expire or end too early.
+        let expires_at =
+            if request.stopped_targets().is_some() { now.max(wall_clock()) } else { now }.plus(lifetime);
         let signed = OperatorRequest {
             v: 1,
             cluster: committee.cluster(),

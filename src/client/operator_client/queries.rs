@@ -1,6 +1,9 @@
 //! Reads the first root, stops, agents, plans, policies and heads from all replicas.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use super::{
     OperatorClient, OperatorClientError, SubmitResponse,
@@ -275,9 +278,10 @@ impl OperatorClient {
         let is_awaited = |head: &Certified<Head>| {
             head.document().shard == mark.shard && head.document().number >= mark.number
         };
+        let mut parsed = BTreeSet::new();
         while poll.next(|_, _| {}).await {
-            let head =
-                poll.responses().flat_map(|answer| parse_certified_heads(answer, root)).find(is_awaited);
+            let new = poll.responses().filter(|answer| parsed.insert(Digest::of(&answer.body)));
+            let head = new.flat_map(|answer| parse_certified_heads(answer, root)).find(is_awaited);
             if head.is_some() || may_not_exist && poll.responses().count() >= needed {
                 return Ok(head);
             }

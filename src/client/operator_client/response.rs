@@ -59,6 +59,11 @@ impl OperatorClientError {
         matches!(self, Self::Refused(reasons) if reasons.iter().any(|reason| is_stale_counter_error(reason)))
     }
 
+    /// Returns whether the request had expired. That message starts the same in every release.
+    pub(crate) fn is_expired(&self) -> bool {
+        matches!(self, Self::Refused(reasons) if reasons.iter().any(|reason| reason.starts_with("the request expired at ")))
+    }
+
     /// Returns whether the request was refused only because another key had signed the same body.
     pub(crate) fn is_identical_request(&self) -> bool {
         matches!(self, Self::Refused(reasons) if reasons.iter().any(|reason| reason == IDENTICAL_REQUEST))

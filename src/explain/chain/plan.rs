@@ -28,11 +28,13 @@ pub(super) struct NewestPlan<'a> {
     /// The approvals so far and their deadline, while the plan waits for them.
     awaited: Option<(&'a PlanApprovals, UnixMillis)>,
     has_receipt: bool,
+    is_undone: bool,
 }
 
 impl NewestPlan<'_> {
     pub(super) fn describe(&self) -> String {
         let progress = match (self.record.applied, self.awaited, self.mode, &self.obstacle) {
+            (true, ..) if self.is_undone => "applied, and undone since".to_owned(),
             (true, ..) => "applied".to_owned(),
             (false, Some(_), ..) => "waiting for approval".to_owned(),
             (false, None, _, Some(obstacle)) if !self.has_receipt => {
@@ -42,8 +44,12 @@ impl NewestPlan<'_> {
             (false, None, Mode::Act, None) if !self.has_receipt => "no receipt".to_owned(),
             (false, None, ..) => "not applied".to_owned(),
         };
-        let (seq, RecentPlan { at, policy, .. }) = (self.document.seq, self.record);
-        format!("plan {seq} of {policy} ({}, logged at {}, {progress})", self.change(), format_time(*at))
+        let (seq, policy) = (self.document.seq, &self.record.policy);
+        format!(
+            "plan {seq} of {policy} ({}, issued at {}, {progress})",
+            self.change(),
+            format_time(self.document.issued_at)
+        )
     }
 
     pub(super) fn is_in_flight(&self) -> bool {
@@ -82,6 +88,8 @@ impl<'a> ChainWalk<'a> {
             obstacle: state.apply_obstacle(index),
             awaited,
             has_receipt: state.plan_without_receipt(index).is_none(),
+            is_undone: plan.document().desired.is_persistent()
+                && state.target(index)?.state == plan.document().rollback,
         })
     }
 

@@ -323,7 +323,7 @@ impl HistoryBuilder<'_> {
                 let entry = self.add(
                     HistoryKind::Target,
                     "the replicas",
-                    &format!("put plan {seq} for {target} on hold"),
+                    &format!("withdrew plan {seq} for {target}"),
                 );
                 (entry.plan, entry.outcome) = (Some(*seq), Some("withdrawn".to_owned()));
                 entry.why = why;
@@ -342,7 +342,7 @@ impl HistoryBuilder<'_> {
                 let entry = self.add(
                     HistoryKind::Target,
                     "the replicas",
-                    &format!("put plan {seq} for {target} on hold"),
+                    &format!("withdrew plan {seq} for {target}"),
                 );
                 (entry.plan, entry.outcome) = (Some(*seq), Some("withdrawn".to_owned()));
                 entry.why = Some(format!("calendar {calendar} does not allow it now"));

@@ -283,8 +283,9 @@ impl ReplicatedState {
         let proposal = self.proposals.find(&plan.target, plan.policy);
         let policy = self.policies.get(&plan.policy).map(|index| self.genesis.policies[*index].name.clone());
         PlanAuthor {
+            // An author that is no longer known may have been an operator.
+            is_operator: policy.is_none() && proposal.is_none_or(|proposal| !proposal.is_from_proposer),
             name: policy.or(proposal.map(Proposal::label)).unwrap_or_else(|| "an earlier plan".to_owned()),
-            is_operator: proposal.is_some_and(|proposal| !proposal.is_from_proposer),
         }
     }
 }

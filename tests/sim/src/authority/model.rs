@@ -530,6 +530,11 @@ impl Model {
         let repeats =
             open_plan(target).is_some_and(|open| (open.plan.from, open.plan.to) == (plan.from, plan.to));
         require(!repeats || matches!(plan.author, Author::Proposal(_)), "a valid plan was issued again")?;
+        let replaces_rollback = open_plan(target).is_some_and(|open| open.plan.is_rollback);
+        require(
+            !replaces_rollback || matches!(plan.author, Author::Proposal(_)),
+            "a policy replaced a valid rollback",
+        )?;
         let applied = self.targets.get(&target).into_iter().flat_map(|model| &model.applied_at);
         let spent = applied.filter(|at| self.now < **at + 3_600).count();
         require(spent < PLANS_PER_HOUR as usize, "the plan exceeds the hourly budget")?;

@@ -69,6 +69,8 @@ pub(super) struct ProposalChecker<'a> {
     last_fault: Seconds,
     /// The last time at which the cluster showed a stop.
     last_stop: Seconds,
+    /// Whether each request that the cluster has decided was accepted.
+    verdicts: BTreeMap<Digest, bool>,
     pub(super) counts: BTreeMap<CoverageEvent, u64>,
 }
 
@@ -77,7 +79,16 @@ impl<'a> ProposalChecker<'a> {
         let plans = BTreeMap::new();
         let applied = BTreeMap::new();
         let holds = BTreeMap::new();
-        Self { scenario, plans, applied, holds, last_fault: 0, last_stop: 0, counts: BTreeMap::new() }
+        Self {
+            scenario,
+            plans,
+            applied,
+            holds,
+            last_fault: 0,
+            last_stop: 0,
+            verdicts: BTreeMap::new(),
+            counts: BTreeMap::new(),
+        }
     }
 
     fn count(&mut self, has_happened: bool, event: ProposalEvent) {
@@ -115,6 +126,11 @@ impl<'a> ProposalChecker<'a> {
         now: Seconds,
     ) -> Result<(), String> {
         let scenario = self.scenario;
+        if let FoldChange::OperatorRequestLogged { request, .. } = change {
+            self.verdicts.insert(request.digest(), true);
+        } else if let FoldChange::OperatorRequestRefused { request: Some((id, _)), .. } = change {
+            self.verdicts.entry(*id).or_default();
+        }
         let find = |id| log.iter().rfind(|request| request.id == id);
         if let FoldChange::OperatorRequestLogged { request, .. } = change
             && let Some(signed) = find(request.digest())
@@ -172,7 +188,24 @@ impl<'a> ProposalChecker<'a> {
         if !cluster.has_quorum() || blocks.into_iter().any(|kind| base.is_active(kind, now)) {
             self.last_fault = now;
         }
-        let may_be_stopped = unlifted_stops(log).any(|(stop, lasts)| {
+        // The end of an epoch drops the requests that wait for confirmations.
+        let has_one_epoch = base.faults.iter().all(|fault| fault.kind != LoopFaultKind::NewRoot);
+        let is_overdue = |request: &&SignedRequest| {
+            matches!(request.action, OperatorAction::Resume { .. })
+                && request.signer.is_operator()
+                && request
+                    .committed
+                    .is_some_and(|committed| now > committed.max(self.last_fault) + END_DEADLINE)
+                && !self.verdicts.contains_key(&request.id)
+        };
+        if let Some(request) = log.iter().find(is_overdue).filter(|_| has_one_epoch) {
+            return Err(format!(
+                "not stopped correctly: the request to {} was never decided",
+                request.action
+            ));
+        }
+        let is_accepted = |resume: &SignedRequest| self.verdicts.get(&resume.id) == Some(&true);
+        let may_be_stopped = unlifted_stops(log, &is_accepted).any(|(stop, lasts)| {
             let end = stop.committed.zip(lasts).map(|(committed, lasts)| committed + lasts);
             end.is_none_or(|end| now <= end.max(self.last_fault) + END_DEADLINE)
         });
@@ -401,20 +434,22 @@ fn requests_to_end(log: &[SignedRequest], id: Digest) -> impl Iterator<Item = &S
 }
 
 /// Returns the committed stops that their operators have not lifted, with their durations.
-fn unlifted_stops(log: &[SignedRequest]) -> impl Iterator<Item = (&SignedRequest, Option<Seconds>)> {
+fn unlifted_stops<'a>(
+    log: &'a [SignedRequest],
+    lifts: &'a impl Fn(&SignedRequest) -> bool,
+) -> impl Iterator<Item = (&'a SignedRequest, Option<Seconds>)> {
     Signer::OPERATORS.into_iter().flat_map(move |operator| {
         let own =
             log.iter().rev().filter(move |request| request.signer == operator && request.committed.is_some());
-        own.take_while(|request| !matches!(request.action, OperatorAction::Resume { .. })).filter_map(
-            |request| {
+        own.take_while(|request| !(matches!(request.action, OperatorAction::Resume { .. }) && lifts(request)))
+            .filter_map(|request| {
                 let OperatorAction::StopWithDetails { lasts, .. } = request.action else { return None };
                 Some((request, lasts.map(seconds)))
-            },
-        )
+            })
     })
 }
 
 fn must_be_stopped(log: &[SignedRequest], now: Seconds) -> bool {
-    unlifted_stops(log)
+    unlifted_stops(log, &|_| true)
         .any(|(stop, lasts)| lasts.is_none_or(|duration| now + AGREED_TIME_LAG < stop.signed + duration))
 }
