@@ -78,9 +78,9 @@ pub(super) fn is_for_imprecise_reading(
             scenario.engines[watch.engine].longest_gap()
         };
         let is_new = now < watch.wanted.start + LOOKBACK + delay + PIPELINE_LATENCY;
-        let may_have_few_jobs = || {
+        let may_have_few_jobs = |span: Seconds| {
             let end = now.saturating_sub(PIPELINE_LATENCY) / WINDOW * WINDOW;
-            let counted = end.saturating_sub(watch.wanted.start + LOOKBACK).min(watch.setup.span);
+            let counted = end.saturating_sub(watch.wanted.start + LOOKBACK).min(span);
             let truth = EngineTruth::new(scenario, ledger, watch.engine, None);
             truth
                 .exported_events(end, counted, |measured| measured.completed)
@@ -88,14 +88,16 @@ pub(super) fn is_for_imprecise_reading(
         };
         let counts = watch.kind.sizes_a_pool()
             || watch.kind == PolicyKind::Stall
-            || watch.kind == PolicyKind::FewJobs && may_have_few_jobs();
+            || watch.kind == PolicyKind::FewJobs && may_have_few_jobs(watch.setup.span);
         // Each new sender makes a sum of up-down counters a range, so a long deploy does so throughout.
         let is_deploying = scenario.engines[watch.engine].has_up_down_counters
             && watch.kind.metrics()[0].is_level()
             && ledger.has_changed_senders(watch.engine, now.saturating_sub(LOOKBACK + PIPELINE_LATENCY)..now);
-        // `policy check` warns about this.
+        // The oldest export in `over` is only possible.
+        let certain = watch.setup.span.saturating_sub(scenario.engines[watch.engine].longest_gap());
         let is_too_short = watch.kind == PolicyKind::FewJobs
-            && watch.setup.span < 2 * scenario.engines[watch.engine].longest_gap();
+            && now >= watch.wanted.start + LOOKBACK + watch.setup.span
+            && may_have_few_jobs(certain);
         watch.kind == PolicyKind::Latency && is_in_bucket || is_too_short || counts && is_new || is_deploying
     };
     page.kind == ProblemKind::PolicyBlind
