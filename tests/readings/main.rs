@@ -63,16 +63,21 @@ impl Case {
             && newest.is_some_and(|newest| process.events_in(newest.previous, newest.at).is_empty())
     }
 
-    /// Returns whether the newest window with an OTLP histogram is its first, whose weight is an estimate.
+    /// Returns whether the newest window with an OTLP histogram is the first that a replica has, whose weight is an estimate.
     fn has_first_values(&self, process: &Process, end: Time) -> bool {
         let exports = process.exports_before(end);
-        let first = exports.iter().find(|export| !process.events_in(export.previous, export.at).is_empty());
+        let first_after = |time| {
+            exports
+                .iter()
+                .find(|export| export.at > time && !process.events_in(export.previous, export.at).is_empty())
+        };
         let is_newest = |first: &Export| {
             exports
                 .last()
                 .is_some_and(|newest| newest.at / WINDOW == first.at / WINDOW && newest.at >= end - LOOKBACK)
         };
-        !self.job.transport.is_scraped() && first.is_some_and(is_newest)
+        !self.job.transport.is_scraped()
+            && [0, self.received_from(end)].into_iter().filter_map(first_after).any(is_newest)
     }
 
     /// Returns whether the counter has been exported, with nothing lost, for all of `over` before `end`.
@@ -106,12 +111,17 @@ impl Case {
         is_live.then(|| count(process.events_in(first.previous, newest.at)))
     }
 
+    /// Returns the time since which every replica has received everything.
+    fn received_from(&self, end: Time) -> Time {
+        let losses =
+            self.faults.restarts.iter().copied().chain(self.faults.outage.as_ref().map(|outage| outage.end));
+        losses.filter(|time| *time < end).max().unwrap_or(0)
+    }
+
     /// Returns whether some replica has received only one export of the process, and the next one is overdue. It then
     /// looks like a task, whose increase does not last for a whole lookback.
     fn looks_like_task(&self, process: &Process, end: Time) -> bool {
-        let losses =
-            self.faults.restarts.iter().copied().chain(self.faults.outage.as_ref().map(|outage| outage.end));
-        let received_from = losses.filter(|time| *time < end).max().unwrap_or(0);
+        let received_from = self.received_from(end);
         let mut received = process.exports_before(end).iter().filter(|export| export.at > received_from);
         let only = received.next().filter(|_| received.next().is_none() && !self.job.transport.is_scraped());
         only.is_some_and(|only| (end - only.at) * 2 > (only.at - only.previous) * 3)

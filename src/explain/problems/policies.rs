@@ -143,7 +143,7 @@ impl PolicyState {
         self.outlasts_attempts = verdict == Verdict::Exhausted;
         self.blames_gaps = kind == Some(ProblemKind::PolicyBlind)
             && self.gaps >= REPEATED_GAPS
-            && (is_counter_gap || judgement.since.is_some() && gap <= parameters.longest_hold);
+            && (is_counter_gap || judgement.since.is_some() && gap <= parameters.longest_hold.times(2));
         if self.blames_gaps {
             judgement.obstacle = Some(repeated_gaps());
         }

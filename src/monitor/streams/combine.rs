@@ -203,8 +203,10 @@ impl<'a> SeriesCombiner<'a> {
         let slowest = self.parts.iter().filter_map(|part| part.stream.gaps.interval(closing.lookback)).max();
         for part in &self.parts {
             let StreamValue::Counter(counter) = &part.stream.value else { continue };
-            // A task that has exported once looks like a new worker until its second export is overdue.
+            // A task that has exported once looks like a new worker until its second export is overdue. Without a
+            // start time, it is unknown when that is.
             let may_continue = counter.is_undated
+                || counter.period == Millis::ZERO
                 || part.stream.has_periodic_sender
                 || part.stream.gaps.interval(closing.lookback).is_some()
                 || !is_overdue(closing.end().since(part.stream.newest), counter.period);
