@@ -71,9 +71,7 @@ def check_never_failed(world):
 
 def check_no_loss(world):
     history = world.run("history", "--policy=events")
-    # Under rules 4, an export without the counter shows that it did not rise.
-    end = "symptom no longer found" if "rules = 4" in world.policies else "too few events were reported"
-    assert end in history and "lost its data" not in history, history
+    assert "too few events were reported" in history and "lost its data" not in history, history
 
 
 def check_name_from_chat(world):

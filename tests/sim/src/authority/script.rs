@@ -215,6 +215,20 @@ fn opening_with_holds(rng: &mut Stream) -> Vec<Step> {
     steps.push(Step::SetSymptoms { has_backlog: true, is_failing: false });
     steps.push(Step::Wait { windows: 1 });
     steps.extend(rng.chance(400).then_some(Step::Sign(Person::Ana, Action::Disable, Target::Pool)));
+    let by_ana = |action, target| Step::Sign(Person::Ana, action, target);
+    steps.extend(
+        rng.chance(500).then_some(by_ana(Action::Stop { seconds: None, revokes: false }, Target::DagA)),
+    );
+    // Random signers and targets rarely make two of these take effect in a row.
+    let rare = [
+        by_ana(Action::Resume, Target::DagA),
+        by_ana(Action::Approve, Target::Pool),
+        by_ana(Action::Reject, Target::Pool),
+        by_ana(Action::Release, Target::DagA),
+        by_ana(Action::Enable, Target::Pool),
+        Step::Add(Target::DagB),
+    ];
+    steps.extend([pick(rng, &rare), pick(rng, &rare)]);
     steps
 }
 
