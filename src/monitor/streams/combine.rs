@@ -256,10 +256,11 @@ impl Part<'_> {
         if self.stream.first == self.stream.newest {
             // The period of a task's only export is its lifetime, which must not lower the share of long tasks.
             slowest.unwrap_or(Millis::ZERO)
-        } else if self.is_one_process || elapsed == Millis::ZERO {
+        } else if self.is_one_process && counter.covered() > Millis::ZERO || elapsed == Millis::ZERO {
             counter.covered()
         } else {
-            // Processes that share an identity take turns, so one export stands for all of them.
+            // Processes that share an identity take turns, so one export stands for all of them. A delta without a
+            // start time states no period.
             elapsed
         }
     }

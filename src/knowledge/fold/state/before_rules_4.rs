@@ -104,7 +104,10 @@ impl ReplicatedState {
             name: logged.policy.clone(),
             is_operator: self.genesis.policy(&logged.policy).is_none(),
         });
-        let author = if plan.desired == state.state { Some(self.author_of(plan)) } else { earlier };
+        // A policy that was edited since has another digest, and is found by its name.
+        let is_by_policy = is_applied && earlier.as_ref().is_some_and(|author| !author.is_operator);
+        let author =
+            if plan.desired == state.state && !is_by_policy { Some(self.author_of(plan)) } else { earlier };
         provenance.paused_by = author.filter(|_| is_paused_by_plan);
         provenance.record_plan(plan, self.author_of(plan), is_applied);
         Some(provenance)
